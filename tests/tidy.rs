@@ -116,7 +116,11 @@ fn http_handlers_propose_only_through_the_authorizing_method() {
     };
     let handlers = sources.iter().filter(|(path, _)| path.starts_with("node/api/src/http/"));
     let direct: Vec<&str> = handlers.filter(|(_, text)| proposes_directly(text)).map(|(path, _)| &**path).collect();
-    assert_eq!(direct, ["node/api/src/http/request/context.rs"], "use `Call::propose`, which authorizes the command");
+    assert_eq!(
+        direct,
+        ["node/api/src/http/request/context.rs"],
+        "use `RequestContext::propose`, which authorizes the command"
+    );
 }
 
 #[test]
@@ -135,7 +139,7 @@ fn each_advisory_of_the_page_has_its_test() {
 fn released_types_of_the_log_and_of_messages_stay_as_they_are() {
     let sources = files::rust_sources();
     let stored = sources.iter().filter(|(path, _)| {
-        ["authority/src/", "proto/src/stored/", "raft/src/network/"].iter().any(|folder| path.starts_with(folder))
+        ["authority/src/", "proto/src/stored", "raft/src/network"].iter().any(|folder| path.starts_with(folder))
     });
     let today = stored::shapes(&stored.map(|(_, text)| text.as_str()).collect::<String>());
     let levels = sources.iter().find(|(path, _)| path == "authority/src/levels.rs").expect("levels have a file");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{id::Revision, key::KeyKind, time::span};
+use crate::{id::Revision, key::KeyKind, time::format_go_duration};
 
 pub const LEAF_TTL_MIN: Duration = Duration::from_secs(3600);
 pub const LEAF_TTL_MAX: Duration = Duration::from_secs(365 * 86_400);
@@ -50,16 +50,16 @@ impl Default for CaConfig {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum BadCaConfig {
     /// `LeafCertTTL` is too short.
-    #[error("leaf cert TTL must be greater or equal than 1h0m0s, got {}", span(*.0))]
+    #[error("leaf cert TTL must be greater or equal than 1h0m0s, got {}", format_go_duration(*.0))]
     LeafTooShort(Duration),
     /// `LeafCertTTL` is too long.
-    #[error("leaf cert TTL must be less than 8760h0m0s, got {}", span(*.0))]
+    #[error("leaf cert TTL must be less than 8760h0m0s, got {}", format_go_duration(*.0))]
     LeafTooLong(Duration),
     /// `IntermediateCertTTL` is below its absolute minimum.
-    #[error("Intermediate Cert TTL must be greater or equal than 3h0m0s, got {}", span(*.0))]
+    #[error("Intermediate Cert TTL must be greater or equal than 3h0m0s, got {}", format_go_duration(*.0))]
     IntermediateTooShort(Duration),
     /// `IntermediateCertTTL` is less than three times `LeafCertTTL`.
-    #[error("Intermediate Cert TTL must be greater or equal than 3 * LeafCertTTL (>={}), got {}", span(.leaf.saturating_mul(3)), span(*.intermediate))]
+    #[error("Intermediate Cert TTL must be greater or equal than 3 * LeafCertTTL (>={}), got {}", format_go_duration(.leaf.saturating_mul(3)), format_go_duration(*.intermediate))]
     IntermediateBelowLeaves {
         /// `LeafCertTTL`
         leaf: Duration,
@@ -67,7 +67,7 @@ pub enum BadCaConfig {
         intermediate: Duration,
     },
     /// `RootCertTTL` is less than `IntermediateCertTTL`.
-    #[error("Root Cert TTL must be greater or equal than Intermediate Cert TTL (>={}), got {}", span(*.intermediate), span(*.root))]
+    #[error("Root Cert TTL must be greater or equal than Intermediate Cert TTL (>={}), got {}", format_go_duration(*.intermediate), format_go_duration(*.root))]
     RootBelowIntermediate {
         /// `IntermediateCertTTL`
         intermediate: Duration,
@@ -75,10 +75,12 @@ pub enum BadCaConfig {
         root: Duration,
     },
     /// `RootCertTTL` is too long.
-    #[error("Root Cert TTL must be at most 876000h0m0s, got {}", span(*.0))]
+    #[error("Root Cert TTL must be at most 876000h0m0s, got {}", format_go_duration(*.0))]
     RootTooLong(Duration),
     /// A CSR limit is too high.
-    #[error("{key} must be at most {CSR_LIMIT_MAX}, got {value}; set it to 0 to derive the limit from the available CPU")]
+    #[error(
+        "{key} must be at most {CSR_LIMIT_MAX}, got {value}; set it to 0 to derive the limit from the available CPU"
+    )]
     LimitTooHigh {
         /// `CSRMaxPerSecond` or `CSRMaxConcurrent`.
         key: String,

@@ -21,38 +21,40 @@ const SET_BACK_TOLERANCE: Duration = Duration::from_secs(60);
 
 /// The replicated record of clock skew and of jumps in cluster time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogClock {
+#[serde(rename = "LogClock")]
+pub struct ClusterClock {
     /// How far cluster time is ahead of the lower median of a majority's clocks, as recorded by a leader. Zero if they
     /// agree.
     pub ahead: Duration,
     /// The offset of log entry timestamps from cluster time. It grows each time that cluster time is set back.
     pub set_back_by: Duration,
     /// Forward jumps of more than a minute in cluster time, oldest first.
-    pub jumps: Vec<Jump>,
+    pub jumps: Vec<TimeJump>,
 }
 
 /// A forward jump in cluster time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Jump {
+#[serde(rename = "Jump")]
+pub struct TimeJump {
     /// Cluster time before the jump.
     pub from: Timestamp,
     /// Cluster time after the log entry that caused the jump.
     pub to: Timestamp,
 }
 
-impl LogClock {
+impl ClusterClock {
     /// Converts a log entry's timestamp to cluster time.
-    pub fn time_of(&self, stamp: Timestamp) -> Timestamp {
+    pub fn to_cluster_time(&self, stamp: Timestamp) -> Timestamp {
         stamp.minus(self.set_back_by)
     }
 
     /// Converts cluster time to a log entry's timestamp.
-    pub fn stamp_of(&self, time: Timestamp) -> Timestamp {
+    pub fn to_entry_stamp(&self, time: Timestamp) -> Timestamp {
         time.plus(self.set_back_by)
     }
 
     /// Converts the cluster time `now` to the time on the servers' clocks.
-    pub fn by_clocks(&self, now: Timestamp) -> Timestamp {
+    pub fn to_wall_time(&self, now: Timestamp) -> Timestamp {
         now.minus(self.ahead)
     }
 
@@ -62,8 +64,8 @@ impl LogClock {
     /// Like its leaves, the certificate is dated by the servers' clocks. Backdating alone is not enough: a certificate
     /// with a TTL of hours is backdated by only minutes, while cluster time may be a day ahead. If the skew exceeds a
     /// day, no leaves are issued, and the TTL is not extended by a skew that could be years.
-    pub fn life_of_ca(&self, now: Timestamp, ttl: Duration) -> (Timestamp, Duration) {
-        let clocks = if self.is_too_far_ahead() { now } else { self.by_clocks(now) };
+    pub fn ca_validity(&self, now: Timestamp, ttl: Duration) -> (Timestamp, Duration) {
+        let clocks = if self.is_too_far_ahead() { now } else { self.to_wall_time(now) };
         (clocks, ttl.saturating_add(now.since(clocks)))
     }
 
@@ -83,7 +85,7 @@ impl LogClock {
     }
 
     /// Returns whether cluster time is too unreliable to decide that anything has expired.
-    pub fn is_in_doubt(&self, now: Timestamp) -> bool {
+    pub fn is_unreliable(&self, now: Timestamp) -> bool {
         self.is_too_far_ahead() || self.recent_jumps(now).any(|length| length > AHEAD_MAX)
     }
 
@@ -92,8 +94,8 @@ impl LogClock {
     ///
     /// All servers may have started with wrong clocks that will soon be corrected. Deleting by cluster time could then
     /// lose a revocation, or the root of certificates that are still valid.
-    pub(crate) fn surely(&self, now: Timestamp) -> Timestamp {
-        if self.is_in_doubt(now) {
+    pub(crate) fn expiry_cutoff(&self, now: Timestamp) -> Timestamp {
+        if self.is_unreliable(now) {
             return Timestamp::EPOCH;
         }
         now.minus(self.ahead.max(self.recent_jumps(now).sum()))
@@ -102,21 +104,21 @@ impl LogClock {
     /// Returns the length of each jump in cluster time within the last hour. Time skipped by later jumps does not count
     /// toward the hour, because clocks cannot be corrected while the datacenter is down.
     fn recent_jumps(&self, now: Timestamp) -> impl Iterator<Item = Duration> {
-        let slept_since = |jump: &Jump| -> Duration {
+        let slept_since = |jump: &TimeJump| -> Duration {
             let later = self.jumps.iter().filter(|later| later.from >= jump.to);
             later.map(|later| later.to.since(later.from)).sum()
         };
         let grace = Parameters::current().clock_jump_grace;
-        let is_recent = move |jump: &&Jump| now.since(jump.to).saturating_sub(slept_since(jump)) <= grace;
+        let is_recent = move |jump: &&TimeJump| now.since(jump.to).saturating_sub(slept_since(jump)) <= grace;
         // Ignore the initial jump from the epoch when the datacenter is bootstrapped. No records existed before it.
         let recent = self.jumps.iter().filter(|jump| jump.from > Timestamp::EPOCH).filter(is_recent);
         recent.map(|jump| jump.to.since(jump.from))
     }
 
     /// Records a forward jump of more than a minute.
-    pub(crate) fn move_on(&mut self, from: Timestamp, to: Timestamp) {
-        self.jumps.push(Jump { from, to });
-        let length = |(_, jump): &(usize, &Jump)| jump.to.since(jump.from);
+    pub(crate) fn record_jump(&mut self, from: Timestamp, to: Timestamp) {
+        self.jumps.push(TimeJump { from, to });
+        let length = |(_, jump): &(usize, &TimeJump)| jump.to.since(jump.from);
         if self.jumps.len() > JUMPS_MAX
             && let Some((shortest, _)) = self.jumps.iter().enumerate().min_by_key(length)
         {
@@ -126,12 +128,12 @@ impl LogClock {
 
     /// Returns the time to which cluster time may be set back when the servers' clocks read `clocks`. The result is
     /// never earlier than the start of the jump that overtook the clocks.
-    pub(crate) fn earliest(&self, clocks: Timestamp) -> Option<Timestamp> {
+    pub(crate) fn set_back_target(&self, clocks: Timestamp) -> Option<Timestamp> {
         Some(clocks.max(self.jump_past(clocks)?.from))
     }
 
     /// Returns the first jump that ended later than `clocks`.
-    pub(crate) fn jump_past(&self, clocks: Timestamp) -> Option<Jump> {
+    pub(crate) fn jump_past(&self, clocks: Timestamp) -> Option<TimeJump> {
         self.jumps.iter().find(|jump| jump.to > clocks).copied()
     }
 
@@ -144,20 +146,20 @@ impl LogClock {
 
 /// Returns whether `clocks`, the time in an operator's set-back command, is consistent with the skew that the leader
 /// recorded at cluster time `now`.
-pub fn is_as_recorded(clock: &LogClock, now: Timestamp, clocks: Timestamp) -> bool {
-    let recorded = clock.by_clocks(now);
+pub fn matches_recorded_skew(clock: &ClusterClock, now: Timestamp, clocks: Timestamp) -> bool {
+    let recorded = clock.to_wall_time(now);
     clocks.since(recorded).max(recorded.since(clocks)) <= SET_BACK_TOLERANCE
 }
 
 impl State {
     /// Returns the recorded clock skew and time jumps.
-    pub fn clock(&self) -> &LogClock {
+    pub fn clock(&self) -> &ClusterClock {
         &self.clock
     }
 
     /// Returns the command that records how far cluster time is ahead of the servers' clocks. Returns `None` if the
     /// recorded skew is up to date, or if the feature level is too low.
-    pub fn news_of_clocks(&self, ahead: Duration) -> Option<Command> {
+    pub fn clock_skew_update(&self, ahead: Duration) -> Option<Command> {
         let (ahead, recorded) = (if ahead > AHEAD_MIN { ahead } else { Duration::ZERO }, self.clock.ahead);
         let differs = ahead.is_zero() != recorded.is_zero() || ahead.abs_diff(recorded) > AHEAD_MIN;
         (self.supports(CLOCKS) && differs).then_some(Command::RecordClocks { ahead })
@@ -173,21 +175,21 @@ mod tests {
     const START: Timestamp = Timestamp(1_000_000_000_000);
 
     /// Returns a clock that ran for a year and then jumped by ten years.
-    fn jumped() -> LogClock {
-        let mut clock = LogClock::default();
-        clock.move_on(Timestamp::EPOCH, START);
-        clock.move_on(START.plus(DAY * 365), START.plus(DAY * 4015));
+    fn jumped() -> ClusterClock {
+        let mut clock = ClusterClock::default();
+        clock.record_jump(Timestamp::EPOCH, START);
+        clock.record_jump(START.plus(DAY * 365), START.plus(DAY * 4015));
         clock
     }
 
     #[test]
     fn time_is_set_back_to_the_clocks_but_not_below_where_it_jumped() {
         let clock = jumped();
-        assert_eq!(clock.earliest(START.plus(DAY * 366)), Some(START.plus(DAY * 366)));
-        assert_eq!(clock.earliest(START.plus(DAY * 300)), Some(START.plus(DAY * 365)));
-        assert_eq!(clock.earliest(START.plus(DAY * 4015)), None);
+        assert_eq!(clock.set_back_target(START.plus(DAY * 366)), Some(START.plus(DAY * 366)));
+        assert_eq!(clock.set_back_target(START.plus(DAY * 300)), Some(START.plus(DAY * 365)));
+        assert_eq!(clock.set_back_target(START.plus(DAY * 4015)), None);
         // The datacenter was bootstrapped with clocks that were ahead.
-        assert_eq!(clock.earliest(START.minus(DAY)), Some(START.minus(DAY)));
+        assert_eq!(clock.set_back_target(START.minus(DAY)), Some(START.minus(DAY)));
     }
 
     #[test]
@@ -195,11 +197,11 @@ mod tests {
         let mut clock = jumped();
         let (from, to) = (START.plus(DAY * 4015), START.plus(DAY * 366));
         clock.ahead = from.since(to);
-        assert!(clock.is_too_far_ahead() && clock.is_in_doubt(from));
+        assert!(clock.is_too_far_ahead() && clock.is_unreliable(from));
         clock.set_back(from, to);
-        assert_eq!((clock.time_of(from), clock.stamp_of(to), clock.ahead), (to, from, Duration::ZERO));
-        assert!(!clock.is_in_doubt(to));
-        assert_eq!(clock.earliest(to), None);
+        assert_eq!((clock.to_cluster_time(from), clock.to_entry_stamp(to), clock.ahead), (to, from, Duration::ZERO));
+        assert!(!clock.is_unreliable(to));
+        assert_eq!(clock.set_back_target(to), None);
     }
 
     #[test]
@@ -215,13 +217,13 @@ mod tests {
 
     #[test]
     fn a_ca_certificate_begins_by_the_clocks_and_ends_by_the_log_s_time() {
-        let (mut clock, hour) = (LogClock::default(), Duration::from_secs(3600));
-        assert_eq!(clock.life_of_ca(START, hour), (START, hour));
+        let (mut clock, hour) = (ClusterClock::default(), Duration::from_secs(3600));
+        assert_eq!(clock.ca_validity(START, hour), (START, hour));
         clock.ahead = hour * 20;
-        assert_eq!(clock.life_of_ca(START, hour), (START.minus(hour * 20), hour * 21));
+        assert_eq!(clock.ca_validity(START, hour), (START.minus(hour * 20), hour * 21));
         clock.ahead = DAY * 365;
         assert_eq!(
-            clock.life_of_ca(START, hour),
+            clock.ca_validity(START, hour),
             (START, hour),
             "it is not valid for a year when the time is set back"
         );
@@ -231,38 +233,38 @@ mod tests {
     fn nothing_ends_for_an_hour_after_a_long_jump() {
         let clock = jumped();
         let at = START.plus(DAY * 4015);
-        assert!(clock.is_in_doubt(at.plus(DOUBT)));
-        assert!(!clock.is_in_doubt(at.plus(DOUBT + Duration::from_millis(1))));
+        assert!(clock.is_unreliable(at.plus(DOUBT)));
+        assert!(!clock.is_unreliable(at.plus(DOUBT + Duration::from_millis(1))));
         let mut asleep = jumped();
-        asleep.move_on(at.plus(DOUBT / 2), at.plus(DOUBT * 3));
-        assert!(asleep.is_in_doubt(at.plus(DOUBT * 3)), "nobody has looked at the clocks in a sleep");
-        assert!(!asleep.is_in_doubt(at.plus(DOUBT * 4)));
-        let mut young = LogClock::default();
-        young.move_on(Timestamp::EPOCH, START);
-        assert!(!young.is_in_doubt(START));
+        asleep.record_jump(at.plus(DOUBT / 2), at.plus(DOUBT * 3));
+        assert!(asleep.is_unreliable(at.plus(DOUBT * 3)), "nobody has looked at the clocks in a sleep");
+        assert!(!asleep.is_unreliable(at.plus(DOUBT * 4)));
+        let mut young = ClusterClock::default();
+        young.record_jump(Timestamp::EPOCH, START);
+        assert!(!young.is_unreliable(START));
     }
 
     #[test]
     fn what_a_short_jump_ends_has_not_ended_for_sure_before_an_hour_is_over() {
-        let mut clock = LogClock::default();
-        clock.move_on(Timestamp::EPOCH, START);
+        let mut clock = ClusterClock::default();
+        clock.record_jump(Timestamp::EPOCH, START);
         let (before, hours) = (START.plus(DAY), Duration::from_secs(20 * 3600));
         let at = before.plus(hours);
-        assert_eq!(clock.surely(before), before);
-        clock.move_on(before, at);
-        assert_eq!(clock.surely(at.plus(DOUBT)), before.plus(DOUBT));
-        assert_eq!(clock.surely(at.plus(DOUBT * 2)), at.plus(DOUBT * 2), "it was a sleep");
+        assert_eq!(clock.expiry_cutoff(before), before);
+        clock.record_jump(before, at);
+        assert_eq!(clock.expiry_cutoff(at.plus(DOUBT)), before.plus(DOUBT));
+        assert_eq!(clock.expiry_cutoff(at.plus(DOUBT * 2)), at.plus(DOUBT * 2), "it was a sleep");
         clock.ahead = hours;
-        assert_eq!(clock.surely(at.plus(DOUBT * 2)), before.plus(DOUBT * 2), "the clocks say that it was none");
+        assert_eq!(clock.expiry_cutoff(at.plus(DOUBT * 2)), before.plus(DOUBT * 2), "the clocks say that it was none");
     }
 
     #[test]
     fn only_the_latest_jumps_are_kept() {
-        let mut clock = LogClock::default();
-        (0..100).for_each(|day| clock.move_on(START.plus(DAY * day), START.plus(DAY * (day + 1))));
+        let mut clock = ClusterClock::default();
+        (0..100).for_each(|day| clock.record_jump(START.plus(DAY * day), START.plus(DAY * (day + 1))));
         assert_eq!(clock.jumps.len(), JUMPS_MAX);
-        assert_eq!(clock.earliest(START), Some(START.plus(DAY * 84)));
-        clock.move_on(START.plus(DAY * 100), START.plus(DAY * 100 + DOUBT));
-        assert_eq!(clock.earliest(START), Some(START.plus(DAY * 84)), "a short one takes no place of theirs");
+        assert_eq!(clock.set_back_target(START), Some(START.plus(DAY * 84)));
+        clock.record_jump(START.plus(DAY * 100), START.plus(DAY * 100 + DOUBT));
+        assert_eq!(clock.set_back_target(START), Some(START.plus(DAY * 84)), "a short one takes no place of theirs");
     }
 }

@@ -12,8 +12,10 @@ use crate::{
     acl::{AccessorId, Policy, PolicyId, Role, RoleId, Token},
     agent::{AgentToken, LaggingAgents},
     ca_config::CaConfig,
-    external_ca::{OutsideProvider, RequestedRoot},
-    federation::{AdmitDatacenter, Datacenter, DatacenterFacts, FederationToken, Followed, KnownServers, RemoteIssuer},
+    external_ca::{ExternalProvider, RequestedRoot},
+    federation::{
+        AdmitDatacenter, Datacenter, DatacenterInfo, FederationToken, KnownServers, RemoteIssuer, ReplicationUpdate,
+    },
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial},
     intention::{Intention, Party},
     issuance::Issuance,
@@ -22,11 +24,11 @@ use crate::{
     login::{AuthMethod, BindingRule},
     member::{Addresses, AdmitServer, JoinToken, Member, ServerCertificate, ServerCertificateRequest},
     partners::BundleHost,
-    root::{Bridge, Ca, NewRoot, SealedKey},
+    root::{Ca, CrossCert, NewRoot, SealedKey},
     rotation::{RotationControl, RotationRequest, Standing},
     spiffe::{Name, TrustDomain, service_name},
     time::Timestamp,
-    traffic::Seen,
+    traffic::TrafficObservation,
     trust::{FederatedBundle, JwtKey},
     x509::dns_name::DnsName,
 };
@@ -199,7 +201,7 @@ pub enum Command {
     AdmitDatacenter(Box<AdmitDatacenter>),
     /// Updates another datacenter's WAN addresses and server CA roots. The proposing server has authenticated that
     /// datacenter.
-    AnnounceDatacenter(Box<DatacenterFacts>),
+    AnnounceDatacenter(Box<DatacenterInfo>),
     /// Removes another datacenter, so that its servers can no longer connect.
     RemoveDatacenter {
         name: Name,
@@ -208,7 +210,8 @@ pub enum Command {
     /// succeeds.
     RecordRemoteIssuer(Box<RemoteIssuer>),
     /// Applies a replication update from the primary. The leader of a secondary proposes it.
-    FollowPrimary(Box<Followed>),
+    #[serde(rename = "FollowPrimary")]
+    ReplicateFromPrimary(Box<ReplicationUpdate>),
     /// Updates the list of another datacenter's servers, so that the servers that it removed can no longer connect.
     AnnounceServersOf {
         /// The reporting datacenter, which the proposing server has authenticated.
@@ -296,13 +299,14 @@ pub enum Command {
         root: Box<NewRoot>,
     },
     /// Records the certificate with which the active root cross-signs a prepared root.
-    BridgeRoot {
+    #[serde(rename = "BridgeRoot")]
+    CrossSignRoot {
         /// The prepared root.
         root: KeyId,
         /// The revision of the prepared root's record, for compare-and-set.
         expected: Revision,
         /// The cross-signed certificate.
-        bridge: Box<Bridge>,
+        bridge: Box<CrossCert>,
     },
     /// Pauses, resumes or forces a rotation at an operator's request.
     ControlRotation {
@@ -475,11 +479,12 @@ pub enum Command {
         takes_over: bool,
     },
     /// Creates an external CA provider or updates its settings.
-    PutOutsideProvider {
+    #[serde(rename = "PutOutsideProvider")]
+    PutExternalProvider {
         /// The provider's current revision, or zero if the provider must not exist yet.
         expected: Revision,
         /// The provider. The state machine sets its revisions.
-        provider: Box<OutsideProvider>,
+        provider: Box<ExternalProvider>,
     },
     /// Records a root whose CSR is waiting to be signed by a company CA, or reseals that root's key.
     PutRequestedRoot {
@@ -518,7 +523,7 @@ pub enum Command {
         trust_domain: TrustDomain,
     },
     /// Adds observed service-to-service traffic to the totals.
-    NoteFlows(Vec<Seen>),
+    NoteFlows(Vec<TrafficObservation>),
     /// Records whether partners poll a server or a secondary datacenter for the trust bundle.
     AnnounceRefreshHint {
         host: BundleHost,

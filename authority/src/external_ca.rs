@@ -11,14 +11,15 @@ use crate::{
 };
 
 /// Maximum number of recorded CA providers. Each root in the trust bundle may use a different one.
-pub const OUTSIDE_PROVIDERS_MAX: usize = 16;
+pub const EXTERNAL_PROVIDERS_MAX: usize = 16;
 /// Maximum length of a provider's location.
-pub const PLACE_BYTES_MAX: usize = 1024;
+pub const LOCATION_BYTES_MAX: usize = 1024;
 
 /// An external CA provider, as configured by an operator. Two providers of the same kind coexist while the root
 /// migrates from one to the other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OutsideProvider {
+#[serde(rename = "OutsideProvider")]
+pub struct ExternalProvider {
     /// The name by which roots refer to this provider.
     pub id: String,
     /// The provider type, such as `vault`.

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 pub use self::{
-    history::History,
-    read::{Next, next, table_keys},
-    servers::{KnownServers, SERVERS_AT_ONCE_MAX},
+    history::ChangeHistory,
+    read::{TableUpdate, next_update, table_keys},
+    servers::{KnownServers, NEW_SERVERS_PER_REPORT_MAX},
 };
 use crate::{
     acl::{AccessorId, Policy, PolicyId, Role, Token},
@@ -96,12 +96,13 @@ pub struct FederationToken {
 pub struct AdmitDatacenter {
     /// SHA-256 of a domain separation tag and the token's secret.
     pub secret: Digest,
-    pub facts: DatacenterFacts,
+    pub facts: DatacenterInfo,
 }
 
 /// The identity and addresses that a datacenter reports for itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DatacenterFacts {
+#[serde(rename = "DatacenterFacts")]
+pub struct DatacenterInfo {
     pub name: Name,
     /// The datacenter's cluster ID.
     pub cluster: Uuid,
@@ -217,7 +218,8 @@ pub struct CaTable {
 
 /// Emergency controls that the primary sets for every datacenter.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Switches {
+#[serde(rename = "Switches")]
+pub struct EmergencyControls {
     /// Whether issuance is halted in every datacenter.
     pub is_halted: bool,
     /// The retired roots that are marked as untrustworthy.
@@ -229,7 +231,7 @@ pub struct Switches {
 pub enum Change {
     /// No change. This is a heartbeat from the primary.
     Nothing,
-    /// The whole CA table without [`Switches`]. This legacy form remains in older Raft logs.
+    /// The whole CA table without [`EmergencyControls`]. This legacy form remains in older Raft logs.
     Ca(Box<CaTable>),
     /// All datacenters without their servers. This legacy form remains in older Raft logs.
     Datacenters(Vec<Datacenter>),
@@ -271,7 +273,7 @@ pub enum Change {
     /// its own.
     RevokedIssuers(Vec<RevokedIssuer>),
     /// The CA table and the emergency controls. There are few roots, so the table is always sent whole.
-    CaAndSwitches(Box<CaTable>, Switches),
+    CaAndSwitches(Box<CaTable>, EmergencyControls),
     /// A batch of policies, roles, DNS names of services, JWT-SVID keys and federated trust bundles.
     PoliciesAndRoles {
         /// The key range across all of these record types during a full sync, or `None` for incremental changes.
@@ -293,7 +295,8 @@ pub enum Change {
 
 /// A replication update that a secondary's leader received from the primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Followed {
+#[serde(rename = "Followed")]
+pub struct ReplicationUpdate {
     /// The cluster ID of the sender.
     pub primary: Uuid,
     pub table: Table,
@@ -308,7 +311,8 @@ pub struct Followed {
 
 /// The replication progress of one table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
+#[serde(rename = "Progress")]
+pub struct ReplicationProgress {
     pub cursor: Cursor,
     /// The cluster time of the last commit that confirmed that the table was up to date.
     pub heard_at: Timestamp,

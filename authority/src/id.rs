@@ -94,7 +94,7 @@ bytes_id!(
 impl KeyId {
     /// Converts a key identifier of any length by truncating or zero-padding it to 20 octets. Consul's roots use all 32
     /// octets of a SHA-256 digest.
-    pub fn of_identifier(identifier: &[u8]) -> Self {
+    pub fn from_identifier(identifier: &[u8]) -> Self {
         let mut octets = [0; 20];
         octets.iter_mut().zip(identifier).for_each(|(octet, given)| *octet = *given);
         Self(octets)

@@ -19,9 +19,12 @@ mod source;
 mod store;
 mod verify;
 
-pub use authorize::{Authorized, Connection, Ground, Known, ShownCertificate, authorize, not_federated};
+pub use authorize::{
+    AuthorizationContext, AuthorizationResult, Connection, DecisionBasis, PresentedCertificate, authorize,
+    not_federated,
+};
 pub use by_source::IntentionsBySource;
-pub use canonical::{Ambiguous, canonical_path};
+pub use canonical::{AmbiguousRequest, canonical_path};
 pub use client::ClientId;
 pub use decide::{Decider, Decision, DefaultPolicy, L7Verdict, decide};
 pub use draft::{
@@ -31,6 +34,6 @@ pub use entry::{Action, DestinationKey, Effect, Intention, IntentionKey, Party};
 pub use pattern::Pattern;
 pub use permission::Permission;
 pub use request::Request;
-pub use source::{Account, OWN_FULL_ID, Source};
+pub use source::{OWN_FULL_ID, ServiceAccountId, Source};
 pub use store::Intentions;
-pub use verify::{BadIntention, party_of_path, service_of_path, source_of_path};
+pub use verify::{BadIntention, parse_party_param, parse_service_param, parse_source_param};

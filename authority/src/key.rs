@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{
     id::{Digest, KeyId},
-    redacted::Given,
+    redacted::Redacted,
 };
 
 /// The key types that this CA generates and certifies.
@@ -109,7 +109,7 @@ impl FromStr for KeyKind {
     /// type and bits, as in `ec-256`.
     fn from_str(text: &str) -> Result<Self, UnknownKeyName> {
         let is_named = |kind: &Self| kind.as_str() == text || kind.consul_name() == text;
-        let shown = || Given::new(text).to_string();
+        let shown = || Redacted::new(text).to_string();
         Self::ALL.into_iter().find(is_named).ok_or_else(|| UnknownKeyName { name: shown() })
     }
 }

@@ -30,7 +30,7 @@ pub const FIRST: FeatureLevel = FeatureLevel(1);
 /// The formats and state machine behavior of commit 1419eaf.
 const SECOND: FeatureLevel = FeatureLevel(2);
 /// Raft messages are encoded in protobuf, so fields can be added to them.
-pub const OWN_MESSAGES: FeatureLevel = SECOND;
+pub const PROTOBUF_MESSAGES: FeatureLevel = SECOND;
 /// The feature level of each other datacenter and agent is recorded.
 pub const READERS: FeatureLevel = SECOND;
 /// Cluster time is compared with the servers' clocks. Leaves are dated by those clocks, and a majority of servers can
@@ -38,12 +38,12 @@ pub const READERS: FeatureLevel = SECOND;
 pub const CLOCKS: FeatureLevel = SECOND;
 /// Permissions and intentions are evaluated as in Consul: rules can restrict `global-management`, the anonymous token
 /// can have policies, and destinations are case-insensitive.
-pub const RIGHTS: FeatureLevel = SECOND;
+pub const PERMISSIONS: FeatureLevel = SECOND;
 /// The last rolled-back rotation is recorded, a rollback can be abandoned, and a revoked leaf no longer keeps its root
 /// in the trust bundle.
 pub const ROTATIONS: FeatureLevel = SECOND;
 /// No client can fill a table: unused one-time tokens can be deleted, and each token has a quota of unexpired leaves.
-pub const SHARES: FeatureLevel = SECOND;
+pub const QUOTAS: FeatureLevel = SECOND;
 /// The server CA's root can be replaced.
 pub const SERVER_CA: FeatureLevel = SECOND;
 /// The response to a compromised server is persisted, so a new leader can finish it.
@@ -57,7 +57,7 @@ pub const SOURCE_ORDER: FeatureLevel = SECOND;
 /// Workloads can log in with auth methods.
 pub const LOGINS: FeatureLevel = SECOND;
 /// The ACL token that created each server's join token is recorded.
-pub const VOUCHERS: FeatureLevel = SECOND;
+pub const JOIN_TOKEN_CREATORS: FeatureLevel = SECOND;
 /// Namespaces other than `default` can be created.
 pub const NAMESPACES: FeatureLevel = SECOND;
 /// Linkerd and Istio proxies can obtain certificates.
@@ -65,7 +65,7 @@ pub const PROXIES: FeatureLevel = SECOND;
 /// Services can have DNS names.
 pub const SERVICE_NAMES: FeatureLevel = SECOND;
 /// External CA providers can hold root keys.
-pub const OUTSIDE_ROOTS: FeatureLevel = SECOND;
+pub const EXTERNAL_ROOTS: FeatureLevel = SECOND;
 /// Servers sign JWT-SVIDs and store the trust bundles of federated trust domains.
 pub const TRUST: FeatureLevel = SECOND;
 /// Root certificates may have key identifiers of any length and a serial number of zero, as Consul's roots do.
@@ -103,7 +103,7 @@ impl FeatureLevel {
 
 /// The variants that were added after [`FIRST`] to enums nested in commands and records. The levels of the commands and
 /// records themselves are in the `match` expressions below.
-const LATER: Later = &[
+const LATER_VARIANTS: VariantLevels = &[
     ("Change", "PoliciesAndRoles", ROLES),
     ("Grant", "Server", PROXIES),
     ("Party", "Account", PROXIES),
@@ -111,7 +111,7 @@ const LATER: Later = &[
     ("Party", "Everywhere", NAMESPACES),
     ("Party", "Foreign", FOREIGN_SOURCES),
     ("Resource", "Namespace", NAMESPACES),
-    ("RotationCause", "FollowsProvider", OUTSIDE_ROOTS),
+    ("RotationCause", "FollowsProvider", EXTERNAL_ROOTS),
     ("RotationCause", "NotYetValid", CLOCKS),
     ("RotationControl", "SkipPartnerWait", PARTNER_WAIT),
     ("Scope", "In", NAMESPACES),
@@ -124,10 +124,10 @@ const LATER: Later = &[
 ];
 
 /// The variants that were added to `Rejection` after [`FIRST`]. Rejections are sent to peers but never stored.
-const LATER_REFUSALS: Later = &[("Rejection", "LevelTooLow", SECOND), ("Rejection", "ReadersTooOld", SECOND)];
+const LATER_REFUSALS: VariantLevels = &[("Rejection", "LevelTooLow", SECOND), ("Rejection", "ReadersTooOld", SECOND)];
 
 /// A table of (enum name, variant name, feature level).
-type Later = &'static [(&'static str, &'static str, FeatureLevel)];
+type VariantLevels = &'static [(&'static str, &'static str, FeatureLevel)];
 
 impl Command {
     /// Returns the feature level that a datacenter needs before this command may be written to the log.
@@ -166,7 +166,7 @@ impl Command {
             | Self::AnnounceDatacenter(_)
             | Self::RemoveDatacenter { .. }
             | Self::RecordRemoteIssuer(_)
-            | Self::FollowPrimary(_)
+            | Self::ReplicateFromPrimary(_)
             | Self::AnnounceServersOf { .. }
             | Self::CreateAgentToken(_)
             | Self::AdmitAgent { .. }
@@ -180,7 +180,7 @@ impl Command {
             | Self::RevokeIssuer { .. }
             | Self::StartRotation(_)
             | Self::PublishRotationRoot { .. }
-            | Self::BridgeRoot { .. }
+            | Self::CrossSignRoot { .. }
             | Self::ControlRotation { .. }
             | Self::RollBack { .. }
             | Self::FinishRotation { .. }
@@ -192,10 +192,10 @@ impl Command {
             | Self::AnnounceStanding { .. } => FIRST,
             Self::AnnounceReader { .. } => READERS,
             Self::RecordClocks { .. } | Self::SetTimeBack { .. } => CLOCKS,
-            Self::DeleteUnusedToken { .. } => SHARES,
+            Self::DeleteUnusedToken { .. } => QUOTAS,
             Self::ReplaceServerRoot { .. } | Self::PruneServerRoot { .. } => SERVER_CA,
             Self::ReportCompromise { .. } | Self::CloseCompromise { .. } => COMPROMISE,
-            Self::CreateJoinTokenBy { .. } => VOUCHERS,
+            Self::CreateJoinTokenBy { .. } => JOIN_TOKEN_CREATORS,
             Self::PutRole { .. } | Self::DeleteRole { .. } => ROLES,
             Self::DescribeCaConfig { .. } => WRITTEN_CONFIG,
             Self::PutAuthMethod { .. }
@@ -203,8 +203,8 @@ impl Command {
             | Self::PutBindingRule { .. }
             | Self::DeleteBindingRule { .. } => LOGINS,
             Self::RecordNamedIssuance { .. } | Self::PutServiceNames { .. } => SERVICE_NAMES,
-            Self::PutOutsideProvider { .. } | Self::PutRequestedRoot { .. } | Self::DeleteRequestedRoot { .. } => {
-                OUTSIDE_ROOTS
+            Self::PutExternalProvider { .. } | Self::PutRequestedRoot { .. } | Self::DeleteRequestedRoot { .. } => {
+                EXTERNAL_ROOTS
             }
             Self::PublishJwtKey(_)
             | Self::ConfirmJwtKey { .. }
@@ -242,7 +242,7 @@ impl StateRecord {
             | Self::Datacenter(_)
             | Self::FederationToken(_)
             | Self::RemoteIssuer(_)
-            | Self::Followed(..)
+            | Self::ReplicationProgress(..)
             | Self::Changed(..)
             | Self::Forgotten(..)
             | Self::ServersOf(..)
@@ -258,20 +258,20 @@ impl StateRecord {
             | Self::Fence(_)
             | Self::TaintedRoot(_)
             | Self::Standing(..)
-            | Self::HeardActivation(_)
+            | Self::PendingActivation(_)
             | Self::PrimaryHalted(_)
             | Self::RotationPeriod(_) => FIRST,
             Self::Reader(..) => READERS,
             Self::Clock(_) => CLOCKS,
-            Self::TakenBack(_) => ROTATIONS,
+            Self::RolledBack(_) => ROTATIONS,
             Self::CompromisedServer(_) | Self::RemovedBy(..) => COMPROMISE,
-            Self::JoinTokenBy(..) | Self::AdmittedBy(..) => VOUCHERS,
+            Self::JoinTokenBy(..) | Self::AdmittedBy(..) => JOIN_TOKEN_CREATORS,
             Self::Role(_) => ROLES,
             Self::WrittenCaConfig(_) => WRITTEN_CONFIG,
             Self::SourceOrder(..) => SOURCE_ORDER,
             Self::AuthMethod(_) | Self::BindingRule(_) => LOGINS,
             Self::NamesOfIssuance(..) | Self::ServiceNames(_) => SERVICE_NAMES,
-            Self::OutsideProvider(_) | Self::RequestedRoot(_) => OUTSIDE_ROOTS,
+            Self::ExternalProvider(_) | Self::RequestedRoot(_) => EXTERNAL_ROOTS,
             Self::JwtKey(_) | Self::FederatedBundle(_) | Self::BundleVersion(_) => TRUST,
             Self::Flow(_) => FLOWS,
             Self::PartnerPolling(_) => PARTNER_WAIT,

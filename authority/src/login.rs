@@ -24,7 +24,7 @@ pub const SELECTOR_BYTES_MAX: usize = 8 * 1024;
 /// Maximum length of a binding rule's bind name, including its template variables.
 pub const BIND_NAME_BYTES_MAX: usize = 512;
 /// Maximum number of login tokens per auth method, so that one method cannot fill the token table.
-pub const LOGINS_OF_METHOD_MAX: usize = 50_000;
+pub const LOGINS_PER_METHOD_MAX: usize = 50_000;
 
 /// An identity provider that is trusted to authenticate workloads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ pub struct NamespaceRule {
 impl AuthMethod {
     /// Returns whether a login with this auth method created `token`. In a secondary, a token may instead come from the
     /// primary's auth method of the same name.
-    pub fn is_of(&self, token: &Token) -> bool {
+    pub fn owns_token(&self, token: &Token) -> bool {
         token.auth_method.as_ref() == Some(&self.name) && token.is_local != self.is_global
     }
 }
@@ -125,7 +125,7 @@ impl Logins {
     }
 
     /// Returns the binding rules of one auth method.
-    pub fn rules_of<'a>(&'a self, method: &Name) -> impl Iterator<Item = &'a Arc<BindingRule>> + use<'a> {
+    pub fn rules_for_method<'a>(&'a self, method: &Name) -> impl Iterator<Item = &'a Arc<BindingRule>> + use<'a> {
         let method = method.clone();
         self.rules.values().filter(move |rule| rule.method == method)
     }

@@ -37,7 +37,7 @@ pub enum Outcome {
 
 impl Outcome {
     /// Converts the outcome to a `Result` in which a rejection is the error.
-    pub fn accepted(self) -> Result<Self, Rejection> {
+    pub fn into_result(self) -> Result<Self, Rejection> {
         match self {
             Self::Rejected(rejection) => Err(rejection),
             accepted => Ok(accepted),
@@ -71,7 +71,8 @@ pub enum WatchKey {
     /// The issuers that were signed for other datacenters.
     RemoteIssuers,
     /// A secondary's replication progress.
-    Followed,
+    #[serde(rename = "Followed")]
+    Replication,
     Agents,
     /// One agent, identified by its key. It fires when the key stops belonging to an agent, which is the last change
     /// for that key.
@@ -107,9 +108,9 @@ pub enum WatchKey {
 
 impl WatchKey {
     /// Returns the watch key for the intentions of exactly this destination, with case preserved.
-    pub fn intentions_of(destination: &Party) -> Self {
+    pub fn for_exact_destination(destination: &Party) -> Self {
         match destination {
-            Party::Service(name) => Self::IntentionsOf(DestinationKey::of(name)),
+            Party::Service(name) => Self::IntentionsOf(DestinationKey::new(name)),
             Party::Any | Party::AllOf(_) | Party::Everywhere | Party::Account(_) | Party::Foreign(_) => {
                 Self::IntentionsOfAny
             }
@@ -118,14 +119,14 @@ impl WatchKey {
 
     /// Returns the case-insensitive watch key for a destination's intentions. It also fires for writes that spell the
     /// destination in a different case.
-    pub fn entry_of(destination: &Party) -> Self {
-        Self::intentions_of(&destination.in_small_letters())
+    pub fn for_destination(destination: &Party) -> Self {
+        Self::for_exact_destination(&destination.to_lowercase())
     }
 
     /// Returns the two watch keys for the intentions that can apply to a connection to `destination`. A caller that
     /// authorizes connections must watch both.
     pub fn intentions_matching(destination: &Name) -> [Self; 2] {
-        [Self::entry_of(&Party::Service(destination.clone())), Self::IntentionsOfAny]
+        [Self::for_destination(&Party::Service(destination.clone())), Self::IntentionsOfAny]
     }
 }
 
@@ -191,10 +192,7 @@ pub enum Rejection {
     #[error(
         "server {node} was removed at {removed_at} and its ID is never used again; rejoin the server with a new join token and an empty data directory"
     )]
-    Removed {
-        node: NodeId,
-        removed_at: Timestamp,
-    },
+    Removed { node: NodeId, removed_at: Timestamp },
     /// A server does not support the cluster's feature level.
     #[error(
         "{who} supports only feature level {supports}, but the cluster uses level {level}: install a newer carrack there first"
@@ -209,26 +207,18 @@ pub enum Rejection {
     },
     /// The join token is unknown, expired, already used by another server, or bound to another name.
     #[error("the join token is refused: {reason}; create a new one with `carrack token join --node <name>`")]
-    JoinTokenRefused {
-        reason: String,
-    },
+    JoinTokenRefused { reason: String },
     /// A key is not sealed to exactly the current set of servers.
     #[error("the recipients of the sealed key do not match the current servers and the recovery recipient")]
     WrongRecipients,
     /// The operation is not allowed in the root's current phase.
     #[error("root {root} is {phase}: {reason}")]
-    WrongPhase {
-        root: KeyId,
-        phase: String,
-        reason: String,
-    },
+    WrongPhase { root: KeyId, phase: String, reason: String },
     /// The CA configuration is out of range.
     #[error(transparent)]
     BadCaConfig(BadCaConfig),
     #[error("serial number {serial} is already recorded for another certificate")]
-    SerialTaken {
-        serial: Serial,
-    },
+    SerialTaken { serial: Serial },
     /// The command's deadline has passed, so the forwarding server is no longer waiting for the result.
     #[error("the request's deadline {deadline} has passed; cluster time is {now}")]
     DeadlinePassed {
@@ -240,23 +230,14 @@ pub enum Rejection {
     #[error("issuing is halted; an operator can resume it with `carrack ca unhalt`")]
     Halted,
     #[error("issuer {issuer} is not allowed to sign: {reason}")]
-    IssuerRefused {
-        issuer: KeyId,
-        reason: String,
-    },
+    IssuerRefused { issuer: KeyId, reason: String },
     /// The certificate's validity period is inconsistent with the entry's timestamp, the TTL or the issuer's validity
     /// period.
     #[error("the certificate's validity period {not_before} to {not_after} was rejected: {reason}")]
-    DatesRefused {
-        not_before: Timestamp,
-        not_after: Timestamp,
-        reason: String,
-    },
+    DatesRefused { not_before: Timestamp, not_after: Timestamp, reason: String },
     /// The grant does not authorize the requested identity.
     #[error("{PERMISSION_DENIED}{reason}")]
-    GrantRefused {
-        reason: String,
-    },
+    GrantRefused { reason: String },
     /// The ACL system has already been bootstrapped.
     #[error(
         "{PERMISSION_DENIED}{BOOTSTRAP_NOT_ALLOWED} (reset index: {reset_index}); if all management tokens are lost, write {reset_index} to the file acl-bootstrap-reset in this server's data directory, and repeat the request on this server"
@@ -267,9 +248,7 @@ pub enum Rejection {
     },
     /// The command tried to change a built-in record.
     #[error("{what} is built in and cannot be changed or deleted")]
-    BuiltIn {
-        what: String,
-    },
+    BuiltIn { what: String },
     /// The command tried to change globally replicated data in a secondary datacenter.
     #[error("{what} can be changed only in the primary datacenter `{primary}`; this datacenter is a secondary")]
     InSecondary {
@@ -281,19 +260,15 @@ pub enum Rejection {
     #[error(
         "the federation token is refused: {reason}; create a new one in the primary datacenter with `carrack federation token --datacenter <name>`"
     )]
-    FederationTokenRefused {
-        reason: String,
-    },
+    FederationTokenRefused { reason: String },
     /// The agent token is not valid for this join.
     #[error("the agent token is refused: {reason}; create a new one with `carrack token agent`")]
-    AgentTokenRefused {
-        reason: String,
-    },
+    AgentTokenRefused { reason: String },
     /// The datacenter's feature level is too low for the command. Only a peer that knows the newer command can receive
     /// this rejection.
     #[error(
         "this operation needs feature level {needs}, but the datacenter uses level {level}: {}`carrack upgrade finish`, then try again",
-        upgrades(older)
+        upgrade_advice(older)
     )]
     LevelTooLow {
         /// The level that the command requires.
@@ -305,7 +280,7 @@ pub enum Rejection {
     },
     /// Other datacenters or agents are too old to interpret the change correctly. Only a peer that knows the newer
     /// command can receive this rejection.
-    #[error("this operation needs feature level {needs} in every datacenter and agent: install a newer carrack {}", places(datacenters, agents, *more))]
+    #[error("this operation needs feature level {needs} in every datacenter and agent: install a newer carrack {}", describe_outdated_readers(datacenters, agents, *more))]
     ReadersTooOld {
         /// The level that every datacenter and agent must support.
         needs: FeatureLevel,
@@ -319,7 +294,7 @@ pub enum Rejection {
 }
 
 /// Lists the datacenters and agent hosts that need a newer release, for an error message.
-fn places(datacenters: &[Name], agents: &[Name], more: u64) -> String {
+fn describe_outdated_readers(datacenters: &[Name], agents: &[Name], more: u64) -> String {
     let list = |names: &[Name]| names.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
     let mut places = Vec::new();
     if !datacenters.is_empty() {
@@ -333,7 +308,7 @@ fn places(datacenters: &[Name], agents: &[Name], more: u64) -> String {
 }
 
 /// Returns the part of the upgrade advice that precedes `carrack upgrade finish`.
-fn upgrades(older: &[Name]) -> String {
+fn upgrade_advice(older: &[Name]) -> String {
     if older.is_empty() {
         return "run ".into();
     }

@@ -30,9 +30,9 @@ const MARKS: [(&str, &str); 7] = [
 
 /// User input that is redacted when displayed if it may be a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Given<'a>(&'a str);
+pub struct Redacted<'a>(&'a str);
 
-impl<'a> Given<'a> {
+impl<'a> Redacted<'a> {
     pub const fn new(text: &'a str) -> Self {
         Self(text)
     }
@@ -44,13 +44,13 @@ impl<'a> Given<'a> {
         let is_secret = || {
             self.0.chars().count() > REPEATED_CHARACTERS_MAX
                 || Uuid::try_parse(self.0.trim()).is_ok()
-                || self.0.split(|character: char| !is_of_a_key(character)).any(looks_random)
+                || self.0.split(|character: char| !is_key_char(character)).any(looks_random)
         };
         marked.or_else(|| is_secret().then_some(UNMARKED))
     }
 }
 
-impl fmt::Display for Given<'_> {
+impl fmt::Display for Redacted<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.secret_kind() {
             None => write!(f, "{}", self.0.escape_debug()),
@@ -61,7 +61,7 @@ impl fmt::Display for Given<'_> {
 
 /// Returns whether a character can appear in a base64 or hexadecimal key. The slash is excluded because it separates
 /// names in URIs, and keys have long enough runs without it.
-const fn is_of_a_key(character: char) -> bool {
+const fn is_key_char(character: char) -> bool {
     character.is_ascii_alphanumeric() || matches!(character, '+' | '=')
 }
 
@@ -97,7 +97,7 @@ mod tests {
             "72h",
             "a' or",
         ] {
-            assert_eq!(Given::new(text).to_string(), text.escape_debug().to_string());
+            assert_eq!(Redacted::new(text).to_string(), text.escape_debug().to_string());
         }
     }
 
@@ -113,10 +113,10 @@ mod tests {
             ("MHcCAQEEICNppWDIbO68afunemUz", "a text of 28"),
             ("x3Vb9kQ2", "a text of 8"),
         ] {
-            let shown = Given::new(text).to_string();
+            let shown = Redacted::new(text).to_string();
             assert_eq!(shown, format!("({kind} characters, not repeated here)"), "{text}");
         }
         let long = "long ".repeat(30);
-        assert!(!Given::new(&long).to_string().contains("long"));
+        assert!(!Redacted::new(&long).to_string().contains("long"));
     }
 }

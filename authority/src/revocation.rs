@@ -28,7 +28,7 @@ pub struct RevocationKey(pub Uuid);
 impl RevocationKey {
     /// Computes the key for a serial number: the first 128 bits of the SHA-256 of a domain separation tag and the
     /// serial number.
-    pub fn of(serial: &Serial) -> Self {
+    pub fn new(serial: &Serial) -> Self {
         let digest: [u8; 32] =
             Sha256::new().chain_update(b"carrack revocation v1\0").chain_update(serial.0).finalize().into();
         let mut half = [0; 16];
@@ -53,7 +53,7 @@ pub struct Revocation {
 
 impl Revocation {
     pub fn key(&self) -> RevocationKey {
-        RevocationKey::of(&self.serial)
+        RevocationKey::new(&self.serial)
     }
 }
 
@@ -82,7 +82,7 @@ impl RevokedIssuers {
     }
 
     /// Removes the revocations that match a predicate. Returns whether any were removed.
-    pub(crate) fn forget(&mut self, is_meant: impl Fn(&RevokedIssuer) -> bool) -> bool {
+    pub(crate) fn remove_where(&mut self, is_meant: impl Fn(&RevokedIssuer) -> bool) -> bool {
         let gone: Vec<KeyId> = self.0.values().filter(|it| is_meant(it)).map(|it| it.issuer).collect();
         for issuer in &gone {
             self.0.remove(issuer);
@@ -143,11 +143,11 @@ impl Revocations {
         ended
     }
 
-    pub fn of_serial(&self, serial: &Serial) -> Option<&Arc<Revocation>> {
+    pub fn find_by_serial(&self, serial: &Serial) -> Option<&Arc<Revocation>> {
         self.by_serial.get(serial)
     }
 
-    pub fn of_key(&self, key: RevocationKey) -> Option<&Arc<Revocation>> {
+    pub fn find_by_key(&self, key: RevocationKey) -> Option<&Arc<Revocation>> {
         self.by_key.get(&key)
     }
 

@@ -77,7 +77,8 @@ impl SealedKey {
 /// A certificate for a root that is cross-signed by the previous root. It lets verifiers that trust only the previous
 /// root accept chains under the new one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bridge {
+#[serde(rename = "Bridge")]
+pub struct CrossCert {
     pub certificate: Der,
     /// The previous root, which signed the certificate.
     pub signed_by: KeyId,
@@ -112,7 +113,7 @@ pub struct Root {
     /// The number of the root's most recent activation, or zero if it was never active.
     pub activation: u64,
     /// The certificate with which the previous root cross-signed this one.
-    pub bridge: Option<Bridge>,
+    pub bridge: Option<CrossCert>,
     /// The time at which the root entered its current phase.
     pub phase_since: Timestamp,
     /// The revision at which the root was published.

@@ -21,17 +21,17 @@ pub const ACK_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Maximum acknowledgement timeout. By then, most issuers of a partitioned datacenter have expired anyway.
 pub const ACK_TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
 /// A datacenter that has not reported for this long counts as unreachable, and is skipped in steps that wait only for
-/// reachable datacenters. A reachable datacenter reports every [`STANDING_TOLD_EVERY`].
-pub const UNHEARD_AFTER: Duration = Duration::from_secs(60);
+/// reachable datacenters. A reachable datacenter reports every [`STANDING_REPORT_INTERVAL`].
+pub const UNREACHABLE_AFTER: Duration = Duration::from_secs(60);
 /// The interval at which a datacenter reports its progress even if nothing has changed. The primary uses these reports
 /// as heartbeats.
-pub const STANDING_TOLD_EVERY: Duration = Duration::from_secs(20);
+pub const STANDING_REPORT_INTERVAL: Duration = Duration::from_secs(20);
 /// The tolerated clock skew between datacenters and verifiers. A root stays in the trust bundle for this long after its
 /// last leaf expires.
 pub const CLOCK_SKEW: Duration = Duration::from_secs(300);
 /// Maximum number of activations that a primary may have lost by being restored from a backup. The limit keeps a
 /// datacenter from exhausting the activation numbers by reporting a very high one.
-pub const FORGOTTEN_MAX: u64 = 1000;
+pub const FORGOTTEN_ACTIVATIONS_MAX: u64 = 1000;
 
 /// The minimum rotation period as a multiple of `LeafCertTTL`, so that each rotation can drain before the next one
 /// starts.
@@ -81,21 +81,20 @@ impl RotationCause {
 
 /// The source of a rotation's new root.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum WantedRoot {
+#[serde(rename = "WantedRoot")]
+pub enum RootSource {
     /// The CA provider generates the root.
-    Made {
-        provider: String,
-        key_kind: KeyKind,
-    },
+    #[serde(rename = "Made")]
+    Generated { provider: String, key_kind: KeyKind },
     /// The operator supplied the root. Its key is already sealed.
     Supplied(Box<NewRoot>),
 }
 
-impl WantedRoot {
+impl RootSource {
     /// Returns the new root's key type.
     pub fn key_kind(&self) -> KeyKind {
         match self {
-            Self::Made { key_kind, .. } => *key_kind,
+            Self::Generated { key_kind, .. } => *key_kind,
             Self::Supplied(made) => made.key_kind,
         }
     }
@@ -108,7 +107,7 @@ pub struct RotationRequest {
     /// The root that the proposer saw as active. The request is rejected if the active root has changed since.
     pub expected_active: KeyId,
     /// The new root.
-    pub wanted: WantedRoot,
+    pub wanted: RootSource,
     /// Whether the old root cross-signs the new root.
     pub is_bridged: bool,
     /// Whether the rotation pauses before activation until an operator resumes it.
@@ -241,12 +240,12 @@ pub struct Standing {
 
 impl Standing {
     /// Returns the datacenter's progress with `root`, or `None` if it does not have that root.
-    pub fn of_root(&self, root: &KeyId) -> Option<&RootStanding> {
+    pub fn for_root(&self, root: &KeyId) -> Option<&RootStanding> {
         self.roots.iter().find(|standing| standing.root == *root)
     }
 
     /// Returns whether two reports differ in a condition that others wait for, and not merely in their leaf counts.
-    pub fn differs_in_kind(&self, other: &Self) -> bool {
+    pub fn differs_significantly(&self, other: &Self) -> bool {
         let kind = |standing: &Self| {
             let roots = standing.roots.iter();
             let roots =
@@ -259,7 +258,8 @@ impl Standing {
 
 /// The latest progress report from another datacenter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeardStanding {
+#[serde(rename = "HeardStanding")]
+pub struct ReportedStanding {
     pub standing: Standing,
     /// The time at which the report was received.
     pub heard_at: Timestamp,
@@ -267,7 +267,8 @@ pub struct HeardStanding {
 
 /// A root that the primary has activated, but that this secondary does not issue under yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct HeardActivation {
+#[serde(rename = "HeardActivation")]
+pub struct PendingActivation {
     /// The activation number.
     pub activation: u64,
     pub root: KeyId,

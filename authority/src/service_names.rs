@@ -29,12 +29,13 @@ pub const NAMED_SERVICES_MAX: usize = 10_000;
 
 /// A fixed-size key for a service's DNS names, used in change histories and replication cursors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct NamedKey(pub Uuid);
+#[serde(rename = "NamedKey")]
+pub struct ServiceNamesKey(pub Uuid);
 
-impl NamedKey {
+impl ServiceNamesKey {
     /// Computes the key for a service: the first 128 bits of the SHA-256 of a domain separation tag and the service
     /// name.
-    pub fn of(service: &Name) -> Self {
+    pub fn new(service: &Name) -> Self {
         let digest: [u8; 32] =
             Sha256::new().chain_update(b"carrack names v1\0").chain_update(service.as_str()).finalize().into();
         let mut half = [0; 16];
@@ -58,12 +59,12 @@ pub struct ServiceNames {
 }
 
 impl ServiceNames {
-    pub fn key(&self) -> NamedKey {
-        NamedKey::of(&self.service)
+    pub fn key(&self) -> ServiceNamesKey {
+        ServiceNamesKey::new(&self.service)
     }
 
     /// Returns whether the record can be deleted, because it has no names and all its released names have expired.
-    pub(crate) fn is_over(&self, now: Timestamp) -> bool {
+    pub(crate) fn is_obsolete(&self, now: Timestamp) -> bool {
         self.names.is_empty() && self.released.values().all(|until| *until <= now)
     }
 }
@@ -71,9 +72,9 @@ impl ServiceNames {
 /// The DNS names of all services. Cloning is cheap: the maps are persistent.
 #[derive(Clone, Debug, Default)]
 pub struct NamedServices {
-    by_key: OrdMap<NamedKey, Arc<ServiceNames>>,
-    owners: OrdMap<DnsName, NamedKey>,
-    by_change: OrdSet<(Revision, NamedKey)>,
+    by_key: OrdMap<ServiceNamesKey, Arc<ServiceNames>>,
+    owners: OrdMap<DnsName, ServiceNamesKey>,
+    by_change: OrdSet<(Revision, ServiceNamesKey)>,
 }
 
 impl NamedServices {
@@ -87,7 +88,7 @@ impl NamedServices {
         self.by_key.insert(key, record);
     }
 
-    pub(crate) fn delete(&mut self, key: NamedKey) -> Option<Arc<ServiceNames>> {
+    pub(crate) fn delete(&mut self, key: ServiceNamesKey) -> Option<Arc<ServiceNames>> {
         let gone = self.by_key.remove(&key)?;
         for name in &gone.names {
             // During a full sync, another service may already own the name.
@@ -99,11 +100,11 @@ impl NamedServices {
         Some(gone)
     }
 
-    pub fn of(&self, service: &Name) -> Option<&Arc<ServiceNames>> {
-        self.of_key(NamedKey::of(service))
+    pub fn for_service(&self, service: &Name) -> Option<&Arc<ServiceNames>> {
+        self.find_by_key(ServiceNamesKey::new(service))
     }
 
-    pub fn of_key(&self, key: NamedKey) -> Option<&Arc<ServiceNames>> {
+    pub fn find_by_key(&self, key: ServiceNamesKey) -> Option<&Arc<ServiceNames>> {
         self.by_key.get(&key)
     }
 
@@ -131,7 +132,7 @@ impl NamedServices {
     }
 
     /// Returns the records whose keys sort after `key`, in order.
-    pub fn after(&self, key: Option<NamedKey>) -> impl Iterator<Item = &Arc<ServiceNames>> {
+    pub fn after(&self, key: Option<ServiceNamesKey>) -> impl Iterator<Item = &Arc<ServiceNames>> {
         let start = key.map_or(Bound::Unbounded, Bound::Excluded);
         self.by_key.range((start, Bound::Unbounded)).map(|(_, record)| record)
     }

@@ -12,7 +12,7 @@ use std::{
 use serde::{Deserialize, Deserializer, Serialize, de};
 pub use uri::SpiffeUri;
 
-use crate::redacted::Given;
+use crate::redacted::Redacted;
 
 /// Maximum length of a trust domain (SPIFFE-ID section 2.1).
 pub const TRUST_DOMAIN_BYTES_MAX: usize = 255;
@@ -162,7 +162,7 @@ impl Name {
         &self.0
     }
 
-    pub(crate) fn in_small_letters(&self) -> Self {
+    pub(crate) fn to_lowercase(&self) -> Self {
         let has_capitals = self.0.bytes().any(|byte| byte.is_ascii_uppercase());
         if has_capitals { Self(self.0.to_ascii_lowercase().into()) } else { self.clone() }
     }
@@ -176,9 +176,9 @@ impl fmt::Display for Name {
 
 /// A serde visitor that validates a name while deserializing it, so that stored or forwarded values cannot bypass
 /// validation.
-struct Checked<T>(fn(&str) -> Result<T, SpiffeError>);
+struct ValidatingVisitor<T>(fn(&str) -> Result<T, SpiffeError>);
 
-impl<T> de::Visitor<'_> for Checked<T> {
+impl<T> de::Visitor<'_> for ValidatingVisitor<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -192,19 +192,19 @@ impl<T> de::Visitor<'_> for Checked<T> {
 
 impl<'de> Deserialize<'de> for TrustDomain {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(Checked(str::parse))
+        deserializer.deserialize_str(ValidatingVisitor(str::parse))
     }
 }
 
 impl<'de> Deserialize<'de> for Name {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(Checked(|text| Self::parse("name", text)))
+        deserializer.deserialize_str(ValidatingVisitor(|text| Self::parse("name", text)))
     }
 }
 
 /// Deserializes a service name with an optional namespace. Use it only for fields that hold a service name.
 pub(crate) fn service_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Name, D::Error> {
-    deserializer.deserialize_str(Checked(|text| Name::parse_service("name", text)))
+    deserializer.deserialize_str(ValidatingVisitor(|text| Name::parse_service("name", text)))
 }
 
 /// The path of a SPIFFE ID, in Consul's formats.
@@ -225,9 +225,7 @@ pub enum SpiffePath {
         node: Name,
     },
     /// `/agent/server/dc/<datacenter>`: the identity of a datacenter's servers in the mesh.
-    Server {
-        datacenter: Name,
-    },
+    Server { datacenter: Name },
     /// `/ns/<namespace>/sa/<account>`: a Kubernetes service account, as used by Istio proxies. It does not belong to a
     /// datacenter.
     Account {
@@ -304,7 +302,7 @@ impl FromStr for SpiffeId {
             let what = "SPIFFE ID".into();
             return Err(SpiffeError::TooLong { what, bytes: text.len(), bytes_max: SPIFFE_ID_BYTES_MAX });
         }
-        let shown = || Given::new(text).to_string();
+        let shown = || Redacted::new(text).to_string();
         let rest = text.strip_prefix("spiffe://").ok_or_else(|| SpiffeError::BadScheme(shown()))?;
         let (trust_domain, path) = rest.split_once('/').ok_or_else(|| SpiffeError::UnknownPath(shown()))?;
         let trust_domain = trust_domain.parse()?;
@@ -366,7 +364,7 @@ fn check(
     match text.chars().find(|character| !is_allowed(*character)) {
         Some(character) => Err(SpiffeError::BadCharacter {
             what,
-            text: Given::new(text).to_string(),
+            text: Redacted::new(text).to_string(),
             character,
             allowed: allowed.into(),
         }),

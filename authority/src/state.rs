@@ -46,20 +46,20 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 pub use self::{
-    one_time_tokens::{Joiner, UnusedToken},
-    records::{BadRecords, StateHead, StateRecord},
+    one_time_tokens::{JoinerKind, UnusedToken},
+    records::{InvalidSnapshot, StateHead, StateRecord},
     refused_roots::RefusedRoots,
-    retired::Depends,
+    retired::RootDependency,
 };
 use crate::{
     acl::{AccessorId, Acl, Token},
     agent::{Acknowledgement, Agent, AgentToken},
     ca_config::{StoredCaConfig, WrittenCaConfig},
-    clock::LogClock,
+    clock::ClusterClock,
     command::{Command, Entry},
     compromise::CompromisedServer,
-    external_ca::{OutsideProvider, RequestedRoot},
-    federation::{Datacenter, FederationToken, History, KnownServers, Progress, RemoteIssuer, Table},
+    external_ca::{ExternalProvider, RequestedRoot},
+    federation::{ChangeHistory, Datacenter, FederationToken, KnownServers, RemoteIssuer, ReplicationProgress, Table},
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision},
     intention::{Intentions, Party},
     issuance::IssuanceLog,
@@ -71,7 +71,7 @@ use crate::{
     partners::PartnerPolling,
     revocation::{Revocations, RevokedIssuers},
     root::{Ca, RootSet},
-    rotation::{Fence, HeardActivation, HeardStanding, LastRotation, Rotation, TaintedRoot},
+    rotation::{Fence, LastRotation, PendingActivation, ReportedStanding, Rotation, TaintedRoot},
     service_names::NamedServices,
     spiffe::{Name, TrustDomain},
     time::Timestamp,
@@ -106,14 +106,14 @@ pub struct Cluster {
 /// The change histories of the tables that other datacenters replicate incrementally.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Histories {
-    pub(crate) policies: History,
-    pub(crate) tokens: History,
-    pub(crate) intentions: History,
-    pub(crate) revocations: History,
+    pub(crate) policies: ChangeHistory,
+    pub(crate) tokens: ChangeHistory,
+    pub(crate) intentions: ChangeHistory,
+    pub(crate) revocations: ChangeHistory,
 }
 
 impl Histories {
-    fn of_mut(&mut self, table: Table) -> Option<&mut History> {
+    fn for_table_mut(&mut self, table: Table) -> Option<&mut ChangeHistory> {
         match table {
             Table::Policies => Some(&mut self.policies),
             Table::Tokens => Some(&mut self.tokens),
@@ -123,7 +123,7 @@ impl Histories {
         }
     }
 
-    fn all(&self) -> [(Table, &History); 4] {
+    fn all(&self) -> [(Table, &ChangeHistory); 4] {
         [
             (Table::Policies, &self.policies),
             (Table::Tokens, &self.tokens),
@@ -138,7 +138,7 @@ impl Histories {
 pub struct State {
     index: u64,
     now: Timestamp,
-    pub(crate) clock: Arc<LogClock>,
+    pub(crate) clock: Arc<ClusterClock>,
     cluster: Option<Arc<Cluster>>,
     next_node: u64,
     members: OrdMap<NodeId, Arc<Member>>,
@@ -179,7 +179,7 @@ pub struct State {
     servers_of: OrdMap<Name, KnownServers>,
     federation_tokens: OrdMap<Digest, FederationToken>,
     remote_issuers: OrdMap<KeyId, Arc<RemoteIssuer>>,
-    followed: OrdMap<Table, Progress>,
+    followed: OrdMap<Table, ReplicationProgress>,
     agents: OrdMap<Name, Arc<Agent>>,
     /// Agent names, indexed by public key digest.
     agent_keys: OrdMap<Digest, Name>,
@@ -188,7 +188,7 @@ pub struct State {
     pub(crate) readers: OrdMap<Reader, FeatureLevel>,
     acknowledgements: OrdMap<NodeId, Acknowledgement>,
     /// The external CA providers that hold root keys. Set only in the primary.
-    outside_providers: Arc<BTreeMap<String, Arc<OutsideProvider>>>,
+    outside_providers: Arc<BTreeMap<String, Arc<ExternalProvider>>>,
     /// The root whose CSR is waiting to be signed by a company CA. Set only in the primary.
     requested_root: Option<Arc<RequestedRoot>>,
     rotation: Option<Arc<Rotation>>,
@@ -205,9 +205,9 @@ pub struct State {
     tainted: OrdMap<KeyId, TaintedRoot>,
     banned_root_keys: OrdSet<KeyId>,
     /// The latest rotation progress report from each other datacenter. Set only in the primary.
-    standings: OrdMap<Name, Arc<HeardStanding>>,
+    standings: OrdMap<Name, Arc<ReportedStanding>>,
     /// In a secondary, the root that the primary has activated but that this datacenter does not issue under yet.
-    heard_activation: Option<HeardActivation>,
+    heard_activation: Option<PendingActivation>,
     /// In a secondary, whether the primary has halted issuance in every datacenter.
     is_primary_halted: bool,
     pub(crate) histories: Histories,
@@ -224,14 +224,14 @@ impl State {
     /// level (see [`crate::levels`]).
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Applied {
         self.index = index;
-        let now = self.clock.time_of(entry.stamp).max(self.now);
+        let now = self.clock.to_cluster_time(entry.stamp).max(self.now);
         let has_jumped = self.cluster.is_some() && now.since(self.now) > CLOCK_JUMP;
         if has_jumped && self.supports(CLOCKS) {
-            Arc::make_mut(&mut self.clock).move_on(self.now, now);
+            Arc::make_mut(&mut self.clock).record_jump(self.now, now);
         }
         self.now = now;
-        let ended_by = self.clock.surely(now);
-        let mut change = Change { index, now, ended_by, touched: BTreeSet::new(), unmade: BTreeSet::new() };
+        let ended_by = self.clock.expiry_cutoff(now);
+        let mut change = ApplyContext { index, now, ended_by, touched: BTreeSet::new(), unmade: BTreeSet::new() };
         if has_jumped {
             change.touch(WatchKey::Cluster);
         }
@@ -241,8 +241,8 @@ impl State {
             decided.unwrap_or_else(Outcome::Rejected)
         });
         let outcomes = outcomes.collect();
-        self.show_hidden_tokens(&mut change);
-        self.count_bundle(&change);
+        self.restore_shadowed_tokens(&mut change);
+        self.update_bundle_sequence(&change);
         for key in &change.touched {
             // The revision of a destination was already set or removed when its intentions changed.
             let has_own = matches!(key, WatchKey::Token(_) | WatchKey::Agent(_) | WatchKey::IntentionsOf(_));
@@ -253,7 +253,7 @@ impl State {
         Applied { outcomes, touched: change.touched }
     }
 
-    fn decide(&mut self, change: &mut Change, proposer: NodeId, command: &Command) -> Result<Outcome, Rejection> {
+    fn decide(&mut self, change: &mut ApplyContext, proposer: NodeId, command: &Command) -> Result<Outcome, Rejection> {
         match command {
             Command::Bootstrap(bootstrap) => return self.bootstrap(change, bootstrap, None),
             Command::BootstrapSecondary { bootstrap, primary } => {
@@ -299,8 +299,8 @@ impl State {
             Command::PutServiceNames { expected, service, names, takes_over } => {
                 self.put_service_names(change, *expected, service, names, *takes_over)
             }
-            Command::PutOutsideProvider { expected, provider } => {
-                self.put_outside_provider(change, *expected, provider)
+            Command::PutExternalProvider { expected, provider } => {
+                self.put_external_provider(change, *expected, provider)
             }
             Command::PutRequestedRoot { expected, requested } => self.put_requested_root(change, *expected, requested),
             Command::DeleteRequestedRoot { key } => Ok(self.delete_requested_root(change, key)),
@@ -314,7 +314,7 @@ impl State {
             Command::AnnounceDatacenter(facts) => self.announce_datacenter(change, facts),
             Command::RemoveDatacenter { name } => self.remove_datacenter(change, name),
             Command::RecordRemoteIssuer(issuer) => self.record_remote_issuer(change, issuer),
-            Command::FollowPrimary(followed) => self.follow_primary(change, followed),
+            Command::ReplicateFromPrimary(followed) => self.replicate_from_primary(change, followed),
             Command::AnnounceServersOf { datacenter, cluster, servers } => {
                 self.announce_servers_of(change, datacenter, cluster, servers)
             }
@@ -337,7 +337,9 @@ impl State {
             Command::PublishRotationRoot { rotation, expected, root } => {
                 self.publish_rotation_root(change, *rotation, *expected, root)
             }
-            Command::BridgeRoot { root, expected, bridge } => self.bridge_root(change, root, *expected, bridge),
+            Command::CrossSignRoot { root, expected, bridge } => {
+                self.record_cross_cert(change, root, *expected, bridge)
+            }
             Command::ControlRotation { rotation, control } => self.control_rotation(change, *rotation, *control),
             Command::RollBack { rotation } => self.roll_back(change, *rotation),
             Command::FinishRotation { rotation, expected } => self.finish_rotation(change, *rotation, *expected),
@@ -345,7 +347,7 @@ impl State {
             Command::TaintRoot { root, reason } => self.taint_root(change, root, reason),
             Command::RevokeRoot { root, reason, is_forced } => self.revoke_root(change, root, reason, *is_forced),
             Command::SetRotationPeriod { period } => self.set_rotation_period(change, *period),
-            Command::FollowActivation { activation } => self.follow_activation(change, *activation),
+            Command::FollowActivation { activation } => self.apply_pending_activation(change, *activation),
             Command::AnnounceStanding { datacenter, cluster, standing } => {
                 self.announce_standing(change, datacenter, cluster, standing)
             }
@@ -374,20 +376,20 @@ impl State {
             Command::DescribeCaConfig { expected, keys } => self.describe_ca_config(*expected, keys),
             Command::PublishJwtKey(key) => self.publish_jwt_key(change, proposer, key),
             Command::ConfirmJwtKey { key, datacenter } => {
-                self.only_in_primary("a JWT-SVID signing key")?;
+                self.require_primary("a JWT-SVID signing key")?;
                 Ok(self.confirm_jwt_key(change, key, datacenter))
             }
             Command::DeleteJwtKey { key } => self.delete_jwt_key(change, key),
             Command::PutFederatedBundle { expected, bundle } => self.put_federated_bundle(change, *expected, bundle),
             Command::DeleteFederatedBundle { trust_domain } => self.delete_federated_bundle(change, trust_domain),
-            Command::NoteFlows(seen) => self.note_flows(change, seen),
+            Command::NoteFlows(seen) => self.record_flows(change, seen),
             Command::AnnounceRefreshHint { host, refresh_hint } => {
                 self.announce_refresh_hint(change, proposer, host, *refresh_hint)
             }
         }
     }
 
-    fn expire(&mut self, change: &mut Change) {
+    fn expire(&mut self, change: &mut ApplyContext) {
         let now = change.ended_by;
         if self.issuances.expire(now) {
             change.touch(WatchKey::Issuances);
@@ -506,7 +508,7 @@ impl State {
                 token.map_or_else(|| self.modified(&WatchKey::Tokens), |token| token.modified)
             }
             WatchKey::Agent(public_key) => {
-                let agent = self.agent_of_key(public_key);
+                let agent = self.agent_by_key(public_key);
                 agent.map_or_else(|| self.modified(&WatchKey::Agents), |agent| agent.modified)
             }
             WatchKey::IntentionsOf(_) => {
@@ -519,7 +521,7 @@ impl State {
 }
 
 /// The context of the log entry being applied, which tracks what the entry has changed so far.
-struct Change {
+struct ApplyContext {
     index: u64,
     now: Timestamp,
     /// The expiry cutoff. Records that have expired by this time are deleted.
@@ -529,9 +531,9 @@ struct Change {
     unmade: BTreeSet<Uuid>,
 }
 
-impl Change {
+impl ApplyContext {
     /// Tracks the deletion of a record that was last written at revision `modified`.
-    fn unmake(&mut self, key: Uuid, modified: Revision) {
+    fn note_deletion(&mut self, key: Uuid, modified: Revision) {
         if modified == self.revision() {
             self.unmade.insert(key);
         }
@@ -539,15 +541,15 @@ impl Change {
 
     /// Rejects recreating a record in the same entry that wrote and deleted it. Otherwise, one revision would identify
     /// two different contents, and a compare-and-set could overwrite the wrong one.
-    fn check_made_once(&self, what: &str, key: Uuid) -> Result<(), Rejection> {
+    fn check_not_recreated(&self, what: &str, key: Uuid) -> Result<(), Rejection> {
         if self.unmade.contains(&key) {
-            return Err(self.written_here(what.to_owned()));
+            return Err(self.same_entry_conflict(what.to_owned()));
         }
         Ok(())
     }
 
     /// Returns the conflict for a record that this entry has already written. No proposer can have seen that write yet.
-    const fn written_here(&self, what: String) -> Rejection {
+    const fn same_entry_conflict(&self, what: String) -> Rejection {
         Rejection::Conflict { what, expected: Revision(0), found: self.revision() }
     }
 

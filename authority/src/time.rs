@@ -71,7 +71,7 @@ fn millis(duration: Duration) -> u64 {
 }
 
 /// Formats a duration as in Consul's settings: `72h`, `1h30m`, `5m`. Fractions of a second are dropped.
-pub fn span(span: Duration) -> String {
+pub fn format_go_duration(span: Duration) -> String {
     let seconds = span.as_secs();
     let parts = [(seconds / 3600, "h"), (seconds / 60 % 60, "m"), (seconds % 60, "s")];
     let written: String =
@@ -80,13 +80,13 @@ pub fn span(span: Duration) -> String {
 }
 
 /// Formats a duration for messages, truncated to its two largest units: `150ms`, `1m30s`, `2h`, `800d 2h`.
-pub fn readable(duration: Duration) -> String {
+pub fn format_short_duration(duration: Duration) -> String {
     const HOUR: u64 = 3600;
     const DAY: u64 = 24 * HOUR;
     match duration.as_secs() {
         0 if !duration.is_zero() => format!("{}ms", duration.as_millis()),
-        0..HOUR => span(duration),
-        seconds @ HOUR..DAY => span(Duration::from_secs(seconds - seconds % 60)),
+        0..HOUR => format_go_duration(duration),
+        seconds @ HOUR..DAY => format_go_duration(Duration::from_secs(seconds - seconds % 60)),
         seconds if seconds % DAY < HOUR => format!("{}d", seconds / DAY),
         seconds => format!("{}d {}h", seconds / DAY, seconds % DAY / HOUR),
     }
@@ -98,16 +98,16 @@ mod tests {
 
     #[test]
     fn a_readable_duration_has_at_most_two_units() {
-        assert_eq!(readable(Duration::from_millis(150)), "150ms");
+        assert_eq!(format_short_duration(Duration::from_millis(150)), "150ms");
         for (text, seconds) in [("0s", 0), ("1m30s", 90), ("2h1m", 7261), ("1d", 86_461), ("800d 2h", 69_127_201)] {
-            assert_eq!(readable(Duration::from_secs(seconds)), text);
+            assert_eq!(format_short_duration(Duration::from_secs(seconds)), text);
         }
     }
 
     #[test]
     fn a_span_is_written_as_it_is_typed() {
         for (text, seconds) in [("5m", 300), ("72h", 259_200), ("1h30m", 5400), ("1m1s", 61), ("0s", 0)] {
-            assert_eq!(span(Duration::from_secs(seconds)), text);
+            assert_eq!(format_go_duration(Duration::from_secs(seconds)), text);
         }
     }
 

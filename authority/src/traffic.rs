@@ -14,15 +14,16 @@ use crate::{
 /// Maximum number of source-destination pairs. Beyond it, the least recently seen pair is evicted.
 pub const FLOWS_MAX: usize = 10_000;
 /// How long an idle pair is retained. This exceeds the interval between two runs of a monthly job.
-pub const FLOW_KEPT_FOR: Duration = Duration::from_secs(40 * 86_400);
+pub const FLOW_RETENTION: Duration = Duration::from_secs(40 * 86_400);
 /// Maximum number of source-destination pairs in one report.
-pub const FLOWS_AT_ONCE_MAX: usize = 512;
+pub const FLOWS_PER_REPORT_MAX: usize = 512;
 /// Maximum length of the description of the rule or policy behind a decision. Longer ones are truncated.
 pub const DECIDER_BYTES_MAX: usize = 256;
 
 /// The traffic observed from one client to one service since the last report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seen {
+#[serde(rename = "Seen")]
+pub struct TrafficObservation {
     /// The client's identity.
     pub source: SpiffeId,
     /// The service that the client tried to reach.
@@ -38,7 +39,7 @@ pub struct Seen {
     pub decider: String,
 }
 
-impl Seen {
+impl TrafficObservation {
     /// Returns the destination's namespace, and also the source's if the source is a service in the trust domain
     /// `ours`.
     pub fn namespaces<'a>(&'a self, ours: &TrustDomain) -> impl Iterator<Item = &'a str> + use<'a> {
@@ -54,7 +55,7 @@ impl Seen {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flow {
     /// The total counts and the latest decision.
-    pub seen: Seen,
+    pub seen: TrafficObservation,
     /// When the pair was first reported.
     pub first_at: Timestamp,
     /// When the pair was last reported.
@@ -70,7 +71,7 @@ pub struct Flows {
     by_time: OrdSet<(Timestamp, Pair)>,
 }
 
-fn pair(seen: &Seen) -> Pair {
+fn pair(seen: &TrafficObservation) -> Pair {
     (seen.destination.clone(), seen.source.to_string())
 }
 
@@ -81,7 +82,7 @@ impl Flows {
     }
 
     /// Returns the flow from `source` to `destination`.
-    pub fn of(&self, destination: &Name, source: &SpiffeId) -> Option<&Arc<Flow>> {
+    pub fn find(&self, destination: &Name, source: &SpiffeId) -> Option<&Arc<Flow>> {
         self.by_pair.get(&(destination.clone(), source.to_string()))
     }
 
@@ -102,23 +103,25 @@ impl Flows {
     }
 
     /// Adds an observation to its pair's totals, and evicts the oldest pairs if the table is over its limit.
-    pub(crate) fn add(&mut self, seen: &Seen, now: Timestamp) {
+    pub(crate) fn add(&mut self, seen: &TrafficObservation, now: Timestamp) {
         let mut flow = match self.by_pair.get(&pair(seen)) {
             Some(former) => Flow { last_at: now.max(former.last_at), ..Flow::clone(former) },
-            None => Flow { seen: Seen { allowed: 0, denied: 0, ..seen.clone() }, first_at: now, last_at: now },
+            None => {
+                Flow { seen: TrafficObservation { allowed: 0, denied: 0, ..seen.clone() }, first_at: now, last_at: now }
+            }
         };
         let (allowed, denied) = (flow.seen.allowed, flow.seen.denied);
         flow.seen = seen.clone();
         flow.seen.allowed = allowed.saturating_add(seen.allowed);
         flow.seen.denied = denied.saturating_add(seen.denied);
         self.put(flow);
-        while self.by_pair.len() > FLOWS_MAX && self.forget_oldest(None) {}
+        while self.by_pair.len() > FLOWS_MAX && self.evict_oldest(None) {}
     }
 
     /// Removes the flows that were last seen before `before`. Returns whether there were any.
     pub(crate) fn expire(&mut self, before: Timestamp) -> bool {
         let mut is_any = false;
-        while self.forget_oldest(Some(before)) {
+        while self.evict_oldest(Some(before)) {
             is_any = true;
         }
         is_any
@@ -135,7 +138,7 @@ impl Flows {
         !found.is_empty()
     }
 
-    fn forget_oldest(&mut self, before: Option<Timestamp>) -> bool {
+    fn evict_oldest(&mut self, before: Option<Timestamp>) -> bool {
         let oldest = self.by_time.get_min().filter(|(at, _)| before.is_none_or(|before| *at < before)).cloned();
         let Some((at, pair)) = oldest else { return false };
         self.by_pair.remove(&pair);

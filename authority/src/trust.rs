@@ -16,12 +16,12 @@ use crate::{
 
 /// How long a JWT key is used for signing. Its successor is published halfway through this period, so that verifiers
 /// that cache keys have it in time.
-pub const KEY_SIGNS_FOR: Duration = Duration::from_secs(7 * 86_400);
+pub const JWT_KEY_SIGNING_PERIOD: Duration = Duration::from_secs(7 * 86_400);
 /// Maximum TTL of a JWT-SVID.
 pub const JWT_SVID_TTL_MAX: Duration = Duration::from_secs(3600);
 /// How long a JWT key stays published after it stops signing. This covers the TTL of its last JWT-SVIDs plus clock
 /// skew.
-pub const KEY_PUBLISHED_AFTER: Duration = Duration::from_secs(2 * 3600);
+pub const JWT_KEY_GRACE_PERIOD: Duration = Duration::from_secs(2 * 3600);
 /// Maximum number of JWT keys per server: the current key, the next one, and two that the server has lost.
 pub const KEYS_PER_SERVER_MAX: usize = 4;
 /// Maximum size of a stored public key. An RSA-4096 key takes less than 600 bytes.
@@ -79,13 +79,13 @@ impl JwtKey {
     }
 
     /// Returns whether the key may sign: every datacenter publishes it, and its signing period is not over.
-    pub fn signs(&self, now: Timestamp) -> bool {
+    pub fn can_sign(&self, now: Timestamp) -> bool {
         self.unconfirmed.is_empty() && now < self.signs_until
     }
 }
 
 /// Returns whether this key type can sign JWT-SVIDs. The SPIFFE specification does not allow Ed25519.
-pub fn signs_jwts(kind: KeyKind) -> bool {
+pub fn can_sign_jwts(kind: KeyKind) -> bool {
     kind != KeyKind::Ed25519
 }
 
@@ -141,14 +141,14 @@ pub struct BundleVersion {
 }
 
 /// A record that is replicated to secondaries under a fixed-size key.
-pub(crate) trait Followed: Clone + PartialEq {
+pub(crate) trait ReplicatedRecord: Clone + PartialEq {
     /// Returns the record key.
     fn key(&self) -> Uuid;
     /// Returns the creation and modification revisions, which are local to each datacenter.
     fn revisions(&mut self) -> (&mut Revision, &mut Revision);
 }
 
-impl Followed for JwtKey {
+impl ReplicatedRecord for JwtKey {
     fn key(&self) -> Uuid {
         Self::key_of(&self.public_key.id)
     }
@@ -158,7 +158,7 @@ impl Followed for JwtKey {
     }
 }
 
-impl Followed for FederatedBundle {
+impl ReplicatedRecord for FederatedBundle {
     fn key(&self) -> Uuid {
         Self::key_of(&self.trust_domain)
     }

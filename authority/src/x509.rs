@@ -34,6 +34,6 @@ pub use csr::{CsrError, CsrLimits, VerifiedCsr, VerifiedIssuerCsr, VerifiedServe
 pub use der::DerError;
 pub use facts::{CertificateError, CertificateFacts};
 pub use name::{ca_common_name, common_name, name_text};
-pub use request::{RequestedName, build_bridge_csr, build_csr};
+pub use request::{RequestedName, build_cross_cert_csr, build_csr};
 pub use server::ServerId;
 pub use signing::SigningError;

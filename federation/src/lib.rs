@@ -10,4 +10,7 @@ pub mod secondary;
 #[cfg(test)]
 mod testing;
 
-pub use ports::{Announcement, Digests, Following, FromPrimary, Heard, IssuerSigner, Log, LogError, WanError};
+pub use ports::{
+    Announcement, IssuerSigner, Log, LogError, PrimaryPort, ReplicationMessage, ReplicationStream, TableDigests,
+    WanError,
+};

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{
     Command, Outcome, State, WatchKey,
-    federation::{Change, Cursor, Datacenter, DatacenterFacts, KnownServers, Table},
+    federation::{Change, Cursor, Datacenter, DatacenterInfo, KnownServers, Table},
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision},
     key::{Der, PublicKey},
     root::Root,
@@ -23,10 +23,10 @@ pub trait Log: Send + Sync {
     fn state(&self) -> State;
 
     /// Returns the current cluster time.
-    fn log_time(&self) -> Timestamp;
+    fn cluster_time(&self) -> Timestamp;
 
     /// Performs a linearizable read: returns the committed state, confirmed by a majority after this call started.
-    fn confirmed(&self, within: Duration) -> BoxFuture<'_, Result<State, LogError>>;
+    fn confirmed_state(&self, within: Duration) -> BoxFuture<'_, Result<State, LogError>>;
 
     /// Waits until one of the tables changes after its given revision, or until the deadline.
     fn changed(&self, after: Vec<(WatchKey, Revision)>, deadline: Instant) -> BoxFuture<'_, ()>;
@@ -36,7 +36,7 @@ pub trait Log: Send + Sync {
 
     /// Returns the servers in this datacenter that have not responded for a while and are no longer waited for. Only
     /// meaningful on the leader.
-    fn absent(&self) -> BTreeSet<NodeId>;
+    fn absent_servers(&self) -> BTreeSet<NodeId>;
 
     /// Computes a digest of the records in a replicated table that a datacenter at feature level `reads` receives. A
     /// fully synced secondary gets the same digest as the primary. Returns `None` if the table has no digest.
@@ -62,7 +62,7 @@ pub struct LogError(pub String);
 
 /// One message from the primary on a table's replication stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Heard {
+pub struct ReplicationMessage {
     pub change: Change,
     /// The replication cursor after this change.
     pub to: Cursor,
@@ -71,12 +71,12 @@ pub struct Heard {
     /// The primary's log revision when it sent the message.
     pub primary_revision: Revision,
     /// The expected results of [`Log::digest`] in the secondary. Set only periodically, on messages without changes.
-    pub digests: Digests,
+    pub digests: TableDigests,
 }
 
 /// The primary's digests of a table, which a secondary compares with its own replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Digests {
+pub struct TableDigests {
     /// The digest of the records that never expire.
     pub lasting: Option<Digest>,
     /// A cutoff time and the digest of the records that expire after it. Each datacenter drops earlier records
@@ -86,7 +86,7 @@ pub struct Digests {
 
 /// A secondary's request for the primary to sign an issuer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IssuerAsked {
+pub struct IssuerSigningRequest {
     /// The server that generated the key.
     pub node: NodeId,
     /// The name of that server.
@@ -101,7 +101,7 @@ pub struct IssuerAsked {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Announcement {
     /// The datacenter's identity, WAN addresses and server CA roots.
-    pub facts: DatacenterFacts,
+    pub facts: DatacenterInfo,
     /// The datacenter's server list.
     pub servers: KnownServers,
     /// The datacenter's feature level. It cannot read records from a higher level.
@@ -116,37 +116,45 @@ pub struct Announcement {
 }
 
 /// An open replication stream for one table.
-pub struct Following {
+pub struct ReplicationStream {
     /// The address of the server in the primary that sends the stream.
     pub server: String,
     /// The messages from that server.
-    pub heard: BoxStream<'static, Result<Heard, WanError>>,
+    pub heard: BoxStream<'static, Result<ReplicationMessage, WanError>>,
 }
 
 /// A secondary's client for the primary datacenter.
-pub trait FromPrimary: Send + Sync {
+pub trait PrimaryPort: Send + Sync {
     /// Opens a replication stream for a table, starting at the cursor `from`. Records above the feature level `reads`
     /// are omitted.
-    fn follow<'a>(
+    fn watch_table<'a>(
         &'a self,
         primary: &'a Datacenter,
         table: Table,
         from: Cursor,
         reads: FeatureLevel,
-    ) -> BoxFuture<'a, Result<Following, WanError>>;
+    ) -> BoxFuture<'a, Result<ReplicationStream, WanError>>;
 
     /// Reports that a server in the primary has stopped sending on a stream. If the client is still using that server,
     /// the next request goes to another one.
-    fn distrust(&self, primary: &Datacenter, server: &str);
+    fn avoid_server(&self, primary: &Datacenter, server: &str);
 
     /// Requests a signed issuer certificate.
-    fn sign_issuer<'a>(&'a self, primary: &'a Datacenter, asked: IssuerAsked) -> BoxFuture<'a, Result<Der, WanError>>;
+    fn sign_issuer<'a>(
+        &'a self,
+        primary: &'a Datacenter,
+        asked: IssuerSigningRequest,
+    ) -> BoxFuture<'a, Result<Der, WanError>>;
 
     /// Reports this datacenter's addresses, server CA roots and server list.
     fn announce<'a>(&'a self, primary: &'a Datacenter, told: Announcement) -> BoxFuture<'a, Result<(), WanError>>;
 
     /// Reports this datacenter's root rotation status.
-    fn stand<'a>(&'a self, primary: &'a Datacenter, standing: Standing) -> BoxFuture<'a, Result<(), WanError>>;
+    fn report_rotation_status<'a>(
+        &'a self,
+        primary: &'a Datacenter,
+        standing: Standing,
+    ) -> BoxFuture<'a, Result<(), WanError>>;
 
     /// Requests that this server's JWT-SVID signing key be published in every datacenter.
     fn publish_jwt_key<'a>(&'a self, primary: &'a Datacenter, key: PublicKey) -> BoxFuture<'a, Result<(), WanError>>;
@@ -171,22 +179,13 @@ pub enum WanError {
     },
     /// The datacenter rejected the request.
     #[error("datacenter `{datacenter}` rejected the request: {reason}")]
-    Refused {
-        datacenter: Name,
-        reason: String,
-    },
+    Refused { datacenter: Name, reason: String },
     /// The datacenter is overloaded and did not process the request.
     #[error("datacenter `{datacenter}` is busy: {reason}")]
-    Busy {
-        datacenter: Name,
-        reason: String,
-    },
+    Busy { datacenter: Name, reason: String },
     /// The datacenter's response is malformed.
     #[error("datacenter `{datacenter}` sent a response that cannot be read: {reason}")]
-    Unreadable {
-        datacenter: Name,
-        reason: String,
-    },
+    Unreadable { datacenter: Name, reason: String },
 }
 
 /// The signer in the primary that has access to the root keys.

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, Outcome, Rejection, State,
-    federation::{Change, Cursor, Next, RemoteIssuer, Table, next, table_keys},
+    federation::{Change, Cursor, RemoteIssuer, Table, TableUpdate, next_update, table_keys},
     id::{FeatureLevel, Revision},
     key::Der,
     root::{Ca, RootPhase},
@@ -15,27 +15,27 @@ use carrack_authority::{
 use futures::Stream;
 use tokio::time::{Instant, sleep};
 
-use crate::ports::{Digests, Heard, IssuerAsked, IssuerSigner, IssuerToSign, Log, LogError};
+use crate::ports::{IssuerSigner, IssuerSigningRequest, IssuerToSign, Log, LogError, ReplicationMessage, TableDigests};
 
 /// Interval between heartbeats on an idle replication stream. A heartbeat also confirms that the data sent so far is
 /// still the committed state.
-pub const ALIVE_EVERY: Duration = Duration::from_secs(5);
+pub const STREAM_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval between updates of the datacenter list. The list is sent in full, and each datacenter may change it
 /// every second.
-const DATACENTERS_REST: Duration = Duration::from_secs(2);
+const DATACENTERS_UPDATE_INTERVAL: Duration = Duration::from_secs(2);
 /// Timeout for a linearizable read. A server that exceeds it is assumed to be partitioned, and the secondaries switch
 /// to another server.
-const CONFIRMED_WITHIN: Duration = Duration::from_secs(5);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a server that is behind a secondary's cursor waits to catch up. After that, it concludes that the secondary
 /// replicated a different history.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between the digests that a secondary uses to verify its replica.
-const COMPARED_EVERY: Duration = Duration::from_secs(60);
+const DIGEST_INTERVAL: Duration = Duration::from_secs(60);
 /// Records that expire within this margin are excluded from digests, because a secondary's clock may be ahead by this
 /// much.
-const COMPARED_UNTIL_END: Duration = Duration::from_secs(300);
+const DIGEST_EXPIRY_MARGIN: Duration = Duration::from_secs(300);
 /// Timeout for committing the record of a signed issuer.
-const RECORDED_WITHIN: Duration = Duration::from_secs(10);
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An error in handling a request from another datacenter.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -60,49 +60,49 @@ fn refused(reason: impl Into<String>) -> PrimaryError {
 
 /// Streams a table's changes from the secondary's cursor, omitting records above the feature level `reads`. The stream
 /// ends when this server can no longer confirm the committed state.
-pub fn follow(
+pub fn stream_table(
     log: Arc<dyn Log>,
     table: Table,
     from: Cursor,
     reads: FeatureLevel,
-) -> impl Stream<Item = Result<Heard, PrimaryError>> + Send + 'static {
+) -> impl Stream<Item = Result<ReplicationMessage, PrimaryError>> + Send + 'static {
     async_stream::try_stream! {
         let mut cursor = from;
-        let mut state = confirmed(&*log).await?;
-        let deadline = Instant::now() + CAUGHT_UP_WITHIN;
+        let mut state = confirmed_primary_state(&*log).await?;
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         let heard = cursor.revision.max(cursor.reading.unwrap_or_default());
         if !log.applied(heard.0, deadline).await {
             // A majority has confirmed this state, so the revisions that the secondary received are lost. This happens
             // when all servers are restored from backups.
             let index = state.index();
             tracing::warn!(%table, %heard, index, "a secondary's replication cursor is ahead of the primary's log; restarting it with a full resync of the table");
-            state = confirmed(&*log).await?;
+            state = confirmed_primary_state(&*log).await?;
             cursor = Cursor::default();
             let primary_revision = Revision(state.index());
-            let digests = Digests::default();
-            yield Heard { change: Change::Nothing, to: cursor, is_all: false, primary_revision, digests };
+            let digests = TableDigests::default();
+            yield ReplicationMessage { change: Change::Nothing, to: cursor, is_all: false, primary_revision, digests };
         }
         // Send the first message immediately, so that the secondary knows that the stream is open.
         let mut due = Instant::now();
         let (began, mut compared_at) = (Instant::now(), None::<Instant>);
         loop {
             let primary_revision = Revision(state.index());
-            if let Some(Next { change, to, is_all }) = next(&state, table, &cursor) {
+            if let Some(TableUpdate { change, to, is_all }) = next_update(&state, table, &cursor) {
                 cursor = to;
-                due = Instant::now() + ALIVE_EVERY;
+                due = Instant::now() + STREAM_HEARTBEAT_INTERVAL;
                 let change = change.readable_at(reads);
-                yield Heard { change, to, is_all, primary_revision, digests: Digests::default() };
+                yield ReplicationMessage { change, to, is_all, primary_revision, digests: TableDigests::default() };
                 // A constantly changing table never sends the heartbeats that carry digests, so send them here. They
                 // follow the change so that they do not delay it.
-                if compared_at.unwrap_or(began).elapsed() >= COMPARED_EVERY && next(&state, table, &cursor).is_none() {
+                if compared_at.unwrap_or(began).elapsed() >= DIGEST_INTERVAL && next_update(&state, table, &cursor).is_none() {
                     compared_at = Some(Instant::now());
-                    let digests = digests_of(&*log, &state, table, reads).await;
-                    if digests != Digests::default() {
-                        yield Heard { change: Change::Nothing, to, is_all: true, primary_revision, digests };
+                    let digests = compute_digests(&*log, &state, table, reads).await;
+                    if digests != TableDigests::default() {
+                        yield ReplicationMessage { change: Change::Nothing, to, is_all: true, primary_revision, digests };
                     }
                 }
                 if table == Table::Datacenters {
-                    sleep(DATACENTERS_REST).await;
+                    sleep(DATACENTERS_UPDATE_INTERVAL).await;
                 }
                 state = log.state();
                 continue;
@@ -114,38 +114,40 @@ pub fn follow(
                 state = log.state();
                 continue;
             }
-            state = confirmed(&*log).await?;
-            if next(&state, table, &cursor).is_none() {
-                due = Instant::now() + ALIVE_EVERY;
+            state = confirmed_primary_state(&*log).await?;
+            if next_update(&state, table, &cursor).is_none() {
+                due = Instant::now() + STREAM_HEARTBEAT_INTERVAL;
                 let primary_revision = Revision(state.index());
-                let mut digests = Digests::default();
-                if compared_at.is_none_or(|at| at.elapsed() >= COMPARED_EVERY) {
-                    digests = digests_of(&*log, &state, table, reads).await;
+                let mut digests = TableDigests::default();
+                if compared_at.is_none_or(|at| at.elapsed() >= DIGEST_INTERVAL) {
+                    digests = compute_digests(&*log, &state, table, reads).await;
                     compared_at = Some(Instant::now());
                 }
-                yield Heard { change: Change::Nothing, to: cursor, is_all: true, primary_revision, digests };
+                yield ReplicationMessage { change: Change::Nothing, to: cursor, is_all: true, primary_revision, digests };
             }
         }
     }
 }
 
-async fn digests_of(log: &dyn Log, state: &State, table: Table, reads: FeatureLevel) -> Digests {
-    let after = log.log_time().max(state.now()).plus(COMPARED_UNTIL_END);
+async fn compute_digests(log: &dyn Log, state: &State, table: Table, reads: FeatureLevel) -> TableDigests {
+    let after = log.cluster_time().max(state.now()).plus(DIGEST_EXPIRY_MARGIN);
     let lasting = log.digest(state.clone(), table, reads, None).await;
     let ending = log.digest(state.clone(), table, reads, Some(after)).await;
-    Digests { lasting, ending: ending.map(|digest| (after, digest)) }
+    TableDigests { lasting, ending: ending.map(|digest| (after, digest)) }
 }
 
-async fn confirmed(log: &dyn Log) -> Result<State, PrimaryError> {
-    let state = log.confirmed(CONFIRMED_WITHIN).await?;
-    only_primary(&state)?;
+async fn confirmed_primary_state(log: &dyn Log) -> Result<State, PrimaryError> {
+    let state = log.confirmed_state(CONFIRM_TIMEOUT).await?;
+    require_primary(&state)?;
     Ok(state)
 }
 
-fn only_primary(state: &State) -> Result<(), PrimaryError> {
+fn require_primary(state: &State) -> Result<(), PrimaryError> {
     match state.primary() {
         Some(primary) => Err(refused(format!("this datacenter is a secondary; the primary is `{primary}`"))),
-        None if state.cluster().is_none() => Err(PrimaryError::Unavailable("this datacenter is not bootstrapped".into())),
+        None if state.cluster().is_none() => {
+            Err(PrimaryError::Unavailable("this datacenter is not bootstrapped".into()))
+        }
         None => Ok(()),
     }
 }
@@ -156,23 +158,26 @@ pub async fn sign_issuer(
     log: &dyn Log,
     signer: &dyn IssuerSigner,
     datacenter: &Name,
-    asked: IssuerAsked,
+    asked: IssuerSigningRequest,
 ) -> Result<Der, PrimaryError> {
-    let state = confirmed(log).await?;
+    let state = confirmed_primary_state(log).await?;
     if state.datacenter(datacenter).is_none() {
         return Err(refused(format!("the datacenter `{datacenter}` is not a member of this federation")));
     }
     let csr = VerifiedIssuerCsr::verify(asked.csr.as_bytes(), &CsrLimits::default());
     let csr = csr.map_err(|error| refused(error.to_string()))?;
-    let cluster = state.cluster().ok_or_else(|| PrimaryError::Unavailable("this datacenter is not bootstrapped".into()))?;
+    let cluster =
+        state.cluster().ok_or_else(|| PrimaryError::Unavailable("this datacenter is not bootstrapped".into()))?;
     if *csr.trust_domain() != cluster.trust_domain {
         let (asked, own) = (csr.trust_domain(), &cluster.trust_domain);
-        return Err(refused(format!("the CSR is for trust domain `{asked}`, but the primary's trust domain is `{own}`")));
+        return Err(refused(format!(
+            "the CSR is for trust domain `{asked}`, but the primary's trust domain is `{own}`"
+        )));
     }
-    if let Some(answer) = recorded(&state, datacenter, &asked, &csr) {
+    if let Some(answer) = existing_issuer_response(&state, datacenter, &asked, &csr) {
         return answer;
     }
-    if !state.has_told_of(datacenter, asked.node) {
+    if !state.has_reported_server(datacenter, asked.node) {
         let (name, node) = (&asked.node_name, asked.node);
         return Err(match state.servers_of(datacenter) {
             Some(servers) if servers.is_removed(node) => {
@@ -189,7 +194,7 @@ pub async fn sign_issuer(
     if root.phase == RootPhase::Retired {
         return Err(refused(format!("root {} is retired and can no longer sign issuers", asked.root)));
     }
-    let (now, ttl) = state.clock().life_of_ca(log.log_time(), state.ca_config().config.intermediate_ttl);
+    let (now, ttl) = state.clock().ca_validity(log.cluster_time(), state.ca_config().config.intermediate_ttl);
     let key = csr.public_key().id;
     let to_sign =
         IssuerToSign { csr: csr.clone(), datacenter: datacenter.clone(), server: asked.node_name.clone(), now, ttl };
@@ -204,7 +209,7 @@ pub async fn sign_issuer(
         not_after: signed.facts.not_after,
         created: Revision(0),
     };
-    match log.propose(Command::RecordRemoteIssuer(Box::new(issuer)), RECORDED_WITHIN).await?.accepted() {
+    match log.propose(Command::RecordRemoteIssuer(Box::new(issuer)), RECORD_TIMEOUT).await?.into_result() {
         Ok(Outcome::Done) => Ok(signed.der),
         Ok(other) => Err(PrimaryError::Unavailable(format!(
             "unexpected result of recording an issuer: {}",
@@ -212,8 +217,9 @@ pub async fn sign_issuer(
         ))),
         // Another server has concurrently signed an issuer for the same key.
         Err(Rejection::AlreadyExists { what }) => {
-            let state = confirmed(log).await?;
-            recorded(&state, datacenter, &asked, &csr).unwrap_or_else(|| Err(refused(format!("{what} already exists"))))
+            let state = confirmed_primary_state(log).await?;
+            existing_issuer_response(&state, datacenter, &asked, &csr)
+                .unwrap_or_else(|| Err(refused(format!("{what} already exists"))))
         }
         Err(rejection @ (Rejection::Halted | Rejection::LimitReached { .. })) => {
             Err(PrimaryError::Unavailable(rejection.to_string()))
@@ -223,17 +229,20 @@ pub async fn sign_issuer(
 }
 
 /// Returns the response for a CSR whose key is already certified, or `None` if the key is new.
-fn recorded(
+fn existing_issuer_response(
     state: &State,
     datacenter: &Name,
-    asked: &IssuerAsked,
+    asked: &IssuerSigningRequest,
     csr: &VerifiedIssuerCsr,
 ) -> Option<Result<Der, PrimaryError>> {
     let found = state.remote_issuer(&csr.public_key().id)?;
     let is_same = found.datacenter == *datacenter && found.node == asked.node && found.root == asked.root;
     Some(match is_same {
         true => Ok(found.certificate.clone()),
-        false => Err(refused(format!("the key {} is already used by an issuer of another server or under another root", found.id))),
+        false => Err(refused(format!(
+            "the key {} is already used by an issuer of another server or under another root",
+            found.id
+        ))),
     })
 }
 

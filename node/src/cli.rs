@@ -39,12 +39,12 @@ use std::{
 };
 
 #[cfg(test)]
-pub(crate) use ca::config::is_key_of_configuration;
+pub(crate) use ca::config::is_ca_config_key;
 use carrack_authority::id::FeatureLevel;
 use carrack_base::terminal_text::{multi_line, with_continuation_marks};
 use clap::{Parser, Subcommand};
 use client::{Client, connection::ConnectionArgs};
-use error::{CliError, redaction::without_secrets};
+use error::{CliError, redaction::redact_secrets};
 use namespace::class::NamespaceClass;
 use output::{Format, Output};
 
@@ -175,7 +175,7 @@ pub fn run(
 ) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let given: Vec<String> = arguments.iter().skip(1).map(|it| it.to_string_lossy().into_owned()).collect();
-    let redact = |text: &str| without_secrets(text, &given, environment);
+    let redact = |text: &str| redact_secrets(text, &given, environment);
     let cli = match Cli::try_parse_from(arguments) {
         Ok(cli) => cli,
         Err(error) => {
@@ -214,7 +214,7 @@ fn sanitize_usage_error(error: &clap::Error, text: &str) -> String {
 }
 
 fn execute(cli: &Cli, environment: &BTreeMap<String, String>, output: &mut Output<'_>) -> Result<(), CliError> {
-    let class = NamespaceClass::of(&cli.command);
+    let class = NamespaceClass::for_command(&cli.command);
     class.check(&cli.connection, environment, output)?;
     let connect = || {
         let mut environment = environment.clone();
@@ -239,15 +239,16 @@ fn execute(cli: &Cli, environment: &BTreeMap<String, String>, output: &mut Outpu
         command => {
             let client = connect()?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let runtime = runtime.map_err(|source| CliError::Setup { what: "the async runtime", source: source.into() })?;
-            runtime.block_on(ask(command, &client, output))?;
+            let runtime =
+                runtime.map_err(|source| CliError::Setup { what: "the async runtime", source: source.into() })?;
+            runtime.block_on(run_remote_command(command, &client, output))?;
             output.flush()
         }
     }
 }
 
 /// Runs a command that sends requests to a server.
-async fn ask(command: &Command, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+async fn run_remote_command(command: &Command, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     match command {
         Command::Status { quiet: false } => status::run(client, output).await,
         Command::Status { quiet: true } => status::problems(client, output).await,

@@ -11,7 +11,7 @@ use tonic::{
 use tonic_prost::ProstCodec;
 
 /// Messages that are ready at the same time are batched up to this size, which is tonic's default.
-const TOGETHER_BYTES_MAX: usize = 32 * 1024;
+const BATCH_BYTES_MAX: usize = 32 * 1024;
 
 /// A protobuf codec whose buffers are no larger than its messages.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +22,7 @@ pub struct SparingCodec<T, U>(PhantomData<(T, U)>);
 pub struct SparingEncoder<T>(PhantomData<T>);
 
 fn settings() -> BufferSettings {
-    BufferSettings::new(0, TOGETHER_BYTES_MAX)
+    BufferSettings::new(0, BATCH_BYTES_MAX)
 }
 
 impl<T, U> Default for SparingCodec<T, U> {

@@ -7,7 +7,7 @@ mod digest;
 mod envelope;
 pub mod v1;
 
-pub(crate) use digest::Sum;
+pub(crate) use digest::UnorderedDigest;
 pub use digest::{state_digest, summary_digest};
 pub use envelope::{
     DecodeError, EncodeError, HEADER_BYTES, Kind, PAYLOAD_BYTES_MAX, Schema, decode, encode, encode_with,

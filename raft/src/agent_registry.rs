@@ -11,23 +11,23 @@ use crate::replica::Replica;
 pub trait AgentRegistry: Send + Sync {
     /// Receives the list of agents connected to another server. Returns those that are also connected to this server
     /// from a different process.
-    fn meet(&self, told: AgentsHere) -> AgentsHere;
+    fn find_cloned_agents(&self, told: AgentsHere) -> AgentsHere;
 }
 
 impl Replica {
     /// Sets the registry that handles other servers' requests about agents. Call it once, before this server accepts
     /// connections.
-    pub fn know_agents(&self, registry: Arc<dyn AgentRegistry>) {
+    pub fn set_agent_registry(&self, registry: Arc<dyn AgentRegistry>) {
         // A second call would be a bug. It is ignored, and the first registry stays in use.
         drop(self.core.agents.set(registry));
     }
 
     /// Sends the list of agents connected to this server to all other servers. Returns the responses of the reachable
     /// ones.
-    pub async fn tell_of_agents(&self, here: &AgentsHere) -> Vec<AgentsHere> {
+    pub async fn broadcast_agents(&self, here: &AgentsHere) -> Vec<AgentsHere> {
         let membership = self.subscribe().borrow().membership.clone();
         let others = membership.addresses.iter().filter(|(node, _)| **node != self.node());
-        let told = others.map(|(node, address)| self.core.links.meet_agents(node.0, address, here.clone()));
+        let told = others.map(|(node, address)| self.core.links.exchange_agents(node.0, address, here.clone()));
         join_all(told).await.into_iter().flatten().collect()
     }
 }

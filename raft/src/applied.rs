@@ -11,7 +11,7 @@ use tokio::{
 };
 
 use crate::{
-    changes::{Changes, Changing},
+    changes::{ChangeFeed, ChangeSubscription},
     watch::{TooManyWatchers, Watchers},
 };
 
@@ -30,24 +30,24 @@ pub struct AppliedState {
 impl AppliedState {
     /// Returns the current cluster time: the time of the last applied entry plus the monotonic time since it was
     /// published.
-    pub fn log_time(&self) -> Timestamp {
+    pub fn cluster_time(&self) -> Timestamp {
         self.state.now().plus(self.published_at.elapsed())
     }
 }
 
 /// Holds the latest applied state. The state machine publishes new versions, and readers load or wait for them.
-pub(crate) struct Published {
+pub(crate) struct StatePublisher {
     current: ArcSwap<AppliedState>,
     index: watch::Sender<u64>,
     watchers: Watchers,
-    changing: Changing,
+    changing: ChangeFeed,
 }
 
-impl Published {
+impl StatePublisher {
     pub(crate) fn new(index: u64, term: u64, state: State) -> Self {
         let first = AppliedState { index, term, state, published_at: Instant::now() };
         let current = ArcSwap::from_pointee(first);
-        let (index, watchers, changing) = (watch::Sender::new(index), Watchers::default(), Changing::new());
+        let (index, watchers, changing) = (watch::Sender::new(index), Watchers::default(), ChangeFeed::new());
         Self { current, index, watchers, changing }
     }
 
@@ -69,12 +69,12 @@ impl Published {
             Some(touched) => self.watchers.wake(touched),
             None => self.watchers.wake_all(),
         }
-        self.changing.tell(touched);
+        self.changing.notify(touched);
     }
 
     /// Subscribes to future state changes.
-    pub(crate) fn changes(&self) -> Changes {
-        self.changing.follow()
+    pub(crate) fn changes(&self) -> ChangeSubscription {
+        self.changing.subscribe()
     }
 
     /// Waits until log entry `index` is applied and returns the current state. Returns `None` if the deadline passes

@@ -6,13 +6,13 @@ use std::{collections::BTreeSet, sync::Arc};
 use carrack_authority::outcome::WatchKey;
 use tokio::sync::broadcast;
 
-/// Maximum number of events queued for a subscriber. A subscriber that lags further gets `Changed::Everything` and
+/// Maximum number of events queued for a subscriber. A subscriber that lags further gets `StateChange::Everything` and
 /// rescans the state, which is cheaper than processing that many events.
-const GROUPS_MAX: usize = 256;
+const QUEUED_CHANGES_MAX: usize = 256;
 
 /// An event in the state's change feed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Changed {
+pub enum StateChange {
     /// The data behind these watch keys has changed.
     Keys(Arc<BTreeSet<WatchKey>>),
     /// Any part of the state may have changed.
@@ -20,38 +20,38 @@ pub enum Changed {
 }
 
 /// The sending side of the state's change feed.
-pub(crate) struct Changing(broadcast::Sender<Changed>);
+pub(crate) struct ChangeFeed(broadcast::Sender<StateChange>);
 
 /// A subscription to the state's change feed. It yields the changes since it was created, in order.
-pub struct Changes(broadcast::Receiver<Changed>);
+pub struct ChangeSubscription(broadcast::Receiver<StateChange>);
 
-impl Changing {
+impl ChangeFeed {
     pub(crate) fn new() -> Self {
-        Self(broadcast::Sender::new(GROUPS_MAX))
+        Self(broadcast::Sender::new(QUEUED_CHANGES_MAX))
     }
 
     /// Notifies subscribers of the keys that a newly published state version modified. `None` means all keys.
-    pub(crate) fn tell(&self, touched: Option<&BTreeSet<WatchKey>>) {
+    pub(crate) fn notify(&self, touched: Option<&BTreeSet<WatchKey>>) {
         if self.0.receiver_count() == 0 || touched.is_some_and(BTreeSet::is_empty) {
             return;
         }
-        let changed = touched.map_or(Changed::Everything, |touched| Changed::Keys(Arc::new(touched.clone())));
+        let changed = touched.map_or(StateChange::Everything, |touched| StateChange::Keys(Arc::new(touched.clone())));
         // Sending fails only if the last subscriber was just dropped.
         drop(self.0.send(changed));
     }
 
-    pub(crate) fn follow(&self) -> Changes {
-        Changes(self.0.subscribe())
+    pub(crate) fn subscribe(&self) -> ChangeSubscription {
+        ChangeSubscription(self.0.subscribe())
     }
 }
 
-impl Changes {
+impl ChangeSubscription {
     /// Waits for the next change, which is already visible in the published state. Returns `None` once the replica has
     /// been dropped.
-    pub async fn next(&mut self) -> Option<Changed> {
+    pub async fn next(&mut self) -> Option<StateChange> {
         match self.0.recv().await {
             Ok(changed) => Some(changed),
-            Err(broadcast::error::RecvError::Lagged(_)) => Some(Changed::Everything),
+            Err(broadcast::error::RecvError::Lagged(_)) => Some(StateChange::Everything),
             Err(broadcast::error::RecvError::Closed) => None,
         }
     }
@@ -67,18 +67,18 @@ mod tests {
 
     #[tokio::test]
     async fn a_follower_is_told_each_group_in_order_and_a_slow_one_that_anything_may_have_changed() {
-        let changing = Changing::new();
-        changing.tell(Some(&keys(WatchKey::Members)));
-        let mut changes = changing.follow();
-        changing.tell(Some(&keys(WatchKey::Policies)));
-        changing.tell(Some(&BTreeSet::new()));
-        changing.tell(None);
-        assert_eq!(changes.next().await, Some(Changed::Keys(Arc::new(keys(WatchKey::Policies)))));
-        assert_eq!(changes.next().await, Some(Changed::Everything));
-        for _ in 0..=GROUPS_MAX {
-            changing.tell(Some(&keys(WatchKey::Members)));
+        let changing = ChangeFeed::new();
+        changing.notify(Some(&keys(WatchKey::Members)));
+        let mut changes = changing.subscribe();
+        changing.notify(Some(&keys(WatchKey::Policies)));
+        changing.notify(Some(&BTreeSet::new()));
+        changing.notify(None);
+        assert_eq!(changes.next().await, Some(StateChange::Keys(Arc::new(keys(WatchKey::Policies)))));
+        assert_eq!(changes.next().await, Some(StateChange::Everything));
+        for _ in 0..=QUEUED_CHANGES_MAX {
+            changing.notify(Some(&keys(WatchKey::Members)));
         }
-        assert_eq!(changes.next().await, Some(Changed::Everything));
+        assert_eq!(changes.next().await, Some(StateChange::Everything));
         drop(changing);
         while changes.next().await.is_some() {}
     }

@@ -15,7 +15,7 @@ use crate::ports::{Files, NewFile};
 const UNFINISHED: &str = ".unfinished";
 
 /// Counter that keeps the names of temporary files unique.
-static UNFINISHED_NUMBER: AtomicU64 = AtomicU64::new(0);
+static NEXT_TEMPORARY_NUMBER: AtomicU64 = AtomicU64::new(0);
 
 /// A directory whose files only their owner may read.
 #[derive(Clone, Debug)]
@@ -74,10 +74,11 @@ impl Files for Directory {
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn NewFile>> {
-        let number = UNFINISHED_NUMBER.fetch_add(1, Ordering::Relaxed);
+        let number = NEXT_TEMPORARY_NUMBER.fetch_add(1, Ordering::Relaxed);
         let unfinished = self.path.join(format!("{name}.{number}{UNFINISHED}"));
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
-        let new = Unfinished { directory: self.clone(), file, unfinished, name: name.to_owned(), is_committed: false };
+        let new =
+            TemporaryFile { directory: self.clone(), file, unfinished, name: name.to_owned(), is_committed: false };
         Ok(Box::new(new))
     }
 
@@ -97,7 +98,7 @@ impl Files for Directory {
     }
 }
 
-struct Unfinished {
+struct TemporaryFile {
     directory: Directory,
     file: File,
     unfinished: PathBuf,
@@ -105,7 +106,7 @@ struct Unfinished {
     is_committed: bool,
 }
 
-impl Write for Unfinished {
+impl Write for TemporaryFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write(bytes)
     }
@@ -115,7 +116,7 @@ impl Write for Unfinished {
     }
 }
 
-impl NewFile for Unfinished {
+impl NewFile for TemporaryFile {
     fn commit(mut self: Box<Self>) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.unfinished, self.directory.path.join(&self.name))?;
@@ -124,7 +125,7 @@ impl NewFile for Unfinished {
     }
 }
 
-impl Drop for Unfinished {
+impl Drop for TemporaryFile {
     fn drop(&mut self) {
         if !self.is_committed
             && let Err(error) = fs::remove_file(&self.unfinished)

@@ -12,28 +12,32 @@ use carrack_authority::id::NodeId;
 
 /// The disk space shortage that each server last reported. A report stays in effect while its server is down.
 #[derive(Default)]
-pub(crate) struct Room(Mutex<BTreeMap<NodeId, String>>);
+pub(crate) struct DiskShortages(Mutex<BTreeMap<NodeId, String>>);
 
-impl Room {
+impl DiskShortages {
     /// Records a server's description of its disk space shortage. An empty string means no shortage. Returns `true` if
     /// a shortage began or ended.
-    pub(crate) fn hear(&self, node: NodeId, lack: String) -> bool {
+    pub(crate) fn record(&self, node: NodeId, lack: String) -> bool {
         let mut lacking = self.lock();
         if lack.is_empty() { lacking.remove(&node).is_some() } else { lacking.insert(node, lack).is_none() }
     }
 
     /// Returns the disk space shortage that `node` reported, if any.
-    pub(crate) fn of(&self, node: NodeId) -> Option<String> {
+    pub(crate) fn for_node(&self, node: NodeId) -> Option<String> {
         self.lock().get(&node).cloned()
     }
 
     /// Returns every server that is short of disk space, with the description it reported.
-    pub(crate) fn lacking(&self) -> BTreeMap<NodeId, String> {
+    pub(crate) fn all(&self) -> BTreeMap<NodeId, String> {
         self.lock().clone()
     }
 
     /// Returns the reason why new records are rejected, or `None` if a majority of the voters has enough disk space.
-    pub(crate) fn refusal(&self, voters: &BTreeSet<NodeId>, name: impl Fn(NodeId) -> String) -> Option<String> {
+    pub(crate) fn rejection_reason(
+        &self,
+        voters: &BTreeSet<NodeId>,
+        name: impl Fn(NodeId) -> String,
+    ) -> Option<String> {
         let lacking = self.lock();
         let lacks: Vec<String> = lacking
             .iter()
@@ -50,7 +54,7 @@ impl Room {
     }
 
     /// Drops the reports of servers that are no longer members.
-    pub(crate) fn keep(&self, is_member: impl Fn(NodeId) -> bool) {
+    pub(crate) fn retain_members(&self, is_member: impl Fn(NodeId) -> bool) {
         self.lock().retain(|node, _| is_member(*node));
     }
 
@@ -65,11 +69,11 @@ mod tests {
     use super::*;
 
     fn refuses(voters: &[u64], lacking: &[u64]) -> bool {
-        let room = Room::default();
+        let room = DiskShortages::default();
         for node in lacking {
-            assert!(room.hear(NodeId(*node), "1 MiB is free".to_owned()));
+            assert!(room.record(NodeId(*node), "1 MiB is free".to_owned()));
         }
-        room.refusal(&voters.iter().copied().map(NodeId).collect(), |node| node.to_string()).is_some()
+        room.rejection_reason(&voters.iter().copied().map(NodeId).collect(), |node| node.to_string()).is_some()
     }
 
     #[test]
@@ -85,12 +89,12 @@ mod tests {
 
     #[test]
     fn who_has_space_again_is_heard() {
-        let room = Room::default();
-        assert!(room.hear(NodeId(1), "1 MiB is free".to_owned()));
-        assert!(!room.hear(NodeId(1), "2 MiB are free".to_owned()));
-        assert_eq!(room.of(NodeId(1)).as_deref(), Some("2 MiB are free"));
-        assert!(room.hear(NodeId(1), String::new()));
-        assert!(!room.hear(NodeId(1), String::new()));
-        assert!(room.lacking().is_empty());
+        let room = DiskShortages::default();
+        assert!(room.record(NodeId(1), "1 MiB is free".to_owned()));
+        assert!(!room.record(NodeId(1), "2 MiB are free".to_owned()));
+        assert_eq!(room.for_node(NodeId(1)).as_deref(), Some("2 MiB are free"));
+        assert!(room.record(NodeId(1), String::new()));
+        assert!(!room.record(NodeId(1), String::new()));
+        assert!(room.all().is_empty());
     }
 }

@@ -32,19 +32,19 @@ impl Slot {
 }
 
 /// A log index and the encoded entry at that index.
-pub type Indexed = (u64, Vec<u8>);
+pub type IndexedEntry = (u64, Vec<u8>);
 
 /// Storage for the Raft log on one disk. It has a single caller, which stops using it after a write error.
 pub trait Engine: Send + 'static {
     /// Appends entries, whose indexes must be consecutive and follow the last stored entry.
-    fn append(&mut self, entries: &[Indexed]) -> Result<(), EngineError>;
+    fn append(&mut self, entries: &[IndexedEntry]) -> Result<(), EngineError>;
     /// Deletes every entry after `last`, newest first. `None` deletes all entries.
     fn truncate_after(&mut self, last: Option<u64>) -> Result<(), EngineError>;
     /// Writes `record` to the `Purged` slot, then deletes every entry up to and including `last`.
     fn purge(&mut self, last: u64, record: &[u8]) -> Result<(), EngineError>;
     /// Verifies and returns every entry after `purged`, in order. Cleans up partially written or partially deleted
     /// entries that a crash left at either end of the log.
-    fn recover(&mut self, purged: Option<u64>) -> Result<Vec<Indexed>, EngineError>;
+    fn recover(&mut self, purged: Option<u64>) -> Result<Vec<IndexedEntry>, EngineError>;
     /// Writes a metadata record.
     fn put(&mut self, slot: Slot, record: &[u8]) -> Result<(), EngineError>;
     /// Reads a metadata record and verifies its checksum.
@@ -54,7 +54,7 @@ pub trait Engine: Send + 'static {
     /// Returns the store's size on disk in bytes.
     fn size_on_disk(&self) -> Result<u64, EngineError>;
     /// Returns a warning with advice if synced data could be lost on power failure, or `None` if the storage is safe.
-    fn weakness(&self) -> Option<String> {
+    fn durability_warning(&self) -> Option<String> {
         None
     }
 }
@@ -64,16 +64,10 @@ pub trait Engine: Send + 'static {
 pub enum EngineError {
     /// The database cannot be opened.
     #[error("cannot open the database in {path}: {reason}")]
-    Open {
-        path: String,
-        reason: String,
-    },
+    Open { path: String, reason: String },
     /// The database files are corrupt.
     #[error("the database in {path} is damaged: {reason}")]
-    Unreadable {
-        path: String,
-        reason: String,
-    },
+    Unreadable { path: String, reason: String },
     /// A database read or write failed.
     #[error("the database failed to {operation}")]
     Database {
@@ -100,7 +94,7 @@ pub enum EngineError {
     },
     /// The log has a gap.
     #[error("the Raft log has a gap: entry {missing} is missing, but entry {found} exists")]
-    Hole {
+    Gap {
         /// Index of the first missing entry.
         missing: u64,
         /// Index of the next entry that exists.

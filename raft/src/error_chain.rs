@@ -11,18 +11,18 @@ use tonic::Status;
 ///
 /// Only the sources can be downcast to get a readable message. Use [`describe`] if the error itself may come from tonic
 /// or rustls.
-pub fn chain_of(error: &dyn Error) -> String {
+pub fn format_chain(error: &dyn Error) -> String {
     with_causes(error.to_string(), error.source())
 }
 
-/// Like [`chain_of`], but also makes the outermost error readable if it comes from tonic or rustls.
+/// Like [`format_chain`], but also makes the outermost error readable if it comes from tonic or rustls.
 pub fn describe(error: &(dyn Error + 'static)) -> String {
-    with_causes(message_of(error), error.source())
+    with_causes(readable_message(error), error.source())
 }
 
 fn with_causes(mut text: String, source: Option<&(dyn Error + 'static)>) -> String {
     for cause in std::iter::successors(source, |&cause| cause.source()) {
-        let (raw, message) = (cause.to_string(), message_of(cause));
+        let (raw, message) = (cause.to_string(), readable_message(cause));
         if raw != message {
             // The outer error may have included the cause in its own text.
             text = text.replace(&raw, &message);
@@ -37,9 +37,9 @@ fn with_causes(mut text: String, source: Option<&(dyn Error + 'static)>) -> Stri
 
 /// Returns the message of one error without its sources. Errors from tonic and rustls get a readable message, because
 /// their `Display` contains `Debug` output.
-pub fn message_of(error: &(dyn Error + 'static)) -> String {
+pub fn readable_message(error: &(dyn Error + 'static)) -> String {
     if let Some(inner) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
-        return message_of(inner);
+        return readable_message(inner);
     }
     if let Some(status) = error.downcast_ref::<Status>() {
         // tonic copies the text of the source into the message.
@@ -93,7 +93,11 @@ fn certificate_message(error: &CertificateError) -> String {
             format!("it expired at {}, and this host's clock shows {}", at(not_after), at(time))
         }
         CertificateError::NotValidYetContext { time, not_before } => {
-            format!("it is not valid yet: it is valid from {}, and this host's clock shows {}", at(not_before), at(time))
+            format!(
+                "it is not valid yet: it is valid from {}, and this host's clock shows {}",
+                at(not_before),
+                at(time)
+            )
         }
         CertificateError::NotValidForNameContext { expected, .. } => {
             format!("it is not valid for the name {}", expected.to_str())
@@ -144,7 +148,7 @@ mod tests {
         #[error("no connection: {0}")]
         struct Quotes(#[source] rustls::Error);
         let error = Quotes(rustls::Error::AlertReceived(AlertDescription::CertificateRequired));
-        assert_eq!(chain_of(&error), "no connection: the peer requires a client certificate");
+        assert_eq!(format_chain(&error), "no connection: the peer requires a client certificate");
     }
 
     #[test]
@@ -152,6 +156,6 @@ mod tests {
         let disk = Says("no space left", None);
         let write = Says("the log cannot be written: no space left", Some(Box::new(disk)));
         let error = Says("the vote was not kept", Some(Box::new(write)));
-        assert_eq!(chain_of(&error), "the vote was not kept: the log cannot be written: no space left");
+        assert_eq!(format_chain(&error), "the vote was not kept: the log cannot be written: no space left");
     }
 }

@@ -32,7 +32,7 @@ impl HighWaterFile {
     pub(crate) fn read(files: &Arc<dyn Files>, node: NodeId) -> Result<Option<HighWater>, HighWaterError> {
         let Some(bytes) = files.read(NAME).map_err(HighWaterError::Read)? else { return Ok(None) };
         stored::decode(Kind::HighWater, &bytes).map(Some).map_err(|source| match source {
-            stored::DecodeError::UnknownSchema { .. } => HighWaterError::Newer(source),
+            stored::DecodeError::UnknownSchema { .. } => HighWaterError::NewerSchema(source),
             _ => HighWaterError::Damaged { node, source },
         })
     }
@@ -94,17 +94,17 @@ pub(crate) fn check(
     last_index: Option<u64>,
 ) -> Result<(), HighWaterError> {
     if file.store != store {
-        return Err(HighWaterError::OtherStore { node, expected: file.store, found: store });
+        return Err(HighWaterError::StoreMismatch { node, expected: file.store, found: store });
     }
     if last_index < file.last_index {
         let expected = file.last_index.unwrap_or(0);
-        return Err(HighWaterError::Behind { node, expected, found: last_index.unwrap_or(0) });
+        return Err(HighWaterError::LogTruncated { node, expected, found: last_index.unwrap_or(0) });
     }
     Ok(())
 }
 
 /// Returns the operator instructions for replacing a server that has lost acknowledged data.
-pub fn rejoin(node: NodeId) -> String {
+pub fn rejoin_instructions(node: NodeId) -> String {
     format!(
         "it must not start again as server {node}, let it rejoin under a new node id. \
          Keep its data directory until `carrack status` on another server shows a leader: before that, the others may need it. \
@@ -123,17 +123,14 @@ pub enum HighWaterError {
     #[error("the high-water file cannot be encoded")]
     Encode(#[source] stored::EncodeError),
     /// The high-water file is corrupt.
-    #[error("the high-water file is damaged, so this server cannot verify that its Raft log is complete: {}", rejoin(*node))]
-    Damaged {
-        node: NodeId,
-        source: stored::DecodeError,
-    },
+    #[error("the high-water file is damaged, so this server cannot verify that its Raft log is complete: {}", rejoin_instructions(*node))]
+    Damaged { node: NodeId, source: stored::DecodeError },
     /// The file was written by a newer build, which can still read it.
     #[error("the high-water file was written by a newer version of carrack")]
-    Newer(#[source] stored::DecodeError),
+    NewerSchema(#[source] stored::DecodeError),
     /// The log has lost entries that were durable.
-    #[error("the Raft log has lost entries: it ends at entry {found}, but this server had durably stored entry {expected}: {}", rejoin(*node))]
-    Behind {
+    #[error("the Raft log has lost entries: it ends at entry {found}, but this server had durably stored entry {expected}: {}", rejoin_instructions(*node))]
+    LogTruncated {
         node: NodeId,
         /// The last index that was known to be durable.
         expected: u64,
@@ -141,22 +138,22 @@ pub enum HighWaterError {
         found: u64,
     },
     /// The log's store ID differs from the one in the high-water file, or from the one recorded for this server.
-    #[error("this server's Raft log has store ID {found}, but should have store ID {expected}: {}", rejoin(*node))]
-    OtherStore {
+    #[error("this server's Raft log has store ID {found}, but should have store ID {expected}: {}", rejoin_instructions(*node))]
+    StoreMismatch {
         node: NodeId,
         expected: StoreId,
         /// The store ID in the log.
         found: StoreId,
     },
     /// The store was created earlier but no longer exists.
-    #[error("this server's Raft log (store {expected}) is missing: {}", rejoin(*node))]
+    #[error("this server's Raft log (store {expected}) is missing: {}", rejoin_instructions(*node))]
     LogLost {
         node: NodeId,
         /// The ID of the missing store.
         expected: StoreId,
     },
     /// The log exists, but the high-water file, which holds the Raft vote, is missing.
-    #[error("the high-water file of store {found} is missing, so this server has lost its last Raft vote: {}", rejoin(*node))]
+    #[error("the high-water file of store {found} is missing, so this server has lost its last Raft vote: {}", rejoin_instructions(*node))]
     FileLost {
         node: NodeId,
         /// The store ID in the log.
@@ -166,7 +163,7 @@ pub enum HighWaterError {
     #[error(
         "this data directory belongs to server {found}, not to server {node}: start the server with its own data directory or with an empty one"
     )]
-    OtherNode {
+    NodeMismatch {
         /// The server that is starting.
         node: NodeId,
         /// The server that owns the store.

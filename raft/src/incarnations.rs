@@ -14,42 +14,42 @@ use std::{
 };
 
 use carrack_authority::id::NodeId;
-use carrack_proto::stored::v1::{self, KnownStart, ServerStart};
+use carrack_proto::stored::v1::{self, Incarnation, KnownIncarnation};
 use tokio::sync::Notify;
 
-pub use self::file::StartsError;
-use self::file::{next, on_worker, read, write};
+pub use self::file::IncarnationsFileError;
+use self::file::{next_incarnation, on_worker, read, write};
 pub(crate) use self::{
-    announce::introduce,
-    metadata::{Shown, known_from_text, known_to_text},
+    announce::run_announcements,
+    metadata::{IncarnationClaim, known_from_text, known_to_text},
 };
 use crate::{
-    applied::Published,
-    disk_reserve::Room,
-    high_water::rejoin,
+    applied::StatePublisher,
+    disk_reserve::DiskShortages,
+    high_water::rejoin_instructions,
     log_store::LogStore,
     ports::{Entropy, Files, Workers},
-    state_digests::{Differing, Digests},
+    state_digests::{StateDigests, StateDivergence},
 };
 
 /// The reason why the incarnation check rejected an RPC between two servers.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unmet {
+pub(crate) enum IncarnationCheckError {
     /// This server is excluded from the cluster, for example because it runs from a stale copy of its data directory.
     #[error("{0}")]
-    CopyHere(String),
+    LocalExcluded(String),
     /// The peer runs from a stale copy of its data directory. `known` is the incarnation recorded for it.
     #[error("{text}")]
-    CopyThere { text: String, known: KnownStart },
+    PeerStale { text: String, known: KnownIncarnation },
     /// The peer's incarnation could not be persisted.
     #[error("this server cannot persist the incarnations of its peers")]
-    NotNoted(#[from] StartsError),
+    PersistFailed(#[from] IncarnationsFileError),
 }
 
 /// The mutable in-memory state of the incarnation tracker.
-struct Seen {
+struct TrackerState {
     /// The content of the incarnations file. The `has` indexes may be ahead of the version on disk.
-    content: v1::Starts,
+    content: v1::StoredIncarnations,
     /// The peers that this server rejects, with the reason.
     refused: BTreeMap<NodeId, String>,
     /// The peers that have reported their own exclusion or whose state differs from the majority's, with the reason.
@@ -59,24 +59,24 @@ struct Seen {
 }
 
 /// Tracks the incarnations of this server and its peers, and decides which servers are excluded from the cluster.
-pub(crate) struct Starts {
+pub(crate) struct IncarnationTracker {
     me: NodeId,
-    start: ServerStart,
+    start: Incarnation,
     began_at: u64,
     log: LogStore,
-    published: Arc<Published>,
-    digests: Arc<Digests>,
-    pub(crate) room: Room,
+    published: Arc<StatePublisher>,
+    digests: Arc<StateDigests>,
+    pub(crate) room: DiskShortages,
     files: Arc<dyn Files>,
     workers: Arc<dyn Workers>,
-    seen: Mutex<Seen>,
+    seen: Mutex<TrackerState>,
     /// The content last written to the incarnations file. The lock serializes writes.
-    written: tokio::sync::Mutex<v1::Starts>,
+    written: tokio::sync::Mutex<v1::StoredIncarnations>,
     /// Wakes the announcement task when there is something new to send, such as a peer's new incarnation.
     is_new: Notify,
 }
 
-impl Starts {
+impl IncarnationTracker {
     /// Loads the incarnations file. Begins a new incarnation if another server has recorded the previous one.
     ///
     /// Set `forgets_others` if every server was restored from a backup. It clears the peers' incarnations and this
@@ -85,14 +85,14 @@ impl Starts {
         (me, forgets_others): (NodeId, bool),
         (files, workers): (Arc<dyn Files>, Arc<dyn Workers>),
         entropy: &dyn Entropy,
-        (log, published, digests): (LogStore, Arc<Published>, Arc<Digests>),
-    ) -> Result<Arc<Self>, StartsError> {
+        (log, published, digests): (LogStore, Arc<StatePublisher>, Arc<StateDigests>),
+    ) -> Result<Arc<Self>, IncarnationsFileError> {
         let mut id = [0; 8];
         entropy.fill(&mut id);
         let id = u64::from_le_bytes(id);
         let opened = files.clone();
         let content = on_worker(&*workers, move || {
-            let mut content = next(read(&*opened, me)?, id);
+            let mut content = next_incarnation(read(&*opened, me)?, id);
             if forgets_others {
                 (content.refusal, content.others) = (None, BTreeMap::new());
             }
@@ -109,9 +109,13 @@ impl Starts {
             );
         }
         // After a snapshot install, the log may still end before the snapshot's index.
-        let (start, began_at) = (content.own, log.durable().max(published.current().index));
-        let seen =
-            Seen { content: content.clone(), refused: BTreeMap::new(), withdrawn: BTreeMap::new(), differing: None };
+        let (start, began_at) = (content.own, log.durable_index().max(published.current().index));
+        let seen = TrackerState {
+            content: content.clone(),
+            refused: BTreeMap::new(),
+            withdrawn: BTreeMap::new(),
+            differing: None,
+        };
         let (seen, written) = (Mutex::new(seen), tokio::sync::Mutex::new(content));
         Ok(Arc::new(Self {
             me,
@@ -120,7 +124,7 @@ impl Starts {
             log,
             published,
             digests,
-            room: Room::default(),
+            room: DiskShortages::default(),
             files,
             workers,
             seen,
@@ -130,88 +134,88 @@ impl Starts {
     }
 
     /// Returns the incarnation and log position that this server presents to its peers.
-    pub(crate) fn own(&self) -> Shown {
-        let has = self.log.durable().min(self.published.current().index);
-        Shown { start: self.start, began_at: self.began_at, has }
+    pub(crate) fn local_claim(&self) -> IncarnationClaim {
+        let has = self.log.durable_index().min(self.published.current().index);
+        IncarnationClaim { start: self.start, began_at: self.began_at, has }
     }
 
     /// Returns the recorded incarnation of another server.
-    pub(crate) fn known(&self, node: u64) -> Option<KnownStart> {
-        self.seen().content.others.get(&node).copied()
+    pub(crate) fn known(&self, node: u64) -> Option<KnownIncarnation> {
+        self.lock_state().content.others.get(&node).copied()
     }
 
     /// Returns the recorded incarnations of all other servers.
-    fn all_known(&self) -> BTreeMap<u64, KnownStart> {
-        self.seen().content.others.clone()
+    fn all_known(&self) -> BTreeMap<u64, KnownIncarnation> {
+        self.lock_state().content.others.clone()
     }
 
     /// Returns the reason why this server is excluded from the cluster, or `None` if it is not.
-    pub(crate) fn refusal(&self) -> Option<String> {
-        self.seen().content.refusal.clone()
+    pub(crate) fn exclusion_reason(&self) -> Option<String> {
+        self.lock_state().content.refusal.clone()
     }
 
     /// Clears this server's exclusion during single-server recovery, when no server with newer data remains.
-    pub(crate) async fn forget_refusal(&self) -> Result<(), StartsError> {
+    pub(crate) async fn clear_exclusion(&self) -> Result<(), IncarnationsFileError> {
         // Clear the in-memory value first, because `change` preserves an exclusion that it finds there.
-        if self.seen().content.refusal.take().is_some() {
+        if self.lock_state().content.refusal.take().is_some() {
             tracing::warn!(
                 "recovering as the only server: this server is no longer excluded from the cluster, and its state is now authoritative for the datacenter"
             );
         }
-        self.change(|content| content.refusal = None).await
+        self.update_and_persist(|content| content.refusal = None).await
     }
 
     /// Returns an error if this server is excluded from the cluster.
-    pub(crate) fn check_own(&self) -> Result<(), Unmet> {
-        self.refusal().map_or(Ok(()), |refusal| Err(Unmet::CopyHere(refusal)))
+    pub(crate) fn check_not_excluded(&self) -> Result<(), IncarnationCheckError> {
+        self.exclusion_reason().map_or(Ok(()), |refusal| Err(IncarnationCheckError::LocalExcluded(refusal)))
     }
 
     /// Returns the excluded peers with the reason: those that this server rejects and those that reported their own
     /// exclusion.
-    pub(crate) fn refused(&self) -> BTreeMap<NodeId, String> {
-        let seen = self.seen();
+    pub(crate) fn excluded_peers(&self) -> BTreeMap<NodeId, String> {
+        let seen = self.lock_state();
         seen.withdrawn.iter().chain(&seen.refused).map(|(node, why)| (*node, why.clone())).collect()
     }
 
     /// Returns an error message if the servers' states have diverged and no majority shows which state is correct.
-    pub(crate) fn differing(&self) -> Option<String> {
-        self.seen().differing.clone()
+    pub(crate) fn unresolved_divergence(&self) -> Option<String> {
+        self.lock_state().differing.clone()
     }
 
     /// Wakes the announcement task, so that it sends an update to the other servers.
-    pub(crate) fn has_news(&self) {
+    pub(crate) fn request_announcement(&self) {
         self.is_new.notify_one();
     }
 
     /// Records, on the leader, that incarnation `start` of `node` has acknowledged the log up to `index`.
-    pub(crate) fn acknowledged(&self, node: u64, start: ServerStart, index: u64) {
+    pub(crate) fn record_acknowledgement(&self, node: u64, start: Incarnation, index: u64) {
         // Count only committed entries, because the next leader may truncate the rest.
         let has = index.min(self.published.current().index);
         // Update only the same incarnation. An earlier one had fewer entries, and a later one reports its own log
         // position.
-        if let Some(known) = self.seen().content.others.get_mut(&node).filter(|known| known.start == start) {
+        if let Some(known) = self.lock_state().content.others.get_mut(&node).filter(|known| known.start == start) {
             known.has = known.has.max(has);
         }
     }
 
     /// Checks a peer's incarnation (`shown`) and the peer's record of this server (`knows`). Call it before accepting a
     /// request or a response from the peer. A new incarnation is persisted before this returns.
-    pub(crate) async fn meet(
+    pub(crate) async fn check_peer(
         &self,
         peer: NodeId,
-        shown: Option<Shown>,
-        knows: Option<KnownStart>,
-    ) -> Result<(), Unmet> {
+        shown: Option<IncarnationClaim>,
+        knows: Option<KnownIncarnation>,
+    ) -> Result<(), IncarnationCheckError> {
         if let Some(known) = knows {
-            self.hear(peer, known).await?;
+            self.check_record_of_self(peer, known).await?;
         }
-        self.check_own()?;
+        self.check_not_excluded()?;
         // Releases at feature level 1 do not send an incarnation.
         let Some(shown) = shown else { return Ok(()) };
         if self.is_known(peer, &shown)? {
             return Ok(());
         }
-        self.change(|content| note(content, peer.0, &shown)).await?;
+        self.update_and_persist(|content| record_incarnation(content, peer.0, &shown)).await?;
         self.is_new.notify_one();
         // Check again: another process with the same node ID may have been recorded first.
         self.is_known(peer, &shown).map(drop)
@@ -219,46 +223,50 @@ impl Starts {
 
     /// Compares the incarnation that `from` has recorded for this server with the current one. Excludes this server if
     /// the record shows that it has lost acknowledged data.
-    pub(crate) async fn hear(&self, from: NodeId, known: KnownStart) -> Result<(), StartsError> {
+    pub(crate) async fn check_record_of_self(
+        &self,
+        from: NodeId,
+        known: KnownIncarnation,
+    ) -> Result<(), IncarnationsFileError> {
         if known.start == self.start {
-            return self.is_told().await;
+            return self.mark_announced().await;
         }
-        if !self.own().forgets(&known) {
+        if !self.local_claim().is_stale(&known) {
             return Ok(());
         }
-        self.refuse_itself(format!(
+        self.exclude_self(format!(
             "this server runs from an old copy of its data directory, or twice: server {from} knows it by start {} with entry {}, this is \
              {} with entry {}. It has forgotten what it acknowledged, and the others refuse it: {}. Where every server of the \
              datacenter was restored from a copy, docs/operations/recovery.md says how they begin again",
             known.start.number,
             known.has,
-            beside(self.start, known.start),
+            format_incarnation(self.start, known.start),
             self.began_at,
-            rejoin(self.me)
+            rejoin_instructions(self.me)
         ))
         .await;
         Ok(())
     }
 
     /// Excludes this server because the leader's entry at `index` conflicts with an entry that is committed here.
-    pub(crate) async fn contradict(&self, leader: NodeId, index: u64) {
-        self.refuse_itself(format!(
+    pub(crate) async fn exclude_for_log_conflict(&self, leader: NodeId, index: u64) {
+        self.exclude_self(format!(
             "this server and the leader, server {leader}, have committed different entries {index}: one of the servers went on from an old \
              copy of its data directory. This server takes no part from here on. {}",
-            compare_and_rejoin(self.me)
+            divergence_instructions(self.me)
         ))
         .await;
     }
 
     /// Compares the state digests of all servers and excludes the servers that differ from the majority. `voters` comes
     /// from the latest membership known to this server.
-    async fn judge(&self, voters: &BTreeSet<NodeId>) {
-        let differing = self.digests.differing(voters);
-        let compared = |differing: &Differing| {
+    async fn check_state_digests(&self, voters: &BTreeSet<NodeId>) {
+        let differing = self.digests.find_divergence(voters);
+        let compared = |differing: &StateDivergence| {
             let nodes: Vec<String> = differing.compared.iter().map(ToString::to_string).collect();
             format!("the states of the servers {} differ at entry {}", nodes.join(", "), differing.index)
         };
-        let is_undecided = |differing: &&Differing| differing.odd.is_empty();
+        let is_undecided = |differing: &&StateDivergence| differing.odd.is_empty();
         let undecided = differing.as_ref().filter(is_undecided).map(|differing| {
             format!(
                 "{}, and no majority of the voters has the same state. Certificates are still being issued: run `carrack ca halt` to stop that. Start the servers that are down, because they may complete a majority. Keep every data directory, keep every server running, and compare the output of {COMPARED} on each. Then run `carrack members remove` for each server with the wrong state, before any of them rejoins (docs/operations/recovery.md)",
@@ -266,41 +274,41 @@ impl Starts {
             )
         });
         // Log only the first message, because each comparison names a different log index.
-        let before = std::mem::replace(&mut self.seen().differing, undecided.clone());
+        let before = std::mem::replace(&mut self.lock_state().differing, undecided.clone());
         if let (None, Some(text)) = (before, undecided) {
             tracing::error!("{text}");
         }
         let Some(differing) = differing else { return };
         for node in &differing.odd {
-            let (compared, next) = (compared(&differing), compare_and_rejoin(*node));
+            let (compared, next) = (compared(&differing), divergence_instructions(*node));
             let text = format!(
                 "{compared}, and server {node} is not one of the majority. It takes no part from here on. {next}"
             );
             if *node == self.me {
-                self.refuse_itself(text).await;
-            } else if self.seen().withdrawn.insert(*node, text.clone()).is_none() {
+                self.exclude_self(text).await;
+            } else if self.lock_state().withdrawn.insert(*node, text.clone()).is_none() {
                 tracing::error!("{text}");
             }
         }
     }
 
-    async fn refuse_itself(&self, text: String) {
-        if self.refusal().is_some() {
+    async fn exclude_self(&self, text: String) {
+        if self.exclusion_reason().is_some() {
             return;
         }
         tracing::error!("{text}");
-        self.seen().content.refusal = Some(text.clone());
+        self.lock_state().content.refusal = Some(text.clone());
         // Announce the exclusion to the other servers.
         self.is_new.notify_one();
-        if let Err(error) = self.change(|content| content.refusal = Some(text)).await {
+        if let Err(error) = self.update_and_persist(|content| content.refusal = Some(text)).await {
             tracing::warn!(%error, "cannot persist this server's exclusion from the cluster");
         }
     }
 
     /// Records the exclusion reason that a peer reported about itself. An empty string means that the peer is not
     /// excluded.
-    fn hear_refusal(&self, from: NodeId, refusal: String) {
-        let mut seen = self.seen();
+    fn record_peer_exclusion(&self, from: NodeId, refusal: String) {
+        let mut seen = self.lock_state();
         if refusal.is_empty() {
             seen.withdrawn.remove(&from);
         } else if seen.withdrawn.insert(from, refusal.clone()).is_none() {
@@ -309,11 +317,14 @@ impl Starts {
     }
 
     /// Merges the incarnations that a peer has recorded for other servers, and persists the result.
-    pub(crate) async fn learn(&self, others: &BTreeMap<u64, KnownStart>) -> Result<(), StartsError> {
+    pub(crate) async fn merge_known(
+        &self,
+        others: &BTreeMap<u64, KnownIncarnation>,
+    ) -> Result<(), IncarnationsFileError> {
         let me = self.me.0;
-        self.change(|content| {
+        self.update_and_persist(|content| {
             for (node, known) in others.iter().filter(|(node, _)| **node != me) {
-                let is_newer = |found: &KnownStart| known.start.number > found.start.number;
+                let is_newer = |found: &KnownIncarnation| known.start.number > found.start.number;
                 match content.others.get_mut(node) {
                     Some(found) if found.start == known.start => found.has = found.has.max(known.has),
                     Some(found) if is_newer(found) => *found = *known,
@@ -326,48 +337,48 @@ impl Starts {
     }
 
     /// Persists that another server has recorded this server's current incarnation.
-    async fn is_told(&self) -> Result<(), StartsError> {
-        if self.refusal().is_some() || self.seen().content.is_told {
+    async fn mark_announced(&self) -> Result<(), IncarnationsFileError> {
+        if self.exclusion_reason().is_some() || self.lock_state().content.is_told {
             return Ok(());
         }
-        self.change(|content| content.is_told = true).await
+        self.update_and_persist(|content| content.is_told = true).await
     }
 
     /// Drops the records of servers that are no longer members, and persists pending changes.
-    async fn keep(&self, is_member: impl Fn(u64) -> bool) -> Result<(), StartsError> {
+    async fn retain_members(&self, is_member: impl Fn(u64) -> bool) -> Result<(), IncarnationsFileError> {
         {
-            let mut seen = self.seen();
+            let mut seen = self.lock_state();
             seen.refused.retain(|node, _| is_member(node.0));
             seen.withdrawn.retain(|node, _| is_member(node.0));
         }
-        self.room.keep(|node| is_member(node.0));
-        self.change(|content| content.others.retain(|node, _| is_member(*node))).await
+        self.room.retain_members(|node| is_member(node.0));
+        self.update_and_persist(|content| content.others.retain(|node, _| is_member(*node))).await
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
+    fn lock_state(&self) -> MutexGuard<'_, TrackerState> {
         // Lock poisoning is harmless: each update is a single operation on a map or a field.
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns `true` if `shown` is the incarnation already recorded for `peer`. Fails if the peer has lost
     /// acknowledged data.
-    fn is_known(&self, peer: NodeId, shown: &Shown) -> Result<bool, Unmet> {
-        let mut seen = self.seen();
+    fn is_known(&self, peer: NodeId, shown: &IncarnationClaim) -> Result<bool, IncarnationCheckError> {
+        let mut seen = self.lock_state();
         let Some(known) = seen.content.others.get_mut(&peer.0) else { return Ok(false) };
-        if shown.forgets(known) {
+        if shown.is_stale(known) {
             let known = *known;
             let text = format!(
                 "server {peer} runs from an old copy of its data directory, or is running twice: it presents start {} with a log up to entry {}, but this server has recorded {} with a log up to entry {}. Server {peer} has lost data that it acknowledged, and is refused: {}",
                 shown.start.number,
                 shown.began_at,
-                beside(known.start, shown.start),
+                format_incarnation(known.start, shown.start),
                 known.has,
-                rejoin(peer)
+                rejoin_instructions(peer)
             );
             if seen.refused.insert(peer, text.clone()).is_none() {
                 tracing::error!("{text}");
             }
-            return Err(Unmet::CopyThere { text, known });
+            return Err(IncarnationCheckError::PeerStale { text, known });
         }
         let is_same = known.start == shown.start;
         if is_same {
@@ -377,16 +388,19 @@ impl Starts {
         Ok(is_same)
     }
 
-    async fn change(&self, change: impl FnOnce(&mut v1::Starts)) -> Result<(), StartsError> {
+    async fn update_and_persist(
+        &self,
+        change: impl FnOnce(&mut v1::StoredIncarnations),
+    ) -> Result<(), IncarnationsFileError> {
         let mut written = self.written.lock().await;
-        let mut content = self.seen().content.clone();
+        let mut content = self.lock_state().content.clone();
         change(&mut content);
         if content != *written {
             let (files, new) = (self.files.clone(), content.clone());
             on_worker(&*self.workers, move || write(&*files, &new)).await?;
             *written = content.clone();
         }
-        let mut seen = self.seen();
+        let mut seen = self.lock_state();
         // This server may have been excluded while the file was being written.
         content.refusal = content.refusal.or(seen.content.refusal.take());
         // Peers may have acknowledged more entries while the file was being written.
@@ -405,26 +419,26 @@ const COMPARED: &str = "`carrack acl token list --stale` and `carrack issuance e
 
 /// Returns the operator instructions for an excluded server that may hold the only correct state. For example, the
 /// other servers may have lost a deletion.
-fn compare_and_rejoin(node: NodeId) -> String {
+fn divergence_instructions(node: NodeId) -> String {
     format!(
         "Keep its data directory: it may have what the others have forgotten, such as a deletion. Compare {COMPARED} of both sides \
          (docs/operations/recovery.md), and do again on the others what server {node} alone has. To go on with the others then, {}",
-        rejoin(node)
+        rejoin_instructions(node)
     )
 }
 
 /// Formats `start` for a message that also mentions `other`. Adds "another" if both have the same number.
-fn beside(start: ServerStart, other: ServerStart) -> String {
+fn format_incarnation(start: Incarnation, other: Incarnation) -> String {
     let another = if start.number == other.number { "another " } else { "" };
     format!("{another}start {}", start.number)
 }
 
 /// Records a peer's incarnation, unless it is stale compared with the one already recorded.
-fn note(content: &mut v1::Starts, node: u64, shown: &Shown) {
+fn record_incarnation(content: &mut v1::StoredIncarnations, node: u64, shown: &IncarnationClaim) {
     let known = content.others.get(&node);
-    if known.is_none_or(|known| !shown.forgets(known)) {
+    if known.is_none_or(|known| !shown.is_stale(known)) {
         let has = known.map_or(0, |known| known.has).max(shown.has);
-        content.others.insert(node, KnownStart { start: shown.start, has });
+        content.others.insert(node, KnownIncarnation { start: shown.start, has });
     }
 }
 
@@ -434,8 +448,8 @@ mod tests {
 
     #[test]
     fn two_starts_with_one_number_are_told_apart() {
-        let start = |number, id| ServerStart { number, id };
-        assert_eq!(beside(start(2, 7), start(2, 8)), "another start 2");
-        assert_eq!(beside(start(3, 7), start(2, 8)), "start 3");
+        let start = |number, id| Incarnation { number, id };
+        assert_eq!(format_incarnation(start(2, 7), start(2, 8)), "another start 2");
+        assert_eq!(format_incarnation(start(3, 7), start(2, 8)), "start 3");
     }
 }

@@ -16,13 +16,13 @@ use std::{
 use carrack_authority::time::Timestamp;
 use tokio::{sync::watch, time::Instant};
 
-pub use self::median::VotersClocks;
-pub(crate) use self::{task::ClockTask, voters::Voters};
+pub use self::median::VoterClocks;
+pub(crate) use self::{task::ClockTask, voters::VoterClockPoller};
 use crate::type_config::LeaderId;
 
 /// Maximum difference between the leader's timestamps and a majority's clocks. Beyond it, the leader transfers
 /// leadership.
-pub(crate) const AGREEMENT: Duration = Duration::from_secs(5);
+pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(5);
 /// Limits the slew rate: the leader clock gains or loses at most one second in twenty relative to monotonic time.
 const SLEW_DIVISOR: u32 = 20;
 
@@ -39,13 +39,13 @@ pub struct ClockStatus {
 
 /// The clock that timestamps log entries. It runs only while this server is the leader.
 pub(crate) struct LeaderClock {
-    ticking: Mutex<Option<Ticking>>,
+    ticking: Mutex<Option<RunningClock>>,
     status: watch::Sender<ClockStatus>,
 }
 
 /// The state of the leader clock while it runs.
 #[derive(Clone, Copy, Debug)]
-struct Ticking {
+struct RunningClock {
     leader: LeaderId,
     /// The clock's reading at `since`.
     base: Timestamp,
@@ -56,7 +56,7 @@ struct Ticking {
     last: Timestamp,
 }
 
-impl Ticking {
+impl RunningClock {
     fn begin(leader: LeaderId, base: Timestamp, since: Instant) -> Self {
         Self { leader, base, since, is_behind: false, correction: Duration::ZERO, last: base }
     }
@@ -71,7 +71,7 @@ impl Ticking {
     }
 
     /// Starts slewing the clock toward `median`.
-    fn steer(&mut self, median: Timestamp, now: Instant) {
+    fn slew_toward(&mut self, median: Timestamp, now: Instant) {
         let base = self.reading(now);
         let is_behind = median > base;
         let correction = if is_behind { median.since(base) } else { base.since(median) };
@@ -98,7 +98,7 @@ impl LeaderClock {
         self.status.subscribe()
     }
 
-    fn start(&self, ticking: Ticking) {
+    fn start(&self, ticking: RunningClock) {
         *self.lock() = Some(ticking);
         self.status.send_replace(ClockStatus { is_ready: true, has_majority: true, median_ahead_ms: 0 });
     }
@@ -109,17 +109,17 @@ impl LeaderClock {
     }
 
     /// Slews the clock toward `median` and publishes the current offset in the clock's status.
-    fn steer(&self, median: Timestamp, has_majority: bool) {
+    fn slew_toward(&self, median: Timestamp, has_majority: bool) {
         let mut ticking = self.lock();
         let Some(ticking) = ticking.as_mut() else { return };
         let now = Instant::now();
         let shown = ticking.reading(now);
-        ticking.steer(median, now);
+        ticking.slew_toward(median, now);
         let (ahead, behind) = (millis(median.since(shown)), millis(shown.since(median)));
         self.status.send_replace(ClockStatus { is_ready: true, has_majority, median_ahead_ms: ahead - behind });
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Ticking>> {
+    fn lock(&self) -> MutexGuard<'_, Option<RunningClock>> {
         // Lock poisoning is harmless: each update is a single assignment.
         self.ticking.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -135,9 +135,9 @@ mod tests {
 
     const HOUR: Timestamp = Timestamp(3_600_000);
 
-    fn clock() -> (Instant, Ticking) {
+    fn clock() -> (Instant, RunningClock) {
         let start = Instant::now();
-        (start, Ticking::begin(LeaderId { term: 1, node_id: 1 }, HOUR, start))
+        (start, RunningClock::begin(LeaderId { term: 1, node_id: 1 }, HOUR, start))
     }
 
     fn seconds(seconds: u64) -> Duration {
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn it_runs_faster_until_it_has_caught_up() {
         let (start, mut clock) = clock();
-        clock.steer(HOUR.plus(seconds(2)), start);
+        clock.slew_toward(HOUR.plus(seconds(2)), start);
         assert_eq!(clock.reading(start + seconds(20)), HOUR.plus(seconds(21)));
         assert_eq!(clock.reading(start + seconds(40)), HOUR.plus(seconds(42)));
         assert_eq!(clock.reading(start + seconds(80)), HOUR.plus(seconds(82)));
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn it_runs_slower_and_never_backwards_when_it_is_ahead() {
         let (start, mut clock) = clock();
-        clock.steer(Timestamp(0), start);
+        clock.slew_toward(Timestamp(0), start);
         let readings: Vec<Timestamp> = (0..100).map(|step| clock.reading(start + seconds(step))).collect();
         assert!(readings.is_sorted());
         assert_eq!(readings[20], HOUR.plus(seconds(19)));

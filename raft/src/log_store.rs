@@ -24,11 +24,11 @@ use openraft::{
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::open::LogError;
-pub(crate) use self::retention::Keep;
+pub(crate) use self::retention::LogRetention;
 use self::writer::{Job, Writer};
 use crate::{
     engine::Engine,
-    ports::{Fatal, Files, Workers},
+    ports::{FatalHook, Files, Workers},
     type_config::{Entry, LogId, TypeConfig, Vote, entry_bytes},
 };
 
@@ -43,7 +43,7 @@ pub type OpenEngine = Box<dyn FnOnce() -> Result<Box<dyn Engine>, crate::engine:
 
 /// The server and store that the log must belong to.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Owner {
+pub(crate) struct LogOwner {
     pub(crate) node: NodeId,
     /// The store ID recorded for this server.
     pub(crate) store: StoreId,
@@ -56,7 +56,7 @@ pub(crate) struct LogPorts {
     pub(crate) engine: OpenEngine,
     pub(crate) files: Arc<dyn Files>,
     pub(crate) workers: Arc<dyn Workers>,
-    pub(crate) fatal: Fatal,
+    pub(crate) fatal: FatalHook,
 }
 
 /// A handle to the Raft log. Clones share the same log.
@@ -87,7 +87,7 @@ struct Window {
 
 impl LogStore {
     /// Opens the log and verifies every entry.
-    pub(crate) async fn open(owner: Owner, ports: LogPorts) -> Result<Self, LogError> {
+    pub(crate) async fn open(owner: LogOwner, ports: LogPorts) -> Result<Self, LogError> {
         let (jobs, queue) = mpsc::channel(JOBS_MAX);
         let (opened, result) = oneshot::channel();
         let (size_on_disk, durable) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
@@ -95,7 +95,7 @@ impl LogStore {
         let work = async move {
             match open::open(owner, ports.engine, files).await {
                 Ok((window, engine, high_water)) => {
-                    let weakness = engine.weakness();
+                    let weakness = engine.durability_warning();
                     if let Some(weakness) = &weakness {
                         tracing::warn!("{weakness}");
                     }
@@ -126,12 +126,12 @@ impl LogStore {
     }
 
     /// Returns the index of the last durable entry, or 0 if the log is empty. The first entry also has index 0.
-    pub(crate) fn durable(&self) -> u64 {
+    pub(crate) fn durable_index(&self) -> u64 {
         self.shared.durable.load(Ordering::Relaxed)
     }
 
     /// Returns a warning with advice if synced data could be lost on power failure.
-    pub(crate) fn weakness(&self) -> Option<&str> {
+    pub(crate) fn durability_warning(&self) -> Option<&str> {
         self.shared.weakness.as_deref()
     }
 
@@ -141,7 +141,7 @@ impl LogStore {
     }
 
     /// Returns up to `count` entries that follow `index`.
-    pub(crate) fn after(&self, index: u64, count: usize) -> Vec<Entry> {
+    pub(crate) fn entries_after(&self, index: u64, count: usize) -> Vec<Entry> {
         self.window().entries.range(index + 1..).take(count).map(|(_, entry)| entry.clone()).collect()
     }
 

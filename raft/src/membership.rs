@@ -33,9 +33,7 @@ pub enum MembershipError {
     InProgress,
     /// The change is not valid for the current membership.
     #[error("invalid membership change: {reason}")]
-    Refused {
-        reason: String,
-    },
+    Refused { reason: String },
     /// The change is not known to be committed, but may still take effect.
     #[error("the membership change is not committed yet, but may still take effect")]
     OutcomeUnknown,
@@ -55,12 +53,12 @@ pub(crate) fn add_learner(
         let reason = format!("server {node} is already a member, with address {known}");
         return if *known == address { Ok(None) } else { Err(MembershipError::Refused { reason }) };
     }
-    uniform(view)?;
+    check_not_joint(view)?;
     Ok(Some(ChangeMembers::AddNodes(BTreeMap::from([(node.0, BasicNode { addr: address })]))))
 }
 
 pub(crate) fn promote(view: &MembershipView, node: NodeId) -> Result<Option<Change>, MembershipError> {
-    uniform(view)?;
+    check_not_joint(view)?;
     if view.voters.contains(&node) {
         return Ok(None);
     }
@@ -71,7 +69,7 @@ pub(crate) fn promote(view: &MembershipView, node: NodeId) -> Result<Option<Chan
 }
 
 pub(crate) fn remove(view: &MembershipView, node: NodeId) -> Result<Option<Change>, MembershipError> {
-    uniform(view)?;
+    check_not_joint(view)?;
     let node_set = BTreeSet::from([node.0]);
     if view.learners.contains(&node) {
         return Ok(Some(ChangeMembers::RemoveNodes(node_set)));
@@ -94,7 +92,7 @@ pub(crate) fn set_address(
     node: NodeId,
     address: String,
 ) -> Result<Option<Change>, MembershipError> {
-    uniform(view)?;
+    check_not_joint(view)?;
     match view.addresses.get(&node) {
         Some(known) if *known == address => Ok(None),
         Some(_) => Ok(Some(ChangeMembers::SetNodes(BTreeMap::from([(node.0, BasicNode { addr: address })])))),
@@ -102,7 +100,7 @@ pub(crate) fn set_address(
     }
 }
 
-fn uniform(view: &MembershipView) -> Result<(), MembershipError> {
+fn check_not_joint(view: &MembershipView) -> Result<(), MembershipError> {
     if view.is_joint { Err(MembershipError::InProgress) } else { Ok(()) }
 }
 
@@ -117,10 +115,10 @@ pub(crate) async fn change(
     // Pass `retain = false`, so that a removed voter leaves the cluster instead of becoming a learner.
     let changed = raft.change_membership_if(change, false, [precondition]);
     let changed = timeout_at(deadline, changed).await.map_err(|_| MembershipError::OutcomeUnknown)?;
-    changed.map(drop).map_err(explain)
+    changed.map(drop).map_err(to_membership_error)
 }
 
-fn explain(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> MembershipError {
+fn to_membership_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> MembershipError {
     match error {
         RaftError::Fatal(_) => MembershipError::Stopped,
         RaftError::APIError(ClientWriteError::ForwardToLeader(to)) => {

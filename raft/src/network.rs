@@ -25,9 +25,9 @@ use uuid::Uuid;
 
 use self::wire::Wire;
 pub(crate) use self::{
-    channels::{LinkTimings, Links, known_of, was_turned_away},
+    channels::{PeerChannels, PeerTimeouts, known_incarnation_from_status, was_not_processed},
     client::Network,
-    leader_contact::Heard,
+    leader_contact::LeaderContact,
     transfers::Transfers,
 };
 pub use self::{
@@ -48,10 +48,10 @@ const STORE_KEY: &str = "carrack-store";
 const CLUSTER_KEY: &str = "carrack-cluster";
 /// gRPC metadata key for the sender's incarnation, sent with every request. Releases at feature level 1 neither send
 /// nor read it.
-const START_KEY: &str = "carrack-start";
+const INCARNATION_KEY: &str = "carrack-start";
 /// gRPC metadata key for the incarnation that the sender has recorded for the receiver. It is sent with requests, and
 /// with the error that rejects a stale caller.
-const KNOWN_KEY: &str = "carrack-known";
+const KNOWN_INCARNATION_KEY: &str = "carrack-known";
 
 /// The IDs that this server presents to its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,20 +63,22 @@ pub(crate) struct Identity {
 
 /// The leader's result for one forwarded command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Forwarded {
+#[serde(rename = "Forwarded")]
+pub(crate) enum ForwardResult {
     /// The command was applied at this log index, with this outcome.
-    Decided(u64, Outcome),
+    #[serde(rename = "Decided")]
+    Applied(u64, Outcome),
     /// The command was not proposed, because the receiver is not the leader or is overloaded.
     NotProposed,
     /// The command may or may not be applied.
     Unknown,
 }
 
-impl Forwarded {
+impl ForwardResult {
     /// Converts the result to a form that a server at feature level `level` can decode.
     fn readable_at(self, level: FeatureLevel) -> Self {
         match self {
-            Self::Decided(index, outcome) => Self::Decided(index, outcome.readable_at(level)),
+            Self::Applied(index, outcome) => Self::Applied(index, outcome.readable_at(level)),
             answer => answer,
         }
     }
@@ -89,27 +91,27 @@ pub(crate) fn encode_commands(commands: &[&Command]) -> Result<Bytes, stored::En
 
 /// The encoding of a Raft message. Variants are ordered from oldest to newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Spoken {
+enum WireEncoding {
     /// openraft's types, serialized in an envelope. Every release can read this encoding.
     Envelopes,
-    /// Protobuf, available from feature level [`levels::OWN_MESSAGES`].
-    Messages,
+    /// Protobuf, available from feature level [`levels::PROTOBUF_MESSAGES`].
+    Protobuf,
 }
 
-impl Spoken {
+impl WireEncoding {
     /// Returns the newest encoding that every server in a datacenter at feature level `level` can read.
-    fn at(level: FeatureLevel) -> Self {
-        if level >= levels::OWN_MESSAGES { Self::Messages } else { Self::Envelopes }
+    fn for_level(level: FeatureLevel) -> Self {
+        if level >= levels::PROTOBUF_MESSAGES { Self::Protobuf } else { Self::Envelopes }
     }
 
     /// Returns the encoding of `message`. The response uses the same encoding.
-    fn of(message: &Message) -> Self {
-        if message.form.is_some() { Self::Messages } else { Self::Envelopes }
+    fn from_message(message: &Message) -> Self {
+        if message.form.is_some() { Self::Protobuf } else { Self::Envelopes }
     }
 
     fn encode<T: Serialize + Wire>(self, value: &T) -> Result<Message, stored::EncodeError> {
         match self {
-            Self::Messages => Ok(wire::to_message(value)),
+            Self::Protobuf => Ok(wire::to_message(value)),
             Self::Envelopes => stored::encode(T::KIND, Schema::FIRST, value)
                 .map(|bytes| Message { envelope: bytes.into(), form: None }),
         }

@@ -74,19 +74,19 @@ pub trait Dialer: Send + Sync {
 }
 
 /// A function that checks whether anything is listening at an address.
-pub type Answers = Arc<dyn Fn(&str) -> BoxFuture<'static, bool> + Send + Sync>;
+pub type ListenerProbe = Arc<dyn Fn(&str) -> BoxFuture<'static, bool> + Send + Sync>;
 
 /// The recorded identities and addresses of the other servers.
 pub trait PeerDirectory: Send + Sync {
     /// Checks that a peer with these store and cluster IDs may act as server `node`.
-    fn check(&self, node: NodeId, store: StoreId, cluster: Uuid) -> Result<(), Refusal>;
+    fn check(&self, node: NodeId, store: StoreId, cluster: Uuid) -> Result<(), PeerRejection>;
     /// Returns the server's address, if a newer one than that in the Raft membership is known.
     fn address(&self, node: NodeId) -> Option<String>;
 }
 
 /// The reason why a peer is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum PeerRejection {
     /// The peer belongs to another cluster.
     #[error("the peer belongs to cluster {found}, but this server belongs to cluster {expected}")]
     OtherCluster {
@@ -106,10 +106,7 @@ pub enum Refusal {
     },
     /// The peer is unknown or was removed from the cluster.
     #[error("server {node} is not a member: {reason}")]
-    NotMember {
-        node: NodeId,
-        reason: String,
-    },
+    NotMember { node: NodeId, reason: String },
 }
 
 /// A hook that observes applied log entries. The simulator uses it to check invariants. Real servers have none.
@@ -124,13 +121,13 @@ pub trait ApplyObserver: Send + Sync {
 
 /// A hook that exits the process after an unrecoverable error. Its argument is the reason. Nothing is written after it
 /// is called.
-pub type Fatal = Arc<dyn Fn(&str) + Send + Sync>;
+pub type FatalHook = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// Exit code after a fatal storage error. It is distinct from the exit codes of shells and of the CLI.
 const FATAL_EXIT_CODE: i32 = 70;
 
 /// Returns the fatal-error hook for a real process, which logs the reason and exits.
-pub fn exit_process() -> Fatal {
+pub fn exit_process() -> FatalHook {
     Arc::new(|reason| {
         tracing::error!("exiting because this server's Raft storage is no longer safe to use: {reason}");
         std::process::exit(FATAL_EXIT_CODE);

@@ -31,7 +31,7 @@ pub(crate) const ENTRY_BYTES_MAX: usize = 256 << 10;
 pub(crate) const COMMAND_BYTES_MAX: usize = 512 << 10;
 /// Maximum size of a command that replicates data from the primary datacenter. One change can hold several of the
 /// primary's largest records, or all of its roots with their certificate chains.
-pub(crate) const FOLLOWED_BYTES_MAX: usize = 2 << 20;
+pub(crate) const REPLICATED_COMMAND_BYTES_MAX: usize = 2 << 20;
 /// Maximum number of queued proposals on this server: about one second of work at peak throughput. Further proposals
 /// would only miss their deadlines.
 const QUEUE_MAX: usize = 8192;
@@ -41,7 +41,7 @@ const GRACE: Duration = Duration::from_millis(250);
 
 /// The result of a proposed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proposed {
+pub struct ProposalResult {
     /// Index of the log entry at which the outcome was determined.
     pub index: u64,
     pub outcome: Outcome,
@@ -61,25 +61,22 @@ pub enum ProposeError {
     Overloaded,
     /// The command exceeds the size limit and was not proposed.
     #[error("the Raft command is too large: it has {bytes} bytes, and the limit is {bytes_max}")]
-    TooLarge {
-        bytes: usize,
-        bytes_max: usize,
-    },
+    TooLarge { bytes: usize, bytes_max: usize },
     /// The command cannot be forwarded, and this server is not the leader. The command was not proposed.
     #[error("only the leader may propose this command, and this server is not the leader")]
     NotLeader,
     /// The command would add a record, but too few servers have enough free disk space. The command was not proposed.
     #[error("{0}")]
-    NoRoom(String),
+    InsufficientDiskSpace(String),
     /// This server is shutting down.
     #[error("this server is stopping; nothing was changed")]
     Stopped,
 }
 
-type Reply = oneshot::Sender<Result<Proposed, ProposeError>>;
+type Reply = oneshot::Sender<Result<ProposalResult, ProposeError>>;
 
 /// A command that is queued or in flight.
-pub(crate) struct Pending {
+pub(crate) struct PendingProposal {
     command: Command,
     bytes: usize,
     proposer: NodeId,
@@ -91,14 +88,14 @@ pub(crate) struct Pending {
     reply: Reply,
 }
 
-impl Pending {
-    fn finish(self, result: Result<Proposed, ProposeError>) {
+impl PendingProposal {
+    fn finish(self, result: Result<ProposalResult, ProposeError>) {
         // The caller may have stopped waiting.
         drop(self.reply.send(result));
     }
 
     /// Fails the proposal with `error`, or with `OutcomeUnknown` if an earlier attempt may have reached the log.
-    fn give_up(self, error: ProposeError) {
+    fn fail(self, error: ProposeError) {
         let error = if self.is_maybe_proposed { ProposeError::OutcomeUnknown } else { error };
         self.finish(Err(error));
     }
@@ -107,12 +104,12 @@ impl Pending {
 /// A handle for submitting commands to the proposal queue.
 #[derive(Clone)]
 pub(crate) struct Proposer {
-    queue: mpsc::Sender<Pending>,
+    queue: mpsc::Sender<PendingProposal>,
 }
 
 impl Proposer {
     /// Creates the handle and the receiving end of its queue.
-    pub(crate) fn new() -> (Self, mpsc::Receiver<Pending>) {
+    pub(crate) fn new() -> (Self, mpsc::Receiver<PendingProposal>) {
         let (queue, pending) = mpsc::channel(QUEUE_MAX);
         (Self { queue }, pending)
     }
@@ -124,15 +121,19 @@ impl Proposer {
         proposer: NodeId,
         is_forwarded: bool,
         deadline: Instant,
-    ) -> Result<Proposed, ProposeError> {
+    ) -> Result<ProposalResult, ProposeError> {
         let bytes = stored::encoded_length(&command).unwrap_or(usize::MAX);
-        let bytes_max =
-            if matches!(command, Command::FollowPrimary(_)) { FOLLOWED_BYTES_MAX } else { COMMAND_BYTES_MAX };
+        let bytes_max = if matches!(command, Command::ReplicateFromPrimary(_)) {
+            REPLICATED_COMMAND_BYTES_MAX
+        } else {
+            COMMAND_BYTES_MAX
+        };
         if bytes > bytes_max {
             return Err(ProposeError::TooLarge { bytes, bytes_max });
         }
         let (reply, outcome) = oneshot::channel();
-        let pending = Pending { command, bytes, proposer, is_forwarded, is_maybe_proposed: false, deadline, reply };
+        let pending =
+            PendingProposal { command, bytes, proposer, is_forwarded, is_maybe_proposed: false, deadline, reply };
         self.queue.try_send(pending).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
@@ -146,7 +147,7 @@ impl Proposer {
 
 /// Limits on the batches in flight.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct InFlight {
+pub(crate) struct InFlightLimits {
     /// Maximum number of entries that this leader has proposed but not yet applied.
     pub(crate) entries: usize,
     /// Maximum number of forwarded batches that await the leader's response.

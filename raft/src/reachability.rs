@@ -10,7 +10,7 @@ use crate::replica::Replica;
 impl Replica {
     /// Returns the voters that respond to this server now, including this server if it is a voter. Takes up to the
     /// maximum election timeout if a voter is unreachable.
-    pub async fn answering(&self) -> BTreeSet<NodeId> {
+    pub async fn reachable_voters(&self) -> BTreeSet<NodeId> {
         let membership = self.subscribe().borrow().membership.clone();
         let asked = membership.voters.iter().map(|voter| {
             let address = membership.addresses.get(voter).cloned().unwrap_or_default();

@@ -9,8 +9,8 @@ use tokio::{
 };
 
 use crate::{
-    applied::{AppliedState, Published},
-    network::Links,
+    applied::{AppliedState, StatePublisher},
+    network::PeerChannels,
     replica::{Raft, read_index},
     status::{Leadership, Role},
 };
@@ -19,7 +19,7 @@ use crate::{
 /// only a few bytes.
 const QUEUE_MAX: usize = 32_768;
 /// Delay before retrying a failed read index request. A leadership change ends the delay early.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// An error from a linearizable read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -28,7 +28,9 @@ pub enum ReadError {
     #[error("this datacenter has no leader, so a consistent read is not possible")]
     NoLeader,
     /// The leader returned a read index, but this server did not apply that entry before the deadline.
-    #[error("this server is behind the leader: it has applied log entry {applied}, but a consistent read needs entry {needed}")]
+    #[error(
+        "this server is behind the leader: it has applied log entry {applied}, but a consistent read needs entry {needed}"
+    )]
     Lagging {
         /// Index of the last applied entry.
         applied: u64,
@@ -44,7 +46,7 @@ pub enum ReadError {
 }
 
 /// A read that is waiting for its read index.
-pub(crate) struct Reading {
+pub(crate) struct PendingRead {
     deadline: Instant,
     reply: oneshot::Sender<u64>,
 }
@@ -52,19 +54,23 @@ pub(crate) struct Reading {
 /// A handle for submitting linearizable reads.
 #[derive(Clone)]
 pub(crate) struct Reader {
-    queue: mpsc::Sender<Reading>,
+    queue: mpsc::Sender<PendingRead>,
 }
 
 impl Reader {
-    pub(crate) fn new() -> (Self, mpsc::Receiver<Reading>) {
+    pub(crate) fn new() -> (Self, mpsc::Receiver<PendingRead>) {
         let (queue, readings) = mpsc::channel(QUEUE_MAX);
         (Self { queue }, readings)
     }
 
     /// Returns a state that reflects every write completed before this call, and whose cluster time is current.
-    pub(crate) async fn read(&self, published: &Published, deadline: Instant) -> Result<Arc<AppliedState>, ReadError> {
+    pub(crate) async fn read(
+        &self,
+        published: &StatePublisher,
+        deadline: Instant,
+    ) -> Result<Arc<AppliedState>, ReadError> {
         let (reply, index) = oneshot::channel();
-        self.queue.try_send(Reading { deadline, reply }).map_err(|error| match error {
+        self.queue.try_send(PendingRead { deadline, reply }).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => ReadError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => ReadError::Stopped,
         })?;
@@ -76,9 +82,9 @@ impl Reader {
 
 /// The task that obtains read indexes for the queued reads.
 pub(crate) struct ReadTask {
-    pub(crate) queue: mpsc::Receiver<Reading>,
+    pub(crate) queue: mpsc::Receiver<PendingRead>,
     pub(crate) raft: Raft,
-    pub(crate) links: Arc<Links>,
+    pub(crate) links: Arc<PeerChannels>,
     pub(crate) leadership: watch::Receiver<Leadership>,
 }
 
@@ -88,7 +94,7 @@ impl ReadTask {
         let mut readings = Vec::new();
         while self.queue.recv_many(&mut readings, QUEUE_MAX).await > 0 {
             while !readings.is_empty() {
-                match self.round().await {
+                match self.fetch_read_index().await {
                     Some(index) => {
                         for reading in readings.drain(..) {
                             // The caller may have stopped waiting.
@@ -100,7 +106,7 @@ impl ReadTask {
                         readings.retain(|reading| reading.deadline > now && !reading.reply.is_closed());
                         // Retry after the delay or on a leadership change, whichever comes first. A closed channel
                         // means that the replica has stopped.
-                        if let Ok(Err(_)) = timeout(PAUSE, self.leadership.changed()).await {
+                        if let Ok(Err(_)) = timeout(RETRY_DELAY, self.leadership.changed()).await {
                             return;
                         }
                     }
@@ -109,7 +115,7 @@ impl ReadTask {
         }
     }
 
-    async fn round(&self) -> Option<u64> {
+    async fn fetch_read_index(&self) -> Option<u64> {
         let leadership = self.leadership.borrow().clone();
         if leadership.role == Role::Leader {
             // Until the leader clock starts, cluster time is still that of the previous leader. A read could then see

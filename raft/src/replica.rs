@@ -35,29 +35,32 @@ pub use self::{
 };
 use crate::{
     agent_registry::AgentRegistry,
-    applied::{AppliedState, Published},
-    changes::Changes,
-    incarnations::Starts,
-    leader_clock::{Voters, VotersClocks},
+    applied::{AppliedState, StatePublisher},
+    changes::ChangeSubscription,
+    incarnations::IncarnationTracker,
+    leader_clock::{VoterClockPoller, VoterClocks},
     log_store::LogStore,
     membership,
     membership::MembershipError,
-    network::{Heard, Identity, Links, RpcService, Transfers},
-    ports::{Fatal, PeerDirectory, WallClock},
-    proposer::{ProposeError, Proposed, Proposer},
+    network::{Identity, LeaderContact, PeerChannels, RpcService, Transfers},
+    ports::{FatalHook, PeerDirectory, WallClock},
+    proposer::{ProposalResult, ProposeError, Proposer},
     reads::{ReadError, Reader},
     snapshot::Snapshots,
     state_machine::StateMachine,
-    status::{Leadership, MembershipId, MembershipView, Metrics, Role, Status, leadership_of, replication_of},
+    status::{
+        Leadership, MembershipId, MembershipView, Metrics, Role, Status, leadership_from_metrics,
+        replication_from_metrics,
+    },
     tuning::Tuning,
     type_config::TypeConfig,
     watch::TooManyWatchers,
 };
 
 /// Delay before a leadership transfer is retried. It is longer than an election takes on a busy machine.
-const TRANSFER_AGAIN: Duration = Duration::from_secs(3);
+const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Minimum time without contact before a leader counts as unreachable. A busy machine can pause for a second.
-const SILENT_AFTER_MIN: Duration = Duration::from_secs(2);
+const LEADER_CONTACT_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// Maximum number of unapplied entries that `Replica::unapplied` reads. Each append also persists the commit index, so
 /// few entries are unapplied after a crash.
 const UNAPPLIED_MAX: usize = 256;
@@ -70,25 +73,25 @@ pub(crate) struct Core {
     pub(crate) raft: Raft,
     pub(crate) snapshots: Snapshots,
     pub(crate) wall_clock: Arc<dyn WallClock>,
-    voters: Voters,
+    voters: VoterClockPoller,
     identity: Identity,
     pub(crate) supports: FeatureLevel,
     log: LogStore,
-    published: Arc<Published>,
-    pub(crate) starts: Arc<Starts>,
+    published: Arc<StatePublisher>,
+    pub(crate) starts: Arc<IncarnationTracker>,
     proposer: Proposer,
     reader: Reader,
-    pub(crate) links: Arc<Links>,
+    pub(crate) links: Arc<PeerChannels>,
     leadership: watch::Receiver<Leadership>,
     directory: Arc<dyn PeerDirectory>,
-    pub(crate) fatal: Fatal,
+    pub(crate) fatal: FatalHook,
     pub(crate) receiving_places: Semaphore,
     /// Incoming snapshot transfers.
     pub(crate) receiving: Arc<Transfers>,
     /// Maximum time that a snapshot transfer may make no progress.
     pub(crate) snapshot_silence: Duration,
     sending: Arc<Transfers>,
-    pub(crate) heard: Heard,
+    pub(crate) heard: LeaderContact,
     pub(crate) tuning: Tuning,
     /// Time without contact after which this server considers the leader unreachable.
     silent_after: Duration,
@@ -138,20 +141,24 @@ impl Replica {
     ///
     /// A command above the datacenter's feature level is rejected locally, because the leader may run a release that
     /// cannot decode it.
-    pub async fn propose(&self, command: Command, deadline: Instant) -> Result<Proposed, ProposeError> {
+    pub async fn propose(&self, command: Command, deadline: Instant) -> Result<ProposalResult, ProposeError> {
         // An excluded server must not propose, even if it still acts as leader. The other servers have elected their
         // own leader or soon will.
-        self.core.starts.check_own().map_err(|_| ProposeError::NoLeader)?;
+        self.core.starts.check_not_excluded().map_err(|_| ProposeError::NoLeader)?;
         if let Some(refused) = self.refuse_above_level(&command, deadline).await? {
             return Ok(refused);
         }
-        if let Some(lack) = self.lack().filter(|_| self.state().state.adds_record(&command)) {
-            return Err(ProposeError::NoRoom(lack));
+        if let Some(lack) = self.disk_shortage_error().filter(|_| self.state().state.adds_record(&command)) {
+            return Err(ProposeError::InsufficientDiskSpace(lack));
         }
         self.core.proposer.propose(command, self.node(), false, deadline).await
     }
 
-    async fn refuse_above_level(&self, command: &Command, deadline: Instant) -> Result<Option<Proposed>, ProposeError> {
+    async fn refuse_above_level(
+        &self,
+        command: &Command,
+        deadline: Instant,
+    ) -> Result<Option<ProposalResult>, ProposeError> {
         if self.state().state.check_level(command).is_ok() {
             return Ok(None);
         }
@@ -162,7 +169,7 @@ impl Replica {
             ReadError::Stopped => ProposeError::Stopped,
         })?;
         let refused = read.state.check_level(command).err();
-        Ok(refused.map(|refused| Proposed { index: read.index, outcome: Outcome::Rejected(refused) }))
+        Ok(refused.map(|refused| ProposalResult { index: read.index, outcome: Outcome::Rejected(refused) }))
     }
 
     /// Returns the latest published state. It is internally consistent but may be stale.
@@ -171,12 +178,12 @@ impl Replica {
     }
 
     /// Returns the current cluster time.
-    pub fn log_time(&self) -> Timestamp {
-        self.state().log_time()
+    pub fn cluster_time(&self) -> Timestamp {
+        self.state().cluster_time()
     }
 
     /// Polls the wall clock of every voter.
-    pub async fn voters_clocks(&self) -> VotersClocks {
+    pub async fn voter_clocks(&self) -> VoterClocks {
         self.core.voters.read_clocks().await.summary()
     }
 
@@ -197,7 +204,7 @@ impl Replica {
     }
 
     /// Subscribes to future state changes. Use it instead of one `wait_for` call per key when watching many keys.
-    pub fn changes(&self) -> Changes {
+    pub fn changes(&self) -> ChangeSubscription {
         self.core.published.changes()
     }
 
@@ -212,7 +219,7 @@ impl Replica {
     }
 
     /// Returns the highest feature level that this server can decode and apply.
-    pub fn supports(&self) -> FeatureLevel {
+    pub fn supported_level(&self) -> FeatureLevel {
         self.core.supports
     }
 
@@ -223,8 +230,8 @@ impl Replica {
 
     /// Returns the leader if it has contacted this server recently. On the leader, returns its own ID if a quorum has
     /// responded recently.
-    pub fn heard_leader(&self) -> Option<NodeId> {
-        self.core.heard_leader(&self.core.raft.metrics().borrow_watched())
+    pub fn reachable_leader(&self) -> Option<NodeId> {
+        self.core.reachable_leader(&self.core.raft.metrics().borrow_watched())
     }
 
     /// Returns the replica's current status.
@@ -235,7 +242,7 @@ impl Replica {
     /// Returns the commands that are in this server's log but not yet applied. Treat them as hints, because only a
     /// leader can tell whether they are committed.
     pub fn unapplied(&self) -> Vec<Command> {
-        let entries = self.core.log.after(self.state().index, UNAPPLIED_MAX).into_iter();
+        let entries = self.core.log.entries_after(self.state().index, UNAPPLIED_MAX).into_iter();
         let decoded = entries.filter_map(|entry| match entry.payload {
             // Skip an entry that cannot be decoded. Applying it later exits the process with the error.
             EntryPayload::Normal(commands) => stored::decode::<Entry>(Kind::Commands, &commands.0).ok(),
@@ -246,40 +253,40 @@ impl Replica {
 
     /// Returns the reason why this server is excluded from the cluster, or `None` if it is not. A server is excluded if
     /// it runs from a stale copy of its data directory, or if its log or state conflicts with that of the others.
-    pub fn refusal(&self) -> Option<String> {
-        self.core.starts.refusal()
+    pub fn exclusion_reason(&self) -> Option<String> {
+        self.core.starts.exclusion_reason()
     }
 
     /// Returns the other servers that are known to be excluded from the cluster, each with the reason and recovery
     /// instructions.
-    pub fn refused(&self) -> BTreeMap<NodeId, String> {
-        self.core.starts.refused()
+    pub fn excluded_peers(&self) -> BTreeMap<NodeId, String> {
+        self.core.starts.excluded_peers()
     }
 
     /// Returns an error message if the servers' states have diverged and no majority shows which state is correct.
-    pub fn differing(&self) -> Option<String> {
-        self.core.starts.differing()
+    pub fn unresolved_divergence(&self) -> Option<String> {
+        self.core.starts.unresolved_divergence()
     }
 
     /// Returns a warning with advice if acknowledged data could be lost on power failure, or `None` if the storage is
     /// safe.
-    pub fn weakness(&self) -> Option<&str> {
-        self.core.log.weakness()
+    pub fn durability_warning(&self) -> Option<&str> {
+        self.core.log.durability_warning()
     }
 
     /// Reports this server's disk space shortage to all servers, which show it in their status. `lack` describes the
     /// shortage, or is empty if there is enough space for new records.
-    pub fn tell_lack(&self, lack: String) {
-        if self.core.starts.room.hear(self.node(), lack) {
-            self.core.starts.has_news();
+    pub fn report_disk_shortage(&self, lack: String) {
+        if self.core.starts.room.record(self.node(), lack) {
+            self.core.starts.request_announcement();
         }
     }
 
     /// Returns the reason why new records are rejected, or `None` if a majority of the voters has enough disk space.
-    pub fn lack(&self) -> Option<String> {
+    pub fn disk_shortage_error(&self) -> Option<String> {
         let applied = self.state();
         let name = |node| applied.state.member(node).map_or_else(|| node.to_string(), |member| member.name.to_string());
-        self.core.starts.room.refusal(&self.core.leadership.borrow().membership.voters, name)
+        self.core.starts.room.rejection_reason(&self.core.leadership.borrow().membership.voters, name)
     }
 
     /// Returns the size of the newest snapshot in bytes. Writing the next snapshot needs about that much additional
@@ -289,8 +296,8 @@ impl Replica {
     }
 
     /// Returns the servers that have too little disk space for new records, each with a description of the shortage.
-    pub fn lacking(&self) -> BTreeMap<NodeId, String> {
-        self.core.starts.room.lacking()
+    pub fn disk_shortages(&self) -> BTreeMap<NodeId, String> {
+        self.core.starts.room.all()
     }
 
     /// Returns the gRPC service for the Raft port. Each request's extensions must hold the connection's
@@ -361,7 +368,7 @@ impl Replica {
             }
             self.core.raft.trigger().transfer_leader(to.0).await.map_err(|_| MembershipError::Stopped)?;
             let gone = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != self.node()));
-            match timeout_at(deadline.min(Instant::now() + TRANSFER_AGAIN), gone).await {
+            match timeout_at(deadline.min(Instant::now() + TRANSFER_RETRY_INTERVAL), gone).await {
                 Ok(gone) => return gone.map(drop).map_err(|_| MembershipError::Stopped),
                 Err(_) if Instant::now() >= deadline => return Err(MembershipError::OutcomeUnknown),
                 // Retry: the transfer request was lost, or this server lost and regained leadership in the meantime.
@@ -387,7 +394,7 @@ impl Replica {
 
     fn membership(&self, expected: MembershipId) -> Result<MembershipView, MembershipError> {
         let metrics = self.core.raft.metrics().borrow_watched().clone();
-        let leadership = leadership_of(&metrics, self.core.leadership.borrow().clock);
+        let leadership = leadership_from_metrics(&metrics, self.core.leadership.borrow().clock);
         if leadership.role != Role::Leader {
             return Err(MembershipError::NotLeader { leader: leadership.leader });
         }
@@ -414,7 +421,7 @@ impl Core {
         peer: NodeId,
         command: Command,
         deadline: Instant,
-    ) -> Result<Proposed, ProposeError> {
+    ) -> Result<ProposalResult, ProposeError> {
         self.proposer.propose(command, peer, true, deadline).await
     }
 
@@ -425,7 +432,7 @@ impl Core {
 
     /// Returns the first index at which `append` conflicts with an entry that is committed on this server. A conflict
     /// means that the two logs have diverged, which openraft would not detect.
-    pub(crate) fn contradicted(&self, append: &AppendEntriesRequest<TypeConfig>) -> Option<u64> {
+    pub(crate) fn find_committed_conflict(&self, append: &AppendEntriesRequest<TypeConfig>) -> Option<u64> {
         let applied = self.published.current().index;
         let ids = append.prev_log_id.iter().copied().chain(append.entries.iter().map(|entry| entry.log_id));
         let mut committed = ids.take_while(|id| id.index <= applied);
@@ -452,7 +459,7 @@ impl Core {
 
     /// Returns the leader if it has contacted this server recently. On the leader, returns its own ID if a quorum has
     /// responded recently.
-    fn heard_leader(&self, metrics: &Metrics) -> Option<NodeId> {
+    fn reachable_leader(&self, metrics: &Metrics) -> Option<NodeId> {
         let leader = metrics.current_leader.map(NodeId)?;
         let silence = match leader.0 == metrics.id {
             true if metrics.membership_config.membership().voter_ids().count() == 1 => Some(Duration::ZERO),
@@ -471,14 +478,14 @@ impl Core {
         // openraft's metrics may lag slightly. An applied entry is always in the log and committed.
         let at_least_applied = |found: Option<u64>| found.max(Some(applied).filter(|applied| *applied > 0));
         Status {
-            leadership: leadership_of(&metrics, clock),
+            leadership: leadership_from_metrics(&metrics, clock),
             last_log: at_least_applied(metrics.last_log_index),
             committed: at_least_applied(index(&metrics.local_committed)),
             applied,
             snapshot: index(&metrics.snapshot),
             purged: index(&metrics.purged),
-            replication: replication_of(&metrics),
-            heard_leader: self.heard_leader(&metrics),
+            replication: replication_from_metrics(&metrics),
+            heard_leader: self.reachable_leader(&metrics),
             log_bytes_on_disk: self.log.size_on_disk(),
             log_bytes_in_memory: self.log.window_bytes(),
             watchers: self.published.watchers(),

@@ -103,7 +103,10 @@ impl AsyncRuntime for Runtime {
         F: FnOnce() -> T + Send + 'static,
         T: Send + 'static,
     {
-        Err(io::Error::new(io::ErrorKind::Unsupported, "spawn_blocking is not supported; use the `Workers` trait for blocking work"))
+        Err(io::Error::new(
+            io::ErrorKind::Unsupported,
+            "spawn_blocking is not supported; use the `Workers` trait for blocking work",
+        ))
     }
 }
 

@@ -13,19 +13,19 @@ use openraft::RaftSnapshotBuilder;
 use tokio::sync::{mpsc, oneshot};
 
 pub use self::file::SnapshotError;
-use self::file::{PIECE_BYTES, Reader, Writer};
+use self::file::{CHUNK_BYTES, Reader, Writer};
 use crate::{
     ports::{Files, NewFile, Workers},
     type_config::{SnapshotMeta, TypeConfig},
 };
 
 /// Number of snapshots to retain: the current one, and the previous one for operators to inspect.
-const KEPT: usize = 2;
+const RETAINED_SNAPSHOTS: usize = 2;
 /// File name prefix of snapshots.
 const PREFIX: &str = "snapshot-";
 /// Number of snapshot chunks buffered between the worker thread and the network. It is enough to absorb short stalls on
 /// either side.
-const PIECES_QUEUED_MAX: usize = 8;
+const CHUNKS_QUEUED_MAX: usize = 8;
 
 /// openraft's snapshot type with carrack's snapshot data.
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
@@ -35,7 +35,7 @@ pub(crate) enum SnapshotData {
     /// A snapshot file on disk.
     Stored(StoredSnapshot),
     /// A snapshot that has been received and verified, but whose file is not yet committed.
-    Received(Box<Received>),
+    Received(Box<ReceivedSnapshot>),
 }
 
 /// A reference to a snapshot file on disk.
@@ -47,7 +47,7 @@ pub(crate) struct StoredSnapshot {
 }
 
 /// A verified snapshot received from the leader.
-pub(crate) struct Received {
+pub(crate) struct ReceivedSnapshot {
     pub(crate) meta: SnapshotMeta,
     pub(crate) state: State,
     file: Box<dyn NewFile>,
@@ -55,9 +55,10 @@ pub(crate) struct Received {
 }
 
 /// The chunks of a snapshot file, in order.
-pub(crate) type Pieces = mpsc::Receiver<io::Result<Vec<u8>>>;
+pub(crate) type SnapshotChunks = mpsc::Receiver<io::Result<Vec<u8>>>;
 /// The channels for receiving a snapshot: a sender for its chunks, and a receiver for the verified result.
-pub(crate) type Receiving = (mpsc::Sender<Vec<u8>>, oneshot::Receiver<Result<Received, SnapshotError>>);
+pub(crate) type SnapshotReceiveChannels =
+    (mpsc::Sender<Vec<u8>>, oneshot::Receiver<Result<ReceivedSnapshot, SnapshotError>>);
 
 /// The snapshot files of one server.
 #[derive(Clone)]
@@ -76,7 +77,7 @@ impl Snapshots {
         let snapshots = Self { files, workers, current: Arc::default() };
         let files = snapshots.files.clone();
         let loaded = snapshots.on_worker("raft-snapshot", move || load_newest(&*files)).await??;
-        let Some((name, Loaded { meta, state, bytes })) = loaded else { return Ok((snapshots, None)) };
+        let Some((name, LoadedSnapshot { meta, state, bytes })) = loaded else { return Ok((snapshots, None)) };
         snapshots.set_current(&meta, name, bytes);
         Ok((snapshots, Some((meta, state))))
     }
@@ -98,7 +99,7 @@ impl Snapshots {
     pub(crate) async fn load(&self, stored: StoredSnapshot) -> Result<(SnapshotMeta, State), SnapshotError> {
         let is_ours = Arc::ptr_eq(&stored.files, &self.files);
         let loaded = self.on_worker("raft-snapshot", move || load(&*stored.files, &stored.name)).await??;
-        let Loaded { meta, state, .. } = loaded;
+        let LoadedSnapshot { meta, state, .. } = loaded;
         if !is_ours {
             self.builder(meta.clone(), state.clone()).build().await?;
         }
@@ -106,9 +107,12 @@ impl Snapshots {
     }
 
     /// Durably commits the file of a received snapshot and makes it the current snapshot.
-    pub(crate) async fn keep(&self, received: Received) -> Result<(SnapshotMeta, State), SnapshotError> {
-        let Received { meta, state, file, bytes } = received;
-        let (name, files) = (name_of(&meta), self.files.clone());
+    pub(crate) async fn commit_received(
+        &self,
+        received: ReceivedSnapshot,
+    ) -> Result<(SnapshotMeta, State), SnapshotError> {
+        let ReceivedSnapshot { meta, state, file, bytes } = received;
+        let (name, files) = (snapshot_file_name(&meta), self.files.clone());
         self.on_worker("raft-snapshot", move || {
             file.commit().map_err(SnapshotError::Io)?;
             delete_old(&*files)
@@ -119,16 +123,16 @@ impl Snapshots {
     }
 
     /// Streams a snapshot file in chunks.
-    pub(crate) fn pieces(&self, stored: StoredSnapshot) -> Result<Pieces, SnapshotError> {
-        let (pieces, queue) = mpsc::channel(PIECES_QUEUED_MAX);
+    pub(crate) fn stream_chunks(&self, stored: StoredSnapshot) -> Result<SnapshotChunks, SnapshotError> {
+        let (pieces, queue) = mpsc::channel(CHUNKS_QUEUED_MAX);
         let work = async move {
             let mut file = match stored.files.open(&stored.name) {
                 Ok(file) => file,
                 Err(error) => return drop(pieces.send(Err(error)).await),
             };
             loop {
-                let mut piece = Vec::with_capacity(PIECE_BYTES);
-                let read = io::Read::read_to_end(&mut io::Read::take(&mut file, PIECE_BYTES as u64), &mut piece);
+                let mut piece = Vec::with_capacity(CHUNK_BYTES);
+                let read = io::Read::read_to_end(&mut io::Read::take(&mut file, CHUNK_BYTES as u64), &mut piece);
                 let is_end = matches!(read, Ok(0) | Err(_));
                 if matches!(read, Ok(0)) || pieces.send(read.map(|_| piece)).await.is_err() || is_end {
                     return;
@@ -141,15 +145,15 @@ impl Snapshots {
 
     /// Starts a worker that writes and verifies the chunks of an incoming snapshot. The result is sent once the chunk
     /// sender is dropped.
-    pub(crate) fn receive(&self, meta: SnapshotMeta) -> Result<Receiving, SnapshotError> {
-        let (pieces, mut queue) = mpsc::channel::<Vec<u8>>(PIECES_QUEUED_MAX);
+    pub(crate) fn receive(&self, meta: SnapshotMeta) -> Result<SnapshotReceiveChannels, SnapshotError> {
+        let (pieces, mut queue) = mpsc::channel::<Vec<u8>>(CHUNKS_QUEUED_MAX);
         let (done, received) = oneshot::channel();
-        let file = self.files.create(&name_of(&meta)).map_err(SnapshotError::Io)?;
+        let file = self.files.create(&snapshot_file_name(&meta)).map_err(SnapshotError::Io)?;
         let work = async move {
             let mut reader = Reader::new(Some(file));
             let mut result = Ok(());
             while let Some(piece) = queue.recv().await {
-                result = reader.take(&piece);
+                result = reader.push_chunk(&piece);
                 if result.is_err() {
                     break;
                 }
@@ -157,7 +161,11 @@ impl Snapshots {
             let bytes = reader.bytes();
             let received = result.and_then(|()| reader.finish()).and_then(|(found, state, file)| {
                 let file = file.ok_or(SnapshotError::Empty)?;
-                if found == meta { Ok(Received { meta, state, file, bytes }) } else { Err(SnapshotError::OtherMeta) }
+                if found == meta {
+                    Ok(ReceivedSnapshot { meta, state, file, bytes })
+                } else {
+                    Err(SnapshotError::MetadataMismatch)
+                }
             });
             // If the transfer was cancelled, dropping the result deletes the temporary file.
             drop(done.send(received));
@@ -212,7 +220,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 impl Builder {
     async fn build(&mut self) -> Result<Snapshot, SnapshotError> {
         let (meta, state, files) = (self.meta.clone(), self.state.clone(), self.snapshots.files.clone());
-        let name = name_of(&meta);
+        let name = snapshot_file_name(&meta);
         let file_name = name.clone();
         let work = move || {
             let mut writer = Writer::new(files.create(&file_name).map_err(SnapshotError::Io)?);
@@ -228,7 +236,7 @@ impl Builder {
 }
 
 /// Returns the snapshot's file name. Names sort by log index.
-fn name_of(meta: &SnapshotMeta) -> String {
+fn snapshot_file_name(meta: &SnapshotMeta) -> String {
     let (index, term) = meta.last_log_id.map_or((0, 0), |last| (last.index, last.leader_id.term));
     format!("{PREFIX}{index:020}-{term}")
 }
@@ -240,39 +248,39 @@ fn names(files: &dyn Files) -> Result<Vec<String>, SnapshotError> {
 
 fn delete_old(files: &dyn Files) -> Result<(), SnapshotError> {
     let names = names(files)?;
-    let old = names.len().saturating_sub(KEPT);
+    let old = names.len().saturating_sub(RETAINED_SNAPSHOTS);
     names[..old].iter().try_for_each(|name| files.remove(name).map_err(SnapshotError::Io))
 }
 
 /// A snapshot loaded from its file.
 #[derive(Debug)]
-struct Loaded {
+struct LoadedSnapshot {
     meta: SnapshotMeta,
     state: State,
     bytes: u64,
 }
 
-fn load_newest(files: &dyn Files) -> Result<Option<(String, Loaded)>, SnapshotError> {
+fn load_newest(files: &dyn Files) -> Result<Option<(String, LoadedSnapshot)>, SnapshotError> {
     let Some(name) = names(files)?.pop() else { return Ok(None) };
     let damaged = |source| SnapshotError::File { name: name.clone(), source: Box::new(source) };
     let loaded = load(files, &name).map_err(damaged)?;
     Ok(Some((name, loaded)))
 }
 
-fn load(files: &dyn Files, name: &str) -> Result<Loaded, SnapshotError> {
+fn load(files: &dyn Files, name: &str) -> Result<LoadedSnapshot, SnapshotError> {
     let mut file = files.open(name).map_err(SnapshotError::Io)?;
     let mut reader = Reader::new(None);
-    let mut piece = vec![0; PIECE_BYTES];
+    let mut piece = vec![0; CHUNK_BYTES];
     loop {
         let length = file.read(&mut piece).map_err(SnapshotError::Io)?;
         if length == 0 {
             break;
         }
-        reader.take(&piece[..length])?;
+        reader.push_chunk(&piece[..length])?;
     }
     let bytes = reader.bytes();
     let (meta, state, _) = reader.finish()?;
-    Ok(Loaded { meta, state, bytes })
+    Ok(LoadedSnapshot { meta, state, bytes })
 }
 
 #[cfg(test)]

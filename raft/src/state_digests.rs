@@ -18,15 +18,15 @@ use carrack_authority::{
 use carrack_proto::stored::summary_digest;
 use tokio::sync::{Notify, oneshot};
 
-use crate::{incarnations::Starts, ports::Workers};
+use crate::{incarnations::IncarnationTracker, ports::Workers};
 
 /// Number of log indexes for which digests are retained, so that a server that lags by a few minutes can still be
 /// compared.
-const KEPT: usize = 5;
+const RETAINED_DIGESTS: usize = 5;
 
 /// A mismatch between the servers' state digests at one log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Differing {
+pub(crate) struct StateDivergence {
     pub(crate) index: u64,
     /// The servers whose state differs from the majority's. Empty if no majority has the same state.
     pub(crate) odd: BTreeSet<NodeId>,
@@ -37,7 +37,7 @@ pub(crate) struct Differing {
 type ByNode = BTreeMap<NodeId, Digest>;
 
 /// The recent state digests of this server and its peers.
-pub(crate) struct Digests {
+pub(crate) struct StateDigests {
     me: NodeId,
     every: Duration,
     /// The log index and state for which the next digest is to be computed.
@@ -46,7 +46,7 @@ pub(crate) struct Digests {
     known: Mutex<BTreeMap<u64, ByNode>>,
 }
 
-impl Digests {
+impl StateDigests {
     /// Creates a tracker that takes one digest per interval `every` of cluster time.
     pub(crate) fn new(me: NodeId, every: Duration) -> Self {
         Self { me, every, taken: Mutex::default(), is_taken: Notify::new(), known: Mutex::default() }
@@ -54,7 +54,7 @@ impl Digests {
 
     /// Schedules a digest if applying log entry `index` started a new interval. `before` is the cluster time before
     /// that entry.
-    pub(crate) fn applied(&self, index: u64, before: Timestamp, after: &State) {
+    pub(crate) fn on_entry_applied(&self, index: u64, before: Timestamp, after: &State) {
         let period = |time: Timestamp| u128::from(time.0) / self.every.as_millis().max(1);
         if period(before) != period(after.now()) {
             *lock(&self.taken) = Some((index, after.clone()));
@@ -63,23 +63,23 @@ impl Digests {
     }
 
     /// Returns this server's digests, by log index.
-    pub(crate) fn own(&self) -> BTreeMap<u64, Digest> {
+    pub(crate) fn local_digests(&self) -> BTreeMap<u64, Digest> {
         let known = lock(&self.known);
         known.iter().filter_map(|(index, digests)| Some((*index, *digests.get(&self.me)?))).collect()
     }
 
     /// Records the digests that another server reported.
-    pub(crate) fn hear(&self, from: NodeId, told: impl IntoIterator<Item = (u64, Digest)>) {
-        told.into_iter().take(KEPT).for_each(|(index, digest)| self.note(from, index, digest));
+    pub(crate) fn record_peer_digests(&self, from: NodeId, told: impl IntoIterator<Item = (u64, Digest)>) {
+        told.into_iter().take(RETAINED_DIGESTS).for_each(|(index, digest)| self.record(from, index, digest));
     }
 
     /// Returns the divergence at the latest log index where the digests differ, if any.
-    pub(crate) fn differing(&self, voters: &BTreeSet<NodeId>) -> Option<Differing> {
+    pub(crate) fn find_divergence(&self, voters: &BTreeSet<NodeId>) -> Option<StateDivergence> {
         lock(&self.known).iter().rev().find_map(|(index, digests)| compare(*index, digests, voters))
     }
 
     /// Computes the scheduled digests on a worker thread until the replica stops.
-    pub(crate) async fn run(self: Arc<Self>, workers: Arc<dyn Workers>, starts: Arc<Starts>) {
+    pub(crate) async fn run(self: Arc<Self>, workers: Arc<dyn Workers>, starts: Arc<IncarnationTracker>) {
         loop {
             self.is_taken.notified().await;
             let Some((index, state)) = lock(&self.taken).take() else { continue };
@@ -92,8 +92,8 @@ impl Digests {
             }
             match digest.await {
                 Ok(Ok(digest)) => {
-                    self.note(self.me, index, digest);
-                    starts.has_news();
+                    self.record(self.me, index, digest);
+                    starts.request_announcement();
                 }
                 Ok(Err(error)) => tracing::error!(index, %error, "cannot compute the state digest"),
                 Err(_) => return,
@@ -101,10 +101,10 @@ impl Digests {
         }
     }
 
-    fn note(&self, node: NodeId, index: u64, digest: Digest) {
+    fn record(&self, node: NodeId, index: u64, digest: Digest) {
         let mut known = lock(&self.known);
         known.entry(index).or_default().insert(node, digest);
-        while known.len() > KEPT {
+        while known.len() > RETAINED_DIGESTS {
             known.pop_first();
         }
     }
@@ -115,7 +115,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn compare(index: u64, digests: &ByNode, voters: &BTreeSet<NodeId>) -> Option<Differing> {
+fn compare(index: u64, digests: &ByNode, voters: &BTreeSet<NodeId>) -> Option<StateDivergence> {
     let mut having: BTreeMap<Digest, BTreeSet<NodeId>> = BTreeMap::new();
     for (node, digest) in digests {
         having.entry(*digest).or_default().insert(*node);
@@ -126,7 +126,11 @@ fn compare(index: u64, digests: &ByNode, voters: &BTreeSet<NodeId>) -> Option<Di
     let is_majority = |nodes: &BTreeSet<NodeId>| nodes.intersection(voters).count() * 2 > voters.len();
     let right = having.values().find(|nodes| is_majority(nodes));
     let odd = |right: &BTreeSet<NodeId>| digests.keys().filter(|node| !right.contains(node)).copied().collect();
-    Some(Differing { index, odd: right.map(odd).unwrap_or_default(), compared: digests.keys().copied().collect() })
+    Some(StateDivergence {
+        index,
+        odd: right.map(odd).unwrap_or_default(),
+        compared: digests.keys().copied().collect(),
+    })
 }
 
 #[cfg(test)]
@@ -137,7 +141,7 @@ mod tests {
         nodes.into_iter().map(NodeId).collect()
     }
 
-    fn differing<const N: usize>(digests: [(u64, u8); N]) -> Option<Differing> {
+    fn differing<const N: usize>(digests: [(u64, u8); N]) -> Option<StateDivergence> {
         let digests = digests.into_iter().map(|(node, digest)| (NodeId(node), Digest([digest; 32]))).collect();
         compare(7, &digests, &nodes([1, 2, 3]))
     }
@@ -155,12 +159,12 @@ mod tests {
 
     #[test]
     fn a_state_is_taken_when_the_log_s_time_passes_a_period() {
-        let digests = Digests::new(NodeId(1), Duration::from_secs(60));
+        let digests = StateDigests::new(NodeId(1), Duration::from_secs(60));
         let mut state = State::default();
         let mut apply = |index: u64, stamp: u64| {
             let before = state.now();
             state.apply(index, &carrack_authority::command::Entry { stamp: Timestamp(stamp), proposals: Vec::new() });
-            digests.applied(index, before, &state);
+            digests.on_entry_applied(index, before, &state);
             lock(&digests.taken).take().map(|(index, _)| index)
         };
         assert_eq!(apply(1, 59_999), None);

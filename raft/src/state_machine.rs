@@ -19,11 +19,11 @@ use openraft::{
 };
 
 use crate::{
-    applied::Published,
-    ports::{ApplyObserver, Fatal},
+    applied::StatePublisher,
+    ports::{ApplyObserver, FatalHook},
     snapshot::{Builder, Snapshot, SnapshotData, Snapshots},
-    state_digests::Digests,
-    type_config::{Answer, Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig},
+    state_digests::StateDigests,
+    type_config::{Entry, EntryOutcomes, LogId, SnapshotMeta, StoredMembership, TypeConfig},
 };
 
 pub(crate) struct StateMachine {
@@ -32,11 +32,11 @@ pub(crate) struct StateMachine {
     supports: FeatureLevel,
     last: Option<LogId>,
     membership: StoredMembership,
-    published: Arc<Published>,
+    published: Arc<StatePublisher>,
     snapshots: Snapshots,
-    digests: Arc<Digests>,
+    digests: Arc<StateDigests>,
     observer: Option<Arc<dyn ApplyObserver>>,
-    fatal: Fatal,
+    fatal: FatalHook,
 }
 
 impl StateMachine {
@@ -45,13 +45,13 @@ impl StateMachine {
         loaded: Option<(SnapshotMeta, State)>,
         supports: FeatureLevel,
         snapshots: Snapshots,
-        digests: Arc<Digests>,
+        digests: Arc<StateDigests>,
         observer: Option<Arc<dyn ApplyObserver>>,
-        fatal: Fatal,
+        fatal: FatalHook,
     ) -> Self {
         let (meta, state) = loaded.unwrap_or_default();
-        let (index, term) = place_of(meta.last_log_id);
-        let published = Arc::new(Published::new(index, term, state.clone()));
+        let (index, term) = index_and_term(meta.last_log_id);
+        let published = Arc::new(StatePublisher::new(index, term, state.clone()));
         if let Some(observer) = &observer {
             observer.installed(index, &state);
         }
@@ -60,11 +60,11 @@ impl StateMachine {
     }
 
     /// Returns the publisher through which readers access the applied state.
-    pub(crate) fn published(&self) -> Arc<Published> {
+    pub(crate) fn published(&self) -> Arc<StatePublisher> {
         self.published.clone()
     }
 
-    fn decide(&mut self, entry: Entry, touched: &mut BTreeSet<WatchKey>) -> Result<Vec<Outcome>, io::Error> {
+    fn apply_entry(&mut self, entry: Entry, touched: &mut BTreeSet<WatchKey>) -> Result<Vec<Outcome>, io::Error> {
         let log_id = entry.log_id;
         let outcomes = match entry.payload {
             EntryPayload::Blank => Vec::new(),
@@ -81,7 +81,7 @@ impl StateMachine {
                 self.check_level(&format!("Raft log entry {}", log_id.index), needs.unwrap_or(levels::FIRST))?;
                 let before = self.state.now();
                 let mut applied = self.state.apply(log_id.index, &commands);
-                self.digests.applied(log_id.index, before, &self.state);
+                self.digests.on_entry_applied(log_id.index, before, &self.state);
                 touched.append(&mut applied.touched);
                 if let Some(observer) = &self.observer {
                     observer.applied(log_id.index, &commands, &applied.outcomes, &self.state);
@@ -101,19 +101,20 @@ impl StateMachine {
             return Ok(());
         }
         let supports = self.supports;
-        let text =
-            format!("{what} needs feature level {needs}, but this carrack release only supports level {supports}: start a newer one");
+        let text = format!(
+            "{what} needs feature level {needs}, but this carrack release only supports level {supports}: start a newer one"
+        );
         (self.fatal)(&text);
         Err(io::Error::other(text))
     }
 
     fn publish(&self, touched: Option<&BTreeSet<WatchKey>>) {
-        let (index, term) = place_of(self.last);
+        let (index, term) = index_and_term(self.last);
         self.published.publish(index, term, self.state.clone(), touched);
     }
 }
 
-fn place_of(last: Option<LogId>) -> (u64, u64) {
+fn index_and_term(last: Option<LogId>) -> (u64, u64) {
     last.map_or((0, 0), |last| (last.index, last.leader_id.term))
 }
 
@@ -130,11 +131,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         let mut touched = BTreeSet::new();
-        let mut answers: Vec<(ApplyResponder<TypeConfig>, Answer)> = Vec::new();
+        let mut answers: Vec<(ApplyResponder<TypeConfig>, EntryOutcomes)> = Vec::new();
         while let Some((entry, responder)) = entries.try_next().await? {
-            let outcomes = self.decide(entry, &mut touched)?;
+            let outcomes = self.apply_entry(entry, &mut touched)?;
             if let Some(responder) = responder {
-                answers.push((responder, Answer { outcomes }));
+                answers.push((responder, EntryOutcomes { outcomes }));
             }
             // Yield regularly, so that catching up on a long log does not starve heartbeat handling on this thread.
             tokio::task::consume_budget().await;
@@ -153,19 +154,22 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> Result<(), io::Error> {
         let loaded = match snapshot {
-            SnapshotData::Received(received) => self.snapshots.keep(*received).await,
+            SnapshotData::Received(received) => self.snapshots.commit_received(*received).await,
             SnapshotData::Stored(stored) => self.snapshots.load(stored).await,
         };
         let (found, state) = loaded.map_err(io::Error::other)?;
         if found != *meta {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot does not match the metadata of the snapshot being installed"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the snapshot does not match the metadata of the snapshot being installed",
+            ));
         }
         self.check_level("the leader's snapshot", state.feature_level())?;
         self.state = state;
         self.last = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         if let Some(observer) = &self.observer {
-            observer.installed(place_of(self.last).0, &self.state);
+            observer.installed(index_and_term(self.last).0, &self.state);
         }
         self.publish(None);
         Ok(())
@@ -195,8 +199,8 @@ mod tests {
         let (snapshots, loaded) = Snapshots::open(files, Arc::new(NamedThreads)).await.unwrap();
         let told = Arc::new(Mutex::new(Vec::new()));
         let reasons = told.clone();
-        let fatal: Fatal = Arc::new(move |reason| reasons.lock().unwrap().push(reason.to_owned()));
-        let digests = Arc::new(Digests::new(NodeId(1), std::time::Duration::from_secs(60)));
+        let fatal: FatalHook = Arc::new(move |reason| reasons.lock().unwrap().push(reason.to_owned()));
+        let digests = Arc::new(StateDigests::new(NodeId(1), std::time::Duration::from_secs(60)));
         (StateMachine::new(loaded, FeatureLevel::SUPPORTED, snapshots, digests, None, fatal), told)
     }
 

@@ -52,8 +52,8 @@ impl Leadership {
 
     /// Returns `true` if this value still matches `metrics` and `clock`. The metrics change with every entry, but
     /// leader and membership rarely do. Memberships are compared by ID.
-    pub(crate) fn is_of(&self, metrics: &Metrics, clock: ClockStatus) -> bool {
-        self.role == role_of(metrics)
+    pub(crate) fn matches_metrics(&self, metrics: &Metrics, clock: ClockStatus) -> bool {
+        self.role == role_from_metrics(metrics)
             && self.term == metrics.current_term
             && self.leader == metrics.current_leader.map(NodeId)
             && self.membership.id.0 == *metrics.membership_config.log_id()
@@ -159,7 +159,7 @@ pub struct Status {
 
 pub(crate) type Metrics = openraft::RaftMetrics<TypeConfig>;
 
-fn role_of(metrics: &Metrics) -> Role {
+fn role_from_metrics(metrics: &Metrics) -> Role {
     match metrics.state {
         _ if metrics.running_state.is_err() => Role::Stopped,
         ServerState::Learner => Role::Learner,
@@ -170,10 +170,10 @@ fn role_of(metrics: &Metrics) -> Role {
     }
 }
 
-pub(crate) fn leadership_of(metrics: &Metrics, clock: ClockStatus) -> Leadership {
+pub(crate) fn leadership_from_metrics(metrics: &Metrics, clock: ClockStatus) -> Leadership {
     Leadership {
         node: NodeId(metrics.id),
-        role: role_of(metrics),
+        role: role_from_metrics(metrics),
         term: metrics.current_term,
         leader: metrics.current_leader.map(NodeId),
         membership: MembershipView::new(&metrics.membership_config),
@@ -181,7 +181,7 @@ pub(crate) fn leadership_of(metrics: &Metrics, clock: ClockStatus) -> Leadership
     }
 }
 
-pub(crate) fn replication_of(metrics: &Metrics) -> BTreeMap<NodeId, Replication> {
+pub(crate) fn replication_from_metrics(metrics: &Metrics) -> BTreeMap<NodeId, Replication> {
     let last = metrics.last_log_index.map_or(0, |index| index + 1);
     let followers = metrics.replication.iter().flatten().filter(|(node, _)| **node != metrics.id);
     let replication = followers.map(|(node, matched)| {

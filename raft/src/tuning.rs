@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use openraft::{Config, ConfigError, SnapshotPolicy, StepDownPolicy};
 
-use crate::{log_store::Keep, network::LinkTimings, proposer::InFlight};
+use crate::{log_store::LogRetention, network::PeerTimeouts, proposer::InFlightLimits};
 
 /// How long a leader that has lost its quorum suppresses heartbeats, in multiples of the maximum election timeout.
 /// openraft requires at least two: one for a follower's leader lease to expire, and one for a candidate to request
 /// votes.
-const QUIET_ELECTIONS: u32 = 4;
+const QUORUM_LOSS_PAUSE_FACTOR: u32 = 4;
 
 /// Raft timeouts and size limits that an operator or a test may change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,7 +97,7 @@ impl Tuning {
             // A leader without a quorum alternately suppresses and sends heartbeats for this long. During the pause, a
             // follower that it can still reach is free to vote. One pause allows for a split vote and for a candidate
             // whose log is too short.
-            quorum_loss_probe_interval: Some(millis(self.election_max * QUIET_ELECTIONS)),
+            quorum_loss_probe_interval: Some(millis(self.election_max * QUORUM_LOSS_PAUSE_FACTOR)),
             ..Config::default()
         };
         config.validate()
@@ -118,23 +118,23 @@ impl Tuning {
         (self.election_min / 2).min(self.election_max.saturating_sub(self.heartbeat) * 2 / 5)
     }
 
-    pub(crate) fn keep(&self) -> Keep {
-        Keep { entries: self.entries_kept, bytes: self.bytes_kept, bytes_for_slow: self.bytes_kept_for_slow }
+    pub(crate) fn log_retention(&self) -> LogRetention {
+        LogRetention { entries: self.entries_kept, bytes: self.bytes_kept, bytes_for_slow: self.bytes_kept_for_slow }
     }
 
-    pub(crate) fn links(&self) -> LinkTimings {
-        LinkTimings {
+    pub(crate) fn peer_timeouts(&self) -> PeerTimeouts {
+        PeerTimeouts {
             // This includes the TLS handshake. If it were too short for a busy machine, every connection attempt would
             // time out and no leader could be elected.
-            connect: self.election_min * HANDSHAKE_ELECTIONS,
+            connect: self.election_min * CONNECT_TIMEOUT_FACTOR,
             keep_alive: self.election_max,
             call: self.election_max,
             snapshot_silence: self.snapshot_silence,
         }
     }
 
-    pub(crate) fn in_flight(&self) -> InFlight {
-        InFlight {
+    pub(crate) fn in_flight_limits(&self) -> InFlightLimits {
+        InFlightLimits {
             entries: self.entries_in_flight.max(1),
             forwards: self.forwards_in_flight.max(1),
             forward_timeout: self.forward_timeout,
@@ -143,7 +143,7 @@ impl Tuning {
 }
 
 /// Timeout for connecting, including the TLS handshake, in multiples of the minimum election timeout.
-const HANDSHAKE_ELECTIONS: u32 = 5;
+const CONNECT_TIMEOUT_FACTOR: u32 = 5;
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)

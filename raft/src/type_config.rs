@@ -17,7 +17,7 @@ pub(crate) struct TypeConfig;
 
 impl openraft::RaftTypeConfig for TypeConfig {
     type D = Commands;
-    type R = Answer;
+    type R = EntryOutcomes;
     type NodeId = u64;
     type Node = BasicNode;
     type Term = u64;
@@ -72,7 +72,8 @@ impl fmt::Display for Commands {
 
 /// The result of applying a log entry: one outcome per command, in order.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Answer {
+#[serde(rename = "Answer")]
+pub(crate) struct EntryOutcomes {
     pub(crate) outcomes: Vec<Outcome>,
 }
 

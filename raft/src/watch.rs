@@ -19,10 +19,10 @@ pub struct TooManyWatchers;
 
 /// The registered watches, by key.
 #[derive(Clone, Default)]
-pub(crate) struct Watchers(Arc<Mutex<Waiting>>);
+pub(crate) struct Watchers(Arc<Mutex<WatchRegistry>>);
 
 #[derive(Default)]
-struct Waiting {
+struct WatchRegistry {
     next: u64,
     by_key: BTreeMap<(WatchKey, u64), oneshot::Sender<()>>,
 }
@@ -77,7 +77,7 @@ impl Watchers {
         self.lock().by_key.len()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, WatchRegistry> {
         // Lock poisoning is harmless: each update is a single map operation.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

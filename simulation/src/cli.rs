@@ -15,7 +15,7 @@ use std::{collections::BTreeSet, path::PathBuf, process::ExitCode};
 
 use clap::{Args, Parser, Subcommand};
 
-use self::{mutants::Mutants, one::One, run::Run, saved::Save, shrink::Shrink};
+use self::{mutants::MutantsArgs, one::RunSpec, run::RunArgs, saved::SaveArgs, shrink::ShrinkArgs};
 
 /// Deterministic simulator for carrack. A seed determines the whole simulation run, so every run is reproducible.
 #[derive(Debug, Parser)]
@@ -28,25 +28,25 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run many seeds, each in its own process
-    Run(Run),
+    Run(RunArgs),
     /// Run one seed and show the result
-    Replay(Replay),
+    Replay(ReplayArgs),
     /// Find the smallest set of faults that still makes a failing seed fail
-    Shrink(Shrink),
+    Shrink(ShrinkArgs),
     /// Save a scenario to a file, so that it stays reproducible when the scenario generator changes
-    Save(Save),
+    Save(SaveArgs),
     /// Build a copy of the source with the mutants in simulation/mutants, and check that each is caught
-    Mutants(Mutants),
+    Mutants(MutantsArgs),
     /// Run one seed and print its report as JSON (used internally by the other commands)
     #[command(hide = true)]
-    One(Alone),
+    One(ChildRunArgs),
 }
 
 /// Arguments of the hidden `one` command, which the other commands run as a child process.
 #[derive(Debug, Args)]
-struct Alone {
+struct ChildRunArgs {
     #[command(flatten)]
-    one: One,
+    one: RunSpec,
     /// Exit when standard input is closed, which means that the parent process has exited
     #[arg(long)]
     until_input_ends: bool,
@@ -54,9 +54,9 @@ struct Alone {
 
 /// Arguments of the `replay` command.
 #[derive(Debug, Args)]
-struct Replay {
+struct ReplayArgs {
     #[command(flatten)]
-    one: One,
+    one: RunSpec,
     /// Print every event, instead of only the last events before a failure
     #[arg(long)]
     trace: bool,
@@ -79,7 +79,7 @@ impl Cli {
             Command::Shrink(shrink) => shrink.run(),
             Command::Save(save) => save.run(),
             Command::Mutants(mutants) => mutants.run(),
-            Command::One(Alone { one, until_input_ends }) => one::report(&one, until_input_ends),
+            Command::One(ChildRunArgs { one, until_input_ends }) => one::report(&one, until_input_ends),
         };
         match done {
             Ok(true) => ExitCode::SUCCESS,
@@ -94,9 +94,9 @@ impl Cli {
 
 /// A comma-separated list of fault numbers, such as `0,4,7`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Numbers(BTreeSet<usize>);
+struct FaultNumbers(BTreeSet<usize>);
 
-impl std::str::FromStr for Numbers {
+impl std::str::FromStr for FaultNumbers {
     type Err = std::num::ParseIntError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -105,7 +105,7 @@ impl std::str::FromStr for Numbers {
     }
 }
 
-impl std::fmt::Display for Numbers {
+impl std::fmt::Display for FaultNumbers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let numbers: Vec<String> = self.0.iter().map(usize::to_string).collect();
         f.write_str(&numbers.join(","))

@@ -30,8 +30,8 @@ use tokio::{
 use tonic::{Status, transport::Channel};
 
 use crate::{
-    invariants::observations::{Seen, Told},
-    world::{agent::HTTP_PORT, network::SimulatedNetwork, shared::Shared},
+    invariants::observations::{ClientEvent, Observation},
+    world::{agent::HTTP_PORT, network::SimulatedNetwork, shared::RunContext},
 };
 
 /// The port of the HTTP API with TLS.
@@ -40,7 +40,7 @@ pub const HTTPS_PORT: u16 = 8501;
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 
 /// The way a client connects: to a server over TLS, or to the local agent over loopback.
-enum Way {
+enum ClientTransport {
     /// To a server, over TLS.
     Tls(ClientDialer),
     /// To the agent of its own host.
@@ -49,16 +49,16 @@ enum Way {
 
 /// An HTTP API client that keeps one connection per host.
 pub struct Client {
-    way: Way,
+    way: ClientTransport,
     token: Option<String>,
     bootstrap_secret: Option<String>,
-    shared: Arc<Shared>,
+    shared: Arc<RunContext>,
     connections: BTreeMap<String, SendRequest<Full<Bytes>>>,
 }
 
 /// A response from the HTTP API.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct ApiResponse {
     /// The HTTP status.
     pub status: u16,
     /// `X-Carrack-Error-Code`; empty if the response has none.
@@ -73,7 +73,7 @@ pub struct Answer {
     pub body: Bytes,
 }
 
-impl Answer {
+impl ApiResponse {
     /// Whether the request was done.
     pub fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
@@ -97,7 +97,7 @@ impl Answer {
 
 /// The reason why a request got no response. Unless the request was never sent, it may still have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Lost {
+pub enum RequestFailure {
     /// It never left.
     #[error("not sent: {0}")]
     NotSent(String),
@@ -108,7 +108,7 @@ pub enum Lost {
 
 /// A request to the HTTP API, with its timeout.
 #[derive(Clone, Debug)]
-pub struct Call<'a> {
+pub struct ApiRequest<'a> {
     /// The method.
     pub method: &'a str,
     /// The path with its query.
@@ -121,9 +121,9 @@ pub struct Call<'a> {
 
 impl Client {
     /// A client that trusts the datacenter's server CA.
-    pub fn new(shared: &Arc<Shared>, server_ca: &str, token: Option<String>) -> Self {
+    pub fn new(shared: &Arc<RunContext>, server_ca: &str, token: Option<String>) -> Self {
         Self {
-            way: Way::Tls(dialer(shared, server_ca)),
+            way: ClientTransport::Tls(dialer(shared, server_ca)),
             token,
             bootstrap_secret: None,
             shared: shared.clone(),
@@ -132,8 +132,14 @@ impl Client {
     }
 
     /// A client of the agent of the host that it runs on.
-    pub fn of_agent(shared: &Arc<Shared>, token: Option<String>) -> Self {
-        Self { way: Way::Loopback, token, bootstrap_secret: None, shared: shared.clone(), connections: BTreeMap::new() }
+    pub fn for_agent(shared: &Arc<RunContext>, token: Option<String>) -> Self {
+        Self {
+            way: ClientTransport::Loopback,
+            token,
+            bootstrap_secret: None,
+            shared: shared.clone(),
+            connections: BTreeMap::new(),
+        }
     }
 
     /// The client with another token.
@@ -147,23 +153,33 @@ impl Client {
     }
 
     /// Asks `host`. The connection is kept for the next request.
-    pub async fn call(&mut self, host: &str, call: Call<'_>) -> Result<Answer, Lost> {
+    pub async fn call(&mut self, host: &str, call: ApiRequest<'_>) -> Result<ApiResponse, RequestFailure> {
         let body = call.body.as_ref().map(Value::to_string).unwrap_or_default();
         self.call_with(host, call, Bytes::from(body)).await
     }
 
     /// Asks `host` with a body that need not be JSON, in the place of the call's own.
-    pub async fn call_with(&mut self, host: &str, call: Call<'_>, body: Bytes) -> Result<Answer, Lost> {
+    pub async fn call_with(
+        &mut self,
+        host: &str,
+        call: ApiRequest<'_>,
+        body: Bytes,
+    ) -> Result<ApiResponse, RequestFailure> {
         let answered = timeout(call.within, self.exchange(host, &call, body)).await;
-        let answered = answered.unwrap_or_else(|_| Err(Lost::NoAnswer("the deadline has passed".into())));
+        let answered = answered.unwrap_or_else(|_| Err(RequestFailure::NoAnswer("the deadline has passed".into())));
         if answered.is_err() {
             self.connections.remove(host);
         }
         answered
     }
 
-    async fn exchange(&mut self, host: &str, call: &Call<'_>, body: Bytes) -> Result<Answer, Lost> {
-        let name = if matches!(self.way, Way::Loopback) { "localhost" } else { host };
+    async fn exchange(
+        &mut self,
+        host: &str,
+        call: &ApiRequest<'_>,
+        body: Bytes,
+    ) -> Result<ApiResponse, RequestFailure> {
+        let name = if matches!(self.way, ClientTransport::Loopback) { "localhost" } else { host };
         let mut request = Request::builder().method(call.method).uri(call.path).header("host", name);
         if let Some(token) = &self.token {
             request = request.header("X-Consul-Token", token);
@@ -171,9 +187,10 @@ impl Client {
         if let Some(secret) = &self.bootstrap_secret {
             request = request.header(BOOTSTRAP_SECRET, secret);
         }
-        let request = request.body(Full::new(body)).map_err(|error| Lost::NotSent(error.to_string()))?;
+        let request = request.body(Full::new(body)).map_err(|error| RequestFailure::NotSent(error.to_string()))?;
         let connection = self.connection(host).await?;
-        let response = connection.send_request(request).await.map_err(|error| Lost::NoAnswer(error.to_string()))?;
+        let response =
+            connection.send_request(request).await.map_err(|error| RequestFailure::NoAnswer(error.to_string()))?;
         let status = response.status().as_u16();
         let index = response.headers().get("X-Consul-Index").and_then(|index| index.to_str().ok()?.parse().ok());
         let code =
@@ -182,43 +199,43 @@ impl Client {
         let reason = reason.and_then(|reason| ErrorReason::from_response(Some(reason.as_bytes()), status, ""));
         let is_cached = response.headers().get("X-Cache").is_some_and(|cache| cache == "HIT");
         let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| Lost::NoAnswer(error.to_string()))?.to_bytes();
+        let body = body.map_err(|error| RequestFailure::NoAnswer(error.to_string()))?.to_bytes();
         let what = format!("the answer of {host} to {} {}", call.method, call.path);
-        let seen = if matches!(self.way, Way::Loopback) { without_key(&body) } else { body.clone() };
-        self.shared.saw(Seen::Told(Told::Answered { what, body: seen }));
-        Ok(Answer { status, code, reason, index, is_cached, body })
+        let seen = if matches!(self.way, ClientTransport::Loopback) { without_key(&body) } else { body.clone() };
+        self.shared.saw(Observation::Told(ClientEvent::Answered { what, body: seen }));
+        Ok(ApiResponse { status, code, reason, index, is_cached, body })
     }
 
     async fn stream(&self, host: &str) -> std::io::Result<BoxedStream> {
         match &self.way {
-            Way::Tls(original) => {
+            ClientTransport::Tls(original) => {
                 let copied_again =
                     server_ca_if_outdated(&self.shared, host).map(|server_ca| dialer(&self.shared, &server_ca));
                 Ok(Box::new(copied_again.as_ref().unwrap_or(original).dial(&format!("{host}:{HTTPS_PORT}")).await?))
             }
-            Way::Loopback => SimulatedNetwork.connect(&format!("127.0.0.1:{HTTP_PORT}")).await,
+            ClientTransport::Loopback => SimulatedNetwork.connect(&format!("127.0.0.1:{HTTP_PORT}")).await,
         }
     }
 
-    async fn connection(&mut self, host: &str) -> Result<&mut SendRequest<Full<Bytes>>, Lost> {
+    async fn connection(&mut self, host: &str) -> Result<&mut SendRequest<Full<Bytes>>, RequestFailure> {
         let is_open = match self.connections.get_mut(host) {
             Some(connection) => connection.ready().await.is_ok(),
             None => false,
         };
         if !is_open {
-            let not_sent = |error: &dyn std::fmt::Display| Lost::NotSent(error.to_string());
+            let not_sent = |error: &dyn std::fmt::Display| RequestFailure::NotSent(error.to_string());
             let stream = self.stream(host).await.map_err(|error| not_sent(&error))?;
             let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
             let (connection, driver) = handshake.map_err(|error| not_sent(&error))?;
             tokio::spawn(async move { drop(driver.await) });
             self.connections.insert(host.to_owned(), connection);
         }
-        self.connections.get_mut(host).ok_or_else(|| Lost::NotSent("the connection is gone".into()))
+        self.connections.get_mut(host).ok_or_else(|| RequestFailure::NotSent("the connection is gone".into()))
     }
 }
 
 /// A copy of `server-ca.pem` survives two replacements of the server CA (docs/operations/rotation.md). After a third, clients copy the file again.
-fn server_ca_if_outdated(shared: &Shared, host: &str) -> Option<String> {
+fn server_ca_if_outdated(shared: &RunContext, host: &str) -> Option<String> {
     const REPLACEMENTS_MAX: u64 = 2;
     let applied = shared.servers.get(host)?.context()?.replica.state();
     let roots = applied.state.roots(Ca::Server);
@@ -226,7 +243,7 @@ fn server_ca_if_outdated(shared: &Shared, host: &str) -> Option<String> {
     is_outdated.then(|| pem::encode_certificates(roots.bundle().iter().map(|root| &root.made.certificate)))
 }
 
-fn dialer(shared: &Shared, server_ca: &str) -> ClientDialer {
+fn dialer(shared: &RunContext, server_ca: &str) -> ClientDialer {
     let clock = shared.clock.clone();
     let roots = ServerRoots::from_pem(server_ca).expect("the servers write roots that can be read");
     ClientDialer::new(Arc::new(SimulatedNetwork), roots, &TlsClock::new(move || clock.now()), Alpn::Http1)

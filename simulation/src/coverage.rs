@@ -11,11 +11,11 @@ macro_rules! marks {
         /// A situation that at least one seed in a batch must reach.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
         #[serde(rename_all = "snake_case")]
-        pub enum Mark {
+        pub enum CoveragePoint {
             $($(#[doc = $doc])+ $variant,)+
         }
 
-        impl Mark {
+        impl CoveragePoint {
             /// Every situation.
             pub const ALL: &'static [Self] = &[$(Self::$variant),+];
 
@@ -176,16 +176,16 @@ marks! {
 
 /// The coverage points that a simulation run has reached.
 #[derive(Debug, Default)]
-pub struct Marks(Mutex<BTreeSet<Mark>>);
+pub struct CoveragePoints(Mutex<BTreeSet<CoveragePoint>>);
 
-impl Marks {
+impl CoveragePoints {
     /// Notes a situation; whether it is the first time.
-    pub fn hit(&self, mark: Mark) -> bool {
+    pub fn hit(&self, mark: CoveragePoint) -> bool {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(mark)
     }
 
     /// Every situation that was hit.
-    pub fn all(&self) -> BTreeSet<Mark> {
+    pub fn all(&self) -> BTreeSet<CoveragePoint> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -26,7 +26,7 @@ use self::{
     files::DiskFiles,
     keys::DiskKeys,
     log::Log,
-    state::{Keys, State},
+    state::{DiskState, Keys},
 };
 pub use self::{
     faults::{DiskFault, DiskFaults, Rate},
@@ -47,14 +47,14 @@ const KEYS: &str = "keys";
 /// and changes nothing.
 #[derive(Clone)]
 pub struct Disk {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<DiskState>>,
 }
 
 impl Disk {
     /// An empty, healthy disk with its own stream of randomness.
     pub fn new(name: &str, seed: Seed) -> Self {
         let random = seed.stream(&format!("disk of {name}"));
-        Self { state: Arc::new(Mutex::new(State::new(name, random))) }
+        Self { state: Arc::new(Mutex::new(DiskState::new(name, random))) }
     }
 
     /// Opens the log, for the process that starts now. One process has it open at a time.
@@ -124,7 +124,7 @@ impl Disk {
         let mut state = self.lock();
         state.begin_process();
         state.owed_cut = 0;
-        state.log = Log::of(image.log.clone());
+        state.log = Log::from_contents(image.log.clone());
         state.files = image.files.clone();
         state.keys = image.keys.clone();
         state.journal.note(DiskEvent::Restored);
@@ -138,7 +138,7 @@ impl Disk {
 
     /// What is written and what is durable. Copies the whole index of the disk: for every step, follow the journal.
     pub fn view(&self) -> DiskView {
-        DiskView::of(&self.lock())
+        DiskView::from_state(&self.lock())
     }
 
     /// Whether a part holds anything: `log`, `keys` or a directory of files.
@@ -151,12 +151,12 @@ impl Disk {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, DiskState> {
         self.state.lock().expect("no code panics while it holds this lock")
     }
 
     /// The disk as a process may use it, as long as that process lives.
-    fn of_process(&self, process: u64) -> Result<MutexGuard<'_, State>, Error> {
+    fn lock_for_process(&self, process: u64) -> Result<MutexGuard<'_, DiskState>, Error> {
         let state = self.lock();
         if state.process == process {
             return Ok(state);

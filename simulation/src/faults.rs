@@ -17,11 +17,11 @@ use std::time::Duration;
 use carrack_authority::Command;
 use serde::{Deserialize, Serialize};
 
-pub use self::{agents::AgentFault, draw::plan, inject::Injector, year::plan as plan_of_year};
+pub use self::{agents::AgentFault, draw::plan, inject::FaultInjector, year::plan as plan_of_year};
 
 /// A fault with its number, start time, duration and datacenter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Planned {
+pub struct PlannedFault {
     /// Its number in the plan of its seed.
     pub number: usize,
     /// When it begins, after the datacenter has formed.
@@ -37,7 +37,7 @@ pub struct Planned {
 
 /// A selector for the server that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Target {
+pub enum FaultTarget {
     /// The server that leads; of two, the one of the older term.
     Leader,
     /// A server that follows, counted among those.
@@ -48,7 +48,7 @@ pub enum Target {
 
 /// The direction in which a datacenter's WAN traffic is blocked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Way {
+pub enum BlockedDirection {
     /// To the datacenter.
     In,
     /// From the datacenter.
@@ -61,64 +61,64 @@ pub enum Way {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fault {
     /// A group of servers and the others do not reach each other.
-    Partition(Vec<Target>),
+    Partition(Vec<FaultTarget>),
     /// A server and the others reach each other for a moment and do not for the next, so many times.
-    Flap(Target, u32),
+    Flap(FaultTarget, u32),
     /// Nothing that one server sends reaches another.
-    OneWay(Target, Target),
+    OneWay(FaultTarget, FaultTarget),
     /// Nothing that the first of a pair sends reaches the second.
-    Links(Vec<(Target, Target)>),
+    Links(Vec<(FaultTarget, FaultTarget)>),
     /// The leader reaches one follower alone.
-    LeaderInMinority(Target),
+    LeaderInMinority(FaultTarget),
     /// Each server reaches its two neighbours alone.
     Ring,
     /// A datacenter and the others do not reach each other, this way.
-    Wan(Way),
+    Wan(BlockedDirection),
     /// Every message may be lost, this many in ten thousand.
     Loss(u32),
     /// Messages take up to this many times as long.
     Delay(u32),
     /// Everything that a server sends and is sent is held back, and delivered at the end: a machine that stalls.
-    Stall(Target),
+    Stall(FaultTarget),
     /// A server's process is killed, and started again at the end.
-    Kill(Target),
+    Kill(FaultTarget),
     /// A server's process is killed as soon as it is up, until the end.
-    CrashLoop(Target),
+    CrashLoop(FaultTarget),
     /// The leader's process is killed as soon as it has applied an entry of this kind.
-    Trap(Step),
+    Trap(LeaderStep),
     /// The process of every server of the datacenter is killed.
     KillAll,
     /// A server is stopped cleanly, and started again at the end.
-    Stop(Target),
+    Stop(FaultTarget),
     /// Every server everywhere is stopped for so long that this much time passes.
     Sleep(Duration),
     /// A write of a server's disk fails.
-    DiskError(Target, DiskTrouble),
+    DiskError(FaultTarget, DiskErrorKind),
     /// A server's process is killed, and this is what it finds of its disk.
-    DiskDamage(Target, Damage),
+    DiskDamage(FaultTarget, DiskDamageKind),
     /// A server is started again; at the end its disk is put back as it was before.
-    OldCopy(Target),
+    OldCopy(FaultTarget),
     /// Syncs of a server take many times as long.
-    SlowDisk(Target),
+    SlowDisk(FaultTarget),
     /// A server's clock is moved by so many milliseconds, and back at the end.
-    ClockStep(Target, i64),
+    ClockStep(FaultTarget, i64),
     /// A server starts with a clock that is wrong by so many milliseconds; it is right at the end.
-    WrongStart(Target, i64),
+    WrongStart(FaultTarget, i64),
     /// Every server of the datacenter does so. Once the clocks are right, the operator does what `status` says of the log's time.
     AllStartWrong(i64),
     /// A server's clock runs too fast by so many parts in a million.
-    ClockDrift(Target, i64),
+    ClockDrift(FaultTarget, i64),
     /// The keys of a server sign nothing.
-    SignerFails(Target),
+    SignerFails(FaultTarget),
     /// The operator does something.
-    Operator(Action),
+    Operator(OperatorAction),
     /// Something befalls the agent with this number.
     Agent(usize, AgentFault),
 }
 
 /// A committed step of one of the leader's multi-step operations. A fault can kill the leader right after such a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Step {
+pub enum LeaderStep {
     /// A server was admitted.
     Admitted,
     /// A server asked for an issuer.
@@ -159,7 +159,7 @@ pub enum Step {
     RootPruned,
 }
 
-impl Step {
+impl LeaderStep {
     /// Every step.
     pub const ALL: &'static [Self] = &[
         Self::Admitted,
@@ -188,7 +188,7 @@ impl Step {
     ];
 
     /// The step that a command is, if it is one.
-    pub const fn of(command: &Command) -> Option<Self> {
+    pub const fn from_command(command: &Command) -> Option<Self> {
         match command {
             Command::AdmitServer(_) => Some(Self::Admitted),
             Command::RequestIssuer(_) => Some(Self::IssuerRequested),
@@ -200,10 +200,10 @@ impl Step {
             Command::RemoveServer { .. } => Some(Self::Removed),
             Command::RecordIssuance(_) | Command::RecordNamedIssuance { .. } => Some(Self::LeafRecorded),
             Command::RecordRemoteIssuer(_) => Some(Self::RemoteIssuerRecorded),
-            Command::FollowPrimary(_) => Some(Self::Followed),
+            Command::ReplicateFromPrimary(_) => Some(Self::Followed),
             Command::StartRotation(_) => Some(Self::RotationBegun),
             Command::PublishRotationRoot { .. } => Some(Self::RootPublished),
-            Command::BridgeRoot { .. } => Some(Self::RootBridged),
+            Command::CrossSignRoot { .. } => Some(Self::RootBridged),
             Command::ActivateRoot { .. } => Some(Self::RootActivated),
             Command::FollowActivation { .. } => Some(Self::ActivationFollowed),
             Command::FinishRotation { .. } => Some(Self::RotationFinished),
@@ -216,7 +216,7 @@ impl Step {
 
 /// A kind of I/O error that is injected while a server is using its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum DiskTrouble {
+pub enum DiskErrorKind {
     /// A sync.
     Sync,
     /// A write.
@@ -231,7 +231,7 @@ pub enum DiskTrouble {
 
 /// A kind of data corruption or data loss on a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Damage {
+pub enum DiskDamageKind {
     /// A bit of an entry.
     FlippedBit,
     /// An entry that lies at another's place.
@@ -254,11 +254,11 @@ pub enum Damage {
 
 /// An action that the simulated operator performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Action {
+pub enum OperatorAction {
     /// Adds a server.
     AddServer,
     /// Removes a server.
-    RemoveServer(Target),
+    RemoveServer(FaultTarget),
     /// Hands leadership over.
     Transfer(usize),
     /// Makes every server take a snapshot.
@@ -272,11 +272,11 @@ pub enum Action {
     /// So many requests for leaves at once.
     Herd(u32),
     /// Rotates the root to another one with a key of this kind.
-    Rotate(RotatedKey),
+    Rotate(RotationKeyType),
     /// The same, to one that the former root signs no bridge to.
-    RotateWithoutBridge(RotatedKey),
+    RotateWithoutBridge(RotationKeyType),
     /// The same, to one of the other CA provider.
-    RotateToOtherProvider(RotatedKey),
+    RotateToOtherProvider(RotationKeyType),
     /// Takes the rotation under way back, or the last one.
     RollBack,
     /// Forces the rotation in progress, unless that would cut off a verifier.
@@ -292,7 +292,7 @@ pub enum Action {
 /// The key type of the new root in a rotation. RSA is excluded because the RSA key pool has at most two keys of each
 /// size, and roots must not share a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum RotatedKey {
+pub enum RotationKeyType {
     /// `ec-p256`
     P256,
     /// `ec-p384`
@@ -301,7 +301,7 @@ pub enum RotatedKey {
     Ed25519,
 }
 
-impl RotatedKey {
+impl RotationKeyType {
     /// Every one.
     pub const ALL: [Self; 3] = [Self::P256, Self::P384, Self::Ed25519];
 
@@ -353,21 +353,21 @@ impl Fault {
             Self::AllStartWrong(_) => "every clock wrong at a start",
             Self::ClockDrift(..) => "clock drift",
             Self::SignerFails(_) => "signer fails",
-            Self::Operator(Action::AddServer | Action::RemoveServer(_)) => "membership",
-            Self::Operator(Action::Transfer(_)) => "leadership transfer",
-            Self::Operator(Action::Snapshot) => "snapshot",
-            Self::Operator(Action::Halt) => "halt",
-            Self::Operator(Action::LimitRate(_)) => "rate limit",
-            Self::Operator(Action::LeafHours(_)) => "shorter leaves",
-            Self::Operator(Action::Herd(_)) => "herd",
-            Self::Operator(Action::Rotate(_)) => "rotation",
-            Self::Operator(Action::RotateWithoutBridge(_)) => "rotation without a bridge",
-            Self::Operator(Action::RotateToOtherProvider(_)) => "change of the provider",
-            Self::Operator(Action::RollBack) => "roll back",
-            Self::Operator(Action::ForceRotation) => "forced rotation",
-            Self::Operator(Action::SetTimeBack) => "time set back",
-            Self::Operator(Action::RotateServerCa) => "rotation of the server CA",
-            Self::Operator(Action::RevokeServer) => "revocation of a server",
+            Self::Operator(OperatorAction::AddServer | OperatorAction::RemoveServer(_)) => "membership",
+            Self::Operator(OperatorAction::Transfer(_)) => "leadership transfer",
+            Self::Operator(OperatorAction::Snapshot) => "snapshot",
+            Self::Operator(OperatorAction::Halt) => "halt",
+            Self::Operator(OperatorAction::LimitRate(_)) => "rate limit",
+            Self::Operator(OperatorAction::LeafHours(_)) => "shorter leaves",
+            Self::Operator(OperatorAction::Herd(_)) => "herd",
+            Self::Operator(OperatorAction::Rotate(_)) => "rotation",
+            Self::Operator(OperatorAction::RotateWithoutBridge(_)) => "rotation without a bridge",
+            Self::Operator(OperatorAction::RotateToOtherProvider(_)) => "change of the provider",
+            Self::Operator(OperatorAction::RollBack) => "roll back",
+            Self::Operator(OperatorAction::ForceRotation) => "forced rotation",
+            Self::Operator(OperatorAction::SetTimeBack) => "time set back",
+            Self::Operator(OperatorAction::RotateServerCa) => "rotation of the server CA",
+            Self::Operator(OperatorAction::RevokeServer) => "revocation of a server",
             Self::Agent(_, fault) => fault.class(),
         }
     }

@@ -63,77 +63,77 @@ use carrack_authority::id::NodeId;
 
 pub use self::observations::Observer;
 use self::{
-    observations::{Applied, Installed, Said, Seen, Told},
-    state_machine_safety::Ledger,
-    stores::Stores,
-    view::View,
+    observations::{AppliedEntry, ClientEvent, InstalledSnapshot, Observation, PeerTraffic},
+    state_machine_safety::AppliedDigests,
+    stores::LogModels,
+    view::ServerView,
 };
 use crate::{
     crypto::registry::KeyRegistry,
     disk::DiskEvent,
-    world::{PRIMARY, shared::Shared},
+    world::{PRIMARY, shared::RunContext},
 };
 
 /// How many steps of the world may pass before every server is looked at although nothing happened on its disk.
 const LOOK_EVERY: u64 = 32;
 
 /// The simulation state that is passed to every invariant hook.
-pub struct Scene<'a> {
+pub struct InvariantContext<'a> {
     /// The world.
-    pub shared: &'a Shared,
+    pub shared: &'a RunContext,
     /// The number of the datacenter in which something happened.
     pub datacenter: usize,
     /// Every log of that datacenter.
-    pub stores: &'a Stores,
+    pub stores: &'a LogModels,
     /// Every running server, as it was looked at last: of that datacenter, or of all to what must hold between datacenters.
-    pub views: &'a BTreeMap<String, View>,
+    pub views: &'a BTreeMap<String, ServerView>,
 }
 
 /// A property that must always hold. After each simulation step, the hooks are called in the order of their
 /// declaration. Most invariants implement only one or two hooks.
 pub trait Invariant {
     /// Something happened on a server's disk; the stores have followed it.
-    fn disk(&mut self, _scene: &Scene<'_>, _host: &str, _event: &DiskEvent) {}
+    fn disk(&mut self, _scene: &InvariantContext<'_>, _host: &str, _event: &DiskEvent) {}
     /// An entry was applied by some server for the first time: in the log's order, each once.
-    fn decided(&mut self, _scene: &Scene<'_>, _applied: &Applied) {}
+    fn decided(&mut self, _scene: &InvariantContext<'_>, _applied: &AppliedEntry) {}
     /// A server applied an entry, perhaps after others have.
-    fn applied(&mut self, _scene: &Scene<'_>, _applied: &Applied) {}
+    fn applied(&mut self, _scene: &InvariantContext<'_>, _applied: &AppliedEntry) {}
     /// A server took a state from a snapshot.
-    fn installed(&mut self, _scene: &Scene<'_>, _installed: &Installed) {}
+    fn installed(&mut self, _scene: &InvariantContext<'_>, _installed: &InstalledSnapshot) {}
     /// A server said something to another one inside of TLS that may hold a key.
-    fn said(&mut self, _scene: &Scene<'_>, _said: &Said) {}
+    fn said(&mut self, _scene: &InvariantContext<'_>, _said: &PeerTraffic) {}
     /// A client did or learnt something.
-    fn told(&mut self, _scene: &Scene<'_>, _told: &Told) {}
+    fn told(&mut self, _scene: &InvariantContext<'_>, _told: &ClientEvent) {}
     /// A running server was looked at, because something may have changed.
-    fn looked(&mut self, _scene: &Scene<'_>, _host: &str, _view: &View) {}
+    fn looked(&mut self, _scene: &InvariantContext<'_>, _host: &str, _view: &ServerView) {}
     /// The step ends.
-    fn stepped(&mut self, _scene: &Scene<'_>) {}
+    fn stepped(&mut self, _scene: &InvariantContext<'_>) {}
     /// The run ends.
-    fn finished(&mut self, _scene: &Scene<'_>) {}
+    fn finished(&mut self, _scene: &InvariantContext<'_>) {}
 }
 
 /// All invariants of a simulation run.
 pub struct Invariants {
-    shared: Arc<Shared>,
+    shared: Arc<RunContext>,
     /// In the order of their numbers.
-    datacenters: Vec<Datacenter>,
+    datacenters: Vec<DatacenterInvariants>,
     /// What must hold of all datacenters together.
     federation: Vec<Box<dyn Invariant>>,
-    views: BTreeMap<String, View>,
+    views: BTreeMap<String, ServerView>,
     steps: u64,
 }
 
 /// The observed state of one datacenter, and the invariants that are checked within it.
-struct Datacenter {
+struct DatacenterInvariants {
     number: usize,
-    stores: Stores,
-    views: BTreeMap<String, View>,
-    ledger: Ledger,
+    stores: LogModels,
+    views: BTreeMap<String, ServerView>,
+    ledger: AppliedDigests,
     all: Vec<Box<dyn Invariant>>,
 }
 
-impl Datacenter {
-    fn new(shared: &Shared, number: usize) -> Self {
+impl DatacenterInvariants {
+    fn new(shared: &RunContext, number: usize) -> Self {
         let all: Vec<Box<dyn Invariant>> = vec![
             Box::new(election_safety::ElectionSafety::default()),
             Box::new(log_matching::LogMatching::default()),
@@ -166,18 +166,18 @@ impl Datacenter {
             Box::new(wakes_its_own::WakesItsOwn::default()),
             Box::new(no_queue_grows::NoQueueGrows),
             Box::new(connected_majority_elects::ConnectedMajorityElects::default()),
-            Box::new(situations::Situations::default()),
+            Box::new(situations::CoverageObserver::default()),
         ];
         let (stores, views, ledger) = Default::default();
         Self { number, stores, views, ledger, all }
     }
 
-    fn each(&mut self, shared: &Shared, mut call: impl FnMut(&mut dyn Invariant, &Scene<'_>)) {
-        let scene = Scene { shared, datacenter: self.number, stores: &self.stores, views: &self.views };
+    fn each(&mut self, shared: &RunContext, mut call: impl FnMut(&mut dyn Invariant, &InvariantContext<'_>)) {
+        let scene = InvariantContext { shared, datacenter: self.number, stores: &self.stores, views: &self.views };
         self.all.iter_mut().for_each(|invariant| call(&mut **invariant, &scene));
     }
 
-    fn follow_membership(&self, shared: &Shared) {
+    fn follow_membership(&self, shared: &RunContext) {
         if let Some(newest) = self.views.values().max_by_key(|view| view.applied) {
             shared.set_voters(self.number, newest.voters.iter().map(|voter| NodeId(*voter)).collect());
         }
@@ -186,7 +186,7 @@ impl Datacenter {
 
 impl Invariants {
     /// The invariants of a world that has not begun.
-    pub fn new(shared: Arc<Shared>, keys: KeyRegistry) -> Self {
+    pub fn new(shared: Arc<RunContext>, keys: KeyRegistry) -> Self {
         let federation: Vec<Box<dyn Invariant>> = vec![
             Box::new(trust_domain_constant::TrustDomainConstant::default()),
             Box::new(serials_unique::SerialsUnique::default()),
@@ -201,7 +201,8 @@ impl Invariants {
             Box::new(secrets_hashed::SecretsHashed::default()),
             Box::new(renewals_part::RenewalsPart::default()),
         ];
-        let datacenters = (0..shared.scenario.datacenters()).map(|number| Datacenter::new(&shared, number)).collect();
+        let datacenters =
+            (0..shared.scenario.datacenters()).map(|number| DatacenterInvariants::new(&shared, number)).collect();
         Self { shared, datacenters, federation, views: BTreeMap::new(), steps: 0 }
     }
 
@@ -246,22 +247,22 @@ impl Invariants {
     fn follow_entries(&mut self) {
         for seen in self.shared.take_seen() {
             match seen {
-                Seen::Applied(applied) => {
+                Observation::Applied(applied) => {
                     let at = self.shared.servers[&*applied.host].datacenter;
                     if self.datacenters[at].ledger.judge(&self.shared, &applied) {
                         self.each(at, |invariant, scene| invariant.decided(scene, &applied));
                     }
                     self.each(at, |invariant, scene| invariant.applied(scene, &applied));
                 }
-                Seen::Installed(installed) => {
+                Observation::Installed(installed) => {
                     let at = self.shared.servers[&*installed.host].datacenter;
                     self.each(at, |invariant, scene| invariant.installed(scene, &installed));
                 }
-                Seen::Said(said) => {
+                Observation::Said(said) => {
                     let at = self.shared.servers[&*said.host].datacenter;
                     self.each(at, |invariant, scene| invariant.said(scene, &said));
                 }
-                Seen::Told(told) => match told.datacenter() {
+                Observation::Told(told) => match told.datacenter() {
                     Some(at) => self.each(at, |invariant, scene| invariant.told(scene, &told)),
                     None => self.everywhere(|invariant, scene| invariant.told(scene, &told)),
                 },
@@ -281,7 +282,7 @@ impl Invariants {
                 continue;
             };
             if is_round || busy.contains(host) || !self.views.contains_key(host) {
-                let view = View::of(&context.replica, server.starts());
+                let view = ServerView::capture(&context.replica, server.starts());
                 self.views.insert(host.clone(), view.clone());
                 self.datacenters[at].views.insert(host.clone(), view.clone());
                 self.each(at, |invariant, scene| invariant.looked(scene, host, &view));
@@ -293,27 +294,28 @@ impl Invariants {
     }
 
     /// What happened in one datacenter, for what must hold there and between all of them.
-    fn each(&mut self, at: usize, mut call: impl FnMut(&mut dyn Invariant, &Scene<'_>)) {
+    fn each(&mut self, at: usize, mut call: impl FnMut(&mut dyn Invariant, &InvariantContext<'_>)) {
         let datacenter = &mut self.datacenters[at];
         datacenter.each(&self.shared, &mut call);
-        let scene = Scene { shared: &self.shared, datacenter: at, stores: &datacenter.stores, views: &self.views };
+        let scene =
+            InvariantContext { shared: &self.shared, datacenter: at, stores: &datacenter.stores, views: &self.views };
         self.federation.iter_mut().for_each(|invariant| call(&mut **invariant, &scene));
     }
 
     /// What happened in one datacenter, and is the concern of what must hold between all of them alone.
-    fn between(&mut self, at: usize, mut call: impl FnMut(&mut dyn Invariant, &Scene<'_>)) {
+    fn between(&mut self, at: usize, mut call: impl FnMut(&mut dyn Invariant, &InvariantContext<'_>)) {
         let stores = &self.datacenters[at].stores;
-        let scene = Scene { shared: &self.shared, datacenter: at, stores, views: &self.views };
+        let scene = InvariantContext { shared: &self.shared, datacenter: at, stores, views: &self.views };
         self.federation.iter_mut().for_each(|invariant| call(&mut **invariant, &scene));
     }
 
     /// What is about all datacenters. What must hold between them is asked once.
-    fn everywhere(&mut self, mut call: impl FnMut(&mut dyn Invariant, &Scene<'_>)) {
+    fn everywhere(&mut self, mut call: impl FnMut(&mut dyn Invariant, &InvariantContext<'_>)) {
         for datacenter in &mut self.datacenters {
             datacenter.each(&self.shared, &mut call);
         }
         let stores = &self.datacenters[PRIMARY].stores;
-        let scene = Scene { shared: &self.shared, datacenter: PRIMARY, stores, views: &self.views };
+        let scene = InvariantContext { shared: &self.shared, datacenter: PRIMARY, stores, views: &self.views };
         self.federation.iter_mut().for_each(|invariant| call(&mut **invariant, &scene));
     }
 }

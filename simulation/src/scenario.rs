@@ -11,7 +11,7 @@ use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    faults::{Planned, plan},
+    faults::{PlannedFault, plan},
     random::{Seed, Stream},
 };
 
@@ -72,18 +72,18 @@ pub struct Scenario {
     pub registers: usize,
     /// The other datacenters. Worlds that were saved before there were any have none.
     #[serde(default)]
-    pub federation: Federation,
+    pub federation: FederationScenario,
     /// The agents and what decides about connections. Worlds that were saved before there were any have none.
     #[serde(default)]
-    pub mesh: Mesh,
+    pub mesh: MeshScenario,
     /// The faults, in the order of their beginnings.
-    pub plan: Vec<Planned>,
+    pub plan: Vec<PlannedFault>,
 }
 
 /// The service mesh settings of a scenario: its agents and its default intention policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Mesh {
+pub struct MeshScenario {
     /// The datacenter of each agent.
     pub agents: Vec<usize>,
     /// Whether a connection is allowed that no intention is about.
@@ -93,7 +93,7 @@ pub struct Mesh {
 /// The secondary datacenters of a scenario and their WAN and replication settings.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Federation {
+pub struct FederationScenario {
     /// The secondaries, each with so many servers at the beginning.
     pub secondaries: Vec<usize>,
     /// The latency between datacenters.
@@ -141,8 +141,8 @@ impl Scenario {
             think: Duration::from_millis(random.random_range(40..=600)),
             identities: random.random_range(2..=8),
             registers: random.random_range(1..=4),
-            federation: Federation::default(),
-            mesh: Mesh::default(),
+            federation: FederationScenario::default(),
+            mesh: MeshScenario::default(),
             plan: Vec::new(),
         };
         scenario.federation = federation(&mut Seed(seed).stream("federation"), &scenario.ca);
@@ -249,20 +249,20 @@ impl Scenario {
 }
 
 /// Half of the worlds have agents, each in any datacenter.
-fn mesh(random: &mut Stream, datacenters: usize) -> Mesh {
+fn mesh(random: &mut Stream, datacenters: usize) -> MeshScenario {
     let count = if random.random_ratio(1, 2) { random.random_range(1..=AGENTS_MAX) } else { 0 };
     let agents = (0..count).map(|_| random.random_range(0..datacenters)).collect();
-    Mesh { agents, allows_by_default: random.random_ratio(1, 3) }
+    MeshScenario { agents, allows_by_default: random.random_ratio(1, 3) }
 }
 
 /// A third of the worlds has secondaries: what happens within one datacenter is found in small worlds.
-fn federation(random: &mut Stream, ca: &CaConfig) -> Federation {
+fn federation(random: &mut Stream, ca: &CaConfig) -> FederationScenario {
     if !random.random_ratio(1, 3) {
-        return Federation::default();
+        return FederationScenario::default();
     }
     let count = if random.random_ratio(1, 5) { 2 } else { 1 };
     let secondaries = (0..count).map(|_| if random.random_ratio(1, 3) { 1 } else { 3 }).collect();
-    Federation {
+    FederationScenario {
         secondaries,
         wan_latency: Duration::from_millis(random.random_range(5..=120)),
         // Drawn from a stream of its own.
@@ -275,7 +275,7 @@ fn federation(random: &mut Stream, ca: &CaConfig) -> Federation {
 }
 
 /// A third of the worlds with secondaries has a bound.
-fn halt_staleness_max(random: &mut Stream, federation: &Federation) -> Option<Duration> {
+fn halt_staleness_max(random: &mut Stream, federation: &FederationScenario) -> Option<Duration> {
     let is_bound = !federation.secondaries.is_empty() && random.random_ratio(1, 3);
     is_bound.then(|| Duration::from_secs(random.random_range(60..=600)))
 }

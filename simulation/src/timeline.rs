@@ -14,7 +14,7 @@ pub fn render(scenario: &Scenario, report: &Report, trace: &Trace) -> String {
     let events: Vec<_> = trace.kept().collect();
     let ends_at = events.last().map_or(1, |event| event.at).max(report.simulated_micros).max(1);
     let lanes = lanes(&events, ends_at);
-    page::page(scenario, report, &events, &Drawing::of(&lanes, ends_at))
+    page::page(scenario, report, &events, &Drawing::from_lanes(&lanes, ends_at))
 }
 
 /// Text as it stands in HTML and in its attributes: the one place where anything is escaped.

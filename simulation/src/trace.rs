@@ -61,12 +61,12 @@ impl Kind {
 
 /// Structured data about a trace event, so that the timeline does not have to parse the event's text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Detail {
+pub enum EventDetail {
     /// Nothing but the event.
     #[default]
     None,
     /// Where the subject's process is in its life from now on.
-    Life(Life),
+    Life(ProcessLifecycle),
     /// What the subject is in consensus from now on.
     Role(Role, u64),
     /// A fault of this number begins.
@@ -94,7 +94,7 @@ pub enum Detail {
 
 /// The lifecycle state of a process, as shown on the timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Life {
+pub enum ProcessLifecycle {
     /// It starts.
     Starting,
     /// It serves.
@@ -118,7 +118,7 @@ pub struct Event {
     pub text: String,
     /// What a timeline draws of it. It is no part of the digest: everything in it is in the text, too.
     #[serde(skip)]
-    pub detail: Detail,
+    pub detail: EventDetail,
 }
 
 impl fmt::Display for Event {
@@ -130,7 +130,7 @@ impl fmt::Display for Event {
 
 /// The trace's retention mode: keep only the most recent events, or all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keep {
+pub enum TraceRetention {
     /// The last [`LAST_EVENTS`].
     Last,
     /// All, for a replay or a timeline.
@@ -139,7 +139,7 @@ pub enum Keep {
 
 /// The event trace of a simulation run, with its running digest.
 pub struct Trace {
-    keep: Keep,
+    keep: TraceRetention,
     hash: Sha256,
     count: u64,
     kept: VecDeque<Event>,
@@ -147,7 +147,7 @@ pub struct Trace {
 
 impl Trace {
     /// An empty trace.
-    pub fn new(keep: Keep) -> Self {
+    pub fn new(keep: TraceRetention) -> Self {
         Self { keep, hash: Sha256::new(), count: 0, kept: VecDeque::new() }
     }
 
@@ -156,7 +156,7 @@ impl Trace {
         self.hash.update(event.to_string().as_bytes());
         self.hash.update(b"\n");
         self.count += 1;
-        if self.keep == Keep::Last && self.kept.len() == LAST_EVENTS {
+        if self.keep == TraceRetention::Last && self.kept.len() == LAST_EVENTS {
             self.kept.pop_front();
         }
         self.kept.push_back(event);
@@ -183,13 +183,13 @@ mod tests {
     use super::*;
 
     fn event(at: u64, text: &str) -> Event {
-        Event { at, subject: "dc1-a".into(), kind: Kind::Client, text: text.into(), detail: Detail::None }
+        Event { at, subject: "dc1-a".into(), kind: Kind::Client, text: text.into(), detail: EventDetail::None }
     }
 
     #[test]
     fn the_digest_covers_every_event_also_those_that_are_not_kept() {
         let digest = |first: &str| {
-            let mut trace = Trace::new(Keep::Last);
+            let mut trace = Trace::new(TraceRetention::Last);
             trace.add(event(0, first));
             (0..1000).for_each(|at| trace.add(event(at, "same")));
             assert_eq!((trace.count(), trace.kept().len()), (1001, LAST_EVENTS));

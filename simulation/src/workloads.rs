@@ -29,7 +29,9 @@ use tokio::time::sleep;
 
 #[cfg(test)]
 pub(crate) use self::handshake::LeafKey;
-pub(crate) use self::{agent::beside_agent, book::Book, convergence::what_differs, large_records::ENVELOPE_BYTES};
+pub(crate) use self::{
+    agent::beside_agent, book::WorkloadRecord, convergence::what_differs, large_records::ENVELOPE_BYTES,
+};
 pub use self::{
     book::Leaf,
     progress::{check_at_rest, check_live, check_stands_alone, is_formed, standing},
@@ -39,7 +41,7 @@ use crate::{
     random::Stream,
     world::{
         server::{Phase, Server},
-        shared::{Shared, Stage},
+        shared::{RunContext, Stage},
     },
 };
 
@@ -52,7 +54,7 @@ const OPERATOR: &str = "operator";
 const ATTACKER: &str = "attacker";
 
 /// The hosts of the operator, the attacker and the clients.
-pub fn client_hosts(shared: &Shared) -> Vec<String> {
+pub fn client_hosts(shared: &RunContext) -> Vec<String> {
     let clients = (0..shared.scenario.clients).map(client_host);
     [OPERATOR, ATTACKER].map(str::to_owned).into_iter().chain(clients).collect()
 }
@@ -62,7 +64,7 @@ fn client_host(number: usize) -> String {
 }
 
 /// Adds the hosts of the operator, the attacker and every client.
-pub fn hosts(sim: &mut turmoil::Sim<'static>, shared: &Arc<Shared>) {
+pub fn hosts(sim: &mut turmoil::Sim<'static>, shared: &Arc<RunContext>) {
     let world = shared.clone();
     sim.host(OPERATOR, move || operator::run(world.clone()));
     let world = shared.clone();
@@ -73,7 +75,7 @@ pub fn hosts(sim: &mut turmoil::Sim<'static>, shared: &Arc<Shared>) {
     }
 }
 
-async fn run_client(shared: Arc<Shared>, number: usize) -> turmoil::Result {
+async fn run_client(shared: Arc<RunContext>, number: usize) -> turmoil::Result {
     let (host, datacenter) = (client_host(number), shared.scenario.datacenter_of_client(number));
     let worker = |what| Worker::new(&shared, datacenter, &host, what);
     while !is_formed(&shared) {
@@ -88,7 +90,7 @@ async fn run_client(shared: Arc<Shared>, number: usize) -> turmoil::Result {
         tokio::task::spawn_local(configuration::run(worker("configuration"))),
         tokio::task::spawn_local(intentions::write(worker("intentions"))),
         tokio::task::spawn_local(intentions::watch(worker("watch intentions"))),
-        tokio::task::spawn_local(questions::of_server(worker("questions"))),
+        tokio::task::spawn_local(questions::query_servers(worker("questions"))),
     ];
     let is_first = number < shared.scenario.datacenters();
     let upgrade =
@@ -107,7 +109,7 @@ async fn run_client(shared: Arc<Shared>, number: usize) -> turmoil::Result {
 
 /// The context of one client workload, with its own connections and random stream.
 pub(crate) struct Worker {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<RunContext>,
     pub(crate) datacenter: usize,
     pub(crate) host: String,
     pub(crate) random: Stream,
@@ -115,7 +117,7 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    fn new(shared: &Arc<Shared>, datacenter: usize, host: &str, what: &str) -> Self {
+    fn new(shared: &Arc<RunContext>, datacenter: usize, host: &str, what: &str) -> Self {
         let random = shared.seed.stream(&format!("{what} of {host}"));
         let server_ca = shared.server_ca(datacenter).expect("a formed datacenter has told its server CA");
         let client = Client::new(shared, &server_ca, shared.operator_token());
@@ -135,7 +137,7 @@ impl Worker {
     }
 }
 
-pub(crate) fn any_server(shared: &Shared, datacenter: usize, random: &mut Stream) -> String {
+pub(crate) fn any_server(shared: &RunContext, datacenter: usize, random: &mut Stream) -> String {
     let members = shared.members(datacenter);
     let up: Vec<Arc<Server>> = members.iter().filter(|server| server.phase() == Phase::Running).cloned().collect();
     let from = if up.is_empty() || random.random_ratio(1, 20) { members } else { up };

@@ -28,19 +28,19 @@ use tokio::time::Instant;
 pub use self::ending::Report;
 use self::{
     agent::AgentHost,
-    clock::{HostClock, WorldClock},
-    roles::Roles,
+    clock::{HostClock, SimulationClock},
+    roles::RoleTracker,
     server::{Phase, Server},
-    shared::{Order, Shared, Stage},
+    shared::{DriverRequest, RunContext, Stage},
 };
 use crate::{
-    crypto::{outside::OutsideProvider, registry::KeyRegistry, verifiers},
+    crypto::{outside::SimulatedExternalProvider, registry::KeyRegistry, verifiers},
     disk::Disk,
-    faults::Injector,
+    faults::FaultInjector,
     invariants::Invariants,
     random::{Seed, Stream},
     scenario::Scenario,
-    trace::{Detail, Keep, Kind, Life},
+    trace::{EventDetail, Kind, ProcessLifecycle, TraceRetention},
     workloads,
 };
 
@@ -62,12 +62,12 @@ const RESTED_WITHIN: Duration = Duration::from_secs(60);
 const DONE_WITHIN: Duration = Duration::from_secs(180);
 
 /// One simulation run, with its hosts, fault injector and invariants.
-pub struct World {
+pub struct SimulationRun {
     sim: turmoil::Sim<'static>,
-    shared: Arc<Shared>,
-    injector: Injector,
+    shared: Arc<RunContext>,
+    injector: FaultInjector,
     invariants: Invariants,
-    roles: Roles,
+    roles: RoleTracker,
     random: Stream,
 }
 
@@ -91,10 +91,10 @@ fn parameters(scenario: &Scenario) -> Parameters {
     }
 }
 
-impl World {
+impl SimulationRun {
     /// Builds the world of a scenario. Nothing runs yet. One world in a process: consensus draws from one source of it. The machine's
     /// clock stops for the calling thread.
-    pub fn build(scenario: Scenario, keep: Keep) -> Self {
+    pub fn build(scenario: Scenario, keep: TraceRetention) -> Self {
         carrack_still_clock::stop();
         let seed = Seed(scenario.seed);
         carrack_raft::runtime::seed(scenario.seed);
@@ -109,12 +109,12 @@ impl World {
             .max_message_latency(scenario.latency_max)
             .tcp_capacity(1 << 16)
             .build();
-        let clock = WorldClock::default();
+        let clock = SimulationClock::default();
         let servers = servers(&scenario, &clock);
         let agents = agents(&scenario, &clock);
-        let shared = Arc::new(Shared::new(scenario, clock, servers, agents, keep));
+        let shared = Arc::new(RunContext::new(scenario, clock, servers, agents, keep));
         let keys = KeyRegistry::default();
-        let outside = Arc::new(OutsideProvider::new(seed, keys.clone(), shared.clone()));
+        let outside = Arc::new(SimulatedExternalProvider::new(seed, keys.clone(), shared.clone()));
         for server in shared.servers.values() {
             let (server, shared, keys) = (server.clone(), shared.clone(), keys.clone());
             let (host, outside) = (server.host.clone(), outside.clone());
@@ -127,13 +127,13 @@ impl World {
         workloads::hosts(&mut sim, &shared);
         lengthen_wan(&sim, &shared);
         network::delay_server_links(&sim, &shared);
-        let injector = Injector::new(shared.clone());
+        let injector = FaultInjector::new(shared.clone());
         let invariants = Invariants::new(shared.clone(), keys);
-        Self { sim, shared, injector, invariants, roles: Roles::default(), random: seed.stream("driver") }
+        Self { sim, shared, injector, invariants, roles: RoleTracker::default(), random: seed.stream("driver") }
     }
 
     /// What the hosts and the driver share; it outlives the run.
-    pub fn shared(&self) -> Arc<Shared> {
+    pub fn shared(&self) -> Arc<RunContext> {
         self.shared.clone()
     }
 
@@ -143,8 +143,8 @@ impl World {
         let began = Instant::now();
         let first = host_name(PRIMARY, "a");
         self.shared.servers[&first].will_bootstrap();
-        self.shared.order(Order::Start(first));
-        let check_formed = |shared: &Shared| {
+        self.shared.order(DriverRequest::Start(first));
+        let check_formed = |shared: &RunContext| {
             workloads::is_formed(shared).then_some(()).ok_or_else(|| "a first server does not vote or issue".into())
         };
         let formed = self.until("the datacenters form", FORMED_WITHIN * self.slowness(), check_formed);
@@ -162,7 +162,7 @@ impl World {
         if carrack_still_clock::CAN_STOP && !began.elapsed().is_zero() {
             self.shared.violate("same_seed_same_trace", "the machine's clock ran, and libraries read it");
         }
-        Report::of(&self.shared)
+        Report::collect(&self.shared)
     }
 
     fn live_through_faults(&mut self) {
@@ -209,7 +209,7 @@ impl World {
     }
 
     /// Steps until a condition holds; that it never does is a violation of liveness.
-    fn until(&mut self, what: &str, within: Duration, check: impl Fn(&Shared) -> Result<(), String>) -> bool {
+    fn until(&mut self, what: &str, within: Duration, check: impl Fn(&RunContext) -> Result<(), String>) -> bool {
         let deadline = self.sim.elapsed() + within;
         while self.shared.holds() {
             self.step();
@@ -254,10 +254,10 @@ impl World {
     fn obey(&mut self) {
         for order in self.shared.take_orders() {
             match order {
-                Order::Start(host) => start(&mut self.sim, &self.shared, &host),
-                Order::Kill(host) => kill(&mut self.sim, &self.shared, &host, Power::Stays),
-                Order::Wipe(host) => {
-                    kill(&mut self.sim, &self.shared, &host, Power::Stays);
+                DriverRequest::Start(host) => start(&mut self.sim, &self.shared, &host),
+                DriverRequest::Kill(host) => kill(&mut self.sim, &self.shared, &host, HostPower::Stays),
+                DriverRequest::Wipe(host) => {
+                    kill(&mut self.sim, &self.shared, &host, HostPower::Stays);
                     self.shared.disk(&host).wipe();
                     self.shared.note(&host, Kind::Process, "has an empty disk");
                 }
@@ -268,7 +268,7 @@ impl World {
 
 /// Whether a host keeps or loses power when its process is killed. A power loss may discard unsynced writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Power {
+pub(crate) enum HostPower {
     /// What was written is still in the operating system.
     Stays,
     /// What was not synced may be gone.
@@ -276,7 +276,7 @@ pub(crate) enum Power {
 }
 
 /// Starts the process of a server or an agent, unless there is one.
-pub(crate) fn start(sim: &mut turmoil::Sim<'static>, shared: &Shared, host: &str) {
+pub(crate) fn start(sim: &mut turmoil::Sim<'static>, shared: &RunContext, host: &str) {
     if let Some(agent) = shared.agents.get(host) {
         if !agent.is_up() {
             agent.starting(shared.clock.micros());
@@ -292,20 +292,20 @@ pub(crate) fn start(sim: &mut turmoil::Sim<'static>, shared: &Shared, host: &str
 }
 
 /// Ends the process of a server or an agent at once.
-pub(crate) fn kill(sim: &mut turmoil::Sim<'static>, shared: &Shared, host: &str, power: Power) {
+pub(crate) fn kill(sim: &mut turmoil::Sim<'static>, shared: &RunContext, host: &str, power: HostPower) {
     sim.crash(host);
     let disk = shared.disk(host);
     match power {
-        Power::Stays => disk.kill(),
-        Power::Goes => disk.crash(),
+        HostPower::Stays => disk.kill(),
+        HostPower::Goes => disk.crash(),
     }
     match shared.agents.get(host) {
         Some(agent) => agent.killed(),
         None => shared.servers[host].killed(),
     }
     shared.disturb(host);
-    let how = if power == Power::Goes { "loses its power" } else { "is killed" };
-    shared.note_detail(host, Kind::Process, Detail::Life(Life::Gone), how);
+    let how = if power == HostPower::Goes { "loses its power" } else { "is killed" };
+    shared.note_detail(host, Kind::Process, EventDetail::Life(ProcessLifecycle::Gone), how);
 }
 
 /// The name of a datacenter.
@@ -319,7 +319,7 @@ pub fn host_name(datacenter: usize, server: &str) -> String {
 }
 
 /// Sets the latency between servers of different datacenters.
-fn lengthen_wan(sim: &turmoil::Sim<'static>, shared: &Shared) {
+fn lengthen_wan(sim: &turmoil::Sim<'static>, shared: &RunContext) {
     for one in shared.servers.values() {
         for other in shared.servers.values().filter(|other| other.datacenter > one.datacenter) {
             sim.set_link_latency(one.host.as_str(), other.host.as_str(), shared.scenario.federation.wan_latency);
@@ -327,7 +327,7 @@ fn lengthen_wan(sim: &turmoil::Sim<'static>, shared: &Shared) {
     }
 }
 
-fn servers(scenario: &Scenario, clock: &WorldClock) -> BTreeMap<String, Arc<Server>> {
+fn servers(scenario: &Scenario, clock: &SimulationClock) -> BTreeMap<String, Arc<Server>> {
     let names = ["a", "b", "c", "d", "e", "f", "g"];
     let of_datacenter =
         |datacenter| names.iter().take(scenario.hosts_of(datacenter)).map(move |name| (datacenter, *name));
@@ -344,7 +344,7 @@ fn servers(scenario: &Scenario, clock: &WorldClock) -> BTreeMap<String, Arc<Serv
     servers.collect()
 }
 
-fn agents(scenario: &Scenario, clock: &WorldClock) -> BTreeMap<String, Arc<AgentHost>> {
+fn agents(scenario: &Scenario, clock: &SimulationClock) -> BTreeMap<String, Arc<AgentHost>> {
     let homes = scenario.mesh.agents.iter().enumerate().map(|(number, datacenter)| {
         let name = format!("agent{}", number + 1);
         let host = host_name(*datacenter, &name);

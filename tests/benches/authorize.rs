@@ -7,8 +7,8 @@ use anyhow::{Context, ensure};
 use carrack_authority::{
     id::{Revision, Serial},
     intention::{
-        Action, ClientId, Connection, DefaultPolicy, Effect, Intention, IntentionsBySource, Known, Party, Source,
-        authorize,
+        Action, AuthorizationContext, ClientId, Connection, DefaultPolicy, Effect, Intention, IntentionsBySource,
+        Party, Source, authorize,
     },
     revocation::RevokedIssuers,
     spiffe::{Name, SpiffeId, TrustDomain},
@@ -178,7 +178,7 @@ fn decide(sources: usize) -> anyhow::Result<Decided> {
         request: None,
     };
     let default = DefaultPolicy::Acl(Action::Deny);
-    let known = Known {
+    let known = AuthorizationContext {
         trust_domain: &trust_domain,
         default,
         revocation: None,
@@ -188,8 +188,9 @@ fn decide(sources: usize) -> anyhow::Result<Decided> {
         issuers: &[],
         now: Timestamp(1_800_000_000_000),
     };
-    let decide =
-        || authorize(black_box(&rows).about(black_box(&Source::from(&source))), black_box(&asked), black_box(&known));
+    let decide = || {
+        authorize(black_box(&rows).matching(black_box(&Source::from(&source))), black_box(&asked), black_box(&known))
+    };
     ensure!(decide().is_allowed, "the decision is an allow");
     let sample = |_| {
         let began = Instant::now();

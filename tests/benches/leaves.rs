@@ -10,7 +10,7 @@ use carrack_authority::{
     x509::{RequestedName, build_csr},
 };
 use carrack_base::{
-    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker},
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
     tls::client::ServerRoots,
 };
 use carrack_tests::{cluster::Cluster, grpc};
@@ -138,7 +138,7 @@ fn figures(clients: usize, seconds: f64, mut seen: Seen, before: &[Usage], after
 
 fn csrs(id: &SpiffeId) -> anyhow::Result<Vec<Bytes>> {
     let one = || {
-        let signer = AwsLcKeyMaker.signer(&AwsLcKeyMaker.make(KeyKind::EcP256)?)?;
+        let signer = AwsLcKeyFactory.signer(&AwsLcKeyFactory.generate(KeyKind::EcP256)?)?;
         let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id.clone())))?;
         Ok(Bytes::copy_from_slice(csr.as_bytes()))
     };

@@ -10,10 +10,10 @@ use carrack_authority::{
     time::Timestamp,
     x509::{
         CertificateAuthority, CsrLimits, RequestedName, VerifiedCsr, VerifiedIssuerCsr, build_csr,
-        certificate::{IssuerProfile, RootProfile, make_root, sign_issuer},
+        certificate::{IssuerProfile, RootProfile, create_root, sign_issuer},
     },
 };
-use carrack_base::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
+use carrack_base::keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory};
 use tokio::time::Instant;
 
 /// How long each limit is measured.
@@ -59,7 +59,8 @@ fn leaves() -> anyhow::Result<f64> {
 fn leaf_issuer(trust_domain: &TrustDomain, datacenter: &Name, now: Timestamp) -> anyhow::Result<LeafIssuer> {
     let ttl = Duration::from_secs(365 * 86_400);
     let (root_signer, issuer_signer) = (signer()?, signer()?);
-    let made = make_root(&*root_signer, &RootProfile { trust_domain, serial: Serial::from_random([1; 20]), now, ttl })?;
+    let made =
+        create_root(&*root_signer, &RootProfile { trust_domain, serial: Serial::from_random([1; 20]), now, ttl })?;
     let csr = build_csr(&*issuer_signer, &RequestedName::Issuer(trust_domain))?;
     let csr = VerifiedIssuerCsr::verify(csr.as_bytes(), &CsrLimits::default())?;
     let authority = CertificateAuthority::new(made.der.clone(), root_signer)?;
@@ -70,7 +71,7 @@ fn leaf_issuer(trust_domain: &TrustDomain, datacenter: &Name, now: Timestamp) ->
 }
 
 fn signer() -> anyhow::Result<Arc<dyn Signer>> {
-    Ok(AwsLcKeyMaker.signer(&AwsLcKeyMaker.make(KeyKind::EcP256)?)?)
+    Ok(AwsLcKeyFactory.signer(&AwsLcKeyFactory.generate(KeyKind::EcP256)?)?)
 }
 
 /// Durable appends in one second, one record each.

@@ -1,6 +1,6 @@
 //! An agent among bad neighbours and on a bad machine: it says what is wrong, serves nothing false, and recovers.
 
-use carrack_base::open_files::OpenFiles;
+use carrack_base::open_files::OpenFileLimit;
 use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
@@ -41,7 +41,7 @@ fn an_agent_that_is_flooded_goes_on_serving() {
     let before = serial(&client, "web");
 
     // The usual soft limit of 1,024 is too low for these connections together with those of other tests.
-    OpenFiles::raise();
+    OpenFileLimit::raise();
     let idle: Vec<Raw> = (0..CONNECTIONS).map(|_| Raw::connect(agent.http)).collect();
     let slow = |beginning: &str| {
         let mut connection = Raw::connect(agent.http);

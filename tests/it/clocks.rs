@@ -10,18 +10,18 @@ use carrack_authority::{
     issuance::Keeper,
     key::KeyKind,
     root::Ca,
-    rotation::{ACK_TIMEOUT, RotationCause, RotationRequest, WantedRoot},
+    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
     spiffe::{Identity, Name, SpiffeId},
     time::Timestamp,
     x509::{CertificateFacts, RequestedName, build_csr},
 };
 use carrack_base::{
-    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker},
-    system::MachineClock,
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
+    system::SystemClock,
 };
-use carrack_daemon::server::issuance::service::{DnsNames, Granted, IssueRequest, Issued};
+use carrack_daemon::server::issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, RecordedLeaf};
 use carrack_raft::ports::WallClock;
-use carrack_startup::{Server, Start};
+use carrack_startup::{Server, StartMode};
 use carrack_tests::in_process::{Datacenter, until};
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -35,7 +35,7 @@ const TOLERANCE: Duration = Duration::from_secs(30);
 async fn token(server: &Server, number: u128, ttl: Duration) -> anyhow::Result<Arc<Token>> {
     let deadline = Instant::now() + Duration::from_secs(10);
     // A server that has just started may not know yet what time it is.
-    let log_time = server.context().replica.read_linearizable(deadline).await?.log_time();
+    let log_time = server.context().replica.read_linearizable(deadline).await?.cluster_time();
     let secret = Uuid::from_u128(0x4000_8000_0000_0000_0000 + number);
     let token = Token {
         accessor: AccessorId(Uuid::from_u128(0x1000 + number)),
@@ -55,31 +55,31 @@ async fn token(server: &Server, number: u128, ttl: Duration) -> anyhow::Result<A
     let accessor = token.accessor;
     let command = Command::PutToken { expected: Revision::default(), token };
     let proposed = server.context().replica.propose(command, deadline).await?;
-    proposed.outcome.accepted()?;
+    proposed.outcome.into_result()?;
     let applied = server.context().replica.wait_index(proposed.index, deadline).await;
     let applied = applied.ok_or_else(|| anyhow::anyhow!("the token was not applied here in time"))?;
     let token = applied.state.acl().token(accessor, applied.state.now());
     token.cloned().ok_or_else(|| anyhow::anyhow!("the token does not live"))
 }
 
-async fn issue(server: &Server, token: &Arc<Token>) -> anyhow::Result<Issued> {
+async fn issue(server: &Server, token: &Arc<Token>) -> anyhow::Result<RecordedLeaf> {
     let identity = &server.context().identity;
     let service = Name::parse("service", "web")?;
     let id = SpiffeId::service(identity.trust_domain.clone(), identity.datacenter.clone(), service);
-    let signer = AwsLcKeyMaker.signer(&AwsLcKeyMaker.make(KeyKind::EcP256)?)?;
+    let signer = AwsLcKeyFactory.signer(&AwsLcKeyFactory.generate(KeyKind::EcP256)?)?;
     let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id)))?;
     let request = IssueRequest {
         csr: csr.as_bytes().to_vec(),
-        granted: Granted::Token(token.clone()),
+        granted: IssuanceCredential::Token(token.clone()),
         keeper: Keeper::Login(token.accessor),
         slot: None,
         ttl: None,
-        dns_names: DnsNames::All,
+        dns_names: DnsNameSelection::All,
     };
     Ok(server.context().desk.issue(request).await?)
 }
 
-fn assert_dated(issued: &Issued, now: Timestamp) {
+fn assert_dated(issued: &RecordedLeaf, now: Timestamp) {
     let facts = CertificateFacts::read(issued.certificate.as_bytes()).expect("an issued certificate is one");
     let life = Duration::from_secs(72 * 3600);
     assert!(facts.not_before <= now.plus(TOLERANCE), "begins at {}, it is {now}", facts.not_before);
@@ -105,11 +105,11 @@ async fn a_server_whose_clock_is_an_hour_off_kills_no_token_and_dates_certificat
                 .await?;
         }
         for place in &datacenter.places {
-            assert_dated(&issue(place.running(), &token).await?, MachineClock.now());
+            assert_dated(&issue(place.running(), &token).await?, SystemClock.now());
         }
         let applied = server.context().replica.state();
         assert!(applied.state.acl().token(token.accessor, applied.state.now()).is_some(), "the token was killed");
-        let off = applied.log_time().since(MachineClock.now()).max(MachineClock.now().since(applied.log_time()));
+        let off = applied.cluster_time().since(SystemClock.now()).max(SystemClock.now().since(applied.cluster_time()));
         assert!(off <= TOLERANCE, "the log's time is {} s off", off.as_secs());
         datacenter.places[wrong].clock.set_ahead(0);
     }
@@ -124,14 +124,14 @@ async fn rotate(server: &Server, is_bridged: bool) -> anyhow::Result<()> {
     let request = RotationRequest {
         cause: RotationCause::Operator,
         expected_active: active.made.id,
-        wanted: WantedRoot::Made { provider, key_kind },
+        wanted: RootSource::Generated { provider, key_kind },
         is_bridged,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
     };
     let deadline = Instant::now() + Duration::from_secs(10);
     let begun = server.context().replica.propose(Command::StartRotation(Box::new(request)), deadline).await?;
-    begun.outcome.accepted()?;
+    begun.outcome.into_result()?;
     let replica = &server.context().replica;
     let is_over = || {
         let state = replica.state().state.clone();
@@ -151,14 +151,14 @@ async fn a_cluster_that_slept_past_its_root_says_so_and_a_rotation_repairs_it() 
     let config = CaConfig { root_ttl: year, intermediate_ttl: year, ..stored.config };
     let command = Command::SetCaConfig { expected: stored.modified, config, rotation_period: None, rotation: None };
     let deadline = Instant::now() + Duration::from_secs(10);
-    server.context().replica.propose(command, deadline).await?.outcome.accepted()?;
+    server.context().replica.propose(command, deadline).await?.outcome.into_result()?;
     rotate(server, true).await?;
     for place in &mut datacenter.places {
         place.stop().await;
         place.clock.set_ahead(400 * DAY);
     }
     for place in &mut datacenter.places {
-        place.start(Start::Again).await?;
+        place.start(StartMode::Restart).await?;
     }
     datacenter.leader().await?;
     let server = datacenter.places[0].running();
@@ -169,7 +169,7 @@ async fn a_cluster_that_slept_past_its_root_says_so_and_a_rotation_repairs_it() 
         "it says why: {refused:?}"
     );
     rotate(server, false).await?;
-    let now = MachineClock.now().plus(Duration::from_secs(400 * 86_400));
+    let now = SystemClock.now().plus(Duration::from_secs(400 * 86_400));
     for place in &datacenter.places {
         // It has the new root's issuer at work.
         let replica = &place.running().context().replica;
@@ -194,10 +194,10 @@ async fn a_cluster_that_slept_past_every_server_certificate_comes_up_renews_them
         place.clock.set_ahead(40 * DAY);
     }
     for place in &mut datacenter.places {
-        place.start(Start::Again).await?;
+        place.start(StartMode::Restart).await?;
     }
     datacenter.wait_until_all_issue().await?;
-    let now = MachineClock.now().plus(Duration::from_secs(40 * 86_400));
+    let now = SystemClock.now().plus(Duration::from_secs(40 * 86_400));
     until("every server certificate is renewed", || {
         certificates(&datacenter).iter().zip(&before).all(|(after, before)| after > before && *after > now)
     })

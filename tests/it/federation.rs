@@ -4,8 +4,8 @@ use std::{fs, path::Path, time::Duration};
 
 use carrack_authority::{federation::Table, time::Timestamp};
 use carrack_base::{
-    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
-    tls::workload::{Workload, shake_hands},
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory, server_keys::ServerCredential},
+    tls::workload::{Workload, run_mtls_handshake},
 };
 use carrack_tests::{
     cluster::Cluster,
@@ -27,7 +27,7 @@ const KEY_PART_BYTES: usize = 16;
 fn service(cluster: &Cluster, name: &str, directory: &Path) -> Workload {
     let made = LeafFiles::make(cluster, name, directory);
     let text = |file: &str| fs::read_to_string(file).expect("the file was written");
-    let key = AwsLcKeyMaker.import(&text(&made.key)).expect("the key is PEM");
+    let key = AwsLcKeyFactory.import(&text(&made.key)).expect("the key is PEM");
     let credential = ServerCredential { key, chain_pem: text(&made.leaf) };
     let trust_domain = trust_domain(cluster).parse().expect("a trust domain");
     Workload::new(credential, &text(&made.roots), trust_domain).expect("the roots are PEM")
@@ -48,7 +48,7 @@ fn assert_they_connect(one: &Workload, other: &Workload, datacenters: [&str; 2])
         [(one, other, datacenters), (other, one, [datacenters[1], datacenters[0]])]
     {
         let (seen_by_server, seen_by_client) =
-            runtime().block_on(shake_hands(server, client, now)).expect("they connect");
+            runtime().block_on(run_mtls_handshake(server, client, now)).expect("they connect");
         assert_eq!(seen_by_server.id.datacenter().expect("a datacenter").as_str(), of_client);
         assert_eq!(seen_by_client.id.datacenter().expect("a datacenter").as_str(), of_server);
     }

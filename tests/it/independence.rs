@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{federation::Table, issuer::IssuerPhase, time::Timestamp};
-use carrack_startup::{Agent, AgentOptions, AgentPorts, Start};
+use carrack_startup::{Agent, AgentOptions, AgentPorts, StartMode};
 use carrack_tests::{
     http::{Answer, Http},
     in_process::{Datacenter, WrongClock, until},
@@ -35,7 +35,7 @@ async fn sleep_until_day(datacenter: &mut Datacenter, day: i64) -> anyhow::Resul
         place.clock.set_ahead(day * DAY);
     }
     for place in &mut datacenter.places {
-        place.start(Start::Again).await?;
+        place.start(StartMode::Restart).await?;
     }
     datacenter.leader().await.map(drop)
 }
@@ -103,7 +103,7 @@ async fn issuers_that_end_without_the_primary_are_told_of_refused_clearly_and_re
 
     // The primary is back, and nobody does anything else.
     primary.places[0].clock.set_ahead(400 * DAY);
-    primary.places[0].start(Start::Again).await?;
+    primary.places[0].start(StartMode::Restart).await?;
     until("it issues again", || issues(&secondary)).await?;
     let leaf = send(&client, "GET", "/v1/agent/connect/ca/leaf/other").await?;
     assert_eq!(leaf.status, 200, "{}", leaf.body);
@@ -138,10 +138,10 @@ async fn a_secondary_that_is_cut_off_for_too_long_honours_its_own_tokens_alone_u
     assert_eq!(leaf.status, 200, "{}", leaf.body);
 
     primary.places[0].clock.set_ahead(2 * DAY);
-    primary.places[0].start(Start::Again).await?;
+    primary.places[0].start(StartMode::Restart).await?;
     let replica = &secondary.places[0].running().context().replica;
-    let now = replica.log_time();
-    until("the primary is heard", || replica.state().state.progress(Table::Tokens).heard_at >= now).await?;
+    let now = replica.cluster_time();
+    until("the primary is heard", || replica.state().state.replication_progress(Table::Tokens).heard_at >= now).await?;
     let leaf = send(&global, "GET", "/v1/agent/connect/ca/leaf/api").await?;
     assert_eq!(leaf.status, 200, "{}", leaf.body);
     Ok(())
@@ -199,7 +199,7 @@ async fn a_secondary_that_is_cut_off_for_too_long_issues_nothing_until_it_hears_
     assert_eq!(code, "halt_unknown");
 
     primary.places[0].clock.set_ahead(2 * DAY);
-    primary.places[0].start(Start::Again).await?;
+    primary.places[0].start(StartMode::Restart).await?;
     leaf_in_time(&client, "api").await?;
     leaf_in_time(&workload, "api").await?;
     let status = send(&client, "GET", "/v1/carrack/status").await?.json();
@@ -266,7 +266,7 @@ async fn agent(datacenter: &Datacenter, client: &Http, clock: &WrongClock) -> an
         servers: Vec::new(),
         join: Some(token),
     };
-    let ports = AgentPorts { wall_clock: Arc::new(clock.clone()), ..AgentPorts::of_machine() };
+    let ports = AgentPorts { wall_clock: Arc::new(clock.clone()), ..AgentPorts::for_host() };
     Ok((Agent::start(options, ports).await?, Http::new(http), directory))
 }
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use carrack_authority::Command;
-use carrack_startup::Start;
+use carrack_startup::StartMode;
 use carrack_tests::{
     cluster::Cluster,
     command::Carrack,
@@ -89,7 +89,7 @@ async fn a_removal_that_waits_says_so_and_is_done_when_a_server_is_back() -> any
     let context = datacenter.places[leader].running().context().clone();
     let node = datacenter.places[leaving].running().context().identity.node;
     let proposed = context.replica.propose(Command::RequestRemoval { node }, Instant::now() + Duration::from_secs(20));
-    proposed.await?.outcome.accepted()?;
+    proposed.await?.outcome.into_result()?;
 
     let (name, silent) = (datacenter.places[leaving].name.clone(), datacenter.places[off].name.clone());
     let addresses = [leader, leaving].map(|place| datacenter.places[place].running().config().listen.http);
@@ -112,7 +112,7 @@ async fn a_removal_that_waits_says_so_and_is_done_when_a_server_is_back() -> any
     };
     until("the leader's status says what the removal waits for", || addresses.into_iter().any(says_why)).await?;
 
-    datacenter.places[off].start(Start::Again).await?;
+    datacenter.places[off].start(StartMode::Restart).await?;
     until("the server has left", || context.replica.state().state.member(node).is_none()).await?;
     let removed = command(&["members", "remove", &node.to_string()]);
     assert!(removed.expect_output().contains("Wipe its data directory"));

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 
-use carrack_proto::stored::{self, Kind, v1::Starts};
+use carrack_proto::stored::{self, Kind, v1::StoredIncarnations};
 use carrack_tests::{
     cluster::Cluster,
     load::csr,
@@ -262,9 +262,9 @@ fn copy_and_go_on(cluster: &mut Cluster, name: &str, copy: &Path) {
     }
 }
 
-fn starts(server: &Server) -> Starts {
+fn starts(server: &Server) -> StoredIncarnations {
     let bytes = fs::read(server.data_directory().join("snapshots/starts")).expect("a server has written its start");
-    stored::decode(Kind::Starts, &bytes).expect("the file of starts is whole")
+    stored::decode(Kind::Incarnations, &bytes).expect("the file of starts is whole")
 }
 
 fn put_back(cluster: &mut Cluster, name: &str, copy: &Path) {

@@ -6,7 +6,7 @@ use std::{
     time::SystemTime,
 };
 
-use carrack_base::open_files::OpenFiles;
+use carrack_base::open_files::OpenFileLimit;
 use carrack_tests::{
     cluster::Cluster,
     csr::{CsrKey, San},
@@ -35,7 +35,7 @@ fn a_server_whose_clients_take_every_connection_goes_on_issuing() {
     let id = format!("spiffe://{}/ns/default/dc/dc1/svc/web", status["TrustDomain"].as_str().expect("it has one"));
 
     // The usual soft limit of 1,024 is too low for these connections together with those of other tests.
-    OpenFiles::raise();
+    OpenFileLimit::raise();
     let idle: Vec<TcpStream> = (0..IDLE).map(|_| connect(limited.http)).collect();
     wait::until("the port to be full", || {
         let open = idle.iter().filter(|stream| is_open(stream)).count();

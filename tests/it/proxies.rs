@@ -8,8 +8,8 @@ use carrack_authority::{
     x509::{CertificateFacts, RequestedName, build_csr, pem},
 };
 use carrack_base::keys::{
-    aws_lc::AwsLcKeyMaker,
-    secret::{KeyMaker, SecretKey},
+    aws_lc::AwsLcKeyFactory,
+    secret::{KeyFactory, SecretKey},
 };
 use carrack_proto::{
     istio::{IstioCertificateRequest, istio_certificate_service_client::IstioCertificateServiceClient},
@@ -52,8 +52,8 @@ struct Proxy {
 impl Proxy {
     fn new(account: &str, trust_domain: &str, anchors: &Arc<RootCertStore>) -> Self {
         let identity = format!("{account}.serviceaccount.identity.linkerd.{trust_domain}");
-        let key = AwsLcKeyMaker.make(KeyKind::EcP256).expect("a key can be made");
-        let signer = AwsLcKeyMaker.signer(&key).expect("it signs");
+        let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("a key can be made");
+        let signer = AwsLcKeyFactory.signer(&key).expect("it signs");
         let name = Identity::LinkerdDns(identity.as_str().into());
         let csr = build_csr(&*signer, &RequestedName::Leaf(&name)).expect("a request").as_bytes().to_vec();
         Self { identity, key, csr, anchors: anchors.clone() }
@@ -236,8 +236,8 @@ fn istio_agents_get_the_identity_of_their_service_account() {
     // The root of a server's own certificate is what Istio calls CA_ROOT_CA.
     let server_ca = fs::read_to_string(cluster.any().data_directory().join("server-ca.pem")).expect("it is there");
     let channel = runtime().block_on(connect(address, "localhost".into(), store(&server_ca))).expect("it answers");
-    let key = AwsLcKeyMaker.make(KeyKind::Rsa2048).expect("a key can be made");
-    let signer = AwsLcKeyMaker.signer(&key).expect("it signs");
+    let key = AwsLcKeyFactory.generate(KeyKind::Rsa2048).expect("a key can be made");
+    let signer = AwsLcKeyFactory.signer(&key).expect("it signs");
     let ask = |named: &str, token: &str, seconds: i64| {
         let name = Identity::Spiffe(format!("spiffe://{trust_domain}/ns/shop/sa/{named}").parse().expect("an id"));
         let csr = build_csr(&*signer, &RequestedName::Leaf(&name)).expect("a request");

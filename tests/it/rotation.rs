@@ -77,7 +77,7 @@ fn key_kind(root: &Der) -> String {
 pub(crate) fn leads_to(leaf: &Value, root: &Der) -> bool {
     let certificates = pem::decode_certificates(leaf["CertPEM"].as_str().expect("a chain")).expect("PEM");
     let chain: Vec<&[u8]> = certificates[1..].iter().map(|der| der.as_bytes()).collect();
-    let now = carrack_raft::ports::WallClock::now(&carrack_base::system::MachineClock);
+    let now = carrack_raft::ports::WallClock::now(&carrack_base::system::SystemClock);
     verify_chain(certificates[0].as_bytes(), &chain, &[root.as_bytes()], now, Usage::Server).is_ok()
 }
 

@@ -106,11 +106,11 @@ async fn an_operator_replaces_an_expired_server_ca() -> anyhow::Result<()> {
     let token = created["SecretID"].as_str().expect("a management token");
     place.stop().await;
     place.clock.set_ahead(ELEVEN_YEARS);
-    place.start(carrack_startup::Start::Again).await?;
+    place.start(carrack_startup::StartMode::Restart).await?;
     let context = place.running().context();
     until("the server CA to expire", || {
         let applied = context.replica.state();
-        expired_at(&applied.state, applied.log_time()).is_some()
+        expired_at(&applied.state, applied.cluster_time()).is_some()
     })
     .await?;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use carrack_authority::key::{KeyKind, Signer};
-use carrack_base::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
+use carrack_base::keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory};
 
 const SEQUENCE: u8 = 0x30;
 const INTEGER: u8 = 0x02;
@@ -48,8 +48,8 @@ impl CsrKey {
     /// # Panics
     /// Panics if none can be made.
     pub fn make() -> Self {
-        let key = AwsLcKeyMaker.make(KeyKind::EcP256).expect("a key can be made");
-        Self(AwsLcKeyMaker.signer(&key).expect("it can sign"))
+        let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("a key can be made");
+        Self(AwsLcKeyFactory.signer(&key).expect("it can sign"))
     }
 
     /// The SubjectPublicKeyInfo.

@@ -9,9 +9,9 @@ use carrack_authority::{
     x509::{RequestedName, build_csr, pem},
 };
 use carrack_base::{
-    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory, server_keys::ServerCredential},
     network::Tcp,
-    system::MachineClock,
+    system::SystemClock,
     tls::{
         client::{Alpn, ClientDialer, ServerRoots},
         clock::TlsClock,
@@ -44,8 +44,8 @@ pub async fn channel_to(address: &str, roots: ServerRoots) -> anyhow::Result<Cha
 
 /// Joins as the agent that the token is for; what it shows its servers from then on.
 pub async fn join_agent(address: &str, token: &AgentTokenText) -> anyhow::Result<ServerCredential> {
-    let key = AwsLcKeyMaker.make(KeyKind::EcP256)?;
-    let signer = AwsLcKeyMaker.signer(&key)?;
+    let key = AwsLcKeyFactory.generate(KeyKind::EcP256)?;
+    let signer = AwsLcKeyFactory.signer(&key)?;
     let path = SpiffePath::Agent { datacenter: token.datacenter.clone(), node: token.node.clone() };
     let own = Identity::Spiffe(SpiffeId { trust_domain: token.trust_domain.clone(), path });
     let csr = build_csr(&*signer, &RequestedName::Leaf(&own))?;
@@ -68,8 +68,8 @@ pub async fn connect_agent(
     credential: &ServerCredential,
 ) -> anyhow::Result<Channel> {
     let shown = Arc::new(ServerIdentity::default());
-    shown.show(credential)?;
-    channel(ClientDialer::showing(Arc::new(Tcp), roots, &clock(), shown), address).await
+    shown.set_credential(credential)?;
+    channel(ClientDialer::with_client_identity(Arc::new(Tcp), roots, &clock(), shown), address).await
 }
 
 async fn channel(dialer: ClientDialer, address: &str) -> anyhow::Result<Channel> {
@@ -83,7 +83,7 @@ async fn channel(dialer: ClientDialer, address: &str) -> anyhow::Result<Channel>
 }
 
 fn clock() -> TlsClock {
-    TlsClock::new(|| MachineClock.now())
+    TlsClock::new(|| SystemClock.now())
 }
 
 /// A connection to one server, used from tests that are not async.

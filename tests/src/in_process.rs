@@ -15,7 +15,7 @@ use carrack_authority::{issuer::IssuerPhase, spiffe::Name, time::Timestamp};
 use carrack_base::{
     config,
     config::{Config, Layers, LogFormat, LogSettings, Purpose},
-    system::MachineClock,
+    system::SystemClock,
     telemetry::{logs, logs::FILTER_VARIABLE},
 };
 use carrack_daemon::server::{
@@ -24,8 +24,8 @@ use carrack_daemon::server::{
         federation_token::create_federation_token, join_token::create_join_token, one_time_token::TOKEN_TTL_DEFAULT,
     },
 };
-use carrack_raft::ports::{Fatal, WallClock};
-use carrack_startup::{Server, Start};
+use carrack_raft::ports::{FatalHook, WallClock};
+use carrack_startup::{Server, StartMode};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
@@ -53,7 +53,7 @@ impl WrongClock {
 
 impl WallClock for WrongClock {
     fn now(&self) -> Timestamp {
-        Timestamp(MachineClock.now().0.saturating_add_signed(self.0.load(Ordering::SeqCst)))
+        Timestamp(SystemClock.now().0.saturating_add_signed(self.0.load(Ordering::SeqCst)))
     }
 }
 
@@ -114,7 +114,7 @@ impl Place {
     }
 
     /// Starts it.
-    pub async fn start(&mut self, start: Start) -> anyhow::Result<()> {
+    pub async fn start(&mut self, start: StartMode) -> anyhow::Result<()> {
         // A program that another test starts has the files of this process until it runs, and with them the lock of a server that was stopped.
         let lock = self.config.data_dir.join("lock");
         // Unlocked, not only closed: such a program may have this file too.
@@ -122,9 +122,9 @@ impl Place {
         until("nobody uses its data directory", || File::open(&lock).map_or(true, is_unused)).await?;
         // A test's runtime that ends takes a server's tasks one by one; that must not end the process of the other tests.
         let name = self.name.clone();
-        let fatal: Fatal = Arc::new(move |reason| tracing::error!("server {name} cannot go on: {reason}"));
+        let fatal: FatalHook = Arc::new(move |reason| tracing::error!("server {name} cannot go on: {reason}"));
         let wall_clock = Arc::new(self.clock.clone());
-        let ports = ServerPorts { wall_clock, fatal, ..ServerPorts::of_machine()? };
+        let ports = ServerPorts { wall_clock, fatal, ..ServerPorts::for_host()? };
         self.server = Some(Server::start(self.config.clone(), start, ports).await?);
         Ok(())
     }
@@ -148,7 +148,7 @@ impl Place {
 impl Datacenter {
     /// A datacenter of `size` servers that all issue.
     pub async fn form(size: usize) -> anyhow::Result<Self> {
-        Self::begin(size, "dc1", Settings::new(), Start::Bootstrap).await
+        Self::begin(size, "dc1", Settings::new(), StartMode::Bootstrap).await
     }
 
     /// A secondary of `size` servers with these settings that all issue.
@@ -162,10 +162,10 @@ impl Datacenter {
         let datacenter = Name::parse("datacenter", name)?;
         let token = create_federation_token(context, datacenter, TOKEN_TTL_DEFAULT).await?.0;
         let settings = settings.iter().map(|(key, value)| (*key, (*value).to_owned())).collect();
-        Self::begin(size, name, settings, Start::BootstrapSecondary(token)).await
+        Self::begin(size, name, settings, StartMode::BootstrapSecondary(token)).await
     }
 
-    async fn begin(size: usize, name: &str, settings: Settings, start: Start) -> anyhow::Result<Self> {
+    async fn begin(size: usize, name: &str, settings: Settings, start: StartMode) -> anyhow::Result<Self> {
         show_logs();
         let directory = tempfile::tempdir()?;
         let mut first = Place::new(NAMES[0], name, &settings, directory.path());
@@ -183,7 +183,7 @@ impl Datacenter {
         let mut place = Place::new(name, &self.name, &self.settings, self.directory.path());
         let first = self.places[0].running().context();
         let token = create_join_token(first, Name::parse("node name", name)?, TOKEN_TTL_DEFAULT, None).await?.0;
-        place.start(Start::Join(token)).await?;
+        place.start(StartMode::Join(token)).await?;
         self.places.push(place);
         self.wait_until_all_issue().await
     }

@@ -11,7 +11,7 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use carrack_base::system::MachineClock;
+use carrack_base::system::SystemClock;
 use carrack_raft::ports::WallClock;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
@@ -190,7 +190,7 @@ impl Kubernetes {
             "kubernetes.io": { "namespace": namespace, "serviceaccount": { "name": name, "uid": issued.uid } },
         });
         if let Some(seconds) = lifetime_seconds {
-            let now = MachineClock.now().seconds();
+            let now = SystemClock.now().seconds();
             (claims["iat"], claims["exp"]) = (json!(now), json!(now + seconds));
         }
         let parts = [r#"{"alg":"RS256","kid":"of-the-cluster"}"#.to_owned(), claims.to_string()];

@@ -15,7 +15,7 @@ use carrack_authority::{
     spiffe::{Identity, SpiffeId},
     x509::{RequestedName, build_csr, pem},
 };
-use carrack_base::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
+use carrack_base::keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory};
 use serde_json::{Value, json};
 
 use crate::{
@@ -131,8 +131,8 @@ pub fn csr(cluster: &Cluster, service: &str) -> String {
     let (domain, datacenter) = (&status["TrustDomain"], &status["Datacenter"]);
     let (domain, datacenter) = (domain.as_str().expect("a name"), datacenter.as_str().expect("a name"));
     let id: SpiffeId = format!("spiffe://{domain}/ns/default/dc/{datacenter}/svc/{service}").parse().expect("an id");
-    let key = AwsLcKeyMaker.make(KeyKind::EcP256).expect("a key can be made");
-    let signer = AwsLcKeyMaker.signer(&key).expect("a key can sign");
+    let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("a key can be made");
+    let signer = AwsLcKeyFactory.signer(&key).expect("a key can sign");
     let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id))).expect("a request can be signed");
     pem::encode(pem::CERTIFICATE_REQUEST, &csr)
 }

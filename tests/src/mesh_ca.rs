@@ -12,22 +12,23 @@ use carrack_authority::{
     id::{NodeId, Revision, Serial},
     key::{Der, KeyKind, Signer},
     leaf::{LeafIssuer, LeafProfile, NamesInUse},
-    root::{Bridge, NewRoot, Root, RootPhase},
+    root::{CrossCert, NewRoot, Root, RootPhase},
     spiffe::{Identity, Name, SpiffeId, TrustDomain},
     x509::{
         CertificateFacts, CsrLimits, RequestedName, SignedCertificate, VerifiedCsr, VerifiedIssuerCsr, build_csr, pem,
-        served_chain::Above,
+        served_chain::ParentCertificates,
     },
 };
 use carrack_base::{
     keys::{
-        aws_lc::AwsLcKeyMaker, sealing::AgeSealer, secret::KeyMaker as _, server_keys::ServerKeys,
+        aws_lc::AwsLcKeyFactory, sealing::AgeSealer, secret::KeyFactory as _, server_keys::ServerKeys,
         store::MemoryKeyStore,
     },
-    system::{MachineClock, MachineEntropy},
+    system::{SystemClock, SystemEntropy},
 };
 use carrack_integrations::provider::{
-    BridgeToSign, BuiltinProvider, CaProvider as _, IssuerToSign, RootHistory, RootRequest, SealTo, SuppliedRoot,
+    BuiltinProvider, CaProvider as _, CrossCertToSign, IssuerToSign, RootHistory, RootRequest, SealRecipients,
+    SuppliedRoot,
 };
 use carrack_raft::ports::{Entropy as _, WallClock as _};
 use tokio::runtime::Runtime;
@@ -37,7 +38,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// The provider of one server, which can open what it has sealed.
 pub struct MeshCa {
     provider: BuiltinProvider,
-    seal_to: SealTo,
+    seal_to: SealRecipients,
     runtime: Runtime,
 }
 
@@ -66,12 +67,12 @@ impl Default for MeshCa {
     /// # Panics
     /// Panics if its own keys cannot be made.
     fn default() -> Self {
-        let (maker, sealer) = (Arc::new(AwsLcKeyMaker), Arc::new(AgeSealer));
+        let (maker, sealer) = (Arc::new(AwsLcKeyFactory), Arc::new(AgeSealer));
         let keys = ServerKeys::new(Arc::new(MemoryKeyStore::default()), maker.clone(), sealer.clone());
         let own = keys.sealing().expect("a sealing key can be made").recipient().to_string();
-        let provider = BuiltinProvider::new(maker, sealer, Arc::new(keys), Arc::new(MachineEntropy));
+        let provider = BuiltinProvider::new(maker, sealer, Arc::new(keys), Arc::new(SystemEntropy));
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime can be made");
-        let seal_to = SealTo { slots: vec![(NodeId(1), own)], recovery: None };
+        let seal_to = SealRecipients { slots: vec![(NodeId(1), own)], recovery: None };
         Self { provider, seal_to, runtime }
     }
 }
@@ -82,7 +83,7 @@ impl MeshCa {
         RootRequest {
             trust_domain,
             key_kind,
-            now: MachineClock.now(),
+            now: SystemClock.now(),
             ttl: DAY * 3650,
             ahead: Duration::ZERO,
             seal_to,
@@ -100,7 +101,7 @@ impl MeshCa {
     /// # Panics
     /// Panics if none is made.
     pub fn mesh(&self, kind: KeyKind) -> Mesh {
-        let made = self.runtime.block_on(self.provider.make_root(self.request(kind))).expect("a root can be made");
+        let made = self.runtime.block_on(self.provider.create_root(self.request(kind))).expect("a root can be made");
         self.mesh_under(made)
     }
 
@@ -121,7 +122,7 @@ impl MeshCa {
     }
 
     fn mesh_under(&self, made: NewRoot) -> Mesh {
-        let (created, modified, phase_since) = (Revision::default(), Revision::default(), MachineClock.now());
+        let (created, modified, phase_since) = (Revision::default(), Revision::default(), SystemClock.now());
         let root = Root { made, phase: RootPhase::Active, activation: 1, bridge: None, phase_since, created, modified };
         let key = new_key();
         let csr = build_csr(&*key, &RequestedName::Issuer(&trust_domain())).expect("a request can be made");
@@ -129,7 +130,7 @@ impl MeshCa {
             csr: VerifiedIssuerCsr::verify(csr.as_bytes(), &CsrLimits::default()).expect("it is well-formed"),
             datacenter: name("dc1"),
             server: name("a"),
-            now: MachineClock.now(),
+            now: SystemClock.now(),
             ttl: DAY * 365,
             serial: serial(),
         };
@@ -138,19 +139,19 @@ impl MeshCa {
         let leaf_issuer = LeafIssuer::new(issuer.der.clone(), &facts, key, trust_domain(), name("dc1"));
         let csr = build_csr(&*new_key(), &RequestedName::Leaf(&identity())).expect("a request can be made");
         let csr = VerifiedCsr::verify(csr.as_bytes(), &CsrLimits::default()).expect("it is well-formed");
-        let now = MachineClock.now();
+        let now = SystemClock.now();
         let profile = LeafProfile { csr: &csr, serial: serial(), now, clocks: now, ttl: DAY * 3 };
         let leaf = leaf_issuer.expect("the issuer is one").sign(&profile).expect("it signs leaves");
         Mesh { root, issuer, leaf }
     }
 
-    fn bridge(&self, old: &Root, new: &Root) -> Bridge {
+    fn bridge(&self, old: &Root, new: &Root) -> CrossCert {
         let next_root = new.made.certificate.clone();
-        let wanted = BridgeToSign {
+        let wanted = CrossCertToSign {
             next_root,
             request: None,
             trust_domain: trust_domain(),
-            now: MachineClock.now(),
+            now: SystemClock.now(),
             serial: serial(),
         };
         self.runtime.block_on(self.provider.cross_sign(old, wanted)).expect("it cross-signs")
@@ -165,8 +166,8 @@ impl MeshCa {
         let mut root = new.root.clone();
         root.bridge = old.map(|(old, _)| self.bridge(&old.root, &new.root));
         let former = old.filter(|(_, in_bundle)| in_bundle.0).map(|(old, _)| &old.root);
-        let above = Above::new(&root, former).expect("the roots can be read");
-        let chain = above.serve(&new.issuer.der, new.leaf.facts.not_after);
+        let above = ParentCertificates::new(&root, former).expect("the roots can be read");
+        let chain = above.chain_for_leaf(&new.issuer.der, new.leaf.facts.not_after);
         let leaf = [&new.leaf.der];
         ServedFiles {
             leaf: write(directory, "leaf.pem", leaf),
@@ -197,7 +198,7 @@ fn write<'a>(directory: &Path, file: &str, certificates: impl IntoIterator<Item 
 }
 
 fn new_key() -> Arc<dyn Signer> {
-    AwsLcKeyMaker.signer(&AwsLcKeyMaker.make(KeyKind::EcP256).expect("a key can be made")).expect("it can sign")
+    AwsLcKeyFactory.signer(&AwsLcKeyFactory.generate(KeyKind::EcP256).expect("a key can be made")).expect("it can sign")
 }
 
 fn trust_domain() -> TrustDomain {
@@ -214,6 +215,6 @@ fn identity() -> Identity {
 
 fn serial() -> Serial {
     let mut bytes = [0; 20];
-    MachineEntropy.fill(&mut bytes);
+    SystemEntropy.fill(&mut bytes);
     Serial::from_random(bytes)
 }

@@ -6,7 +6,7 @@
 
 use std::{iter::Peekable, str::Chars};
 
-use crate::redacted::Given;
+use crate::redacted::Redacted;
 
 /// Maximum nesting depth of values. A namespace rule in JSON needs nine levels if each of its parts is wrapped in a
 /// list.
@@ -32,7 +32,7 @@ pub enum SyntaxError {
 
 /// A string from the input, with its line number.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Text {
+pub struct SpannedText {
     pub text: String,
     /// The line number, starting at 1.
     pub line: usize,
@@ -42,10 +42,10 @@ pub struct Text {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
     /// A quoted string or a heredoc.
-    Text(Text),
+    Text(SpannedText),
     /// An unquoted literal: a number, `true` or `false`. Config entries use these. In ACL rules they appear only in
     /// settings that Consul ignores.
-    Word(Text),
+    Word(SpannedText),
     /// A list in square brackets.
     List(Vec<Value>),
     /// An object in braces.
@@ -56,48 +56,48 @@ pub enum Value {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
     /// The item's name, followed by its labels if it is a block.
-    pub keys: Vec<Text>,
+    pub keys: Vec<SpannedText>,
     pub value: Value,
 }
 
 /// Parses ACL rules or a config entry, given as a sequence of HCL items or as one JSON object.
 pub fn parse(text: &str) -> Result<Vec<Item>, SyntaxError> {
     let mut parser = Parser { tokens: Lexer::new(text), peeked: None };
-    let is_json = matches!(parser.peek()?.kind, Kind::Sign('{'));
+    let is_json = matches!(parser.peek()?.kind, TokenKind::Punctuation('{'));
     let items = if is_json {
         parser.next()?;
-        parser.items(1, Kind::Sign('}'))?
+        parser.items(1, TokenKind::Punctuation('}'))?
     } else {
-        parser.items(0, Kind::End)?
+        parser.items(0, TokenKind::End)?
     };
     let last = parser.next()?;
-    if is_json && last.kind != Kind::End {
+    if is_json && last.kind != TokenKind::End {
         return Err(last.unexpected("the end of the input"));
     }
     Ok(items)
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Kind {
+enum TokenKind {
     Word(String),
     Text(String),
-    Sign(char),
+    Punctuation(char),
     End,
 }
 
 #[derive(Clone, Debug)]
 struct Token {
-    kind: Kind,
+    kind: TokenKind,
     line: usize,
 }
 
 impl Token {
     fn unexpected(&self, expected: &'static str) -> SyntaxError {
         let found = match &self.kind {
-            Kind::Word(word) => format!("`{}`", Given::new(word)),
-            Kind::Text(text) => format!("\"{}\"", Given::new(text)),
-            Kind::Sign(sign) => format!("`{}`", sign.escape_debug()),
-            Kind::End => "the end of the input".into(),
+            TokenKind::Word(word) => format!("`{}`", Redacted::new(word)),
+            TokenKind::Text(text) => format!("\"{}\"", Redacted::new(text)),
+            TokenKind::Punctuation(sign) => format!("`{}`", sign.escape_debug()),
+            TokenKind::End => "the end of the input".into(),
         };
         SyntaxError::Unexpected { line: self.line, expected, found }
     }
@@ -122,20 +122,20 @@ impl Parser<'_> {
     }
 
     fn skip(&mut self, sign: char) -> Result<(), SyntaxError> {
-        if self.peek()?.kind == Kind::Sign(sign) {
+        if self.peek()?.kind == TokenKind::Punctuation(sign) {
             self.next()?;
         }
         Ok(())
     }
 
     /// Parses items until the token `end`, and consumes that token unless it is the end of the input.
-    fn items(&mut self, depth: usize, end: Kind) -> Result<Vec<Item>, SyntaxError> {
+    fn items(&mut self, depth: usize, end: TokenKind) -> Result<Vec<Item>, SyntaxError> {
         let mut items = Vec::new();
         while self.peek()?.kind != end {
             items.push(self.item(depth)?);
             self.skip(',')?;
         }
-        if end != Kind::End {
+        if end != TokenKind::End {
             self.next()?;
         }
         Ok(items)
@@ -146,10 +146,10 @@ impl Parser<'_> {
         loop {
             let token = self.next()?;
             match token.kind {
-                Kind::Word(text) | Kind::Text(text) => keys.push(Text { text, line: token.line }),
-                Kind::Sign('=' | ':') if keys.len() == 1 => break,
-                Kind::Sign('{') if !keys.is_empty() => {
-                    self.peeked = Some(Token { kind: Kind::Sign('{'), line: token.line });
+                TokenKind::Word(text) | TokenKind::Text(text) => keys.push(SpannedText { text, line: token.line }),
+                TokenKind::Punctuation('=' | ':') if keys.len() == 1 => break,
+                TokenKind::Punctuation('{') if !keys.is_empty() => {
+                    self.peeked = Some(Token { kind: TokenKind::Punctuation('{'), line: token.line });
                     break;
                 }
                 _ if keys.is_empty() => return Err(token.unexpected("a name")),
@@ -165,12 +165,12 @@ impl Parser<'_> {
             return Err(SyntaxError::TooDeep { line: token.line });
         }
         match token.kind {
-            Kind::Text(text) => Ok(Value::Text(Text { text, line: token.line })),
-            Kind::Word(text) => Ok(Value::Word(Text { text, line: token.line })),
-            Kind::Sign('{') => Ok(Value::Object(self.items(depth, Kind::Sign('}'))?)),
-            Kind::Sign('[') => {
+            TokenKind::Text(text) => Ok(Value::Text(SpannedText { text, line: token.line })),
+            TokenKind::Word(text) => Ok(Value::Word(SpannedText { text, line: token.line })),
+            TokenKind::Punctuation('{') => Ok(Value::Object(self.items(depth, TokenKind::Punctuation('}'))?)),
+            TokenKind::Punctuation('[') => {
                 let mut values = Vec::new();
-                while self.peek()?.kind != Kind::Sign(']') {
+                while self.peek()?.kind != TokenKind::Punctuation(']') {
                     values.push(self.value(depth + 1)?);
                     self.skip(',')?;
                 }
@@ -196,19 +196,19 @@ impl<'a> Lexer<'a> {
         self.skip_space()?;
         let line = self.line;
         let kind = match self.characters.peek().copied() {
-            None => Kind::End,
-            Some('"') => Kind::Text(self.quoted()?),
-            Some('<') => Kind::Text(self.here_document()?),
-            Some(first) if is_word(first) => {
+            None => TokenKind::End,
+            Some('"') => TokenKind::Text(self.quoted()?),
+            Some('<') => TokenKind::Text(self.here_document()?),
+            Some(first) if is_word_char(first) => {
                 let mut word = String::new();
-                while let Some(character) = self.characters.next_if(|character| is_word(*character)) {
+                while let Some(character) = self.characters.next_if(|character| is_word_char(*character)) {
                     word.push(character);
                 }
-                Kind::Word(word)
+                TokenKind::Word(word)
             }
             Some(sign) => {
                 self.characters.next();
-                Kind::Sign(sign)
+                TokenKind::Punctuation(sign)
             }
         };
         Ok(Token { kind, line })
@@ -282,7 +282,7 @@ impl<'a> Lexer<'a> {
         let begin = self.line;
         let first = self.line();
         let word = first.strip_prefix("<<").map(|word| word.strip_prefix('-').unwrap_or(word).trim());
-        let word = word.filter(|word| !word.is_empty() && word.chars().all(is_word));
+        let word = word.filter(|word| !word.is_empty() && word.chars().all(is_word_char));
         let word = word.ok_or_else(|| unexpected(begin, "a quoted string or `{`", Some('<')))?.to_owned();
         let mut text = String::new();
         while self.characters.peek().is_some() {
@@ -327,7 +327,7 @@ impl<'a> Lexer<'a> {
     }
 }
 
-fn is_word(character: char) -> bool {
+fn is_word_char(character: char) -> bool {
     character.is_ascii_alphanumeric() || matches!(character, '_' | '-' | '.')
 }
 

@@ -9,11 +9,11 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     AccessorId,
-    rules::{Access, Names, Resource, Rule, Scope},
+    rules::{Access, NamePattern, Resource, Rule, Scope},
 };
 use crate::{
     intention::Party,
-    redacted::Given,
+    redacted::Redacted,
     spiffe::{DEFAULT_NAMESPACE, Name, SpiffePath},
 };
 
@@ -22,7 +22,7 @@ const SIDECAR_SUFFIX: &str = "-sidecar-proxy";
 
 /// A permission that a token lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lacks<'a> {
+pub struct MissingPermission<'a> {
     /// The permission's name in Consul, such as `service:write`.
     pub permission: &'static str,
     /// The resource on which the permission is required.
@@ -31,11 +31,11 @@ pub struct Lacks<'a> {
     qualifier: &'static str,
 }
 
-impl Lacks<'_> {
+impl MissingPermission<'_> {
     /// Formats Consul's error message for the missing permission, without the `Permission denied` prefix.
-    pub fn of(self, accessor: AccessorId) -> String {
+    pub fn message_for(self, accessor: AccessorId) -> String {
         let Self { permission, on, qualifier } = self;
-        let on = Given::new(on.as_str());
+        let on = Redacted::new(on.as_str());
         format!("token with AccessorID '{accessor}' lacks permission '{permission}' on \"{qualifier}{on}\"")
     }
 }
@@ -135,8 +135,10 @@ impl Authorizer {
         match destination {
             Party::Service(name) => self.allows(Resource::Intention, name.namespace(), name.local(), Access::Read),
             // An ACL rule cannot name a full SPIFFE ID.
-            Party::Account(_) | Party::Foreign(_) => self.allows_all(Resource::Intention, Region::Every, Access::Read),
-            wide => self.allows_any(Resource::Intention, Region::of(wide), Access::Read),
+            Party::Account(_) | Party::Foreign(_) => {
+                self.allows_all(Resource::Intention, NamespaceScope::Every, Access::Read)
+            }
+            wide => self.allows_any(Resource::Intention, NamespaceScope::from_party(wide), Access::Read),
         }
     }
 
@@ -145,17 +147,17 @@ impl Authorizer {
     pub fn intention_write(&self, destination: &Party) -> bool {
         match destination {
             Party::Service(name) => self.allows(Resource::Intention, name.namespace(), name.local(), Access::Write),
-            wide => self.allows_all(Resource::Intention, Region::of(wide), Access::Write),
+            wide => self.allows_all(Resource::Intention, NamespaceScope::from_party(wide), Access::Write),
         }
     }
 
     /// Checks that the token may obtain a certificate for `identity`.
-    pub fn may_be<'a>(&self, identity: &'a SpiffePath) -> Result<(), Lacks<'a>> {
+    pub fn check_identity<'a>(&self, identity: &'a SpiffePath) -> Result<(), MissingPermission<'a>> {
         let (permission, on, is_given) = match identity {
             SpiffePath::Service { service, .. } => ("service:write", service, self.service_write(service)),
             SpiffePath::Agent { node, .. } => ("node:write", node, self.node_write(node)),
             SpiffePath::Server { datacenter } => {
-                ("acl:write", datacenter, self.allows_here(Resource::Acl, "", Access::Write))
+                ("acl:write", datacenter, self.allows_in_default_namespace(Resource::Acl, "", Access::Write))
             }
             // Only a Kubernetes token review can prove this identity. No ACL token grants it.
             SpiffePath::Account { account, .. } => ("kubernetes:review", account, false),
@@ -164,7 +166,7 @@ impl Authorizer {
             return Ok(());
         }
         let is_service = matches!(identity, SpiffePath::Service { .. });
-        Err(Lacks { permission, on, qualifier: if is_service { self.qualifier(on.as_str()) } else { "" } })
+        Err(MissingPermission { permission, on, qualifier: if is_service { self.qualifier(on.as_str()) } else { "" } })
     }
 
     /// Returns the prefix that makes a service name in a permission error unambiguous. A name in `default` is stored
@@ -178,22 +180,22 @@ impl Authorizer {
 
     /// Returns whether the token has `node:read` on the node.
     pub fn node_read(&self, name: &Name) -> bool {
-        self.allows_here(Resource::Node, name.as_str(), Access::Read)
+        self.allows_in_default_namespace(Resource::Node, name.as_str(), Access::Read)
     }
 
     /// Returns whether the token has `node:write`, which allows it to register the node and act as it.
     pub fn node_write(&self, name: &Name) -> bool {
-        self.allows_here(Resource::Node, name.as_str(), Access::Write)
+        self.allows_in_default_namespace(Resource::Node, name.as_str(), Access::Write)
     }
 
     /// Returns whether the token may read an agent's local state.
     pub fn agent_read(&self, node: &Name) -> bool {
-        self.allows_here(Resource::Agent, node.as_str(), Access::Read)
+        self.allows_in_default_namespace(Resource::Agent, node.as_str(), Access::Read)
     }
 
     /// Returns whether the token may control an agent.
     pub fn agent_write(&self, node: &Name) -> bool {
-        self.allows_here(Resource::Agent, node.as_str(), Access::Write)
+        self.allows_in_default_namespace(Resource::Agent, node.as_str(), Access::Write)
     }
 
     /// Returns whether the token may read the tokens and policies of `namespace`.
@@ -203,12 +205,12 @@ impl Authorizer {
 
     /// Returns whether the token has `acl:read` in at least one namespace.
     pub fn acl_read_somewhere(&self) -> bool {
-        self.allows_any(Resource::Acl, Region::Every, Access::Read)
+        self.allows_any(Resource::Acl, NamespaceScope::Every, Access::Read)
     }
 
     /// Returns whether the token has `acl:write` in at least one namespace.
     pub fn acl_write_somewhere(&self) -> bool {
-        self.allows_any(Resource::Acl, Region::Every, Access::Write)
+        self.allows_any(Resource::Acl, NamespaceScope::Every, Access::Write)
     }
 
     /// Returns whether the token may write the tokens and policies of `namespace`.
@@ -219,48 +221,49 @@ impl Authorizer {
     /// Returns whether the token may read a namespace. As in Consul, read access to anything in the namespace is
     /// enough.
     pub fn namespace_read(&self, namespace: &Name) -> bool {
-        let region = || Region::Of(namespace.as_str());
+        let region = || NamespaceScope::Single(namespace.as_str());
         let seen = [Resource::Acl, Resource::Service, Resource::Intention, Resource::Key, Resource::Session];
         self.operator_read()
-            || self.allows_here(Resource::Namespace, namespace.as_str(), Access::Read)
+            || self.allows_in_default_namespace(Resource::Namespace, namespace.as_str(), Access::Read)
             || seen.into_iter().any(|resource| self.allows_any(resource, region(), Access::Read))
     }
 
     /// Returns whether the token may create, update and delete a namespace.
     pub fn namespace_write(&self, namespace: &Name) -> bool {
-        self.operator_write() || self.allows_here(Resource::Namespace, namespace.as_str(), Access::Write)
+        self.operator_write()
+            || self.allows_in_default_namespace(Resource::Namespace, namespace.as_str(), Access::Write)
     }
 
     /// Returns whether the token may read the cluster's configuration and membership.
     pub fn operator_read(&self) -> bool {
-        self.allows_here(Resource::Operator, "", Access::Read)
+        self.allows_in_default_namespace(Resource::Operator, "", Access::Read)
     }
 
     /// Returns whether the token may change the cluster's configuration and membership.
     pub fn operator_write(&self) -> bool {
-        self.allows_here(Resource::Operator, "", Access::Write)
+        self.allows_in_default_namespace(Resource::Operator, "", Access::Write)
     }
 
     /// Returns whether the token may read mesh-wide settings.
     pub fn mesh_read(&self) -> bool {
-        self.allows_here(Resource::Mesh, "", Access::Read)
+        self.allows_in_default_namespace(Resource::Mesh, "", Access::Read)
     }
 
     /// Returns whether the token may change mesh-wide settings.
     pub fn mesh_write(&self) -> bool {
-        self.allows_here(Resource::Mesh, "", Access::Write)
+        self.allows_in_default_namespace(Resource::Mesh, "", Access::Write)
     }
 
     /// Returns whether the access level named by `access` is allowed on a resource. Returns `None` unless `access` is
     /// `read`, `list` or `write`.
     pub fn allows_named(&self, resource: Resource, namespace: &Name, name: &str, access: &str) -> Option<bool> {
         let wanted = [Access::Read, Access::List, Access::Write].into_iter().find(|it| it.to_string() == access)?;
-        let namespace = if resource.is_of_datacenter() { DEFAULT_NAMESPACE } else { namespace.as_str() };
+        let namespace = if resource.is_datacenter_wide() { DEFAULT_NAMESPACE } else { namespace.as_str() };
         Some(self.allows(resource, namespace, name, wanted))
     }
 
     /// Checks access to a resource that exists only in the `default` namespace.
-    fn allows_here(&self, resource: Resource, name: &str, wanted: Access) -> bool {
+    fn allows_in_default_namespace(&self, resource: Resource, name: &str, wanted: Access) -> bool {
         self.allows(resource, DEFAULT_NAMESPACE, name, wanted)
     }
 
@@ -271,40 +274,41 @@ impl Authorizer {
     }
 
     /// Returns whether any rule grants `wanted` access on at least one name in `region`.
-    fn allows_any(&self, resource: Resource, region: Region<'_>, wanted: Access) -> bool {
-        let rules = self.by_place(resource, region);
-        let is_about_all = rules.keys().any(|place| place.is_all_of(region));
+    fn allows_any(&self, resource: Resource, region: NamespaceScope<'_>, wanted: Access) -> bool {
+        let rules = self.rules_by_target(resource, region);
+        let is_about_all = rules.keys().any(|place| place.covers_all(region));
         let of_defaults = || self.defaults.as_ref().is_some_and(|it| it.allows_any(resource, region, wanted));
         rules.values().any(|access| access.allows(wanted)) || (!is_about_all && of_defaults())
     }
 
     /// Returns whether `wanted` access is allowed on every name in `region`. A catch-all rule must grant it, and no
     /// rule of higher precedence may restrict it.
-    fn allows_all(&self, resource: Resource, region: Region<'_>, wanted: Access) -> bool {
-        let rules = self.by_place(resource, region);
+    fn allows_all(&self, resource: Resource, region: NamespaceScope<'_>, wanted: Access) -> bool {
+        let rules = self.rules_by_target(resource, region);
         if rules.is_empty() {
             return self.defaults.as_ref().is_some_and(|defaults| defaults.allows_all(resource, region, wanted));
         }
         let whole =
-            rules.keys().filter(|place| place.is_all_of(region)).map(|place| place.namespaces.specificity()).max();
+            rules.keys().filter(|place| place.covers_all(region)).map(|place| place.namespaces.specificity()).max();
         let mut deciding = rules.iter().filter(|(place, _)| Some(place.namespaces.specificity()) >= whole);
         // A weaker catch-all rule, other than deny, does not restrict `global-management`. This matches the check for a
         // single name.
-        let is_overruled =
-            |place: &Place<'_>, access: Access| self.is_management && place.names.is_all() && access != Access::Deny;
+        let is_overruled = |place: &RuleTarget<'_>, access: Access| {
+            self.is_management && place.names.is_all() && access != Access::Deny
+        };
         whole.is_some() && deciding.all(|(place, access)| access.allows(wanted) || is_overruled(place, *access))
     }
 
     /// Returns the access level of the winning rule, or `None` if no rule matches.
     fn decide(&self, resource: Resource, namespace: &str, name: &str) -> Option<Access> {
-        let own = self.decide_by_own(resource, namespace, name);
+        let own = self.decide_by_own_rules(resource, namespace, name);
         own.or_else(|| self.defaults.as_ref()?.decide(resource, namespace, name))
     }
 
-    fn decide_by_own(&self, resource: Resource, namespace: &str, name: &str) -> Option<Access> {
-        let mut best: Option<(Place<'_>, Access)> = None;
-        self.for_each(resource, |place, access| {
-            let is_better = |former: &(Place<'_>, Access)| {
+    fn decide_by_own_rules(&self, resource: Resource, namespace: &str, name: &str) -> Option<Access> {
+        let mut best: Option<(RuleTarget<'_>, Access)> = None;
+        self.for_each_rule(resource, |place, access| {
+            let is_better = |former: &(RuleTarget<'_>, Access)| {
                 (place.specificity(), strength(access)) > (former.0.specificity(), strength(former.1))
             };
             if place.covers(resource, namespace, name) && best.as_ref().is_none_or(is_better) {
@@ -314,7 +318,7 @@ impl Authorizer {
         match best {
             // As in Consul, `mesh` and `peering` fall back to the `operator` rule if they have no rule of their own.
             None if matches!(resource, Resource::Mesh | Resource::Peering) => {
-                self.decide_by_own(Resource::Operator, namespace, name)
+                self.decide_by_own_rules(Resource::Operator, namespace, name)
             }
             best => best.map(|(_, access)| access),
         }
@@ -322,10 +326,14 @@ impl Authorizer {
 
     /// Returns the rules for `resource` that overlap `region`. Rules with the same target are merged into the strongest
     /// one.
-    fn by_place<'a>(&'a self, resource: Resource, region: Region<'_>) -> BTreeMap<Place<'a>, Access> {
+    fn rules_by_target<'a>(
+        &'a self,
+        resource: Resource,
+        region: NamespaceScope<'_>,
+    ) -> BTreeMap<RuleTarget<'a>, Access> {
         let mut merged = BTreeMap::new();
-        self.for_each(resource, |place, access| {
-            if !place.is_in(region) {
+        self.for_each_rule(resource, |place, access| {
+            if !place.overlaps(region) {
                 return;
             }
             let kept = merged.entry(place).or_insert(access);
@@ -336,36 +344,38 @@ impl Authorizer {
         merged
     }
 
-    fn for_each<'a>(&'a self, resource: Resource, mut visit: impl FnMut(Place<'a>, Access)) {
+    fn for_each_rule<'a>(&'a self, resource: Resource, mut visit: impl FnMut(RuleTarget<'a>, Access)) {
         if self.is_management {
-            visit(Place { namespaces: Part::Every, names: Part::Prefix("") }, Access::Write);
+            visit(RuleTarget { namespaces: NameMatcher::Every, names: NameMatcher::Prefix("") }, Access::Write);
         }
         for rule in self.rules().filter(|rule| rule.resource == resource) {
-            visit(Place::of(&rule.scope), rule.access);
+            visit(RuleTarget::from_scope(&rule.scope), rule.access);
         }
         for service in &self.services {
-            let (namespaces, name) = (Part::Exact(service.namespace()), service.local());
-            let at = |names| Place { namespaces, names };
+            let (namespaces, name) = (NameMatcher::Exact(service.namespace()), service.local());
+            let at = |names| RuleTarget { namespaces, names };
             match resource {
                 Resource::Service => {
-                    visit(at(Part::Exact(name)), Access::Write);
-                    visit(at(Part::Sidecar(name)), Access::Write);
-                    visit(at(Part::Prefix("")), Access::Read);
+                    visit(at(NameMatcher::Exact(name)), Access::Write);
+                    visit(at(NameMatcher::Sidecar(name)), Access::Write);
+                    visit(at(NameMatcher::Prefix("")), Access::Read);
                 }
                 Resource::Intention => {
-                    visit(at(Part::Exact(name)), Access::Read);
-                    visit(at(Part::Sidecar(name)), Access::Read);
-                    visit(at(Part::Prefix("")), Access::Read);
+                    visit(at(NameMatcher::Exact(name)), Access::Read);
+                    visit(at(NameMatcher::Sidecar(name)), Access::Read);
+                    visit(at(NameMatcher::Prefix("")), Access::Read);
                 }
                 // Nodes are not namespaced.
-                Resource::Node => visit(Place::here(Part::Prefix("")), Access::Read),
+                Resource::Node => visit(RuleTarget::in_default_namespace(NameMatcher::Prefix("")), Access::Read),
                 _ => {}
             }
         }
         for node in self.nodes.iter().map(Name::as_str) {
             match resource {
-                Resource::Node => visit(Place::here(Part::Exact(node)), Access::Write),
-                Resource::Service | Resource::Intention => visit(Place::here(Part::Prefix("")), Access::Read),
+                Resource::Node => visit(RuleTarget::in_default_namespace(NameMatcher::Exact(node)), Access::Write),
+                Resource::Service | Resource::Intention => {
+                    visit(RuleTarget::in_default_namespace(NameMatcher::Prefix("")), Access::Read)
+                }
                 _ => {}
             }
         }
@@ -374,19 +384,19 @@ impl Authorizer {
 
 /// The namespaces that a wildcard covers.
 #[derive(Clone, Copy, Debug)]
-enum Region<'a> {
+enum NamespaceScope<'a> {
     /// All names in one namespace.
-    Of(&'a str),
+    Single(&'a str),
     /// All names in all namespaces.
     Every,
 }
 
-impl<'a> Region<'a> {
-    fn of(party: &'a Party) -> Self {
+impl<'a> NamespaceScope<'a> {
+    fn from_party(party: &'a Party) -> Self {
         match party {
             Party::Everywhere => Self::Every,
             Party::Service(_) | Party::Any | Party::AllOf(_) | Party::Account(_) | Party::Foreign(_) => {
-                Self::Of(party.namespace())
+                Self::Single(party.namespace())
             }
         }
     }
@@ -394,13 +404,13 @@ impl<'a> Region<'a> {
 
 /// The namespaces, and the names within them, that a rule applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place<'a> {
-    namespaces: Part<'a>,
-    names: Part<'a>,
+struct RuleTarget<'a> {
+    namespaces: NameMatcher<'a>,
+    names: NameMatcher<'a>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Part<'a> {
+enum NameMatcher<'a> {
     /// Matches every name, with the same precedence as an exact match.
     Every,
     Exact(&'a str),
@@ -409,39 +419,42 @@ enum Part<'a> {
     Prefix(&'a str),
 }
 
-impl<'a> Place<'a> {
-    fn of(scope: &'a Scope) -> Self {
+impl<'a> RuleTarget<'a> {
+    fn from_scope(scope: &'a Scope) -> Self {
         match scope {
-            Scope::All => Self::here(Part::Prefix("")),
-            Scope::Exact(name) => Self::here(Part::Exact(name)),
-            Scope::Prefix(prefix) => Self::here(Part::Prefix(prefix)),
-            Scope::In { namespaces, names } => Self { namespaces: Part::of(namespaces), names: Part::of(names) },
+            Scope::All => Self::in_default_namespace(NameMatcher::Prefix("")),
+            Scope::Exact(name) => Self::in_default_namespace(NameMatcher::Exact(name)),
+            Scope::Prefix(prefix) => Self::in_default_namespace(NameMatcher::Prefix(prefix)),
+            Scope::In { namespaces, names } => {
+                Self { namespaces: NameMatcher::from_names(namespaces), names: NameMatcher::from_names(names) }
+            }
         }
     }
 
     /// Creates a target in the `default` namespace.
-    const fn here(names: Part<'a>) -> Self {
-        Self { namespaces: Part::Exact(DEFAULT_NAMESPACE), names }
+    const fn in_default_namespace(names: NameMatcher<'a>) -> Self {
+        Self { namespaces: NameMatcher::Exact(DEFAULT_NAMESPACE), names }
     }
 
     fn covers(self, resource: Resource, namespace: &str, name: &str) -> bool {
         let names = self.names;
         // `DB` and `db` are the same destination, so a deny rule must cover both, or it could be bypassed.
-        let is_named = if resource == Resource::Intention { names.covers_any_case(name) } else { names.covers(name) };
+        let is_named =
+            if resource == Resource::Intention { names.covers_ignore_case(name) } else { names.covers(name) };
         is_named && self.namespaces.covers(namespace)
     }
 
     /// Returns whether this target covers at least one name in `region`.
-    fn is_in(self, region: Region<'_>) -> bool {
+    fn overlaps(self, region: NamespaceScope<'_>) -> bool {
         match region {
-            Region::Of(namespace) => self.namespaces.covers(namespace),
-            Region::Every => true,
+            NamespaceScope::Single(namespace) => self.namespaces.covers(namespace),
+            NamespaceScope::Every => true,
         }
     }
 
     /// Returns whether this target covers every name in `region`.
-    fn is_all_of(self, region: Region<'_>) -> bool {
-        self.names.is_all() && (matches!(region, Region::Of(_)) || self.namespaces.is_all())
+    fn covers_all(self, region: NamespaceScope<'_>) -> bool {
+        self.names.is_all() && (matches!(region, NamespaceScope::Single(_)) || self.namespaces.is_all())
     }
 
     const fn specificity(self) -> (usize, usize) {
@@ -449,11 +462,11 @@ impl<'a> Place<'a> {
     }
 }
 
-impl<'a> Part<'a> {
-    fn of(names: &'a Names) -> Self {
+impl<'a> NameMatcher<'a> {
+    fn from_names(names: &'a NamePattern) -> Self {
         match names {
-            Names::Exact(name) => Self::Exact(name),
-            Names::Prefix(prefix) => Self::Prefix(prefix),
+            NamePattern::Exact(name) => Self::Exact(name),
+            NamePattern::Prefix(prefix) => Self::Prefix(prefix),
         }
     }
 
@@ -467,16 +480,16 @@ impl<'a> Part<'a> {
     }
 
     /// Like `covers`, but ignores ASCII case.
-    fn covers_any_case(self, name: &str) -> bool {
+    fn covers_ignore_case(self, name: &str) -> bool {
         match self {
             Self::Every => true,
             Self::Exact(exact) => name.eq_ignore_ascii_case(exact),
             Self::Sidecar(service) => {
                 name.len() == service.len() + SIDECAR_SUFFIX.len()
-                    && begins(name, service)
+                    && starts_with_ignore_case(name, service)
                     && name.as_bytes()[service.len()..].eq_ignore_ascii_case(SIDECAR_SUFFIX.as_bytes())
             }
-            Self::Prefix(prefix) => begins(name, prefix),
+            Self::Prefix(prefix) => starts_with_ignore_case(name, prefix),
         }
     }
 
@@ -493,7 +506,7 @@ impl<'a> Part<'a> {
 }
 
 /// Returns whether `name` starts with `prefix`, ignoring ASCII case.
-fn begins(name: &str, prefix: &str) -> bool {
+fn starts_with_ignore_case(name: &str, prefix: &str) -> bool {
     name.as_bytes().get(..prefix.len()).is_some_and(|begin| begin.eq_ignore_ascii_case(prefix.as_bytes()))
 }
 

@@ -6,10 +6,10 @@ use std::{collections::BTreeSet, fmt};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    hcl::{Item, SyntaxError, Text, Value, parse},
+    hcl::{Item, SpannedText, SyntaxError, Value, parse},
     policy::RULES_BYTES_MAX,
 };
-use crate::{redacted::Given, spiffe::Name};
+use crate::{redacted::Redacted, spiffe::Name};
 
 /// Maximum number of rules in one policy. Every authorization check scans all of them.
 pub const RULES_MAX: usize = 1024;
@@ -71,14 +71,14 @@ impl Resource {
     ];
 
     /// Looks up a resource type by the name that Consul's HTTP API uses for it.
-    pub fn of_name(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         let others = [("intention", Self::Intention), ("namespace", Self::Namespace)];
         let mut known = Self::GLOBAL.into_iter().chain(Self::NAMED).chain(others);
         known.find(|(known, _)| *known == name).map(|(_, resource)| resource)
     }
 
     /// Returns whether this resource type is datacenter-wide, and therefore exists only in the `default` namespace.
-    pub const fn is_of_datacenter(self) -> bool {
+    pub const fn is_datacenter_wide(self) -> bool {
         !matches!(
             self,
             Self::Acl
@@ -112,20 +112,21 @@ pub enum Scope {
     Prefix(String),
     /// Resources in explicitly named namespaces. The other variants apply to `default`.
     In {
-        namespaces: Names,
+        namespaces: NamePattern,
         /// The resource names within those namespaces.
-        names: Names,
+        names: NamePattern,
     },
 }
 
 /// An exact name or a name prefix in an ACL rule.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Names {
+#[serde(rename = "Names")]
+pub enum NamePattern {
     Exact(String),
     Prefix(String),
 }
 
-impl Names {
+impl NamePattern {
     pub const fn as_str(&self) -> &str {
         match self {
             Self::Exact(text) | Self::Prefix(text) => text.as_str(),
@@ -135,11 +136,11 @@ impl Names {
 
 impl Scope {
     /// Returns a scope that applies the same names to `namespaces`.
-    fn within(self, namespaces: &Names) -> Self {
+    fn within(self, namespaces: &NamePattern) -> Self {
         let names = match self {
-            Self::All => Names::Prefix(String::new()),
-            Self::Exact(name) => Names::Exact(name),
-            Self::Prefix(prefix) => Names::Prefix(prefix),
+            Self::All => NamePattern::Prefix(String::new()),
+            Self::Exact(name) => NamePattern::Exact(name),
+            Self::Prefix(prefix) => NamePattern::Prefix(prefix),
             Self::In { names, .. } => names,
         };
         Self::In { namespaces: namespaces.clone(), names }
@@ -173,7 +174,7 @@ impl Access {
     }
 
     /// Parses an access level. Like Consul, it ignores case.
-    fn read(text: &Text, has_list: bool) -> Result<Self, RulesError> {
+    fn parse(text: &SpannedText, has_list: bool) -> Result<Self, RulesError> {
         match text.text.to_ascii_lowercase().as_str() {
             "deny" => Ok(Self::Deny),
             "read" => Ok(Self::Read),
@@ -207,9 +208,7 @@ pub struct Rule {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RulesError {
     #[error("the rules are too long: {bytes} bytes, at most {RULES_BYTES_MAX} are allowed")]
-    TooLarge {
-        bytes: usize,
-    },
+    TooLarge { bytes: usize },
     #[error("the policy has more than {RULES_MAX} rules")]
     TooMany,
     /// The text is neither valid HCL nor valid JSON.
@@ -218,22 +217,15 @@ pub enum RulesError {
     /// An access level that the resource type does not support.
     #[error(
         "line {line}: `{}` is not a valid access level here; expected deny, read, write, or list (key rules only)",
-        Given::new(found)
+        Redacted::new(found)
     )]
-    UnknownAccess {
-        line: usize,
-        found: String,
-    },
+    UnknownAccess { line: usize, found: String },
     /// A name that contains whitespace. The rule could never match, so other rules would govern the intended resource.
     #[error(
         "line {line}: the `{resource}` rule for `{}` can never match, because names cannot contain white space",
-        Given::new(name)
+        Redacted::new(name)
     )]
-    SpaceInName {
-        line: usize,
-        resource: String,
-        name: String,
-    },
+    SpaceInName { line: usize, resource: String, name: String },
     /// A rule inside a namespace that applies to a datacenter-wide resource or to another namespace.
     #[error("line {line}: `{resource}` {why}")]
     NotInNamespace {
@@ -261,7 +253,7 @@ pub enum RulesError {
 }
 
 fn unknown_setting(name: Option<&str>) -> String {
-    name.map_or_else(String::new, |name| format!("; its setting `{}` is unknown", Given::new(name)))
+    name.map_or_else(String::new, |name| format!("; its setting `{}` is unknown", Redacted::new(name)))
 }
 
 fn known_resources() -> String {
@@ -277,11 +269,11 @@ const NAMESPACE_FORM: &str =
 
 /// Resource types that a namespace cannot grant, as in Consul Enterprise. Only operators can grant them, for the whole
 /// datacenter.
-const OF_OPERATORS: [Resource; 4] = [Resource::Event, Resource::Keyring, Resource::Operator, Resource::Query];
+const OPERATOR_RESOURCES: [Resource; 4] = [Resource::Event, Resource::Keyring, Resource::Operator, Resource::Query];
 
 /// The result of parsing a policy's text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ReadRules {
+pub struct ParsedRules {
     /// The rules, sorted and deduplicated.
     pub rules: Vec<Rule>,
     /// One warning for each setting that was ignored. Consul ignores the same settings.
@@ -290,54 +282,54 @@ pub struct ReadRules {
 
 /// Parses the HCL or JSON text of a policy as Consul does: setting names are case-insensitive, and unknown settings are
 /// ignored. Empty text yields no rules.
-pub fn parse_rules(source: &str) -> Result<ReadRules, RulesError> {
+pub fn parse_rules(source: &str) -> Result<ParsedRules, RulesError> {
     read_rules(source, None)
 }
 
 /// Parses the text of a policy that belongs to `namespace`. The resulting rules apply only in that namespace.
-pub fn parse_rules_of(namespace: &Name, source: &str) -> Result<ReadRules, RulesError> {
-    read_rules(source, (!namespace.is_default()).then(|| Names::Exact(namespace.to_string())))
+pub fn parse_namespaced_rules(namespace: &Name, source: &str) -> Result<ParsedRules, RulesError> {
+    read_rules(source, (!namespace.is_default()).then(|| NamePattern::Exact(namespace.to_string())))
 }
 
-fn read_rules(source: &str, within: Option<Names>) -> Result<ReadRules, RulesError> {
+fn read_rules(source: &str, within: Option<NamePattern>) -> Result<ParsedRules, RulesError> {
     if source.len() > RULES_BYTES_MAX {
         return Err(RulesError::TooLarge { bytes: source.len() });
     }
-    let mut rules = Rules { within, ..Rules::default() };
+    let mut rules = RulesParser { within, ..RulesParser::default() };
     for item in parse(source)? {
-        rules.take(&item)?;
+        rules.parse_item(&item)?;
     }
-    Ok(ReadRules { rules: rules.found.into_iter().collect(), ignored: rules.ignored })
+    Ok(ParsedRules { rules: rules.found.into_iter().collect(), ignored: rules.ignored })
 }
 
 /// Maximum number of warnings about ignored settings.
 const IGNORED_MAX: usize = 8;
 
 #[derive(Default)]
-struct Rules {
+struct RulesParser {
     found: BTreeSet<Rule>,
     ignored: Vec<String>,
     /// The namespaces that the rules being parsed apply to. `None` means `default`.
-    within: Option<Names>,
+    within: Option<NamePattern>,
 }
 
-impl Rules {
+impl RulesParser {
     /// Records a warning about an ignored setting. The key `//` is exempt, because it is a common way to write comments
     /// in JSON.
-    fn ignore(&mut self, key: &Text, why: &str) {
+    fn ignore(&mut self, key: &SpannedText, why: &str) {
         if key.text != "//" && self.ignored.len() < IGNORED_MAX {
-            self.ignored.push(format!("line {}: `{}` has no effect: {why}", key.line, Given::new(&key.text)));
+            self.ignored.push(format!("line {}: `{}` has no effect: {why}", key.line, Redacted::new(&key.text)));
         }
     }
 
-    fn take(&mut self, item: &Item) -> Result<(), RulesError> {
+    fn parse_item(&mut self, item: &Item) -> Result<(), RulesError> {
         let (key, names) = item.keys.split_first().expect("the parser gives each item a key");
-        let resource = &Text { text: key.text.to_ascii_lowercase(), line: key.line };
+        let resource = &SpannedText { text: key.text.to_ascii_lowercase(), line: key.line };
         let find = |name: &str, known: &[(&str, Resource)]| {
             known.iter().find(|(known, _)| *known == name).map(|(_, resource)| *resource)
         };
         if let Some(global) = find(&resource.text, &Resource::GLOBAL) {
-            let (Value::Text(access), []) = (&item.value, names) else { return Err(form(resource, GLOBAL_FORM)) };
+            let (Value::Text(access), []) = (&item.value, names) else { return Err(wrong_form(resource, GLOBAL_FORM)) };
             self.check_namespace(resource, global)?;
             // If a setting is repeated, the last value wins, as in any HCL or JSON object.
             let scope = self.scoped(Scope::All);
@@ -345,15 +337,17 @@ impl Rules {
             if access.text.is_empty() {
                 return Ok(());
             }
-            return self.add(global, Scope::All, Access::read(access, false)?);
+            return self.add(global, Scope::All, Access::parse(access, false)?);
         }
         let (name, scope): (&str, fn(String) -> Scope) = match resource.text.strip_suffix("_prefix") {
             Some(name) => (name, Scope::Prefix),
             None => (&resource.text, Scope::Exact),
         };
         match resource.text.as_str() {
-            "namespace" => return self.take_namespaces(resource, Names::Exact, names, &item.value),
-            "namespace_prefix" => return self.take_namespaces(resource, Names::Prefix, names, &item.value),
+            "namespace" => return self.parse_namespace_blocks(resource, NamePattern::Exact, names, &item.value),
+            "namespace_prefix" => {
+                return self.parse_namespace_blocks(resource, NamePattern::Prefix, names, &item.value);
+            }
             _ => {}
         }
         let Some(named) = find(name, &Resource::NAMED) else {
@@ -365,20 +359,20 @@ impl Rules {
             return Ok(());
         };
         self.check_namespace(resource, named)?;
-        let kind = Named { resource: named, key: resource, scope };
+        let kind = BlockKind { resource: named, key: resource, scope };
         match names {
-            [] => self.take_map(&kind, &item.value),
-            [name] => self.take_block(&kind, &name.text, &item.value),
-            _ => Err(form(resource, NAMED_FORM)),
+            [] => self.parse_map(&kind, &item.value),
+            [name] => self.parse_block(&kind, &name.text, &item.value),
+            _ => Err(wrong_form(resource, NAMED_FORM)),
         }
     }
 
     /// Parses `namespace "team-a" { ... }`, and the equivalent maps and lists of blocks in JSON.
-    fn take_namespaces(
+    fn parse_namespace_blocks(
         &mut self,
-        key: &Text,
-        of: fn(String) -> Names,
-        names: &[Text],
+        key: &SpannedText,
+        of: fn(String) -> NamePattern,
+        names: &[SpannedText],
         value: &Value,
     ) -> Result<(), RulesError> {
         if self.within.is_some() {
@@ -389,36 +383,38 @@ impl Rules {
             ([name], Value::Object(items)) => {
                 let name = name.text.to_ascii_lowercase();
                 self.within = Some(of(name));
-                let taken = items.iter().try_for_each(|item| self.take_in_namespace(item));
+                let taken = items.iter().try_for_each(|item| self.parse_namespace_item(item));
                 self.within = None;
                 taken
             }
-            (_, Value::List(values)) => values.iter().try_for_each(|value| self.take_namespaces(key, of, names, value)),
-            ([], Value::Object(items)) => {
-                items.iter().try_for_each(|item| self.take_namespaces(key, of, &item.keys, &item.value))
+            (_, Value::List(values)) => {
+                values.iter().try_for_each(|value| self.parse_namespace_blocks(key, of, names, value))
             }
-            _ => Err(form(key, NAMESPACE_FORM)),
+            ([], Value::Object(items)) => {
+                items.iter().try_for_each(|item| self.parse_namespace_blocks(key, of, &item.keys, &item.value))
+            }
+            _ => Err(wrong_form(key, NAMESPACE_FORM)),
         }
     }
 
     /// Parses one item of a `namespace` block. The block's `policy` setting grants access to the namespace object
     /// itself.
-    fn take_in_namespace(&mut self, item: &Item) -> Result<(), RulesError> {
-        let ([key], Value::Text(access)) = (item.keys.as_slice(), &item.value) else { return self.take(item) };
+    fn parse_namespace_item(&mut self, item: &Item) -> Result<(), RulesError> {
+        let ([key], Value::Text(access)) = (item.keys.as_slice(), &item.value) else { return self.parse_item(item) };
         if !key.text.eq_ignore_ascii_case("policy") || access.text.is_empty() {
-            return self.take(item);
+            return self.parse_item(item);
         }
-        let access = Access::read(access, false)?;
+        let access = Access::parse(access, false)?;
         let scope = match &self.within {
-            Some(Names::Exact(name)) => Scope::Exact(name.clone()),
-            Some(Names::Prefix(prefix)) => Scope::Prefix(prefix.clone()),
+            Some(NamePattern::Exact(name)) => Scope::Exact(name.clone()),
+            Some(NamePattern::Prefix(prefix)) => Scope::Prefix(prefix.clone()),
             None => Scope::All,
         };
         self.insert(Rule { resource: Resource::Namespace, scope, access })
     }
 
-    fn check_namespace(&self, key: &Text, resource: Resource) -> Result<(), RulesError> {
-        if self.within.is_none() || !OF_OPERATORS.contains(&resource) {
+    fn check_namespace(&self, key: &SpannedText, resource: Resource) -> Result<(), RulesError> {
+        if self.within.is_none() || !OPERATOR_RESOURCES.contains(&resource) {
             return Ok(());
         }
         let why = "is an operator permission, which cannot be granted in a namespace; put the rule in a policy in `default`, outside any `namespace` block";
@@ -433,27 +429,27 @@ impl Rules {
     }
 
     /// Parses the JSON form `service = { "web" = { ... } }`, or a list of such maps.
-    fn take_map(&mut self, kind: &Named<'_>, value: &Value) -> Result<(), RulesError> {
+    fn parse_map(&mut self, kind: &BlockKind<'_>, value: &Value) -> Result<(), RulesError> {
         match value {
-            Value::Text(_) | Value::Word(_) => Err(form(kind.key, NAMED_FORM)),
+            Value::Text(_) | Value::Word(_) => Err(wrong_form(kind.key, NAMED_FORM)),
             Value::List(values) => values.iter().try_for_each(|value| match value {
-                Value::Object(_) => self.take_map(kind, value),
-                _ => Err(form(kind.key, NAMED_FORM)),
+                Value::Object(_) => self.parse_map(kind, value),
+                _ => Err(wrong_form(kind.key, NAMED_FORM)),
             }),
             Value::Object(items) => items.iter().try_for_each(|item| match item.keys.as_slice() {
-                [name] => self.take_block(kind, &name.text, &item.value),
-                _ => Err(form(kind.key, NAMED_FORM)),
+                [name] => self.parse_block(kind, &name.text, &item.value),
+                _ => Err(wrong_form(kind.key, NAMED_FORM)),
             }),
         }
     }
 
-    fn take_block(&mut self, kind: &Named<'_>, name: &str, value: &Value) -> Result<(), RulesError> {
+    fn parse_block(&mut self, kind: &BlockKind<'_>, name: &str, value: &Value) -> Result<(), RulesError> {
         let items = match value {
             Value::Object(items) => items,
             Value::List(blocks) if blocks.iter().all(|block| matches!(block, Value::Object(_))) => {
-                return blocks.iter().try_for_each(|block| self.take_block(kind, name, block));
+                return blocks.iter().try_for_each(|block| self.parse_block(kind, name, block));
             }
-            _ => return Err(form(kind.key, NAMED_FORM)),
+            _ => return Err(wrong_form(kind.key, NAMED_FORM)),
         };
         let (mut policy, mut intentions, mut unknown) = (None, None, None);
         for item in items {
@@ -468,12 +464,12 @@ impl Rules {
                 }
             };
             let ([_], Value::Text(access)) = (item.keys.as_slice(), &item.value) else {
-                return Err(form(kind.key, NAMED_FORM));
+                return Err(wrong_form(kind.key, NAMED_FORM));
             };
             // If a setting is repeated, the last value wins.
             *slot = match access.text.as_str() {
                 "" => None,
-                _ => Some(Access::read(access, kind.resource == Resource::Key)?),
+                _ => Some(Access::parse(access, kind.resource == Resource::Key)?),
             };
         }
         let Some(policy) = policy else {
@@ -507,13 +503,13 @@ impl Rules {
     }
 }
 
-struct Named<'a> {
+struct BlockKind<'a> {
     resource: Resource,
-    key: &'a Text,
+    key: &'a SpannedText,
     scope: fn(String) -> Scope,
 }
 
-fn form(resource: &Text, expected: &'static str) -> RulesError {
+fn wrong_form(resource: &SpannedText, expected: &'static str) -> RulesError {
     RulesError::Form { line: resource.line, resource: resource.text.clone(), expected }
 }
 

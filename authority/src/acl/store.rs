@@ -115,7 +115,7 @@ impl Acl {
     }
 
     /// Returns the token with this secret digest, unless it has expired.
-    pub fn token_of_secret(&self, secret: &Digest, now: Timestamp) -> Option<&Arc<Token>> {
+    pub fn token_by_secret(&self, secret: &Digest, now: Timestamp) -> Option<&Arc<Token>> {
         self.token(*self.by_secret.get(secret)?, now)
     }
 
@@ -125,17 +125,17 @@ impl Acl {
     }
 
     /// Returns the accessor IDs of the tokens that were created by logins with `method`.
-    pub fn logins_of(&self, method: &Name) -> Vec<AccessorId> {
+    pub fn login_tokens(&self, method: &Name) -> Vec<AccessorId> {
         self.logins.get(method).into_iter().flatten().copied().collect()
     }
 
     /// Returns the number of tokens that were created by logins with `method`.
-    pub fn count_of_logins(&self, method: &Name) -> usize {
+    pub fn login_token_count(&self, method: &Name) -> usize {
         self.logins.get(method).map_or(0, OrdSet::len)
     }
 
     /// Returns the accessor ID of the token with this secret digest, even if the token has expired.
-    pub fn is_secret_taken(&self, secret: &Digest) -> Option<AccessorId> {
+    pub fn accessor_by_secret(&self, secret: &Digest) -> Option<AccessorId> {
         self.by_secret.get(secret).copied()
     }
 
@@ -146,7 +146,7 @@ impl Acl {
 
     /// Returns the tokens that have `role`, ordered by accessor ID. For a role that represents a namespace, these are
     /// the tokens in that namespace.
-    pub fn tokens_of_role(&self, role: RoleId) -> impl Iterator<Item = &Arc<Token>> {
+    pub fn tokens_with_role(&self, role: RoleId) -> impl Iterator<Item = &Arc<Token>> {
         let of_role = self.by_role.range((role, AccessorId(Uuid::nil()))..=(role, AccessorId(Uuid::max())));
         of_role.filter_map(|(_, accessor)| self.tokens.get(accessor))
     }
@@ -165,7 +165,7 @@ impl Acl {
         self.policies.get(&id)
     }
 
-    pub fn policy_of_name(&self, name: &str) -> Option<&Arc<Policy>> {
+    pub fn policy_by_name(&self, name: &str) -> Option<&Arc<Policy>> {
         self.policy(*self.by_name.get(name)?)
     }
 
@@ -188,7 +188,7 @@ impl Acl {
         self.roles.get(&id)
     }
 
-    pub fn role_of_name(&self, name: &str) -> Option<&Arc<Role>> {
+    pub fn role_by_name(&self, name: &str) -> Option<&Arc<Role>> {
         self.role(*self.roles_by_name.get(name)?)
     }
 
@@ -204,9 +204,9 @@ impl Acl {
 
     /// Returns the policies and roles in a namespace other than `default`. The roles include the namespace's own
     /// record.
-    pub fn of_namespace(&self, namespace: &str) -> (Vec<PolicyId>, Vec<RoleId>) {
+    pub fn namespace_contents(&self, namespace: &str) -> (Vec<PolicyId>, Vec<RoleId>) {
         let prefix = record_name(namespace);
-        (below(&self.by_name, &prefix), below(&self.roles_by_name, &prefix))
+        (ids_with_prefix(&self.by_name, &prefix), ids_with_prefix(&self.roles_by_name, &prefix))
     }
 
     /// Returns the roles whose IDs sort after `id`, in order.
@@ -225,7 +225,7 @@ impl Acl {
     }
 }
 
-fn below<I: Copy>(by_name: &OrdMap<String, I>, prefix: &str) -> Vec<I> {
+fn ids_with_prefix<I: Copy>(by_name: &OrdMap<String, I>, prefix: &str) -> Vec<I> {
     let names = by_name.range(prefix.to_owned()..).take_while(|(name, _)| name.starts_with(prefix));
     names.map(|(_, id)| *id).collect()
 }

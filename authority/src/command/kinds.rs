@@ -73,7 +73,7 @@ impl Command {
             | Self::DeleteBindingRule { .. }
             | Self::RecordNamedIssuance { .. }
             | Self::PutServiceNames { .. }
-            | Self::PutOutsideProvider { .. }
+            | Self::PutExternalProvider { .. }
             | Self::PutRequestedRoot { .. }
             | Self::DeleteRequestedRoot { .. }
             | Self::PublishJwtKey(_)
@@ -92,19 +92,19 @@ impl Command {
             | Self::RecordIssuer(_)
             | Self::BootstrapSecondary { .. }
             | Self::PublishRotationRoot { .. }
-            | Self::BridgeRoot { .. }
+            | Self::CrossSignRoot { .. }
             | Self::FinishRotation { .. }
             | Self::PruneRoot { .. }
             | Self::PruneServerRoot { .. }
             | Self::CloseCompromise { .. }
             | Self::FollowActivation { .. }
             | Self::RecordClocks { .. }
-            | Self::FollowPrimary(_) => false,
+            | Self::ReplicateFromPrimary(_) => false,
         }
     }
 
     /// Returns whether the command is idempotent, and can therefore be retried after an unknown outcome.
-    pub const fn retry_is_safe(&self) -> bool {
+    pub const fn is_idempotent(&self) -> bool {
         matches!(
             self,
             Self::RecordIssuance(_)

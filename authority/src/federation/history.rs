@@ -10,15 +10,15 @@ use crate::{id::Revision, parameters::Parameters};
 
 /// The recent changes to one table. Only the latest change to each record is kept.
 #[derive(Clone, Debug, Default)]
-pub struct History {
+pub struct ChangeHistory {
     by_revision: OrdSet<(Revision, Uuid)>,
     latest: OrdMap<Uuid, Revision>,
     forgotten: Revision,
 }
 
-impl History {
+impl ChangeHistory {
     /// Records that the record with `key` was created, updated or deleted.
-    pub(crate) fn note(&mut self, revision: Revision, key: Uuid) {
+    pub(crate) fn record(&mut self, revision: Revision, key: Uuid) {
         if let Some(former) = self.latest.insert(key, revision) {
             self.by_revision.remove(&(former, key));
         }
@@ -79,16 +79,16 @@ mod tests {
         Uuid::from_u128(number)
     }
 
-    fn since(history: &History, revision: u64, after: Option<u128>) -> Option<Vec<(u64, u128)>> {
+    fn since(history: &ChangeHistory, revision: u64, after: Option<u128>) -> Option<Vec<(u64, u128)>> {
         let changes = history.since(Revision(revision), after.map(key))?;
         Some(changes.map(|(revision, key)| (revision.0, key.as_u128())).collect())
     }
 
     #[test]
     fn a_record_is_there_once_with_its_last_change() {
-        let mut history = History::default();
+        let mut history = ChangeHistory::default();
         for (revision, record) in [(1, 7), (2, 8), (2, 9), (3, 7)] {
-            history.note(Revision(revision), key(record));
+            history.record(Revision(revision), key(record));
         }
         assert_eq!(since(&history, 0, None), Some(vec![(2, 8), (2, 9), (3, 7)]));
         assert_eq!(since(&history, 2, None), Some(vec![(3, 7)]), "all of the revision");
@@ -98,11 +98,11 @@ mod tests {
 
     #[test]
     fn who_was_away_for_longer_than_it_reaches_is_told_so() {
-        let mut history = History::default();
+        let mut history = ChangeHistory::default();
         let remembered = Parameters::DEFAULT.remembered_changes;
         let count = remembered as u64 + 10;
         for revision in 1..=count {
-            history.note(Revision(revision), key(revision.into()));
+            history.record(Revision(revision), key(revision.into()));
         }
         assert_eq!(history.forgotten(), Revision(10));
         assert_eq!(since(&history, 9, None), None);

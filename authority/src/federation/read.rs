@@ -5,7 +5,7 @@ use std::{iter::Peekable, ops::Bound};
 
 use uuid::Uuid;
 
-use super::{CaTable, Change, Cursor, Datacenter, History, KnownDatacenter, Page, Switches, Table};
+use super::{CaTable, Change, ChangeHistory, Cursor, Datacenter, EmergencyControls, KnownDatacenter, Page, Table};
 use crate::{
     State,
     acl::{AccessorId, Policy, PolicyId, Role, RoleId, ServiceIdentity, Token, token::NodeIdentity},
@@ -15,7 +15,7 @@ use crate::{
     parameters::Parameters,
     revocation::{Revocation, RevocationKey, RevokedIssuer},
     root::{Ca, Root},
-    service_names::{NamedKey, ServiceNames},
+    service_names::{ServiceNames, ServiceNamesKey},
     spiffe::Name,
     time::Timestamp,
     trust::{FederatedBundle, JwtKey},
@@ -34,7 +34,7 @@ fn records_max() -> usize {
 
 /// The next replication update after a cursor.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Next {
+pub struct TableUpdate {
     pub change: Change,
     /// The secondary's cursor after the update.
     pub to: Cursor,
@@ -56,18 +56,18 @@ pub const fn table_keys(table: Table) -> &'static [WatchKey] {
 }
 
 /// Returns the update that follows the cursor `from` in `table`, or `None` if the cursor is up to date.
-pub fn next(state: &State, table: Table, from: &Cursor) -> Option<Next> {
+pub fn next_update(state: &State, table: Table, from: &Cursor) -> Option<TableUpdate> {
     let cluster = state.cluster()?;
     match table {
-        Table::Ca => whole(state, table, from, || {
+        Table::Ca => whole_table_update(state, table, from, || {
             let roots = state.roots(Ca::Mesh).bundle().iter().map(|root| without_key(root)).collect();
             let activation = state.roots(Ca::Mesh).activation();
             let (trust_domain, config) = (cluster.trust_domain.clone(), state.ca_config().config);
             let tainted = state.tainted_roots().cloned().collect();
-            let switches = Switches { is_halted: state.is_halted(), tainted };
+            let switches = EmergencyControls { is_halted: state.is_halted(), tainted };
             Change::CaAndSwitches(Box::new(CaTable { trust_domain, config, roots, activation }), switches)
         }),
-        Table::Datacenters => whole(state, table, from, || {
+        Table::Datacenters => whole_table_update(state, table, from, || {
             let own = state.own_datacenter().map(|datacenter| (datacenter, Some(state.own_servers())));
             let others =
                 state.datacenters().map(|other| (Datacenter::clone(other), state.servers_of(&other.name).cloned()));
@@ -76,21 +76,26 @@ pub fn next(state: &State, table: Table, from: &Cursor) -> Option<Next> {
                 all.map(|(datacenter, servers)| KnownDatacenter { datacenter, servers }).collect(),
             )
         }),
-        Table::Policies => records::<PolicyRecord>(state, from),
-        Table::Tokens => records::<Token>(state, from),
-        Table::Intentions => records::<Intention>(state, from),
-        Table::Revocations => records::<Revocation>(state, from),
-        Table::RevokedIssuers => whole(state, table, from, || {
+        Table::Policies => record_table_update::<PolicyRecord>(state, from),
+        Table::Tokens => record_table_update::<Token>(state, from),
+        Table::Intentions => record_table_update::<Intention>(state, from),
+        Table::Revocations => record_table_update::<Revocation>(state, from),
+        Table::RevokedIssuers => whole_table_update(state, table, from, || {
             Change::RevokedIssuers(state.revoked_issuers().all().map(|it| RevokedIssuer::clone(it)).collect())
         }),
     }
 }
 
 /// Builds the update for a table that is sent whole after every change.
-fn whole(state: &State, table: Table, from: &Cursor, change: impl FnOnce() -> Change) -> Option<Next> {
+fn whole_table_update(
+    state: &State,
+    table: Table,
+    from: &Cursor,
+    change: impl FnOnce() -> Change,
+) -> Option<TableUpdate> {
     let revision = table_keys(table).iter().map(|key| state.modified(key)).max()?;
     let to = Cursor { revision, reading: None, after: None };
-    (revision > from.revision).then(|| Next { change: change(), to, is_all: true })
+    (revision > from.revision).then(|| TableUpdate { change: change(), to, is_all: true })
 }
 
 fn without_key(root: &Root) -> Root {
@@ -101,45 +106,45 @@ fn without_key(root: &Root) -> Root {
 
 /// A record of a table that is replicated incrementally.
 trait Record: Clone {
-    fn history(state: &State) -> &History;
+    fn history(state: &State) -> &ChangeHistory;
     fn find(state: &State, key: Uuid) -> Option<Self>;
     fn after(state: &State, key: Option<Uuid>) -> impl Iterator<Item = (Uuid, Self)>;
     fn bytes(&self) -> usize;
     fn change(page: Option<Page>, put: Vec<Self>, deleted: Vec<Uuid>) -> Change;
 }
 
-fn records<R: Record>(state: &State, from: &Cursor) -> Option<Next> {
+fn record_table_update<R: Record>(state: &State, from: &Cursor) -> Option<TableUpdate> {
     let history = R::history(state);
     let now = Revision(state.index());
     let Some(began) = from.reading else {
         // A new secondary needs a full sync, because the history may not reach back to the first change.
         let is_new = from.revision.0 == 0;
         return match history.since(from.revision, from.after).filter(|_| !is_new) {
-            None => Some(page::<R>(state, Cursor { reading: Some(now), after: None, ..*from })),
-            Some(changes) => single::<R>(state, from, changes),
+            None => Some(full_sync_page::<R>(state, Cursor { reading: Some(now), after: None, ..*from })),
+            Some(changes) => incremental_update::<R>(state, from, changes),
         };
     };
     // Restart the full sync if the history overflowed during it, or if one entry changed too much to send at once.
-    let again = || Some(page::<R>(state, Cursor { reading: Some(now), after: None, ..*from }));
+    let again = || Some(full_sync_page::<R>(state, Cursor { reading: Some(now), after: None, ..*from }));
     let Some(changes) = history.since(began, None) else { return again() };
     // Send changes to already synced records right away instead of waiting for the full sync to finish.
     let mut behind = changes.filter(|(_, key)| from.after.is_some_and(|after| *key <= after)).peekable();
     if behind.peek().is_some() {
-        return meanwhile::<R>(state, from, behind).or_else(again);
+        return changes_during_full_sync::<R>(state, from, behind).or_else(again);
     }
-    Some(page::<R>(state, Cursor { reading: Some(now), ..*from }))
+    Some(full_sync_page::<R>(state, Cursor { reading: Some(now), ..*from }))
 }
 
 /// Builds the next page of a full sync. Every change up to `from.reading` is either in the earlier pages or will be in
 /// the remaining ones.
-fn page<R: Record>(state: &State, from: Cursor) -> Next {
+fn full_sync_page<R: Record>(state: &State, from: Cursor) -> TableUpdate {
     let (mut put, mut bytes, mut upto) = (Vec::new(), 0, None);
     for (key, record) in R::after(state, from.after) {
         if put.len() >= records_max() || bytes >= BYTES_MAX {
             // More records remain, so this page's range ends at its last record.
             let page = Page { after: from.after, upto };
             let to = Cursor { after: upto, ..from };
-            return Next { change: R::change(Some(page), put, Vec::new()), to, is_all: false };
+            return TableUpdate { change: R::change(Some(page), put, Vec::new()), to, is_all: false };
         }
         bytes += record.bytes();
         upto = Some(key);
@@ -147,17 +152,17 @@ fn page<R: Record>(state: &State, from: Cursor) -> Next {
     }
     let page = Page { after: from.after, upto: None };
     let to = Cursor { revision: from.reading.unwrap_or_default(), reading: None, after: None };
-    Next { change: R::change(Some(page), put, Vec::new()), to, is_all: true }
+    TableUpdate { change: R::change(Some(page), put, Vec::new()), to, is_all: true }
 }
 
 /// A batch of incremental changes that is being assembled.
-struct Sent<R> {
+struct ChangeBatch<R> {
     put: Vec<R>,
     deleted: Vec<Uuid>,
     bytes: usize,
 }
 
-impl<R: Record> Sent<R> {
+impl<R: Record> ChangeBatch<R> {
     const fn new() -> Self {
         Self { put: Vec::new(), deleted: Vec::new(), bytes: 0 }
     }
@@ -166,7 +171,7 @@ impl<R: Record> Sent<R> {
         self.put.len() + self.deleted.len() >= records_max() || self.bytes >= BYTES_MAX
     }
 
-    fn take(&mut self, state: &State, key: Uuid) {
+    fn add_record(&mut self, state: &State, key: Uuid) {
         match R::find(state, key) {
             Some(record) => {
                 self.bytes += record.bytes();
@@ -191,32 +196,40 @@ impl<R: Record> Sent<R> {
 }
 
 /// Builds the next batch of incremental changes.
-fn single<R: Record>(state: &State, from: &Cursor, changes: impl Iterator<Item = (Revision, Uuid)>) -> Option<Next> {
-    let mut sent = Sent::<R>::new();
+fn incremental_update<R: Record>(
+    state: &State,
+    from: &Cursor,
+    changes: impl Iterator<Item = (Revision, Uuid)>,
+) -> Option<TableUpdate> {
+    let mut sent = ChangeBatch::<R>::new();
     let mut to = *from;
     for (revision, key) in changes {
         if sent.is_full() {
-            return Some(Next { change: sent.into_change(), to, is_all: false });
+            return Some(TableUpdate { change: sent.into_change(), to, is_all: false });
         }
         to = Cursor { revision, reading: None, after: Some(key) };
-        sent.take(state, key);
+        sent.add_record(state, key);
     }
     // All changes of the last revision are included.
     to.after = None;
     let is_new = !sent.put.is_empty() || !sent.deleted.is_empty();
-    is_new.then(|| Next { change: sent.into_change(), to, is_all: true })
+    is_new.then(|| TableUpdate { change: sent.into_change(), to, is_all: true })
 }
 
 /// Builds a batch of changes to records that a running full sync has already sent. The batch contains only whole
 /// revisions, each from one log entry. Returns `None` if the first revision is too large.
-fn meanwhile<R: Record>(state: &State, from: &Cursor, changes: impl Iterator<Item = (Revision, Uuid)>) -> Option<Next> {
-    let (mut sent, mut last, mut changes) = (Sent::<R>::new(), None, changes.peekable());
-    let next = |sent: Sent<R>, reading: Revision| {
+fn changes_during_full_sync<R: Record>(
+    state: &State,
+    from: &Cursor,
+    changes: impl Iterator<Item = (Revision, Uuid)>,
+) -> Option<TableUpdate> {
+    let (mut sent, mut last, mut changes) = (ChangeBatch::<R>::new(), None, changes.peekable());
+    let next = |sent: ChangeBatch<R>, reading: Revision| {
         let to = Cursor { reading: Some(reading), ..*from };
-        Next { change: sent.into_change(), to, is_all: false }
+        TableUpdate { change: sent.into_change(), to, is_all: false }
     };
     while let Some((revision, _)) = changes.peek().copied() {
-        let entry = if sent.is_full() { None } else { of_entry(state, revision, &mut changes) };
+        let entry = if sent.is_full() { None } else { collect_revision(state, revision, &mut changes) };
         // Changes that do not fit go in the next batch. A revision that can never fit restarts the full sync.
         let Some(entry) = entry else { return last.map(|last| next(sent, last)) };
         sent.append(entry);
@@ -226,14 +239,14 @@ fn meanwhile<R: Record>(state: &State, from: &Cursor, changes: impl Iterator<Ite
 }
 
 /// Collects the changes of one revision. Returns `None` if they are too large for one update.
-fn of_entry<R: Record>(
+fn collect_revision<R: Record>(
     state: &State,
     revision: Revision,
     changes: &mut Peekable<impl Iterator<Item = (Revision, Uuid)>>,
-) -> Option<Sent<R>> {
-    let mut sent = Sent::new();
+) -> Option<ChangeBatch<R>> {
+    let mut sent = ChangeBatch::new();
     while let Some((_, key)) = changes.next_if(|(other, _)| *other == revision) {
-        sent.take(state, key);
+        sent.add_record(state, key);
         if sent.bytes > ENTRY_BYTES_MAX {
             return None;
         }
@@ -247,7 +260,7 @@ const FIXED_BYTES: usize = 128;
 const LENGTH_BYTES: usize = 8;
 const UUID_BYTES: usize = 16 + LENGTH_BYTES;
 
-fn names(all: &[Name]) -> usize {
+fn names_bytes(all: &[Name]) -> usize {
     all.iter().map(|name| LENGTH_BYTES + name.as_str().len()).sum()
 }
 
@@ -263,14 +276,15 @@ enum PolicyRecord {
 }
 
 impl Record for PolicyRecord {
-    fn history(state: &State) -> &History {
+    fn history(state: &State) -> &ChangeHistory {
         &state.histories.policies
     }
 
     fn find(state: &State, key: Uuid) -> Option<Self> {
         let policy = state.acl().policy(PolicyId(key)).map(|policy| Self::Policy(Policy::clone(policy)));
         let role = || state.acl().role(RoleId(key)).map(|role| Self::Role(Role::clone(role)));
-        let names = || state.named_services().of_key(NamedKey(key)).map(|it| Self::Names(ServiceNames::clone(it)));
+        let names =
+            || state.named_services().find_by_key(ServiceNamesKey(key)).map(|it| Self::Names(ServiceNames::clone(it)));
         let key_of_jwts = || state.jwt_keys.get(&key).map(|it| Self::Key(JwtKey::clone(it)));
         let bundle = || state.federated_bundles.get(&key).map(|it| Self::Bundle(FederatedBundle::clone(it)));
         policy.or_else(role).or_else(names).or_else(key_of_jwts).or_else(bundle)
@@ -280,14 +294,14 @@ impl Record for PolicyRecord {
         let policies = state.acl().policies_after(key.map(PolicyId));
         let policies = policies.map(|policy| (policy.id.0, Self::Policy(Policy::clone(policy))));
         let roles = state.acl().roles_after(key.map(RoleId)).map(|role| (role.id.0, Self::Role(Role::clone(role))));
-        let names = state.named_services().after(key.map(NamedKey));
+        let names = state.named_services().after(key.map(ServiceNamesKey));
         let names = names.map(|it| (it.key().0, Self::Names(ServiceNames::clone(it))));
         let start = key.map_or(Bound::Unbounded, Bound::Excluded);
         let keys = state.jwt_keys.range((start, Bound::Unbounded));
         let keys = keys.map(|(key, it)| (*key, Self::Key(JwtKey::clone(it))));
         let bundles = state.federated_bundles.range((start, Bound::Unbounded));
         let bundles = bundles.map(|(key, it)| (*key, Self::Bundle(FederatedBundle::clone(it))));
-        in_order(in_order(in_order(policies, roles), names), in_order(keys, bundles))
+        merge_sorted(merge_sorted(merge_sorted(policies, roles), names), merge_sorted(keys, bundles))
     }
 
     fn bytes(&self) -> usize {
@@ -295,11 +309,11 @@ impl Record for PolicyRecord {
             Self::Policy(policy) => {
                 // The source counts twice, because the parsed rules repeat the names in it.
                 let texts = 2 * policy.source.len() + policy.name.len() + policy.description.len();
-                FIXED_BYTES + texts + 16 * policy.rules.len() + names(&policy.datacenters)
+                FIXED_BYTES + texts + 16 * policy.rules.len() + names_bytes(&policy.datacenters)
             }
             Self::Role(role) => {
                 let texts = role.name.len() + role.description.len() + UUID_BYTES * role.policies.len();
-                FIXED_BYTES + texts + identities(&role.service_identities, &role.node_identities)
+                FIXED_BYTES + texts + identities_bytes(&role.service_identities, &role.node_identities)
             }
             Self::Names(record) => {
                 let all = record.names.iter().chain(record.released.keys());
@@ -339,7 +353,7 @@ impl Record for PolicyRecord {
 }
 
 /// Merges two iterators that are each sorted by key.
-fn in_order<T>(
+fn merge_sorted<T>(
     one: impl Iterator<Item = (Uuid, T)>,
     other: impl Iterator<Item = (Uuid, T)>,
 ) -> impl Iterator<Item = (Uuid, T)> {
@@ -351,10 +365,10 @@ fn in_order<T>(
     })
 }
 
-fn identities(services: &[ServiceIdentity], nodes: &[NodeIdentity]) -> usize {
+fn identities_bytes(services: &[ServiceIdentity], nodes: &[NodeIdentity]) -> usize {
     let services = services
         .iter()
-        .map(|identity| 2 * LENGTH_BYTES + identity.service.as_str().len() + names(&identity.datacenters));
+        .map(|identity| 2 * LENGTH_BYTES + identity.service.as_str().len() + names_bytes(&identity.datacenters));
     let nodes = nodes
         .iter()
         .map(|identity| 2 * LENGTH_BYTES + identity.node.as_str().len() + identity.datacenter.as_str().len());
@@ -362,28 +376,28 @@ fn identities(services: &[ServiceIdentity], nodes: &[NodeIdentity]) -> usize {
 }
 
 /// Returns whether a token is replicated to other datacenters.
-fn is_told(token: &Token) -> bool {
+fn is_replicated(token: &Token) -> bool {
     !token.is_local
 }
 
 impl Record for Token {
-    fn history(state: &State) -> &History {
+    fn history(state: &State) -> &ChangeHistory {
         &state.histories.tokens
     }
 
     fn find(state: &State, key: Uuid) -> Option<Self> {
         let token = state.acl().token(AccessorId(key), Timestamp::EPOCH)?;
-        is_told(token).then(|| Self::clone(token))
+        is_replicated(token).then(|| Self::clone(token))
     }
 
     fn after(state: &State, key: Option<Uuid>) -> impl Iterator<Item = (Uuid, Self)> {
-        let tokens = state.acl().tokens_after(key.map(AccessorId)).filter(|token| is_told(token));
+        let tokens = state.acl().tokens_after(key.map(AccessorId)).filter(|token| is_replicated(token));
         tokens.map(|token| (token.accessor.0, Self::clone(token)))
     }
 
     fn bytes(&self) -> usize {
         let links = UUID_BYTES * (self.policies.len() + self.roles.len());
-        FIXED_BYTES + self.description.len() + links + identities(&self.service_identities, &self.node_identities)
+        FIXED_BYTES + self.description.len() + links + identities_bytes(&self.service_identities, &self.node_identities)
     }
 
     fn change(page: Option<Page>, put: Vec<Self>, deleted: Vec<Uuid>) -> Change {
@@ -392,12 +406,12 @@ impl Record for Token {
 }
 
 impl Record for Intention {
-    fn history(state: &State) -> &History {
+    fn history(state: &State) -> &ChangeHistory {
         &state.histories.intentions
     }
 
     fn find(state: &State, key: Uuid) -> Option<Self> {
-        state.intentions().of_key(IntentionKey(key)).map(|intention| Self::clone(intention))
+        state.intentions().find_by_key(IntentionKey(key)).map(|intention| Self::clone(intention))
     }
 
     fn after(state: &State, key: Option<Uuid>) -> impl Iterator<Item = (Uuid, Self)> {
@@ -415,12 +429,12 @@ impl Record for Intention {
 }
 
 impl Record for Revocation {
-    fn history(state: &State) -> &History {
+    fn history(state: &State) -> &ChangeHistory {
         &state.histories.revocations
     }
 
     fn find(state: &State, key: Uuid) -> Option<Self> {
-        state.revocations().of_key(RevocationKey(key)).map(|revocation| Self::clone(revocation))
+        state.revocations().find_by_key(RevocationKey(key)).map(|revocation| Self::clone(revocation))
     }
 
     fn after(state: &State, key: Option<Uuid>) -> impl Iterator<Item = (Uuid, Self)> {

@@ -27,14 +27,14 @@ impl KnownServers {
     }
 
     /// Merges another report into this one. A removed server stays removed, regardless of the order of the two reports.
-    pub fn with(&self, heard: &Self) -> Self {
+    pub fn merged_with(&self, heard: &Self) -> Self {
         let all: BTreeSet<NodeId> = self.present.iter().chain(&heard.present).copied().collect();
         let present = all.into_iter().filter(|node| !self.is_removed(*node) && !heard.is_removed(*node));
         Self { present: present.collect(), next: self.next.max(heard.next) }
     }
 
     /// Returns the reason why this server list is invalid, or `None` if it is valid.
-    pub(crate) fn fault(&self) -> Option<String> {
+    pub(crate) fn validation_error(&self) -> Option<String> {
         let count = self.present.len();
         if count > MEMBERS_MAX {
             return Some(format!("there are {count} servers, at most {MEMBERS_MAX} are allowed"));
@@ -44,14 +44,15 @@ impl KnownServers {
         }
         let last = self.present.last().copied().unwrap_or_default();
         let next = self.next;
-        (last >= next || next.0 > NEXT_MAX).then(|| format!("the next server ID {next} is not above {last}, or is out of range"))
+        (last >= next || next.0 > NEXT_MAX)
+            .then(|| format!("the next server ID {next} is not above {last}, or is out of range"))
     }
 }
 
 /// Maximum number of servers that may join another datacenter between two of its reports. A datacenter reports every
 /// change, and even a year-long WAN outage would not reach this limit. Without it, one bogus `next` would mark all
 /// future servers as removed.
-pub const SERVERS_AT_ONCE_MAX: u64 = 4_096;
+pub const NEW_SERVERS_PER_REPORT_MAX: u64 = 4_096;
 /// Maximum value of `next`. No datacenter can reach it by counting up from its first node ID.
 const NEXT_MAX: u64 = 2 * FIRST_NODE_MAX;
 
@@ -75,9 +76,9 @@ mod tests {
         let said = [servers(&[1, 2, 3], 4), servers(&[1, 3], 4), servers(&[3, 4, 5], 6), servers(&[5], 9)];
         for one in &said {
             for other in &said {
-                let both = one.with(other);
-                assert_eq!(both, other.with(one));
-                assert_eq!(both.fault(), None);
+                let both = one.merged_with(other);
+                assert_eq!(both, other.merged_with(one));
+                assert_eq!(both.validation_error(), None);
                 for node in (0..12).map(NodeId) {
                     assert_eq!(both.is_removed(node), one.is_removed(node) || other.is_removed(node), "{node}");
                 }
@@ -87,7 +88,7 @@ mod tests {
 
     #[test]
     fn what_no_datacenter_can_have_is_named() {
-        assert_eq!(servers(&[], 1).fault(), None);
+        assert_eq!(servers(&[], 1).validation_error(), None);
         let many: Vec<u64> = (1..=MEMBERS_MAX as u64 + 1).collect();
         for (wrong, reason) in [
             (servers(&many, 100), "at most 11"),
@@ -96,7 +97,7 @@ mod tests {
             (servers(&[1, 3], 3), "the next id 3 is not above 3"),
             (servers(&[], u64::MAX), "is no id"),
         ] {
-            assert!(wrong.fault().is_some_and(|fault| fault.contains(reason)), "{wrong:?}");
+            assert!(wrong.validation_error().is_some_and(|fault| fault.contains(reason)), "{wrong:?}");
         }
     }
 }

@@ -25,14 +25,14 @@ pub struct Connection<'a> {
     /// The serial number of the client's certificate.
     pub serial: Option<Serial>,
     /// The client's certificate, if the caller supplied it.
-    pub certificate: Option<&'a ShownCertificate>,
+    pub certificate: Option<&'a PresentedCertificate>,
     /// The HTTP request, if the caller supplied one. L7 intentions deny a connection that has no request.
     pub request: Option<&'a Request>,
 }
 
 /// A client's certificate chain, as forwarded by the caller.
 #[derive(Clone, Debug)]
-pub struct ShownCertificate {
+pub struct PresentedCertificate {
     pub der: Der,
     /// The parsed fields of the certificate.
     pub facts: CertificateFacts,
@@ -45,7 +45,7 @@ pub struct ShownCertificate {
 
 /// The local state that an authorization decision needs.
 #[derive(Clone, Copy, Debug)]
-pub struct Known<'a> {
+pub struct AuthorizationContext<'a> {
     /// The local trust domain.
     pub trust_domain: &'a TrustDomain,
     /// The policy that applies if no intention matches.
@@ -66,7 +66,7 @@ pub struct Known<'a> {
 
 /// The basis of an authorization decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ground {
+pub enum DecisionBasis {
     /// The client is from another trust domain that is not federated, or no intention names this foreign client.
     TrustDomain,
     /// The client's leaf is revoked.
@@ -87,7 +87,7 @@ pub enum Ground {
     Default,
 }
 
-impl Ground {
+impl DecisionBasis {
     /// Returns a stable, machine-readable name.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -106,9 +106,9 @@ impl Ground {
 
 /// The result of authorizing a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Authorized {
+pub struct AuthorizationResult {
     pub is_allowed: bool,
-    pub ground: Ground,
+    pub ground: DecisionBasis,
     /// A human-readable reason, in Consul's wording where Consul has one.
     pub reason: String,
 }
@@ -118,10 +118,10 @@ pub struct Authorized {
 pub fn authorize<'a>(
     intentions: impl IntoIterator<Item = &'a Intention>,
     asked: &Connection<'_>,
-    known: &Known<'_>,
-) -> Authorized {
-    if let Some((ground, reason)) = refusal(asked, known) {
-        return Authorized { is_allowed: false, ground, reason };
+    known: &AuthorizationContext<'_>,
+) -> AuthorizationResult {
+    if let Some((ground, reason)) = denial_before_intentions(asked, known) {
+        return AuthorizationResult { is_allowed: false, ground, reason };
     }
     let Some(source) = asked.client.source() else { return unnamed_client(asked.client) };
     let decision = decide(intentions, &source, asked.target, asked.request, known.default);
@@ -129,26 +129,26 @@ pub fn authorize<'a>(
         return unnamed_client(asked.client);
     }
     let ground = match decision.decider {
-        Decider::L4(_) => Ground::L4Intention,
-        Decider::L7(..) => Ground::L7Intention,
-        Decider::Default(_) => Ground::Default,
+        Decider::L4(_) => DecisionBasis::L4Intention,
+        Decider::L7(..) => DecisionBasis::L7Intention,
+        Decider::Default(_) => DecisionBasis::Default,
     };
-    Authorized { is_allowed: decision.is_allowed, ground, reason: decision.decider.to_string() }
+    AuthorizationResult { is_allowed: decision.is_allowed, ground, reason: decision.decider.to_string() }
 }
 
 /// Denies a client that is not a local service and that no intention names.
-fn unnamed_client(client: &ClientId) -> Authorized {
+fn unnamed_client(client: &ClientId) -> AuthorizationResult {
     let (ground, reason) = match client {
-        ClientId::Local(id) => (Ground::NoService, no_service(id)),
+        ClientId::Local(id) => (DecisionBasis::NoService, no_service(id)),
         ClientId::Foreign(id) => (
-            Ground::TrustDomain,
+            DecisionBasis::TrustDomain,
             format!(
                 "the client's certificate is from trust domain {}, and no intention has {id} as its source",
                 id.trust_domain()
             ),
         ),
     };
-    Authorized { is_allowed: false, ground, reason }
+    AuthorizationResult { is_allowed: false, ground, reason }
 }
 
 /// Returns the reason for denying a client whose trust domain has no trusted roots.
@@ -161,41 +161,49 @@ pub fn not_federated(client: &SpiffeUri, ours: &TrustDomain) -> String {
 
 fn no_service(client: &SpiffeId) -> String {
     let is_account = matches!(client.path, SpiffePath::Account { .. });
-    let more = if is_account { "; a service account can connect only if an intention with its full id allows it" } else { "" };
+    let more =
+        if is_account { "; a service account can connect only if an intention with its full id allows it" } else { "" };
     format!("the identity in the client's certificate is not a service: {client}{more}")
 }
 
 /// Returns the reason to deny the client regardless of intentions, if there is one.
-fn refusal(asked: &Connection<'_>, known: &Known<'_>) -> Option<(Ground, String)> {
+fn denial_before_intentions(
+    asked: &Connection<'_>,
+    known: &AuthorizationContext<'_>,
+) -> Option<(DecisionBasis, String)> {
     if let ClientId::Foreign(id) = asked.client
         && known.roots.is_empty()
     {
-        return Some((Ground::TrustDomain, not_federated(id, known.trust_domain)));
+        return Some((DecisionBasis::TrustDomain, not_federated(id, known.trust_domain)));
     }
     if let Some(namespace) = known.deleted_namespace {
-        return Some((Ground::Namespace, format!("the namespace `{namespace}` has been deleted")));
+        return Some((DecisionBasis::Namespace, format!("the namespace `{namespace}` has been deleted")));
     }
     // Serial numbers are unique only within the local trust domain.
     if let (Some(revocation), ClientId::Local(_)) = (known.revocation, asked.client) {
-        let why = why(&revocation.reason);
+        let why = reason_suffix(&revocation.reason);
         let reason = format!("the client's certificate {} is revoked{why}", revocation.serial);
-        return Some((Ground::Revoked, reason));
+        return Some((DecisionBasis::Revoked, reason));
     }
     // This applies to foreign clients too: the key of a revoked issuer can sign a certificate with any name.
     let Some(shown) = asked.certificate else {
         let how = "without ClientCert, carrack cannot verify that a different issuer signed the client's certificate";
-        return known.revoked_issuers.all().next().map(|first| (Ground::RevokedIssuer, refused(first, how)));
+        return known
+            .revoked_issuers
+            .all()
+            .next()
+            .map(|first| (DecisionBasis::RevokedIssuer, revoked_issuer_message(first, how)));
     };
-    let wrong = wrong_certificate(asked, &shown.facts, known.now).map(|reason| (Ground::Certificate, reason));
-    wrong.or_else(|| wrong_issuer(asked.client, shown, known))
+    let wrong = certificate_error(asked, &shown.facts, known.now).map(|reason| (DecisionBasis::Certificate, reason));
+    wrong.or_else(|| chain_error(asked.client, shown, known))
 }
 
-fn why(reason: &str) -> String {
+fn reason_suffix(reason: &str) -> String {
     if reason.is_empty() { String::new() } else { format!(": {reason}") }
 }
 
-fn refused(RevokedIssuer { issuer, reason, .. }: &RevokedIssuer, how: &str) -> String {
-    format!("the issuer {issuer} is revoked{}; {how}", why(reason))
+fn revoked_issuer_message(RevokedIssuer { issuer, reason, .. }: &RevokedIssuer, how: &str) -> String {
+    format!("the issuer {issuer} is revoked{}; {how}", reason_suffix(reason))
 }
 
 /// Verifies the presented chain, and returns the reason if it is not acceptable. A leaf without a chain is verified
@@ -203,7 +211,11 @@ fn refused(RevokedIssuer { issuer, reason, .. }: &RevokedIssuer, how: &str) -> S
 ///
 /// Only signatures are trusted. The issuer fields of a certificate prove nothing, because an attacker with a revoked
 /// issuer's key can forge them.
-fn wrong_issuer(client: &ClientId, shown: &ShownCertificate, known: &Known<'_>) -> Option<(Ground, String)> {
+fn chain_error(
+    client: &ClientId,
+    shown: &PresentedCertificate,
+    known: &AuthorizationContext<'_>,
+) -> Option<(DecisionBasis, String)> {
     let first = known.revoked_issuers.all().next();
     // A federated trust domain's root may sign leaves directly. Local leaves are always signed by an issuer.
     let is_verifiable = !shown.above.is_empty() || (shown.is_whole_chain && matches!(client, ClientId::Foreign(_)));
@@ -216,30 +228,30 @@ fn wrong_issuer(client: &ClientId, shown: &ShownCertificate, known: &Known<'_>) 
     };
     let above = || shown.above.iter().chain(known.issuers);
     let sound: Vec<&Der> = above().filter(|der| revoked(der).is_none()).collect();
-    let error = leads_to_root(client, shown, &sound, known).err()?;
+    let error = verify_client_chain(client, shown, &sound, known).err()?;
     let all: Vec<&Der> = above().collect();
-    let issuer = above().find_map(revoked).filter(|_| leads_to_root(client, shown, &all, known).is_ok());
+    let issuer = above().find_map(revoked).filter(|_| verify_client_chain(client, shown, &all, known).is_ok());
     let reason = match (issuer, first) {
-        (Some(issuer), _) => refused(&issuer, "that issuer signed the client's certificate"),
-        (None, Some(first)) if !is_verifiable => refused(
+        (Some(issuer), _) => revoked_issuer_message(&issuer, "that issuer signed the client's certificate"),
+        (None, Some(first)) if !is_verifiable => revoked_issuer_message(
             first,
             "ClientCert contains only the leaf, so carrack cannot verify that a different issuer signed it: pass the client's full certificate chain",
         ),
         _ => {
             return Some((
-                Ground::Certificate,
+                DecisionBasis::Certificate,
                 format!("ClientCert does not chain to a root of its trust domain: {error}"),
             ));
         }
     };
-    Some((Ground::RevokedIssuer, reason))
+    Some((DecisionBasis::RevokedIssuer, reason))
 }
 
-fn leads_to_root(
+fn verify_client_chain(
     client: &ClientId,
-    shown: &ShownCertificate,
+    shown: &PresentedCertificate,
     above: &[&Der],
-    known: &Known<'_>,
+    known: &AuthorizationContext<'_>,
 ) -> Result<(), SvidError> {
     if matches!(client, ClientId::Foreign(_)) {
         let chain = [&[&shown.der], above].concat();
@@ -252,13 +264,16 @@ fn leads_to_root(
 
 /// Checks the presented certificate's identity, serial number and validity period. Returns the reason if one of them is
 /// wrong.
-fn wrong_certificate(asked: &Connection<'_>, facts: &CertificateFacts, now: Timestamp) -> Option<String> {
+fn certificate_error(asked: &Connection<'_>, facts: &CertificateFacts, now: Timestamp) -> Option<String> {
     let client = asked.client;
     if facts.uris != [client.to_string()] {
         return Some(format!("ClientCert does not have {client} as its only URI SAN"));
     }
     if asked.serial.is_some_and(|serial| serial != facts.serial) {
-        return Some(format!("ClientCert has the serial number {}, which does not match ClientCertSerial", facts.serial));
+        return Some(format!(
+            "ClientCert has the serial number {}, which does not match ClientCertSerial",
+            facts.serial
+        ));
     }
     if now < facts.not_before || now > facts.not_after {
         let (from, to) = (facts.not_before, facts.not_after);
@@ -307,13 +322,13 @@ mod tests {
         }
     }
 
-    fn ask(client: &str, revocation: Option<&Revocation>) -> Authorized {
+    fn ask(client: &str, revocation: Option<&Revocation>) -> AuthorizationResult {
         let (target, client) = (name("db"), ClientId::parse(client, &trust_domain()).unwrap());
         let asked = Connection { target: &target, client: &client, serial: None, certificate: None, request: None };
         let trust_domain = "example.org".parse().unwrap();
         let default = DefaultPolicy::Acl(Action::Deny);
         let revoked_issuers = RevokedIssuers::default();
-        let known = Known {
+        let known = AuthorizationContext {
             trust_domain: &trust_domain,
             default,
             revocation,
@@ -364,11 +379,17 @@ mod tests {
         }
 
         /// Authorizes a client that presents the given certificates, and returns the basis of the decision.
-        fn ask(&self, leaf: Der, above: &[&SignedCertificate], is_revoked: bool, issuers: &[Der]) -> (bool, Ground) {
+        fn ask(
+            &self,
+            leaf: Der,
+            above: &[&SignedCertificate],
+            is_revoked: bool,
+            issuers: &[Der],
+        ) -> (bool, DecisionBasis) {
             let facts = CertificateFacts::read(leaf.as_bytes()).unwrap();
             let above = above.iter().map(|certificate| certificate.der.clone()).collect();
             let (target, client) = (name("db"), ClientId::parse(&facts.uris[0], &trust_domain()).unwrap());
-            let shown = ShownCertificate { der: leaf, facts, above, is_whole_chain: false };
+            let shown = PresentedCertificate { der: leaf, facts, above, is_whole_chain: false };
             let asked =
                 Connection { target: &target, client: &client, serial: None, certificate: Some(&shown), request: None };
             let revoked = is_revoked.then(|| RevokedIssuer {
@@ -378,7 +399,7 @@ mod tests {
                 reason: "lost machine".into(),
                 revoked_at: testing::NOW,
             });
-            let known = Known {
+            let known = AuthorizationContext {
                 trust_domain: &trust_domain(),
                 default: DefaultPolicy::Acl(Action::Deny),
                 revocation: None,
@@ -397,7 +418,7 @@ mod tests {
     fn the_signatures_show_who_issued_a_leaf_and_not_what_it_says() {
         let mesh = Issued::new();
         let (good, revoked) = (&mesh.good.0, &mesh.revoked.0);
-        let (allowed, refused) = ((true, Ground::L4Intention), (false, Ground::RevokedIssuer));
+        let (allowed, refused) = ((true, DecisionBasis::L4Intention), (false, DecisionBasis::RevokedIssuer));
         assert_eq!(mesh.ask(mesh.leaf(&mesh.good), &[good], true, &[]), allowed);
         assert_eq!(mesh.ask(mesh.leaf(&mesh.revoked), &[revoked], true, &[]), refused);
         assert_eq!(mesh.ask(mesh.forged(), &[revoked], true, &[]), refused);
@@ -409,18 +430,22 @@ mod tests {
     fn a_leaf_that_is_shown_alone_is_of_an_issuer_that_is_known_here_while_one_is_revoked() {
         let mesh = Issued::new();
         let known = [mesh.good.0.der.clone()];
-        let refused = (false, Ground::RevokedIssuer);
-        assert_eq!(mesh.ask(mesh.leaf(&mesh.good), &[], true, &known), (true, Ground::L4Intention));
+        let refused = (false, DecisionBasis::RevokedIssuer);
+        assert_eq!(mesh.ask(mesh.leaf(&mesh.good), &[], true, &known), (true, DecisionBasis::L4Intention));
         assert_eq!(mesh.ask(mesh.leaf(&mesh.good), &[], true, &[]), refused);
         assert_eq!(mesh.ask(mesh.forged(), &[], true, &known), refused);
-        assert_eq!(mesh.ask(mesh.forged(), &[], false, &[]), (true, Ground::L4Intention), "nothing is compared then");
+        assert_eq!(
+            mesh.ask(mesh.forged(), &[], false, &[]),
+            (true, DecisionBasis::L4Intention),
+            "nothing is compared then"
+        );
     }
 
     #[test]
     fn a_chain_that_leads_nowhere_is_refused() {
         let mesh = Issued::new();
         let shown = mesh.ask(mesh.leaf(&mesh.revoked), &[&mesh.good.0], false, &[]);
-        assert_eq!(shown, (false, Ground::Certificate));
+        assert_eq!(shown, (false, DecisionBasis::Certificate));
     }
 
     #[test]
@@ -428,9 +453,9 @@ mod tests {
         let allowed = ask("spiffe://example.org/ns/default/dc/dc1/svc/web", None);
         let reason = "Matched L4 intention: default/web => default/db (Precedence: 9, Action: ALLOW)";
         assert_eq!((allowed.is_allowed, allowed.reason.as_str()), (true, reason));
-        assert_eq!(allowed.ground, Ground::L4Intention);
+        assert_eq!(allowed.ground, DecisionBasis::L4Intention);
         let denied = ask("spiffe://example.org/ns/default/dc/dc1/svc/other", None);
-        assert_eq!(denied.ground, Ground::Default);
+        assert_eq!(denied.ground, DecisionBasis::Default);
         assert_eq!((denied.is_allowed, denied.reason.as_str()), (false, "Default behavior configured by ACLs"));
     }
 
@@ -441,7 +466,7 @@ mod tests {
             let (target, client) = (name("db"), ClientId::parse(client, &trust_domain()).unwrap());
             let asked = Connection { target: &target, client: &client, serial: None, certificate: None, request: None };
             let (trust_domain, revoked_issuers) = ("example.org".parse().unwrap(), RevokedIssuers::default());
-            let known = Known {
+            let known = AuthorizationContext {
                 trust_domain: &trust_domain,
                 default: DefaultPolicy::Acl(default),
                 revocation: None,
@@ -455,10 +480,10 @@ mod tests {
         };
         let allowed = ask(id, id, Action::Deny);
         let reason = format!("Matched L4 intention: {id} => default/db (Precedence: 9, Action: ALLOW)");
-        assert_eq!((allowed.is_allowed, allowed.ground, allowed.reason), (true, Ground::L4Intention, reason));
+        assert_eq!((allowed.is_allowed, allowed.ground, allowed.reason), (true, DecisionBasis::L4Intention, reason));
         for (source, client) in [("*", id), ("web", id), (id, "spiffe://example.org/ns/shop/sa/api")] {
             let denied = ask(source, client, Action::Allow);
-            assert_eq!((denied.is_allowed, denied.ground), (false, Ground::NoService), "{source} {client}");
+            assert_eq!((denied.is_allowed, denied.ground), (false, DecisionBasis::NoService), "{source} {client}");
             assert!(denied.reason.ends_with("an intention with its full id allows it"), "{}", denied.reason);
         }
         assert!(ask(id, "spiffe://example.org/ns/default/dc/dc1/svc/web", Action::Allow).is_allowed);
@@ -481,6 +506,6 @@ mod tests {
         let revoked = ask("spiffe://example.org/ns/default/dc/dc1/svc/web", Some(&revocation));
         assert!(!revoked.is_allowed && revoked.reason.ends_with("is revoked: lost laptop"), "{}", revoked.reason);
         let grounds = [foreign.ground, agent.ground, revoked.ground];
-        assert_eq!(grounds, [Ground::TrustDomain, Ground::NoService, Ground::Revoked]);
+        assert_eq!(grounds, [DecisionBasis::TrustDomain, DecisionBasis::NoService, DecisionBasis::Revoked]);
     }
 }

@@ -14,11 +14,11 @@ impl IntentionsBySource {
     }
 
     /// Returns the intentions that match `source`, by name or by wildcard.
-    pub fn about<'a>(&'a self, source: &Source<'_>) -> impl Iterator<Item = &'a Intention> + Clone + use<'a> {
-        source.parties().flat_map(|party| self.of(&party))
+    pub fn matching<'a>(&'a self, source: &Source<'_>) -> impl Iterator<Item = &'a Intention> + Clone + use<'a> {
+        source.parties().flat_map(|party| self.with_exact_source(&party))
     }
 
-    fn of(&self, source: &Party) -> &[Intention] {
+    fn with_exact_source(&self, source: &Party) -> &[Intention] {
         let start = self.0.partition_point(|intention| intention.source < *source);
         let end = start + self.0[start..].partition_point(|intention| intention.source == *source);
         &self.0[start..end]
@@ -74,14 +74,14 @@ mod tests {
         for source in ["web", "api", "we", "other", "a", "zz", "team-a/web", "team-a/api", "team-c/web"] {
             let source = Name::parse_service("source", source).unwrap();
             let mut expected: Vec<&Intention> = rows.iter().filter(|row| row.source.contains(&source)).collect();
-            let mut found: Vec<&Intention> = by_source.about(&Source::from(&source)).collect();
+            let mut found: Vec<&Intention> = by_source.matching(&Source::from(&source)).collect();
             for rows in [&mut expected, &mut found] {
-                rows.sort_by_key(|row| row.order());
+                rows.sort_by_key(|row| row.sort_key());
             }
             assert_eq!(found, expected, "{source}");
         }
         assert_eq!(
-            IntentionsBySource::default().about(&Source::from(&Name::parse("source", "web").unwrap())).count(),
+            IntentionsBySource::default().matching(&Source::from(&Name::parse("source", "web").unwrap())).count(),
             0
         );
     }

@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use crate::redacted::Given;
+use crate::redacted::Redacted;
 
 /// Maximum length of a request path.
 const PATH_BYTES_MAX: usize = 8 * 1024;
@@ -11,7 +11,7 @@ const PATH_BYTES_MAX: usize = 8 * 1024;
 /// The error for a part of a request that has no canonical form.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the request's {what} `{text}` {reason}")]
-pub struct Ambiguous {
+pub struct AmbiguousRequest {
     /// The part of the request, such as `path`.
     pub what: &'static str,
     /// The offending text, redacted for display.
@@ -19,8 +19,8 @@ pub struct Ambiguous {
     pub reason: &'static str,
 }
 
-pub(super) fn ambiguous(what: &'static str, text: &str, reason: &'static str) -> Ambiguous {
-    Ambiguous { what, text: Given::new(text).to_string(), reason }
+pub(super) fn ambiguous(what: &'static str, text: &str, reason: &'static str) -> AmbiguousRequest {
+    AmbiguousRequest { what, text: Redacted::new(text).to_string(), reason }
 }
 
 /// Returns whether `text` is an HTTP token (RFC 9110 section 5.6.2).
@@ -31,7 +31,7 @@ pub(super) fn is_token(text: &str) -> bool {
 
 /// Normalizes a path that has no query (RFC 3986 section 6.2.2). Characters that need no escaping are decoded, and all
 /// others are percent-encoded in uppercase. `.` and `..` are resolved, and repeated slashes are merged.
-pub fn canonical_path(path: &str) -> Result<String, Ambiguous> {
+pub fn canonical_path(path: &str) -> Result<String, AmbiguousRequest> {
     let refused = |reason| Err(ambiguous("path", path, reason));
     if path.len() > PATH_BYTES_MAX {
         return refused("is too long");
@@ -48,7 +48,7 @@ pub fn canonical_path(path: &str) -> Result<String, Ambiguous> {
 }
 
 /// Returns whether `byte` may appear unescaped in a path segment (RFC 3986 section 3.3, `pchar`).
-const fn is_plain(byte: u8) -> bool {
+const fn is_pchar(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~' | b':' | b'@') || is_sub_delimiter(byte)
 }
 
@@ -57,7 +57,7 @@ const fn is_sub_delimiter(byte: u8) -> bool {
 }
 
 /// Decodes the characters that need no escaping, and escapes all others.
-pub(super) fn unescape(path: &str) -> Result<String, Ambiguous> {
+pub(super) fn unescape(path: &str) -> Result<String, AmbiguousRequest> {
     normalize_escapes(path).map_err(|reason| ambiguous("path", path, reason))
 }
 
@@ -66,7 +66,8 @@ fn normalize_escapes(path: &str) -> Result<String, &'static str> {
     while let Some(byte) = bytes.next() {
         let is_escaped = byte == b'%';
         let byte = match is_escaped {
-            true => escaped_byte(bytes.next(), bytes.next()).ok_or("has a `%` that is not followed by two hexadecimal digits")?,
+            true => escaped_byte(bytes.next(), bytes.next())
+                .ok_or("has a `%` that is not followed by two hexadecimal digits")?,
             false => byte,
         };
         match byte {
@@ -75,7 +76,7 @@ fn normalize_escapes(path: &str) -> Result<String, &'static str> {
             b'\\' => return Err("has a `\\`, which some servers treat as a separator"),
             b'#' if !is_escaped => return Err("has a fragment"),
             0..0x20 | 0x7f => return Err("has a control character"),
-            byte if is_plain(byte) => unescaped.push(char::from(byte)),
+            byte if is_pchar(byte) => unescaped.push(char::from(byte)),
             byte => write!(unescaped, "%{byte:02X}").expect("writing to a String cannot fail"),
         }
     }

@@ -99,7 +99,8 @@ mod tests {
             let client = parse(id).unwrap();
             let source = client.source().unwrap();
             let names = ["web", "*", "shop/web", "shop/*", "*/*"].into_iter().chain(ids);
-            let matched: Vec<&str> = names.filter(|name| source.is_in(&Party::parse("name", name).unwrap())).collect();
+            let matched: Vec<&str> =
+                names.filter(|name| source.is_matched_by(&Party::parse("name", name).unwrap())).collect();
             assert_eq!(matched, [id]);
             assert_eq!(source.parties().map(|party| party.to_string()).collect::<Vec<_>>(), [id]);
         }

@@ -8,12 +8,12 @@
 use std::{fmt, iter};
 
 use super::{
-    Action, Ambiguous, Effect, Intention, Pattern, Permission, Request, Source,
-    interpretations::host_readings,
+    Action, AmbiguousRequest, Effect, Intention, Pattern, Permission, Request, Source,
+    interpretations::host_spellings,
     permission::{HeaderTest, PathTest, ValueTest},
-    request::{HOST, Parts},
+    request::{HOST, RequestParts},
 };
-use crate::{redacted::Given, spiffe::Name};
+use crate::{redacted::Redacted, spiffe::Name};
 
 /// The policy that applies if no intention matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,18 +40,18 @@ pub enum L7Verdict {
     /// The request has no JWT that meets the intention's requirement.
     JwtMissing,
     /// The request can be interpreted in more than one way.
-    Ambiguous(Ambiguous),
+    Ambiguous(AmbiguousRequest),
     /// The permission at this index cannot be evaluated. Either a header that it matches appears more than once, or
     /// this build does not support its regular expression.
-    Unclear(usize),
+    Indeterminate(usize),
     /// The permission at this index is the first that matches.
     Permission(usize),
     /// The intention has a plain action, which applies because the request's JWT meets the requirement.
     JwtPresent,
     /// No permission matches, so the default policy applies.
-    NoneFits(DefaultPolicy),
+    NoMatch(DefaultPolicy),
     /// The canonical path is allowed, but this other interpretation of the path is denied.
-    OtherReading(String, Box<Self>),
+    OtherInterpretation(String, Box<Self>),
 }
 
 /// The intention or default policy that determined a decision.
@@ -115,11 +115,14 @@ impl L7Verdict {
             Self::NoRequest => "the intention has L7 rules, but no HTTP request was supplied: denied".into(),
             Self::JwtMissing => "the request has no JWT that meets the intention's requirement: denied".into(),
             Self::Ambiguous(why) => format!("{why}: denied"),
-            Self::Unclear(place) => {
+            Self::Indeterminate(place) => {
                 let permission = intention.permissions().get(*place);
-                let why = match permission.and_then(Permission::pattern_not_taken) {
+                let why = match permission.and_then(Permission::unsupported_pattern) {
                     Some(pattern) => {
-                        format!("this version of carrack does not support its regular expression `{}`", pattern.as_str())
+                        format!(
+                            "this version of carrack does not support its regular expression `{}`",
+                            pattern.as_str()
+                        )
                     }
                     None => "a header that it matches on appears more than once".into(),
                 };
@@ -130,13 +133,13 @@ impl L7Verdict {
                 format!("permission {} of {of} is the first match: {action}", place + 1)
             }
             Self::JwtPresent => "the request's JWT meets the intention's requirement".into(),
-            Self::NoneFits(default) => {
+            Self::NoMatch(default) => {
                 format!("none of the {of} permissions matches: {} ({})", Decider::Default(*default), default.action())
             }
-            Self::OtherReading(path, verdict) => {
+            Self::OtherInterpretation(path, verdict) => {
                 format!(
                     "some servers interpret the path as `{}`, for which {}",
-                    Given::new(path),
+                    Redacted::new(path),
                     verdict.explain(intention)
                 )
             }
@@ -153,12 +156,12 @@ pub fn decide<'a>(
     request: Option<&Request>,
     default: DefaultPolicy,
 ) -> Decision<'a> {
-    let default = source.default(default);
-    let intentions = intentions.into_iter().filter(|intention| intention.is_about(source, destination));
-    let asked = intentions.map(|intention| (intention, ask(intention, request, default)));
+    let default = source.default_policy(default);
+    let intentions = intentions.into_iter().filter(|intention| intention.applies_to(source, destination));
+    let asked = intentions.map(|intention| (intention, evaluate_intention(intention, request, default)));
     let mut asked: Vec<_> = asked.collect();
     // At equal precedence, denying intentions sort first.
-    asked.sort_by_key(|(intention, (action, _))| (intention.order().0, *action, intention.order()));
+    asked.sort_by_key(|(intention, (action, _))| (intention.sort_key().0, *action, intention.sort_key()));
     let mut asked = asked.into_iter();
     let Some((first, (action, verdict))) = asked.next() else {
         let is_allowed = default.action().is_allow();
@@ -169,7 +172,11 @@ pub fn decide<'a>(
 }
 
 /// Evaluates one intention. Returns its action and, for an L7 intention, the reason.
-fn ask(intention: &Intention, request: Option<&Request>, default: DefaultPolicy) -> (Action, Option<L7Verdict>) {
+fn evaluate_intention(
+    intention: &Intention,
+    request: Option<&Request>,
+    default: DefaultPolicy,
+) -> (Action, Option<L7Verdict>) {
     if let Effect::Action(action) = &intention.effect
         && (intention.jwt.is_none() || *action == Action::Deny)
     {
@@ -181,62 +188,61 @@ fn ask(intention: &Intention, request: Option<&Request>, default: DefaultPolicy)
     }
     let (action, verdict) = match &intention.effect {
         Effect::Action(action) => (*action, L7Verdict::JwtPresent),
-        Effect::Permissions(permissions) => ask_permissions(permissions, request, default),
+        Effect::Permissions(permissions) => evaluate_permissions(permissions, request, default),
     };
     (action, Some(verdict))
 }
 
-fn ask_permissions(permissions: &[Permission], request: &Request, default: DefaultPolicy) -> (Action, L7Verdict) {
+fn evaluate_permissions(permissions: &[Permission], request: &Request, default: DefaultPolicy) -> (Action, L7Verdict) {
     let parts = match request.parts() {
         Ok(parts) => parts,
         Err(why) => return (Action::Deny, L7Verdict::Ambiguous(why.clone())),
     };
-    let mut verdicts =
-        parts.paths.iter().map(|path| (path, ask_about_path(permissions, path, parts, request, default)));
+    let mut verdicts = parts.paths.iter().map(|path| (path, evaluate_path(permissions, path, parts, request, default)));
     let (_, canonical) = verdicts.next().expect("every path has a canonical form");
     if canonical.0.is_allow()
         && let Some((path, (_, verdict))) = verdicts.find(|(_, (action, _))| !action.is_allow())
     {
-        return (Action::Deny, L7Verdict::OtherReading(path.clone(), Box::new(verdict)));
+        return (Action::Deny, L7Verdict::OtherInterpretation(path.clone(), Box::new(verdict)));
     }
     canonical
 }
 
-fn ask_about_path(
+fn evaluate_path(
     permissions: &[Permission],
     path: &str,
-    parts: &Parts,
+    parts: &RequestParts,
     request: &Request,
     default: DefaultPolicy,
 ) -> (Action, L7Verdict) {
     for (place, permission) in permissions.iter().enumerate() {
-        match permission.fits(path, parts, request) {
+        match permission.matches(path, parts, request) {
             Some(true) => return (permission.action, L7Verdict::Permission(place)),
             Some(false) => {}
-            None => return (Action::Deny, L7Verdict::Unclear(place)),
+            None => return (Action::Deny, L7Verdict::Indeterminate(place)),
         }
     }
-    (default.action(), L7Verdict::NoneFits(default))
+    (default.action(), L7Verdict::NoMatch(default))
 }
 
 impl Permission {
-    fn pattern_not_taken(&self) -> Option<&Pattern> {
-        self.patterns().find(|pattern| !pattern.is_taken())
+    fn unsupported_pattern(&self) -> Option<&Pattern> {
+        self.patterns().find(|pattern| !pattern.is_supported())
     }
 
     /// Returns whether the permission matches the request, or `None` if that cannot be determined.
-    fn fits(&self, path: &str, parts: &Parts, request: &Request) -> Option<bool> {
+    fn matches(&self, path: &str, parts: &RequestParts, request: &Request) -> Option<bool> {
         let is_method = self.methods.is_empty() || self.methods.iter().any(|it| it.as_str() == parts.method);
         if !is_method || self.jwt.as_ref().is_some_and(|jwt| !jwt.is_met_by(request.claims())) {
             return Some(false);
         }
-        let headers = self.headers.iter().map(|header| header.fits(parts, self.action));
-        all(iter::once(self.path.fits(path)).chain(headers))
+        let headers = self.headers.iter().map(|header| header.matches(parts, self.action));
+        all_match(iter::once(self.path.matches(path)).chain(headers))
     }
 }
 
 /// Combines results with a three-valued AND: any `Some(false)` wins, and otherwise any `None` does.
-fn all(tests: impl Iterator<Item = Option<bool>>) -> Option<bool> {
+fn all_match(tests: impl Iterator<Item = Option<bool>>) -> Option<bool> {
     let mut is_clear = true;
     for test in tests {
         match test {
@@ -249,28 +255,28 @@ fn all(tests: impl Iterator<Item = Option<bool>>) -> Option<bool> {
 }
 
 impl PathTest {
-    fn fits(&self, path: &str) -> Option<bool> {
+    fn matches(&self, path: &str) -> Option<bool> {
         match self {
             Self::Any => Some(true),
             Self::Exact(exact) => Some(path == exact),
             Self::Prefix(prefix) => Some(path.starts_with(prefix)),
-            Self::Regex(pattern) => pattern.fits(path),
+            Self::Regex(pattern) => pattern.matches(path),
         }
     }
 }
 
 impl HeaderTest {
-    fn fits(&self, parts: &Parts, action: Action) -> Option<bool> {
+    fn matches(&self, parts: &RequestParts, action: Action) -> Option<bool> {
         let values = parts.header(&self.name);
         // A matcher that excludes a host also excludes its equivalent spellings. A matcher that allows a host allows
         // only the spelling that it names.
         let excludes_value = action.is_allow() == self.is_inverted;
         let is_match = match values {
             [host] if excludes_value && self.name.eq_ignore_ascii_case(HOST) => {
-                let differs = |reading: String| self.value.fits(&[reading], true).map(|is_match| !is_match);
-                !all(host_readings(host).into_iter().map(differs))?
+                let differs = |reading: String| self.value.matches(&[reading], true).map(|is_match| !is_match);
+                !all_match(host_spellings(host).into_iter().map(differs))?
             }
-            values => self.value.fits(values, self.ignores_case)?,
+            values => self.value.matches(values, self.ignores_case)?,
         };
         Some(is_match != self.is_inverted)
     }
@@ -279,7 +285,7 @@ impl HeaderTest {
 impl ValueTest {
     /// Returns whether the header's values match. Returns `None` if a single-value matcher sees a repeated header,
     /// because the value that the upstream server uses is unknown.
-    fn fits(&self, values: &[String], ignores_case: bool) -> Option<bool> {
+    fn matches(&self, values: &[String], ignores_case: bool) -> Option<bool> {
         let fold = |text: &str| if ignores_case { text.to_ascii_lowercase() } else { text.to_owned() };
         match (self, values) {
             (Self::Present, values) => Some(!values.is_empty()),
@@ -291,7 +297,7 @@ impl ValueTest {
             (Self::Exact(exact), [value]) => Some(fold(value) == fold(exact)),
             (Self::Prefix(prefix), [value]) => Some(fold(value).starts_with(&fold(prefix))),
             (Self::Suffix(suffix), [value]) => Some(fold(value).ends_with(&fold(suffix))),
-            (Self::Regex(pattern), [value]) => pattern.fits(value),
+            (Self::Regex(pattern), [value]) => pattern.matches(value),
             (Self::Exact(_) | Self::Prefix(_) | Self::Suffix(_) | Self::Regex(_), _) => None,
         }
     }

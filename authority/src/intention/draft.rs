@@ -185,12 +185,12 @@ pub struct ClaimDraft {
 
 impl SourceDraft {
     /// Sets the name and namespace to those of `source`.
-    pub fn of(&mut self, source: &Party) {
+    pub fn set_source(&mut self, source: &Party) {
         (self.name, self.namespace) = (source.name().into(), source.namespace().into());
     }
 
     /// Converts a stored intention to the form that clients read.
-    pub fn of_row(intention: &Intention) -> Self {
+    pub fn from_intention(intention: &Intention) -> Self {
         let (legacy_id, meta) = (intention.legacy_id, &intention.meta);
         let (source, destination) = (&intention.source, &intention.destination);
         // Omit the default namespace. Consul's community edition has no namespaces, and its clients compare the fields.
@@ -202,7 +202,7 @@ impl SourceDraft {
                 Effect::Action(action) => action.to_string(),
                 Effect::Permissions(_) => String::new(),
             },
-            permissions: intention.permissions().iter().map(PermissionDraft::of).collect(),
+            permissions: intention.permissions().iter().map(PermissionDraft::from_permission).collect(),
             precedence: intention.precedence(),
             kind: "consul".into(),
             description: intention.description.clone(),
@@ -215,9 +215,9 @@ impl SourceDraft {
 
 impl PermissionDraft {
     /// Converts a stored permission to the form that clients read.
-    pub fn of(permission: &Permission) -> Self {
+    pub fn from_permission(permission: &Permission) -> Self {
         let mut http = HttpDraft {
-            header: permission.headers.iter().map(HeaderDraft::of).collect(),
+            header: permission.headers.iter().map(HeaderDraft::from_header_test).collect(),
             methods: permission.methods.iter().map(|method| method.as_str().to_owned()).collect(),
             ..HttpDraft::default()
         };
@@ -227,13 +227,13 @@ impl PermissionDraft {
             PathTest::Prefix(path) => http.path_prefix.clone_from(path),
             PathTest::Regex(pattern) => http.path_regex = pattern.as_str().into(),
         }
-        let jwt = permission.jwt.as_ref().map(JwtDraft::of);
+        let jwt = permission.jwt.as_ref().map(JwtDraft::from_requirement);
         Self { action: permission.action.to_string(), http: Some(http), jwt }
     }
 }
 
 impl HeaderDraft {
-    fn of(test: &HeaderTest) -> Self {
+    fn from_header_test(test: &HeaderTest) -> Self {
         let (name, invert, ignore_case) = (test.name.clone(), test.is_inverted, test.ignores_case);
         let mut draft = Self { name, invert, ignore_case, ..Self::default() };
         match &test.value {
@@ -250,7 +250,7 @@ impl HeaderDraft {
 
 impl JwtDraft {
     /// Converts a stored JWT requirement to the form that clients read.
-    pub fn of(requirement: &JwtRequirement) -> Self {
+    pub fn from_requirement(requirement: &JwtRequirement) -> Self {
         let claim = |test: &ClaimTest| ClaimDraft { path: test.path.clone(), value: test.value.clone() };
         let provider = |provider: &JwtProvider| JwtProviderDraft {
             name: provider.name.clone(),
@@ -274,7 +274,7 @@ impl HttpDraft {
     pub(super) fn known_methods(&self) -> impl Iterator<Item = (String, Option<Method>)> {
         self.methods.iter().map(|method| {
             let method = method.to_ascii_uppercase();
-            let known = Method::of(&method);
+            let known = Method::from_name(&method);
             (method, known)
         })
     }

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use super::{
     permission::{JwtRequirement, Permission},
-    source::{Account, SCHEME, Source},
+    source::{SCHEME, ServiceAccountId, Source},
 };
 use crate::{
     id::Revision,
@@ -35,7 +35,7 @@ pub enum Party {
     /// All services in all namespaces: `*/*`.
     Everywhere,
     /// A Kubernetes service account, named by its full SPIFFE ID. Valid only as a source.
-    Account(Account),
+    Account(ServiceAccountId),
     /// Any other full SPIFFE ID, which belongs to a federated trust domain. Valid only as a source.
     Foreign(SpiffeUri),
 }
@@ -86,9 +86,9 @@ impl Party {
     }
 
     /// Creates the party for a full SPIFFE ID. Messages carry parties as text, so the variant depends only on the path.
-    /// A service account in a federated trust domain is therefore also a [`Self::Account`].
+    /// A service account in a federated trust domain is therefore also a [`Self::ServiceAccountId`].
     pub fn from_full_id(id: SpiffeUri) -> Self {
-        id.to_spiffe_id().as_ref().and_then(Account::of).map_or(Self::Foreign(id), Self::Account)
+        id.to_spiffe_id().as_ref().and_then(ServiceAccountId::from_spiffe_id).map_or(Self::Foreign(id), Self::Account)
     }
 
     /// Returns the full SPIFFE ID, if the party is named by one.
@@ -106,7 +106,7 @@ impl Party {
     }
 
     /// Returns the parties that match a service, in order of precedence: its name, its namespace's wildcard, and `*/*`.
-    pub fn about(service: &Name) -> [Self; 3] {
+    pub fn matching(service: &Name) -> [Self; 3] {
         let wide = match service.namespace() {
             DEFAULT_NAMESPACE => Self::Any,
             namespace => Self::AllOf(Wildcard(format!("{namespace}/*").into())),
@@ -158,7 +158,7 @@ impl Party {
 
     /// Returns whether this party matches `service` as a destination. As in Consul, destinations are case-insensitive,
     /// so `Pay` and `pay` are the same.
-    pub fn is_destination(&self, service: &Name) -> bool {
+    pub fn matches_destination(&self, service: &Name) -> bool {
         match self {
             Self::Service(name) => name.as_str().eq_ignore_ascii_case(service.as_str()),
             wide => wide.contains(service),
@@ -166,9 +166,9 @@ impl Party {
     }
 
     /// Returns the party in lowercase, so that equivalent destinations compare equal.
-    pub fn in_small_letters(&self) -> Self {
+    pub fn to_lowercase(&self) -> Self {
         match self {
-            Self::Service(name) => Self::Service(name.in_small_letters()),
+            Self::Service(name) => Self::Service(name.to_lowercase()),
             wide => wide.clone(),
         }
     }
@@ -197,7 +197,7 @@ impl Action {
     }
 
     /// Returns the uppercase name that Consul uses in authorization reasons.
-    pub(super) const fn as_capitals(self) -> &'static str {
+    pub(super) const fn as_uppercase(self) -> &'static str {
         match self {
             Self::Deny => "DENY",
             Self::Allow => "ALLOW",
@@ -230,8 +230,8 @@ pub struct IntentionKey(pub Uuid);
 
 impl IntentionKey {
     /// Computes the key of the intention for `destination` and `source`.
-    pub fn of(destination: &Party, source: &Party) -> Self {
-        Self(tagged(b"carrack intention v1\0", &[destination.as_str(), source.as_str()]))
+    pub fn new(destination: &Party, source: &Party) -> Self {
+        Self(tagged_hash(b"carrack intention v1\0", &[destination.as_str(), source.as_str()]))
     }
 }
 
@@ -241,14 +241,14 @@ impl IntentionKey {
 pub struct DestinationKey(pub Uuid);
 
 impl DestinationKey {
-    pub fn of(destination: &Name) -> Self {
-        Self(tagged(b"carrack intention destination v1\0", &[destination.as_str()]))
+    pub fn new(destination: &Name) -> Self {
+        Self(tagged_hash(b"carrack intention destination v1\0", &[destination.as_str()]))
     }
 }
 
 /// Returns the first 128 bits of the SHA-256 of a domain separation tag and `names`. The names must not contain a zero
 /// byte.
-fn tagged(tag: &[u8], names: &[&str]) -> Uuid {
+fn tagged_hash(tag: &[u8], names: &[&str]) -> Uuid {
     let mut hash = Sha256::new().chain_update(tag);
     for name in names {
         hash = hash.chain_update(name).chain_update([0]);
@@ -282,7 +282,7 @@ pub struct Intention {
 
 impl Intention {
     pub fn key(&self) -> IntentionKey {
-        IntentionKey::of(&self.destination, &self.source)
+        IntentionKey::new(&self.destination, &self.source)
     }
 
     /// Returns the L7 permissions, or an empty slice if the intention has a plain action.
@@ -294,8 +294,8 @@ impl Intention {
     }
 
     /// Returns whether the intention matches both `source` and `destination`.
-    pub fn is_about(&self, source: &Source<'_>, destination: &Name) -> bool {
-        source.is_in(&self.source) && self.destination.is_destination(destination)
+    pub fn applies_to(&self, source: &Source<'_>, destination: &Name) -> bool {
+        source.is_matched_by(&self.source) && self.destination.matches_destination(destination)
     }
 }
 
@@ -312,7 +312,7 @@ impl fmt::Display for Intention {
         }
         write!(f, "Precedence: {precedence}, ")?;
         match &self.effect {
-            Effect::Action(action) => write!(f, "Action: {})", action.as_capitals()),
+            Effect::Action(action) => write!(f, "Action: {})", action.as_uppercase()),
             Effect::Permissions(permissions) => write!(f, "Permissions: {})", permissions.len()),
         }
     }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::canonical::{Ambiguous, canonical_path, unescape};
+use super::canonical::{AmbiguousRequest, canonical_path, unescape};
 
 /// Returns the canonical path, followed by every other path that a server may resolve the request to. There are at most
 /// 48.
@@ -12,7 +12,7 @@ use super::canonical::{Ambiguous, canonical_path, unescape};
 /// starts the query (Fastify). They also differ in whether `//` is merged before or after `..` is resolved, and in
 /// whether a final dot segment leaves a trailing slash. A proxy in front may have decoded or normalized the path
 /// already.
-pub(super) fn path_readings(path: &str) -> Result<Vec<String>, Ambiguous> {
+pub(super) fn path_interpretations(path: &str) -> Result<Vec<String>, AmbiguousRequest> {
     let canonical = canonical_path(path)?;
     let decoded = unescape(path)?;
     let ends_in_dot_segment = decoded.ends_with("/.") || decoded.ends_with("/..");
@@ -58,7 +58,7 @@ fn resolve_dot_segments(path: &str) -> String {
 
 /// Returns the spellings of a `Host` value that select the same virtual host. Servers ignore case, the port and a
 /// trailing dot.
-pub(super) fn host_readings(host: &str) -> [String; 4] {
+pub(super) fn host_spellings(host: &str) -> [String; 4] {
     let lowercase = host.to_ascii_lowercase();
     let is_port = |(_, port): &(&str, &str)| port.bytes().all(|byte| byte.is_ascii_digit());
     let name = lowercase.rsplit_once(':').filter(is_port).map_or(lowercase.as_str(), |(name, _)| name);
@@ -85,24 +85,24 @@ mod tests {
             ("/admin//../x", &["/x", "/admin/x"]),
             ("/a/;x/../admin", &["/a/admin", "/a/", "/admin"]),
         ] {
-            assert_eq!(path_readings(path).unwrap(), expected, "{path}");
+            assert_eq!(path_interpretations(path).unwrap(), expected, "{path}");
         }
     }
 
     #[test]
     fn a_path_with_an_invalid_reading_is_ambiguous() {
         for path in ["/;/../a", "/a/..;/../b", "/a/..%3Bx/b"] {
-            assert!(path_readings(path).is_err(), "{path}");
+            assert!(path_interpretations(path).is_err(), "{path}");
         }
     }
 
     #[test]
     fn a_host_is_also_read_without_case_port_and_trailing_dot() {
         assert_eq!(
-            host_readings("Admin.Test.:443"),
+            host_spellings("Admin.Test.:443"),
             ["Admin.Test.:443", "admin.test.:443", "admin.test:443", "admin.test"]
         );
-        assert_eq!(host_readings("[::1]")[3], "[::1]");
-        assert_eq!(host_readings("[::1]:80")[3], "[::1]");
+        assert_eq!(host_spellings("[::1]")[3], "[::1]");
+        assert_eq!(host_spellings("[::1]:80")[3], "[::1]");
     }
 }

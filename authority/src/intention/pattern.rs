@@ -36,19 +36,21 @@ impl Pattern {
     /// Checks that the pattern compiles, and returns the error message if it does not.
     pub fn check(&self) -> Result<(), String> {
         compile(&self.text).map(|_| ()).map_err(|error| match error {
-            regex::Error::CompiledTooBig(_) => format!("the compiled expression needs more than {COMPILED_BYTES_MAX} bytes"),
+            regex::Error::CompiledTooBig(_) => {
+                format!("the compiled expression needs more than {COMPILED_BYTES_MAX} bytes")
+            }
             // The last line describes the error. The lines before it only mark the position.
             error => error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned(),
         })
     }
 
     /// Returns whether this build can compile the pattern.
-    pub fn is_taken(&self) -> bool {
+    pub fn is_supported(&self) -> bool {
         self.compiled().is_some()
     }
 
     /// Returns whether the whole of `text` matches, or `None` if this build cannot compile the pattern.
-    pub fn fits(&self, text: &str) -> Option<bool> {
+    pub fn matches(&self, text: &str) -> Option<bool> {
         self.compiled().map(|regex| regex.is_match(text.as_bytes()))
     }
 
@@ -109,7 +111,7 @@ mod tests {
             ("(?i)/a", "/A", true),
             ("/a$", "/a\n", false),
         ] {
-            assert_eq!(Pattern::new(pattern).fits(text), Some(fits), "{pattern} {text:?}");
+            assert_eq!(Pattern::new(pattern).matches(text), Some(fits), "{pattern} {text:?}");
         }
     }
 
@@ -119,7 +121,7 @@ mod tests {
             let pattern = Pattern::new(pattern);
             let why = pattern.check().unwrap_err();
             assert!(!why.is_empty() && !why.contains('\n'), "{pattern:?}: {why:?}");
-            assert_eq!(pattern.fits("/a"), None, "{pattern:?}");
+            assert_eq!(pattern.matches("/a"), None, "{pattern:?}");
         }
         assert_eq!(Pattern::new("/[a-z]{1,64}/.*").check(), Ok(()));
     }

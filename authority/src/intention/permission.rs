@@ -108,7 +108,7 @@ methods! {
 
 impl Method {
     /// Looks up a method by its uppercase name.
-    pub fn of(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|method| method.as_str() == name)
     }
 }

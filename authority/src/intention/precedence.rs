@@ -25,7 +25,7 @@ impl Intention {
     }
 
     /// Returns the sort key for intentions: descending precedence, then source name, then destination name.
-    pub fn order(&self) -> (Reverse<u8>, &str, &str) {
+    pub fn sort_key(&self) -> (Reverse<u8>, &str, &str) {
         (Reverse(self.precedence()), self.source.as_str(), self.destination.as_str())
     }
 }

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Ambiguous,
+    AmbiguousRequest,
     canonical::{ambiguous, is_token},
     claims::VerifiedClaims,
-    interpretations::path_readings,
+    interpretations::path_interpretations,
 };
 
 /// The header that names the host in HTTP/1.1.
@@ -18,13 +18,13 @@ const AUTHORITY: &str = ":authority";
 /// An HTTP request in canonical form, with the claims of its verified JWTs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    parts: Result<Parts, Ambiguous>,
+    parts: Result<RequestParts, AmbiguousRequest>,
     claims: VerifiedClaims,
 }
 
 /// The parts of a request that permissions match on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Parts {
+pub(super) struct RequestParts {
     pub(super) method: String,
     /// Every interpretation of the path, starting with the canonical one.
     pub(super) paths: Vec<String>,
@@ -40,10 +40,10 @@ impl Request {
         headers: impl IntoIterator<Item = (&'a str, &'a str)>,
         claims: VerifiedClaims,
     ) -> Self {
-        Self { parts: Parts::of(method, target, headers), claims }
+        Self { parts: RequestParts::parse(method, target, headers), claims }
     }
 
-    pub(super) const fn parts(&self) -> Result<&Parts, &Ambiguous> {
+    pub(super) const fn parts(&self) -> Result<&RequestParts, &AmbiguousRequest> {
         self.parts.as_ref()
     }
 
@@ -52,16 +52,16 @@ impl Request {
     }
 }
 
-impl Parts {
-    fn of<'a>(
+impl RequestParts {
+    fn parse<'a>(
         method: &str,
         target: &str,
         headers: impl IntoIterator<Item = (&'a str, &'a str)>,
-    ) -> Result<Self, Ambiguous> {
+    ) -> Result<Self, AmbiguousRequest> {
         if !is_token(method) {
             return Err(ambiguous("method", method, "is not a valid HTTP token"));
         }
-        let paths = path_readings(target.split_once('?').map_or(target, |(path, _)| path))?;
+        let paths = path_interpretations(target.split_once('?').map_or(target, |(path, _)| path))?;
         let mut parts = Self { method: method.to_ascii_uppercase(), paths, headers: BTreeMap::new() };
         for (name, value) in headers {
             let name = match name.strip_prefix(':') {

@@ -12,16 +12,16 @@ use crate::spiffe::{Name, SpiffeId, SpiffePath};
 /// The prefix of a full SPIFFE ID.
 pub(super) const SCHEME: &str = "spiffe://";
 /// The error message for an intention source that is the full SPIFFE ID of a local service.
-pub const OWN_FULL_ID: &str =
-    "in the local trust domain, only a service account can be named by its full SPIFFE ID: use the plain service name instead";
+pub const OWN_FULL_ID: &str = "in the local trust domain, only a service account can be named by its full SPIFFE ID: use the plain service name instead";
 
 /// The full SPIFFE ID of a Kubernetes service account: `spiffe://<trust domain>/ns/<namespace>/sa/<account>`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
-pub struct Account(Arc<str>);
+#[serde(rename = "Account")]
+pub struct ServiceAccountId(Arc<str>);
 
-impl Account {
+impl ServiceAccountId {
     /// Converts a SPIFFE ID. Returns `None` if it does not identify a service account.
-    pub fn of(id: &SpiffeId) -> Option<Self> {
+    pub fn from_spiffe_id(id: &SpiffeId) -> Option<Self> {
         matches!(id.path, SpiffePath::Account { .. }).then(|| Self(id.to_string().into()))
     }
 
@@ -31,10 +31,10 @@ impl Account {
     }
 }
 
-impl<'de> Deserialize<'de> for Account {
+impl<'de> Deserialize<'de> for ServiceAccountId {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let id: SpiffeId = Arc::<str>::deserialize(deserializer)?.parse().map_err(D::Error::custom)?;
-        Self::of(&id).ok_or_else(|| D::Error::custom("the SPIFFE ID does not identify a service account"))
+        Self::from_spiffe_id(&id).ok_or_else(|| D::Error::custom("the SPIFFE ID does not identify a service account"))
     }
 }
 
@@ -55,7 +55,7 @@ impl<'a> From<&'a Name> for Source<'a> {
 
 impl<'a> Source<'a> {
     /// Converts a party to a source. Returns `None` for a wildcard.
-    pub fn of_party(party: &'a Party) -> Option<Self> {
+    pub fn from_party(party: &'a Party) -> Option<Self> {
         match party {
             Party::Service(name) => Some(Self::Service(name)),
             Party::Account(_) | Party::Foreign(_) => Some(Self::FullId(party.clone())),
@@ -64,7 +64,7 @@ impl<'a> Source<'a> {
     }
 
     /// Returns the policy for this source if no intention matches. A default of allow applies only to local services.
-    pub const fn default(&self, default: DefaultPolicy) -> DefaultPolicy {
+    pub const fn default_policy(&self, default: DefaultPolicy) -> DefaultPolicy {
         match self {
             Self::Service(_) => default,
             Self::FullId(_) => DefaultPolicy::Intentions(Action::Deny),
@@ -74,14 +74,14 @@ impl<'a> Source<'a> {
     /// Returns the parties that match this source, in order of precedence.
     pub(super) fn parties(&self) -> impl Iterator<Item = Party> + Clone + use<> {
         let parties = match self {
-            Self::Service(name) => Party::about(name).map(Some),
+            Self::Service(name) => Party::matching(name).map(Some),
             Self::FullId(party) => [Some(party.clone()), None, None],
         };
         parties.into_iter().flatten()
     }
 
     /// Returns whether `party` matches this source.
-    pub(super) fn is_in(&self, party: &Party) -> bool {
+    pub(super) fn is_matched_by(&self, party: &Party) -> bool {
         match self {
             Self::Service(name) => party.contains(name),
             Self::FullId(own) => party == own,

@@ -41,7 +41,7 @@ impl Intentions {
         }
         self.destinations_of.entry(source.clone()).or_default().insert(destination.clone());
         self.by_key.insert(key, intention.clone());
-        let small = destination.in_small_letters();
+        let small = destination.to_lowercase();
         if small != destination {
             self.capitals.entry(small).or_default().insert(destination.clone());
         }
@@ -77,7 +77,7 @@ impl Intentions {
     }
 
     fn forget_capitals(&mut self, destination: &Party) {
-        let small = destination.in_small_letters();
+        let small = destination.to_lowercase();
         if let Some(names) = self.capitals.get_mut(&small) {
             names.remove(destination);
             if names.is_empty() {
@@ -87,28 +87,28 @@ impl Intentions {
     }
 
     /// Returns every spelling under which `destination` may be stored, starting with the lowercase one.
-    fn names_of<'a>(&'a self, destination: &Party) -> impl Iterator<Item = Party> + Clone + use<'a> {
-        let small = destination.in_small_letters();
+    fn spellings<'a>(&'a self, destination: &Party) -> impl Iterator<Item = Party> + Clone + use<'a> {
+        let small = destination.to_lowercase();
         let others = self.capitals.get(&small).into_iter().flatten().cloned();
         iter::once(small).chain(others)
     }
 
     /// Returns the spelling under which `destination` is or will be stored. This is `destination` itself, unless it is
     /// stored only under another spelling.
-    pub fn name_of(&self, destination: &Party) -> Party {
+    pub fn stored_spelling(&self, destination: &Party) -> Party {
         let is_there = |name: &Party| self.has_destination(name);
-        let other = || self.names_of(destination).find(is_there);
+        let other = || self.spellings(destination).find(is_there);
         if is_there(destination) { destination.clone() } else { other().unwrap_or_else(|| destination.clone()) }
     }
 
     /// Returns whether `destination` has any intentions, ignoring case.
     pub fn has_entry(&self, destination: &Party) -> bool {
-        self.names_of(destination).any(|name| self.has_destination(&name))
+        self.spellings(destination).any(|name| self.has_destination(&name))
     }
 
     /// Returns the spellings of each destination that is stored under more than one.
-    pub fn under_several_names(&self) -> impl Iterator<Item = Vec<Party>> {
-        let names = self.capitals.keys().map(|small| self.names_of(small).filter(|name| self.has_destination(name)));
+    pub fn with_several_spellings(&self) -> impl Iterator<Item = Vec<Party>> {
+        let names = self.capitals.keys().map(|small| self.spellings(small).filter(|name| self.has_destination(name)));
         names.map(Iterator::collect).filter(|names: &Vec<Party>| names.len() > 1)
     }
 
@@ -119,13 +119,13 @@ impl Intentions {
 
     /// Returns the intention for `destination` and `source`, ignoring the case of the destination.
     pub fn between(&self, destination: &Party, source: &Party) -> Option<&Arc<Intention>> {
-        self.names_of(destination).find_map(|name| self.exact(&name, source))
+        self.spellings(destination).find_map(|name| self.exact(&name, source))
     }
 
     /// Returns the intentions in the config entry of `destination`, ignoring case, in order of precedence.
-    pub fn of_entry(&self, destination: &Party) -> Vec<&Arc<Intention>> {
-        let mut rows: Vec<_> = self.names_of(destination).flat_map(|name| self.of_destination(&name)).collect();
-        rows.sort_by(|one, other| one.order().cmp(&other.order()));
+    pub fn for_config_entry(&self, destination: &Party) -> Vec<&Arc<Intention>> {
+        let mut rows: Vec<_> = self.spellings(destination).flat_map(|name| self.for_destination(&name)).collect();
+        rows.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
         rows
     }
 
@@ -134,17 +134,17 @@ impl Intentions {
         self.by_destination.get(destination)?.by_source.get(source)
     }
 
-    pub fn of_key(&self, key: IntentionKey) -> Option<&Arc<Intention>> {
+    pub fn find_by_key(&self, key: IntentionKey) -> Option<&Arc<Intention>> {
         self.by_key.get(&key)
     }
 
     /// Returns the intention that was created with this ID through Consul's deprecated API.
-    pub fn of_legacy_id(&self, id: Uuid) -> Option<&Arc<Intention>> {
-        self.of_key(*self.by_legacy_id.get(&id)?)
+    pub fn find_by_legacy_id(&self, id: Uuid) -> Option<&Arc<Intention>> {
+        self.find_by_key(*self.by_legacy_id.get(&id)?)
     }
 
     /// Returns the intentions of exactly this spelling of `destination`, in order of precedence.
-    pub fn of_destination<'a>(&'a self, destination: &Party) -> impl Iterator<Item = &'a Arc<Intention>> + use<'a> {
+    pub fn for_destination<'a>(&'a self, destination: &Party) -> impl Iterator<Item = &'a Arc<Intention>> + use<'a> {
         self.by_destination.get(destination).into_iter().flat_map(|found| found.by_source.values())
     }
 
@@ -169,8 +169,11 @@ impl Intentions {
         &'a self,
         destination: &Name,
     ) -> impl Iterator<Item = &'a Arc<Intention>> + use<'a> {
-        let [own, wide, everywhere] = Party::about(destination);
-        self.of_entry(&own).into_iter().chain(self.of_destination(&wide)).chain(self.of_destination(&everywhere))
+        let [own, wide, everywhere] = Party::matching(destination);
+        self.for_config_entry(&own)
+            .into_iter()
+            .chain(self.for_destination(&wide))
+            .chain(self.for_destination(&everywhere))
     }
 
     /// Returns the intentions that can apply to a connection from `source`, in order of precedence.
@@ -180,19 +183,19 @@ impl Intentions {
             destinations.filter_map(move |destination| self.exact(destination, &source))
         });
         let mut found: Vec<_> = found.collect();
-        found.sort_by(|one, other| one.order().cmp(&other.order()));
+        found.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
         found
     }
 
     /// Returns the intentions that match both `source` and `destination`, in order of precedence. They are all that
     /// [`decide`](super::decide) needs, and there are at most nine per stored spelling of the destination.
-    pub fn about<'a>(
+    pub fn matching<'a>(
         &'a self,
         source: &Source<'_>,
         destination: &Name,
     ) -> impl Iterator<Item = &'a Arc<Intention>> + use<'a> {
-        let (sources, [own, wide, everywhere]) = (source.parties(), Party::about(destination));
-        let names = self.names_of(&own);
+        let (sources, [own, wide, everywhere]) = (source.parties(), Party::matching(destination));
+        let names = self.spellings(&own);
         let own = sources.clone().flat_map(move |source| {
             let names = names.clone();
             names.filter_map(move |name| self.exact(&name, &source))

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     id::Revision,
-    redacted::Given,
+    redacted::Redacted,
     spiffe::{DEFAULT_NAMESPACE, Name, SpiffeUri},
     time::Timestamp,
 };
@@ -31,7 +31,7 @@ fn bad<T>(text: impl Into<String>) -> Result<T, BadIntention> {
 }
 
 /// Prefixes a validation error with the name of the field.
-fn at<T>(field: &str, result: Result<T, BadIntention>) -> Result<T, BadIntention> {
+fn in_field<T>(field: &str, result: Result<T, BadIntention>) -> Result<T, BadIntention> {
     result.map_err(|BadIntention(text)| BadIntention(format!("{field}{text}")))
 }
 
@@ -54,9 +54,9 @@ impl EntryDraft {
         let mut rows = Vec::new();
         for (place, source) in self.sources.iter().enumerate() {
             let field = format!("Sources[{place}]");
-            let row = at(&field, source.verify(&destination, self.jwt.as_ref(), &self.meta))?;
+            let row = in_field(&field, source.verify(&destination, self.jwt.as_ref(), &self.meta))?;
             if !seen.insert(row.source.clone()) {
-                return bad(format!("{field} defines \"{}\" more than once", Given::new(&source.name)));
+                return bad(format!("{field} defines \"{}\" more than once", Redacted::new(&source.name)));
             }
             rows.push(row);
         }
@@ -103,7 +103,7 @@ impl SourceDraft {
         }
         // As in Consul, a source without a namespace inherits its destination's namespace.
         let namespace = if destination.namespace() == WILDCARD { DEFAULT_NAMESPACE } else { destination.namespace() };
-        let source = at(".", source_party(&self.name, &self.namespace, namespace))?;
+        let source = in_field(".", source_party(&self.name, &self.namespace, namespace))?;
         self.check_unsupported()?;
         if self.description.len() > bounds::DESCRIPTION_BYTES_MAX {
             return bad(format!(".Description exceeds maximum length {}", bounds::DESCRIPTION_BYTES_MAX));
@@ -111,7 +111,7 @@ impl SourceDraft {
         if self.legacy_id.is_none() && !self.legacy_meta.is_empty() {
             return bad(".LegacyMeta must be omitted");
         }
-        at(".", check_meta("Meta", &self.legacy_meta))?;
+        in_field(".", check_meta("Meta", &self.legacy_meta))?;
         let effect = self.effect(destination)?;
         let intention = Intention {
             destination: destination.clone(),
@@ -137,11 +137,11 @@ impl SourceDraft {
             if !value.is_empty() {
                 return bad(format!(
                     ".{field} \"{}\" is not supported: carrack has no peers or sameness groups; omit the field, and refer to a service in another datacenter of the trust domain by its name alone",
-                    Given::new(value)
+                    Redacted::new(value)
                 ));
             }
         }
-        at(".", default_only("Partition", &self.partition))?;
+        in_field(".", default_only("Partition", &self.partition))?;
         if !matches!(self.kind.as_str(), "" | "consul") {
             return bad(".Type must be set to 'consul'");
         }
@@ -163,7 +163,7 @@ impl SourceDraft {
         }
         let permissions = self.permissions.iter().enumerate();
         let permissions =
-            permissions.map(|(place, permission)| at(&format!(".Permissions[{place}]"), permission.verify()));
+            permissions.map(|(place, permission)| in_field(&format!(".Permissions[{place}]"), permission.verify()));
         permissions.collect::<Result<_, _>>().map(Effect::Permissions)
     }
 }
@@ -172,15 +172,15 @@ impl PermissionDraft {
     fn verify(&self) -> Result<Permission, BadIntention> {
         let Some(action) = action(&self.action) else { return bad(".Action must be set to 'allow' or 'deny'") };
         let Some(http) = &self.http else { return bad(".HTTP is required") };
-        let path = at(".HTTP", http.path())?;
+        let path = in_field(".HTTP", http.path())?;
         let headers = http.header.iter().enumerate();
-        let headers = headers.map(|(place, header)| at(&format!(".HTTP.Header[{place}]"), header.verify()));
+        let headers = headers.map(|(place, header)| in_field(&format!(".HTTP.Header[{place}]"), header.verify()));
         let headers: Vec<HeaderTest> = headers.collect::<Result<_, _>>()?;
-        let methods = at(".HTTP", http.verified_methods())?;
+        let methods = in_field(".HTTP", http.verified_methods())?;
         if path == PathTest::Any && headers.is_empty() && methods.is_empty() {
             return bad(".HTTP should not be empty");
         }
-        self.jwt.as_ref().map_or(Ok(()), |jwt| at(".", check_jwt(jwt)))?;
+        self.jwt.as_ref().map_or(Ok(()), |jwt| in_field(".", check_jwt(jwt)))?;
         Ok(Permission { action, path, headers, methods, jwt: self.jwt.as_ref().map(JwtDraft::requirement) })
     }
 }
@@ -206,9 +206,9 @@ impl HttpDraft {
         let mut methods = Vec::new();
         for (name, method) in self.known_methods() {
             match method {
-                None => return bad(format!(".Methods contains an invalid method \"{}\"", Given::new(&name))),
+                None => return bad(format!(".Methods contains an invalid method \"{}\"", Redacted::new(&name))),
                 Some(method) if methods.contains(&method) => {
-                    return bad(format!(".Methods contains \"{}\" more than once", Given::new(&name)));
+                    return bad(format!(".Methods contains \"{}\" more than once", Redacted::new(&name)));
                 }
                 Some(method) => methods.push(method),
             }
@@ -221,16 +221,16 @@ impl HttpDraft {
 /// have no effect.
 fn check_path(field: &str, path: &str) -> Result<(), BadIntention> {
     if !path.starts_with('/') {
-        return bad(format!(".{field} doesn't start with '/': \"{}\"", Given::new(path)));
+        return bad(format!(".{field} doesn't start with '/': \"{}\"", Redacted::new(path)));
     }
     match canonical_path(path) {
         Ok(form) if form == path => Ok(()),
         Ok(form) => bad(format!(
             ".{field} \"{}\" can never match a request, because request paths are normalized before comparison; use \"{}\" instead",
-            Given::new(path),
-            Given::new(&form)
+            Redacted::new(path),
+            Redacted::new(&form)
         )),
-        Err(error) => bad(format!(".{field} \"{}\" can never match a request: {error}", Given::new(path))),
+        Err(error) => bad(format!(".{field} \"{}\" can never match a request: {error}", Redacted::new(path))),
     }
 }
 
@@ -241,7 +241,7 @@ impl HeaderDraft {
         }
         // This also rejects HTTP/2 and HTTP/3 pseudo-headers, which start with a colon and are not matched as headers.
         if !is_token(&self.name) {
-            return bad(format!(".Name \"{}\" is not a valid HTTP header name", Given::new(&self.name)));
+            return bad(format!(".Name \"{}\" is not a valid HTTP header name", Redacted::new(&self.name)));
         }
         let (name, is_inverted, ignores_case) = (self.name.clone(), self.invert, self.ignore_case);
         let value = self.value()?;
@@ -281,7 +281,9 @@ fn pattern(field: &str, text: &str) -> Result<Pattern, BadIntention> {
     let pattern = Pattern::new(text);
     match pattern.check() {
         Ok(()) => Ok(pattern),
-        Err(error) => bad(format!("{field} \"{}\" is not a supported regular expression: {error}", Given::new(text))),
+        Err(error) => {
+            bad(format!("{field} \"{}\" is not a supported regular expression: {error}", Redacted::new(text)))
+        }
     }
 }
 
@@ -315,8 +317,10 @@ fn party(text: &str, namespace: &str, otherwise: &str) -> Result<Party, BadInten
     let (in_text, name) = text.split_once('/').map_or((None, text), |(namespace, name)| (Some(namespace), name));
     let namespace = match in_text {
         Some(in_text) if !namespace.is_empty() && !namespace.eq_ignore_ascii_case(in_text) => {
-            let (one, other) = (Given::new(in_text), Given::new(namespace));
-            return bad(format!("Name is in the namespace `{one}`, but Namespace is `{other}`: specify only one of them"));
+            let (one, other) = (Redacted::new(in_text), Redacted::new(namespace));
+            return bad(format!(
+                "Name is in the namespace `{one}`, but Namespace is `{other}`: specify only one of them"
+            ));
         }
         Some(in_text) => in_text,
         None if namespace.is_empty() => otherwise,
@@ -327,7 +331,9 @@ fn party(text: &str, namespace: &str, otherwise: &str) -> Result<Party, BadInten
         return bad("Name: wildcard character '*' cannot be used with partial values");
     }
     if namespace == WILDCARD && name != WILDCARD {
-        return bad("Namespace: the wildcard '*' requires Name to be '*' too, because a service belongs to exactly one namespace");
+        return bad(
+            "Namespace: the wildcard '*' requires Name to be '*' too, because a service belongs to exactly one namespace",
+        );
     }
     Party::parse("name", &format!("{namespace}/{name}")).map_err(|error| BadIntention(format!("Name: {error}")))
 }
@@ -336,7 +342,10 @@ fn default_only(field: &str, value: &str) -> Result<(), BadIntention> {
     if matches!(value, "" | DEFAULT_NAMESPACE) {
         return Ok(());
     }
-    bad(format!("{field} \"{}\" is not supported: the only valid value is `{DEFAULT_NAMESPACE}`; omit the field", Given::new(value)))
+    bad(format!(
+        "{field} \"{}\" is not supported: the only valid value is `{DEFAULT_NAMESPACE}`; omit the field",
+        Redacted::new(value)
+    ))
 }
 
 fn check_jwt(jwt: &JwtDraft) -> Result<(), BadIntention> {
@@ -361,13 +370,13 @@ fn check_meta(field: &str, meta: &BTreeMap<String, String>) -> Result<(), BadInt
         if key.len() > bounds::META_KEY_BYTES_MAX {
             return bad(format!(
                 "{field} key \"{}\" exceeds maximum length {}",
-                Given::new(key),
+                Redacted::new(key),
                 bounds::META_KEY_BYTES_MAX
             ));
         }
         if value.len() > bounds::META_VALUE_BYTES_MAX {
             let most = bounds::META_VALUE_BYTES_MAX;
-            return bad(format!("{field} value for key \"{}\" exceeds maximum length {most}", Given::new(key)));
+            return bad(format!("{field} value for key \"{}\" exceeds maximum length {most}", Redacted::new(key)));
         }
     }
     Ok(())
@@ -375,7 +384,7 @@ fn check_meta(field: &str, meta: &BTreeMap<String, String>) -> Result<(), BadInt
 
 /// Parses a source or destination from a URL path or query. The accepted forms are `name` (in the request's namespace),
 /// `namespace/name` and `default/namespace/name`.
-pub fn party_of_path(text: &str, namespace: &Name) -> Result<Party, BadIntention> {
+pub fn parse_party_param(text: &str, namespace: &Name) -> Result<Party, BadIntention> {
     let parts: Vec<&str> = text.split('/').collect();
     match parts.as_slice() {
         [name] => party(name, "", namespace.as_str()),
@@ -384,18 +393,22 @@ pub fn party_of_path(text: &str, namespace: &Name) -> Result<Party, BadIntention
             default_only("Partition", partition)?;
             party(name, namespace, DEFAULT_NAMESPACE)
         }
-        _ => bad(format!("\"{}\" is not a valid service name: expected NAME or NAMESPACE/NAME", Given::new(text))),
+        _ => bad(format!("\"{}\" is not a valid service name: expected NAME or NAMESPACE/NAME", Redacted::new(text))),
     }
 }
 
 /// Parses a source from a URL path or query. Unlike a destination, it may be a full SPIFFE ID.
-pub fn source_of_path(text: &str, namespace: &Name) -> Result<Party, BadIntention> {
-    if text.starts_with(SCHEME) { source_party(text, "", namespace.as_str()) } else { party_of_path(text, namespace) }
+pub fn parse_source_param(text: &str, namespace: &Name) -> Result<Party, BadIntention> {
+    if text.starts_with(SCHEME) {
+        source_party(text, "", namespace.as_str())
+    } else {
+        parse_party_param(text, namespace)
+    }
 }
 
 /// Parses a service name from a URL path or query, and rejects wildcards.
-pub fn service_of_path(text: &str, namespace: &Name) -> Result<Name, BadIntention> {
-    match party_of_path(text, namespace)? {
+pub fn parse_service_param(text: &str, namespace: &Name) -> Result<Name, BadIntention> {
+    match parse_party_param(text, namespace)? {
         Party::Service(name) => Ok(name),
         Party::Any | Party::AllOf(_) | Party::Everywhere | Party::Account(_) | Party::Foreign(_) => {
             bad("Name: wildcard character '*' cannot be used here: specify a single service")

@@ -23,11 +23,11 @@ pub fn link(
     issuance: &Issuance,
     names: &BTreeSet<DnsName>,
 ) -> Digest {
-    Linked { sequence, index, recorded_at, issuance, name: &issuance.identity.to_string(), names }.after(head)
+    ChainLink { sequence, index, recorded_at, issuance, name: &issuance.identity.to_string(), names }.next_head(head)
 }
 
 /// The data that one link of the hash chain covers, in addition to the previous head.
-pub(super) struct Linked<'a> {
+pub(super) struct ChainLink<'a> {
     pub(super) sequence: u64,
     pub(super) index: u64,
     pub(super) recorded_at: Timestamp,
@@ -37,9 +37,9 @@ pub(super) struct Linked<'a> {
     pub(super) names: &'a BTreeSet<DnsName>,
 }
 
-impl Linked<'_> {
+impl ChainLink<'_> {
     /// Computes the chain head that results from appending this record to `head`.
-    pub(super) fn after(&self, head: &Digest) -> Digest {
+    pub(super) fn next_head(&self, head: &Digest) -> Digest {
         let issuance = self.issuance;
         let mut hash = Sha256::new();
         hash.update(if self.names.is_empty() { b"carrack issuance v1\0" } else { b"carrack issuance v2\0" });

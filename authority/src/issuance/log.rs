@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use imbl::{OrdMap, OrdSet};
 
 use super::{
-    chain::{EMPTY_HEAD, Linked, fingerprint},
+    chain::{ChainLink, EMPTY_HEAD, fingerprint},
     index::{Fingerprints, PageIndex},
     pages::{Pages, page_of},
     record::{Grant, Holder, Issuance, IssuanceRecord},
@@ -40,10 +40,7 @@ pub struct IssuerCounts {
 pub enum BadIssuance {
     /// The record's sequence number exceeds the length of the issuance log.
     #[error("issuance record {sequence} is beyond the end of the issuance log, which has length {length}")]
-    PastEnd {
-        sequence: u64,
-        length: u64,
-    },
+    PastEnd { sequence: u64, length: u64 },
     /// The record's sequence number is not greater than that of the previous record.
     #[error("issuance record {sequence} is out of order: it comes after record {former}")]
     OutOfOrder {
@@ -53,26 +50,21 @@ pub enum BadIssuance {
     },
     /// Two records have the same serial number.
     #[error("issuance records {former} and {sequence} have the same serial number {serial}")]
-    SerialTwice {
+    DuplicateSerial {
         serial: Serial,
         sequence: u64,
         /// The sequence number of the earlier record.
         former: u64,
     },
     /// The record's hash does not match its content and the previous hash.
-    #[error("issuance record {sequence} breaks the hash chain: the stored hash is {found}, but the computed hash is {computed}")]
-    BrokenChain {
-        sequence: u64,
-        found: Digest,
-        computed: Digest,
-    },
+    #[error(
+        "issuance record {sequence} breaks the hash chain: the stored hash is {found}, but the computed hash is {computed}"
+    )]
+    BrokenChain { sequence: u64, found: Digest, computed: Digest },
     /// The record is superseded by an impossible sequence number, or another current record has the same holder and
     /// identity.
     #[error("issuance records {sequence} and {other} are inconsistent about which one supersedes the other")]
-    BadSuccession {
-        sequence: u64,
-        other: u64,
-    },
+    BadSuccession { sequence: u64, other: u64 },
 }
 
 /// The issuance log. Cloning is cheap: the maps are persistent.
@@ -101,13 +93,13 @@ pub struct IssuanceLog {
 
 impl Default for IssuanceLog {
     fn default() -> Self {
-        Self::at(EMPTY_HEAD, 0)
+        Self::with_head(EMPTY_HEAD, 0)
     }
 }
 
 impl IssuanceLog {
     /// Creates a log with the given head and length but no records, ready to restore records from a snapshot.
-    pub(crate) fn at(head: Digest, length: u64) -> Self {
+    pub(crate) fn with_head(head: Digest, length: u64) -> Self {
         Self {
             head,
             length,
@@ -130,13 +122,13 @@ impl IssuanceLog {
     pub(crate) fn append(&mut self, index: u64, now: Timestamp, issuance: &Issuance, names: &BTreeSet<DnsName>) -> u64 {
         let sequence = self.length + 1;
         let name = issuance.identity.to_string();
-        let hash = Linked { sequence, index, recorded_at: now, issuance, name: &name, names }.after(&self.head);
+        let hash = ChainLink { sequence, index, recorded_at: now, issuance, name: &name, names }.next_head(&self.head);
         let fingerprint = fingerprint(&issuance.holder, &name);
         let former = self.current_sequence(fingerprint, &issuance.holder, &issuance.identity);
         former.into_iter().for_each(|former| self.supersede(former, sequence));
         (self.head, self.length) = (hash, sequence);
         let mut issuance = issuance.clone();
-        if let Some(holder) = self.holder_of(former, &issuance.holder) {
+        if let Some(holder) = self.shared_holder(former, &issuance.holder) {
             issuance.holder = holder;
         }
         if !names.is_empty() {
@@ -162,7 +154,7 @@ impl IssuanceLog {
         }
         let name = record.issuance.identity.to_string();
         let fingerprint = fingerprint(&record.issuance.holder, &name);
-        self.check_place(&record)?;
+        self.check_position(&record)?;
         self.check_hash(&record, &name)?;
         self.check_succession(&record, fingerprint)?;
         self.insert(record, fingerprint, None);
@@ -180,7 +172,7 @@ impl IssuanceLog {
         self.names.keys().copied().find(|sequence| self.records.find(*sequence).is_none())
     }
 
-    fn check_place(&self, record: &IssuanceRecord) -> Result<(), BadIssuance> {
+    fn check_position(&self, record: &IssuanceRecord) -> Result<(), BadIssuance> {
         let (sequence, length) = (record.sequence, self.length);
         if sequence > length {
             return Err(BadIssuance::PastEnd { sequence, length });
@@ -192,7 +184,7 @@ impl IssuanceLog {
         match self.find(&record.issuance.serial) {
             Some(found) => {
                 let (serial, former) = (record.issuance.serial, found.sequence);
-                Err(BadIssuance::SerialTwice { serial, sequence, former })
+                Err(BadIssuance::DuplicateSerial { serial, sequence, former })
             }
             None => Ok(()),
         }
@@ -210,8 +202,8 @@ impl IssuanceLog {
         };
         let none = BTreeSet::new();
         let names = self.names_of(sequence).unwrap_or(&none);
-        let linked = Linked { sequence, index: *index, recorded_at: *recorded_at, issuance, name, names };
-        let linked = before.map(|before| linked.after(&before));
+        let linked = ChainLink { sequence, index: *index, recorded_at: *recorded_at, issuance, name, names };
+        let linked = before.map(|before| linked.next_head(&before));
         let head = (sequence == self.length).then_some(self.head);
         match linked.into_iter().chain(head).find(|computed| *computed != found) {
             Some(computed) => Err(BadIssuance::BrokenChain { sequence, found, computed }),
@@ -243,7 +235,7 @@ impl IssuanceLog {
         counts.unexpired += 1;
         counts.current += u64::from(is_current);
         counts.last_not_after = counts.last_not_after.max(issuance.not_after);
-        let (end, first_end) = (issuance.not_after, self.records.first_end(page));
+        let (end, first_end) = (issuance.not_after, self.records.earliest_expiry(page));
         self.records.push(record);
         if first_end.is_none_or(|first_end| end < first_end) {
             if let Some(first_end) = first_end {
@@ -274,7 +266,7 @@ impl IssuanceLog {
             ended.iter().for_each(|sequence| self.forget(*sequence));
             expired += ended.len();
             self.by_end.remove(&(end, page));
-            if let Some(end) = self.records.first_end(page) {
+            if let Some(end) = self.records.earliest_expiry(page) {
                 self.by_end.insert((end, page));
             }
         }
@@ -346,7 +338,7 @@ impl IssuanceLog {
 
     /// Finds an equal holder in a nearby record, so that the two can share memory. It checks the superseded record and
     /// the latest records, because a holder requests all its leaves at once on startup.
-    fn holder_of(&self, former: Option<u64>, holder: &Arc<Holder>) -> Option<Arc<Holder>> {
+    fn shared_holder(&self, former: Option<u64>, holder: &Arc<Holder>) -> Option<Arc<Holder>> {
         let last = self.records.page(page_of(self.length)).iter().rev();
         let mut near = former.and_then(|former| self.records.find(former)).into_iter().chain(last);
         near.find(|record| record.issuance.holder == *holder).map(|record| record.issuance.holder.clone())
@@ -401,32 +393,32 @@ impl IssuanceLog {
     }
 
     /// Returns the unexpired records for an identity, in order.
-    pub fn of_identity<'a>(&'a self, identity: &Arc<Identity>) -> impl Iterator<Item = &'a IssuanceRecord> {
+    pub fn for_identity<'a>(&'a self, identity: &Arc<Identity>) -> impl Iterator<Item = &'a IssuanceRecord> {
         let identity = identity.clone();
         let records = self.by_identity.pages_of(&identity).flat_map(|page| self.records.page(page));
         records.filter(move |record| record.issuance.identity == identity)
     }
 
     /// Returns the unexpired records for a grant, in order.
-    pub fn of_grant<'a>(&'a self, grant: &Grant) -> impl Iterator<Item = &'a IssuanceRecord> {
+    pub fn for_grant<'a>(&'a self, grant: &Grant) -> impl Iterator<Item = &'a IssuanceRecord> {
         let grant = Arc::new(grant.clone());
         let records = self.by_grant.pages_of(&grant).flat_map(|page| self.records.page(page));
         records.filter(move |record| record.issuance.grant == grant)
     }
 
     /// Returns the number of unexpired records for a grant.
-    pub fn count_of_grant(&self, grant: &Arc<Grant>) -> u64 {
+    pub fn count_for_grant(&self, grant: &Arc<Grant>) -> u64 {
         self.counts_of_grants.get(grant).copied().unwrap_or_default()
     }
 
     /// Returns the unexpired records signed by an issuer, in order.
-    pub fn of_issuer(&self, issuer: KeyId) -> impl Iterator<Item = &IssuanceRecord> {
+    pub fn for_issuer(&self, issuer: KeyId) -> impl Iterator<Item = &IssuanceRecord> {
         let records = self.by_issuer.pages_of(&issuer).flat_map(|page| self.records.page(page));
         records.filter(move |record| record.issuance.issuer == issuer)
     }
 
     /// Returns the current record for a holder and identity.
-    pub fn of_holder(&self, holder: &Holder, identity: &Identity) -> Option<&IssuanceRecord> {
+    pub fn for_holder(&self, holder: &Holder, identity: &Identity) -> Option<&IssuanceRecord> {
         self.records.find(self.current_sequence(fingerprint(holder, &identity.to_string()), holder, identity)?)
     }
 

@@ -56,7 +56,7 @@ impl Pages {
     pub(super) fn remove(&mut self, sequence: u64) -> Option<IssuanceRecord> {
         let number = page_of(sequence);
         let page = self.pages.get_mut(&number)?;
-        let place = page.place(sequence)?;
+        let place = page.position(sequence)?;
         let records = &mut Arc::make_mut(page).0;
         let record = records.remove(place);
         if records.is_empty() {
@@ -70,13 +70,13 @@ impl Pages {
 
     pub(super) fn find_mut(&mut self, sequence: u64) -> Option<&mut IssuanceRecord> {
         let page = self.pages.get_mut(&page_of(sequence))?;
-        let place = page.place(sequence)?;
+        let place = page.position(sequence)?;
         Arc::make_mut(page).0.get_mut(place)
     }
 
     pub(super) fn find(&self, sequence: u64) -> Option<&IssuanceRecord> {
         let page = self.pages.get(&page_of(sequence))?;
-        page.0.get(page.place(sequence)?)
+        page.0.get(page.position(sequence)?)
     }
 
     /// Returns the records in one page.
@@ -85,7 +85,7 @@ impl Pages {
     }
 
     /// Returns the earliest expiry time in one page.
-    pub(super) fn first_end(&self, number: u64) -> Option<Timestamp> {
+    pub(super) fn earliest_expiry(&self, number: u64) -> Option<Timestamp> {
         self.page(number).iter().map(|record| record.issuance.not_after).min()
     }
 
@@ -112,7 +112,7 @@ impl Page {
         self.0.push(record);
     }
 
-    fn place(&self, sequence: u64) -> Option<usize> {
+    fn position(&self, sequence: u64) -> Option<usize> {
         self.0.binary_search_by_key(&sequence, |record| record.sequence).ok()
     }
 }

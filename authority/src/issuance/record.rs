@@ -22,7 +22,7 @@ pub const SLOT_BYTES_MAX: usize = 64;
 pub const ISSUANCES_MAX: usize = 5_000_000;
 /// Maximum number of unexpired leaves per token: 5 % of the datacenter's limit. A leaf is renewed twice within its
 /// lifetime, so 10,000 instances that share a token have about 30,000.
-pub const ISSUANCES_OF_TOKEN_MAX: u64 = 250_000;
+pub const ISSUANCES_PER_TOKEN_MAX: u64 = 250_000;
 
 /// The result of an auth method's review of a workload's credentials.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

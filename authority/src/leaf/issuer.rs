@@ -52,7 +52,7 @@ impl LeafIssuer {
         trust_domain: TrustDomain,
         datacenter: Name,
     ) -> Result<Self, IssueError> {
-        let ca = CertificateAuthority::new(certificate, signer)?.under(root);
+        let ca = CertificateAuthority::new(certificate, signer)?.bounded_by_root(root);
         Ok(Self { ca, trust_domain, datacenter, template: end_entity_template() })
     }
 
@@ -94,12 +94,12 @@ impl LeafIssuer {
         for name in dns_names {
             template.subject_alt_names.push(SanType::DnsName(ia5(name.as_str())?));
         }
-        let dates = self.ca.bounds().of_leaf(clocks, now, ttl)?;
+        let dates = self.ca.bounds().for_leaf(clocks, now, ttl)?;
         let signed = self.ca.sign(template, Subject::new(csr.public_key()), serial, dates)?;
         if has_only_names(&signed.facts, csr.identity(), &name, dns_names) {
             Ok(signed)
         } else {
-            Err(IssueError::Differs { what: "names" })
+            Err(IssueError::UnexpectedContents { what: "names" })
         }
     }
 }

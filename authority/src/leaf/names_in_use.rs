@@ -21,7 +21,7 @@ pub struct NamesInUse(BTreeMap<String, Option<Name>>);
 
 impl NamesInUse {
     /// Collects the registered DNS names of services.
-    pub fn of_services(state: &State) -> Self {
+    pub fn from_services(state: &State) -> Self {
         let mut names = BTreeMap::new();
         for record in state.named_services().all() {
             names.extend(record.names.iter().map(|name| (name.to_string(), Some(record.service.clone()))));
@@ -30,8 +30,8 @@ impl NamesInUse {
     }
 
     /// Collects the registered DNS names of services, and the Linkerd identities that are in use in this datacenter.
-    pub fn of(state: &State) -> Self {
-        let mut names = Self::of_services(state);
+    pub fn from_state(state: &State) -> Self {
+        let mut names = Self::from_services(state);
         for root in state.roots(Ca::Mesh).bundle() {
             for record in state.in_use_under(root.made.id) {
                 if let Identity::LinkerdDns(name) = &*record.issuance.identity {
@@ -44,7 +44,7 @@ impl NamesInUse {
 
     /// Rejects a new root whose name constraints exclude one of the names.
     pub fn check(&self, supplied: &SuppliedCertificates) -> Result<(), SuppliedError> {
-        let constraints = DnsConstraints::of_chain(&supplied.root.der, &supplied.chain);
+        let constraints = DnsConstraints::for_chain(&supplied.root.der, &supplied.chain);
         let constraints = constraints.map_err(|source| SuppliedError::Certificate { number: 1, source })?;
         self.check_constraints(&constraints).map_err(SuppliedError::NamesInUse)
     }
@@ -86,7 +86,7 @@ fn issuing_constraints(state: &State) -> Result<Vec<DnsConstraints>, String> {
     for root in state.roots(Ca::Mesh).bundle() {
         let id = root.made.id;
         if root.phase != RootPhase::Retired || next == Some(id) {
-            let constraints = DnsConstraints::of_root(&root.made);
+            let constraints = DnsConstraints::for_root(&root.made);
             all.push(constraints.map_err(|error| format!("cannot read the name constraints of root {id}: {error}"))?);
         }
     }

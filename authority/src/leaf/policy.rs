@@ -4,7 +4,7 @@
 //! cryptography reject even conforming leaves under such a constraint.
 
 use crate::{
-    redacted::Given,
+    redacted::Redacted,
     spiffe::{Identity, Name, TrustDomain},
 };
 
@@ -20,7 +20,7 @@ pub enum ForeignIdentity {
         own: TrustDomain,
     },
     /// The identity is in another datacenter. The message is Consul's.
-    #[error("SPIFFE ID in CSR from a different datacenter: {}, we are {own}", Given::new(asked.as_str()))]
+    #[error("SPIFFE ID in CSR from a different datacenter: {}, we are {own}", Redacted::new(asked.as_str()))]
     Datacenter {
         /// The datacenter in the CSR.
         asked: Name,

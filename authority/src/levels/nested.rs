@@ -11,12 +11,12 @@ use serde::{
     },
 };
 
-use super::{FIRST, LATER, NAMESPACES};
+use super::{FIRST, LATER_VARIANTS, NAMESPACES};
 use crate::id::FeatureLevel;
 
 /// Returns the feature level of the newest variant in `value`.
 pub(super) fn level<T: Serialize + ?Sized>(value: &T) -> FeatureLevel {
-    level_among(LATER, value)
+    level_among(LATER_VARIANTS, value)
 }
 
 /// Returns the feature level of the newest variant in `value`, according to the table `later`.
@@ -24,21 +24,21 @@ pub(super) fn level_among<T: Serialize + ?Sized>(later: &[(&str, &str, FeatureLe
     if later.is_empty() {
         return FIRST;
     }
-    let mut newest = Newest { later, level: FIRST, is_in_name: false };
+    let mut newest = LevelScanner { later, level: FIRST, is_in_name: false };
     // Ignore errors: a value that cannot be serialized is rejected when it is written.
     drop(value.serialize(&mut newest));
     newest.level
 }
 
-struct Newest<'a> {
+struct LevelScanner<'a> {
     later: &'a [(&'a str, &'a str, FeatureLevel)],
     level: FeatureLevel,
     /// Whether the next string belongs to a [`Name`](crate::spiffe::Name).
     is_in_name: bool,
 }
 
-impl Newest<'_> {
-    fn see(&mut self, name: &str, variant: &str) {
+impl LevelScanner<'_> {
+    fn visit_variant(&mut self, name: &str, variant: &str) {
         let found = self.later.iter().find(|(later_name, later, _)| *later == variant && *later_name == name);
         self.level = found.map_or(self.level, |(_, _, level)| self.level.max(*level));
     }
@@ -46,31 +46,31 @@ impl Newest<'_> {
 
 /// The error for a value that cannot be serialized.
 #[derive(Debug)]
-pub(super) struct Unwritable;
+pub(super) struct UnserializableValue;
 
-impl fmt::Display for Unwritable {
+impl fmt::Display for UnserializableValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("the value cannot be serialized")
     }
 }
 
-impl std::error::Error for Unwritable {}
+impl std::error::Error for UnserializableValue {}
 
-impl Error for Unwritable {
+impl Error for UnserializableValue {
     fn custom<T: fmt::Display>(_: T) -> Self {
         Self
     }
 }
 
-type Done = Result<(), Unwritable>;
+type ScanResult = Result<(), UnserializableValue>;
 
 macro_rules! plain {
-    ($($method:ident($type:ty),)*) => { $(fn $method(self, _: $type) -> Done { Ok(()) })* };
+    ($($method:ident($type:ty),)*) => { $(fn $method(self, _: $type) -> ScanResult { Ok(()) })* };
 }
 
-impl<'a, 'b> Serializer for &'a mut Newest<'b> {
+impl<'a, 'b> Serializer for &'a mut LevelScanner<'b> {
     type Ok = ();
-    type Error = Unwritable;
+    type Error = UnserializableValue;
     type SerializeSeq = Self;
     type SerializeTuple = Self;
     type SerializeTupleStruct = Self;
@@ -86,31 +86,31 @@ impl<'a, 'b> Serializer for &'a mut Newest<'b> {
         serialize_f32(f32), serialize_f64(f64), serialize_unit_struct(&'static str),
     }
 
-    fn serialize_str(self, text: &str) -> Done {
+    fn serialize_str(self, text: &str) -> ScanResult {
         if self.is_in_name && text.contains('/') {
             self.level = self.level.max(NAMESPACES);
         }
         Ok(())
     }
 
-    fn serialize_none(self) -> Done {
+    fn serialize_none(self) -> ScanResult {
         Ok(())
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Done {
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> ScanResult {
         value.serialize(self)
     }
 
-    fn serialize_unit(self) -> Done {
+    fn serialize_unit(self) -> ScanResult {
         Ok(())
     }
 
-    fn serialize_unit_variant(self, name: &'static str, _: u32, variant: &'static str) -> Done {
-        self.see(name, variant);
+    fn serialize_unit_variant(self, name: &'static str, _: u32, variant: &'static str) -> ScanResult {
+        self.visit_variant(name, variant);
         Ok(())
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &'static str, value: &T) -> Done {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &'static str, value: &T) -> ScanResult {
         self.is_in_name = name == "Name";
         let done = value.serialize(&mut *self);
         self.is_in_name = false;
@@ -123,20 +123,20 @@ impl<'a, 'b> Serializer for &'a mut Newest<'b> {
         _: u32,
         variant: &'static str,
         value: &T,
-    ) -> Done {
-        self.see(name, variant);
+    ) -> ScanResult {
+        self.visit_variant(name, variant);
         value.serialize(self)
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<Self, Unwritable> {
+    fn serialize_seq(self, _: Option<usize>) -> Result<Self, UnserializableValue> {
         Ok(self)
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<Self, Unwritable> {
+    fn serialize_tuple(self, _: usize) -> Result<Self, UnserializableValue> {
         Ok(self)
     }
 
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Self, Unwritable> {
+    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Self, UnserializableValue> {
         Ok(self)
     }
 
@@ -146,16 +146,16 @@ impl<'a, 'b> Serializer for &'a mut Newest<'b> {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Self, Unwritable> {
-        self.see(name, variant);
+    ) -> Result<Self, UnserializableValue> {
+        self.visit_variant(name, variant);
         Ok(self)
     }
 
-    fn serialize_map(self, _: Option<usize>) -> Result<Self, Unwritable> {
+    fn serialize_map(self, _: Option<usize>) -> Result<Self, UnserializableValue> {
         Ok(self)
     }
 
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Self, Unwritable> {
+    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Self, UnserializableValue> {
         Ok(self)
     }
 
@@ -165,8 +165,8 @@ impl<'a, 'b> Serializer for &'a mut Newest<'b> {
         _: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Self, Unwritable> {
-        self.see(name, variant);
+    ) -> Result<Self, UnserializableValue> {
+        self.visit_variant(name, variant);
         Ok(self)
     }
 
@@ -178,15 +178,15 @@ impl<'a, 'b> Serializer for &'a mut Newest<'b> {
 
 macro_rules! parts {
     ($($trait:ident::$method:ident($($name:ident)?),)*) => {
-        $(impl $trait for &mut Newest<'_> {
+        $(impl $trait for &mut LevelScanner<'_> {
             type Ok = ();
-            type Error = Unwritable;
+            type Error = UnserializableValue;
 
-            fn $method<T: Serialize + ?Sized>(&mut self, $($name: &'static str,)? value: &T) -> Done {
+            fn $method<T: Serialize + ?Sized>(&mut self, $($name: &'static str,)? value: &T) -> ScanResult {
                 value.serialize(&mut **self)
             }
 
-            fn end(self) -> Done {
+            fn end(self) -> ScanResult {
                 Ok(())
             }
         })*
@@ -202,19 +202,19 @@ parts! {
     SerializeStructVariant::serialize_field(_name),
 }
 
-impl SerializeMap for &mut Newest<'_> {
+impl SerializeMap for &mut LevelScanner<'_> {
     type Ok = ();
-    type Error = Unwritable;
+    type Error = UnserializableValue;
 
-    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Done {
+    fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> ScanResult {
         key.serialize(&mut **self)
     }
 
-    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Done {
+    fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> ScanResult {
         value.serialize(&mut **self)
     }
 
-    fn end(self) -> Done {
+    fn end(self) -> ScanResult {
         Ok(())
     }
 }

@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{FIRST, KEY_IDENTIFIERS, READERS, RIGHTS, ROLES, SERVICE_NAMES, TRUST, nested};
+use super::{FIRST, KEY_IDENTIFIERS, PERMISSIONS, READERS, ROLES, SERVICE_NAMES, TRUST, nested};
 use crate::{
     Command, State,
     acl::{PolicyId, Token},
@@ -14,7 +14,7 @@ use crate::{
     id::{Digest, FeatureLevel, KeyId, Serial},
     outcome::Rejection,
     spiffe::Name,
-    trust::Followed,
+    trust::ReplicatedRecord,
     x509::CertificateFacts,
 };
 
@@ -37,11 +37,11 @@ pub fn is_readable<T: Serialize + ?Sized>(value: &T, level: FeatureLevel) -> boo
     nested::level(value) <= level
 }
 
-/// Returns whether a reader at `level` interprets `token` correctly. A stored anonymous token needs [`RIGHTS`], and
+/// Returns whether a reader at `level` interprets `token` correctly. A stored anonymous token needs [`PERMISSIONS`], and
 /// roles and logins need [`ROLES`].
 pub fn is_token_readable(token: &Token, level: FeatureLevel) -> bool {
     let (is_old, has_roles) = (!token.is_anonymous(), !token.roles.is_empty() || token.auth_method.is_some());
-    is_readable(token, level) && (level >= RIGHTS || is_old) && (level >= ROLES || !has_roles)
+    is_readable(token, level) && (level >= PERMISSIONS || is_old) && (level >= ROLES || !has_roles)
 }
 
 impl Change {
@@ -60,7 +60,9 @@ impl Change {
             {
                 let roles = roles.into_iter().map(|role| role.id.0);
                 let unread = roles.chain(names.into_iter().map(|record| record.key().0));
-                let unread = unread.chain(keys.iter().map(Followed::key)).chain(bundles.iter().map(Followed::key));
+                let unread = unread
+                    .chain(keys.iter().map(ReplicatedRecord::key))
+                    .chain(bundles.iter().map(ReplicatedRecord::key));
                 deleted.extend(unread.filter(|_| page.is_none()).map(PolicyId));
                 Self::Policies { page, put, deleted }.readable_at(level)
             }
@@ -89,7 +91,7 @@ impl Change {
 
 /// Counts of the records that are withheld from a datacenter because it would misinterpret them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Withheld {
+pub struct WithheldRecords {
     pub policies: usize,
     /// Global tokens.
     pub tokens: usize,
@@ -98,11 +100,11 @@ pub struct Withheld {
 
 impl State {
     /// Counts the records that are withheld from a datacenter at `level`.
-    pub fn withheld_at(&self, level: FeatureLevel) -> Withheld {
+    pub fn withheld_at(&self, level: FeatureLevel) -> WithheldRecords {
         if self.feature_level() <= level {
-            return Withheld::default();
+            return WithheldRecords::default();
         }
-        Withheld {
+        WithheldRecords {
             policies: self.acl().policies().filter(|policy| !is_readable(&***policy, level)).count(),
             tokens: self.acl().tokens().filter(|token| !token.is_local && !is_token_readable(token, level)).count(),
             intentions: self.intentions().all().filter(|it| !is_readable(&***it, level)).count(),
@@ -116,7 +118,7 @@ impl State {
 
     /// Returns the command that records a reader's feature level. Returns `None` if the recorded level is up to date,
     /// or if the datacenter's own level is too low.
-    pub fn news_of_reader(&self, reader: Reader, reads: FeatureLevel) -> Option<Command> {
+    pub fn reader_level_update(&self, reader: Reader, reads: FeatureLevel) -> Option<Command> {
         let may_be_written = self.supports(READERS);
         (may_be_written && self.level_of(&reader) != reads).then_some(Command::AnnounceReader { reader, reads })
     }

@@ -18,9 +18,9 @@ pub const REPORT_EVERY: Duration = Duration::from_secs(10);
 
 /// A server's current view of its agents.
 #[derive(Clone, Debug, Default)]
-pub struct Seen {
+pub struct AgentsView {
     /// The server's live agents, sorted by name.
-    pub agents: Vec<SeenAgent>,
+    pub agents: Vec<ObservedAgent>,
     /// The time since this server received the latest trust bundle.
     pub newest_for: Duration,
     /// The time since this process last reported lagging agents.
@@ -32,7 +32,7 @@ pub struct Seen {
 
 /// A server's view of one agent.
 #[derive(Clone, Debug)]
-pub struct SeenAgent {
+pub struct ObservedAgent {
     pub node: Name,
     /// The revision of the trust bundle that the agent is using.
     pub has: Revision,
@@ -42,11 +42,11 @@ pub struct SeenAgent {
 
 /// The next step in reporting which trust bundle a server's agents use.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Acknowledge {
+pub enum AcknowledgeStep {
     /// Wait for a change in the agents or the bundle, or until this duration has passed.
     Wait(Option<Duration>),
     /// Propose a report.
-    Tell {
+    Report {
         /// The revision of the latest trust bundle that all of the server's agents have.
         bundle: Revision,
         lagging: LaggingAgents,
@@ -54,18 +54,18 @@ pub enum Acknowledge {
 }
 
 /// Plans the server's next report of which trust bundle its agents use.
-pub fn acknowledge(state: &State, node: NodeId, seen: &Seen) -> Acknowledge {
+pub fn acknowledge(state: &State, node: NodeId, seen: &AgentsView) -> AcknowledgeStep {
     if state.member(node).is_none() {
-        return Acknowledge::Wait(None);
+        return AcknowledgeStep::Wait(None);
     }
     let (newest, told) = (state.bundle_revision(), state.acknowledgement(node));
     let told_bundle = told.map(|told| told.bundle).unwrap_or_default();
-    let behind: Vec<&SeenAgent> = seen.agents.iter().filter(|agent| agent.has < newest).collect();
+    let behind: Vec<&ObservedAgent> = seen.agents.iter().filter(|agent| agent.has < newest).collect();
     // Agents that were connected before the restart may be lagging and may not have reconnected yet. That cannot happen
     // if the datacenter has no agents.
     let unknown_for = if state.agent_count() > 0 { seen.unknown_for } else { Duration::ZERO };
     let bundle = if behind.is_empty() && unknown_for.is_zero() { newest } else { told_bundle };
-    let had_time = |agent: &SeenAgent| agent.known_for.min(seen.newest_for);
+    let had_time = |agent: &ObservedAgent| agent.known_for.min(seen.newest_for);
     let lag = || behind.iter().filter(|agent| had_time(agent) >= LAG_AFTER);
     let named = lag().take(LAGGING_NAMED_MAX).map(|agent| agent.node.clone()).collect();
     let lagging = LaggingAgents { count: lag().count() as u64, named };
@@ -73,16 +73,16 @@ pub fn acknowledge(state: &State, node: NodeId, seen: &Seen) -> Acknowledge {
     let next = behind.iter().map(|agent| LAG_AFTER.saturating_sub(had_time(agent))).filter(|wait| !wait.is_zero());
     let next = next.min().or_else(|| Some(unknown_for).filter(|wait| !wait.is_zero()));
     if !behind.is_empty() && lagging.count == 0 {
-        return Acknowledge::Wait(next);
+        return AcknowledgeStep::Wait(next);
     }
     let is_news =
         told.map_or(bundle > Revision(0) || lagging.count > 0, |told| told.bundle != bundle || told.lagging != lagging);
     let rest = seen.reported.map_or(Duration::ZERO, |ago| REPORT_EVERY.saturating_sub(ago));
     if !is_news {
-        return Acknowledge::Wait(next);
+        return AcknowledgeStep::Wait(next);
     }
     if bundle == told_bundle && !rest.is_zero() {
-        return Acknowledge::Wait(Some(next.map_or(rest, |next| next.min(rest))));
+        return AcknowledgeStep::Wait(Some(next.map_or(rest, |next| next.min(rest))));
     }
-    Acknowledge::Tell { bundle, lagging }
+    AcknowledgeStep::Report { bundle, lagging }
 }

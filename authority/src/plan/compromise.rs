@@ -12,7 +12,7 @@ use crate::{
 
 /// The next step in the response to a compromised server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Response {
+pub enum CompromiseStep {
     /// Revoke this issuer of the compromised server.
     RevokeIssuer(KeyId),
     /// Request the server's removal.
@@ -26,17 +26,17 @@ pub enum Response {
     /// soon as none of its leaves are in use.
     Taint(KeyId),
     /// Remove this retired root, which has no leaves in use, so that the trust bundle can hold the next root.
-    MakeRoom(KeyId),
+    EvictRetiredRoot(KeyId),
     /// Rotate to a root whose key the compromised server never had.
     Rotate,
     /// Close the response, because every step is complete.
     Close,
-    Wait(Waits),
+    Wait(CompromiseBlocker),
 }
 
 /// The condition that blocks the response to a compromised server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Waits {
+pub enum CompromiseBlocker {
     /// The server's removal has been requested but is not complete.
     Removal,
     /// The operator of this other datacenter must remove the server.
@@ -46,7 +46,7 @@ pub enum Waits {
     /// An unrelated rotation is running.
     Rotation(Revision),
     /// The trust bundle is full, and every retired root has leaves in use.
-    Room,
+    BundleFull,
     /// Issuance is halted, which also halts rotations.
     Halt,
     /// The servers' clocks may be wrong.
@@ -54,63 +54,65 @@ pub enum Waits {
 }
 
 /// Plans the next step in the response to the compromised `server`.
-pub fn respond(state: &State, server: &CompromisedServer) -> Response {
+pub fn respond(state: &State, server: &CompromisedServer) -> CompromiseStep {
     let is_own = state.cluster().is_some_and(|cluster| cluster.datacenter == server.datacenter);
     if let Some(issuer) = live_issuers(state, server, is_own).into_iter().find(|id| !is_revoked(state, id)) {
-        return Response::RevokeIssuer(issuer);
+        return CompromiseStep::RevokeIssuer(issuer);
     }
     match (is_own, state.member(server.node)) {
-        (true, Some(member)) if member.is_leaving => return Response::Wait(Waits::Removal),
-        (true, Some(_)) => return Response::Remove(server.node),
+        (true, Some(member)) if member.is_leaving => return CompromiseStep::Wait(CompromiseBlocker::Removal),
+        (true, Some(_)) => return CompromiseStep::Remove(server.node),
         (true, None) => {}
-        (false, _) if state.has_told_of(&server.datacenter, server.node) => {
-            return Response::Wait(Waits::RemovalElsewhere(server.datacenter.clone()));
+        (false, _) if state.has_reported_server(&server.datacenter, server.node) => {
+            return CompromiseStep::Wait(CompromiseBlocker::RemovalElsewhere(server.datacenter.clone()));
         }
         (false, _) => {}
     }
     if is_own && had_server_root(state, server.node) {
-        return match state.clock().is_in_doubt(state.now()) {
-            true => Response::Wait(Waits::Clocks),
-            false => Response::ReplaceServerRoot,
+        return match state.clock().is_unreliable(state.now()) {
+            true => CompromiseStep::Wait(CompromiseBlocker::Clocks),
+            false => CompromiseStep::ReplaceServerRoot,
         };
     }
     if let Some(key) = state.requested_root_known_to(server.node).filter(|_| is_own) {
-        return Response::DiscardRequest(key);
+        return CompromiseStep::DiscardRequest(key);
     }
     let mut exposed = state.roots(Ca::Mesh).bundle();
     exposed.retain(|root| state.is_exposed(root, &server.datacenter, server.node));
     let (retired, others): (Vec<_>, Vec<_>) = exposed.into_iter().partition(|root| root.phase == RootPhase::Retired);
     if let Some(root) = retired.iter().find(|root| !state.tainted(&root.made.id).is_some_and(|it| it.is_compromised)) {
-        return Response::Taint(root.made.id);
+        return CompromiseStep::Taint(root.made.id);
     }
     if others.is_empty() {
-        return Response::Close;
+        return CompromiseStep::Close;
     }
     match state.rotation() {
         Some(rotation) if rotation.cause == RotationCause::Compromise => {
-            Response::Wait(Waits::OwnRotation(rotation.id))
+            CompromiseStep::Wait(CompromiseBlocker::OwnRotation(rotation.id))
         }
-        Some(rotation) => Response::Wait(Waits::Rotation(rotation.id)),
-        None if state.is_halted() => Response::Wait(Waits::Halt),
-        None => room(state),
+        Some(rotation) => CompromiseStep::Wait(CompromiseBlocker::Rotation(rotation.id)),
+        None if state.is_halted() => CompromiseStep::Wait(CompromiseBlocker::Halt),
+        None => rotate_or_evict(state),
     }
 }
 
 /// Plans a rotation or, if the trust bundle is full, the removal of a retired root.
-fn room(state: &State) -> Response {
-    if state.check_room_to_retire().is_ok() {
-        return Response::Rotate;
+fn rotate_or_evict(state: &State) -> CompromiseStep {
+    if state.check_retired_root_limit().is_ok() {
+        return CompromiseStep::Rotate;
     }
     let mut retired = state.roots(Ca::Mesh).bundle();
     retired.retain(|root| root.phase == RootPhase::Retired && state.is_drained(root));
     let oldest = retired.into_iter().min_by_key(|root| root.phase_since);
-    oldest.map_or(Response::Wait(Waits::Room), |root| Response::MakeRoom(root.made.id))
+    oldest.map_or(CompromiseStep::Wait(CompromiseBlocker::BundleFull), |root| {
+        CompromiseStep::EvictRetiredRoot(root.made.id)
+    })
 }
 
 /// Returns whether a removed server could unseal the key of the server CA's active root.
 pub fn had_server_root(state: &State, node: NodeId) -> bool {
     let root = state.roots(Ca::Server).active();
-    state.removed_member(node).is_some() && root.is_some_and(|root| state.had_key(node, root))
+    state.removed_member(node).is_some() && root.is_some_and(|root| state.had_root_key(node, root))
 }
 
 fn is_revoked(state: &State, issuer: &KeyId) -> bool {

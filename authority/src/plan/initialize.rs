@@ -9,9 +9,9 @@ use crate::{
 
 /// The leader's next step in initializing the mesh CA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Initialize {
+pub enum InitializeStep {
     /// Generate a root, seal its key, and publish it.
-    MakeRoot,
+    GenerateRoot,
     /// Activate the first root.
     Activate {
         root: KeyId,
@@ -21,14 +21,14 @@ pub enum Initialize {
 }
 
 /// Returns the next step, or `None` if a root is already active.
-pub fn plan(state: &State) -> Option<Initialize> {
+pub fn plan(state: &State) -> Option<InitializeStep> {
     // A secondary replicates its roots from the primary.
     state.cluster().filter(|_| state.primary().is_none())?;
     let roots = state.roots(Ca::Mesh).bundle();
     if roots.is_empty() {
-        return Some(Initialize::MakeRoot);
+        return Some(InitializeStep::GenerateRoot);
     }
     let is_first = roots.iter().all(|root| root.phase == RootPhase::Prepared);
     let first = roots.first().filter(|_| is_first)?;
-    Some(Initialize::Activate { root: first.made.id, expected: first.modified })
+    Some(InitializeStep::Activate { root: first.made.id, expected: first.modified })
 }

@@ -5,7 +5,7 @@ use crate::{
     id::{KeyId, NodeId},
     levels::TRUST,
     time::Timestamp,
-    trust::{KEY_SIGNS_FOR, KEYS_PER_SERVER_MAX},
+    trust::{JWT_KEY_SIGNING_PERIOD, KEYS_PER_SERVER_MAX},
 };
 
 /// Returns whether server `node` should publish a new key now. That is the case if it has no key, or if its newest key
@@ -24,5 +24,6 @@ pub fn is_jwt_key_due(state: &State, node: NodeId, now: Timestamp, is_held: impl
     let own = || state.jwt_keys().filter(|key| key.node == node && key.datacenter == *datacenter);
     let newest = own().filter(|key| is_held(&key.public_key.id)).max_by_key(|key| (key.created, key.signs_until));
     // The last key slot is reserved for a request that finds no usable key, so a wrong clock cannot use up every slot.
-    own().count() + 1 < KEYS_PER_SERVER_MAX && newest.is_none_or(|key| key.signs_until.since(now) <= KEY_SIGNS_FOR / 2)
+    own().count() + 1 < KEYS_PER_SERVER_MAX
+        && newest.is_none_or(|key| key.signs_until.since(now) <= JWT_KEY_SIGNING_PERIOD / 2)
 }

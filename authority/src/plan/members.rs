@@ -42,27 +42,15 @@ pub enum MemberAction {
     /// Finish a joint configuration that a failed leader left behind.
     FinishJoint,
     /// Add a server as a learner.
-    AddLearner {
-        node: NodeId,
-        address: String,
-    },
+    AddLearner { node: NodeId, address: String },
     /// Promote a learner to voter.
-    Promote {
-        node: NodeId,
-    },
+    Promote { node: NodeId },
     /// Update the Raft address of a server that has announced a new one.
-    SetAddress {
-        node: NodeId,
-        address: String,
-    },
+    SetAddress { node: NodeId, address: String },
     /// Transfer leadership, because the leader itself is leaving.
-    TransferLeadership {
-        to: NodeId,
-    },
+    TransferLeadership { to: NodeId },
     /// Remove a server from the Raft membership.
-    RemoveFromRaft {
-        node: NodeId,
-    },
+    RemoveFromRaft { node: NodeId },
     /// Postpone a server's removal, because the remaining reachable voters would not form a quorum.
     Hold {
         node: NodeId,

@@ -9,7 +9,7 @@ use crate::{
 
 /// A plan to merge the spellings of one destination.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Merge {
+pub struct DestinationMerge {
     /// The spelling to keep, which is that of the oldest intention.
     pub name: Party,
     /// The spellings to delete, each with its revision so that a concurrent write is not lost.
@@ -23,19 +23,19 @@ pub struct Merge {
 
 /// Returns the next destination to merge. Returns `None` in a secondary, which replicates its intentions from the
 /// primary.
-pub fn plan(state: &State) -> Option<Merge> {
+pub fn plan(state: &State) -> Option<DestinationMerge> {
     if state.primary().is_some() {
         return None;
     }
-    let names = state.intentions().under_several_names().next()?;
-    let age = |name: &&Party| state.intentions().of_destination(name).map(|row| row.created).min();
+    let names = state.intentions().with_several_spellings().next()?;
+    let age = |name: &&Party| state.intentions().for_destination(name).map(|row| row.created).min();
     let name = names.iter().min_by_key(age)?.clone();
     let others: Vec<Party> = names.into_iter().filter(|other| *other != name).collect();
-    let own = state.intentions().of_destination(&name);
+    let own = state.intentions().for_destination(&name);
     let mut merged: Vec<(Revision, Intention)> = own.map(|row| (row.modified, Intention::clone(row))).collect();
     let jwt = merged.first().and_then(|(_, row)| row.jwt.clone());
     let (mut changed, mut contradictions) = (Vec::new(), Vec::new());
-    for row in others.iter().flat_map(|other| state.intentions().of_destination(other)) {
+    for row in others.iter().flat_map(|other| state.intentions().for_destination(other)) {
         // The JWT requirement belongs to the destination. If the spellings have different requirements, one could allow
         // what the other denies, so deny.
         let effect = if row.jwt == jwt { row.effect.clone() } else { Effect::Action(Action::Deny) };
@@ -63,7 +63,7 @@ pub fn plan(state: &State) -> Option<Merge> {
     contradictions.dedup();
     let others = others.into_iter().map(|other| (state.destination_revision(&other), other)).collect();
     let put = changed.into_iter().map(|place| merged[place].clone()).collect();
-    Some(Merge { name, others, put, contradictions })
+    Some(DestinationMerge { name, others, put, contradictions })
 }
 
 /// Returns an effect that allows only what both effects allow. Two different permission lists cannot be intersected, so

@@ -11,49 +11,49 @@ use crate::{
 };
 
 /// The assumed issuance rate if no rate limit is set: half of the throughput of three servers on two cores.
-const PER_SECOND: u64 = 1000;
+const DEFAULT_REISSUE_RATE: u64 = 1000;
 /// The fraction of a configured rate limit that renewals may use. The rest is reserved for clients that have no leaf
 /// yet.
-const PART_OF_RATE: (u64, u64) = (4, 5);
+const RENEWAL_RATE_FRACTION: (u64, u64) = (4, 5);
 /// The window for renewing the leaves of a removed server's issuer. The leaves are still valid, so the other servers
 /// renew them alongside their normal load.
-const OF_REMOVED_WITHIN: Duration = Duration::from_secs(60);
+const REMOVED_SERVER_RENEWAL_WINDOW: Duration = Duration::from_secs(60);
 
 /// Returns the issuers whose leaves must be renewed before they expire, each with its renewal window.
-pub fn leaving(state: &State) -> BTreeMap<KeyId, Duration> {
-    let within = for_all_of_retired_roots(state);
-    let issuers = state.issuers().filter_map(|issuer| Some((issuer.id, renewed_within(state, issuer, within)?)));
+pub fn early_renewal_windows(state: &State) -> BTreeMap<KeyId, Duration> {
+    let within = retired_roots_renewal_window(state);
+    let issuers = state.issuers().filter_map(|issuer| Some((issuer.id, issuer_renewal_window(state, issuer, within)?)));
     issuers.collect()
 }
 
 /// Returns the renewal window for one issuer's leaves, or `None` if they need no early renewal.
-pub fn leaving_within(state: &State, issuer: &KeyId) -> Option<Duration> {
-    renewed_within(state, state.issuer(issuer)?, for_all_of_retired_roots(state))
+pub fn early_renewal_window(state: &State, issuer: &KeyId) -> Option<Duration> {
+    issuer_renewal_window(state, state.issuer(issuer)?, retired_roots_renewal_window(state))
 }
 
-fn renewed_within(state: &State, issuer: &Issuer, within: Duration) -> Option<Duration> {
+fn issuer_renewal_window(state: &State, issuer: &Issuer, within: Duration) -> Option<Duration> {
     if is_retired(state, &issuer.root) {
         // Leaves under a tainted root are renewed immediately.
         return Some(if state.tainted(&issuer.root).is_some() { Duration::ZERO } else { within });
     }
     // Anyone with a removed server's disk has its keys, so its leaves should not stay in use for long.
     let is_of_removed = issuer.phase == IssuerPhase::Retired && state.member(issuer.node).is_none();
-    is_of_removed.then_some(OF_REMOVED_WITHIN)
+    is_of_removed.then_some(REMOVED_SERVER_RENEWAL_WINDOW)
 }
 
 /// Returns the time needed to reissue all current leaves under retired roots at the assumed rate.
-fn for_all_of_retired_roots(state: &State) -> Duration {
+fn retired_roots_renewal_window(state: &State) -> Duration {
     let issuers = state.issuers().filter(|issuer| is_retired(state, &issuer.root));
     let outstanding: u64 = issuers.map(|issuer| state.issuances().counts(&issuer.id).current).sum();
-    let rate = per_second(state.ca_config().config.csr_max_per_second);
+    let rate = reissue_rate(state.ca_config().config.csr_max_per_second);
     Duration::from_millis(outstanding.saturating_mul(1000) / rate)
 }
 
 /// Returns the assumed number of leaves that a datacenter can reissue per second, given its `CSRMaxPerSecond`.
-pub fn per_second(csr_max_per_second: u32) -> u64 {
+pub fn reissue_rate(csr_max_per_second: u32) -> u64 {
     match u64::from(csr_max_per_second) {
-        0 => PER_SECOND,
-        set => (set * PART_OF_RATE.0 / PART_OF_RATE.1).clamp(1, PER_SECOND),
+        0 => DEFAULT_REISSUE_RATE,
+        set => (set * RENEWAL_RATE_FRACTION.0 / RENEWAL_RATE_FRACTION.1).clamp(1, DEFAULT_REISSUE_RATE),
     }
 }
 

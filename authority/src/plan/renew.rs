@@ -29,21 +29,21 @@ fn renew_own_at(not_before: Timestamp, not_after: Timestamp, spread: &[u8]) -> T
 }
 
 /// Returns the time at which a server requests a replacement for `issuer`.
-pub fn issuer_renewed_at(issuer: &Issuer) -> Timestamp {
+pub fn issuer_renewal_time(issuer: &Issuer) -> Timestamp {
     renew_own_at(issuer.not_before, issuer.not_after, &issuer.id.0)
 }
 
 /// The status of a server's issuer under one active or prepared root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OwnIssuer {
+pub enum OwnIssuerStatus {
     /// The server has a live issuer that is not due for renewal.
-    Good {
+    Valid {
         issuer: KeyId,
         /// The time at which the server requests the next issuer.
         renew_at: Timestamp,
     },
     /// The server must request an issuer, because it has none, renewal is due, or the private key is lost.
-    Ask {
+    Request {
         /// The root that should sign the issuer.
         root: KeyId,
     },
@@ -59,9 +59,14 @@ pub enum OwnIssuer {
 ///
 /// A secondary skips its locally active root if the primary has already activated another one, because the primary no
 /// longer signs with the old root.
-pub fn own_issuers(state: &State, node: NodeId, now: Timestamp, has_key: impl Fn(&KeyId) -> bool) -> Vec<OwnIssuer> {
+pub fn own_issuers(
+    state: &State,
+    node: NodeId,
+    now: Timestamp,
+    has_key: impl Fn(&KeyId) -> bool,
+) -> Vec<OwnIssuerStatus> {
     let roots = state.roots(Ca::Mesh).bundle();
-    let is_left = state.heard_activation().is_some();
+    let is_left = state.pending_activation().is_some();
     let signing = roots.iter().filter(|root| match root.phase {
         // An expired root cannot sign, and a request under it would block the request under the next root.
         _ if root.made.not_after <= now => false,
@@ -77,11 +82,11 @@ pub fn own_issuers(state: &State, node: NodeId, now: Timestamp, has_key: impl Fn
 ///
 /// `rests` reports whether the server is backing off from a root. Such a root is skipped, so that it does not block the
 /// others.
-pub fn to_ask(own: &[OwnIssuer], rests: impl Fn(&KeyId) -> bool) -> Option<KeyId> {
-    let waits = own.iter().any(|own| matches!(own, OwnIssuer::Wait { .. }));
+pub fn next_root_to_request(own: &[OwnIssuerStatus], rests: impl Fn(&KeyId) -> bool) -> Option<KeyId> {
+    let waits = own.iter().any(|own| matches!(own, OwnIssuerStatus::Wait { .. }));
     let mut asks = own.iter().filter_map(|own| match own {
-        OwnIssuer::Ask { root } => Some(*root).filter(|root| !rests(root)),
-        OwnIssuer::Good { .. } | OwnIssuer::Wait { .. } => None,
+        OwnIssuerStatus::Request { root } => Some(*root).filter(|root| !rests(root)),
+        OwnIssuerStatus::Valid { .. } | OwnIssuerStatus::Wait { .. } => None,
     });
     if waits { None } else { asks.next() }
 }
@@ -92,45 +97,45 @@ fn own_issuer(
     now: Timestamp,
     root: &KeyId,
     has_key: impl Fn(&KeyId) -> bool,
-) -> OwnIssuer {
+) -> OwnIssuerStatus {
     let request = state.issuer_requests().find(|request| request.node == node && request.root == *root);
     if let Some(request) = request.filter(|request| has_key(&request.key)) {
-        return OwnIssuer::Wait { key: request.key };
+        return OwnIssuerStatus::Wait { key: request.key };
     }
     let live = state.issuers().find(|issuer| {
         issuer.node == node && issuer.root == *root && issuer.phase == IssuerPhase::Live && has_key(&issuer.id)
     });
     match live {
         Some(issuer) => {
-            let renew_at = issuer_renewed_at(issuer);
-            if renew_at <= now || is_behind_its_root(state, issuer, now) {
-                OwnIssuer::Ask { root: *root }
+            let renew_at = issuer_renewal_time(issuer);
+            if renew_at <= now || is_replaceable_future_issuer(state, issuer, now) {
+                OwnIssuerStatus::Request { root: *root }
             } else {
-                OwnIssuer::Good { issuer: issuer.id, renew_at }
+                OwnIssuerStatus::Valid { issuer: issuer.id, renew_at }
             }
         }
-        None => OwnIssuer::Ask { root: *root },
+        None => OwnIssuerStatus::Request { root: *root },
     }
 }
 
 /// Returns whether an issuer is not valid yet by the servers' clocks, while a newly signed one would be. This happens
 /// after clocks that were ahead have been corrected. A new issuer does not help if the root is not valid yet either, or
 /// if cluster time is too far ahead.
-fn is_behind_its_root(state: &State, issuer: &Issuer, now: Timestamp) -> bool {
-    let clocks = state.clock().by_clocks(now);
+fn is_replaceable_future_issuer(state: &State, issuer: &Issuer, now: Timestamp) -> bool {
+    let clocks = state.clock().to_wall_time(now);
     let Some(root) = state.roots(Ca::Mesh).find(&issuer.root) else { return false };
     let bounds = Validity { not_before: root.made.not_before, not_after: root.made.not_after };
-    let (from, ttl) = state.clock().life_of_ca(now, state.ca_config().config.intermediate_ttl);
-    let next = bounds.starting(from, ttl);
+    let (from, ttl) = state.clock().ca_validity(now, state.ca_config().config.intermediate_ttl);
+    let next = bounds.for_ca_or_server(from, ttl);
     let helps = next.is_ok_and(|next| next.not_before <= clocks);
     issuer.not_before > clocks && helps
 }
 
 /// The next step that a server takes to keep its own member record up to date.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum OwnRecord {
+pub enum OwnRecordStep {
     /// Nothing needs to be done before `renew_at`.
-    Good {
+    UpToDate {
         /// The renewal time of the server certificate.
         renew_at: Timestamp,
     },
@@ -151,21 +156,21 @@ pub fn own_record(
     now: Timestamp,
     addresses: &Addresses,
     supports: FeatureLevel,
-) -> OwnRecord {
-    let Some(member) = state.member(node) else { return OwnRecord::Removed };
+) -> OwnRecordStep {
+    let Some(member) = state.member(node) else { return OwnRecordStep::Removed };
     if member.addresses != *addresses || member.supports != supports {
-        return OwnRecord::Announce;
+        return OwnRecordStep::Announce;
     }
     if member.request.is_some() {
-        return OwnRecord::WaitForCertificate;
+        return OwnRecordStep::WaitForCertificate;
     }
     let active = state.roots(Ca::Server).active().map(|root| root.made.id);
     match &member.certificate {
         Some(certificate) if Some(certificate.root) == active => {
             let renew_at = renew_own_at(certificate.not_before, certificate.not_after, &certificate.public_key.0);
-            if renew_at <= now { OwnRecord::RequestCertificate } else { OwnRecord::Good { renew_at } }
+            if renew_at <= now { OwnRecordStep::RequestCertificate } else { OwnRecordStep::UpToDate { renew_at } }
         }
-        _ => OwnRecord::RequestCertificate,
+        _ => OwnRecordStep::RequestCertificate,
     }
 }
 
@@ -182,4 +187,4 @@ pub fn keeps_key(state: &State, node: NodeId, now: Timestamp) -> bool {
 
 /// The longest time that a task sleeps before it checks again. Clocks are slewed, and a restart must not depend on one
 /// long sleep.
-pub const LOOK_AGAIN: Duration = Duration::from_secs(60);
+pub const RECHECK_INTERVAL: Duration = Duration::from_secs(60);

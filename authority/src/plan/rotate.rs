@@ -12,19 +12,20 @@ use crate::{
     levels::CLOCKS,
     root::{Ca, Root, RootPhase},
     rotation::{
-        ACK_TIMEOUT, EXPIRY_PERCENT, HeardStanding, Rotation, RotationCause, RotationRequest, UNHEARD_AFTER, WantedRoot,
+        ACK_TIMEOUT, EXPIRY_PERCENT, ReportedStanding, RootSource, Rotation, RotationCause, RotationRequest,
+        UNREACHABLE_AFTER,
     },
     spiffe::Name,
-    state::Depends,
+    state::RootDependency,
     time::Timestamp,
-    x509::supplied::{can_bridge, is_below_another},
+    x509::supplied::{can_cross_sign, has_parent_ca},
 };
 
 /// One step of a root rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Rotate {
+pub enum RotationStep {
     /// Have the CA provider generate the new root, and publish it.
-    MakeRoot {
+    GenerateRoot {
         /// The rotation's ID.
         rotation: Revision,
         /// The revision of the rotation's record, for compare-and-set.
@@ -33,7 +34,7 @@ pub enum Rotate {
         key_kind: KeyKind,
     },
     /// Have the active root cross-sign the new root.
-    Bridge {
+    CrossSign {
         /// The new root.
         root: KeyId,
         /// The revision of the new root's record, for compare-and-set.
@@ -69,18 +70,18 @@ pub enum Rotate {
 
 /// A condition that blocks a rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Waits {
+pub enum RotationBlocker {
     /// An operator has paused the rotation.
     Paused,
     /// The local datacenter is not ready.
-    Here(LacksHere),
+    Local(LocalPrerequisite),
     /// Another datacenter is not ready.
     Datacenter {
         name: Name,
         /// The time of the datacenter's last report, or `None` if it has never reported.
         heard_at: Option<Timestamp>,
         /// The prerequisite that the datacenter is missing.
-        lacks: Lacks,
+        lacks: RemotePrerequisite,
         /// Whether the datacenter's agents have the active root. The cross-signed certificate reaches back only one
         /// root, so it does not help agents with an older one.
         has_active: bool,
@@ -96,7 +97,7 @@ pub enum Waits {
 
 /// A prerequisite for activating a root that the local datacenter is missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LacksHere {
+pub enum LocalPrerequisite {
     /// Some agents do not have the new root.
     Agents {
         /// The servers that have not reported that all their agents have the new root.
@@ -107,14 +108,12 @@ pub enum LacksHere {
         named: Vec<Name>,
     },
     /// Some servers have no issuer under the new root.
-    Issuers {
-        servers: Vec<Name>,
-    },
+    Issuers { servers: Vec<Name> },
 }
 
 /// A rotation prerequisite that another datacenter is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lacks {
+pub enum RemotePrerequisite {
     /// The datacenter has not reported that the new root is in its trust bundle.
     Root,
     /// Some of the datacenter's agents do not have the new root.
@@ -125,7 +124,7 @@ pub enum Lacks {
     Activation,
 }
 
-impl fmt::Display for Lacks {
+impl fmt::Display for RemotePrerequisite {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Root => "does not have the new root",
@@ -138,18 +137,18 @@ impl fmt::Display for Lacks {
 
 /// The next step of a rotation, or the conditions that block it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Next {
+pub struct RotationPlan {
     /// The next step, if it can be taken now.
-    pub step: Option<Rotate>,
+    pub step: Option<RotationStep>,
     /// The conditions that block the rotation if `step` is `None`.
-    pub waits: Vec<Waits>,
+    pub waits: Vec<RotationBlocker>,
 }
 
-impl Next {
+impl RotationPlan {
     /// Returns the end of the wait for partners, if the rotation is waiting for them.
     pub fn partner_wait_until(&self) -> Option<Timestamp> {
         self.waits.iter().find_map(|waits| match waits {
-            Waits::Partners { until } => Some(*until),
+            RotationBlocker::Partners { until } => Some(*until),
             _ => None,
         })
     }
@@ -157,32 +156,39 @@ impl Next {
 
 /// Plans the next step of the running rotation. `absent` holds the local servers that have not responded to the leader
 /// for a while. `own_hint` is this server's refresh hint if partners poll it.
-pub fn rotate(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>, own_hint: Option<Duration>) -> Next {
-    let Some(rotation) = state.rotation() else { return Next::default() };
+pub fn rotate(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>, own_hint: Option<Duration>) -> RotationPlan {
+    let Some(rotation) = state.rotation() else { return RotationPlan::default() };
     if let Some((provider, key_kind)) = &rotation.to_make {
         let (provider, key_kind) = (provider.clone(), *key_kind);
-        return step(Rotate::MakeRoot { rotation: rotation.id, expected: rotation.modified, provider, key_kind });
+        return step(RotationStep::GenerateRoot {
+            rotation: rotation.id,
+            expected: rotation.modified,
+            provider,
+            key_kind,
+        });
     }
-    let Some(root) = rotation.root.and_then(|id| state.roots(Ca::Mesh).find(&id)) else { return Next::default() };
+    let Some(root) = rotation.root.and_then(|id| state.roots(Ca::Mesh).find(&id)) else {
+        return RotationPlan::default();
+    };
     if root.phase == RootPhase::Active {
-        return flip(state, now, rotation, root);
+        return after_activation(state, now, rotation, root);
     }
     if state.is_rotation_to_future_root(now) {
-        return step(Rotate::Abandon { rotation: rotation.id, begins_at: root.made.not_before });
+        return step(RotationStep::Abandon { rotation: rotation.id, begins_at: root.made.not_before });
     }
     let active = state.roots(Ca::Mesh).active().map(|active| active.made.id);
     if let Some(signed_by) = active.filter(|_| rotation.is_bridged && root.bridge.is_none()) {
-        return step(Rotate::Bridge { root: root.made.id, expected: root.modified, signed_by });
+        return step(RotationStep::CrossSign { root: root.made.id, expected: root.modified, signed_by });
     }
     let waits = before_activation(state, now, rotation, root, absent, own_hint);
     if waits.is_empty() {
-        return step(Rotate::Activate { root: root.made.id, expected: root.modified, expected_active: active });
+        return step(RotationStep::Activate { root: root.made.id, expected: root.modified, expected_active: active });
     }
-    Next { step: None, waits }
+    RotationPlan { step: None, waits }
 }
 
-fn step(step: Rotate) -> Next {
-    Next { step: Some(step), waits: Vec::new() }
+fn step(step: RotationStep) -> RotationPlan {
+    RotationPlan { step: Some(step), waits: Vec::new() }
 }
 
 fn before_activation(
@@ -192,49 +198,50 @@ fn before_activation(
     root: &Root,
     absent: &BTreeSet<NodeId>,
     own_hint: Option<Duration>,
-) -> Vec<Waits> {
+) -> Vec<RotationBlocker> {
     let is_waived = rotation.is_forced;
-    let mut here = lacks_here(state, root, absent);
+    let mut here = missing_local_prerequisites(state, root, absent);
     if is_waived {
-        here.retain(|lacks| !matches!(lacks, LacksHere::Agents { .. }));
+        here.retain(|lacks| !matches!(lacks, LocalPrerequisite::Agents { .. }));
     }
-    let mut waits: Vec<Waits> = here.into_iter().map(Waits::Here).collect();
+    let mut waits: Vec<RotationBlocker> = here.into_iter().map(RotationBlocker::Local).collect();
     if !is_waived {
         // Skip datacenters whose activation number is ahead of this restored primary's. They accept no new roots until
         // this root is activated.
         let others = state.datacenters().filter(|other| state.forgotten_activation(&other.name).is_none());
         let others = others.map(|other| (&other.name, state.standing_of(&other.name)));
         waits.extend(others.filter_map(|(name, heard)| {
-            let lacks = lacks_before(heard, &root.made.id)?;
-            let of_active = heard.and_then(|heard| heard.standing.of_root(&rotation.former));
+            let lacks = missing_remote_prerequisite(heard, &root.made.id)?;
+            let of_active = heard.and_then(|heard| heard.standing.for_root(&rotation.former));
             let has_active = of_active.is_some_and(|standing| standing.is_acknowledged);
             let heard_at = heard.map(|heard| heard.heard_at);
-            Some(Waits::Datacenter { name: name.clone(), heard_at, lacks, has_active })
+            Some(RotationBlocker::Datacenter { name: name.clone(), heard_at, lacks, has_active })
         }));
         // An operator cannot override missing local issuers, because this datacenter could not issue without them.
-        let is_decidable = waits.iter().any(|waits| !matches!(waits, Waits::Here(LacksHere::Issuers { .. })));
+        let is_decidable =
+            waits.iter().any(|waits| !matches!(waits, RotationBlocker::Local(LocalPrerequisite::Issuers { .. })));
         if is_decidable && rotation.began_at.plus(rotation.ack_timeout) <= now {
-            waits.push(Waits::Decision);
+            waits.push(RotationBlocker::Decision);
         }
     }
     if !rotation.is_forced {
         let until = wait_ends_at(state, rotation, root, own_hint).filter(|until| now < *until);
-        waits.extend(until.map(|until| Waits::Partners { until }));
+        waits.extend(until.map(|until| RotationBlocker::Partners { until }));
     }
     if rotation.is_paused {
-        waits.push(Waits::Paused);
+        waits.push(RotationBlocker::Paused);
     }
     waits
 }
 
 /// Returns the prerequisites that the local datacenter must still meet before it can issue under `root`.
-fn lacks_here(state: &State, root: &Root, absent: &BTreeSet<NodeId>) -> Vec<LacksHere> {
+fn missing_local_prerequisites(state: &State, root: &Root, absent: &BTreeSet<NodeId>) -> Vec<LocalPrerequisite> {
     let mut lacks = Vec::new();
     let there = || state.members().filter(|member| !absent.contains(&member.node));
     let unheard: Vec<_> = there().filter(|member| !state.has_acknowledged(member.node, root)).collect();
     if !unheard.is_empty() {
         let told = || unheard.iter().filter_map(|member| state.acknowledgement(member.node));
-        lacks.push(LacksHere::Agents {
+        lacks.push(LocalPrerequisite::Agents {
             servers: unheard.iter().map(|member| member.name.clone()).collect(),
             lagging: told().map(|told| told.lagging.count).sum(),
             named: told().flat_map(|told| told.lagging.named.iter().cloned()).take(NAMED_MAX).collect(),
@@ -243,88 +250,91 @@ fn lacks_here(state: &State, root: &Root, absent: &BTreeSet<NodeId>) -> Vec<Lack
     let without = there().filter(|member| !state.has_issuer(member.node, &root.made.id));
     let servers: Vec<Name> = without.map(|member| member.name.clone()).collect();
     if !servers.is_empty() {
-        lacks.push(LacksHere::Issuers { servers });
+        lacks.push(LocalPrerequisite::Issuers { servers });
     }
     lacks
 }
 
 /// Returns the first prerequisite that another datacenter must still meet before `root` is activated.
-fn lacks_before(heard: Option<&HeardStanding>, root: &KeyId) -> Option<Lacks> {
-    match heard.and_then(|heard| heard.standing.of_root(root)) {
-        None => Some(Lacks::Root),
-        Some(standing) if !standing.is_acknowledged => Some(Lacks::Agents),
-        Some(standing) if !standing.has_issuers => Some(Lacks::Issuers),
+fn missing_remote_prerequisite(heard: Option<&ReportedStanding>, root: &KeyId) -> Option<RemotePrerequisite> {
+    match heard.and_then(|heard| heard.standing.for_root(root)) {
+        None => Some(RemotePrerequisite::Root),
+        Some(standing) if !standing.is_acknowledged => Some(RemotePrerequisite::Agents),
+        Some(standing) if !standing.has_issuers => Some(RemotePrerequisite::Issuers),
         Some(_) => None,
     }
 }
 
 /// Plans the phase after activation, in which each other datacenter switches to the new root when it is ready. A
 /// datacenter that is unreachable or exceeds `ack_timeout` switches after the rotation has finished.
-fn flip(state: &State, now: Timestamp, rotation: &Rotation, root: &Root) -> Next {
+fn after_activation(state: &State, now: Timestamp, rotation: &Rotation, root: &Root) -> RotationPlan {
     let behind = state.datacenters().filter_map(|other| {
         let heard = state.standing_of(&other.name)?;
-        let is_heard = heard.heard_at.plus(UNHEARD_AFTER) > now;
+        let is_heard = heard.heard_at.plus(UNREACHABLE_AFTER) > now;
         let is_behind = heard.standing.activation < root.activation;
         let heard_at = Some(heard.heard_at);
-        (is_heard && is_behind).then(|| Waits::Datacenter {
+        (is_heard && is_behind).then(|| RotationBlocker::Datacenter {
             name: other.name.clone(),
             heard_at,
-            lacks: Lacks::Activation,
+            lacks: RemotePrerequisite::Activation,
             has_active: true,
         })
     });
-    let waits: Vec<Waits> = behind.collect();
+    let waits: Vec<RotationBlocker> = behind.collect();
     let has_waited = rotation.activated_at.is_some_and(|at| at.plus(rotation.ack_timeout) <= now);
     if waits.is_empty() || rotation.is_forced || has_waited {
-        return step(Rotate::Finish { rotation: rotation.id, expected: rotation.modified });
+        return step(RotationStep::Finish { rotation: rotation.id, expected: rotation.modified });
     }
-    Next { step: None, waits }
+    RotationPlan { step: None, waits }
 }
 
 /// The reason why the schedule does not rotate the active root. An operator must rotate it instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Held {
+pub enum ScheduleBlocker {
     /// The root is an intermediate under the operator's own CA, and a generated successor would not chain to that CA.
-    BelowAnother,
+    UnderExternalCa,
     /// The root's path length constraint does not allow cross-signing, so verifiers without an agent would fail.
-    NoRoomForBridge,
+    CannotCrossSign,
 }
 
 /// Returns the reason why scheduled rotation is blocked, or `None` if there is no schedule or nothing blocks it.
-pub fn held(state: &State) -> Option<Held> {
-    state.rotation_period().and_then(|_| state.roots(Ca::Mesh).active()).and_then(|active| held_back(active))
+pub fn schedule_blocker(state: &State) -> Option<ScheduleBlocker> {
+    state
+        .rotation_period()
+        .and_then(|_| state.roots(Ca::Mesh).active())
+        .and_then(|active| root_schedule_blocker(active))
 }
 
-fn held_back(active: &Root) -> Option<Held> {
-    if is_below_another(&active.made) {
-        return Some(Held::BelowAnother);
+fn root_schedule_blocker(active: &Root) -> Option<ScheduleBlocker> {
+    if has_parent_ca(&active.made) {
+        return Some(ScheduleBlocker::UnderExternalCa);
     }
-    (!can_bridge(&active.made)).then_some(Held::NoRoomForBridge)
+    (!can_cross_sign(&active.made)).then_some(ScheduleBlocker::CannotCrossSign)
 }
 
 /// Returns the rotation that should start automatically, either on schedule or because the active root is not valid
 /// yet.
-pub fn due(state: &State, now: Timestamp) -> Option<RotationRequest> {
+pub fn due_rotation(state: &State, now: Timestamp) -> Option<RotationRequest> {
     let active = state.roots(Ca::Mesh).active()?;
     // Use the servers' clocks, because they match what verifiers see.
-    let begins_later = state.supports(CLOCKS) && active.made.not_before > state.clock().by_clocks(now);
+    let begins_later = state.supports(CLOCKS) && active.made.not_before > state.clock().to_wall_time(now);
     let is_free = state.rotation().is_none() && state.primary().is_none() && !state.is_halted();
     // Do not start a rotation based on a cluster time that may be wrong.
-    let is_free = is_free && !state.clock().is_in_doubt(now);
-    let is_free = is_free && state.check_room_to_retire().is_ok();
+    let is_free = is_free && !state.clock().is_unreliable(now);
+    let is_free = is_free && state.check_retired_root_limit().is_ok();
     let has_ended = active.made.not_after <= now;
     let is_free = is_free
-        && match held_back(active) {
+        && match root_schedule_blocker(active) {
             None => true,
             // A root that is not currently valid would not cross-sign anyway, so its path length does not matter.
-            Some(Held::NoRoomForBridge) => has_ended || begins_later,
-            Some(Held::BelowAnother) => false,
+            Some(ScheduleBlocker::CannotCrossSign) => has_ended || begins_later,
+            Some(ScheduleBlocker::UnderExternalCa) => false,
         };
     let scheduled = || state.rotation_period().and_then(|period| due_cause(active, period, now));
     let cause = if begins_later { Some(RotationCause::NotYetValid) } else { scheduled() };
     let cause = cause.filter(|_| is_free)?;
     let wanted =
-        WantedRoot::Made { provider: active.made.provider.clone(), key_kind: state.ca_config().config.key_kind };
+        RootSource::Generated { provider: active.made.provider.clone(), key_kind: state.ca_config().config.key_kind };
     Some(RotationRequest {
         cause,
         expected_active: active.made.id,
@@ -356,43 +366,43 @@ pub fn life_percent(not_before: Timestamp, not_after: Timestamp, now: Timestamp)
 
 /// In a secondary, returns the number of the primary's pending activation once this datacenter is ready to issue under
 /// that root.
-pub fn follow(state: &State, absent: &BTreeSet<NodeId>) -> Option<u64> {
-    let heard = state.heard_activation()?;
+pub fn ready_activation(state: &State, absent: &BTreeSet<NodeId>) -> Option<u64> {
+    let heard = state.pending_activation()?;
     let standing = state.own_standing(|node| absent.contains(&node));
-    let standing = standing.of_root(&heard.root)?;
+    let standing = standing.for_root(&heard.root)?;
     (standing.is_acknowledged && standing.has_issuers).then_some(heard.activation)
 }
 
 /// In a secondary, returns the prerequisites that are still missing before it can issue under the root that the primary
 /// has activated.
-pub fn follow_waits(state: &State, absent: &BTreeSet<NodeId>) -> Vec<LacksHere> {
-    let root = state.heard_activation().and_then(|heard| state.roots(Ca::Mesh).find(&heard.root));
-    root.map(|root| lacks_here(state, root, absent)).unwrap_or_default()
+pub fn activation_blockers(state: &State, absent: &BTreeSet<NodeId>) -> Vec<LocalPrerequisite> {
+    let root = state.pending_activation().and_then(|heard| state.roots(Ca::Mesh).find(&heard.root));
+    root.map(|root| missing_local_prerequisites(state, root, absent)).unwrap_or_default()
 }
 
 /// A retired root that can be pruned because nothing depends on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Prune {
+pub struct PrunableRoot {
     pub root: KeyId,
     /// The revision of the root's record, for compare-and-set.
     pub expected: Revision,
 }
 
 /// Returns the retired roots that can be pruned now, and the time at which to check again if no new reports arrive.
-pub fn prune(state: &State, now: Timestamp) -> (Vec<Prune>, Option<Timestamp>) {
+pub fn prune(state: &State, now: Timestamp) -> (Vec<PrunableRoot>, Option<Timestamp>) {
     let (mut prunes, mut look_again) = (Vec::new(), None::<Timestamp>);
     // Leaves that have expired by an unreliable cluster time may still be in use.
-    if state.primary().is_some() || state.clock().is_in_doubt(now) {
+    if state.primary().is_some() || state.clock().is_unreliable(now) {
         return (prunes, look_again);
     }
     for root in state.roots(Ca::Mesh).bundle().iter().filter(|root| root.phase == RootPhase::Retired) {
-        let depends = state.depends_on(root, now);
+        let depends = state.root_dependencies(root, now);
         if depends.is_empty() {
-            prunes.push(Prune { root: root.made.id, expected: root.modified });
+            prunes.push(PrunableRoot { root: root.made.id, expected: root.modified });
         }
         let ends = depends.iter().filter_map(|depends| match depends {
-            Depends::Leaves { until, .. } | Depends::NoFence { until, .. } => Some(*until),
-            Depends::NotRetired => None,
+            RootDependency::Leaves { until, .. } | RootDependency::NoFence { until, .. } => Some(*until),
+            RootDependency::NotRetired => None,
         });
         look_again = ends.chain(look_again).min();
     }
@@ -401,7 +411,7 @@ pub fn prune(state: &State, now: Timestamp) -> (Vec<Prune>, Option<Timestamp>) {
 
 /// Returns the compromised retired roots that have no leaves in use, and whether any others still do. The returned
 /// roots leave the trust bundle even though their superseded leaves have not expired.
-pub fn compromised(state: &State) -> (Vec<KeyId>, bool) {
+pub fn drained_compromised_roots(state: &State) -> (Vec<KeyId>, bool) {
     if state.primary().is_some() {
         return (Vec::new(), false);
     }

@@ -5,23 +5,23 @@ use std::{fmt, sync::Arc};
 
 use crate::{
     State,
-    external_ca::{OutsideProvider, RequestedRoot},
+    external_ca::{ExternalProvider, RequestedRoot},
     id::NodeId,
     root::{Ca, Root, SealedKey},
 };
 
 /// A record in the replicated state that may contain a secret sealed to the servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Sealed {
+pub enum SealedRecord {
     /// A root, whose private key is sealed.
     Root(Ca, Arc<Root>),
     /// A CA provider, whose settings are sealed.
-    Provider(Arc<OutsideProvider>),
+    Provider(Arc<ExternalProvider>),
     /// A root that is waiting for a company CA's signature, whose private key is sealed.
     RequestedRoot(Arc<RequestedRoot>),
 }
 
-impl Sealed {
+impl SealedRecord {
     /// Returns the sealed secret, or `None` if an external provider holds the key.
     pub fn key(&self) -> Option<&SealedKey> {
         match self {
@@ -32,7 +32,7 @@ impl Sealed {
     }
 }
 
-impl fmt::Display for Sealed {
+impl fmt::Display for SealedRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Root(Ca::Mesh, root) => write!(f, "the key of root {}", root.made.id),
@@ -46,7 +46,7 @@ impl fmt::Display for Sealed {
 /// A sealed secret whose recipients differ from the current set of servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reseal {
-    pub sealed: Sealed,
+    pub sealed: SealedRecord,
     /// The servers that must be able to unseal the secret, with their age recipients.
     pub slots: Vec<(NodeId, String)>,
     /// The operator's recovery recipient.
@@ -54,23 +54,24 @@ pub struct Reseal {
 }
 
 /// Returns every record that may contain a secret sealed to the servers.
-pub fn sealed(state: &State) -> impl Iterator<Item = Sealed> + '_ {
+pub fn sealed_records(state: &State) -> impl Iterator<Item = SealedRecord> + '_ {
     let roots = [Ca::Server, Ca::Mesh].into_iter();
-    let roots = roots.flat_map(|ca| state.roots(ca).bundle().into_iter().map(move |root| Sealed::Root(ca, root)));
-    let providers = state.outside_providers().cloned().map(Sealed::Provider);
-    roots.chain(providers).chain(state.requested_root().cloned().map(Sealed::RequestedRoot))
+    let roots = roots.flat_map(|ca| state.roots(ca).bundle().into_iter().map(move |root| SealedRecord::Root(ca, root)));
+    let providers = state.external_providers().cloned().map(SealedRecord::Provider);
+    roots.chain(providers).chain(state.requested_root().cloned().map(SealedRecord::RequestedRoot))
 }
 
 /// Returns the secrets that must be resealed.
 pub fn plan(state: &State) -> Vec<Reseal> {
     let slots = state.sealing_slots();
     let recovery = state.cluster().and_then(|cluster| cluster.recovery.clone());
-    let is_outdated = |sealed: &Sealed| sealed.key().is_some_and(|key| key.slots != slots || key.recovery != recovery);
-    let outdated = sealed(state).filter(is_outdated);
+    let is_outdated =
+        |sealed: &SealedRecord| sealed.key().is_some_and(|key| key.slots != slots || key.recovery != recovery);
+    let outdated = sealed_records(state).filter(is_outdated);
     outdated.map(|sealed| Reseal { sealed, slots: slots.clone(), recovery: recovery.clone() }).collect()
 }
 
 /// Returns whether the server is a recipient of every sealed secret. Only then may it become a voter.
 pub fn can_unseal_everything(state: &State, node: NodeId) -> bool {
-    sealed(state).all(|sealed| sealed.key().is_none_or(|key| key.has_slot(node)))
+    sealed_records(state).all(|sealed| sealed.key().is_none_or(|key| key.has_slot(node)))
 }

@@ -15,12 +15,12 @@ use crate::{
 
 /// A second replacement request within this window is treated as a retry after a lost response. This matters because
 /// the chain that servers present reaches back only two replacements.
-const SAME_WITHIN: Duration = Duration::from_secs(600);
+const REPLACEMENT_RETRY_WINDOW: Duration = Duration::from_secs(600);
 
 /// Returns whether the root was replaced so recently that another replacement request counts as a retry.
 pub fn is_just_replaced(state: &State, now: Timestamp) -> bool {
     let active = state.roots(Ca::Server).active();
-    active.is_some_and(|root| root.activation > 1 && now.since(root.phase_since) < SAME_WITHIN)
+    active.is_some_and(|root| root.activation > 1 && now.since(root.phase_since) < REPLACEMENT_RETRY_WINDOW)
 }
 
 /// Returns the active root's expiry time if it has expired. An expired root cannot cross-sign its successor.
@@ -30,7 +30,7 @@ pub fn expired_at(state: &State, now: Timestamp) -> Option<Timestamp> {
 
 /// One maintenance step for the server CA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ServerCa {
+pub enum ServerCaStep {
     /// Generate a new root, because the active one expires soon or is not valid yet.
     Replace,
     /// Remove a retired root from the bundle.
@@ -43,11 +43,11 @@ pub enum ServerCa {
 
 /// Plans the next step for the server CA. `absent` holds the servers that have not responded to the leader for a while.
 /// The plan does not wait for them, because they can reconnect with their recorded keys.
-pub fn server_ca(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Option<ServerCa> {
+pub fn server_ca(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Option<ServerCaStep> {
     let roots = state.roots(Ca::Server);
     // Do nothing while the clocks may be wrong: a new root could be dated in the future, and a root that looks expired
     // may still be valid.
-    let active = roots.active().filter(|_| state.supports(SERVER_CA) && !state.clock().is_in_doubt(now))?;
+    let active = roots.active().filter(|_| state.supports(SERVER_CA) && !state.clock().is_unreliable(now))?;
     let is_left = |root: &KeyId| {
         let present = state.members().filter(|member| !absent.contains(&member.node));
         let mut certificates = present.map(|member| member.certificate.as_ref());
@@ -55,11 +55,11 @@ pub fn server_ca(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Op
     };
     let mut retired = roots.bundle().into_iter().filter(|root| root.phase == RootPhase::Retired);
     if let Some(root) = retired.find(|root| is_left(&root.made.id)) {
-        return Some(ServerCa::Prune { root: root.made.id, expected: root.modified });
+        return Some(ServerCaStep::Prune { root: root.made.id, expected: root.modified });
     }
     let life = active.made.not_after.since(active.made.not_before);
     let ends_soon = now >= active.made.not_before.plus(life * EXPIRY_PERCENT / 100);
     // A root that was generated while the clocks were ahead cannot sign until it becomes valid.
     let begins_later = active.made.not_before > now;
-    (ends_soon || begins_later).then_some(ServerCa::Replace)
+    (ends_soon || begins_later).then_some(ServerCaStep::Replace)
 }

@@ -5,7 +5,7 @@ use crate::{State, id::FeatureLevel, spiffe::Name};
 
 /// The progress of an upgrade, derived from the servers' member records.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Upgrade {
+pub struct UpgradeProgress {
     /// The datacenter's current feature level.
     pub level: FeatureLevel,
     /// The highest level that any server supports.
@@ -15,22 +15,22 @@ pub struct Upgrade {
     pub older: Vec<(Name, FeatureLevel)>,
 }
 
-impl Upgrade {
+impl UpgradeProgress {
     /// Returns whether any server supports a higher level than the current one.
-    pub fn is_under_way(&self) -> bool {
+    pub fn is_in_progress(&self) -> bool {
         self.newest > self.level
     }
 
     /// Returns whether the level can be raised now.
     pub fn can_finish(&self) -> bool {
-        self.is_under_way() && self.older.is_empty()
+        self.is_in_progress() && self.older.is_empty()
     }
 }
 
 /// Returns the progress of the upgrade.
-pub fn upgrade(state: &State) -> Upgrade {
+pub fn upgrade(state: &State) -> UpgradeProgress {
     let level = state.feature_level();
     let newest = state.members().map(|member| member.supports).max().unwrap_or(level);
     let older = state.members().filter(|member| member.supports < newest);
-    Upgrade { level, newest, older: older.map(|member| (member.name.clone(), member.supports)).collect() }
+    UpgradeProgress { level, newest, older: older.map(|member| (member.name.clone(), member.supports)).collect() }
 }

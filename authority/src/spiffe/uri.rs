@@ -4,8 +4,8 @@ use std::{fmt, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Checked, SPIFFE_ID_BYTES_MAX, SpiffeError, SpiffeId, TrustDomain, check};
-use crate::redacted::Given;
+use super::{SPIFFE_ID_BYTES_MAX, SpiffeError, SpiffeId, TrustDomain, ValidatingVisitor, check};
+use crate::redacted::Redacted;
 
 const SCHEME: &str = "spiffe://";
 
@@ -52,7 +52,7 @@ impl FromStr for SpiffeUri {
             let what = "SPIFFE ID".into();
             return Err(SpiffeError::TooLong { what, bytes: text.len(), bytes_max: SPIFFE_ID_BYTES_MAX });
         }
-        let rest = text.strip_prefix(SCHEME).ok_or_else(|| SpiffeError::BadScheme(Given::new(text).to_string()))?;
+        let rest = text.strip_prefix(SCHEME).ok_or_else(|| SpiffeError::BadScheme(Redacted::new(text).to_string()))?;
         let mut parts = rest.split('/');
         let trust_domain = parts.next().unwrap_or_default().parse()?;
         for segment in parts {
@@ -81,7 +81,7 @@ impl Serialize for SpiffeUri {
 
 impl<'de> Deserialize<'de> for SpiffeUri {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_str(Checked(str::parse))
+        deserializer.deserialize_str(ValidatingVisitor(str::parse))
     }
 }
 

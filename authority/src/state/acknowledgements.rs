@@ -1,7 +1,7 @@
 //! Records, for each server, the trust bundle revision that all of its agents have received. Steps that require a new
 //! root to be trusted everywhere wait for these acknowledgements.
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     agent::{Acknowledgement, LAGGING_NAMED_MAX, LaggingAgents},
     id::{NodeId, Revision},
@@ -27,14 +27,14 @@ impl State {
 
     pub(super) fn acknowledge_bundle(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         proposer: NodeId,
         node: NodeId,
         bundle: Revision,
         lagging: &LaggingAgents,
     ) -> Result<Outcome, Rejection> {
-        check::from_itself(node, proposer)?;
-        self.found_member(node)?;
+        check::proposed_by_self(node, proposer)?;
+        self.require_member(node)?;
         // Include changes by earlier commands in the same log entry.
         let is_changed_here = BUNDLE.iter().any(|key| change.has_touched(key));
         let newest = if is_changed_here { change.revision() } else { self.bundle_revision() };
@@ -43,7 +43,10 @@ impl State {
             return Err(check::invalid(format!("trust bundle revision {bundle}"), reason));
         }
         if lagging.named.len() > LAGGING_NAMED_MAX || lagging.named.len() as u64 > lagging.count {
-            let reason = format!("it may name at most {LAGGING_NAMED_MAX} agents, and no more than the {} that it counts as lagging", lagging.count);
+            let reason = format!(
+                "it may name at most {LAGGING_NAMED_MAX} agents, and no more than the {} that it counts as lagging",
+                lagging.count
+            );
             return Err(check::invalid(format!("a report that names {} lagging agents", lagging.named.len()), reason));
         }
         if let Some(told) = self.acknowledgements.get(&node) {
@@ -65,7 +68,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn forget_acknowledgement(&mut self, change: &mut Change, node: NodeId) {
+    pub(super) fn remove_acknowledgement(&mut self, change: &mut ApplyContext, node: NodeId) {
         if self.acknowledgements.remove(&node).is_some() {
             change.touch(WatchKey::Acknowledgements);
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     acl::{
         AccessorId, NodeIdentity, Policy, PolicyId, Role, RoleId, ServiceIdentity, Token,
@@ -14,7 +14,7 @@ use crate::{
     },
     federation::Table,
     id::Revision,
-    levels::{RIGHTS, ROLES},
+    levels::{PERMISSIONS, ROLES},
     outcome::{Outcome, Rejection, WatchKey},
     time::Timestamp,
 };
@@ -22,11 +22,11 @@ use crate::{
 impl State {
     pub(super) fn bootstrap_acl(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         token: &Token,
         reset: Option<u64>,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary("the first management token")?;
+        self.require_primary("the first management token")?;
         let bootstrapped = self.acl.bootstrapped();
         if bootstrapped != Revision::default() {
             if self.is_same_token(token) {
@@ -46,12 +46,12 @@ impl State {
 
     pub(super) fn put_token(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         expected: Revision,
         token: &Token,
     ) -> Result<Outcome, Rejection> {
         let what = || format!("token {}", token.accessor);
-        if !self.may_be_written(token) {
+        if !self.is_token_writable(token) {
             return Err(Rejection::BuiltIn { what: what() });
         }
         let former = self.acl.token(token.accessor, self.now).cloned();
@@ -61,7 +61,7 @@ impl State {
         token.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
         if !token.is_local || former.as_ref().is_some_and(|former| !former.is_local) {
             // Reject even a write that matches the local replica, because the token may have changed in the primary.
-            self.only_in_primary("a global token (one that is not `Local`)")?;
+            self.require_primary("a global token (one that is not `Local`)")?;
         }
         if former.as_deref() == Some(&token) {
             return Ok(Outcome::Done);
@@ -70,8 +70,8 @@ impl State {
         match &former {
             Some(former) => check_same_credential(former, &token)?,
             None => {
-                change.check_made_once(&what(), token.accessor.0)?;
-                check::room("tokens", self.acl.token_count(), TOKENS_MAX)?;
+                change.check_not_recreated(&what(), token.accessor.0)?;
+                check::has_capacity("tokens", self.acl.token_count(), TOKENS_MAX)?;
             }
         }
         self.check_token(&token)?;
@@ -81,7 +81,7 @@ impl State {
         change.touch(WatchKey::Tokens);
         change.touch(WatchKey::Token(token.accessor));
         if !token.is_local {
-            self.note_for_secondaries(change, Table::Tokens, token.accessor.0);
+            self.record_for_replication(change, Table::Tokens, token.accessor.0);
         }
         self.acl.put_token(Arc::new(token));
         Ok(Outcome::Done)
@@ -89,13 +89,13 @@ impl State {
 
     /// Returns whether a token is writable. Built-in tokens are read-only, except that the anonymous token can be given
     /// policies from feature level 2.
-    pub(super) fn may_be_written(&self, token: &Token) -> bool {
-        !token.accessor.is_reserved() || (token.is_anonymous() && self.supports(RIGHTS))
+    pub(super) fn is_token_writable(&self, token: &Token) -> bool {
+        !token.accessor.is_reserved() || (token.is_anonymous() && self.supports(PERMISSIONS))
     }
 
     fn check_token(&self, token: &Token) -> Result<(), Rejection> {
         check::text("token description", &token.description, DESCRIPTION_BYTES_MAX)?;
-        if let Some(owner) = self.acl.is_secret_taken(&token.secret)
+        if let Some(owner) = self.acl.accessor_by_secret(&token.secret)
             && owner != token.accessor
         {
             return Err(Rejection::AlreadyExists { what: "a token with this secret".into() });
@@ -108,7 +108,11 @@ impl State {
         self.check_policies(&token.policies)
     }
 
-    pub(super) fn delete_token(&mut self, change: &mut Change, accessor: AccessorId) -> Result<Outcome, Rejection> {
+    pub(super) fn delete_token(
+        &mut self,
+        change: &mut ApplyContext,
+        accessor: AccessorId,
+    ) -> Result<Outcome, Rejection> {
         if accessor.is_reserved() {
             return Err(Rejection::BuiltIn { what: format!("token {accessor}") });
         }
@@ -116,13 +120,13 @@ impl State {
         let (is_known, is_local) = (found.is_some(), found.is_some_and(|token| token.is_local));
         if !is_local {
             // An unknown token may be a global token that the primary has just created.
-            self.only_in_primary("a global token (one that is not `Local`)")?;
+            self.require_primary("a global token (one that is not `Local`)")?;
             if is_known {
-                self.note_for_secondaries(change, Table::Tokens, accessor.0);
+                self.record_for_replication(change, Table::Tokens, accessor.0);
             }
         }
         if let Some(gone) = self.acl.delete_token(accessor) {
-            change.unmake(accessor.0, gone.modified);
+            change.note_deletion(accessor.0, gone.modified);
             change.touch(WatchKey::Tokens);
             change.touch(WatchKey::Token(accessor));
         }
@@ -131,7 +135,7 @@ impl State {
 
     pub(super) fn put_policy(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         expected: Revision,
         policy: &Policy,
     ) -> Result<Outcome, Rejection> {
@@ -139,7 +143,7 @@ impl State {
         if policy.id.is_reserved() || policy.name == "global-management" {
             return Err(Rejection::BuiltIn { what: what() });
         }
-        self.only_in_primary("a policy")?;
+        self.require_primary("a policy")?;
         let former = self.acl.policy(policy.id).cloned();
         let mut policy = policy.clone();
         policy.created = former.as_ref().map_or(change.revision(), |former| former.created);
@@ -149,13 +153,13 @@ impl State {
         }
         check::unchanged(what(), expected, policy.modified)?;
         if former.is_none() {
-            change.check_made_once(&what(), policy.id.0)?;
-            check::room("policies", self.acl.policy_count(), POLICIES_MAX)?;
+            change.check_not_recreated(&what(), policy.id.0)?;
+            check::has_capacity("policies", self.acl.policy_count(), POLICIES_MAX)?;
         }
         self.check_policy(&policy)?;
         self.check_namespace_of_policy(&policy, former.as_deref())?;
         policy.modified = change.revision();
-        self.note_for_secondaries(change, Table::Policies, policy.id.0);
+        self.record_for_replication(change, Table::Policies, policy.id.0);
         self.acl.put_policy(Arc::new(policy));
         change.touch(WatchKey::Policies);
         Ok(Outcome::Done)
@@ -166,7 +170,7 @@ impl State {
         if self.acl.role(RoleId(policy.id.0)).is_some() {
             return Err(Rejection::AlreadyExists { what: format!("a role with the id {}", policy.id) });
         }
-        match self.acl.policy_of_name(&policy.name) {
+        match self.acl.policy_by_name(&policy.name) {
             Some(other) if other.id != policy.id => {
                 Err(Rejection::AlreadyExists { what: format!("a policy named `{}`", policy.name) })
             }
@@ -174,14 +178,14 @@ impl State {
         }
     }
 
-    pub(super) fn delete_policy(&mut self, change: &mut Change, id: PolicyId) -> Result<Outcome, Rejection> {
+    pub(super) fn delete_policy(&mut self, change: &mut ApplyContext, id: PolicyId) -> Result<Outcome, Rejection> {
         if id.is_reserved() {
             return Err(Rejection::BuiltIn { what: format!("policy {id}") });
         }
-        self.only_in_primary("a policy")?;
+        self.require_primary("a policy")?;
         if let Some(gone) = self.acl.delete_policy(id) {
-            change.unmake(id.0, gone.modified);
-            self.note_for_secondaries(change, Table::Policies, id.0);
+            change.note_deletion(id.0, gone.modified);
+            self.record_for_replication(change, Table::Policies, id.0);
             change.touch(WatchKey::Policies);
         }
         Ok(Outcome::Done)
@@ -195,7 +199,7 @@ impl State {
     pub fn authorizer(&self, token: &Token) -> Authorizer {
         let (namespaces, roles): (Vec<_>, Vec<_>) =
             self.roles_of(token).into_iter().partition(|role| role.of_namespace.is_some());
-        let own = self.authorizer_of(&token.policies, &roles, &token.service_identities, &token.node_identities);
+        let own = self.build_authorizer(&token.policies, &roles, &token.service_identities, &token.node_identities);
         let Some((record, of_namespace)) =
             namespaces.first().and_then(|role| Some((role, role.of_namespace.as_ref()?)))
         else {
@@ -205,10 +209,10 @@ impl State {
             return Authorizer::default();
         }
         let roles: Vec<_> = of_namespace.roles.iter().filter_map(|id| self.acl.role(*id)).collect();
-        own.with_defaults(self.authorizer_of(&record.policies, &roles, &[], &[]))
+        own.with_defaults(self.build_authorizer(&record.policies, &roles, &[], &[]))
     }
 
-    fn authorizer_of(
+    fn build_authorizer(
         &self,
         policies: &[PolicyId],
         roles: &[&Arc<Role>],
@@ -217,7 +221,7 @@ impl State {
     ) -> Authorizer {
         let policies = || policies.iter().chain(roles.iter().flat_map(|role| &role.policies));
         let is_management = policies().any(|id| *id == PolicyId::GLOBAL_MANAGEMENT);
-        if is_management && !self.supports(RIGHTS) {
+        if is_management && !self.supports(PERMISSIONS) {
             return Authorizer::management();
         }
         let datacenter = self.cluster.as_ref().map(|cluster| cluster.datacenter.as_str()).unwrap_or_default();
@@ -261,7 +265,9 @@ fn check_same_credential(former: &Token, token: &Token) -> Result<(), Rejection>
         ("AuthMethod", former.auth_method != token.auth_method),
     ];
     match changed.into_iter().find(|(_, is_changed)| *is_changed) {
-        Some((field, _)) => Err(check::invalid(format!("the token's {field}"), "it cannot be changed after the token is created")),
+        Some((field, _)) => {
+            Err(check::invalid(format!("the token's {field}"), "it cannot be changed after the token is created"))
+        }
         None => Ok(()),
     }
 }

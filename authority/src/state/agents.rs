@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     agent::{AGENT_TOKEN_TTL_MAX, AGENT_TOKENS_MAX, AGENTS_MAX, Agent, AgentToken},
     id::{Digest, Revision},
@@ -28,7 +28,7 @@ impl State {
     }
 
     /// Returns the agent that is registered with this public key.
-    pub fn agent_of_key(&self, public_key: &Digest) -> Option<&Arc<Agent>> {
+    pub fn agent_by_key(&self, public_key: &Digest) -> Option<&Arc<Agent>> {
         self.agents.get(self.agent_keys.get(public_key)?)
     }
 
@@ -37,7 +37,11 @@ impl State {
         self.agent_tokens.get(secret)
     }
 
-    pub(super) fn create_agent_token(&mut self, change: &mut Change, token: &AgentToken) -> Result<Outcome, Rejection> {
+    pub(super) fn create_agent_token(
+        &mut self,
+        change: &mut ApplyContext,
+        token: &AgentToken,
+    ) -> Result<Outcome, Rejection> {
         if let Some(found) = self.agent_tokens.get(&token.secret) {
             let is_duplicate = found.node == token.node && found.expires_at == token.expires_at;
             return if is_duplicate {
@@ -47,13 +51,13 @@ impl State {
             };
         }
         let unused = self.agent_tokens.values().filter(|token| token.consumed.is_none()).count();
-        check::room("unused agent tokens", unused, AGENT_TOKENS_MAX)?;
+        check::has_capacity("unused agent tokens", unused, AGENT_TOKENS_MAX)?;
         if token.expires_at <= change.now || token.expires_at > change.now.plus(AGENT_TOKEN_TTL_MAX) {
             let days = AGENT_TOKEN_TTL_MAX.as_secs() / 86_400;
             let reason = format!("it must be in the future and at most {days} days after {}", change.now);
             return Err(check::invalid(format!("the agent token's expiration time {}", token.expires_at), reason));
         }
-        self.forget_used_agent_token();
+        self.evict_used_agent_token();
         let mut token = token.clone();
         (token.consumed, token.created) = (None, change.revision());
         self.agent_tokens.insert(token.secret, token);
@@ -63,7 +67,7 @@ impl State {
 
     /// Evicts the used token that expires first if the table is full, at twice the limit for unused tokens. Used tokens
     /// are kept so that an agent can retry its join after a lost response.
-    fn forget_used_agent_token(&mut self) {
+    fn evict_used_agent_token(&mut self) {
         if self.agent_tokens.len() < 2 * AGENT_TOKENS_MAX {
             return;
         }
@@ -75,7 +79,7 @@ impl State {
 
     pub(super) fn admit_agent(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         secret: &Digest,
         node: &Name,
         public_key: Digest,
@@ -89,17 +93,19 @@ impl State {
         let is_known = |state: &Self| state.agent(node).is_some_and(|agent| agent.public_key == public_key);
         match token.consumed {
             Some(key) if key == public_key && is_known(self) => return Ok(Outcome::Done),
-            Some(key) if key == public_key => return Err(refused("the agent that used it has since been removed or replaced".into())),
+            Some(key) if key == public_key => {
+                return Err(refused("the agent that used it has since been removed or replaced".into()));
+            }
             Some(_) => return Err(refused("it was already used by an agent with a different key".into())),
             None => {}
         }
-        if let Some(other) = self.agent_of_key(&public_key).filter(|other| other.node != *node) {
+        if let Some(other) = self.agent_by_key(&public_key).filter(|other| other.node != *node) {
             let what = format!("an agent with the same key (`{}`)", other.node);
             return Err(Rejection::AlreadyExists { what });
         }
         let former = self.agents.get(node).cloned();
         if former.is_none() {
-            check::room("agents", self.agents.len(), AGENTS_MAX)?;
+            check::has_capacity("agents", self.agents.len(), AGENTS_MAX)?;
         }
         let mut token = token.clone();
         token.consumed = Some(public_key);
@@ -121,7 +127,7 @@ impl State {
 
     pub(super) fn remove_agent(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         node: &Name,
         expected: Revision,
     ) -> Result<Outcome, Rejection> {
@@ -135,7 +141,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn expire_agent_tokens(&mut self, change: &mut Change) {
+    pub(super) fn expire_agent_tokens(&mut self, change: &mut ApplyContext) {
         let now = change.ended_by;
         let ended = self.agent_tokens.iter().filter(|(_, token)| token.expires_at < now);
         let ended: Vec<Digest> = ended.map(|(secret, _)| *secret).collect();

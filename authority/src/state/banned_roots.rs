@@ -12,7 +12,7 @@ use crate::{
 
 /// Returns the ID computed from a root's public key, which is what the ban list stores. The root's own ID is only the
 /// key identifier that its certificate claims, so the same key could return under another ID.
-fn key_of(root: &NewRoot) -> KeyId {
+fn root_key_id(root: &NewRoot) -> KeyId {
     certified_key_id(root.certificate.as_bytes()).unwrap_or(root.id)
 }
 
@@ -27,7 +27,7 @@ impl State {
     /// reserved space in the list.
     pub(super) fn ban_root_key(&mut self, root: &KeyId) {
         if let Some(root) = self.mesh.find(root).filter(|_| self.supports(BANNED_ROOT_KEYS)) {
-            self.banned_root_keys.insert(key_of(&root.made));
+            self.banned_root_keys.insert(root_key_id(&root.made));
         }
     }
 
@@ -41,8 +41,8 @@ impl State {
 
     /// Rejects a new mesh CA root whose key is banned.
     pub fn check_not_banned(&self, root: &NewRoot) -> Result<(), Rejection> {
-        check::room("banned root keys", self.banned_root_keys.len() + ROOTS_MAX, BANNED_ROOT_KEYS_MAX)?;
-        if self.is_root_key_banned(&key_of(root)) {
+        check::has_capacity("banned root keys", self.banned_root_keys.len() + ROOTS_MAX, BANNED_ROOT_KEYS_MAX)?;
+        if self.is_root_key_banned(&root_key_id(root)) {
             let reason = "its key belongs to a root that was revoked, tainted or compromised, and can never be used again; use a new key";
             return Err(check::invalid(format!("the root {}", root.id), reason));
         }

@@ -12,12 +12,12 @@ pub(super) fn unchanged(what: impl Into<String>, expected: Revision, found: Revi
 }
 
 /// Checks that a command about a server was proposed by that same server.
-pub(super) fn from_itself(node: NodeId, proposer: NodeId) -> Result<(), Rejection> {
+pub(super) fn proposed_by_self(node: NodeId, proposer: NodeId) -> Result<(), Rejection> {
     if node == proposer { Ok(()) } else { Err(Rejection::WrongProposer { node, proposer }) }
 }
 
 /// Checks that one more item fits within `limit`.
-pub(super) fn room(what: &str, count: usize, limit: usize) -> Result<(), Rejection> {
+pub(super) fn has_capacity(what: &str, count: usize, limit: usize) -> Result<(), Rejection> {
     if count < limit { Ok(()) } else { Err(Rejection::LimitReached { what: what.into(), limit: limit as u64 }) }
 }
 

@@ -2,18 +2,18 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     agent::Acknowledgement,
-    clock::is_as_recorded,
-    federation::Progress,
+    clock::matches_recorded_skew,
+    federation::ReplicationProgress,
     outcome::{Outcome, Rejection, WatchKey},
-    rotation::HeardStanding,
+    rotation::ReportedStanding,
     time::Timestamp,
 };
 
 impl State {
-    pub(super) fn record_clocks(&mut self, change: &mut Change, ahead: Duration) -> Outcome {
+    pub(super) fn record_clocks(&mut self, change: &mut ApplyContext, ahead: Duration) -> Outcome {
         if self.clock.ahead != ahead {
             Arc::make_mut(&mut self.clock).ahead = ahead;
             change.touch(WatchKey::Cluster);
@@ -23,23 +23,25 @@ impl State {
 
     /// Sets cluster time back after an erroneous forward jump. `clocks` is the time on the clocks of a majority of all
     /// voters.
-    pub(super) fn set_time_back(&mut self, change: &mut Change, clocks: Timestamp) -> Result<Outcome, Rejection> {
+    pub(super) fn set_time_back(&mut self, change: &mut ApplyContext, clocks: Timestamp) -> Result<Outcome, Rejection> {
         let refused = |reason: &str| Err(check::invalid(format!("setting cluster time back to {clocks}"), reason));
         if clocks >= self.now {
             return refused("cluster time is not ahead of the servers' clocks");
         }
-        if !is_as_recorded(&self.clock, self.now, clocks) {
-            return refused("that time does not match the servers' clocks as recorded by the leader; try again in a few seconds");
+        if !matches_recorded_skew(&self.clock, self.now, clocks) {
+            return refused(
+                "that time does not match the servers' clocks as recorded by the leader; try again in a few seconds",
+            );
         }
-        let Some(to) = self.clock.earliest(clocks).filter(|to| *to < self.now) else {
+        let Some(to) = self.clock.set_back_target(clocks).filter(|to| *to < self.now) else {
             return refused("cluster time did not jump past the servers' clocks; it runs slower until they catch up");
         };
         if let Some(jump) = self.clock.jump_past(clocks) {
-            self.advance_token_ends(change, jump.to, self.now.since(to));
+            self.shift_token_expiries(change, jump.to, self.now.since(to));
         }
         Arc::make_mut(&mut self.clock).set_back(self.now, to);
         (self.now, change.now) = (to, to);
-        self.forget_what_was_heard_later(to);
+        self.clamp_receive_times(to);
         self.restart_partner_wait(change);
         change.touch(WatchKey::Cluster);
         Ok(Outcome::Done)
@@ -47,15 +49,15 @@ impl State {
 
     /// Clamps the times at which reports were received to `now`. A timestamp in the future would make a report look
     /// fresh until cluster time reached it.
-    fn forget_what_was_heard_later(&mut self, now: Timestamp) {
+    fn clamp_receive_times(&mut self, now: Timestamp) {
         let followed = self.followed.iter().map(|(table, progress)| {
             let heard_at = progress.heard_at.min(now);
-            (*table, Progress { heard_at, ..*progress })
+            (*table, ReplicationProgress { heard_at, ..*progress })
         });
         self.followed = followed.collect();
         let standings = self.standings.iter().map(|(name, heard)| {
             let heard_at = heard.heard_at.min(now);
-            (name.clone(), Arc::new(HeardStanding { heard_at, ..HeardStanding::clone(heard) }))
+            (name.clone(), Arc::new(ReportedStanding { heard_at, ..ReportedStanding::clone(heard) }))
         });
         self.standings = standings.collect();
         let acknowledgements = self.acknowledgements.iter().map(|(node, told)| {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    Change, Cluster, State, check,
+    ApplyContext, Cluster, State, check,
     federation::{check_primary, check_server_roots_bytes},
     members::check_server,
     roots::check_root,
@@ -11,7 +11,7 @@ use super::{
 use crate::{
     ca_config::StoredCaConfig,
     command::Bootstrap,
-    federation::{Cursor, Datacenter, Progress, Table},
+    federation::{Cursor, Datacenter, ReplicationProgress, Table},
     id::{FeatureLevel, Revision},
     key::{CERTIFICATE_BYTES_MAX, REQUEST_BYTES_MAX},
     levels::{CLOCKS, UPGRADE_REVISIONS},
@@ -24,7 +24,7 @@ use crate::{
 impl State {
     pub(super) fn bootstrap(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         bootstrap: &Bootstrap,
         primary: Option<&Datacenter>,
     ) -> Result<Outcome, Rejection> {
@@ -63,10 +63,10 @@ impl State {
         self.server.roots.insert(root.made.id, Arc::new(root));
         self.config = StoredCaConfig { config: bootstrap.config, created: revision, modified: revision };
         if self.supports(CLOCKS) {
-            Arc::make_mut(&mut self.clock).move_on(Timestamp::EPOCH, change.now);
+            Arc::make_mut(&mut self.clock).record_jump(Timestamp::EPOCH, change.now);
         }
         if let Some(primary) = primary {
-            self.begin_as_secondary(change, primary);
+            self.init_as_secondary(change, primary);
         }
         for key in [WatchKey::Cluster, WatchKey::Members, WatchKey::Roots(Ca::Server), WatchKey::CaConfig] {
             change.touch(key);
@@ -76,7 +76,7 @@ impl State {
 
     pub(super) fn raise_feature_level(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         expected: FeatureLevel,
         level: FeatureLevel,
     ) -> Result<Outcome, Rejection> {
@@ -85,7 +85,10 @@ impl State {
             return Ok(Outcome::Done);
         }
         if level < found {
-            return Err(check::invalid(format!("feature level {level}"), format!("the current level is {found}, and it cannot be lowered")));
+            return Err(check::invalid(
+                format!("feature level {level}"),
+                format!("the current level is {found}, and it cannot be lowered"),
+            ));
         }
         if found != expected {
             let (expected, found) = (Revision(expected.0.into()), Revision(found.0.into()));
@@ -103,13 +106,14 @@ impl State {
         self.ban_tainted_roots();
         // Reset the replication cursors to force a full resync. The primary omitted the records that this datacenter
         // could not read at its old feature level.
-        let anew =
-            |(table, progress): (&Table, &Progress)| (*table, Progress { cursor: Cursor::default(), ..*progress });
+        let anew = |(table, progress): (&Table, &ReplicationProgress)| {
+            (*table, ReplicationProgress { cursor: Cursor::default(), ..*progress })
+        };
         self.followed = self.followed.iter().map(anew).collect();
         Ok(Outcome::Done)
     }
 
-    pub(super) fn set_halt(&mut self, change: &mut Change, halted: bool) -> Result<Outcome, Rejection> {
+    pub(super) fn set_halt(&mut self, change: &mut ApplyContext, halted: bool) -> Result<Outcome, Rejection> {
         if self.cluster.as_ref().is_some_and(|cluster| cluster.is_halted) != halted {
             self.change_cluster(change, |cluster| cluster.is_halted = halted);
         }
@@ -126,7 +130,7 @@ impl State {
         self.is_primary_halted
     }
 
-    fn change_cluster(&mut self, change: &mut Change, edit: impl FnOnce(&mut Cluster)) {
+    fn change_cluster(&mut self, change: &mut ApplyContext, edit: impl FnOnce(&mut Cluster)) {
         if let Some(cluster) = &mut self.cluster {
             edit(Arc::make_mut(cluster));
             change.touch(WatchKey::Cluster);
@@ -135,7 +139,7 @@ impl State {
 }
 
 /// Validates the bootstrap command. All later commands rely on these invariants.
-fn check_bootstrap(change: &Change, bootstrap: &Bootstrap) -> Result<(), Rejection> {
+fn check_bootstrap(change: &ApplyContext, bootstrap: &Bootstrap) -> Result<(), Rejection> {
     let Bootstrap { member, feature_level: level, server_root, .. } = bootstrap;
     bootstrap.config.validate().map_err(Rejection::BadCaConfig)?;
     if !(1..=FIRST_NODE_MAX).contains(&member.node.0) {

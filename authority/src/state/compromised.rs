@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     compromise::{COMPROMISED_MAX, CompromisedServer},
     id::{KeyId, NodeId, Revision},
     outcome::{Outcome, Rejection, WatchKey},
-    plan::compromise::{Response, respond},
+    plan::compromise::{CompromiseStep, respond},
     revocation::REASON_BYTES_MAX,
     root::Root,
     spiffe::Name,
@@ -27,13 +27,13 @@ impl State {
         if !self.is_own_datacenter(datacenter) {
             return self.remote_issuers().any(|it| it.datacenter == *datacenter && it.node == node && it.root == id);
         }
-        self.issuers().any(|it| it.node == node && it.root == id) || self.had_key(node, root)
+        self.issuers().any(|it| it.node == node && it.root == id) || self.had_root_key(node, root)
     }
 
     /// Returns whether this server ever had access to the root key, or to the credentials of the provider that holds
     /// it. The current sealing slots cannot answer this: the leader reseals the key after a removal, but the removed
     /// server's disk still holds the old ciphertext.
-    pub fn had_key(&self, node: NodeId, root: &Root) -> bool {
+    pub fn had_root_key(&self, node: NodeId, root: &Root) -> bool {
         self.was_member_since(node, root.created, root.phase_since)
     }
 
@@ -68,7 +68,7 @@ impl State {
     }
 
     /// Returns whether any server that is recorded as compromised can sign under this root.
-    pub(super) fn is_in_other_hands(&self, root: &Root) -> bool {
+    pub(super) fn is_root_compromised(&self, root: &Root) -> bool {
         self.compromised.values().any(|server| self.is_exposed(root, &server.datacenter, server.node))
     }
 
@@ -78,18 +78,18 @@ impl State {
 
     pub(super) fn report_compromise(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         datacenter: &Name,
         node: NodeId,
         reason: &str,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary("the list of compromised servers")?;
+        self.require_primary("the list of compromised servers")?;
         check::text("the reason", reason, REASON_BYTES_MAX)?;
         let key = (datacenter.clone(), node);
         if self.compromised.contains_key(&key) {
             return Ok(Outcome::Done);
         }
-        check::room("compromised servers", self.compromised.len(), COMPROMISED_MAX)?;
+        check::has_capacity("compromised servers", self.compromised.len(), COMPROMISED_MAX)?;
         let own_name = || {
             let member = self.members.get(&node).map(|member| member.name.clone());
             member.or_else(|| self.removed.get(&node).map(|removed| removed.name.clone()))
@@ -110,14 +110,17 @@ impl State {
 
     pub(super) fn close_compromise(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         datacenter: &Name,
         node: NodeId,
     ) -> Result<Outcome, Rejection> {
         let key = (datacenter.clone(), node);
         let Some(server) = self.compromised.get(&key) else { return Ok(Outcome::Done) };
-        if respond(self, server) != Response::Close {
-            return Err(check::invalid(format!("closing the compromise report for server {node} of {datacenter}"), "the response to the compromise is not complete yet"));
+        if respond(self, server) != CompromiseStep::Close {
+            return Err(check::invalid(
+                format!("closing the compromise report for server {node} of {datacenter}"),
+                "the response to the compromise is not complete yet",
+            ));
         }
         self.compromised.remove(&key);
         change.touch(WatchKey::Rotation);

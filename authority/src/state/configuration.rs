@@ -3,14 +3,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     ca_config::{CaConfig, WRITTEN_BYTES_MAX, WrittenCaConfig},
     id::Revision,
     key::KeyKind,
     outcome::{Outcome, Rejection, WatchKey},
     rotation::{ROTATION_PERIOD_LEAVES_MIN, ROTATION_PERIOD_MAX, RotationRequest},
-    time::span,
+    time::format_go_duration,
 };
 
 impl State {
@@ -22,16 +22,16 @@ impl State {
 
     pub(super) fn set_rotation_period(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         period: Option<Duration>,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary("the CA configuration")?;
+        self.require_primary("the CA configuration")?;
         check_rotation_period(period, self.config.config.leaf_ttl)?;
         self.put_rotation_period(change, period);
         Ok(Outcome::Done)
     }
 
-    pub(super) fn put_rotation_period(&mut self, change: &mut Change, period: Option<Duration>) {
+    pub(super) fn put_rotation_period(&mut self, change: &mut ApplyContext, period: Option<Duration>) {
         if self.rotation_period != period {
             self.rotation_period = period;
             change.touch(WatchKey::Rotation);
@@ -49,7 +49,7 @@ impl State {
     }
 
     pub(super) fn describe_ca_config(&mut self, expected: Revision, keys: &str) -> Result<Outcome, Rejection> {
-        self.only_in_primary("the CA configuration")?;
+        self.require_primary("the CA configuration")?;
         check::unchanged("CA configuration", expected, self.config.modified)?;
         check::text("the submitted text of the CA configuration", keys, WRITTEN_BYTES_MAX)?;
         let (config, rotation_period) = (self.config.config, self.rotation_period);
@@ -57,20 +57,20 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    fn touch_ca_config(&mut self, change: &mut Change) {
+    fn touch_ca_config(&mut self, change: &mut ApplyContext) {
         self.config.modified = change.revision();
         change.touch(WatchKey::CaConfig);
     }
 
     pub(super) fn set_ca_config(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         expected: Revision,
         config: &CaConfig,
         period: Option<Duration>,
         rotation: Option<&RotationRequest>,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary("the CA configuration")?;
+        self.require_primary("the CA configuration")?;
         if self.config.config == *config && self.rotation_period == period && rotation.is_none() {
             return Ok(Outcome::Done);
         }
@@ -79,7 +79,9 @@ impl State {
         check_rotation_period(period, config.leaf_ttl)?;
         let kind = rotation.map_or(self.config.config.key_kind, |request| request.wanted.key_kind());
         if config.key_kind != kind {
-            let reason = format!("the root's key type is {kind}, and the change includes no rotation to a root of the requested type");
+            let reason = format!(
+                "the root's key type is {kind}, and the change includes no rotation to a root of the requested type"
+            );
             return Err(check::invalid(format!("key type {}", config.key_kind), reason));
         }
         if let Some(request) = rotation {
@@ -90,7 +92,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    fn put_ca_config(&mut self, change: &mut Change, config: CaConfig) {
+    fn put_ca_config(&mut self, change: &mut ApplyContext, config: CaConfig) {
         if self.config.config != config {
             self.config.config = config;
             self.touch_ca_config(change);
@@ -98,7 +100,7 @@ impl State {
     }
 
     /// Sets `PrivateKeyType`, which tracks the key type of the active root or of the root being rotated to.
-    pub(super) fn put_key_kind(&mut self, change: &mut Change, key_kind: KeyKind) {
+    pub(super) fn put_key_kind(&mut self, change: &mut ApplyContext, key_kind: KeyKind) {
         self.put_ca_config(change, CaConfig { key_kind, ..self.config.config });
     }
 }
@@ -110,9 +112,13 @@ fn check_rotation_period(period: Option<Duration>, leaf_ttl: Duration) -> Result
         return Ok(());
     }
     let bound = match period < least {
-        true => format!("too short: the minimum is {} ({ROTATION_PERIOD_LEAVES_MIN} * LeafCertTTL)", span(least)),
-        false => format!("too long: the maximum is {}", span(ROTATION_PERIOD_MAX)),
+        true => format!(
+            "too short: the minimum is {} ({ROTATION_PERIOD_LEAVES_MIN} * LeafCertTTL)",
+            format_go_duration(least)
+        ),
+        false => format!("too long: the maximum is {}", format_go_duration(ROTATION_PERIOD_MAX)),
     };
-    let reason = format!("it is {bound}; choose another period, or disable scheduled rotation with `carrack ca schedule off`");
-    Err(check::invalid(format!("a RotationPeriod of {}", span(period)), reason))
+    let reason =
+        format!("it is {bound}; choose another period, or disable scheduled rotation with `carrack ca schedule off`");
+    Err(check::invalid(format!("a RotationPeriod of {}", format_go_duration(period)), reason))
 }

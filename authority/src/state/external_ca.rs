@@ -3,9 +3,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{Change, State, check, roots::check_sealed_key};
+use super::{ApplyContext, State, check, roots::check_sealed_key};
 use crate::{
-    external_ca::{OUTSIDE_PROVIDERS_MAX, OutsideProvider, PLACE_BYTES_MAX, RequestedRoot},
+    external_ca::{EXTERNAL_PROVIDERS_MAX, ExternalProvider, LOCATION_BYTES_MAX, RequestedRoot},
     id::{KeyId, Revision},
     key::REQUEST_BYTES_MAX,
     outcome::{Outcome, Rejection, WatchKey},
@@ -14,15 +14,15 @@ use crate::{
 
 /// How long an unused provider is retained. A provider is written before the rotation to it starts, so it needs this
 /// grace period.
-const KEPT_UNUSED: Duration = Duration::from_secs(3600);
+const UNUSED_PROVIDER_RETENTION: Duration = Duration::from_secs(3600);
 
 impl State {
     /// Returns the external CA providers, ordered by ID.
-    pub fn outside_providers(&self) -> impl Iterator<Item = &Arc<OutsideProvider>> {
+    pub fn external_providers(&self) -> impl Iterator<Item = &Arc<ExternalProvider>> {
         self.outside_providers.values()
     }
 
-    pub fn outside_provider(&self, id: &str) -> Option<&Arc<OutsideProvider>> {
+    pub fn external_provider(&self, id: &str) -> Option<&Arc<ExternalProvider>> {
         self.outside_providers.get(id)
     }
 
@@ -31,14 +31,14 @@ impl State {
         self.requested_root.as_ref()
     }
 
-    pub(super) fn put_outside_provider(
+    pub(super) fn put_external_provider(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         expected: Revision,
-        provider: &OutsideProvider,
+        provider: &ExternalProvider,
     ) -> Result<Outcome, Rejection> {
         let what = || format!("the CA provider `{}`", provider.id);
-        self.only_in_primary("a CA provider")?;
+        self.require_primary("a CA provider")?;
         let former = self.outside_providers.get(&provider.id).cloned();
         let mut provider = provider.clone();
         provider.created = former.as_ref().map_or(change.revision(), |former| former.created);
@@ -49,7 +49,7 @@ impl State {
         check::unchanged(what(), expected, provider.modified)?;
         check::text("CA provider ID", &provider.id, PROVIDER_BYTES_MAX)?;
         check::text("CA provider type", &provider.kind, PROVIDER_BYTES_MAX)?;
-        check::text("CA provider location", &provider.place, PLACE_BYTES_MAX)?;
+        check::text("CA provider location", &provider.place, LOCATION_BYTES_MAX)?;
         check_sealed_key(&provider.settings)?;
         self.check_recipients(&provider.settings)?;
         match former {
@@ -58,8 +58,8 @@ impl State {
             }
             Some(_) => {}
             None => {
-                self.forget_unused_providers(change);
-                check::room("CA providers", self.outside_providers.len(), OUTSIDE_PROVIDERS_MAX)?;
+                self.remove_unused_providers(change);
+                check::has_capacity("CA providers", self.outside_providers.len(), EXTERNAL_PROVIDERS_MAX)?;
             }
         }
         provider.modified = change.revision();
@@ -70,15 +70,15 @@ impl State {
 
     /// Removes providers that hold no root and are not the target of a rotation or a pending root, once their grace
     /// period has passed.
-    pub(super) fn forget_unused_providers(&mut self, change: &mut Change) {
+    pub(super) fn remove_unused_providers(&mut self, change: &mut ApplyContext) {
         let to_make = self.rotation.as_ref().and_then(|rotation| rotation.to_make.as_ref()).map(|(id, _)| id);
         let requested = self.requested_root.as_ref().map(|requested| &requested.provider);
-        let is_used = |provider: &OutsideProvider| {
+        let is_used = |provider: &ExternalProvider| {
             let id = &provider.id;
             to_make == Some(id)
                 || requested == Some(id)
                 || self.mesh.roots.values().any(|root| root.made.provider == *id)
-                || provider.written_at.plus(KEPT_UNUSED) > change.now
+                || provider.written_at.plus(UNUSED_PROVIDER_RETENTION) > change.now
         };
         let unused = self.outside_providers.values().filter(|provider| !is_used(provider));
         let unused: Vec<String> = unused.map(|provider| provider.id.clone()).collect();
@@ -90,11 +90,11 @@ impl State {
 
     pub(super) fn put_requested_root(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         expected: Revision,
         requested: &RequestedRoot,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary("the mesh CA's roots")?;
+        self.require_primary("the mesh CA's roots")?;
         let former = self.requested_root.clone();
         let mut requested = requested.clone();
         requested.created = former.as_ref().map_or(change.revision(), |former| former.created);
@@ -118,7 +118,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn delete_requested_root(&mut self, change: &mut Change, key: &KeyId) -> Outcome {
+    pub(super) fn delete_requested_root(&mut self, change: &mut ApplyContext, key: &KeyId) -> Outcome {
         if self.requested_root.take_if(|requested| requested.key == *key).is_some() {
             change.touch(WatchKey::Rotation);
         }

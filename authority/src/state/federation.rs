@@ -5,21 +5,21 @@ use std::{sync::Arc, time::Duration};
 
 use uuid::Uuid;
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     acl::Token,
     federation::{
-        AdmitDatacenter, DATACENTERS_MAX, Datacenter, DatacenterFacts, FEDERATION_TOKEN_TTL_MAX, FEDERATION_TOKENS_MAX,
-        FederationToken, KnownServers, Progress, REMOTE_ISSUERS_MAX, REMOTE_ISSUERS_PER_SERVER_MAX, RemoteIssuer,
-        SERVER_ROOTS_BYTES_MAX, SERVERS_AT_ONCE_MAX, Table, WAN_ADDRESSES_MAX, table_keys,
+        AdmitDatacenter, DATACENTERS_MAX, Datacenter, DatacenterInfo, FEDERATION_TOKEN_TTL_MAX, FEDERATION_TOKENS_MAX,
+        FederationToken, KnownServers, NEW_SERVERS_PER_REPORT_MAX, REMOTE_ISSUERS_MAX, REMOTE_ISSUERS_PER_SERVER_MAX,
+        RemoteIssuer, ReplicationProgress, SERVER_ROOTS_BYTES_MAX, Table, WAN_ADDRESSES_MAX, table_keys,
     },
     id::{Digest, KeyId, NodeId, Revision},
     key::{CERTIFICATE_BYTES_MAX, Der},
-    levels::{RIGHTS, readers::Reader},
+    levels::{PERMISSIONS, readers::Reader},
     member::ADDRESS_BYTES_MAX,
     outcome::{Outcome, Rejection, WatchKey},
     partners::BundleHost,
-    redacted::Given,
+    redacted::Redacted,
     root::ROOTS_MAX,
     spiffe::Name,
     time::Timestamp,
@@ -66,7 +66,7 @@ impl State {
 
     /// Returns whether another datacenter has reported this server as a member. The primary signs nothing for a made-up
     /// or removed server.
-    pub fn has_told_of(&self, datacenter: &Name, node: NodeId) -> bool {
+    pub fn has_reported_server(&self, datacenter: &Name, node: NodeId) -> bool {
         self.servers_of(datacenter).is_some_and(|servers| servers.present.contains(&node))
     }
 
@@ -90,7 +90,7 @@ impl State {
     }
 
     /// Returns a secondary's replication progress for one of the primary's tables.
-    pub fn progress(&self, table: Table) -> Progress {
+    pub fn replication_progress(&self, table: Table) -> ReplicationProgress {
         self.followed.get(&table).copied().unwrap_or_default()
     }
 
@@ -98,14 +98,15 @@ impl State {
     /// more than `staleness_max` ago. With `None`, tokens never become stale.
     pub fn is_stale(&self, token: &Token, now: Timestamp, staleness_max: Option<Duration>) -> bool {
         let is_followed = self.primary.is_some() && !token.is_local;
-        is_followed && staleness_max.is_some_and(|most| now.since(self.progress(Table::Tokens).heard_at) > most)
+        is_followed
+            && staleness_max.is_some_and(|most| now.since(self.replication_progress(Table::Tokens).heard_at) > most)
     }
 
     /// Returns whether a secondary cannot tell if the primary has halted issuance everywhere, because its CA table was
     /// last in sync more than `staleness_max` ago, or never. With `None`, the secondary keeps issuing indefinitely.
     pub fn is_halt_unknown(&self, now: Timestamp, staleness_max: Option<Duration>) -> bool {
         let is_followed = self.primary.is_some();
-        is_followed && staleness_max.is_some_and(|most| now.since(self.progress(Table::Ca).heard_at) > most)
+        is_followed && staleness_max.is_some_and(|most| now.since(self.replication_progress(Table::Ca).heard_at) > most)
     }
 
     /// Returns the revision of the last change to a table that is replicated to other datacenters.
@@ -122,7 +123,7 @@ impl State {
     }
 
     /// Rejects a write to global data if this datacenter is a secondary.
-    pub fn only_in_primary(&self, what: &str) -> Result<(), Rejection> {
+    pub fn require_primary(&self, what: &str) -> Result<(), Rejection> {
         match self.primary() {
             Some(primary) => Err(Rejection::InSecondary { what: what.into(), primary: primary.clone() }),
             None => Ok(()),
@@ -130,13 +131,13 @@ impl State {
     }
 
     /// Adds a change to the table's history, from which secondaries replicate.
-    pub(super) fn note_for_secondaries(&mut self, change: &Change, table: Table, key: Uuid) {
-        if let Some(history) = self.histories.of_mut(table) {
-            history.note(change.revision(), key);
+    pub(super) fn record_for_replication(&mut self, change: &ApplyContext, table: Table, key: Uuid) {
+        if let Some(history) = self.histories.for_table_mut(table) {
+            history.record(change.revision(), key);
         }
     }
 
-    pub(super) fn begin_as_secondary(&mut self, change: &mut Change, primary: &Datacenter) {
+    pub(super) fn init_as_secondary(&mut self, change: &mut ApplyContext, primary: &Datacenter) {
         let (created, modified, joined_at) = (change.revision(), change.revision(), change.now);
         self.primary = Some(primary.name.clone());
         let primary = Datacenter { created, modified, joined_at, ..primary.clone() };
@@ -146,10 +147,10 @@ impl State {
 
     pub(super) fn create_federation_token(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         token: &FederationToken,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary("a federation token")?;
+        self.require_primary("a federation token")?;
         if let Some(found) = self.federation_tokens.get(&token.secret) {
             let is_duplicate = found.datacenter == token.datacenter && found.expires_at == token.expires_at;
             return if is_duplicate {
@@ -159,14 +160,14 @@ impl State {
             };
         }
         let unused = self.federation_tokens.values().filter(|token| token.consumed.is_none()).count();
-        check::room("unused federation tokens", unused, FEDERATION_TOKENS_MAX)?;
+        check::has_capacity("unused federation tokens", unused, FEDERATION_TOKENS_MAX)?;
         if token.expires_at <= change.now || token.expires_at > change.now.plus(FEDERATION_TOKEN_TTL_MAX) {
             let days = FEDERATION_TOKEN_TTL_MAX.as_secs() / 86_400;
             let reason = format!("it must be in the future and at most {days} days after {}", change.now);
             return Err(check::invalid(format!("the federation token's expiration time {}", token.expires_at), reason));
         }
         self.check_free_name(&token.datacenter)?;
-        self.forget_used_federation_token();
+        self.evict_used_federation_token();
         let mut token = token.clone();
         (token.consumed, token.created) = (None, change.revision());
         self.federation_tokens.insert(token.secret, token);
@@ -176,7 +177,7 @@ impl State {
 
     /// Evicts the used token that expires first if the table is full, at twice the limit for unused tokens. Used tokens
     /// are kept so that a datacenter can retry its join after a lost response.
-    fn forget_used_federation_token(&mut self) {
+    fn evict_used_federation_token(&mut self) {
         if self.federation_tokens.len() < 2 * FEDERATION_TOKENS_MAX {
             return;
         }
@@ -196,10 +197,10 @@ impl State {
 
     pub(super) fn admit_datacenter(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         admit: &AdmitDatacenter,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary("a datacenter")?;
+        self.require_primary("a datacenter")?;
         let refused = |reason: String| Rejection::FederationTokenRefused { reason };
         let facts = &admit.facts;
         let token = self.federation_tokens.get(&admit.secret).filter(|token| token.expires_at >= change.now);
@@ -209,16 +210,16 @@ impl State {
             return Err(refused(format!("it was created for datacenter `{wanted}`, not for `{found}`")));
         }
         match token.consumed {
-            Some(cluster) if cluster == facts.cluster && !self.supports(RIGHTS) => {
+            Some(cluster) if cluster == facts.cluster && !self.supports(PERMISSIONS) => {
                 return self.announce_datacenter(change, facts);
             }
-            Some(cluster) if cluster == facts.cluster => return self.admitted_datacenter_again(facts),
+            Some(cluster) if cluster == facts.cluster => return self.readmit_datacenter(facts),
             // Do not reveal which cluster used the token to a caller that may only have obtained a copy of it.
             Some(_) => return Err(refused("it was already used by another cluster".into())),
             None => {}
         }
         check_facts(facts)?;
-        check::room("datacenters", self.datacenters.len(), DATACENTERS_MAX)?;
+        check::has_capacity("datacenters", self.datacenters.len(), DATACENTERS_MAX)?;
         self.check_free_name(&facts.name)?;
         self.check_free_cluster(&facts.cluster)?;
         let mut token = token.clone();
@@ -243,7 +244,7 @@ impl State {
     /// Handles a datacenter that retries its join after a lost response. The datacenter is identified by its server CA
     /// roots, just as servers and agents are identified by their keys. A caller that presents other roots only has a
     /// copy of the token.
-    fn admitted_datacenter_again(&self, facts: &DatacenterFacts) -> Result<Outcome, Rejection> {
+    fn readmit_datacenter(&self, facts: &DatacenterInfo) -> Result<Outcome, Rejection> {
         let found = self.datacenters.get(&facts.name).filter(|found| found.cluster == facts.cluster);
         if found.is_some_and(|found| found.server_roots == facts.server_roots) {
             return Ok(Outcome::Done);
@@ -262,8 +263,8 @@ impl State {
 
     pub(super) fn announce_datacenter(
         &mut self,
-        change: &mut Change,
-        facts: &DatacenterFacts,
+        change: &mut ApplyContext,
+        facts: &DatacenterInfo,
     ) -> Result<Outcome, Rejection> {
         let found = self.announcing_datacenter(&facts.name, &facts.cluster)?;
         check_facts(facts)?;
@@ -282,9 +283,10 @@ impl State {
     /// Returns the record of a datacenter that sends a report about itself. Fails unless its name and cluster ID match
     /// the record.
     pub(super) fn announcing_datacenter(&self, name: &Name, cluster: &Uuid) -> Result<Arc<Datacenter>, Rejection> {
-        self.only_in_primary("a datacenter")?;
+        self.require_primary("a datacenter")?;
         let found = self.datacenters.get(name).cloned();
-        let found = found.ok_or_else(|| check::not_found(format!("the datacenter `{}`", Given::new(name.as_str()))))?;
+        let found =
+            found.ok_or_else(|| check::not_found(format!("the datacenter `{}`", Redacted::new(name.as_str()))))?;
         if found.cluster == *cluster {
             return Ok(found);
         }
@@ -294,7 +296,7 @@ impl State {
 
     pub(super) fn announce_servers_of(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         name: &Name,
         cluster: &Uuid,
         servers: &KnownServers,
@@ -302,14 +304,16 @@ impl State {
         self.announcing_datacenter(name, cluster)?;
         check_servers(name, servers)?;
         let found = self.servers_of.get(name);
-        if let Some(found) = found.filter(|found| servers.next.0 > found.next.0.saturating_add(SERVERS_AT_ONCE_MAX)) {
+        if let Some(found) =
+            found.filter(|found| servers.next.0 > found.next.0.saturating_add(NEW_SERVERS_PER_REPORT_MAX))
+        {
             let (known, told) = (found.next, servers.next);
             let reason = format!(
-                "its next server ID {told} is too far above the previously reported {known}; at most {SERVERS_AT_ONCE_MAX} servers can join between two reports"
+                "its next server ID {told} is too far above the previously reported {known}; at most {NEW_SERVERS_PER_REPORT_MAX} servers can join between two reports"
             );
             return Err(check::invalid(format!("the server list reported by datacenter `{name}`"), reason));
         }
-        let servers = found.map_or_else(|| servers.clone(), |found| found.with(servers));
+        let servers = found.map_or_else(|| servers.clone(), |found| found.merged_with(servers));
         if found != Some(&servers) {
             self.retire_jwt_keys(change, |key| key.datacenter == *name && servers.is_removed(key.node));
             self.servers_of.insert(name.clone(), servers);
@@ -318,8 +322,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn remove_datacenter(&mut self, change: &mut Change, name: &Name) -> Result<Outcome, Rejection> {
-        self.only_in_primary("the list of datacenters")?;
+    pub(super) fn remove_datacenter(&mut self, change: &mut ApplyContext, name: &Name) -> Result<Outcome, Rejection> {
+        self.require_primary("the list of datacenters")?;
         self.servers_of.remove(name);
         if self.standings.remove(name).is_some() {
             change.touch(WatchKey::Rotation);
@@ -327,17 +331,17 @@ impl State {
         match self.datacenters.remove(name) {
             Some(gone) => {
                 self.readers.remove(&Reader::Datacenter(name.clone(), gone.cluster));
-                self.forget_refresh_hint(&BundleHost::Datacenter(name.clone(), gone.cluster));
-                self.forget_publisher(change, name);
+                self.remove_refresh_hint(&BundleHost::Datacenter(name.clone(), gone.cluster));
+                self.remove_jwt_publisher(change, name);
                 change.touch(WatchKey::Datacenters);
             }
-            None => return Err(check::not_found(format!("the datacenter `{}`", Given::new(name.as_str())))),
+            None => return Err(check::not_found(format!("the datacenter `{}`", Redacted::new(name.as_str())))),
         }
         Ok(Outcome::Done)
     }
 
     /// Removes the records of other datacenters' issuers under a root that is leaving the trust bundle.
-    pub(super) fn forget_remote_issuers_under(&mut self, change: &mut Change, root: &KeyId) {
+    pub(super) fn remove_remote_issuers_under(&mut self, change: &mut ApplyContext, root: &KeyId) {
         let gone: Vec<KeyId> = self.remote_issuers.values().filter(|it| it.root == *root).map(|it| it.id).collect();
         if !gone.is_empty() {
             change.touch(WatchKey::RemoteIssuers);
@@ -347,10 +351,10 @@ impl State {
 
     pub(super) fn record_remote_issuer(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         issuer: &RemoteIssuer,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary("an issuer for another datacenter")?;
+        self.require_primary("an issuer for another datacenter")?;
         if let Some(found) = self.remote_issuers.get(&issuer.id) {
             let is_duplicate = found.certificate == issuer.certificate && found.datacenter == issuer.datacenter;
             return if is_duplicate {
@@ -366,7 +370,7 @@ impl State {
             return Err(check::not_found(format!("the datacenter `{}`", issuer.datacenter)));
         }
         self.check_may_have_issuer(&issuer.datacenter, issuer.node)?;
-        if !self.has_told_of(&issuer.datacenter, issuer.node) {
+        if !self.has_reported_server(&issuer.datacenter, issuer.node) {
             let (node, datacenter) = (issuer.node, &issuer.datacenter);
             return Err(check::not_found(format!(
                 "server {node} in the server list reported by datacenter `{datacenter}`"
@@ -378,8 +382,12 @@ impl State {
         let of_datacenter = self.remote_issuers.values().filter(|other| other.datacenter == issuer.datacenter);
         let (all, own) =
             of_datacenter.fold((0, 0), |(all, own), other| (all + 1, own + usize::from(other.node == issuer.node)));
-        check::room("unexpired issuers of one datacenter", all, REMOTE_ISSUERS_MAX)?;
-        check::room("unexpired issuers of one server in another datacenter", own, REMOTE_ISSUERS_PER_SERVER_MAX)?;
+        check::has_capacity("unexpired issuers of one datacenter", all, REMOTE_ISSUERS_MAX)?;
+        check::has_capacity(
+            "unexpired issuers of one server in another datacenter",
+            own,
+            REMOTE_ISSUERS_PER_SERVER_MAX,
+        )?;
         check::der("the issuer's certificate", &issuer.certificate, CERTIFICATE_BYTES_MAX)?;
         let root = self.signing_root(&issuer.root)?;
         self.check_issuer_dates(change, &root, issuer.not_before, issuer.not_after)?;
@@ -389,7 +397,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn expire_federation(&mut self, change: &mut Change) {
+    pub(super) fn expire_federation(&mut self, change: &mut ApplyContext) {
         let now = change.ended_by;
         let ended = self.federation_tokens.iter().filter(|(_, token)| token.expires_at < now);
         let ended: Vec<Digest> = ended.map(|(secret, _)| *secret).collect();
@@ -415,21 +423,21 @@ pub(super) fn check_primary(primary: &Datacenter, own: &Name, own_cluster: &Uuid
     if !primary.is_primary {
         return Err(check::invalid(what(), "it is a secondary datacenter"));
     }
-    check_known_by(&primary.server_roots, &primary.wan_addresses)
+    check_roots_and_addresses(&primary.server_roots, &primary.wan_addresses)
 }
 
-pub(super) fn check_facts(facts: &DatacenterFacts) -> Result<(), Rejection> {
-    check_known_by(&facts.server_roots, &facts.wan_addresses)
+pub(super) fn check_facts(facts: &DatacenterInfo) -> Result<(), Rejection> {
+    check_roots_and_addresses(&facts.server_roots, &facts.wan_addresses)
 }
 
 /// Validates the server list that a datacenter reports.
 pub(super) fn check_servers(datacenter: &Name, servers: &KnownServers) -> Result<(), Rejection> {
     let what = || format!("the server list reported by datacenter `{datacenter}`");
-    servers.fault().map_or(Ok(()), |fault| Err(check::invalid(what(), fault)))
+    servers.validation_error().map_or(Ok(()), |fault| Err(check::invalid(what(), fault)))
 }
 
 /// Validates the server CA roots that authenticate a datacenter's servers, and the WAN addresses of those servers.
-pub(super) fn check_known_by(server_roots: &[Der], wan_addresses: &[String]) -> Result<(), Rejection> {
+pub(super) fn check_roots_and_addresses(server_roots: &[Der], wan_addresses: &[String]) -> Result<(), Rejection> {
     if server_roots.is_empty() {
         return Err(check::invalid("the datacenter's server CA", "it has no root"));
     }

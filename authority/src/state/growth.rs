@@ -51,7 +51,7 @@ impl State {
             | Command::AnnounceDatacenter(_)
             | Command::RemoveDatacenter { .. }
             | Command::RecordRemoteIssuer(_)
-            | Command::FollowPrimary(_)
+            | Command::ReplicateFromPrimary(_)
             | Command::AnnounceServersOf { .. }
             | Command::RemoveAgent { .. }
             | Command::DeleteIntention { .. }
@@ -61,7 +61,7 @@ impl State {
             | Command::RevokeIssuer { .. }
             | Command::StartRotation(_)
             | Command::PublishRotationRoot { .. }
-            | Command::BridgeRoot { .. }
+            | Command::CrossSignRoot { .. }
             | Command::ControlRotation { .. }
             | Command::RollBack { .. }
             | Command::FinishRotation { .. }
@@ -85,7 +85,7 @@ impl State {
             | Command::DescribeCaConfig { .. }
             | Command::DeleteAuthMethod { .. }
             | Command::DeleteBindingRule { .. }
-            | Command::PutOutsideProvider { .. }
+            | Command::PutExternalProvider { .. }
             | Command::PutRequestedRoot { .. }
             | Command::DeleteRequestedRoot { .. }
             | Command::PublishJwtKey(_)

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     federation::{Page, Table},
     id::Revision,
@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Subject of the error that a secondary returns for a write to intentions.
-const WHAT: &str = "an intention";
+const INTENTION_LABEL: &str = "an intention";
 
 impl State {
     pub const fn intentions(&self) -> &Intentions {
@@ -27,7 +27,7 @@ impl State {
     /// Returns the revision of the last change to the intentions of exactly this destination, or zero if it has none.
     pub fn destination_revision(&self, destination: &Party) -> Revision {
         match self.intentions.has_destination(destination) {
-            true => self.modified_under_name(&WatchKey::intentions_of(destination)),
+            true => self.modified_under_name(&WatchKey::for_exact_destination(destination)),
             false => Revision::default(),
         }
     }
@@ -45,23 +45,23 @@ impl State {
 
     pub(super) fn put_intention(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         expected: Revision,
         intention: &Intention,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary(WHAT)?;
+        self.require_primary(INTENTION_LABEL)?;
         let mut intention = intention.clone();
         // JWT requirements belong to the destination. Copy them so that writing a single intention cannot bypass them.
-        if let Some(other) = self.intentions.of_destination(&intention.destination).next() {
+        if let Some(other) = self.intentions.for_destination(&intention.destination).next() {
             intention.jwt.clone_from(&other.jwt);
         }
-        let Some(intention) = self.with_former(change, &intention) else { return Ok(Outcome::Done) };
-        check::unchanged(what(&intention), expected, intention.modified)?;
-        self.check_ends_of(&intention)?;
+        let Some(intention) = self.with_stored_metadata(change, &intention) else { return Ok(Outcome::Done) };
+        check::unchanged(describe_intention(&intention), expected, intention.modified)?;
+        self.check_source_and_destination(&intention)?;
         if intention.modified == Revision::default() {
-            check::room("intentions", self.intentions.count(), INTENTIONS_MAX)?;
+            check::has_capacity("intentions", self.intentions.count(), INTENTIONS_MAX)?;
         }
-        self.check_room_at_destination(&intention)?;
+        self.check_destination_size(&intention)?;
         self.check_intention(change, &intention)?;
         self.write_intention(change, intention);
         Ok(Outcome::Done)
@@ -69,34 +69,34 @@ impl State {
 
     pub(super) fn delete_intention(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         destination: &Party,
         source: &Party,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary(WHAT)?;
+        self.require_primary(INTENTION_LABEL)?;
         if let Some(found) = self.intentions.exact(destination, source) {
             let key = found.key();
-            self.forget_intention(change, key);
+            self.remove_intention_and_replicate(change, key);
         }
         Ok(Outcome::Done)
     }
 
     pub(super) fn put_service_intentions(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         expected: Option<Revision>,
         destination: &Party,
         intentions: &[Intention],
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary(WHAT)?;
-        check_whole(destination, intentions)?;
+        self.require_primary(INTENTION_LABEL)?;
+        check_intention_set(destination, intentions)?;
         let sources: BTreeSet<&Party> = intentions.iter().map(|intention| &intention.source).collect();
-        let gone = self.intentions.of_destination(destination).filter(|found| !sources.contains(&found.source));
+        let gone = self.intentions.for_destination(destination).filter(|found| !sources.contains(&found.source));
         let gone: Vec<IntentionKey> = gone.map(|found| found.key()).collect();
         let put: Vec<Intention> =
-            intentions.iter().filter_map(|intention| self.with_former(change, intention)).collect();
+            intentions.iter().filter_map(|intention| self.with_stored_metadata(change, intention)).collect();
         if gone.is_empty() && put.is_empty() {
-            self.keep_order(destination, intentions);
+            self.store_source_order(destination, intentions);
             return Ok(Outcome::Done);
         }
         self.check_expected(destination, expected)?;
@@ -104,9 +104,9 @@ impl State {
         check::at_most("intentions", self.intentions.count() + new - gone.len(), INTENTIONS_MAX)?;
         for intention in &put {
             if intention.modified == change.revision() {
-                return Err(change.written_here(what(intention)));
+                return Err(change.same_entry_conflict(describe_intention(intention)));
             }
-            self.check_ends_of(intention)?;
+            self.check_source_and_destination(intention)?;
             self.check_intention(change, intention)?;
         }
         // Write before deleting, so that the destination is never left without intentions.
@@ -114,14 +114,14 @@ impl State {
             self.write_intention(change, intention);
         }
         for key in gone {
-            self.forget_intention(change, key);
+            self.remove_intention_and_replicate(change, key);
         }
-        self.keep_order(destination, intentions);
+        self.store_source_order(destination, intentions);
         Ok(Outcome::Done)
     }
 
     /// Rejects an intention whose source or destination is invalid.
-    fn check_ends_of(&self, intention: &Intention) -> Result<(), Rejection> {
+    fn check_source_and_destination(&self, intention: &Intention) -> Result<(), Rejection> {
         self.check_full_id(&intention.source)?;
         self.check_namespaces_of([&intention.destination, &intention.source])
     }
@@ -148,11 +148,11 @@ impl State {
 
     /// Stores the order in which a destination's sources were written, because Terraform compares it with its
     /// configuration.
-    fn keep_order(&mut self, destination: &Party, written: &[Intention]) {
+    fn store_source_order(&mut self, destination: &Party, written: &[Intention]) {
         let sources = |rows: &[&Intention]| -> Arc<[Party]> { rows.iter().map(|row| row.source.clone()).collect() };
         let mut rows: Vec<&Intention> = written.iter().collect();
         let as_written = sources(&rows);
-        rows.sort_by(|one, other| one.order().cmp(&other.order()));
+        rows.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
         if as_written == sources(&rows) {
             self.source_orders.remove(destination);
         } else if self.supports(SOURCE_ORDER) {
@@ -168,22 +168,22 @@ impl State {
 
     pub(super) fn delete_service_intentions(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         expected: Option<Revision>,
         destination: &Party,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary(WHAT)?;
+        self.require_primary(INTENTION_LABEL)?;
         self.check_expected(destination, expected)?;
-        let gone: Vec<IntentionKey> = self.intentions.of_destination(destination).map(|found| found.key()).collect();
+        let gone: Vec<IntentionKey> = self.intentions.for_destination(destination).map(|found| found.key()).collect();
         for key in gone {
-            self.forget_intention(change, key);
+            self.remove_intention_and_replicate(change, key);
         }
         Ok(Outcome::Done)
     }
 
     /// Returns the intention with the timestamps and revisions of the stored version, or `None` if the write would
     /// change nothing.
-    fn with_former(&self, change: &Change, intention: &Intention) -> Option<Intention> {
+    fn with_stored_metadata(&self, change: &ApplyContext, intention: &Intention) -> Option<Intention> {
         let former = self.intentions.exact(&intention.destination, &intention.source);
         let mut intention = intention.clone();
         let first = (change.revision(), Revision::default(), change.now, change.now);
@@ -199,15 +199,15 @@ impl State {
     }
 
     /// Validates an intention before it is written.
-    fn check_intention(&self, change: &Change, intention: &Intention) -> Result<(), Rejection> {
+    fn check_intention(&self, change: &ApplyContext, intention: &Intention) -> Result<(), Rejection> {
         let key = intention.key();
         if intention.modified == Revision::default() {
-            change.check_made_once(&what(intention), key.0)?;
-            if self.intentions.of_key(key).is_some() {
+            change.check_not_recreated(&describe_intention(intention), key.0)?;
+            if self.intentions.find_by_key(key).is_some() {
                 return Err(Rejection::AlreadyExists { what: format!("another intention with the key {}", key.0) });
             }
         }
-        let owner = intention.legacy_id.and_then(|id| self.intentions.of_legacy_id(id));
+        let owner = intention.legacy_id.and_then(|id| self.intentions.find_by_legacy_id(id));
         if owner.is_some_and(|owner| owner.key() != key) {
             return Err(Rejection::AlreadyExists { what: "an intention with this ID".into() });
         }
@@ -215,27 +215,27 @@ impl State {
     }
 
     /// Checks the total size of a destination's intentions, which are sent to agents in a single message.
-    fn check_room_at_destination(&self, intention: &Intention) -> Result<(), Rejection> {
+    fn check_destination_size(&self, intention: &Intention) -> Result<(), Rejection> {
         let former = self.intentions.exact(&intention.destination, &intention.source);
         let others = self.intentions.bytes_of_destination(&intention.destination);
         let others = others - former.map_or(0, |former| former.bytes());
         check::at_most("bytes in the intentions of one destination", others + intention.bytes(), DESTINATION_BYTES_MAX)
     }
 
-    fn write_intention(&mut self, change: &mut Change, mut intention: Intention) {
+    fn write_intention(&mut self, change: &mut ApplyContext, mut intention: Intention) {
         (intention.modified, intention.updated_at) = (change.revision(), change.now);
-        self.note_for_secondaries(change, Table::Intentions, intention.key().0);
-        self.keep_intention(change, intention);
+        self.record_for_replication(change, Table::Intentions, intention.key().0);
+        self.store_intention(change, intention);
     }
 
-    pub(super) fn forget_intention(&mut self, change: &mut Change, key: IntentionKey) {
+    pub(super) fn remove_intention_and_replicate(&mut self, change: &mut ApplyContext, key: IntentionKey) {
         if let Some(gone) = self.drop_intention(change, key) {
-            change.unmake(key.0, gone.modified);
-            self.note_for_secondaries(change, Table::Intentions, key.0);
+            change.note_deletion(key.0, gone.modified);
+            self.record_for_replication(change, Table::Intentions, key.0);
         }
     }
 
-    fn drop_intention(&mut self, change: &mut Change, key: IntentionKey) -> Option<Arc<Intention>> {
+    fn drop_intention(&mut self, change: &mut ApplyContext, key: IntentionKey) -> Option<Arc<Intention>> {
         let gone = self.intentions.delete(key)?;
         if !self.intentions.has_destination(&gone.destination) {
             self.source_orders.remove(&gone.destination);
@@ -244,7 +244,7 @@ impl State {
         Some(gone)
     }
 
-    fn keep_intention(&mut self, change: &mut Change, intention: Intention) {
+    fn store_intention(&mut self, change: &mut ApplyContext, intention: Intention) {
         let destination = intention.destination.clone();
         self.intentions.put(Arc::new(intention));
         self.touch_intentions_of(change, &destination);
@@ -252,8 +252,8 @@ impl State {
 
     /// Notifies a destination's watchers and updates its revision. The revision is kept only while the destination has
     /// intentions, so short-lived names do not leak memory.
-    fn touch_intentions_of(&mut self, change: &mut Change, destination: &Party) {
-        let key = WatchKey::intentions_of(destination);
+    fn touch_intentions_of(&mut self, change: &mut ApplyContext, destination: &Party) {
+        let key = WatchKey::for_exact_destination(destination);
         change.touch(WatchKey::Intentions);
         change.touch(key);
         if self.intentions.has_destination(destination) {
@@ -262,7 +262,7 @@ impl State {
             self.modified.remove(&key);
             change.touch(WatchKey::IntentionsGone);
         }
-        let entry = WatchKey::entry_of(destination);
+        let entry = WatchKey::for_destination(destination);
         if entry != key {
             change.touch(entry);
             self.modified_in_capitals.insert(entry, change.revision());
@@ -273,25 +273,25 @@ impl State {
     }
 
     /// Rebuilds the revisions of destinations whose names contain uppercase letters. Snapshots do not store them.
-    pub(super) fn note_capitals(&mut self) {
+    pub(super) fn rebuild_uppercase_revisions(&mut self) {
         for destination in self.intentions.with_capitals() {
-            let modified = self.modified_under_name(&WatchKey::intentions_of(destination));
-            let noted = self.modified_in_capitals.entry(WatchKey::entry_of(destination)).or_default();
+            let modified = self.modified_under_name(&WatchKey::for_exact_destination(destination));
+            let noted = self.modified_in_capitals.entry(WatchKey::for_destination(destination)).or_default();
             *noted = modified.max(*noted);
         }
     }
 
-    pub(super) fn check_followed_intentions(&self, put: &[Intention]) -> Result<(), Rejection> {
+    pub(super) fn check_replicated_intentions(&self, put: &[Intention]) -> Result<(), Rejection> {
         // Allow twice the limit: during a full resync, intentions that the primary has deleted may still be present
         // here.
-        let new = put.iter().filter(|intention| self.intentions.of_key(intention.key()).is_none()).count();
+        let new = put.iter().filter(|intention| self.intentions.find_by_key(intention.key()).is_none()).count();
         check::at_most("intentions", self.intentions.count() + new, 2 * INTENTIONS_MAX)?;
         put.iter().try_for_each(check_intention_form)
     }
 
-    pub(super) fn follow_intentions(
+    pub(super) fn replicate_intentions(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         page: Option<&Page>,
         put: &[Intention],
         deleted: &[IntentionKey],
@@ -305,15 +305,15 @@ impl State {
         }
         // Write before deleting, so that a changing destination is never left without intentions.
         for heard in put {
-            self.follow_intention(change, heard);
+            self.replicate_intention(change, heard);
         }
         for key in gone {
             self.drop_intention(change, key);
         }
     }
 
-    fn follow_intention(&mut self, change: &mut Change, heard: &Intention) {
-        let found = self.intentions.of_key(heard.key());
+    fn replicate_intention(&mut self, change: &mut ApplyContext, heard: &Intention) {
+        let found = self.intentions.find_by_key(heard.key());
         let first = (change.revision(), change.revision());
         let (created, modified) = found.map_or(first, |found| (found.created, found.modified));
         let mut intention = Intention { created, modified, ..heard.clone() };
@@ -323,15 +323,15 @@ impl State {
         intention.modified = change.revision();
         // IDs are unique in the primary. A local intention with this ID has therefore been changed or deleted there,
         // and a later update will reflect that.
-        let owner = intention.legacy_id.and_then(|id| self.intentions.of_legacy_id(id));
+        let owner = intention.legacy_id.and_then(|id| self.intentions.find_by_legacy_id(id));
         if let Some(other) = owner.map(|owner| owner.key()).filter(|owner| *owner != intention.key()) {
             self.drop_intention(change, other);
         }
-        self.keep_intention(change, intention);
+        self.store_intention(change, intention);
     }
 }
 
-fn what(intention: &Intention) -> String {
+fn describe_intention(intention: &Intention) -> String {
     format!("the intention `{}` => `{}`", intention.source, intention.destination)
 }
 
@@ -340,18 +340,18 @@ fn what(intention: &Intention) -> String {
 pub(super) fn check_intention_form(intention: &Intention) -> Result<(), Rejection> {
     if let Effect::Permissions(permissions) = &intention.effect {
         if permissions.is_empty() {
-            return Err(check::invalid(what(intention), "it has neither an action nor permissions"));
+            return Err(check::invalid(describe_intention(intention), "it has neither an action nor permissions"));
         }
         if intention.destination.is_wildcard() {
             let reason = "Permissions cannot be specified on intentions with wildcarded destinations";
-            return Err(check::invalid(what(intention), reason));
+            return Err(check::invalid(describe_intention(intention), reason));
         }
     }
-    bounds::check(intention).map_err(|error| check::invalid(what(intention), error.to_string()))
+    bounds::check(intention).map_err(|error| check::invalid(describe_intention(intention), error.to_string()))
 }
 
 /// Validates a destination's complete set of intentions as a whole.
-fn check_whole(destination: &Party, intentions: &[Intention]) -> Result<(), Rejection> {
+fn check_intention_set(destination: &Party, intentions: &[Intention]) -> Result<(), Rejection> {
     let wrong = |reason: &str| Err(check::invalid(format!("the destination `{destination}`"), reason));
     if intentions.is_empty() {
         return wrong("At least one source is required");

@@ -3,20 +3,20 @@
 
 use std::collections::BTreeSet;
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     acl::AccessorId,
     id::{NodeId, Serial},
     issuance::{
-        BACKDATING, DEADLINE_MAX, Grant, Holder, ISSUANCES_MAX, ISSUANCES_OF_TOKEN_MAX, Issuance, Keeper,
+        BACKDATING, DEADLINE_MAX, Grant, Holder, ISSUANCES_MAX, ISSUANCES_PER_TOKEN_MAX, Issuance, Keeper,
         SLOT_BYTES_MAX,
     },
     issuer::IssuerPhase,
     leaf::check_local,
-    levels::{PROXIES, SHARES, TRUST},
+    levels::{PROXIES, QUOTAS, TRUST},
     login::KUBERNETES,
     outcome::{Outcome, Rejection, WatchKey},
-    redacted::Given,
+    redacted::Redacted,
     root::RootPhase,
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     x509::dns_name::{DnsName, LINKERD_SERVICE},
@@ -25,7 +25,7 @@ use crate::{
 impl State {
     pub(super) fn record_issuance(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         proposer: NodeId,
         issuance: &Issuance,
         names: &BTreeSet<DnsName>,
@@ -40,30 +40,30 @@ impl State {
             return Err(Rejection::Halted);
         }
         if self.clock.is_too_far_ahead() {
-            return Err(dates(issuance, "cluster time is more than a day ahead of the servers' clocks"));
+            return Err(dates_refused(issuance, "cluster time is more than a day ahead of the servers' clocks"));
         }
-        check::room("unexpired certificates", self.issuances.unexpired(), ISSUANCES_MAX)?;
+        check::has_capacity("unexpired certificates", self.issuances.unexpired(), ISSUANCES_MAX)?;
         check_serial(&issuance.serial)?;
         check_holder(proposer, &issuance.holder)?;
         self.check_issuer(proposer, issuance)?;
         self.check_dates(change, issuance)?;
         self.check_grant(issuance)?;
         self.check_names_of_leaf(issuance, names)?;
-        if self.supports(SHARES) {
-            check_share(&issuance.grant, self.issuances.count_of_grant(&issuance.grant))?;
+        if self.supports(QUOTAS) {
+            check_token_quota(&issuance.grant, self.issuances.count_for_grant(&issuance.grant))?;
         }
         let sequence = self.issuances.append(change.index, change.now, issuance, names);
         // The serial was revoked before it was recorded. Count it as revoked, as a server that restores a snapshot
         // would.
-        if self.revocations.of_serial(&issuance.serial).is_some() {
+        if self.revocations.find_by_serial(&issuance.serial).is_some() {
             self.issuances.note_revoked(&issuance.serial);
         }
-        self.prolong_login(change, &issuance.grant);
+        self.extend_login_token(change, &issuance.grant);
         change.touch(WatchKey::Issuances);
         Ok(Outcome::Recorded { sequence })
     }
 
-    fn check_deadline(&self, change: &Change, issuance: &Issuance) -> Result<(), Rejection> {
+    fn check_deadline(&self, change: &ApplyContext, issuance: &Issuance) -> Result<(), Rejection> {
         let (deadline, now) = (issuance.deadline, change.now);
         if deadline < now {
             return Err(Rejection::DeadlinePassed { deadline, now });
@@ -77,8 +77,9 @@ impl State {
 
     fn check_issuer(&self, proposer: NodeId, issuance: &Issuance) -> Result<(), Rejection> {
         let refused = |reason: &str| Rejection::IssuerRefused { issuer: issuance.issuer, reason: reason.into() };
-        let issuer = self.issuers.get(&issuance.issuer).ok_or_else(|| refused("it is not registered in this datacenter"))?;
-        check::from_itself(issuer.node, proposer)?;
+        let issuer =
+            self.issuers.get(&issuance.issuer).ok_or_else(|| refused("it is not registered in this datacenter"))?;
+        check::proposed_by_self(issuer.node, proposer)?;
         if issuer.phase != IssuerPhase::Live {
             return Err(refused("it is retired"));
         }
@@ -87,31 +88,31 @@ impl State {
             return Err(refused("its root is not the active root"));
         }
         if issuance.not_before < issuer.not_before || issuance.not_after > issuer.not_after.min(root.made.not_after) {
-            return Err(dates(issuance, "it is not within the validity period of the issuer and the root"));
+            return Err(dates_refused(issuance, "it is not within the validity period of the issuer and the root"));
         }
         Ok(())
     }
 
     /// Checks a leaf's validity period. The leaf must have been signed at most `DEADLINE_MAX` ago, must already be
     /// valid according to the servers' clocks, and must expire within `LeafCertTTL` of cluster time.
-    fn check_dates(&self, change: &Change, issuance: &Issuance) -> Result<(), Rejection> {
+    fn check_dates(&self, change: &ApplyContext, issuance: &Issuance) -> Result<(), Rejection> {
         if issuance.not_after <= change.now {
-            return Err(dates(issuance, "the certificate has expired"));
+            return Err(dates_refused(issuance, "the certificate has expired"));
         }
-        let clocks = self.clock.by_clocks(change.now);
+        let clocks = self.clock.to_wall_time(change.now);
         if issuance.not_before > clocks {
-            return Err(dates(issuance, "the certificate is not valid yet"));
+            return Err(dates_refused(issuance, "the certificate is not valid yet"));
         }
         if issuance.not_before.plus(BACKDATING + DEADLINE_MAX) < clocks
             && self.issuers.get(&issuance.issuer).is_none_or(|issuer| issuer.not_before != issuance.not_before)
         {
-            return Err(dates(issuance, "the certificate was signed too long ago"));
+            return Err(dates_refused(issuance, "the certificate was signed too long ago"));
         }
         // The signer's cluster time may be ahead of the entry's timestamp, by as much as `not_before` is behind that
         // timestamp.
         let signed_at = if self.clock.ahead.is_zero() { issuance.not_before } else { change.now };
         if issuance.not_after > signed_at.plus(self.config.config.leaf_ttl.saturating_add(BACKDATING)) {
-            return Err(dates(issuance, "the certificate's lifetime would exceed LeafCertTTL"));
+            return Err(dates_refused(issuance, "the certificate's lifetime would exceed LeafCertTTL"));
         }
         Ok(())
     }
@@ -123,7 +124,7 @@ impl State {
             }
             Identity::Spiffe(id) => id,
         };
-        self.check_own_name(id)?;
+        self.check_local_spiffe_id(id)?;
         if let SpiffePath::Service { service, .. } = &id.path {
             self.check_namespace(service.namespace()).map_err(|rejection| refused(rejection.to_string()))?;
         }
@@ -137,9 +138,11 @@ impl State {
                     && matches!(id.path, SpiffePath::Server { .. })
                     && issuance.holder.keeper == Keeper::Server(*node) =>
             {
-                self.found_member(*node).map(drop)
+                self.require_member(*node).map(drop)
             }
-            Grant::Server(node) => Err(refused(format!("server {node} may only request certificates for server identities"))),
+            Grant::Server(node) => {
+                Err(refused(format!("server {node} may only request certificates for server identities")))
+            }
         }
     }
 
@@ -169,7 +172,9 @@ impl State {
             Grant::Server(node) if issuance.holder.keeper == Keeper::Server(*node) => {
                 let service = format!("{LINKERD_SERVICE}.");
                 let is_service = linkerd.is_some_and(|name| name.starts_with(&service));
-                is_service.then_some(()).ok_or_else(|| refused(format!("server {node} may not request a proxy's identity")))
+                is_service
+                    .then_some(())
+                    .ok_or_else(|| refused(format!("server {node} may not request a proxy's identity")))
             }
             Grant::Server(_) | Grant::Token(_) | Grant::Agent(_) => {
                 Err(refused("a proxy identity can only be granted by a Kubernetes token review".into()))
@@ -177,7 +182,7 @@ impl State {
         }
     }
 
-    fn check_own_name(&self, id: &SpiffeId) -> Result<(), Rejection> {
+    fn check_local_spiffe_id(&self, id: &SpiffeId) -> Result<(), Rejection> {
         let cluster = self.cluster.as_ref().ok_or(Rejection::NotBootstrapped)?;
         if id.trust_domain != cluster.trust_domain {
             let (theirs, ours) = (&id.trust_domain, &cluster.trust_domain);
@@ -185,7 +190,7 @@ impl State {
         }
         if let Some(theirs) = id.datacenter().filter(|theirs| **theirs != cluster.datacenter) {
             let ours = &cluster.datacenter;
-            let theirs = Given::new(theirs.as_str());
+            let theirs = Redacted::new(theirs.as_str());
             return Err(refused(format!("SPIFFE ID in CSR from a different datacenter: {theirs}, we are {ours}")));
         }
         Ok(())
@@ -207,17 +212,17 @@ impl State {
         let Some(token) = self.acl.token(accessor, self.now) else {
             return Err(refused(format!("token {accessor} does not exist or has expired")));
         };
-        self.authorizer(token).may_be(&id.path).map_err(|lacks| refused(lacks.of(accessor)))
+        self.authorizer(token).check_identity(&id.path).map_err(|lacks| refused(lacks.message_for(accessor)))
     }
 }
 
 /// Enforces the per-token quota, so that one token cannot fill the table for all others. Agents have their own limits.
-fn check_share(grant: &Grant, unexpired: u64) -> Result<(), Rejection> {
+fn check_token_quota(grant: &Grant, unexpired: u64) -> Result<(), Rejection> {
     match grant {
-        Grant::Token(accessor) if unexpired >= ISSUANCES_OF_TOKEN_MAX => {
+        Grant::Token(accessor) if unexpired >= ISSUANCES_PER_TOKEN_MAX => {
             let what =
                 format!("unexpired certificates of token {accessor} (a per-token quota; use one token per service)");
-            Err(Rejection::LimitReached { what, limit: ISSUANCES_OF_TOKEN_MAX })
+            Err(Rejection::LimitReached { what, limit: ISSUANCES_PER_TOKEN_MAX })
         }
         _ => Ok(()),
     }
@@ -232,7 +237,7 @@ fn check_serial(serial: &Serial) -> Result<(), Rejection> {
 fn check_holder(proposer: NodeId, holder: &Holder) -> Result<(), Rejection> {
     check::text("holder slot", &holder.slot, SLOT_BYTES_MAX)?;
     match holder.keeper {
-        Keeper::Server(node) => check::from_itself(node, proposer),
+        Keeper::Server(node) => check::proposed_by_self(node, proposer),
         Keeper::Agent(_) | Keeper::Login(_) => Ok(()),
     }
 }
@@ -241,7 +246,7 @@ fn refused(reason: String) -> Rejection {
     Rejection::GrantRefused { reason }
 }
 
-fn dates(issuance: &Issuance, reason: &str) -> Rejection {
+fn dates_refused(issuance: &Issuance, reason: &str) -> Rejection {
     let (not_before, not_after) = (issuance.not_before, issuance.not_after);
     Rejection::DatesRefused { not_before, not_after, reason: reason.into() }
 }
@@ -255,10 +260,11 @@ mod tests {
     #[test]
     fn one_token_cannot_take_all_places_and_an_agent_is_bounded_by_itself() {
         let token = Grant::Token(AccessorId(Uuid::from_u128(1)));
-        assert_eq!(check_share(&token, ISSUANCES_OF_TOKEN_MAX - 1), Ok(()));
-        let refusal = check_share(&token, ISSUANCES_OF_TOKEN_MAX).expect_err("it has all of its share").to_string();
+        assert_eq!(check_token_quota(&token, ISSUANCES_PER_TOKEN_MAX - 1), Ok(()));
+        let refusal =
+            check_token_quota(&token, ISSUANCES_PER_TOKEN_MAX).expect_err("it has all of its share").to_string();
         assert!(refusal.contains("the unexpired leaves of the token") && refusal.contains("250000"), "{refusal}");
         let agent = Grant::Agent(Name::parse("agent", "web-1").expect("a name"));
-        assert_eq!(check_share(&agent, ISSUANCES_OF_TOKEN_MAX), Ok(()));
+        assert_eq!(check_token_quota(&agent, ISSUANCES_PER_TOKEN_MAX), Ok(()));
     }
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     id::{KeyId, NodeId},
     issuer::{ISSUERS_MAX, ISSUERS_PER_SERVER_MAX, Issuer, IssuerPhase, IssuerRequest, SignedIssuer},
@@ -16,12 +16,12 @@ use crate::{
 impl State {
     pub(super) fn request_issuer(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         proposer: NodeId,
         request: &IssuerRequest,
     ) -> Result<Outcome, Rejection> {
-        check::from_itself(request.node, proposer)?;
-        self.found_member(request.node)?;
+        check::proposed_by_self(request.node, proposer)?;
+        self.require_member(request.node)?;
         self.cluster.iter().try_for_each(|own| self.check_may_have_issuer(&own.datacenter, request.node))?;
         check::der("the CSR for an issuer", &request.csr, REQUEST_BYTES_MAX)?;
         self.signing_root(&request.root)?;
@@ -33,14 +33,18 @@ impl State {
             return Err(Rejection::AlreadyExists { what: format!("an issuer with the key {}", request.key) });
         }
         let own = self.issuers.values().filter(|issuer| issuer.node == request.node).count();
-        check::room("unexpired issuers of one server", own, ISSUERS_PER_SERVER_MAX)?;
+        check::has_capacity("unexpired issuers of one server", own, ISSUERS_PER_SERVER_MAX)?;
         let request = IssuerRequest { revision: change.revision(), ..request.clone() };
         self.issuer_requests.insert(request.node, Arc::new(request));
         change.touch(WatchKey::Issuers);
         Ok(Outcome::Done)
     }
 
-    pub(super) fn record_issuer(&mut self, change: &mut Change, signed: &SignedIssuer) -> Result<Outcome, Rejection> {
+    pub(super) fn record_issuer(
+        &mut self,
+        change: &mut ApplyContext,
+        signed: &SignedIssuer,
+    ) -> Result<Outcome, Rejection> {
         let is_duplicate =
             |issuer: &&Arc<Issuer>| issuer.node == signed.node && issuer.certificate == signed.certificate;
         if self.issuers.values().find(is_duplicate).is_some() {
@@ -53,7 +57,7 @@ impl State {
         let request =
             request.ok_or_else(|| check::not_found(format!("the issuer request of server {}", signed.node)))?;
         check::unchanged(format!("the issuer request of server {}", signed.node), signed.expected, request.revision)?;
-        check::room("issuers", self.issuers.len(), ISSUERS_MAX)?;
+        check::has_capacity("issuers", self.issuers.len(), ISSUERS_MAX)?;
         check::der("the issuer's certificate", &signed.certificate, CERTIFICATE_BYTES_MAX)?;
         let root = self.signing_root(&request.root)?;
         let (not_before, not_after) = (signed.not_before, signed.not_after);
@@ -79,7 +83,7 @@ impl State {
 
     pub(super) fn check_issuer_dates(
         &self,
-        change: &Change,
+        change: &ApplyContext,
         root: &Root,
         not_before: Timestamp,
         not_after: Timestamp,
@@ -105,11 +109,11 @@ impl State {
     }
 
     /// Retires a server's issuers under `root`, because a newer issuer replaces them.
-    fn retire_issuers_under(&mut self, change: &mut Change, node: NodeId, root: &KeyId) {
+    fn retire_issuers_under(&mut self, change: &mut ApplyContext, node: NodeId, root: &KeyId) {
         self.retire_issuers(change, |issuer| issuer.node == node && issuer.root == *root);
     }
 
-    pub(super) fn retire_issuers_of(&mut self, change: &mut Change, node: NodeId) {
+    pub(super) fn retire_issuers_of(&mut self, change: &mut ApplyContext, node: NodeId) {
         if self.issuer_requests.remove(&node).is_some() {
             change.touch(WatchKey::Issuers);
         }
@@ -117,11 +121,11 @@ impl State {
     }
 
     /// Retires a revoked issuer. The issuer stops signing, and its server requests a new one.
-    pub(super) fn retire_issuer(&mut self, change: &mut Change, id: &KeyId) {
+    pub(super) fn retire_issuer(&mut self, change: &mut ApplyContext, id: &KeyId) {
         self.retire_issuers(change, |issuer| issuer.id == *id);
     }
 
-    fn retire_issuers(&mut self, change: &mut Change, is_meant: impl Fn(&Issuer) -> bool) {
+    fn retire_issuers(&mut self, change: &mut ApplyContext, is_meant: impl Fn(&Issuer) -> bool) {
         let live = self.issuers.values().filter(|issuer| issuer.phase == IssuerPhase::Live && is_meant(issuer));
         let live: Vec<_> = live.cloned().collect();
         for issuer in live {
@@ -133,7 +137,7 @@ impl State {
     }
 
     /// Removes the issuers and issuer requests under a root that is leaving the trust bundle.
-    pub(super) fn forget_issuers_under(&mut self, change: &mut Change, root: &KeyId) {
+    pub(super) fn remove_issuers_under(&mut self, change: &mut ApplyContext, root: &KeyId) {
         let issuers: Vec<KeyId> = self.issuers.values().filter(|it| it.root == *root).map(|it| it.id).collect();
         let requests: Vec<NodeId> =
             self.issuer_requests.values().filter(|it| it.root == *root).map(|it| it.node).collect();
@@ -144,7 +148,7 @@ impl State {
         requests.iter().for_each(|node| drop(self.issuer_requests.remove(node)));
     }
 
-    pub(super) fn expire_issuers(&mut self, change: &mut Change) {
+    pub(super) fn expire_issuers(&mut self, change: &mut ApplyContext) {
         let now = change.ended_by;
         let ended: Vec<KeyId> =
             self.issuers.values().filter(|issuer| issuer.not_after < now).map(|issuer| issuer.id).collect();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     acl::{Token, policy::DESCRIPTION_BYTES_MAX},
     federation::Table,
@@ -13,7 +13,7 @@ use crate::{
     issuance::Grant,
     levels::LOGINS,
     login::{
-        AuthMethod, BIND_NAME_BYTES_MAX, BindingRule, CONFIG_BYTES_MAX, LOGINS_OF_METHOD_MAX, Logins, METHODS_MAX,
+        AuthMethod, BIND_NAME_BYTES_MAX, BindingRule, CONFIG_BYTES_MAX, LOGINS_PER_METHOD_MAX, Logins, METHODS_MAX,
         NAMESPACE_RULES_MAX, RULES_MAX, SELECTOR_BYTES_MAX,
     },
     outcome::{Outcome, Rejection, WatchKey},
@@ -32,7 +32,7 @@ impl State {
 
     pub(super) fn put_auth_method(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         expected: Revision,
         method: &AuthMethod,
     ) -> Result<Outcome, Rejection> {
@@ -50,7 +50,7 @@ impl State {
                 return Err(check::invalid(what(), "its Type and TokenLocality cannot be changed"));
             }
             Some(_) => {}
-            None => check::room("auth methods", self.logins.methods.len(), METHODS_MAX)?,
+            None => check::has_capacity("auth methods", self.logins.methods.len(), METHODS_MAX)?,
         }
         check::text("auth method type", &method.kind, NAME_BYTES_MAX)?;
         check::text("auth method display name", &method.display_name, NAME_BYTES_MAX)?;
@@ -62,7 +62,7 @@ impl State {
             check::text("namespace", &rule.namespace, BIND_NAME_BYTES_MAX)?;
         }
         if method.is_global {
-            self.only_in_primary("an auth method that creates global tokens (TokenLocality `global`)")?;
+            self.require_primary("an auth method that creates global tokens (TokenLocality `global`)")?;
         }
         method.modified = change.revision();
         self.logins.methods.insert(method.name.clone(), Arc::new(method));
@@ -71,16 +71,16 @@ impl State {
     }
 
     /// Deletes an auth method together with its binding rules and login tokens.
-    pub(super) fn delete_auth_method(&mut self, change: &mut Change, name: &Name) -> Result<Outcome, Rejection> {
+    pub(super) fn delete_auth_method(&mut self, change: &mut ApplyContext, name: &Name) -> Result<Outcome, Rejection> {
         let Some(method) = self.logins.methods.remove(name) else { return Ok(Outcome::Done) };
         change.touch(WatchKey::Policies);
-        let rules: Vec<Uuid> = self.logins.rules_of(name).map(|rule| rule.id).collect();
+        let rules: Vec<Uuid> = self.logins.rules_for_method(name).map(|rule| rule.id).collect();
         for rule in rules {
             self.logins.rules.remove(&rule);
         }
-        for accessor in self.acl.logins_of(name) {
+        for accessor in self.acl.login_tokens(name) {
             // Delete expired tokens too, because they would become valid again if cluster time were set back.
-            if self.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| method.is_of(token)) {
+            if self.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| method.owns_token(token)) {
                 self.delete_token(change, accessor)?;
             }
         }
@@ -89,7 +89,7 @@ impl State {
 
     pub(super) fn put_binding_rule(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         expected: Revision,
         rule: &BindingRule,
     ) -> Result<Outcome, Rejection> {
@@ -103,7 +103,7 @@ impl State {
         }
         check::unchanged(what(), expected, rule.modified)?;
         if former.is_none() {
-            check::room("binding rules", self.logins.rules.len(), RULES_MAX)?;
+            check::has_capacity("binding rules", self.logins.rules.len(), RULES_MAX)?;
         }
         check::text("binding rule description", &rule.description, DESCRIPTION_BYTES_MAX)?;
         check::text("binding rule selector", &rule.selector, SELECTOR_BYTES_MAX)?;
@@ -117,7 +117,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn delete_binding_rule(&mut self, change: &mut Change, id: &Uuid) -> Outcome {
+    pub(super) fn delete_binding_rule(&mut self, change: &mut ApplyContext, id: &Uuid) -> Outcome {
         if self.logins.rules.remove(id).is_some() {
             change.touch(WatchKey::Policies);
         }
@@ -131,12 +131,13 @@ impl State {
         let method = self.logins.method(name).filter(|_| self.supports(LOGINS));
         let method = method.ok_or_else(|| check::not_found(format!("auth method `{name}`")))?;
         if token.expires_at.is_none() || token.is_local == method.is_global {
-            let reason = "it must have an expiration time, and its locality must match the TokenLocality of its auth method";
+            let reason =
+                "it must have an expiration time, and its locality must match the TokenLocality of its auth method";
             return Err(check::invalid(format!("a login token of auth method `{name}`"), reason));
         }
         if is_new {
             let what = format!("login tokens of auth method `{name}`");
-            check::room(&what, self.acl.count_of_logins(name), LOGINS_OF_METHOD_MAX)?;
+            check::has_capacity(&what, self.acl.login_token_count(name), LOGINS_PER_METHOD_MAX)?;
         }
         Ok(())
     }
@@ -144,11 +145,11 @@ impl State {
     /// Extends a login token when a certificate is issued with it, unless its auth method sets a maximum token TTL. The
     /// token then expires one `LeafCertTTL` after its last certificate. Clients that log in only once, as Consul's do,
     /// can therefore keep renewing.
-    pub(super) fn prolong_login(&mut self, change: &mut Change, grant: &Grant) {
+    pub(super) fn extend_login_token(&mut self, change: &mut ApplyContext, grant: &Grant) {
         let Grant::Token(accessor) = grant else { return };
         let Some(token) = self.acl.token(*accessor, self.now).cloned() else { return };
         let Some(name) = token.auth_method.as_ref().filter(|_| self.supports(LOGINS)) else { return };
-        if self.logins.method(name).is_none_or(|method| method.max_token_ttl.is_some() || !method.is_of(&token)) {
+        if self.logins.method(name).is_none_or(|method| method.max_token_ttl.is_some() || !method.owns_token(&token)) {
             return;
         }
         let life = self.config.config.leaf_ttl;
@@ -162,7 +163,7 @@ impl State {
         change.touch(WatchKey::Tokens);
         change.touch(WatchKey::Token(token.accessor));
         if !token.is_local {
-            self.note_for_secondaries(change, Table::Tokens, token.accessor.0);
+            self.record_for_replication(change, Table::Tokens, token.accessor.0);
         }
         self.acl.put_token(Arc::new(token));
     }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     acl::AccessorId,
     id::{Digest, FeatureLevel, NodeId, Revision},
@@ -19,7 +19,11 @@ use crate::{
 };
 
 impl State {
-    pub(super) fn create_join_token(&mut self, change: &mut Change, token: &JoinToken) -> Result<Outcome, Rejection> {
+    pub(super) fn create_join_token(
+        &mut self,
+        change: &mut ApplyContext,
+        token: &JoinToken,
+    ) -> Result<Outcome, Rejection> {
         if let Some(found) = self.join_tokens.get(&token.secret) {
             let is_duplicate = found.node_name == token.node_name && found.expires_at == token.expires_at;
             return if is_duplicate {
@@ -29,16 +33,19 @@ impl State {
             };
         }
         let unused = self.join_tokens.values().filter(|token| token.consumed.is_none()).count();
-        check::room("unused join tokens", unused, JOIN_TOKENS_MAX)?;
+        check::has_capacity("unused join tokens", unused, JOIN_TOKENS_MAX)?;
         if token.expires_at <= change.now || token.expires_at > change.now.plus(JOIN_TOKEN_TTL_MAX) {
-            let reason =
-                format!("it must be in the future and at most {} days after {}", JOIN_TOKEN_TTL_MAX.as_secs() / 86_400, change.now);
+            let reason = format!(
+                "it must be in the future and at most {} days after {}",
+                JOIN_TOKEN_TTL_MAX.as_secs() / 86_400,
+                change.now
+            );
             return Err(check::invalid(format!("the join token's expiration time {}", token.expires_at), reason));
         }
         if self.members.values().any(|member| member.name == token.node_name) {
             return Err(Rejection::AlreadyExists { what: format!("a server named `{}`", token.node_name) });
         }
-        self.forget_used_join_token();
+        self.evict_used_join_token();
         let mut token = token.clone();
         (token.consumed, token.created) = (None, change.revision());
         self.join_tokens.insert(token.secret, token);
@@ -48,7 +55,7 @@ impl State {
 
     pub(super) fn create_join_token_by(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         token: &JoinToken,
         maker: AccessorId,
     ) -> Result<Outcome, Rejection> {
@@ -70,7 +77,7 @@ impl State {
 
     /// Evicts the used token that expires first if the table is full, at twice the limit for unused tokens. Used tokens
     /// are kept so that a server can retry its join after a lost response.
-    fn forget_used_join_token(&mut self) {
+    fn evict_used_join_token(&mut self) {
         if self.join_tokens.len() < 2 * JOIN_TOKENS_MAX {
             return;
         }
@@ -80,7 +87,11 @@ impl State {
         }
     }
 
-    pub(super) fn admit_server(&mut self, change: &mut Change, server: &AdmitServer) -> Result<Outcome, Rejection> {
+    pub(super) fn admit_server(
+        &mut self,
+        change: &mut ApplyContext,
+        server: &AdmitServer,
+    ) -> Result<Outcome, Rejection> {
         let refused = |reason: String| Rejection::JoinTokenRefused { reason };
         let token = self.join_tokens.get(&server.secret).filter(|token| token.expires_at >= change.now);
         let token = token.ok_or_else(|| refused("it is unknown or has expired".into()))?;
@@ -88,8 +99,10 @@ impl State {
             return Err(refused(format!("it was created for server `{}`, not for `{}`", token.node_name, server.name)));
         }
         match token.consumed {
-            Some((public_key, node)) if public_key == server.public_key => return self.admitted_again(node, server),
-            Some((_, node)) => return Err(refused(format!("it was already used by server {node} with a different key"))),
+            Some((public_key, node)) if public_key == server.public_key => return self.readmit_server(node, server),
+            Some((_, node)) => {
+                return Err(refused(format!("it was already used by server {node} with a different key")));
+            }
             None => {}
         }
         self.check_new_server(server)?;
@@ -109,8 +122,8 @@ impl State {
 
     /// Handles a server that retries its join after a lost response. The node ID is valid only for the Raft store that
     /// the server had when it was admitted.
-    fn admitted_again(&self, node: NodeId, server: &AdmitServer) -> Result<Outcome, Rejection> {
-        if self.found_member(node)?.store == server.store {
+    fn readmit_server(&self, node: NodeId, server: &AdmitServer) -> Result<Outcome, Rejection> {
+        if self.require_member(node)?.store == server.store {
             return Ok(Outcome::Admitted { node });
         }
         let reason = format!("it was already used by server {node} with a different Raft store");
@@ -118,7 +131,7 @@ impl State {
     }
 
     fn check_new_server(&self, server: &AdmitServer) -> Result<(), Rejection> {
-        check::room("servers", self.members.len(), MEMBERS_MAX)?;
+        check::has_capacity("servers", self.members.len(), MEMBERS_MAX)?;
         check_server(&server.addresses, &server.sealing_recipient)?;
         check::der("the CSR for a server certificate", &server.csr, REQUEST_BYTES_MAX)?;
         let level = self.feature_level();
@@ -139,15 +152,15 @@ impl State {
 
     pub(super) fn announce_server(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         proposer: NodeId,
         node: NodeId,
         addresses: &Addresses,
         supports: FeatureLevel,
     ) -> Result<Outcome, Rejection> {
-        check::from_itself(node, proposer)?;
+        check::proposed_by_self(node, proposer)?;
         check_addresses(addresses)?;
-        let member = self.found_member(node)?;
+        let member = self.require_member(node)?;
         if supports < self.feature_level() {
             let who = format!("server {}", member.name);
             return Err(Rejection::TooOld { who, supports, level: self.feature_level() });
@@ -163,13 +176,13 @@ impl State {
 
     pub(super) fn request_server_certificate(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         proposer: NodeId,
         node: NodeId,
         request: &ServerCertificateRequest,
     ) -> Result<Outcome, Rejection> {
-        check::from_itself(node, proposer)?;
-        let member = self.found_member(node)?;
+        check::proposed_by_self(node, proposer)?;
+        let member = self.require_member(node)?;
         if member.request.as_ref().is_some_and(|found| found.csr == request.csr) {
             return Ok(Outcome::Done);
         }
@@ -181,12 +194,12 @@ impl State {
 
     pub(super) fn record_server_certificate(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         node: NodeId,
         expected: Revision,
         certificate: &ServerCertificate,
     ) -> Result<Outcome, Rejection> {
-        let member = self.found_member(node)?;
+        let member = self.require_member(node)?;
         if member.certificate.as_ref() == Some(certificate) {
             return Ok(Outcome::Done);
         }
@@ -207,13 +220,17 @@ impl State {
         })
     }
 
-    fn check_server_certificate(&self, change: &Change, made: &ServerCertificate) -> Result<(), Rejection> {
+    fn check_server_certificate(&self, change: &ApplyContext, made: &ServerCertificate) -> Result<(), Rejection> {
         check::der("the server certificate", &made.certificate, CERTIFICATE_BYTES_MAX)?;
         let root = self.server.find(&made.root);
         let root = root.ok_or_else(|| check::not_found(format!("the server CA root {}", made.root)))?;
         if root.phase == RootPhase::Retired {
             let phase = root.phase.as_str().into();
-            return Err(Rejection::WrongPhase { root: made.root, phase, reason: "it can no longer sign certificates".into() });
+            return Err(Rejection::WrongPhase {
+                root: made.root,
+                phase,
+                reason: "it can no longer sign certificates".into(),
+            });
         }
         let (not_before, not_after) = (made.not_before, made.not_after);
         let is_within = not_before >= root.made.not_before && not_after <= root.made.not_after;
@@ -224,11 +241,11 @@ impl State {
         Err(Rejection::DatesRefused { not_before, not_after, reason })
     }
 
-    pub(super) fn request_removal(&mut self, change: &mut Change, node: NodeId) -> Result<Outcome, Rejection> {
+    pub(super) fn request_removal(&mut self, change: &mut ApplyContext, node: NodeId) -> Result<Outcome, Rejection> {
         if self.removed.contains_key(&node) {
             return Ok(Outcome::Done);
         }
-        if self.found_member(node)?.is_leaving {
+        if self.require_member(node)?.is_leaving {
             return Ok(Outcome::Done);
         }
         if self.members.values().filter(|member| !member.is_leaving).count() == 1 {
@@ -240,17 +257,20 @@ impl State {
 
     pub(super) fn remove_server(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         node: NodeId,
         expected: Revision,
     ) -> Result<Outcome, Rejection> {
         if self.removed.contains_key(&node) {
             return Ok(Outcome::Done);
         }
-        let member = self.found_member(node)?;
+        let member = self.require_member(node)?;
         check::unchanged(format!("server {}", member.name), expected, member.modified)?;
         if !member.is_leaving {
-            return Err(check::invalid(format!("the removal of server {}", member.name), "its removal has not been requested"));
+            return Err(check::invalid(
+                format!("the removal of server {}", member.name),
+                "its removal has not been requested",
+            ));
         }
         let (name, store) = (member.name.clone(), member.store);
         self.members.remove(&node);
@@ -267,13 +287,13 @@ impl State {
         }
         self.retire_issuers_of(change, node);
         self.retire_own_jwt_keys(change, node);
-        self.forget_acknowledgement(change, node);
-        self.forget_refresh_hint(&BundleHost::Server(node));
+        self.remove_acknowledgement(change, node);
+        self.remove_refresh_hint(&BundleHost::Server(node));
         change.touch(WatchKey::Members);
         Ok(Outcome::Done)
     }
 
-    pub(super) fn found_member(&self, node: NodeId) -> Result<&Arc<Member>, Rejection> {
+    pub(super) fn require_member(&self, node: NodeId) -> Result<&Arc<Member>, Rejection> {
         if let Some(removed) = self.removed.get(&node) {
             return Err(Rejection::Removed { node, removed_at: removed.removed_at });
         }
@@ -282,11 +302,11 @@ impl State {
 
     fn change_member(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         node: NodeId,
         edit: impl FnOnce(&mut Member),
     ) -> Result<Outcome, Rejection> {
-        let mut member = Member::clone(self.found_member(node)?);
+        let mut member = Member::clone(self.require_member(node)?);
         edit(&mut member);
         member.modified = change.revision();
         self.members.insert(node, Arc::new(member));
@@ -312,7 +332,7 @@ fn check_addresses(addresses: &Addresses) -> Result<(), Rejection> {
     check::text("WAN address", addresses.wan.as_deref().unwrap_or_default(), ADDRESS_BYTES_MAX)
 }
 
-fn new_member(change: &Change, node: NodeId, server: &AdmitServer) -> Member {
+fn new_member(change: &ApplyContext, node: NodeId, server: &AdmitServer) -> Member {
     let revision = change.revision();
     let request = ServerCertificateRequest { csr: server.csr.clone(), public_key: server.public_key, revision };
     Member {

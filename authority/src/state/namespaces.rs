@@ -3,12 +3,12 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     acl::{
         AccessorId, Policy, PolicyId, Role, RoleId, ServiceIdentity, Token,
         namespace::{self, Deletion, META_KEY_BYTES_MAX, META_PAIRS_MAX, META_VALUE_BYTES_MAX, Namespace, record_name},
-        rules::{Access, Names, Resource, Rule, Scope},
+        rules::{Access, NamePattern, Resource, Rule, Scope},
         token::TOKEN_LINKS_MAX,
     },
     command::Command,
@@ -23,7 +23,7 @@ use crate::{
 impl State {
     /// Returns a namespace's record, even if it is marked as deleted. The `default` namespace has no record.
     pub fn namespace(&self, name: &str) -> Option<&Arc<Role>> {
-        self.acl().role_of_name(&record_name(name))
+        self.acl().role_by_name(&record_name(name))
     }
 
     /// Returns all namespaces except `default`, including deleted ones, ordered by name.
@@ -81,7 +81,9 @@ impl State {
         }
         self.check_links_within(own.as_str(), &token.policies, &token.service_identities)?;
         if !own.is_default() && !token.node_identities.is_empty() {
-            return wrong(format!("nodes belong to the whole datacenter, so a token in the namespace `{own}` cannot have a node identity"));
+            return wrong(format!(
+                "nodes belong to the whole datacenter, so a token in the namespace `{own}` cannot have a node identity"
+            ));
         }
         Ok(())
     }
@@ -93,7 +95,8 @@ impl State {
         policies: &[PolicyId],
         services: &[ServiceIdentity],
     ) -> Result<(), Rejection> {
-        let wrong = |what: String| Err(check::invalid(what, format!("it belongs to another namespace, not to `{own}`")));
+        let wrong =
+            |what: String| Err(check::invalid(what, format!("it belongs to another namespace, not to `{own}`")));
         let of_policy = |id: &PolicyId| self.acl().policy(*id).map_or(DEFAULT_NAMESPACE, |policy| policy.namespace());
         if let Some(foreign) = policies.iter().find(|id| of_policy(id) != own) {
             return wrong(format!("the policy {foreign}"));
@@ -134,11 +137,11 @@ impl State {
             }
             return self.check_links_within(own, &role.policies, &role.service_identities);
         };
-        self.check_record(role, of_namespace)
+        self.check_namespace_record(role, of_namespace)
     }
 
     /// Validates the role record that represents a namespace.
-    fn check_record(&self, role: &Role, of_namespace: &Namespace) -> Result<(), Rejection> {
+    fn check_namespace_record(&self, role: &Role, of_namespace: &Namespace) -> Result<(), Rejection> {
         let what = format!("the namespace `{}`", role.namespace());
         let name = Name::parse_namespace(role.namespace()).map_err(|error| check::invalid(&what, error.to_string()))?;
         if name.is_default() || record_name(name.as_str()) != role.name {
@@ -154,21 +157,23 @@ impl State {
                 Some(found) if found.namespace() != DEFAULT_NAMESPACE => {
                     return Err(check::invalid(what, format!("its default role {id} does not belong to `default`")));
                 }
-                Some(found) if found.policies.contains(&PolicyId::GLOBAL_MANAGEMENT) => return Err(all_managers(what)),
+                Some(found) if found.policies.contains(&PolicyId::GLOBAL_MANAGEMENT) => {
+                    return Err(management_default_rejection(what));
+                }
                 Some(_) => {}
             }
         }
         if role.policies.contains(&PolicyId::GLOBAL_MANAGEMENT) {
-            return Err(all_managers(what));
+            return Err(management_default_rejection(what));
         }
         self.check_links_within(DEFAULT_NAMESPACE, &role.policies, &[])
     }
 
     /// Fills in the deletion state of a namespace record before it is written. The proposer can only start a deletion
     /// or confirm one; the state machine computes the times and the datacenters that must confirm.
-    pub(super) fn with_deletion(
+    pub(super) fn normalize_deletion(
         &self,
-        change: &Change,
+        change: &ApplyContext,
         role: &mut Role,
         former: Option<&Role>,
     ) -> Result<(), Rejection> {
@@ -204,7 +209,7 @@ impl State {
     }
 
     /// Checks that a deleted namespace's name can be released, which requires that all certificates in it have expired.
-    pub(super) fn check_free(&self, role: &Role, now: Timestamp) -> Result<(), Rejection> {
+    pub(super) fn check_namespace_releasable(&self, role: &Role, now: Timestamp) -> Result<(), Rejection> {
         let Some(of_namespace) = &role.of_namespace else { return Ok(()) };
         let free_at = of_namespace.deletion.as_ref().and_then(|deletion| deletion.free_at);
         if free_at.is_some_and(|end| end <= now) {
@@ -215,12 +220,16 @@ impl State {
     }
 
     /// Deletes a namespace's tokens, policies, roles and intentions, and releases the DNS names of its services.
-    pub(super) fn empty_namespace(&mut self, change: &mut Change, record: &Role) -> Result<(), Rejection> {
+    pub(super) fn delete_namespace_contents(
+        &mut self,
+        change: &mut ApplyContext,
+        record: &Role,
+    ) -> Result<(), Rejection> {
         let name = record.namespace().to_owned();
         for accessor in self.tokens_in(record.id) {
             self.delete_token(change, accessor)?;
         }
-        let (policies, roles) = self.acl().of_namespace(&name);
+        let (policies, roles) = self.acl().namespace_contents(&name);
         for id in policies {
             self.delete_policy(change, id)?;
         }
@@ -231,7 +240,7 @@ impl State {
         let gone = self.intentions().all().filter(|it| is_gone(&it.destination) || is_gone(&it.source));
         let gone: Vec<IntentionKey> = gone.map(|intention| intention.key()).collect();
         for key in gone {
-            self.forget_intention(change, key);
+            self.remove_intention_and_replicate(change, key);
         }
         self.release_names_in(change, &name);
         // Agents receive the deleted namespaces together with the revoked issuers.
@@ -241,7 +250,7 @@ impl State {
 
     /// Deletes a secondary's local tokens in a namespace as soon as the deletion is replicated. All other objects are
     /// deleted through replication from the primary.
-    pub(super) fn forget_local_tokens_of(&mut self, change: &mut Change, record: &Role) {
+    pub(super) fn remove_local_tokens_in(&mut self, change: &mut ApplyContext, record: &Role) {
         change.touch(WatchKey::RevokedIssuers);
         for accessor in self.tokens_in(record.id) {
             let is_local = self.acl().token(accessor, Timestamp::EPOCH).is_some_and(|token| token.is_local);
@@ -255,7 +264,12 @@ impl State {
     /// Removes this datacenter's own records that refer to a namespace by name, so that they cannot apply to a later
     /// namespace with that name. `former` is the previous version of `role`. Does nothing unless `role` is a namespace
     /// that has just been created or deleted.
-    pub(super) fn remove_namespace_references(&mut self, change: &mut Change, role: &Role, former: Option<&Role>) {
+    pub(super) fn remove_namespace_references(
+        &mut self,
+        change: &mut ApplyContext,
+        role: &Role,
+        former: Option<&Role>,
+    ) {
         let is_unchanged = former.is_some_and(|former| former.is_live_namespace() == role.is_live_namespace());
         if role.of_namespace.is_none() || is_unchanged || !self.supports(NAMESPACE_CLEANUP) {
             return;
@@ -280,7 +294,7 @@ impl State {
     }
 
     fn tokens_in(&self, namespace: RoleId) -> Vec<AccessorId> {
-        self.acl().tokens_of_role(namespace).map(|token| token.accessor).collect()
+        self.acl().tokens_with_role(namespace).map(|token| token.accessor).collect()
     }
 
     /// Returns the deleted namespaces whose deletion this secondary has yet to confirm. The secondary already issues no
@@ -297,7 +311,7 @@ impl State {
 
     /// Returns the command that records a datacenter's confirmation of a namespace deletion, or `None` if no
     /// confirmation is pending.
-    pub fn news_of_deletion(&self, namespace: &Name, datacenter: &Name) -> Option<Command> {
+    pub fn deletion_confirmation(&self, namespace: &Name, datacenter: &Name) -> Option<Command> {
         let mut role = Role::clone(self.namespace(namespace.as_str())?);
         let deletion = role.of_namespace.as_mut()?.deletion.as_mut()?;
         deletion
@@ -307,9 +321,9 @@ impl State {
     }
 
     /// Counts the tokens, policies, roles and intentions in a namespace.
-    pub fn content_of_namespace(&self, record: &Role) -> [(&'static str, usize); 4] {
+    pub fn count_namespace_contents(&self, record: &Role) -> [(&'static str, usize); 4] {
         let name = record.namespace();
-        let (policies, roles) = self.acl().of_namespace(name);
+        let (policies, roles) = self.acl().namespace_contents(name);
         let is_in = |party: &Party| party.namespace() == name;
         let intentions = self.intentions().all().filter(|it| is_in(&it.destination) || is_in(&it.source)).count();
         let tokens = self.tokens_in(record.id).len();
@@ -333,7 +347,7 @@ pub(super) fn check_bounds(of_namespace: &Namespace) -> Result<(), Rejection> {
     })
 }
 
-fn all_managers(what: String) -> Rejection {
+fn management_default_rejection(what: String) -> Rejection {
     check::invalid(
         what,
         "`global-management` cannot be a default, because every token in the namespace would get full access to the datacenter",
@@ -342,7 +356,7 @@ fn all_managers(what: String) -> Rejection {
 
 /// Returns whether a rule is scoped to exactly this namespace and grants no permission that is reserved for operators.
 fn is_within(rule: &Rule, namespace: &str) -> bool {
-    let is_there = matches!(&rule.scope, Scope::In { namespaces: Names::Exact(name), .. } if name == namespace);
+    let is_there = matches!(&rule.scope, Scope::In { namespaces: NamePattern::Exact(name), .. } if name == namespace);
     let is_of_operators = match rule.resource {
         Resource::Event | Resource::Keyring | Resource::Operator | Resource::Query | Resource::Namespace => true,
         Resource::Node => rule.access == Access::Write,

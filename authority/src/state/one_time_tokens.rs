@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use imbl::OrdMap;
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     id::{Digest, Revision},
     outcome::{Outcome, Rejection, WatchKey},
@@ -15,7 +15,7 @@ use crate::{
 
 /// The kind of member that a one-time token admits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Joiner {
+pub enum JoinerKind {
     /// A server in this datacenter.
     Server,
     /// A secondary datacenter.
@@ -23,9 +23,9 @@ pub enum Joiner {
     Agent,
 }
 
-impl Joiner {
+impl JoinerKind {
     /// Returns the name of this kind of token in CLI commands.
-    pub const fn token(self) -> &'static str {
+    pub const fn token_kind(self) -> &'static str {
         match self {
             Self::Server => "join",
             Self::Datacenter => "federation",
@@ -38,7 +38,7 @@ impl Joiner {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnusedToken {
     /// The kind of member that the token admits.
-    pub joiner: Joiner,
+    pub joiner: JoinerKind,
     /// The digest of the token's secret.
     pub secret: Digest,
     /// The name that the joining server, datacenter or agent must have.
@@ -63,15 +63,19 @@ impl State {
         let datacenters = self.federation_tokens.values().filter(|token| token.consumed.is_none());
         let agents = self.agent_tokens.values().filter(|token| token.consumed.is_none());
         let servers =
-            servers.map(move |it| unused(Joiner::Server, &it.secret, &it.node_name, it.expires_at, it.created));
+            servers.map(move |it| unused(JoinerKind::Server, &it.secret, &it.node_name, it.expires_at, it.created));
         let datacenters = datacenters
-            .map(move |it| unused(Joiner::Datacenter, &it.secret, &it.datacenter, it.expires_at, it.created));
-        let agents = agents.map(move |it| unused(Joiner::Agent, &it.secret, &it.node, it.expires_at, it.created));
+            .map(move |it| unused(JoinerKind::Datacenter, &it.secret, &it.datacenter, it.expires_at, it.created));
+        let agents = agents.map(move |it| unused(JoinerKind::Agent, &it.secret, &it.node, it.expires_at, it.created));
         servers.chain(datacenters).chain(agents)
     }
 
     /// Deletes an unused one-time token. Succeeds if the token does not exist.
-    pub(super) fn delete_unused_token(&mut self, change: &mut Change, secret: &Digest) -> Result<Outcome, Rejection> {
+    pub(super) fn delete_unused_token(
+        &mut self,
+        change: &mut ApplyContext,
+        secret: &Digest,
+    ) -> Result<Outcome, Rejection> {
         let used = [
             self.join_tokens.get(secret).is_some_and(|token| token.consumed.is_some()),
             self.federation_tokens.get(secret).is_some_and(|token| token.consumed.is_some()),
@@ -99,21 +103,21 @@ impl State {
     ///
     /// A token created after the jump would otherwise stay valid for `gap` longer. Tokens do not record their creation
     /// time, so every token that expires after the jump is adjusted to keep its remaining lifetime.
-    pub(super) fn advance_token_ends(&mut self, change: &mut Change, jumped_to: Timestamp, gap: Duration) {
-        if advance(&mut self.join_tokens, |token| &mut token.expires_at, jumped_to, gap) {
+    pub(super) fn shift_token_expiries(&mut self, change: &mut ApplyContext, jumped_to: Timestamp, gap: Duration) {
+        if shift_expiries(&mut self.join_tokens, |token| &mut token.expires_at, jumped_to, gap) {
             change.touch(WatchKey::JoinTokens);
         }
-        if advance(&mut self.federation_tokens, |token| &mut token.expires_at, jumped_to, gap) {
+        if shift_expiries(&mut self.federation_tokens, |token| &mut token.expires_at, jumped_to, gap) {
             change.touch(WatchKey::FederationTokens);
         }
-        if advance(&mut self.agent_tokens, |token| &mut token.expires_at, jumped_to, gap) {
+        if shift_expiries(&mut self.agent_tokens, |token| &mut token.expires_at, jumped_to, gap) {
             change.touch(WatchKey::AgentTokens);
         }
     }
 }
 
 /// Moves the expiry of all tokens that expire after `jumped_to` earlier by `gap`. Returns whether any token changed.
-fn advance<T: Clone>(
+fn shift_expiries<T: Clone>(
     tokens: &mut OrdMap<Digest, T>,
     end_of: fn(&mut T) -> &mut Timestamp,
     jumped_to: Timestamp,

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     command::Command,
     id::NodeId,
@@ -34,15 +34,15 @@ impl State {
 
     pub(super) fn announce_refresh_hint(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         proposer: NodeId,
         host: &BundleHost,
         refresh_hint: Option<Duration>,
     ) -> Result<Outcome, Rejection> {
         let key = match host {
             BundleHost::Server(node) => {
-                check::from_itself(*node, proposer)?;
-                self.found_member(*node)?;
+                check::proposed_by_self(*node, proposer)?;
+                self.require_member(*node)?;
                 WatchKey::Members
             }
             BundleHost::Datacenter(name, cluster) => {
@@ -65,7 +65,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn forget_refresh_hint(&mut self, host: &BundleHost) {
+    pub(super) fn remove_refresh_hint(&mut self, host: &BundleHost) {
         Arc::make_mut(&mut self.partner_polling).refresh_hints.remove(host);
     }
 
@@ -73,7 +73,7 @@ impl State {
     /// fetch the root earlier.
     pub(super) fn note_root_arrival(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         host: &BundleHost,
         has_arrived: impl FnOnce(&Self, &Root) -> bool,
     ) {
@@ -85,7 +85,7 @@ impl State {
 
     /// Restarts the current rotation's partner wait from now. Below the feature level [`PARTNER_WAIT`] no hints are
     /// recorded, so this writes nothing.
-    pub(super) fn restart_partner_wait(&mut self, change: &mut Change) {
+    pub(super) fn restart_partner_wait(&mut self, change: &mut ApplyContext) {
         let is_waiting = self.awaited_root().is_some() && self.longest_refresh_hint().is_some();
         if let Some(id) = self.rotation.as_ref().filter(|_| is_waiting).map(|rotation| rotation.id) {
             Arc::make_mut(&mut self.partner_polling).restarted = Some((id, change.now));

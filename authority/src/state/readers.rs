@@ -1,7 +1,7 @@
 //! Records the feature level that each other datacenter and each agent can read. They report it once, and again when
 //! their release changes.
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     id::FeatureLevel,
     levels::readers::Reader,
@@ -11,7 +11,7 @@ use crate::{
 impl State {
     pub(super) fn announce_reader(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         reader: &Reader,
         reads: FeatureLevel,
     ) -> Result<Outcome, Rejection> {
@@ -20,7 +20,7 @@ impl State {
                 self.announcing_datacenter(name, cluster)?;
                 WatchKey::Datacenters
             }
-            Reader::Agent(public_key) if self.agent_of_key(public_key).is_some() => WatchKey::Agents,
+            Reader::Agent(public_key) if self.agent_by_key(public_key).is_some() => WatchKey::Agents,
             Reader::Agent(public_key) => return Err(check::not_found(format!("an agent with the key {public_key}"))),
         };
         if self.level_of(reader) != reads {
@@ -35,7 +35,7 @@ impl State {
     pub(super) fn is_known_reader(&self, reader: &Reader) -> bool {
         match reader {
             Reader::Datacenter(name, cluster) => self.datacenter(name).is_some_and(|other| other.cluster == *cluster),
-            Reader::Agent(public_key) => self.agent_of_key(public_key).is_some(),
+            Reader::Agent(public_key) => self.agent_by_key(public_key).is_some(),
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use super::State;
 use crate::{
-    federation::{CaTable, Change, Switches},
+    federation::{CaTable, Change, EmergencyControls},
     outcome::Rejection,
     root::{Root, RootPhase},
     rotation::TaintedRoot,
@@ -20,7 +20,7 @@ pub struct RefusedRoots {
 
 impl State {
     /// Returns why this secondary would reject the primary's roots, or `None` if it would accept them.
-    pub fn refuses_roots(&self, ca: &CaTable) -> Option<RefusedRoots> {
+    pub fn root_refusal(&self, ca: &CaTable) -> Option<RefusedRoots> {
         let reason = self.check_ca(ca).err()?;
         Some(RefusedRoots { reason, is_forgotten: ca.activation < self.received_activation() })
     }
@@ -33,7 +33,7 @@ impl State {
 
     /// Builds a change that applies only the primary's halt flag and tainted roots. The rejected roots and
     /// configuration are replaced with the local ones.
-    pub fn switches_alone(&self, refused: &CaTable, switches: &Switches) -> Change {
+    pub fn switches_only_change(&self, refused: &CaTable, switches: &EmergencyControls) -> Change {
         let ca = CaTable {
             trust_domain: self.cluster().map_or_else(|| refused.trust_domain.clone(), |own| own.trust_domain.clone()),
             config: self.ca_config().config,
@@ -45,7 +45,7 @@ impl State {
         let is_known = |tainted: &&TaintedRoot| refused.roots.iter().any(|root| root.made.id == tainted.root);
         let own = self.tainted_roots().filter(|tainted| !is_known(tainted)).cloned();
         let tainted = switches.tainted.iter().cloned().chain(own).collect();
-        Change::CaAndSwitches(Box::new(ca), Switches { tainted, ..switches.clone() })
+        Change::CaAndSwitches(Box::new(ca), EmergencyControls { tainted, ..switches.clone() })
     }
 
     /// Returns a root with the phase that the primary reported. While an activation is pending here, the primary's

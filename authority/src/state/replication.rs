@@ -6,10 +6,10 @@ use std::{collections::BTreeSet, sync::Arc};
 use uuid::Uuid;
 
 use super::{
-    Change, State,
+    ApplyContext, State,
     acl::{check_links, check_policy_bounds},
     check,
-    federation::{check_known_by, check_servers},
+    federation::{check_roots_and_addresses, check_servers},
     roots::check_root_form,
 };
 use crate::{
@@ -19,22 +19,27 @@ use crate::{
         token::TOKENS_MAX,
     },
     federation::{
-        self, CaTable, DATACENTERS_MAX, Datacenter, Followed, KnownDatacenter, Page, Progress, Switches, Table,
+        self, CaTable, DATACENTERS_MAX, Datacenter, EmergencyControls, KnownDatacenter, Page, ReplicationProgress,
+        ReplicationUpdate, Table,
     },
     id::KeyId,
     levels::{LOGINS, ROLES},
     outcome::{Outcome, Rejection, WatchKey},
     revocation::REASON_BYTES_MAX,
     root::{Ca, ROOTS_MAX, Root, RootPhase},
-    rotation::HeardActivation,
+    rotation::PendingActivation,
     time::Timestamp,
 };
 
 impl State {
-    pub(super) fn follow_primary(&mut self, change: &mut Change, followed: &Followed) -> Result<Outcome, Rejection> {
-        let Followed { primary, table, from, to, change: heard, is_all } = followed;
+    pub(super) fn replicate_from_primary(
+        &mut self,
+        change: &mut ApplyContext,
+        followed: &ReplicationUpdate,
+    ) -> Result<Outcome, Rejection> {
+        let ReplicationUpdate { primary, table, from, to, change: heard, is_all } = followed;
         self.check_primary_cluster(primary)?;
-        let progress = self.progress(*table);
+        let progress = self.replication_progress(*table);
         if progress.cursor != *from {
             let (expected, found) = (from.revision, progress.cursor.revision);
             // The cursor's revision does not advance during a full resync, so equal revisions mean that the page
@@ -45,46 +50,46 @@ impl State {
             };
             return Err(Rejection::Conflict { what, expected, found });
         }
-        self.check_heard(*table, heard)?;
+        self.check_replicated_change(*table, heard)?;
         match heard {
             federation::Change::Nothing => {}
-            federation::Change::Ca(ca) => self.follow_ca(change, ca),
+            federation::Change::Ca(ca) => self.replicate_ca(change, ca),
             federation::Change::CaAndSwitches(ca, switches) => {
-                self.follow_ca(change, ca);
-                self.follow_switches(change, switches);
+                self.replicate_ca(change, ca);
+                self.replicate_switches(change, switches);
             }
             federation::Change::Datacenters(datacenters) => {
-                self.follow_datacenters(change, &datacenters.iter().collect::<Vec<_>>())
+                self.replicate_datacenters(change, &datacenters.iter().collect::<Vec<_>>())
             }
             federation::Change::DatacentersAndServers(known) => {
-                self.follow_datacenters(change, &datacenters_of(known));
-                self.follow_servers(change, known);
+                self.replicate_datacenters(change, &datacenters_of(known));
+                self.replicate_servers(change, known);
             }
             federation::Change::Policies { page, put, deleted } => {
-                self.follow_policies(change, page.as_ref(), put, deleted);
-                self.follow_roles(change, page.as_ref(), &[], deleted);
-                self.follow_names(change, page.as_ref(), &[], deleted);
-                self.follow_trust(change, page.as_ref(), (&[], &[]), deleted);
+                self.replicate_policies(change, page.as_ref(), put, deleted);
+                self.replicate_roles(change, page.as_ref(), &[], deleted);
+                self.replicate_names(change, page.as_ref(), &[], deleted);
+                self.replicate_trust(change, page.as_ref(), (&[], &[]), deleted);
             }
             federation::Change::PoliciesAndRoles { page, put, roles, names, keys, bundles, deleted } => {
-                self.follow_policies(change, page.as_ref(), put, deleted);
-                self.follow_roles(change, page.as_ref(), roles, deleted);
-                self.follow_names(change, page.as_ref(), names, deleted);
-                self.follow_trust(change, page.as_ref(), (keys, bundles), deleted);
+                self.replicate_policies(change, page.as_ref(), put, deleted);
+                self.replicate_roles(change, page.as_ref(), roles, deleted);
+                self.replicate_names(change, page.as_ref(), names, deleted);
+                self.replicate_trust(change, page.as_ref(), (keys, bundles), deleted);
             }
             federation::Change::Tokens { page, put, deleted } => {
-                self.follow_tokens(change, page.as_ref(), put, deleted)
+                self.replicate_tokens(change, page.as_ref(), put, deleted)
             }
             federation::Change::Intentions { page, put, deleted } => {
-                self.follow_intentions(change, page.as_ref(), put, deleted)
+                self.replicate_intentions(change, page.as_ref(), put, deleted)
             }
-            federation::Change::Revocations { put, .. } => self.follow_revocations(change, put),
-            federation::Change::RevokedIssuers(all) => self.follow_revoked_issuers(change, all),
+            federation::Change::Revocations { put, .. } => self.replicate_revocations(change, put),
+            federation::Change::RevokedIssuers(all) => self.replicate_revoked_issuers(change, all),
         }
         // Only a complete update counts as being in sync. After a partial one, the remainder may still delete a token.
         let heard_at = if *is_all { change.now } else { progress.heard_at };
-        self.followed.insert(*table, Progress { cursor: *to, heard_at });
-        change.touch(WatchKey::Followed);
+        self.followed.insert(*table, ReplicationProgress { cursor: *to, heard_at });
+        change.touch(WatchKey::Replication);
         Ok(Outcome::Done)
     }
 
@@ -94,12 +99,15 @@ impl State {
         };
         match self.datacenters.get(name) {
             Some(primary) if primary.cluster == *cluster => Ok(()),
-            _ => Err(check::invalid(format!("the data replicated from cluster {cluster}"), "that cluster is not the primary")),
+            _ => Err(check::invalid(
+                format!("the data replicated from cluster {cluster}"),
+                "that cluster is not the primary",
+            )),
         }
     }
 
     /// Validates a replicated change completely before any state is modified.
-    fn check_heard(&self, table: Table, heard: &federation::Change) -> Result<(), Rejection> {
+    fn check_replicated_change(&self, table: Table, heard: &federation::Change) -> Result<(), Rejection> {
         match (heard, table) {
             (federation::Change::Nothing, _) => Ok(()),
             (federation::Change::Ca(ca), Table::Ca) => self.check_ca(ca),
@@ -120,12 +128,12 @@ impl State {
                     None => Ok(()),
                 })
             }
-            (federation::Change::Policies { put, .. }, Table::Policies) => self.check_followed_policies(put),
+            (federation::Change::Policies { put, .. }, Table::Policies) => self.check_replicated_policies(put),
             (federation::Change::PoliciesAndRoles { put, roles, names, keys, bundles, .. }, Table::Policies) => {
-                self.check_followed_policies(put)?;
-                self.check_followed_roles(roles)?;
-                self.check_followed_names(names)?;
-                self.check_followed_trust(keys, bundles)
+                self.check_replicated_policies(put)?;
+                self.check_replicated_roles(roles)?;
+                self.check_replicated_names(names)?;
+                self.check_replicated_trust(keys, bundles)
             }
             (federation::Change::Tokens { put, .. }, Table::Tokens) => {
                 // Allow twice the limit: tokens that the primary has deleted may still be present here, and local
@@ -135,12 +143,16 @@ impl State {
                 };
                 let count = self.acl.token_count() + self.hidden_tokens.len() + put.iter().filter(is_new).count();
                 check::at_most("tokens", count, 2 * TOKENS_MAX)?;
-                put.iter().try_for_each(|token| self.check_followed_token(token))
+                put.iter().try_for_each(|token| self.check_replicated_token(token))
             }
-            (federation::Change::Intentions { put, .. }, Table::Intentions) => self.check_followed_intentions(put),
-            (federation::Change::Revocations { put, .. }, Table::Revocations) => self.check_followed_revocations(put),
-            (federation::Change::RevokedIssuers(all), Table::RevokedIssuers) => self.check_followed_issuers(all),
-            _ => Err(check::invalid(format!("the replicated change for table `{table}`"), "it belongs to another table")),
+            (federation::Change::Intentions { put, .. }, Table::Intentions) => self.check_replicated_intentions(put),
+            (federation::Change::Revocations { put, .. }, Table::Revocations) => self.check_replicated_revocations(put),
+            (federation::Change::RevokedIssuers(all), Table::RevokedIssuers) => {
+                self.check_replicated_revoked_issuers(all)
+            }
+            _ => {
+                Err(check::invalid(format!("the replicated change for table `{table}`"), "it belongs to another table"))
+            }
         }
     }
 
@@ -173,7 +185,7 @@ impl State {
         Ok(())
     }
 
-    fn follow_ca(&mut self, change: &mut Change, ca: &CaTable) {
+    fn replicate_ca(&mut self, change: &mut ApplyContext, ca: &CaTable) {
         if self.config.config != ca.config {
             self.config.config = ca.config;
             self.config.modified = change.revision();
@@ -185,15 +197,15 @@ impl State {
             self.drop_root(change, &id);
         }
         let active = ca.roots.iter().find(|root| root.phase == RootPhase::Active);
-        self.heard_activation = active.filter(|_| self.waits_for(ca)).map(|root| {
+        self.heard_activation = active.filter(|_| self.must_defer_activation(ca)).map(|root| {
             let (activation, root) = (ca.activation, root.made.id);
-            HeardActivation { activation, root }
+            PendingActivation { activation, root }
         });
         if self.heard_activation.is_none() {
             self.mesh.activation = ca.activation;
         }
         for heard in &ca.roots {
-            self.follow_root(change, heard);
+            self.replicate_root(change, heard);
         }
     }
 
@@ -202,14 +214,14 @@ impl State {
     ///
     /// The first root is activated immediately, because no agent trusts an earlier one. A new root is also activated
     /// immediately if the locally active root has left the trust bundle, because no other root could issue.
-    fn waits_for(&self, ca: &CaTable) -> bool {
+    fn must_defer_activation(&self, ca: &CaTable) -> bool {
         let is_news = ca.activation > self.mesh.activation && self.mesh.activation > 0;
         let active = ca.roots.iter().find(|root| root.phase == RootPhase::Active).map(|root| root.made.id);
         let is_other = self.mesh.active().is_some_and(|root| Some(root.made.id) != active);
         is_news && is_other
     }
 
-    fn follow_root(&mut self, change: &mut Change, heard: &Root) {
+    fn replicate_root(&mut self, change: &mut ApplyContext, heard: &Root) {
         let found = self.mesh.find(&heard.made.id).cloned();
         let mut root = Root { created: change.revision(), phase_since: change.now, ..heard.clone() };
         if self.heard_activation.is_some() {
@@ -226,7 +238,7 @@ impl State {
         } else if root.phase == RootPhase::Retired
             && let Some(found) = found.as_ref().filter(|found| found.phase == RootPhase::Active)
         {
-            self.fence(found, self.mesh.activation);
+            self.record_fence(found, self.mesh.activation);
         }
         if let Some(found) = &found {
             root.created = found.created;
@@ -240,7 +252,7 @@ impl State {
         }
     }
 
-    fn follow_switches(&mut self, change: &mut Change, switches: &Switches) {
+    fn replicate_switches(&mut self, change: &mut ApplyContext, switches: &EmergencyControls) {
         if self.is_primary_halted != switches.is_halted {
             self.is_primary_halted = switches.is_halted;
             change.touch(WatchKey::Cluster);
@@ -264,12 +276,15 @@ impl State {
                 .any(|other| other.is_primary && other.name == known.name && other.cluster == known.cluster)
         };
         if !known.is_some_and(is_there) || datacenters.iter().filter(|other| other.is_primary).count() != 1 {
-            return Err(check::invalid("the primary's list of datacenters", "it must contain exactly one primary, which must be this datacenter's primary"));
+            return Err(check::invalid(
+                "the primary's list of datacenters",
+                "it must contain exactly one primary, which must be this datacenter's primary",
+            ));
         }
-        datacenters.iter().try_for_each(|other| check_known_by(&other.server_roots, &other.wan_addresses))
+        datacenters.iter().try_for_each(|other| check_roots_and_addresses(&other.server_roots, &other.wan_addresses))
     }
 
-    fn follow_datacenters(&mut self, change: &mut Change, datacenters: &[&Datacenter]) {
+    fn replicate_datacenters(&mut self, change: &mut ApplyContext, datacenters: &[&Datacenter]) {
         let own = self.cluster.as_ref().map(|cluster| cluster.id);
         let others = datacenters.iter().copied().filter(|other| Some(other.cluster) != own);
         let others: Vec<&Datacenter> = others.collect();
@@ -294,7 +309,7 @@ impl State {
         }
     }
 
-    fn follow_servers(&mut self, change: &mut Change, known: &[KnownDatacenter]) {
+    fn replicate_servers(&mut self, change: &mut ApplyContext, known: &[KnownDatacenter]) {
         for KnownDatacenter { datacenter, servers } in known {
             let (name, found) = (&datacenter.name, self.servers_of.get(&datacenter.name));
             if found == servers.as_ref() || !self.datacenters.contains_key(name) {
@@ -308,14 +323,20 @@ impl State {
         }
     }
 
-    fn check_followed_policies(&self, policies: &[Policy]) -> Result<(), Rejection> {
+    fn check_replicated_policies(&self, policies: &[Policy]) -> Result<(), Rejection> {
         // Allow twice the limit: during a full resync, policies that the primary has deleted may still be present here.
         let new = policies.iter().filter(|policy| self.acl.policy(policy.id).is_none()).count();
         check::at_most("policies", self.acl.policy_count() + new, 2 * POLICIES_MAX)?;
-        policies.iter().try_for_each(check_followed_policy)
+        policies.iter().try_for_each(check_replicated_policy)
     }
 
-    fn follow_policies(&mut self, change: &mut Change, page: Option<&Page>, put: &[Policy], deleted: &[PolicyId]) {
+    fn replicate_policies(
+        &mut self,
+        change: &mut ApplyContext,
+        page: Option<&Page>,
+        put: &[Policy],
+        deleted: &[PolicyId],
+    ) {
         let mut gone: Vec<PolicyId> = deleted.to_vec();
         if let Some(page) = page {
             let here = self.acl.policies_after(page.after.map(PolicyId)).map(|policy| policy.id);
@@ -338,7 +359,7 @@ impl State {
             policy.modified = change.revision();
             // Names are unique in the primary. A local policy with this name has therefore been renamed or deleted
             // there, and a later update will reflect that.
-            if let Some(other) = self.acl.policy_of_name(&policy.name).map(|other| other.id) {
+            if let Some(other) = self.acl.policy_by_name(&policy.name).map(|other| other.id) {
                 self.acl.delete_policy(other);
             }
             self.acl.put_policy(Arc::new(policy));
@@ -346,7 +367,13 @@ impl State {
         }
     }
 
-    fn follow_tokens(&mut self, change: &mut Change, page: Option<&Page>, put: &[Token], deleted: &[AccessorId]) {
+    fn replicate_tokens(
+        &mut self,
+        change: &mut ApplyContext,
+        page: Option<&Page>,
+        put: &[Token],
+        deleted: &[AccessorId],
+    ) {
         let mut gone: Vec<AccessorId> = deleted.to_vec();
         if let Some(page) = page {
             let here = self.acl.tokens_after(page.after.map(AccessorId)).map(|token| token.accessor);
@@ -356,21 +383,21 @@ impl State {
             gone.extend(here.chain(hidden).filter(|id| !heard.contains(id)));
         }
         for id in gone {
-            self.forget_global_token(change, id);
+            self.remove_global_token(change, id);
         }
         for heard in put {
-            self.follow_token(change, heard);
+            self.replicate_token(change, heard);
         }
     }
 
-    fn follow_token(&mut self, change: &mut Change, heard: &Token) {
+    fn replicate_token(&mut self, change: &mut ApplyContext, heard: &Token) {
         // Drop the token only if it has certainly expired. The primary would not resend it if a suspect cluster time
         // were set back.
         if heard.expires_at.is_some_and(|end| end <= change.ended_by) {
-            return self.forget_global_token(change, heard.accessor);
+            return self.remove_global_token(change, heard.accessor);
         }
-        if self.local_token_before(heard).is_some() {
-            self.forget_global_token(change, heard.accessor);
+        if self.shadowing_local_token(heard).is_some() {
+            self.remove_global_token(change, heard.accessor);
             let (created, modified) = (change.revision(), change.revision());
             self.hidden_tokens.insert(heard.accessor, Arc::new(Token { created, modified, ..heard.clone() }));
             return;
@@ -386,8 +413,8 @@ impl State {
         token.modified = change.revision();
         // Secrets are random, so two tokens with the same secret are one token that was created twice. The primary's
         // version wins.
-        if let Some(other) = self.acl.is_secret_taken(&token.secret).filter(|other| *other != token.accessor) {
-            self.forget_token(change, other);
+        if let Some(other) = self.acl.accessor_by_secret(&token.secret).filter(|other| *other != token.accessor) {
+            self.remove_token(change, other);
         }
         change.touch(WatchKey::Tokens);
         change.touch(WatchKey::Token(token.accessor));
@@ -395,20 +422,20 @@ impl State {
     }
 
     /// Returns the primary's tokens that are not honored here because a local token has the same accessor ID or secret.
-    pub fn hidden_tokens(&self) -> impl Iterator<Item = &Arc<Token>> {
+    pub fn shadowed_tokens(&self) -> impl Iterator<Item = &Arc<Token>> {
         self.hidden_tokens.values().filter(|token| token.expires_at.is_none_or(|end| end > self.now))
     }
 
     /// Returns the local token that shadows one of the primary's tokens by having the same accessor ID or secret.
-    pub fn local_token_before(&self, token: &Token) -> Option<&Arc<Token>> {
-        let owner = self.acl.is_secret_taken(&token.secret);
+    pub fn shadowing_local_token(&self, token: &Token) -> Option<&Arc<Token>> {
+        let owner = self.acl.accessor_by_secret(&token.secret);
         let like = [Some(token.accessor), owner].into_iter().flatten();
         like.filter_map(|id| self.acl.token(id, Timestamp::EPOCH)).find(|found| found.is_local)
     }
 
     /// Activates the global tokens that are no longer shadowed by a local token, because the primary does not resend
     /// them. Tokens that the primary has deleted in the meantime were already removed from the shadowed set.
-    pub(super) fn show_hidden_tokens(&mut self, change: &mut Change) {
+    pub(super) fn restore_shadowed_tokens(&mut self, change: &mut ApplyContext) {
         if self.hidden_tokens.is_empty() || !change.touched.contains(&WatchKey::Tokens) {
             return;
         }
@@ -418,7 +445,7 @@ impl State {
             // If another global token has the same secret, one of the two is outdated, and the primary will soon
             // replicate its deletion.
             let is_free = self.acl.token(token.accessor, Timestamp::EPOCH).is_none()
-                && self.acl.is_secret_taken(&token.secret).is_none();
+                && self.acl.accessor_by_secret(&token.secret).is_none();
             if has_ended || is_free {
                 self.hidden_tokens.remove(&token.accessor);
             }
@@ -434,22 +461,22 @@ impl State {
     }
 
     /// Removes a global token that no longer exists in the primary. A local token with the same accessor ID is kept.
-    fn forget_global_token(&mut self, change: &mut Change, accessor: AccessorId) {
+    fn remove_global_token(&mut self, change: &mut ApplyContext, accessor: AccessorId) {
         self.hidden_tokens.remove(&accessor);
         if self.has_global_token(accessor) {
-            self.forget_token(change, accessor);
+            self.remove_token(change, accessor);
         }
     }
 
-    fn forget_token(&mut self, change: &mut Change, accessor: AccessorId) {
+    fn remove_token(&mut self, change: &mut ApplyContext, accessor: AccessorId) {
         if self.acl.delete_token(accessor).is_some() {
             change.touch(WatchKey::Tokens);
             change.touch(WatchKey::Token(accessor));
         }
     }
 
-    fn check_followed_token(&self, token: &Token) -> Result<(), Rejection> {
-        if !self.may_be_written(token) {
+    fn check_replicated_token(&self, token: &Token) -> Result<(), Rejection> {
+        if !self.is_token_writable(token) {
             return Err(Rejection::BuiltIn { what: format!("token {}", token.accessor) });
         }
         if token.is_local {
@@ -470,7 +497,7 @@ fn datacenters_of(known: &[KnownDatacenter]) -> Vec<&Datacenter> {
     known.iter().map(|known| &known.datacenter).collect()
 }
 
-fn check_followed_policy(policy: &Policy) -> Result<(), Rejection> {
+fn check_replicated_policy(policy: &Policy) -> Result<(), Rejection> {
     if policy.id.is_reserved() {
         return Err(Rejection::BuiltIn { what: format!("policy {}", policy.id) });
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     id::{KeyId, NodeId, Revision},
     issuance::IssuanceRecord,
@@ -15,14 +15,17 @@ use crate::{
     partners::BundleHost,
     revocation::REASON_BYTES_MAX,
     root::{Ca, ROOTS_MAX, Root, RootPhase},
-    rotation::{CLOCK_SKEW, FORGOTTEN_MAX, Fence, HeardActivation, HeardStanding, RootStanding, Standing, TaintedRoot},
+    rotation::{
+        CLOCK_SKEW, FORGOTTEN_ACTIVATIONS_MAX, Fence, PendingActivation, ReportedStanding, RootStanding, Standing,
+        TaintedRoot,
+    },
     spiffe::Name,
     time::Timestamp,
 };
 
 /// A reason why a root cannot be removed from the trust bundle yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Depends {
+pub enum RootDependency {
     /// Leaves under the root are unexpired, or expired within the clock skew allowance.
     Leaves {
         /// The datacenter that issued the leaves, or `None` for this datacenter.
@@ -50,7 +53,7 @@ impl State {
     }
 
     /// Returns the rotation status that another datacenter last reported.
-    pub fn standing_of(&self, datacenter: &Name) -> Option<&HeardStanding> {
+    pub fn standing_of(&self, datacenter: &Name) -> Option<&ReportedStanding> {
         self.standings.get(datacenter).map(|heard| &**heard)
     }
 
@@ -68,7 +71,7 @@ impl State {
     }
 
     /// Returns the activation that this secondary has received from the primary but has not applied yet.
-    pub const fn heard_activation(&self) -> Option<&HeardActivation> {
+    pub const fn pending_activation(&self) -> Option<&PendingActivation> {
         self.heard_activation.as_ref()
     }
 
@@ -133,10 +136,10 @@ impl State {
     }
 
     /// Switches issuance from the active root to `to`, and records the activation number.
-    pub(super) fn flip(&mut self, change: &mut Change, ca: Ca, to: &Root, activation: u64) {
+    pub(super) fn switch_active_root(&mut self, change: &mut ApplyContext, ca: Ca, to: &Root, activation: u64) {
         if let Some(active) = self.roots(ca).active().cloned() {
             if ca == Ca::Mesh {
-                self.fence(&active, activation);
+                self.record_fence(&active, activation);
             }
             let (phase, phase_since) = (RootPhase::Retired, change.now);
             self.put_root(change, ca, Root { phase, phase_since, ..Root::clone(&active) });
@@ -150,14 +153,18 @@ impl State {
     }
 
     /// Records the expiry of the last leaf under a root when issuance switches away from that root.
-    pub(super) fn fence(&mut self, root: &Root, activation: u64) {
+    pub(super) fn record_fence(&mut self, root: &Root, activation: u64) {
         let (root, last_not_after) = (root.made.id, self.root_standing(root, &[]).last_not_after);
         self.fences.insert(root, Fence { root, activation, last_not_after });
     }
 
     /// Switches a secondary to the root that the primary has activated. The leader proposes this once the local agents
     /// and servers are ready.
-    pub(super) fn follow_activation(&mut self, change: &mut Change, activation: u64) -> Result<Outcome, Rejection> {
+    pub(super) fn apply_pending_activation(
+        &mut self,
+        change: &mut ApplyContext,
+        activation: u64,
+    ) -> Result<Outcome, Rejection> {
         if self.mesh.activation == activation && self.heard_activation.is_none() {
             return Ok(Outcome::Done);
         }
@@ -170,44 +177,41 @@ impl State {
                 found,
             });
         };
-        let root = self.found_root(Ca::Mesh, &heard.root)?;
-        self.flip(change, Ca::Mesh, &root, activation);
+        let root = self.require_root(Ca::Mesh, &heard.root)?;
+        self.switch_active_root(change, Ca::Mesh, &root, activation);
         self.heard_activation = None;
         Ok(Outcome::Done)
     }
 
     pub(super) fn announce_standing(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         name: &Name,
         cluster: &Uuid,
         standing: &Standing,
     ) -> Result<Outcome, Rejection> {
         self.announcing_datacenter(name, cluster)?;
         check::at_most("roots in a datacenter's status report", standing.roots.len(), ROOTS_MAX)?;
-        let forgotten_max = if self.supports(FORGOTTEN_ACTIVATIONS) { FORGOTTEN_MAX } else { 0 };
+        let forgotten_max = if self.supports(FORGOTTEN_ACTIVATIONS) { FORGOTTEN_ACTIVATIONS_MAX } else { 0 };
         if standing.activation > self.mesh.activation.saturating_add(forgotten_max) {
             let (told, last) = (standing.activation, self.mesh.activation);
             let reason = format!("the primary's latest activation is {last}");
-            return Err(check::invalid(
-                format!("root activation {told} reported by datacenter `{name}`"),
-                reason,
-            ));
+            return Err(check::invalid(format!("root activation {told} reported by datacenter `{name}`"), reason));
         }
         let former = self.standings.get(name);
         // Reject a delayed report from a deposed leader. A previously reported activation that is unknown here cannot
         // be used to order the reports.
-        let known = |former: &HeardStanding| former.standing.activation.min(self.mesh.activation);
+        let known = |former: &ReportedStanding| former.standing.activation.min(self.mesh.activation);
         if let Some(former) = former.filter(|former| known(former) > standing.activation) {
             let what = format!("the root activation reported by datacenter `{name}`");
             let (expected, found) = (Revision(standing.activation), Revision(former.standing.activation));
             return Err(Rejection::Conflict { what, expected, found });
         }
         self.note_root_arrival(change, &BundleHost::Datacenter(name.clone(), *cluster), |state, root| {
-            let has_root = |standing: &Standing| standing.of_root(&root.made.id).is_some();
+            let has_root = |standing: &Standing| standing.for_root(&root.made.id).is_some();
             has_root(standing) && !state.standing_of(name).is_some_and(|former| has_root(&former.standing))
         });
-        let heard = HeardStanding { standing: standing.clone(), heard_at: change.now };
+        let heard = ReportedStanding { standing: standing.clone(), heard_at: change.now };
         self.standings.insert(name.clone(), Arc::new(heard));
         change.touch(WatchKey::Rotation);
         Ok(Outcome::Done)
@@ -215,48 +219,48 @@ impl State {
 
     /// Returns the reasons why a root must stay in the trust bundle, with this datacenter's first. An empty list means
     /// that the root can be pruned.
-    pub fn depends_on(&self, root: &Root, now: Timestamp) -> Vec<Depends> {
-        let (id, now) = (root.made.id, self.clock.surely(now));
+    pub fn root_dependencies(&self, root: &Root, now: Timestamp) -> Vec<RootDependency> {
+        let (id, now) = (root.made.id, self.clock.expiry_cutoff(now));
         if root.phase != RootPhase::Retired {
-            return vec![Depends::NotRetired];
+            return vec![RootDependency::NotRetired];
         }
         let mut depends = Vec::new();
         let own = self.root_standing(root, &[]);
         let until = own.last_not_after.plus(CLOCK_SKEW);
         if own.unexpired > 0 || (own.last_not_after > Timestamp::EPOCH && until >= now) {
-            depends.push(Depends::Leaves { datacenter: None, unexpired: own.unexpired, until });
+            depends.push(RootDependency::Leaves { datacenter: None, unexpired: own.unexpired, until });
         }
-        depends.extend(self.datacenters.keys().filter_map(|name| self.depends_there(name, &id, now)));
+        depends.extend(self.datacenters.keys().filter_map(|name| self.remote_root_dependency(name, &id, now)));
         depends
     }
 
-    fn depends_there(&self, name: &Name, root: &KeyId, now: Timestamp) -> Option<Depends> {
+    fn remote_root_dependency(&self, name: &Name, root: &KeyId, now: Timestamp) -> Option<RootDependency> {
         let heard = self.standings.get(name).filter(|heard| heard.standing.activation == self.mesh.activation);
         if let Some(heard) = heard {
-            let left = heard.standing.of_root(root)?;
+            let left = heard.standing.for_root(root)?;
             // A leaf cannot outlive its issuer, so cap the reported expiry at that of the issuers.
             let issuers = self.remote_issuers.values().filter(|it| it.datacenter == *name && it.root == *root);
             let last = issuers.map(|issuer| issuer.not_after).max().unwrap_or(left.last_not_after);
             let until = left.last_not_after.min(last).plus(CLOCK_SKEW);
             let is_left = left.unexpired > 0 || left.last_not_after > Timestamp::EPOCH;
             let (datacenter, unexpired) = (Some(name.clone()), left.unexpired);
-            return (is_left && until >= now).then_some(Depends::Leaves { datacenter, unexpired, until });
+            return (is_left && until >= now).then_some(RootDependency::Leaves { datacenter, unexpired, until });
         }
         let issuers = self.remote_issuers.values().filter(|it| it.datacenter == *name && it.root == *root);
         let until = issuers.map(|issuer| issuer.not_after).max()?.plus(CLOCK_SKEW);
-        (until >= now).then(|| Depends::NoFence { datacenter: name.clone(), until })
+        (until >= now).then(|| RootDependency::NoFence { datacenter: name.clone(), until })
     }
 
     pub(super) fn prune_root(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         id: &KeyId,
         expected: Revision,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary("the mesh CA's roots")?;
-        let root = self.found_root(Ca::Mesh, id)?;
+        self.require_primary("the mesh CA's roots")?;
+        let root = self.require_root(Ca::Mesh, id)?;
         check::unchanged(format!("root {id}"), expected, root.modified)?;
-        if !self.depends_on(&root, change.now).is_empty() {
+        if !self.root_dependencies(&root, change.now).is_empty() {
             let reason = "certificates or datacenters still depend on it; see `carrack ca status`".into();
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
@@ -265,10 +269,10 @@ impl State {
     }
 
     /// Removes a root from the trust bundle, together with all records that belong only to that root.
-    pub(super) fn drop_root(&mut self, change: &mut Change, id: &KeyId) {
+    pub(super) fn drop_root(&mut self, change: &mut ApplyContext, id: &KeyId) {
         // A root whose rotation is rolled back before activation leaves the trust bundle without being tainted, so ban
         // its key here.
-        if self.mesh.find(id).is_some_and(|root| self.is_in_other_hands(root)) {
+        if self.mesh.find(id).is_some_and(|root| self.is_root_compromised(root)) {
             self.ban_root_key(id);
         }
         self.mesh.roots.remove(id);
@@ -276,17 +280,22 @@ impl State {
         self.heard_activation = self.heard_activation.filter(|heard| heard.root != *id);
         change.touch(WatchKey::Roots(Ca::Mesh));
         self.untaint(change, id);
-        self.forget_issuers_under(change, id);
-        self.forget_remote_issuers_under(change, id);
-        self.forget_revoked_issuers_under(change, id);
-        self.forget_unused_providers(change);
+        self.remove_issuers_under(change, id);
+        self.remove_remote_issuers_under(change, id);
+        self.remove_revoked_issuers_under(change, id);
+        self.remove_unused_providers(change);
     }
 
-    pub(super) fn taint_root(&mut self, change: &mut Change, id: &KeyId, reason: &str) -> Result<Outcome, Rejection> {
-        self.only_in_primary("the mesh CA's roots")?;
+    pub(super) fn taint_root(
+        &mut self,
+        change: &mut ApplyContext,
+        id: &KeyId,
+        reason: &str,
+    ) -> Result<Outcome, Rejection> {
+        self.require_primary("the mesh CA's roots")?;
         check::text("the reason for tainting a root", reason, REASON_BYTES_MAX)?;
-        let root = self.found_root(Ca::Mesh, id)?;
-        let is_compromised = self.is_in_other_hands(&root);
+        let root = self.require_root(Ca::Mesh, id)?;
+        let is_compromised = self.is_root_compromised(&root);
         if self.tainted.get(id).is_some_and(|tainted| tainted.is_compromised || !is_compromised) {
             return Ok(Outcome::Done);
         }
@@ -302,13 +311,13 @@ impl State {
     }
 
     /// Marks a root as tainted and bans its key. Verifiers receive the taint with the trust bundle.
-    pub(super) fn put_tainted(&mut self, change: &mut Change, tainted: TaintedRoot) {
+    pub(super) fn put_tainted(&mut self, change: &mut ApplyContext, tainted: TaintedRoot) {
         self.ban_root_key(&tainted.root);
         self.tainted.insert(tainted.root, tainted);
         change.touch(WatchKey::Roots(Ca::Mesh));
     }
 
-    pub(super) fn untaint(&mut self, change: &mut Change, id: &KeyId) {
+    pub(super) fn untaint(&mut self, change: &mut ApplyContext, id: &KeyId) {
         if self.tainted.remove(id).is_some() {
             change.touch(WatchKey::Roots(Ca::Mesh));
         }
@@ -318,14 +327,14 @@ impl State {
     /// still in use block this unless `is_forced` is set.
     pub(super) fn revoke_root(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         id: &KeyId,
         reason: &str,
         is_forced: bool,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary("the mesh CA's roots")?;
+        self.require_primary("the mesh CA's roots")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
-        let root = self.found_root(Ca::Mesh, id)?;
+        let root = self.require_root(Ca::Mesh, id)?;
         if root.phase != RootPhase::Retired {
             let reason = match root.phase {
                 RootPhase::Active => "it still issues certificates; run `carrack ca rotate` first",
@@ -358,17 +367,26 @@ impl State {
         };
         let own = self.root_standing(root, &[]);
         if own.current > 0 {
-            return refused(format!("{} certificates under it are in use{}", own.current, self.named_under(&id)));
+            return refused(format!(
+                "{} certificates under it are in use{}",
+                own.current,
+                self.example_identities_under(&id)
+            ));
         }
         for name in self.datacenters.keys() {
             let heard = self.standings.get(name).filter(|heard| heard.standing.activation == self.mesh.activation);
-            match heard.map(|heard| heard.standing.of_root(&id)) {
+            match heard.map(|heard| heard.standing.for_root(&id)) {
                 Some(Some(left)) if left.current > 0 => {
-                    return refused(format!("{} certificates under it are in use in datacenter `{name}`", left.current));
+                    return refused(format!(
+                        "{} certificates under it are in use in datacenter `{name}`",
+                        left.current
+                    ));
                 }
                 Some(_) => {}
                 None => {
-                    return refused(format!("datacenter `{name}` has not confirmed that it no longer uses certificates under this root"));
+                    return refused(format!(
+                        "datacenter `{name}` has not confirmed that it no longer uses certificates under this root"
+                    ));
                 }
             }
         }
@@ -378,17 +396,17 @@ impl State {
     /// Returns the leaves under a root that are in use in this datacenter.
     pub fn in_use_under(&self, root: KeyId) -> impl Iterator<Item = &IssuanceRecord> {
         let issuers = self.issuers.values().filter(move |issuer| issuer.root == root);
-        let records = issuers.flat_map(|issuer| self.issuances.of_issuer(issuer.id));
+        let records = issuers.flat_map(|issuer| self.issuances.for_issuer(issuer.id));
         records.filter(|record| self.issuances.is_in_use(record))
     }
 
     /// Formats a few identities with leaves in use under a root, as a suffix for an error message.
-    fn named_under(&self, root: &KeyId) -> String {
+    fn example_identities_under(&self, root: &KeyId) -> String {
         let named: Vec<String> =
-            self.in_use_under(*root).take(NAMED_MAX).map(|it| it.issuance.identity.to_string()).collect();
+            self.in_use_under(*root).take(EXAMPLE_IDENTITIES_MAX).map(|it| it.issuance.identity.to_string()).collect();
         if named.is_empty() { String::new() } else { format!(" (for example {})", named.join(", ")) }
     }
 }
 
 /// Maximum number of example identities in an error message.
-const NAMED_MAX: usize = 3;
+const EXAMPLE_IDENTITIES_MAX: usize = 3;

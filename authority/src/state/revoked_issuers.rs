@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     id::KeyId,
     levels::COMPROMISE,
@@ -15,10 +15,10 @@ use crate::{
 };
 
 /// Maximum number of example identities in an error message.
-const NAMED_MAX: usize = 3;
+const EXAMPLE_IDENTITIES_MAX: usize = 3;
 
 /// An issuer of this or another datacenter.
-struct Found {
+struct KnownIssuer {
     root: KeyId,
     not_after: Timestamp,
     /// The datacenter that owns the issuer, or `None` for this datacenter.
@@ -32,37 +32,37 @@ impl State {
 
     pub(super) fn revoke_issuer(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         issuer: &KeyId,
         reason: &str,
         is_forced: bool,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary("the revocation of an issuer")?;
+        self.require_primary("the revocation of an issuer")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
         if self.revoked_issuers.find(issuer).is_some() {
             return Ok(Outcome::Done);
         }
         let found = self.known_issuer(issuer).ok_or_else(|| check::not_found(format!("issuer {issuer}")))?;
         if !is_forced {
-            self.check_unused(issuer, found.of.as_ref())?;
+            self.check_issuer_unused(issuer, found.of.as_ref())?;
         }
-        check::room("revoked issuers", self.revoked_issuers.count(), REVOKED_ISSUERS_MAX)?;
+        check::has_capacity("revoked issuers", self.revoked_issuers.count(), REVOKED_ISSUERS_MAX)?;
         let (issuer, root, until, reason) = (*issuer, found.root, found.not_after, reason.to_owned());
         self.put_revoked(change, RevokedIssuer { issuer, root, until, reason, revoked_at: change.now });
         Ok(Outcome::Done)
     }
 
-    fn known_issuer(&self, id: &KeyId) -> Option<Found> {
-        let own = self.issuers.get(id).map(|it| Found { root: it.root, not_after: it.not_after, of: None });
+    fn known_issuer(&self, id: &KeyId) -> Option<KnownIssuer> {
+        let own = self.issuers.get(id).map(|it| KnownIssuer { root: it.root, not_after: it.not_after, of: None });
         own.or_else(|| {
             let remote = self.remote_issuers.get(id)?;
-            Some(Found { root: remote.root, not_after: remote.not_after, of: Some(remote.datacenter.clone()) })
+            Some(KnownIssuer { root: remote.root, not_after: remote.not_after, of: Some(remote.datacenter.clone()) })
         })
     }
 
     /// Fails if the local issuance log shows certificates in use under the issuer, or if the issuer belongs to another
     /// datacenter.
-    fn check_unused(&self, issuer: &KeyId, of: Option<&Name>) -> Result<(), Rejection> {
+    fn check_issuer_unused(&self, issuer: &KeyId, of: Option<&Name>) -> Result<(), Rejection> {
         let refused = |reason: String| Err(check::invalid(format!("the revocation of issuer {issuer}"), reason));
         if let Some(datacenter) = of {
             return refused(format!(
@@ -73,15 +73,16 @@ impl State {
         if count == 0 {
             return Ok(());
         }
-        let current = self.issuances.of_issuer(*issuer).filter(|record| record.superseded_by.is_none());
-        let named: Vec<String> = current.take(NAMED_MAX).map(|it| it.issuance.identity.to_string()).collect();
+        let current = self.issuances.for_issuer(*issuer).filter(|record| record.superseded_by.is_none());
+        let named: Vec<String> =
+            current.take(EXAMPLE_IDENTITIES_MAX).map(|it| it.issuance.identity.to_string()).collect();
         refused(format!(
             "{count} certificates under it are in use (for example {}); revoking the issuer makes them invalid until they are renewed; use `--force` to revoke it anyway",
             named.join(", ")
         ))
     }
 
-    fn put_revoked(&mut self, change: &mut Change, revoked: RevokedIssuer) {
+    fn put_revoked(&mut self, change: &mut ApplyContext, revoked: RevokedIssuer) {
         self.retire_issuer(change, &revoked.issuer);
         self.revoked_issuers.put(Arc::new(revoked));
         change.touch(WatchKey::RevokedIssuers);
@@ -89,22 +90,22 @@ impl State {
 
     /// Drops expired issuer revocations. This is not replicated, because each datacenter expires them according to its
     /// own cluster time.
-    pub(super) fn expire_revoked_issuers(&mut self, change: &mut Change) {
+    pub(super) fn expire_revoked_issuers(&mut self, change: &mut ApplyContext) {
         let now = change.ended_by;
-        if self.revoked_issuers.forget(|revoked| revoked.until < now) {
+        if self.revoked_issuers.remove_where(|revoked| revoked.until < now) {
             change.touch(WatchKey::RevokedIssuers);
         }
     }
 
     /// Removes the issuer revocations under a root that has left the trust bundle. Nothing under that root is trusted
     /// anymore.
-    pub(super) fn forget_revoked_issuers_under(&mut self, change: &mut Change, root: &KeyId) {
-        if self.revoked_issuers.forget(|revoked| revoked.root == *root) {
+    pub(super) fn remove_revoked_issuers_under(&mut self, change: &mut ApplyContext, root: &KeyId) {
+        if self.revoked_issuers.remove_where(|revoked| revoked.root == *root) {
             change.touch(WatchKey::RevokedIssuers);
         }
     }
 
-    pub(super) fn check_followed_issuers(&self, all: &[RevokedIssuer]) -> Result<(), Rejection> {
+    pub(super) fn check_replicated_revoked_issuers(&self, all: &[RevokedIssuer]) -> Result<(), Rejection> {
         // Allow twice the limit: revocations that have expired in the primary may still be present here.
         let new = all.iter().filter(|revoked| self.revoked_issuers.find(&revoked.issuer).is_none()).count();
         check::at_most("revoked issuers", self.revoked_issuers.count() + new, 2 * REVOKED_ISSUERS_MAX)?;
@@ -113,7 +114,7 @@ impl State {
 
     /// Adds replicated issuer revocations. A revocation is never undone: one that the primary no longer lists has
     /// expired there and will expire here too.
-    pub(super) fn follow_revoked_issuers(&mut self, change: &mut Change, all: &[RevokedIssuer]) {
+    pub(super) fn replicate_revoked_issuers(&mut self, change: &mut ApplyContext, all: &[RevokedIssuer]) {
         for heard in all {
             let is_over = heard.until < change.ended_by;
             if !is_over && self.revoked_issuers.find(&heard.issuer).map(|known| &**known) != Some(heard) {
@@ -125,7 +126,7 @@ impl State {
         let is_orphan = |it: &RevokedIssuer| {
             self.mesh.find(&it.root).is_none() && all.iter().all(|heard| heard.issuer != it.issuer)
         };
-        if self.supports(COMPROMISE) && self.revoked_issuers.forget(is_orphan) {
+        if self.supports(COMPROMISE) && self.revoked_issuers.remove_where(is_orphan) {
             change.touch(WatchKey::RevokedIssuers);
         }
     }

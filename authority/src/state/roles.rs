@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Change, State, acl::check_identities, check, namespaces::check_bounds};
+use super::{ApplyContext, State, acl::check_identities, check, namespaces::check_bounds};
 use crate::{
     acl::{
         PolicyId, Role, RoleId, Token,
@@ -19,35 +19,35 @@ use crate::{
 impl State {
     pub(super) fn put_role(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         expected: Revision,
         role: &Role,
     ) -> Result<Outcome, Rejection> {
         let what = || format!("role {}", role.id);
-        self.only_in_primary("a role")?;
+        self.require_primary("a role")?;
         let former = self.acl.role(role.id).cloned();
         let mut role = role.clone();
         role.created = former.as_ref().map_or(change.revision(), |former| former.created);
         role.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
-        self.with_deletion(change, &mut role, former.as_deref())?;
+        self.normalize_deletion(change, &mut role, former.as_deref())?;
         if former.as_deref() == Some(&role) {
             return Ok(Outcome::Done);
         }
         check::unchanged(what(), expected, role.modified)?;
         if former.is_none() {
-            change.check_made_once(&what(), role.id.0)?;
-            check::room("roles", self.acl.role_count(), ROLES_MAX)?;
+            change.check_not_recreated(&what(), role.id.0)?;
+            check::has_capacity("roles", self.acl.role_count(), ROLES_MAX)?;
         }
         self.check_role(&role)?;
         self.check_namespace_of_role(&role, former.as_deref())?;
         role.modified = change.revision();
-        self.note_for_secondaries(change, Table::Policies, role.id.0);
+        self.record_for_replication(change, Table::Policies, role.id.0);
         let role = Arc::new(role);
         self.acl.put_role(role.clone());
         change.touch(WatchKey::Policies);
         self.remove_namespace_references(change, &role, former.as_deref());
         if former.is_some_and(|former| former.is_live_namespace()) && !role.is_live_namespace() {
-            self.empty_namespace(change, &role)?;
+            self.delete_namespace_contents(change, &role)?;
         }
         Ok(Outcome::Done)
     }
@@ -57,7 +57,7 @@ impl State {
         if self.acl.policy(PolicyId(role.id.0)).is_some() {
             return Err(Rejection::AlreadyExists { what: format!("a policy with the id {}", role.id) });
         }
-        if self.acl.role_of_name(&role.name).is_some_and(|other| other.id != role.id) {
+        if self.acl.role_by_name(&role.name).is_some_and(|other| other.id != role.id) {
             return Err(Rejection::AlreadyExists { what: format!("a role named `{}`", role.name) });
         }
         self.check_policies(&role.policies)
@@ -80,12 +80,12 @@ impl State {
         }
     }
 
-    pub(super) fn delete_role(&mut self, change: &mut Change, id: RoleId) -> Result<Outcome, Rejection> {
-        self.only_in_primary("a role")?;
-        self.acl.role(id).map_or(Ok(()), |role| self.check_free(role, change.now))?;
+    pub(super) fn delete_role(&mut self, change: &mut ApplyContext, id: RoleId) -> Result<Outcome, Rejection> {
+        self.require_primary("a role")?;
+        self.acl.role(id).map_or(Ok(()), |role| self.check_namespace_releasable(role, change.now))?;
         if let Some(gone) = self.acl.delete_role(id) {
-            change.unmake(id.0, gone.modified);
-            self.note_for_secondaries(change, Table::Policies, id.0);
+            change.note_deletion(id.0, gone.modified);
+            self.record_for_replication(change, Table::Policies, id.0);
             change.touch(WatchKey::Policies);
         }
         Ok(Outcome::Done)
@@ -97,7 +97,7 @@ impl State {
         roles.filter_map(|id| self.acl.role(*id)).collect()
     }
 
-    pub(super) fn check_followed_roles(&self, roles: &[Role]) -> Result<(), Rejection> {
+    pub(super) fn check_replicated_roles(&self, roles: &[Role]) -> Result<(), Rejection> {
         // Allow twice the limit: during a full resync, roles that the primary has deleted may still be present here.
         let new = roles.iter().filter(|role| self.acl.role(role.id).is_none()).count();
         check::at_most("roles", self.acl.role_count() + new, 2 * ROLES_MAX)?;
@@ -105,9 +105,9 @@ impl State {
     }
 
     /// Applies replicated role changes. `deleted` contains the IDs of both policies and roles.
-    pub(super) fn follow_roles(
+    pub(super) fn replicate_roles(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         page: Option<&Page>,
         put: &[Role],
         deleted: &[PolicyId],
@@ -134,7 +134,7 @@ impl State {
             role.modified = change.revision();
             // Names are unique in the primary. A local role with this name has therefore been renamed or deleted there,
             // and a later update will reflect that.
-            if let Some(other) = self.acl.role_of_name(&role.name).map(|other| other.id) {
+            if let Some(other) = self.acl.role_by_name(&role.name).map(|other| other.id) {
                 self.acl.delete_role(other);
             }
             let role = Arc::new(role);
@@ -142,7 +142,7 @@ impl State {
             change.touch(WatchKey::Policies);
             self.remove_namespace_references(change, &role, found.as_deref());
             if role.of_namespace.is_some() && !role.is_live_namespace() {
-                self.forget_local_tokens_of(change, &role);
+                self.remove_local_tokens_in(change, &role);
             }
         }
     }

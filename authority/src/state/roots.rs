@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Change, State, check, federation::check_server_roots_bytes};
+use super::{ApplyContext, State, check, federation::check_server_roots_bytes};
 use crate::{
     id::{KeyId, Revision},
     key::CERTIFICATE_BYTES_MAX,
@@ -14,7 +14,12 @@ use crate::{
 };
 
 impl State {
-    pub(super) fn publish_root(&mut self, change: &mut Change, ca: Ca, made: &NewRoot) -> Result<Outcome, Rejection> {
+    pub(super) fn publish_root(
+        &mut self,
+        change: &mut ApplyContext,
+        ca: Ca,
+        made: &NewRoot,
+    ) -> Result<Outcome, Rejection> {
         if let Some(found) = self.roots(ca).find(&made.id) {
             let is_duplicate = found.made.certificate == made.certificate;
             return if is_duplicate {
@@ -23,22 +28,26 @@ impl State {
                 Err(Rejection::AlreadyExists { what: format!("the root {}", made.id) })
             };
         }
-        self.only_own_roots(ca)?;
+        self.require_root_ownership(ca)?;
         if ca == Ca::Mesh && self.mesh.active().is_some() {
-            let reason =
-                "an active root already exists; run `carrack ca rotate` to replace it".into();
+            let reason = "an active root already exists; run `carrack ca rotate` to replace it".into();
             return Err(Rejection::Invalid { what: format!("the root {}", made.id), reason });
         }
-        self.put_prepared(change, ca, made)?;
+        self.add_prepared_root(change, ca, made)?;
         Ok(Outcome::Done)
     }
 
     /// Validates a new root and adds it to a CA's trust bundle in the prepared phase.
-    pub(super) fn put_prepared(&mut self, change: &mut Change, ca: Ca, made: &NewRoot) -> Result<(), Rejection> {
+    pub(super) fn add_prepared_root(
+        &mut self,
+        change: &mut ApplyContext,
+        ca: Ca,
+        made: &NewRoot,
+    ) -> Result<(), Rejection> {
         if self.roots(ca).find(&made.id).is_some() {
             return Err(Rejection::AlreadyExists { what: format!("the root {}", made.id) });
         }
-        check::room("roots", self.roots(ca).roots.len(), ROOTS_MAX)?;
+        check::has_capacity("roots", self.roots(ca).roots.len(), ROOTS_MAX)?;
         if self.roots(ca).roots.values().any(|root| root.phase == RootPhase::Prepared) {
             return Err(Rejection::AlreadyExists { what: "a prepared root".into() });
         }
@@ -68,17 +77,17 @@ impl State {
 
     pub(super) fn activate_root(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         ca: Ca,
         id: &KeyId,
         expected: Revision,
         expected_active: Option<&KeyId>,
     ) -> Result<Outcome, Rejection> {
-        let root = self.found_root(ca, id)?;
+        let root = self.require_root(ca, id)?;
         if root.phase == RootPhase::Active {
             return Ok(Outcome::Done);
         }
-        self.only_own_roots(ca)?;
+        self.require_root_ownership(ca)?;
         check::unchanged(format!("root {id}"), expected, root.modified)?;
         let active = self.roots(ca).active().cloned();
         if active.as_ref().map(|active| &active.made.id) != expected_active {
@@ -93,7 +102,7 @@ impl State {
             self.check_rotation_activates(&root)?;
         }
         let activation = self.next_activation(ca);
-        self.flip(change, ca, &root, activation);
+        self.switch_active_root(change, ca, &root, activation);
         if ca == Ca::Mesh {
             self.note_activation(change, id);
         }
@@ -103,7 +112,7 @@ impl State {
     /// Replaces the server CA's root with a new one and activates it immediately.
     pub(super) fn replace_server_root(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         expected_active: &KeyId,
         made: &NewRoot,
     ) -> Result<Outcome, Rejection> {
@@ -119,23 +128,23 @@ impl State {
         // operator replaces an expired one.
         let is_expired =
             self.supports(EXPIRED_SERVER_CA) && active.made.not_after <= change.now && !self.clock.is_too_far_ahead();
-        if self.clock.is_in_doubt(change.now) && !is_expired {
+        if self.clock.is_unreliable(change.now) && !is_expired {
             let reason = "cluster time has jumped forward by more than a day, so other datacenters might not trust a root created now; run `carrack clock status` to see whether the time is wrong and how to set it back, or wait an hour if it is correct";
             return Err(Rejection::WrongPhase { root: active.made.id, phase: "active".into(), reason: reason.into() });
         }
-        self.put_prepared(change, Ca::Server, made)?;
-        let root = self.found_root(Ca::Server, &made.id)?;
-        self.flip(change, Ca::Server, &root, self.server.activation + 1);
+        self.add_prepared_root(change, Ca::Server, made)?;
+        let root = self.require_root(Ca::Server, &made.id)?;
+        self.switch_active_root(change, Ca::Server, &root, self.server.activation + 1);
         Ok(Outcome::Done)
     }
 
     pub(super) fn prune_server_root(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         id: &KeyId,
         expected: Revision,
     ) -> Result<Outcome, Rejection> {
-        let root = self.found_root(Ca::Server, id)?;
+        let root = self.require_root(Ca::Server, id)?;
         check::unchanged(format!("root {id}"), expected, root.modified)?;
         if root.phase != RootPhase::Retired {
             let reason = "only a retired root can be removed from the trust bundle".into();
@@ -148,13 +157,13 @@ impl State {
 
     pub(super) fn reseal_root(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         ca: Ca,
         id: &KeyId,
         expected: Revision,
         sealed: &SealedKey,
     ) -> Result<Outcome, Rejection> {
-        let root = self.found_root(ca, id)?;
+        let root = self.require_root(ca, id)?;
         if root.made.sealed_key.is_none() {
             return Err(check::not_found(format!("the sealed key of root {id}")));
         }
@@ -172,8 +181,8 @@ impl State {
 
     /// Rejects changes to mesh CA roots in a secondary. Server CA roots can be changed anywhere, because each
     /// datacenter has its own server CA.
-    fn only_own_roots(&self, ca: Ca) -> Result<(), Rejection> {
-        if ca == Ca::Mesh { self.only_in_primary("the mesh CA's roots") } else { Ok(()) }
+    fn require_root_ownership(&self, ca: Ca) -> Result<(), Rejection> {
+        if ca == Ca::Mesh { self.require_primary("the mesh CA's roots") } else { Ok(()) }
     }
 
     pub(super) fn check_recipients(&self, sealed: &SealedKey) -> Result<(), Rejection> {
@@ -182,11 +191,11 @@ impl State {
         if is_exact { Ok(()) } else { Err(Rejection::WrongRecipients) }
     }
 
-    pub(super) fn found_root(&self, ca: Ca, id: &KeyId) -> Result<Arc<Root>, Rejection> {
+    pub(super) fn require_root(&self, ca: Ca, id: &KeyId) -> Result<Arc<Root>, Rejection> {
         self.roots(ca).find(id).cloned().ok_or_else(|| check::not_found(format!("root {id}")))
     }
 
-    pub(super) fn put_root(&mut self, change: &mut Change, ca: Ca, mut root: Root) {
+    pub(super) fn put_root(&mut self, change: &mut ApplyContext, ca: Ca, mut root: Root) {
         root.modified = change.revision();
         self.roots_mut(ca).roots.insert(root.made.id, Arc::new(root));
         change.touch(WatchKey::Roots(ca));
@@ -194,7 +203,7 @@ impl State {
 }
 
 /// Validates a new root from any provider.
-pub(super) fn check_root(change: &Change, made: &NewRoot) -> Result<(), Rejection> {
+pub(super) fn check_root(change: &ApplyContext, made: &NewRoot) -> Result<(), Rejection> {
     let (not_before, not_after) = (made.not_before, made.not_after);
     let refused = |reason: &str| Err(Rejection::DatesRefused { not_before, not_after, reason: reason.into() });
     if not_after <= change.now {

@@ -4,16 +4,16 @@
 
 use std::sync::Arc;
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     id::{KeyId, Revision},
     key::CERTIFICATE_BYTES_MAX,
-    levels::{CLOCKS, OUTSIDE_ROOTS, RIGHTS, ROTATIONS},
+    levels::{CLOCKS, EXTERNAL_ROOTS, PERMISSIONS, ROTATIONS},
     outcome::{Outcome, Rejection, WatchKey},
-    root::{Bridge, Ca, NewRoot, PROVIDER_BYTES_MAX, Root, RootPhase},
+    root::{Ca, CrossCert, NewRoot, PROVIDER_BYTES_MAX, Root, RootPhase},
     rotation::{
-        ACK_TIMEOUT_MAX, LastRotation, RETIRED_MAX, Rotation, RotationCause, RotationControl, RotationEnd,
-        RotationRequest, TaintedRoot, WantedRoot,
+        ACK_TIMEOUT_MAX, LastRotation, RETIRED_MAX, RootSource, Rotation, RotationCause, RotationControl, RotationEnd,
+        RotationRequest, TaintedRoot,
     },
     time::Timestamp,
 };
@@ -38,13 +38,13 @@ impl State {
     }
 
     /// Returns the most recently rolled back rotation, whether or not it had activated its root.
-    pub const fn taken_back(&self) -> Option<&Arc<LastRotation>> {
+    pub const fn last_rolled_back(&self) -> Option<&Arc<LastRotation>> {
         self.taken_back.as_ref()
     }
 
     /// Checks the preconditions for starting any rotation, regardless of its target root.
     pub fn check_may_rotate(&self) -> Result<(), Rejection> {
-        self.only_in_primary("the root")?;
+        self.require_primary("the root")?;
         if let Some(rotation) = &self.rotation {
             let (id, began_at) = (rotation.id, rotation.began_at);
             let what = format!(
@@ -55,12 +55,12 @@ impl State {
         if self.is_halted() {
             return Err(Rejection::Halted);
         }
-        self.check_room_to_retire()
+        self.check_retired_root_limit()
     }
 
     pub(super) fn start_rotation(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         request: &RotationRequest,
     ) -> Result<Outcome, Rejection> {
         self.check_may_rotate()?;
@@ -88,12 +88,12 @@ impl State {
             modified: change.revision(),
         };
         match &request.wanted {
-            WantedRoot::Made { provider, key_kind } => {
+            RootSource::Generated { provider, key_kind } => {
                 check::text("CA provider ID", provider, PROVIDER_BYTES_MAX)?;
                 rotation.to_make = Some((provider.clone(), *key_kind));
             }
-            WantedRoot::Supplied(made) => {
-                self.put_prepared(change, Ca::Mesh, made)?;
+            RootSource::Supplied(made) => {
+                self.add_prepared_root(change, Ca::Mesh, made)?;
                 rotation.root = Some(made.id);
             }
         }
@@ -103,7 +103,7 @@ impl State {
     }
 
     /// Checks that the trust bundle can hold one more retired root, because a rotation retires the active root.
-    pub(crate) fn check_room_to_retire(&self) -> Result<(), Rejection> {
+    pub(crate) fn check_retired_root_limit(&self) -> Result<(), Rejection> {
         let retired = || self.mesh.roots.values().filter(|root| root.phase == RootPhase::Retired);
         let Some(oldest) = retired().min_by_key(|root| root.phase_since) else { return Ok(()) };
         if retired().count() < RETIRED_MAX {
@@ -118,12 +118,12 @@ impl State {
 
     pub(super) fn publish_rotation_root(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         id: Revision,
         expected: Revision,
         made: &NewRoot,
     ) -> Result<Outcome, Rejection> {
-        let rotation = self.found_rotation(id)?;
+        let rotation = self.require_rotation(id)?;
         if let Some(root) = &rotation.root {
             let is_duplicate = self.mesh.find(root).is_some_and(|root| root.made.certificate == made.certificate);
             let found = rotation.modified;
@@ -131,8 +131,8 @@ impl State {
             return if is_duplicate { Ok(Outcome::Done) } else { Err(raced()) };
         }
         check::unchanged(format!("rotation {id}"), expected, rotation.modified)?;
-        self.put_prepared(change, Ca::Mesh, made)?;
-        if self.supports(OUTSIDE_ROOTS) {
+        self.add_prepared_root(change, Ca::Mesh, made)?;
+        if self.supports(EXTERNAL_ROOTS) {
             // A root that already existed in an external provider determines the key type.
             self.put_key_kind(change, made.key_kind);
         }
@@ -141,24 +141,24 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn bridge_root(
+    pub(super) fn record_cross_cert(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         id: &KeyId,
         expected: Revision,
-        bridge: &Bridge,
+        bridge: &CrossCert,
     ) -> Result<Outcome, Rejection> {
-        let root = self.found_root(Ca::Mesh, id)?;
+        let root = self.require_root(Ca::Mesh, id)?;
         if root.bridge.as_ref() == Some(bridge) {
             return Ok(Outcome::Done);
         }
-        self.only_in_primary("the mesh CA's roots")?;
+        self.require_primary("the mesh CA's roots")?;
         check::unchanged(format!("root {id}"), expected, root.modified)?;
         if root.phase != RootPhase::Prepared {
             let reason = "only a prepared root can be cross-signed".into();
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
-        let former = self.found_root(Ca::Mesh, &bridge.signed_by)?;
+        let former = self.require_root(Ca::Mesh, &bridge.signed_by)?;
         if former.phase != RootPhase::Active {
             let reason = "only the active root can cross-sign a new root".into();
             return Err(Rejection::WrongPhase { root: bridge.signed_by, phase: former.phase.as_str().into(), reason });
@@ -201,7 +201,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn note_activation(&mut self, change: &mut Change, root: &KeyId) {
+    pub(super) fn note_activation(&mut self, change: &mut ApplyContext, root: &KeyId) {
         let rotation = self.rotation.clone().filter(|rotation| rotation.root == Some(*root));
         if let Some(rotation) = rotation {
             self.put_rotation(change, Rotation { activated_at: Some(change.now), ..Rotation::clone(&rotation) });
@@ -214,13 +214,14 @@ impl State {
 
     pub(super) fn control_rotation(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         id: Revision,
         control: RotationControl,
     ) -> Result<Outcome, Rejection> {
-        let rotation = self.found_rotation(id)?;
+        let rotation = self.require_rotation(id)?;
         if rotation.activated_at.is_some() && control == RotationControl::Pause {
-            let reason = "the rotation has already activated its root; use `carrack ca rollback` to undo that".to_owned();
+            let reason =
+                "the rotation has already activated its root; use `carrack ca rollback` to undo that".to_owned();
             return Err(check::invalid(format!("pausing rotation {id}"), reason));
         }
         let mut changed = Rotation::clone(&rotation);
@@ -241,11 +242,11 @@ impl State {
 
     pub(super) fn finish_rotation(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         id: Revision,
         expected: Revision,
     ) -> Result<Outcome, Rejection> {
-        let rotation = self.found_rotation(id)?;
+        let rotation = self.require_rotation(id)?;
         check::unchanged(format!("rotation {id}"), expected, rotation.modified)?;
         if rotation.activated_at.is_none() {
             return Err(check::invalid(format!("finishing rotation {id}"), "it has not activated its root yet"));
@@ -260,25 +261,25 @@ impl State {
 
     /// Rolls back a rotation. `seen` is the ID of the rotation that the operator selected, either the current or the
     /// previous one.
-    pub(super) fn roll_back(&mut self, change: &mut Change, seen: Revision) -> Result<Outcome, Rejection> {
-        self.only_in_primary("the root")?;
+    pub(super) fn roll_back(&mut self, change: &mut ApplyContext, seen: Revision) -> Result<Outcome, Rejection> {
+        self.require_primary("the root")?;
         let Some(rotation) = self.rotation.clone() else {
             let last = self.last_rotation.clone().filter(|last| last.rotation.id == seen);
-            if last.is_none() && self.was_taken_back(seen) {
+            if last.is_none() && self.was_rolled_back(seen) {
                 return Ok(Outcome::Done);
             }
             let last = last.ok_or_else(|| check::not_found(format!("rotation {seen}")))?;
-            self.check_can_come_back(&last.rotation)?;
+            self.check_can_reactivate(&last.rotation)?;
             return match last.end {
                 RotationEnd::Abandoned => Ok(Outcome::Done),
                 RotationEnd::Finished | RotationEnd::RolledBack => {
                     let begun = self.begin_roll_back(change, &last.rotation)?;
-                    self.forget_schedule_of(change, &last.rotation);
+                    self.disable_triggering_schedule(change, &last.rotation);
                     Ok(begun)
                 }
             };
         };
-        if rotation.id != seen && self.was_taken_back(seen) {
+        if rotation.id != seen && self.was_rolled_back(seen) {
             return Ok(Outcome::Done);
         }
         if rotation.id != seen {
@@ -288,31 +289,31 @@ impl State {
         // A rotation to a root that is not yet valid cannot succeed, so abandon it regardless of its cause. The
         // schedule or compromise that triggered it remains and starts the next rotation.
         if self.is_rotation_to_future_root(change.now) {
-            self.abandon(change, &rotation);
+            self.abandon_rotation(change, &rotation);
             return Ok(Outcome::Done);
         }
-        self.check_can_come_back(&rotation)?;
+        self.check_can_reactivate(&rotation)?;
         if rotation.activated_at.is_some() {
             let begun = self.begin_roll_back(change, &rotation)?;
-            self.forget_schedule_of(change, &rotation);
+            self.disable_triggering_schedule(change, &rotation);
             return Ok(begun);
         }
-        self.forget_schedule_of(change, &rotation);
+        self.disable_triggering_schedule(change, &rotation);
         // Below this feature level, a repeated rollback request carried the ID of the rollback that the first request
         // had started, so it must not cancel that rollback.
         if rotation.cause != RotationCause::RollBack || self.supports(ROTATIONS) {
-            self.abandon(change, &rotation);
+            self.abandon_rotation(change, &rotation);
         }
         Ok(Outcome::Done)
     }
 
     /// Returns whether this rotation was already rolled back. This makes the request idempotent when two operators send
     /// it.
-    fn was_taken_back(&self, rotation: Revision) -> bool {
+    fn was_rolled_back(&self, rotation: Revision) -> bool {
         self.taken_back.as_ref().is_some_and(|taken| taken.rotation.id == rotation)
     }
 
-    fn note_taken_back(&mut self, change: &Change, rotation: &Rotation, end: RotationEnd) {
+    fn record_rolled_back(&mut self, change: &ApplyContext, rotation: &Rotation, end: RotationEnd) {
         if self.supports(ROTATIONS) {
             let rotation = rotation.clone();
             self.taken_back = Some(Arc::new(LastRotation { rotation, end, ended_at: change.now }));
@@ -321,8 +322,8 @@ impl State {
 
     /// Rejects a rollback to a root that is tainted or whose key was compromised. Such a root must never become active
     /// again.
-    fn check_can_come_back(&self, rotation: &Rotation) -> Result<(), Rejection> {
-        if !self.supports(RIGHTS) {
+    fn check_can_reactivate(&self, rotation: &Rotation) -> Result<(), Rejection> {
+        if !self.supports(PERMISSIONS) {
             return Ok(());
         }
         let former = rotation.former;
@@ -338,7 +339,7 @@ impl State {
 
     /// Cancels a rotation that has not activated its root. The previous rotation remains the one that can be rolled
     /// back.
-    fn abandon(&mut self, change: &mut Change, rotation: &Arc<Rotation>) {
+    fn abandon_rotation(&mut self, change: &mut ApplyContext, rotation: &Arc<Rotation>) {
         let is_roll_back = rotation.cause == RotationCause::RollBack;
         match rotation.root.and_then(|root| self.mesh.find(&root).cloned()) {
             // This root was active before and may have leaves in use, so it continues to drain.
@@ -364,14 +365,14 @@ impl State {
             }
             _ => last,
         });
-        self.note_taken_back(change, rotation, RotationEnd::Abandoned);
+        self.record_rolled_back(change, rotation, RotationEnd::Abandoned);
         self.end_rotation(change, rotation, RotationEnd::Abandoned);
         self.last_rotation = last.or(self.last_rotation.take());
     }
 
     /// Disables the rotation schedule if it triggered this rotation. Otherwise the rotation that the operator has just
     /// rolled back would restart immediately.
-    fn forget_schedule_of(&mut self, change: &mut Change, rotation: &Rotation) {
+    fn disable_triggering_schedule(&mut self, change: &mut ApplyContext, rotation: &Rotation) {
         let is_scheduled = matches!(rotation.cause, RotationCause::Schedule | RotationCause::Expiry);
         if is_scheduled {
             self.put_rotation_period(change, None);
@@ -380,12 +381,13 @@ impl State {
 
     /// Starts a rotation back to the root that was active before the latest activation. It uses the same steps as any
     /// other rotation.
-    fn begin_roll_back(&mut self, change: &mut Change, rotation: &Rotation) -> Result<Outcome, Rejection> {
-        let refused =
-            |reason: String| Err(check::invalid(format!("the rollback of rotation {}", rotation.id), reason));
+    fn begin_roll_back(&mut self, change: &mut ApplyContext, rotation: &Rotation) -> Result<Outcome, Rejection> {
+        let refused = |reason: String| Err(check::invalid(format!("the rollback of rotation {}", rotation.id), reason));
         let active = self.mesh.active().map(|root| root.made.id);
         if active != rotation.root {
-            return refused("only the latest activation can be rolled back, and another root has been activated since".into());
+            return refused(
+                "only the latest activation can be rolled back, and another root has been activated since".into(),
+            );
         }
         let Some(former) = self.mesh.find(&rotation.former).cloned() else {
             return refused(format!("the previous root {} has already been pruned", rotation.former));
@@ -403,7 +405,7 @@ impl State {
         if self.is_halted() {
             return Err(Rejection::Halted);
         }
-        self.note_taken_back(change, rotation, RotationEnd::RolledBack);
+        self.record_rolled_back(change, rotation, RotationEnd::RolledBack);
         if self.rotation.is_some() {
             self.end_rotation(change, &Arc::new(rotation.clone()), RotationEnd::RolledBack);
         }
@@ -431,21 +433,21 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    fn end_rotation(&mut self, change: &mut Change, rotation: &Arc<Rotation>, end: RotationEnd) {
+    fn end_rotation(&mut self, change: &mut ApplyContext, rotation: &Arc<Rotation>, end: RotationEnd) {
         let rotation = Rotation::clone(rotation);
         self.last_rotation = Some(Arc::new(LastRotation { rotation, end, ended_at: change.now }));
         self.rotation = None;
         change.touch(WatchKey::Rotation);
     }
 
-    fn put_rotation(&mut self, change: &mut Change, mut rotation: Rotation) {
+    fn put_rotation(&mut self, change: &mut ApplyContext, mut rotation: Rotation) {
         rotation.modified = change.revision();
         self.rotation = Some(Arc::new(rotation));
         change.touch(WatchKey::Rotation);
     }
 
-    fn found_rotation(&self, id: Revision) -> Result<Arc<Rotation>, Rejection> {
-        self.only_in_primary("the root")?;
+    fn require_rotation(&self, id: Revision) -> Result<Arc<Rotation>, Rejection> {
+        self.require_primary("the root")?;
         let found = self.rotation.clone().filter(|rotation| rotation.id == id);
         found.ok_or_else(|| check::not_found(format!("in-progress rotation {id}")))
     }

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     acl::PolicyId,
     federation::{Page, Table},
@@ -11,7 +11,7 @@ use crate::{
     issuance::Issuance,
     levels::SERVICE_NAMES,
     outcome::{Outcome, Rejection, WatchKey},
-    service_names::{NAMED_SERVICES_MAX, NAMES_MAX, NamedKey, NamedServices, RELEASED_MAX, ServiceNames},
+    service_names::{NAMED_SERVICES_MAX, NAMES_MAX, NamedServices, RELEASED_MAX, ServiceNames, ServiceNamesKey},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
     x509::dns_name::DnsName,
@@ -25,16 +25,16 @@ impl State {
 
     pub(super) fn put_service_names(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         expected: Revision,
         service: &Name,
         names: &BTreeSet<DnsName>,
         takes_over: bool,
     ) -> Result<Outcome, Rejection> {
         let what = || format!("the DNS name list of service `{service}`");
-        self.only_in_primary("a service's DNS names")?;
+        self.require_primary("a service's DNS names")?;
         self.require_readers(SERVICE_NAMES)?;
-        let former = self.named_services.of(service).cloned();
+        let former = self.named_services.for_service(service).cloned();
         let has = former.as_ref().map(|former| &former.names);
         if has == Some(names) || (has.is_none() && names.is_empty()) {
             return Ok(Outcome::Done);
@@ -42,10 +42,10 @@ impl State {
         let found = former.as_ref().filter(|former| !former.names.is_empty());
         check::unchanged(what(), expected, found.map_or_else(Revision::default, |found| found.modified))?;
         if former.as_ref().is_some_and(|former| former.modified == change.revision()) {
-            return Err(change.written_here(what()));
+            return Err(change.same_entry_conflict(what()));
         }
         if former.is_none() {
-            change.check_made_once(&what(), NamedKey::of(service).0)?;
+            change.check_not_recreated(&what(), ServiceNamesKey::new(service).0)?;
         }
         check::at_most("DNS names of a service", names.len(), NAMES_MAX)?;
         if !names.is_empty() {
@@ -58,8 +58,8 @@ impl State {
         // This must be the last check, so that a rejected command changes nothing. If the cleanup removes any record,
         // the limit check passes.
         if former.is_none() {
-            self.forget_released_names(change);
-            check::room("services with DNS names", self.named_services.count(), NAMED_SERVICES_MAX)?;
+            self.prune_released_names(change);
+            check::has_capacity("services with DNS names", self.named_services.count(), NAMED_SERVICES_MAX)?;
         }
         for name in new {
             if let Some(owner) = self.named_services.owner(name).cloned() {
@@ -75,7 +75,7 @@ impl State {
     /// `takes_over` while another service owns it or may still have certificates with it.
     fn check_new_name(
         &self,
-        change: &Change,
+        change: &ApplyContext,
         service: &Name,
         name: &DnsName,
         takes_over: bool,
@@ -87,7 +87,7 @@ impl State {
         if let Some(owner) = self.named_services.owner(name) {
             return match takes_over {
                 true if owner.modified == change.revision() => {
-                    Err(change.written_here(format!("the DNS name list of service `{}`", owner.service)))
+                    Err(change.same_entry_conflict(format!("the DNS name list of service `{}`", owner.service)))
                 }
                 true => Ok(()),
                 false => refused(format!(
@@ -108,12 +108,12 @@ impl State {
 
     /// Writes a service's DNS names. Removed names are remembered for as long as the service's certificates may contain
     /// them.
-    fn write_names(&mut self, change: &mut Change, service: &Name, names: BTreeSet<DnsName>) {
-        let former = self.named_services.of(service).cloned();
+    fn write_names(&mut self, change: &mut ApplyContext, service: &Name, names: BTreeSet<DnsName>) {
+        let former = self.named_services.for_service(service).cloned();
         let created = former.as_ref().map_or(change.revision(), |former| former.created);
         let mut released = former.as_ref().map(|former| former.released.clone()).unwrap_or_default();
         for name in former.iter().flat_map(|former| &former.names).filter(|name| !names.contains(*name)) {
-            released.insert(name.clone(), self.last_end_of(service, name));
+            released.insert(name.clone(), self.last_expiry_with_name(service, name));
         }
         released.retain(|name, until| *until > change.ended_by && !names.contains(name));
         while released.len() > RELEASED_MAX
@@ -123,34 +123,34 @@ impl State {
         }
         let record = ServiceNames { service: service.clone(), names, released, created, modified: change.revision() };
         let key = record.key();
-        if record.is_over(change.ended_by) {
-            self.forget_names(change, key);
+        if record.is_obsolete(change.ended_by) {
+            self.remove_service_names(change, key);
             return;
         }
-        self.note_for_secondaries(change, Table::Policies, key.0);
+        self.record_for_replication(change, Table::Policies, key.0);
         self.named_services.put(Arc::new(record));
         change.touch(WatchKey::ServiceNames);
     }
 
-    fn forget_names(&mut self, change: &mut Change, key: NamedKey) {
+    fn remove_service_names(&mut self, change: &mut ApplyContext, key: ServiceNamesKey) {
         if let Some(gone) = self.named_services.delete(key) {
-            change.unmake(key.0, gone.modified);
-            self.note_for_secondaries(change, Table::Policies, key.0);
+            change.note_deletion(key.0, gone.modified);
+            self.record_for_replication(change, Table::Policies, key.0);
             change.touch(WatchKey::ServiceNames);
         }
     }
 
     /// Returns the latest time at which a certificate of the service may contain the name. Certificates from other
     /// datacenters are unknown here, so a full `LeafCertTTL` is assumed for them.
-    fn last_end_of(&self, service: &Name, name: &DnsName) -> Timestamp {
+    fn last_expiry_with_name(&self, service: &Name, name: &DnsName) -> Timestamp {
         let own = self.cluster.as_ref().map(|cluster| {
             SpiffeId::service(cluster.trust_domain.clone(), cluster.datacenter.clone(), service.clone())
         });
         let own = own.map(|id| Arc::new(Identity::Spiffe(id)));
-        let records = own.iter().flat_map(|identity| self.issuances.of_identity(identity));
+        let records = own.iter().flat_map(|identity| self.issuances.for_identity(identity));
         let named = records.filter(|record| {
             let has_name = self.issuances.names_of(record.sequence).is_some_and(|names| names.contains(name));
-            let revoked = self.revocations.of_serial(&record.issuance.serial);
+            let revoked = self.revocations.find_by_serial(&record.issuance.serial);
             has_name && revoked.is_none_or(|revoked| revoked.until < record.issuance.not_after)
         });
         let here = named.map(|record| record.issuance.not_after).max().unwrap_or_default();
@@ -159,14 +159,14 @@ impl State {
     }
 
     /// Deletes the records of services that have no DNS names and no unexpired certificates with released names.
-    fn forget_released_names(&mut self, change: &mut Change) {
-        let over = self.named_services.all().filter(|record| record.is_over(change.ended_by));
-        let over: Vec<NamedKey> = over.map(|record| record.key()).collect();
-        over.into_iter().for_each(|key| self.forget_names(change, key));
+    fn prune_released_names(&mut self, change: &mut ApplyContext) {
+        let over = self.named_services.all().filter(|record| record.is_obsolete(change.ended_by));
+        let over: Vec<ServiceNamesKey> = over.map(|record| record.key()).collect();
+        over.into_iter().for_each(|key| self.remove_service_names(change, key));
     }
 
     /// Releases the DNS names of all services in a deleted namespace.
-    pub(super) fn release_names_in(&mut self, change: &mut Change, namespace: &str) {
+    pub(super) fn release_names_in(&mut self, change: &mut ApplyContext, namespace: &str) {
         let inside = self.named_services.all().filter(|record| record.service.namespace() == namespace);
         let inside: Vec<Name> = inside.map(|record| record.service.clone()).collect();
         inside.iter().for_each(|service| self.write_names(change, service, BTreeSet::new()));
@@ -184,7 +184,7 @@ impl State {
             Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => Some(service),
             _ => None,
         };
-        let own = service.and_then(|service| self.named_services.of(service)).map(|record| &record.names);
+        let own = service.and_then(|service| self.named_services.for_service(service)).map(|record| &record.names);
         let foreign = names.iter().find(|name| !own.is_some_and(|own| own.contains(*name)));
         let Some(name) = foreign else { return Ok(()) };
         Err(match service {
@@ -192,14 +192,16 @@ impl State {
                 "the DNS name `{name}` is not assigned to service `{service}`; if no other service has it, assign it with `carrack service names {service} --dns {name}`"
             ),
             None => {
-                format!("the DNS name `{name}` is not allowed: only services can have DNS names, and {identity} is not a service")
+                format!(
+                    "the DNS name `{name}` is not allowed: only services can have DNS names, and {identity} is not a service"
+                )
             }
         })
     }
 
-    pub(super) fn check_followed_names(&self, put: &[ServiceNames]) -> Result<(), Rejection> {
+    pub(super) fn check_replicated_names(&self, put: &[ServiceNames]) -> Result<(), Rejection> {
         // Allow twice the limit: during a full resync, records that the primary has deleted may still be present here.
-        let new = put.iter().filter(|record| self.named_services.of(&record.service).is_none()).count();
+        let new = put.iter().filter(|record| self.named_services.for_service(&record.service).is_none()).count();
         check::at_most("services with DNS names", self.named_services.count() + new, 2 * NAMED_SERVICES_MAX)?;
         put.iter().try_for_each(|record| {
             check::at_most("DNS names of a service", record.names.len(), NAMES_MAX)?;
@@ -208,16 +210,16 @@ impl State {
     }
 
     /// Applies replicated changes to services' DNS names. `deleted` also contains the IDs of policies and roles.
-    pub(super) fn follow_names(
+    pub(super) fn replicate_names(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         page: Option<&Page>,
         put: &[ServiceNames],
         deleted: &[PolicyId],
     ) {
-        let mut gone: Vec<NamedKey> = deleted.iter().map(|id| NamedKey(id.0)).collect();
+        let mut gone: Vec<ServiceNamesKey> = deleted.iter().map(|id| ServiceNamesKey(id.0)).collect();
         if let Some(page) = page {
-            let here = self.named_services.after(page.after.map(NamedKey)).map(|record| record.key());
+            let here = self.named_services.after(page.after.map(ServiceNamesKey)).map(|record| record.key());
             let here = here.take_while(|key| page.contains(key.0));
             gone.extend(here.filter(|key| put.iter().all(|record| record.key() != *key)));
         }
@@ -227,7 +229,7 @@ impl State {
             }
         }
         for heard in put {
-            let found = self.named_services.of(&heard.service).cloned();
+            let found = self.named_services.for_service(&heard.service).cloned();
             let first = (change.revision(), change.revision());
             let (created, modified) = found.as_ref().map_or(first, |found| (found.created, found.modified));
             let mut record = ServiceNames { created, modified, ..heard.clone() };

@@ -1,9 +1,9 @@
 //! Aggregates the client connections that agents report for their services.
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     outcome::{Outcome, Rejection, WatchKey},
-    traffic::{DECIDER_BYTES_MAX, FLOW_KEPT_FOR, FLOWS_AT_ONCE_MAX, Flows, Seen},
+    traffic::{DECIDER_BYTES_MAX, FLOW_RETENTION, FLOWS_PER_REPORT_MAX, Flows, TrafficObservation},
 };
 
 impl State {
@@ -12,9 +12,15 @@ impl State {
         &self.flows
     }
 
-    pub(super) fn note_flows(&mut self, change: &mut Change, seen: &[Seen]) -> Result<Outcome, Rejection> {
-        check::at_most("source-destination pairs in a traffic report", seen.len(), FLOWS_AT_ONCE_MAX)?;
-        seen.iter().try_for_each(|seen| check::text("the decision source in a traffic report", &seen.decider, DECIDER_BYTES_MAX))?;
+    pub(super) fn record_flows(
+        &mut self,
+        change: &mut ApplyContext,
+        seen: &[TrafficObservation],
+    ) -> Result<Outcome, Rejection> {
+        check::at_most("source-destination pairs in a traffic report", seen.len(), FLOWS_PER_REPORT_MAX)?;
+        seen.iter().try_for_each(|seen| {
+            check::text("the decision source in a traffic report", &seen.decider, DECIDER_BYTES_MAX)
+        })?;
         for seen in seen {
             self.flows.add(seen, change.now);
             change.touch(WatchKey::Flows);
@@ -22,8 +28,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn expire_flows(&mut self, change: &mut Change) {
-        if self.flows.expire(change.ended_by.minus(FLOW_KEPT_FOR)) {
+    pub(super) fn expire_flows(&mut self, change: &mut ApplyContext) {
+        if self.flows.expire(change.ended_by.minus(FLOW_RETENTION)) {
             change.touch(WatchKey::Flows);
         }
     }

@@ -7,7 +7,7 @@ use imbl::OrdMap;
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
-use super::{Change, State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     acl::PolicyId,
     command::Command,
@@ -18,9 +18,9 @@ use crate::{
     root::Ca,
     spiffe::{Name, SPIFFE_ID_BYTES_MAX, TrustDomain},
     trust::{
-        ALL_BUNDLES_BYTES_MAX, BUNDLE_BYTES_MAX, BUNDLES_MAX, BundleProfile, BundleVersion, FederatedBundle, Followed,
-        JWT_SVID_TTL_MAX, JwtKey, KEY_PUBLISHED_AFTER, KEY_SIGNS_FOR, KEYS_PER_SERVER_MAX, PUBLIC_KEY_BYTES_MAX,
-        URL_BYTES_MAX, signs_jwts,
+        ALL_BUNDLES_BYTES_MAX, BUNDLE_BYTES_MAX, BUNDLES_MAX, BundleProfile, BundleVersion, FederatedBundle,
+        JWT_KEY_GRACE_PERIOD, JWT_KEY_SIGNING_PERIOD, JWT_SVID_TTL_MAX, JwtKey, KEYS_PER_SERVER_MAX,
+        PUBLIC_KEY_BYTES_MAX, ReplicatedRecord, URL_BYTES_MAX, can_sign_jwts,
     },
 };
 
@@ -60,11 +60,11 @@ impl State {
 
     pub(super) fn publish_jwt_key(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         proposer: NodeId,
         wanted: &JwtKey,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary("a JWT-SVID signing key")?;
+        self.require_primary("a JWT-SVID signing key")?;
         let (datacenter, node, id) = (&wanted.datacenter, wanted.node, wanted.public_key.id);
         if let Some(found) = self.jwt_key(&id) {
             let is_same = found.datacenter == *datacenter && found.node == node;
@@ -72,26 +72,31 @@ impl State {
             return if is_same { Ok(Outcome::Done) } else { Err(taken()) };
         }
         if self.cluster.as_ref().is_some_and(|cluster| cluster.datacenter == *datacenter) {
-            check::from_itself(node, proposer)?;
-            self.found_member(node)?;
-        } else if !self.has_told_of(datacenter, node) {
-            return Err(check::not_found(format!("server {node} in the server list reported by datacenter `{datacenter}`")));
+            check::proposed_by_self(node, proposer)?;
+            self.require_member(node)?;
+        } else if !self.has_reported_server(datacenter, node) {
+            return Err(check::not_found(format!(
+                "server {node} in the server list reported by datacenter `{datacenter}`"
+            )));
         }
         if self.supports(COMPROMISED_JWT_KEYS) {
             self.check_may_publish_jwt_key(datacenter, node)?;
         }
-        if !signs_jwts(wanted.public_key.kind) {
+        if !can_sign_jwts(wanted.public_key.kind) {
             let kind = wanted.public_key.kind;
-            return Err(check::invalid("the key", format!("SPIFFE does not allow JWT-SVIDs to be signed by {kind} keys")));
+            return Err(check::invalid(
+                "the key",
+                format!("SPIFFE does not allow JWT-SVIDs to be signed by {kind} keys"),
+            ));
         }
         check::der("the public key", &wanted.public_key.spki, PUBLIC_KEY_BYTES_MAX)?;
-        check::room("JWT-SVID signing keys", self.jwt_keys.len(), JWT_KEYS_MAX)?;
+        check::has_capacity("JWT-SVID signing keys", self.jwt_keys.len(), JWT_KEYS_MAX)?;
         let own = self.jwt_keys().filter(|key| key.datacenter == *datacenter && key.node == node).count();
-        check::room("JWT-SVID signing keys of one server", own, KEYS_PER_SERVER_MAX)?;
-        let signs_until = change.now.plus(KEY_SIGNS_FOR);
+        check::has_capacity("JWT-SVID signing keys of one server", own, KEYS_PER_SERVER_MAX)?;
+        let signs_until = change.now.plus(JWT_KEY_SIGNING_PERIOD);
         let key = JwtKey {
             signs_until,
-            not_after: signs_until.plus(KEY_PUBLISHED_AFTER),
+            not_after: signs_until.plus(JWT_KEY_GRACE_PERIOD),
             unconfirmed: self.datacenters().map(|other| other.name.clone()).collect(),
             created: change.revision(),
             ..wanted.clone()
@@ -101,7 +106,7 @@ impl State {
     }
 
     /// Records that another datacenter now publishes this key.
-    pub(super) fn confirm_jwt_key(&mut self, change: &mut Change, id: &KeyId, datacenter: &Name) -> Outcome {
+    pub(super) fn confirm_jwt_key(&mut self, change: &mut ApplyContext, id: &KeyId, datacenter: &Name) -> Outcome {
         if let Some(mut key) = self.jwt_key(id).map(|key| JwtKey::clone(key))
             && key.unconfirmed.remove(datacenter)
         {
@@ -110,31 +115,31 @@ impl State {
         Outcome::Done
     }
 
-    pub(super) fn delete_jwt_key(&mut self, change: &mut Change, id: &KeyId) -> Result<Outcome, Rejection> {
-        self.only_in_primary("a JWT-SVID signing key")?;
-        self.forget_jwt_keys(change, |key| key.public_key.id == *id);
+    pub(super) fn delete_jwt_key(&mut self, change: &mut ApplyContext, id: &KeyId) -> Result<Outcome, Rejection> {
+        self.require_primary("a JWT-SVID signing key")?;
+        self.remove_jwt_keys(change, |key| key.public_key.id == *id);
         Ok(Outcome::Done)
     }
 
-    fn write_jwt_key(&mut self, change: &mut Change, mut key: JwtKey) {
+    fn write_jwt_key(&mut self, change: &mut ApplyContext, mut key: JwtKey) {
         key.modified = change.revision();
-        self.note_for_secondaries(change, Table::Policies, key.key());
+        self.record_for_replication(change, Table::Policies, key.key());
         self.jwt_keys.insert(key.key(), Arc::new(key));
         change.touch(WatchKey::JwtKeys);
     }
 
-    fn forget_jwt_keys(&mut self, change: &mut Change, is_gone: impl Fn(&JwtKey) -> bool) {
+    fn remove_jwt_keys(&mut self, change: &mut ApplyContext, is_gone: impl Fn(&JwtKey) -> bool) {
         let gone: Vec<Uuid> = self.jwt_keys().filter(|key| is_gone(key)).map(|key| key.key()).collect();
         for key in gone {
             self.jwt_keys.remove(&key);
-            self.note_for_secondaries(change, Table::Policies, key);
+            self.record_for_replication(change, Table::Policies, key);
             change.touch(WatchKey::JwtKeys);
         }
     }
 
     /// Retires the keys of removed servers. They stop signing immediately but stay published until the JWT-SVIDs that
     /// they signed have expired.
-    pub(super) fn retire_jwt_keys(&mut self, change: &mut Change, is_gone: impl Fn(&JwtKey) -> bool) {
+    pub(super) fn retire_jwt_keys(&mut self, change: &mut ApplyContext, is_gone: impl Fn(&JwtKey) -> bool) {
         let (now, published_until) = (change.now, change.now.plus(JWT_SVID_TTL_MAX));
         let is_live = |key: &JwtKey| key.signs_until > now || key.not_after > published_until;
         let gone: Vec<Arc<JwtKey>> = self.jwt_keys().filter(|key| is_gone(key) && is_live(key)).cloned().collect();
@@ -146,7 +151,7 @@ impl State {
 
     /// Retires the keys of a removed local server if this datacenter is the primary. Removals in other datacenters are
     /// handled when those datacenters report their server lists.
-    pub(super) fn retire_own_jwt_keys(&mut self, change: &mut Change, node: NodeId) {
+    pub(super) fn retire_own_jwt_keys(&mut self, change: &mut ApplyContext, node: NodeId) {
         let own = self.cluster.as_ref().filter(|_| self.primary.is_none()).map(|cluster| cluster.datacenter.clone());
         if let Some(own) = own {
             self.retire_jwt_keys(change, |key| key.datacenter == own && key.node == node);
@@ -155,12 +160,12 @@ impl State {
 
     /// Deletes a compromised server's keys immediately, which invalidates every JWT-SVID that they signed. An attacker
     /// with the server's disk could sign with them.
-    pub(super) fn distrust_jwt_keys(&mut self, change: &mut Change, datacenter: &Name, node: NodeId) {
-        self.forget_jwt_keys(change, |key| key.datacenter == *datacenter && key.node == node);
+    pub(super) fn distrust_jwt_keys(&mut self, change: &mut ApplyContext, datacenter: &Name, node: NodeId) {
+        self.remove_jwt_keys(change, |key| key.datacenter == *datacenter && key.node == node);
     }
 
     /// Retires a removed datacenter's keys, and stops waiting for it to confirm other keys.
-    pub(super) fn forget_publisher(&mut self, change: &mut Change, datacenter: &Name) {
+    pub(super) fn remove_jwt_publisher(&mut self, change: &mut ApplyContext, datacenter: &Name) {
         self.retire_jwt_keys(change, |key| key.datacenter == *datacenter);
         let waiting = self.jwt_keys().filter(|key| key.unconfirmed.contains(datacenter));
         let waiting: Vec<KeyId> = waiting.map(|key| key.public_key.id).collect();
@@ -170,10 +175,10 @@ impl State {
     }
 
     /// Deletes expired keys. Only the primary does this, and secondaries replicate each deletion.
-    pub(super) fn expire_jwt_keys(&mut self, change: &mut Change) {
+    pub(super) fn expire_jwt_keys(&mut self, change: &mut ApplyContext) {
         if self.primary.is_none() && !self.jwt_keys.is_empty() {
             let now = change.ended_by;
-            self.forget_jwt_keys(change, |key| key.not_after < now);
+            self.remove_jwt_keys(change, |key| key.not_after < now);
         }
     }
 
@@ -185,19 +190,19 @@ impl State {
     }
 
     /// Returns the command that records that a datacenter publishes a key, or `None` if no confirmation is pending.
-    pub fn news_of_jwt_key(&self, id: &KeyId, datacenter: &Name) -> Option<Command> {
+    pub fn jwt_key_confirmation(&self, id: &KeyId, datacenter: &Name) -> Option<Command> {
         let is_news = self.jwt_key(id).is_some_and(|key| key.unconfirmed.contains(datacenter));
         is_news.then(|| Command::ConfirmJwtKey { key: *id, datacenter: datacenter.clone() })
     }
 
     pub(super) fn put_federated_bundle(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         expected: Revision,
         bundle: &FederatedBundle,
     ) -> Result<Outcome, Rejection> {
         let what = || format!("the bundle of the trust domain `{}`", bundle.trust_domain);
-        self.only_in_primary("a bundle of another trust domain")?;
+        self.require_primary("a bundle of another trust domain")?;
         let former = self.federated_bundle(&bundle.trust_domain).cloned();
         let mut bundle = bundle.clone();
         bundle.created = former.as_ref().map_or(change.revision(), |former| former.created);
@@ -208,14 +213,17 @@ impl State {
         }
         check::unchanged(what(), expected, bundle.modified)?;
         if former.as_ref().is_some_and(|former| former.modified == change.revision()) {
-            return Err(change.written_here(what()));
+            return Err(change.same_entry_conflict(what()));
         }
         if self.cluster.as_ref().is_some_and(|cluster| cluster.trust_domain == bundle.trust_domain) {
-            return Err(check::invalid(what(), "it is the local trust domain, whose bundle is built from this CA's roots"));
+            return Err(check::invalid(
+                what(),
+                "it is the local trust domain, whose bundle is built from this CA's roots",
+            ));
         }
         if former.is_none() {
-            change.check_made_once(&what(), bundle.key())?;
-            check::room("bundles of other trust domains", self.federated_bundles.len(), BUNDLES_MAX)?;
+            change.check_not_recreated(&what(), bundle.key())?;
+            check::has_capacity("bundles of other trust domains", self.federated_bundles.len(), BUNDLES_MAX)?;
         }
         check_bundle(&bundle)?;
         let others = self.federated_bundles().filter(|other| other.trust_domain != bundle.trust_domain);
@@ -225,7 +233,7 @@ impl State {
             bundle.came_at = change.now;
         }
         bundle.modified = change.revision();
-        self.note_for_secondaries(change, Table::Policies, bundle.key());
+        self.record_for_replication(change, Table::Policies, bundle.key());
         self.federated_bundles.insert(bundle.key(), Arc::new(bundle));
         change.touch(WatchKey::FederatedBundles);
         Ok(Outcome::Done)
@@ -233,21 +241,21 @@ impl State {
 
     pub(super) fn delete_federated_bundle(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         trust_domain: &TrustDomain,
     ) -> Result<Outcome, Rejection> {
-        self.only_in_primary("a bundle of another trust domain")?;
+        self.require_primary("a bundle of another trust domain")?;
         let key = FederatedBundle::key_of(trust_domain);
         if let Some(gone) = self.federated_bundles.remove(&key) {
-            change.unmake(key, gone.modified);
-            self.note_for_secondaries(change, Table::Policies, key);
+            change.note_deletion(key, gone.modified);
+            self.record_for_replication(change, Table::Policies, key);
             change.touch(WatchKey::FederatedBundles);
         }
         Ok(Outcome::Done)
     }
 
     /// Checks the size limits of keys and bundles that are replicated from the primary.
-    pub(super) fn check_followed_trust(&self, keys: &[JwtKey], bundles: &[FederatedBundle]) -> Result<(), Rejection> {
+    pub(super) fn check_replicated_trust(&self, keys: &[JwtKey], bundles: &[FederatedBundle]) -> Result<(), Rejection> {
         // Allow twice the limit: during a full resync, records that the primary has deleted may still be present here.
         check::at_most("JWT-SVID signing keys", self.jwt_keys.len() + keys.len(), 2 * JWT_KEYS_MAX)?;
         check::at_most(
@@ -261,18 +269,18 @@ impl State {
 
     /// Applies replicated changes to JWT signing keys and federated bundles. `deleted` also contains the IDs of
     /// policies, roles and DNS name records.
-    pub(super) fn follow_trust(
+    pub(super) fn replicate_trust(
         &mut self,
-        change: &mut Change,
+        change: &mut ApplyContext,
         page: Option<&Page>,
         (keys, bundles): (&[JwtKey], &[FederatedBundle]),
         deleted: &[PolicyId],
     ) {
         let revision = change.revision();
-        if follow(&mut self.jwt_keys, revision, page, keys, deleted) {
+        if replicate_records(&mut self.jwt_keys, revision, page, keys, deleted) {
             change.touch(WatchKey::JwtKeys);
         }
-        if follow(&mut self.federated_bundles, revision, page, bundles, deleted) {
+        if replicate_records(&mut self.federated_bundles, revision, page, bundles, deleted) {
             change.touch(WatchKey::FederatedBundles);
         }
     }
@@ -283,7 +291,7 @@ impl State {
         self.bundle_version.map_or(1, |version| version.sequence)
     }
 
-    pub(super) fn count_bundle(&mut self, change: &Change) {
+    pub(super) fn update_bundle_sequence(&mut self, change: &ApplyContext) {
         let is_touched = change.has_touched(&WatchKey::Roots(Ca::Mesh)) || change.has_touched(&WatchKey::JwtKeys);
         if !is_touched || !self.supports(TRUST) {
             return;
@@ -310,7 +318,7 @@ fn check_bundle(bundle: &FederatedBundle) -> Result<(), Rejection> {
 }
 
 /// Applies replicated changes to one kind of record. Returns whether anything changed.
-fn follow<T: Followed>(
+fn replicate_records<T: ReplicatedRecord>(
     here: &mut Records<T>,
     revision: Revision,
     page: Option<&Page>,

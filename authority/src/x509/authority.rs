@@ -8,8 +8,8 @@ use rcgen::{CertificateParams, KeyIdMethod, SerialNumber};
 use super::{
     extension::KeyUsages,
     facts::{CertificateError, CertificateFacts},
-    signing::{Names, SigningAdapter, SigningError, sign_certificate},
-    validity::{NoTimeLeft, Validity},
+    signing::{EncodedNames, SigningAdapter, SigningError, sign_certificate},
+    validity::{IssuerExpired, Validity},
 };
 use crate::{
     id::{KeyId, Serial},
@@ -28,7 +28,7 @@ pub enum IssueError {
     Signing(#[from] SigningError),
     /// The issuer or the root has expired.
     #[error(transparent)]
-    NoTimeLeft(#[from] NoTimeLeft),
+    IssuerExpired(#[from] IssuerExpired),
     /// The certificate is not usable as a CA.
     #[error("the certificate for key {key} cannot sign certificates: {reason}")]
     NotACa {
@@ -38,10 +38,7 @@ pub enum IssueError {
     },
     /// The CA certificate does not match the signer's key.
     #[error("the CA certificate is for key {certificate}, but the signer has key {signer}")]
-    AnotherKey {
-        certificate: KeyId,
-        signer: KeyId,
-    },
+    KeyMismatch { certificate: KeyId, signer: KeyId },
     /// The CSR is for another trust domain.
     #[error("the CSR is for trust domain `{asked}`, but this CA issues for `{own}`")]
     ForeignTrustDomain {
@@ -55,16 +52,13 @@ pub enum IssueError {
     Foreign(#[from] crate::leaf::ForeignIdentity),
     /// The signed certificate does not match the request, so it is discarded.
     #[error("the signed certificate has unexpected contents ({what}) and was discarded")]
-    Differs {
+    UnexpectedContents {
         /// The field that differs.
         what: &'static str,
     },
     /// The request has too many subject alternative names.
     #[error("{count} names were requested for one certificate, but at most {count_max} are allowed")]
-    TooManyNames {
-        count: usize,
-        count_max: usize,
-    },
+    TooManyNames { count: usize, count_max: usize },
 }
 
 /// A certificate together with its parsed fields.
@@ -92,7 +86,7 @@ impl<'a> Subject<'a> {
 
     /// Copies the key, key identifier and subject name of another certificate. A missing key identifier is computed as
     /// in RFC 7093.
-    pub(crate) fn of(other: &'a CertificateFacts) -> Self {
+    pub(crate) fn from_certificate(other: &'a CertificateFacts) -> Self {
         let CertificateFacts { public_key: key, key_identifier, subject, .. } = other;
         let key_identifier = if key_identifier.is_empty() { &key.id.0 } else { key_identifier.as_slice() };
         Self { key, key_identifier, name: Some(subject) }
@@ -114,7 +108,7 @@ impl CertificateAuthority {
     pub fn new(certificate: Der, signer: Arc<dyn Signer>) -> Result<Self, IssueError> {
         let facts = CertificateFacts::read(certificate.as_bytes())?;
         if facts.public_key != *signer.public_key() {
-            return Err(IssueError::AnotherKey { certificate: facts.public_key.id, signer: signer.public_key().id });
+            return Err(IssueError::KeyMismatch { certificate: facts.public_key.id, signer: signer.public_key().id });
         }
         let key_id = check_ca(&facts)?;
         let mut issuer_params = CertificateParams::default();
@@ -125,7 +119,7 @@ impl CertificateAuthority {
 
     /// Restricts the certificates that this CA signs to the validity period of its root.
     #[must_use]
-    pub fn under(mut self, root: &CertificateFacts) -> Self {
+    pub fn bounded_by_root(mut self, root: &CertificateFacts) -> Self {
         self.bounds = self.bounds.within(Validity { not_before: root.not_before, not_after: root.not_after });
         self
     }
@@ -157,12 +151,12 @@ impl CertificateAuthority {
         serial: Serial,
         dates: Validity,
     ) -> Result<SignedCertificate, IssueError> {
-        fill(&mut template, subject, serial, dates)?;
+        fill_template(&mut template, subject, serial, dates)?;
         template.use_authority_key_identifier_extension = true;
-        let names = Names { issuer: &self.facts.subject, subject: subject.name };
+        let names = EncodedNames { issuer: &self.facts.subject, subject: subject.name };
         let certificate = sign_certificate(&template, subject.key, &self.issuer_params, names, &*self.signer)?;
         let signed = read_back(&certificate, subject, serial, dates)?;
-        let differs = |what| Err(IssueError::Differs { what });
+        let differs = |what| Err(IssueError::UnexpectedContents { what });
         match &signed.facts {
             facts if facts.issuer != self.facts.subject => differs("issuer"),
             facts if facts.authority_key_id != Some(self.key_id) => differs("authority key identifier"),
@@ -202,11 +196,11 @@ pub(crate) fn sign_root(
     serial: Serial,
     dates: Validity,
 ) -> Result<SignedCertificate, IssueError> {
-    sign_root_as(template, signer, signer.public_key().id, serial, dates)
+    sign_root_with_key_id(template, signer, signer.public_key().id, serial, dates)
 }
 
 /// Self-signs a root certificate with the given subject key identifier.
-pub(crate) fn sign_root_as(
+pub(crate) fn sign_root_with_key_id(
     mut template: CertificateParams,
     signer: &dyn Signer,
     key_id: KeyId,
@@ -214,21 +208,21 @@ pub(crate) fn sign_root_as(
     dates: Validity,
 ) -> Result<SignedCertificate, IssueError> {
     let subject = Subject { key: signer.public_key(), key_identifier: &key_id.0, name: None };
-    fill(&mut template, subject, serial, dates)?;
+    fill_template(&mut template, subject, serial, dates)?;
     let adapter = SigningAdapter::new(signer);
-    let certificate = template.self_signed(&adapter).map_err(|error| adapter.explain(&error))?;
+    let certificate = template.self_signed(&adapter).map_err(|error| adapter.convert_error(&error))?;
     let signed = read_back(certificate.der(), subject, serial, dates)?;
-    if signed.facts.is_self_issued() { Ok(signed) } else { Err(IssueError::Differs { what: "issuer" }) }
+    if signed.facts.is_self_issued() { Ok(signed) } else { Err(IssueError::UnexpectedContents { what: "issuer" }) }
 }
 
-pub(crate) fn fill(
+pub(crate) fn fill_template(
     template: &mut CertificateParams,
     subject: Subject<'_>,
     serial: Serial,
     dates: Validity,
-) -> Result<(), NoTimeLeft> {
+) -> Result<(), IssuerExpired> {
     let date_time = |at: crate::time::Timestamp| {
-        at.to_date_time().ok_or(NoTimeLeft { now: dates.not_before, ends_at: dates.not_after })
+        at.to_date_time().ok_or(IssuerExpired { now: dates.not_before, ends_at: dates.not_after })
     };
     template.not_before = date_time(dates.not_before)?;
     template.not_after = date_time(dates.not_after)?;
@@ -246,7 +240,7 @@ fn read_back(
     dates: Validity,
 ) -> Result<SignedCertificate, IssueError> {
     let facts = CertificateFacts::read(der)?;
-    let differs = |what| Err(IssueError::Differs { what });
+    let differs = |what| Err(IssueError::UnexpectedContents { what });
     match &facts {
         facts if facts.public_key != *subject.key => differs("public key"),
         facts if facts.key_identifier != subject.key_identifier => differs("subject key identifier"),

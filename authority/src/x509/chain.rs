@@ -10,7 +10,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath, anchor_from_trusted_cert};
 
 use super::{
-    certificate::{BRIDGE_PATH_LENGTH, ISSUER_PATH_LENGTH},
+    certificate::{CROSS_CERT_PATH_LENGTH, ISSUER_PATH_LENGTH},
     der::{Reader, tag},
     extension::{KeyUsages, Purpose},
     facts::{CertificateError, CertificateFacts},
@@ -79,14 +79,16 @@ pub enum ChainError {
     Untrusted(webpki::Error),
     /// A certificate is not suitable for its position or use in the chain.
     #[error("the certificate for key {key} is refused: {reason}")]
-    Unsuited {
+    Unsuitable {
         /// The ID of the certificate's public key.
         key: KeyId,
         reason: &'static str,
     },
     /// A certificate has expired or is not valid yet.
-    #[error("the certificate for key {key} is valid only from {not_before} to {not_after}, but the current time is {now}")]
-    OutsideItsDates {
+    #[error(
+        "the certificate for key {key} is valid only from {not_before} to {not_after}, but the current time is {now}"
+    )]
+    OutsideValidity {
         /// The ID of the certificate's public key.
         key: KeyId,
         not_before: Timestamp,
@@ -96,9 +98,7 @@ pub enum ChainError {
     },
     /// The certificate does not have exactly one URI SAN, which X509-SVID section 2 requires validators to reject.
     #[error("the certificate has {count} URI SANs, but exactly one is required")]
-    UriCount {
-        count: usize,
-    },
+    UriCount { count: usize },
     /// The URI SAN is not an identity in one of this CA's formats.
     #[error("the SPIFFE ID in the certificate is refused: {0}")]
     Name(#[from] SpiffeError),
@@ -111,8 +111,8 @@ impl From<webpki::Error> for ChainError {
     }
 }
 
-fn unsuited(facts: &CertificateFacts, reason: &'static str) -> ChainError {
-    ChainError::Unsuited { key: facts.public_key.id, reason }
+fn unsuitable(facts: &CertificateFacts, reason: &'static str) -> ChainError {
+    ChainError::Unsuitable { key: facts.public_key.id, reason }
 }
 
 /// Verifies the mesh certificate chain of a workload, agent or server, and returns its identity. The caller must still
@@ -125,7 +125,7 @@ pub fn verify_chain(
     usage: Usage,
 ) -> Result<SpiffeId, ChainError> {
     let facts = verify_path(leaf, intermediates, anchors, now, usage)?;
-    Ok(one_uri(&facts)?.parse()?)
+    Ok(single_uri(&facts)?.parse()?)
 }
 
 /// Verifies a certificate chain issued by the server CA, and returns the server's identity.
@@ -137,7 +137,7 @@ pub fn verify_server_chain(
     usage: Usage,
 ) -> Result<ServerId, ChainError> {
     let facts = verify_path(leaf, intermediates, anchors, now, usage)?;
-    Ok(one_uri(&facts)?.parse()?)
+    Ok(single_uri(&facts)?.parse()?)
 }
 
 /// Verifies that a leaf chains to one of the anchors, and returns its parsed fields. The leaf's names are not checked.
@@ -214,18 +214,20 @@ pub fn check_issuer(
         it if !it.is_ca || it.path_length != Some(ISSUER_PATH_LENGTH) => "it is not a CA with path length 0",
         _ if !usages.contains(KeyUsages::CERTIFICATE_SIGN) => "its key usage lacks keyCertSign",
         it if !it.purposes.is_empty() => "it is restricted by an extended key usage",
-        it if it.uris != [format!("spiffe://{trust_domain}")] => "it must have exactly one URI SAN, that of the trust domain",
+        it if it.uris != [format!("spiffe://{trust_domain}")] => {
+            "it must have exactly one URI SAN, that of the trust domain"
+        }
         it if !it.dns_names.is_empty() || !it.ip_addresses.is_empty() => "it has DNS or IP SANs in addition to its URI",
         it if it.name_constraints.is_some() => "it has name constraints",
         it if !is_nested(it, root) => "its validity period is not within the root's",
         _ => return expect_valid(&facts, now).map(|()| facts),
     };
-    Err(unsuited(&facts, reason))
+    Err(unsuitable(&facts, reason))
 }
 
 /// Checks a cross-signed certificate from an external CA before it is published. It must have the new root's subject
 /// and key, the old root's signature, path length 1, and a validity period within those of both roots.
-pub fn check_bridge(
+pub fn check_cross_cert(
     certificate: &[u8],
     old_root: &CertificateFacts,
     new_root: &CertificateFacts,
@@ -241,13 +243,15 @@ pub fn check_bridge(
         it if it.authority_key_id.is_none() || it.authority_key_id != old_root.key_id => {
             "its authority key identifier is not the previous root's subject key identifier"
         }
-        it if !it.is_ca || it.path_length != Some(BRIDGE_PATH_LENGTH) => "it is not a CA with path length 1",
+        it if !it.is_ca || it.path_length != Some(CROSS_CERT_PATH_LENGTH) => "it is not a CA with path length 1",
         _ if !usages.contains(KeyUsages::CERTIFICATE_SIGN) => "its key usage lacks keyCertSign",
         it if !it.purposes.is_empty() => "it is restricted by an extended key usage",
-        it if !is_nested(it, old_root) || !is_nested(it, new_root) => "its validity period is not within those of both roots",
+        it if !is_nested(it, old_root) || !is_nested(it, new_root) => {
+            "its validity period is not within those of both roots"
+        }
         _ => return Ok(facts),
     };
-    Err(unsuited(&facts, reason))
+    Err(unsuitable(&facts, reason))
 }
 
 /// Checks a chain under a self-signed root before it is served. It must consist of the leaf, its issuer under this
@@ -256,26 +260,32 @@ pub fn check_served_chain(chain: &[Der], root: &CertificateFacts) -> Result<(), 
     expect_at_most("certificates in a served chain", chain.len(), 3)?;
     let read = |der: &Der, key: &PublicKey| CertificateFacts::read_signed_by(der.as_bytes(), key);
     let [leaf, issuer, bridge @ ..] = chain else {
-        return Err(unsuited(root, "a served chain must contain at least a leaf and its issuer"));
+        return Err(unsuitable(root, "a served chain must contain at least a leaf and its issuer"));
     };
     let issuer = read(issuer, &root.public_key)?;
     if issuer.issuer != root.subject || !issuer.is_ca || issuer.path_length != Some(ISSUER_PATH_LENGTH) {
-        return Err(unsuited(&issuer, "the second certificate in the chain is not an issuer under the root"));
+        return Err(unsuitable(&issuer, "the second certificate in the chain is not an issuer under the root"));
     }
     let leaf = read(leaf, &issuer.public_key)?;
     if leaf.is_ca || leaf.issuer != issuer.subject || !is_nested(&leaf, &issuer) {
-        return Err(unsuited(&leaf, "the first certificate in the chain is not a leaf of its issuer, or is outside the issuer's validity period"));
+        return Err(unsuitable(
+            &leaf,
+            "the first certificate in the chain is not a leaf of its issuer, or is outside the issuer's validity period",
+        ));
     }
     let Some(bridge) = bridge.first() else { return Ok(()) };
     let bridge = CertificateFacts::read(bridge.as_bytes())?;
     let is_bridge = bridge.subject == root.subject
         && bridge.public_key == root.public_key
-        && bridge.path_length == Some(BRIDGE_PATH_LENGTH)
+        && bridge.path_length == Some(CROSS_CERT_PATH_LENGTH)
         && !bridge.is_self_issued();
     match bridge.not_after >= leaf.not_after {
         true if is_bridge => Ok(()),
-        true => Err(unsuited(&bridge, "the third certificate in the chain is not a cross-signed certificate for the root")),
-        false => Err(unsuited(&bridge, "the cross-signed certificate expires before the leaf")),
+        true => Err(unsuitable(
+            &bridge,
+            "the third certificate in the chain is not a cross-signed certificate for the root",
+        )),
+        false => Err(unsuitable(&bridge, "the cross-signed certificate expires before the leaf")),
     }
 }
 
@@ -283,7 +293,7 @@ fn expect_at_most(what: &'static str, count: usize, count_max: usize) -> Result<
     if count > count_max { Err(ChainError::TooMany { what, count, count_max }) } else { Ok(()) }
 }
 
-pub(super) fn one_uri(facts: &CertificateFacts) -> Result<&str, ChainError> {
+pub(super) fn single_uri(facts: &CertificateFacts) -> Result<&str, ChainError> {
     match facts.uris.as_slice() {
         [uri] => Ok(uri),
         uris => Err(ChainError::UriCount { count: uris.len() }),
@@ -295,11 +305,11 @@ fn check_leaf(facts: &CertificateFacts, usage: Usage, profile: Profile) -> Resul
     let usages = facts.key_usages.unwrap_or_default();
     let signs_others = usages.contains(KeyUsages::CERTIFICATE_SIGN) || usages.contains(KeyUsages::REVOCATION_LIST_SIGN);
     if facts.is_ca || signs_others {
-        Err(unsuited(facts, "it can sign other certificates, so it is not a leaf"))
+        Err(unsuitable(facts, "it can sign other certificates, so it is not a leaf"))
     } else if !usages.contains(KeyUsages::DIGITAL_SIGNATURE) {
-        Err(unsuited(facts, "its key usage lacks digitalSignature"))
+        Err(unsuitable(facts, "its key usage lacks digitalSignature"))
     } else if !facts.purposes.contains(&usage.purpose()) && (profile == Profile::Own || !facts.purposes.is_empty()) {
-        Err(unsuited(facts, "its extended key usage does not allow this TLS role (clientAuth or serverAuth)"))
+        Err(unsuitable(facts, "its extended key usage does not allow this TLS role (clientAuth or serverAuth)"))
     } else {
         Ok(())
     }
@@ -335,16 +345,16 @@ fn check_cas(
     profile: Profile,
 ) -> Result<(), ChainError> {
     if profile == Profile::Own && !is_nested(leaf, cas[0]) {
-        return Err(unsuited(leaf, "its validity period is not within its issuer's"));
+        return Err(unsuitable(leaf, "its validity period is not within its issuer's"));
     }
     let mut followers = 0_usize;
     for ca in cas {
         expect_valid(ca, now)?;
         if ca.key_usages.is_some_and(|usages| !usages.contains(KeyUsages::CERTIFICATE_SIGN)) {
-            return Err(unsuited(ca, "its key usage lacks keyCertSign"));
+            return Err(unsuitable(ca, "its key usage lacks keyCertSign"));
         }
         if ca.path_length.is_some_and(|length| usize::from(length) < followers) {
-            return Err(unsuited(ca, "more CA certificates follow it than its path length allows"));
+            return Err(unsuitable(ca, "more CA certificates follow it than its path length allows"));
         }
         // Self-issued certificates do not count toward the path length (RFC 5280 section 6.1.4 (l)).
         followers += usize::from(!ca.is_self_issued());
@@ -366,7 +376,7 @@ fn expect_valid(facts: &CertificateFacts, now: Timestamp) -> Result<(), ChainErr
         return Ok(());
     }
     let CertificateFacts { not_before, not_after, .. } = *facts;
-    Err(ChainError::OutsideItsDates { key: facts.public_key.id, not_before, not_after, now })
+    Err(ChainError::OutsideValidity { key: facts.public_key.id, not_before, not_after, now })
 }
 
 fn is_nested(inner: &CertificateFacts, outer: &CertificateFacts) -> bool {

@@ -100,7 +100,7 @@ impl Certificates {
             let damaged = || ChainFileError::DamagedBlock(line_at(block));
             let (label, inside) =
                 inside.split_once(HYPHENS).filter(|(label, _)| is_label(label)).ok_or_else(damaged)?;
-            let has_certificates = pem::same_as(label, pem::CERTIFICATE) || CONTAINER_LABELS.contains(&label);
+            let has_certificates = pem::label_matches(label, pem::CERTIFICATE) || CONTAINER_LABELS.contains(&label);
             if !has_certificates && label != TRUSTED_CERTIFICATE && label != CRL {
                 return Err(ChainFileError::OtherBlock { line: line_at(block), label: label.into() });
             }

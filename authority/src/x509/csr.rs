@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     key::{Der, PublicKey, Signer},
-    redacted::Given,
+    redacted::Redacted,
     spiffe::{Identity, SpiffeError, SpiffeId, TrustDomain},
 };
 
@@ -48,10 +48,7 @@ impl Default for CsrLimits {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CsrError {
     #[error("the CSR is {bytes} bytes long, but at most {bytes_max} are allowed")]
-    TooLarge {
-        bytes: usize,
-        bytes_max: usize,
-    },
+    TooLarge { bytes: usize, bytes_max: usize },
     /// The input is not a single PEM-encoded CSR.
     #[error("the CSR is not a single valid PEM block: {0}")]
     Pem(#[from] PemError),
@@ -82,16 +79,12 @@ pub enum CsrError {
     },
     /// The CSR does not have exactly one URI SAN (see Consul's CVE-2022-40716).
     #[error("CSR SAN contains an invalid number of URIs: {count}")]
-    UriCount {
-        count: usize,
-    },
+    UriCount { count: usize },
     /// The CSR has only a DNS name, which is allowed only for Linkerd proxies.
     #[error(
         "the CSR requests `{name}` but lacks a URI SAN; add a SPIFFE ID of the form spiffe://<trust domain>/ns/default/dc/<datacenter>/svc/<service>, because DNS names are allowed only in addition to one"
     )]
-    UriMissing {
-        name: DnsName,
-    },
+    UriMissing { name: DnsName },
     /// The CSR has a SAN that is not allowed.
     #[error("the CSR requests the {name}, which is not allowed; {allowed}")]
     UnexpectedName {
@@ -149,8 +142,8 @@ impl VerifiedCsr {
     /// Verifies a DER-encoded CSR. It must have exactly one SPIFFE ID as a URI SAN, plus optional DNS names, or else
     /// exactly one DNS name of a Linkerd proxy.
     pub fn verify(der: &[u8], limits: &CsrLimits) -> Result<Self, CsrError> {
-        let request = Request::read(der, limits)?;
-        request.expect_no_more_than(LEAF_KEY_USAGES, true)?;
+        let request = ParsedCsr::read(der, limits)?;
+        request.check_requested_extensions(LEAF_KEY_USAGES, true)?;
         request.expect_no_ca()?;
         let (identity, dns_names) = leaf_names(&request.extensions)?;
         let public_key = request.verify_signature()?;
@@ -163,7 +156,7 @@ impl VerifiedCsr {
     }
 
     /// Creates a verified CSR for a key that this process holds. Having the signer is the proof of possession.
-    pub fn of_own_key(signer: &dyn Signer, identity: Identity) -> Self {
+    pub fn for_local_key(signer: &dyn Signer, identity: Identity) -> Self {
         Self { public_key: signer.public_key().clone(), identity, dns_names: BTreeSet::new() }
     }
 
@@ -195,8 +188,8 @@ impl VerifiedIssuerCsr {
     /// Verifies a DER-encoded CSR. Its only SAN must be the URI `spiffe://<trust domain>`. It may request a CA with
     /// path length 0.
     pub fn verify(der: &[u8], limits: &CsrLimits) -> Result<Self, CsrError> {
-        let request = Request::read(der, limits)?;
-        request.expect_no_more_than(CA_KEY_USAGES, false)?;
+        let request = ParsedCsr::read(der, limits)?;
+        request.check_requested_extensions(CA_KEY_USAGES, false)?;
         if let Some(asked) = request.extensions.basic_constraints.and_then(|asked| asked.path_length)
             && asked != 0
         {
@@ -233,8 +226,8 @@ pub struct VerifiedServerCsr {
 impl VerifiedServerCsr {
     /// Verifies a DER-encoded CSR, which must not have any SANs.
     pub fn verify(der: &[u8], limits: &CsrLimits) -> Result<Self, CsrError> {
-        let request = Request::read(der, limits)?;
-        request.expect_no_more_than(LEAF_KEY_USAGES, true)?;
+        let request = ParsedCsr::read(der, limits)?;
+        request.check_requested_extensions(LEAF_KEY_USAGES, true)?;
         request.expect_no_ca()?;
         if let Some(name) = request.extensions.names.iter().flatten().next() {
             let allowed = "a server's names are taken from its membership record";
@@ -244,7 +237,7 @@ impl VerifiedServerCsr {
     }
 
     /// Creates a verified CSR for a key that this process holds. Having the signer is the proof of possession.
-    pub fn of_own_key(signer: &dyn Signer) -> Self {
+    pub fn for_local_key(signer: &dyn Signer) -> Self {
         Self { public_key: signer.public_key().clone() }
     }
 
@@ -257,7 +250,7 @@ impl VerifiedServerCsr {
 /// The key usages of a leaf and of a server certificate.
 pub(crate) const LEAF_KEY_USAGES: KeyUsages = KeyUsages::DIGITAL_SIGNATURE;
 /// The key usages of a CA.
-pub(crate) const CA_KEY_USAGES: KeyUsages = KeyUsages::CERTIFICATE_SIGN.and(KeyUsages::REVOCATION_LIST_SIGN);
+pub(crate) const CA_KEY_USAGES: KeyUsages = KeyUsages::CERTIFICATE_SIGN.union(KeyUsages::REVOCATION_LIST_SIGN);
 
 fn from_pem(text: &str) -> Result<crate::key::Der, PemError> {
     pem::decode_one(text, pem::CERTIFICATE_REQUEST, CSR_PEM_BYTES_MAX)
@@ -278,19 +271,19 @@ fn leaf_names(extensions: &Extensions) -> Result<(Identity, BTreeSet<DnsName>), 
             other => others.push(other.clone()),
         }
     }
-    let uri = one_uri(&others, "only a single URI SAN and the DNS names of its service are accepted")?;
+    let uri = single_uri(&others, "only a single URI SAN and the DNS names of its service are accepted")?;
     Ok((Identity::Spiffe(uri.parse::<SpiffeId>()?), dns_names))
 }
 
 fn issuer_trust_domain(extensions: &Extensions) -> Result<TrustDomain, CsrError> {
     let names = extensions.names.as_deref().unwrap_or_default();
-    let uri = one_uri(names, "only a single URI SAN is accepted")?;
+    let uri = single_uri(names, "only a single URI SAN is accepted")?;
     let trust_domain = uri.strip_prefix("spiffe://");
-    let trust_domain = trust_domain.ok_or_else(|| SpiffeError::BadScheme(Given::new(uri).to_string()))?;
+    let trust_domain = trust_domain.ok_or_else(|| SpiffeError::BadScheme(Redacted::new(uri).to_string()))?;
     Ok(trust_domain.parse()?)
 }
 
-fn one_uri<'a>(names: &'a [AlternativeName], allowed: &'static str) -> Result<&'a str, CsrError> {
+fn single_uri<'a>(names: &'a [AlternativeName], allowed: &'static str) -> Result<&'a str, CsrError> {
     let is_uri = |name: &&AlternativeName| matches!(name, AlternativeName::Uri(_));
     if let Some(other) = names.iter().find(|name| !is_uri(name)) {
         return Err(CsrError::UnexpectedName { name: other.clone(), allowed });
@@ -302,7 +295,7 @@ fn one_uri<'a>(names: &'a [AlternativeName], allowed: &'static str) -> Result<&'
 }
 
 /// A well-formed CSR with an acceptable key, whose signature has not been verified yet.
-struct Request<'a> {
+struct ParsedCsr<'a> {
     info: &'a [u8],
     public_key: PublicKey,
     extensions: Extensions,
@@ -310,7 +303,7 @@ struct Request<'a> {
     signature: &'a [u8],
 }
 
-impl<'a> Request<'a> {
+impl<'a> ParsedCsr<'a> {
     fn read(der: &'a [u8], limits: &CsrLimits) -> Result<Self, CsrError> {
         if der.len() > limits.bytes_max {
             return Err(CsrError::TooLarge { bytes: der.len(), bytes_max: limits.bytes_max });
@@ -330,7 +323,7 @@ impl<'a> Request<'a> {
         if is_ca { Err(CsrError::CaRequested) } else { Ok(()) }
     }
 
-    fn expect_no_more_than(&self, given: KeyUsages, has_purposes: bool) -> Result<(), CsrError> {
+    fn check_requested_extensions(&self, given: KeyUsages, has_purposes: bool) -> Result<(), CsrError> {
         let extensions = &self.extensions;
         if let Some((identifier, is_critical)) = extensions.others.first().cloned() {
             return Err(CsrError::UnknownExtension { identifier, is_critical });

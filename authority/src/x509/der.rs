@@ -52,9 +52,7 @@ pub enum DerError {
     #[error("an element's length is not in valid DER form")]
     BadLength,
     #[error("elements are nested more than {depth_max} levels deep")]
-    TooDeep {
-        depth_max: usize,
-    },
+    TooDeep { depth_max: usize },
     /// An element has an unexpected tag.
     #[error("{what}: expected an element with tag {expected:#04x}, found {found:#04x}")]
     UnexpectedTag {

@@ -9,7 +9,7 @@ use super::{
     facts::{CertificateError, CertificateFacts},
     name::name_text,
 };
-use crate::{key::Der, redacted::Given, root::NewRoot};
+use crate::{key::Der, redacted::Redacted, root::NewRoot};
 
 /// Maximum number of permitted subtrees that an error message lists.
 const SUBTREES_SHOWN_MAX: usize = 8;
@@ -37,15 +37,15 @@ struct Subtrees {
 
 impl DnsConstraints {
     /// Collects the constraints of a root and its parent CAs.
-    pub fn of_root(root: &NewRoot) -> Result<Self, CertificateError> {
-        Self::of_chain(&root.certificate, &root.chain)
+    pub fn for_root(root: &NewRoot) -> Result<Self, CertificateError> {
+        Self::for_chain(&root.certificate, &root.chain)
     }
 
     /// Collects the constraints of a CA certificate and its parent CAs.
-    pub fn of_chain(certificate: &Der, chain: &[Der]) -> Result<Self, CertificateError> {
+    pub fn for_chain(certificate: &Der, chain: &[Der]) -> Result<Self, CertificateError> {
         let mut all = Vec::new();
         for der in std::iter::once(certificate).chain(chain) {
-            all.extend(Subtrees::of(&CertificateFacts::read(der.as_bytes())?));
+            all.extend(Subtrees::from_certificate(&CertificateFacts::read(der.as_bytes())?));
         }
         Ok(Self(all))
     }
@@ -62,11 +62,11 @@ impl DnsConstraints {
 
 /// Returns whether a CA certificate has DNS name constraints.
 pub(super) fn constrains_dns(facts: &CertificateFacts) -> bool {
-    Subtrees::of(facts).is_some()
+    Subtrees::from_certificate(facts).is_some()
 }
 
 impl Subtrees {
-    fn of(facts: &CertificateFacts) -> Option<Self> {
+    fn from_certificate(facts: &CertificateFacts) -> Option<Self> {
         let NameConstraints { permitted, excluded } = facts.name_constraints.as_ref()?;
         let (permitted, excluded) = (dns_bases(permitted), dns_bases(excluded));
         let is_constrained = !permitted.is_empty() || !excluded.is_empty();
@@ -74,7 +74,7 @@ impl Subtrees {
     }
 
     fn broken_rule(&self, name: &str) -> Option<String> {
-        let quote = |base: &String| format!("`{}`", Given::new(base));
+        let quote = |base: &String| format!("`{}`", Redacted::new(base));
         // rustls-webpki rejects every DNS name under a malformed constraint, such as `*.example.com`.
         if let Some(base) = self.permitted.iter().chain(&self.excluded).find(|base| !is_well_formed(base)) {
             return Some(format!("has the invalid constraint {}, so verifiers reject every DNS name", quote(base)));

@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-use crate::redacted::Given;
+use crate::redacted::Redacted;
 
 /// Maximum length of a DNS name, without the final dot (RFC 1035 section 2.3.4).
 pub const DNS_NAME_BYTES_MAX: usize = 253;
@@ -23,9 +23,7 @@ pub enum DnsNameError {
     #[error("the DNS name is empty")]
     Empty,
     #[error("the DNS name is {bytes} bytes long, but at most {DNS_NAME_BYTES_MAX} are allowed")]
-    TooLong {
-        bytes: usize,
-    },
+    TooLong { bytes: usize },
     #[error("the DNS name `{0}` contains a wildcard; wildcards are never issued")]
     Wildcard(String),
     /// A label is empty, is too long, has an invalid character, or starts or ends with a hyphen. A trailing dot creates
@@ -40,7 +38,9 @@ pub enum DnsNameError {
         label: String,
     },
     /// The name has an internationalized label, which could be a lookalike of another name.
-    #[error("the DNS name `{0}` has an internationalized label (xn--), which is not allowed because it can look like another name")]
+    #[error(
+        "the DNS name `{0}` has an internationalized label (xn--), which is not allowed because it can look like another name"
+    )]
     Internationalised(String),
     /// The last label is numeric, so the name could be mistaken for an IP address.
     #[error("the DNS name `{0}` ends in a number and may be read as an IP address")]
@@ -65,7 +65,7 @@ impl<'de> Deserialize<'de> for DnsName {
 
 impl DnsName {
     /// Returns the Linkerd proxy identity of a service account.
-    pub fn of_linkerd(
+    pub fn for_linkerd(
         account: &str,
         namespace: &str,
         control_namespace: &str,
@@ -97,7 +97,7 @@ impl FromStr for DnsName {
     type Err = DnsNameError;
 
     fn from_str(text: &str) -> Result<Self, DnsNameError> {
-        let shown = || Given::new(text).to_string();
+        let shown = || Redacted::new(text).to_string();
         if text.is_empty() {
             return Err(DnsNameError::Empty);
         }
@@ -109,7 +109,7 @@ impl FromStr for DnsName {
         }
         for label in text.split('.') {
             if !is_label(label) {
-                return Err(DnsNameError::BadLabel { name: shown(), label: Given::new(label).to_string() });
+                return Err(DnsNameError::BadLabel { name: shown(), label: Redacted::new(label).to_string() });
             }
             if label.starts_with("xn--") {
                 return Err(DnsNameError::Internationalised(shown()));

@@ -9,7 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::der::{DerError, Element, Reader, oid_text, tag};
-use crate::redacted::Given;
+use crate::redacted::Redacted;
 
 const KEY_USAGE: &[u8] = &[0x55, 0x1d, 15];
 const SUBJECT_ALTERNATIVE_NAME: &[u8] = &[0x55, 0x1d, 17];
@@ -48,7 +48,7 @@ impl KeyUsages {
     ];
 
     /// Returns the union of both sets.
-    pub const fn and(self, other: Self) -> Self {
+    pub const fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
@@ -98,10 +98,10 @@ pub enum AlternativeName {
 impl fmt::Display for AlternativeName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Uri(text) => write!(f, "URI `{}`", Given::new(text)),
-            Self::Dns(text) => write!(f, "DNS name `{}`", Given::new(text)),
+            Self::Uri(text) => write!(f, "URI `{}`", Redacted::new(text)),
+            Self::Dns(text) => write!(f, "DNS name `{}`", Redacted::new(text)),
             Self::Ip(address) => write!(f, "IP address {address}"),
-            Self::Email(text) => write!(f, "e-mail address `{}`", Given::new(text)),
+            Self::Email(text) => write!(f, "e-mail address `{}`", Redacted::new(text)),
             Self::Other(number) => write!(f, "name of GeneralName type {number}"),
         }
     }
@@ -147,9 +147,9 @@ pub enum ConstrainedName {
 impl fmt::Display for ConstrainedName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Uri(host) => write!(f, "the URI host `{}`", Given::new(host)),
+            Self::Uri(host) => write!(f, "the URI host `{}`", Redacted::new(host)),
             Self::Directory => f.write_str("subjects (directoryName)"),
-            Self::Dns(name) => write!(f, "the DNS name `{}`", Given::new(name)),
+            Self::Dns(name) => write!(f, "the DNS name `{}`", Redacted::new(name)),
             Self::Other(number) => write!(f, "names of GeneralName type {number}"),
         }
     }
@@ -192,18 +192,20 @@ impl Extensions {
             let value = fields.expect(tag::OCTET_STRING, "extension")?.content;
             fields.finish("extension")?;
             if critical == Some(false) {
-                return Err(DerError::BadValue { what: "an explicit critical FALSE, which DER requires to be omitted," });
+                return Err(DerError::BadValue {
+                    what: "an explicit critical FALSE, which DER requires to be omitted,",
+                });
             }
             if seen.contains(&identifier) {
                 return Err(DerError::Duplicate { what: format!("extension {}", oid_text(identifier)) });
             }
             seen.push(identifier);
-            extensions.take(identifier, critical.is_some(), value)?;
+            extensions.parse_extension(identifier, critical.is_some(), value)?;
         }
         if seen.is_empty() { Err(DerError::BadValue { what: "an empty list of extensions" }) } else { Ok(extensions) }
     }
 
-    fn take(&mut self, identifier: &[u8], is_critical: bool, value: &[u8]) -> Result<(), DerError> {
+    fn parse_extension(&mut self, identifier: &[u8], is_critical: bool, value: &[u8]) -> Result<(), DerError> {
         if is_critical {
             self.critical.push(oid_text(identifier));
         }

@@ -31,9 +31,7 @@ const VERSION_3: &[u8] = &[2];
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
     #[error("the certificate is {bytes} bytes long, but at most {CERTIFICATE_BYTES_MAX} are allowed")]
-    TooLarge {
-        bytes: usize,
-    },
+    TooLarge { bytes: usize },
     /// The input is not a single DER-encoded certificate.
     #[error("the certificate cannot be read: {0}")]
     Malformed(#[from] DerError),
@@ -48,17 +46,16 @@ pub enum CertificateError {
     #[error("the serial number of the certificate is negative or longer than 20 octets (RFC 5280 section 4.1.2.2)")]
     Serial,
     /// A validity date is not in RFC 5280 format, or is before 1970.
-    #[error("the certificate's {which} valid date is before 1970 or is not encoded as RFC 5280 section 4.1.2.5 requires")]
+    #[error(
+        "the certificate's {which} valid date is before 1970 or is not encoded as RFC 5280 section 4.1.2.5 requires"
+    )]
     Date {
         /// `first` for notBefore, or `last` for notAfter.
         which: &'static str,
     },
     /// notAfter is earlier than notBefore.
     #[error("the certificate expires at {not_after}, before it becomes valid at {not_before}")]
-    EndsBeforeItBegins {
-        not_before: Timestamp,
-        not_after: Timestamp,
-    },
+    InvertedValidity { not_before: Timestamp, not_after: Timestamp },
     /// The certificate has an unrecognized critical extension, which RFC 5280 section 4.2 requires to be rejected.
     #[error("the certificate has the unsupported critical extension {identifier}")]
     UnknownCriticalExtension {
@@ -67,16 +64,12 @@ pub enum CertificateError {
     },
     /// The certificate has a SAN type that carrack never issues.
     #[error("the certificate has an unsupported subject alternative name: {name}")]
-    UnexpectedName {
-        name: AlternativeName,
-    },
+    UnexpectedName { name: AlternativeName },
     /// A key identifier is empty or longer than any hash.
     #[error(
         "a key identifier in the certificate is {bytes} octets long, but only 1 to {KEY_IDENTIFIER_BYTES_MAX} are accepted"
     )]
-    KeyIdLength {
-        bytes: usize,
-    },
+    KeyIdLength { bytes: usize },
     /// The signature does not verify with the expected key.
     #[error("the certificate was not signed by the expected key: {0}")]
     Signature(#[from] SignatureError),
@@ -180,12 +173,12 @@ impl<'a> Certificate<'a> {
         let algorithm = fields.expect(tag::SEQUENCE, "signature algorithm")?.content;
         let signature = fields.expect(tag::BIT_STRING, "signature")?.bit_octets("signature")?;
         fields.finish("certificate")?;
-        let facts = read_signed(signed, algorithm)?;
+        let facts = read_tbs_certificate(signed, algorithm)?;
         Ok(Self { facts, signed: signed.whole, algorithm, signature })
     }
 }
 
-fn read_signed(signed: Element<'_>, algorithm: &[u8]) -> Result<CertificateFacts, CertificateError> {
+fn read_tbs_certificate(signed: Element<'_>, algorithm: &[u8]) -> Result<CertificateFacts, CertificateError> {
     let mut fields = signed.inside();
     let version = fields.optional(tag::context_constructed(0))?.ok_or(CertificateError::Version)?;
     if Reader::single(version.content, tag::INTEGER, "version")?.content != VERSION_3 {
@@ -204,7 +197,7 @@ fn read_signed(signed: Element<'_>, algorithm: &[u8]) -> Result<CertificateFacts
     let mut extensions = Extensions::read(Reader::single(extensions.content, tag::SEQUENCE, "extensions")?)?;
     let (key_id, authority_key_id) =
         (read_key_id(extensions.key_id.as_deref())?, read_key_id(extensions.authority_key_id.as_deref())?);
-    let names = sort_names(extensions.names.take().unwrap_or_default())?;
+    let names = group_names_by_type(extensions.names.take().unwrap_or_default())?;
     let basic_constraints = extensions.basic_constraints.unwrap_or_default();
     let is_known = |identifier: &str| basic_constraints.is_ca && identifier == NAME_CONSTRAINTS_TEXT;
     let mut unknown =
@@ -248,19 +241,19 @@ fn read_key_id(octets: Option<&[u8]>) -> Result<Option<KeyId>, CertificateError>
         Some(octets) if octets.is_empty() || octets.len() > KEY_IDENTIFIER_BYTES_MAX => {
             Err(CertificateError::KeyIdLength { bytes: octets.len() })
         }
-        octets => Ok(octets.map(KeyId::of_identifier)),
+        octets => Ok(octets.map(KeyId::from_identifier)),
     }
 }
 
 #[derive(Default)]
-struct Names {
+struct SubjectAltNames {
     uris: Vec<String>,
     dns_names: Vec<String>,
     ip_addresses: Vec<IpAddr>,
 }
 
-fn sort_names(names: Vec<AlternativeName>) -> Result<Names, CertificateError> {
-    let mut sorted = Names::default();
+fn group_names_by_type(names: Vec<AlternativeName>) -> Result<SubjectAltNames, CertificateError> {
+    let mut sorted = SubjectAltNames::default();
     for name in names {
         match name {
             AlternativeName::Uri(uri) => sorted.uris.push(uri),
@@ -278,7 +271,7 @@ fn read_validity(element: Element<'_>) -> Result<(Timestamp, Timestamp), Certifi
     let (not_before, not_after) = (read("first")?, read("last")?);
     reader.finish("validity")?;
     if not_after < not_before {
-        return Err(CertificateError::EndsBeforeItBegins { not_before, not_after });
+        return Err(CertificateError::InvertedValidity { not_before, not_after });
     }
     Ok((not_before, not_after))
 }

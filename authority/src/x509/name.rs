@@ -16,7 +16,7 @@ const SHORT_KEY_ID_BYTES: usize = 8;
 pub fn ca_common_name(what: &str, place: &str, key: &KeyId) -> String {
     let key: String = key.0[..SHORT_KEY_ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect();
     let left = ATTRIBUTE_CHARACTERS_MAX - what.len() - key.len() - 2;
-    let place = cut(place, left);
+    let place = truncate(place, left);
     let separator = if place.is_empty() { "" } else { " " };
     format!("{what} {place}{separator}{key}")
 }
@@ -24,13 +24,13 @@ pub fn ca_common_name(what: &str, place: &str, key: &KeyId) -> String {
 /// Returns a CA's subject, `CN=<what> <place> <short key ID>, O=<organization>`.
 pub(crate) fn ca_name(what: &str, place: &str, key: &KeyId, organization: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
-    name.push(DnType::OrganizationName, cut(organization, ATTRIBUTE_CHARACTERS_MAX));
+    name.push(DnType::OrganizationName, truncate(organization, ATTRIBUTE_CHARACTERS_MAX));
     name.push(DnType::CommonName, ca_common_name(what, place, key));
     name
 }
 
 /// Truncates a string. The input is ASCII, because this crate's name types allow nothing else.
-fn cut(text: &str, characters_max: usize) -> &str {
+fn truncate(text: &str, characters_max: usize) -> &str {
     text.get(..characters_max).unwrap_or(text)
 }
 

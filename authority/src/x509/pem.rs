@@ -21,7 +21,7 @@ pub const CERTIFICATE_REQUEST: &str = "CERTIFICATE REQUEST";
 
 /// Returns whether the label `found` is accepted as `expected`. Older tools use alternative labels (RFC 7468 sections
 /// 5.1 and 7).
-pub fn same_as(found: &str, expected: &str) -> bool {
+pub fn label_matches(found: &str, expected: &str) -> bool {
     let known = match found {
         "NEW CERTIFICATE REQUEST" => CERTIFICATE_REQUEST,
         "X509 CERTIFICATE" | "X.509 CERTIFICATE" => CERTIFICATE,
@@ -34,10 +34,7 @@ pub fn same_as(found: &str, expected: &str) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PemError {
     #[error("the PEM text is {bytes} bytes long, but at most {bytes_max} are allowed")]
-    TooLarge {
-        bytes: usize,
-        bytes_max: usize,
-    },
+    TooLarge { bytes: usize, bytes_max: usize },
     #[error("the PEM text has {found} {label} blocks, but must have {expected}")]
     WrongNumberOfBlocks {
         label: &'static str,
@@ -48,15 +45,12 @@ pub enum PemError {
     },
     /// A block has an unexpected label.
     #[error("the PEM text has a `{found}` block where `{expected}` is expected")]
-    UnexpectedLabel {
-        found: String,
-        expected: &'static str,
-    },
+    UnexpectedLabel { found: String, expected: &'static str },
     /// A block has lost its line breaks.
     #[error(
         "the {label} block on line {line} of the PEM text has lost its line breaks; copy the file unchanged, with the BEGIN marker, each 64 characters of data and the END marker on separate lines"
     )]
-    OnOneLine {
+    MissingLineBreaks {
         /// The 1-based line number.
         line: usize,
         /// The expected label.
@@ -123,13 +117,13 @@ fn decode(text: &str, label: &'static str, bytes_max: usize) -> Result<Vec<Der>,
         let line = line.trim();
         let bad_line = PemError::BadLine { line: position + 1, label };
         match (&mut open, boundary(line)) {
-            (None, Some(("BEGIN", found))) if same_as(found, label) => open = Some(String::new()),
+            (None, Some(("BEGIN", found))) if label_matches(found, label) => open = Some(String::new()),
             (None, Some(("BEGIN", found))) => {
-                return Err(unexpected(found, position + 1, label));
+                return Err(unexpected_label_error(found, position + 1, label));
             }
             // Explanatory text outside the blocks is allowed (RFC 7468 section 2).
             (None, None) if !line.starts_with("-----") => {}
-            (Some(body), Some(("END", found))) if same_as(found, label) => {
+            (Some(body), Some(("END", found))) if label_matches(found, label) => {
                 blocks.push(decode_base64(body).filter(|der| !der.is_empty()).ok_or(bad_line)?.into());
                 open = None;
             }
@@ -149,11 +143,11 @@ fn decode(text: &str, label: &'static str, bytes_max: usize) -> Result<Vec<Der>,
 /// Returns the error for an unexpected BEGIN marker. A label consists of uppercase letters, digits and spaces (RFC 7468
 /// section 3). Anything else means that the block is on a single line, and it must not be quoted because it may contain
 /// a private key.
-fn unexpected(found: &str, line: usize, label: &'static str) -> PemError {
+fn unexpected_label_error(found: &str, line: usize, label: &'static str) -> PemError {
     let is_label = found.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b' ');
     match is_label && found.len() <= LABEL_BYTES_MAX {
         true => PemError::UnexpectedLabel { found: found.into(), expected: label },
-        false => PemError::OnOneLine { line, label },
+        false => PemError::MissingLineBreaks { line, label },
     }
 }
 

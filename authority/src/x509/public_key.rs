@@ -73,7 +73,7 @@ pub(crate) fn certified_key_id(certificate: &[u8]) -> Option<KeyId> {
     {
         fields.expect(skipped, "field").ok()?;
     }
-    let (_, bits) = split(fields.expect(tag::SEQUENCE, "public key").ok()?.whole).ok()?;
+    let (_, bits) = split_spki(fields.expect(tag::SEQUENCE, "public key").ok()?.whole).ok()?;
     Some(key_id(bits))
 }
 
@@ -81,17 +81,11 @@ pub(crate) fn certified_key_id(certificate: &[u8]) -> Option<KeyId> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyNumbers<'a> {
     /// The coordinates of an EC point, each padded to the curve's field size.
-    Ec {
-        x: &'a [u8],
-        y: &'a [u8],
-    },
+    Ec { x: &'a [u8], y: &'a [u8] },
     /// The encoded point.
     Ed25519(&'a [u8]),
     /// An RSA key. Both numbers have no leading zeros.
-    Rsa {
-        modulus: &'a [u8],
-        exponent: &'a [u8],
-    },
+    Rsa { modulus: &'a [u8], exponent: &'a [u8] },
 }
 
 impl PublicKey {
@@ -114,19 +108,19 @@ impl PublicKey {
     /// Parses a SubjectPublicKeyInfo (RFC 5280 section 4.1.2.7). The key must be of an accepted type and use the
     /// canonical encoding for that type.
     pub fn from_spki(spki: &[u8]) -> Result<Self, PublicKeyError> {
-        let (algorithm, bits) = split(spki)?;
+        let (algorithm, bits) = split_spki(spki)?;
         let kind = kind_of(algorithm, bits)?;
         Ok(Self { kind, spki: Der::from(spki), id: key_id(bits) })
     }
 
     /// Returns the content of the subjectPublicKey bit string, which signature verifiers take as the key.
     pub fn subject_public_key(&self) -> &[u8] {
-        let (_, bits) = split(self.spki.as_bytes()).expect("the key was validated when it was constructed");
+        let (_, bits) = split_spki(self.spki.as_bytes()).expect("the key was validated when it was constructed");
         bits
     }
 }
 
-fn split(spki: &[u8]) -> Result<(&[u8], &[u8]), DerError> {
+fn split_spki(spki: &[u8]) -> Result<(&[u8], &[u8]), DerError> {
     let mut inside = Reader::single(spki, tag::SEQUENCE, "public key")?.inside();
     let algorithm = inside.expect(tag::SEQUENCE, "public key algorithm")?.content;
     let bits = inside.expect(tag::BIT_STRING, "public key bit string")?.bit_octets("public key bit string")?;

@@ -56,12 +56,12 @@ pub fn build_csr(signer: &dyn Signer, name: &RequestedName<'_>) -> Result<Der, S
         RequestedName::Server => {}
     }
     let adapter = SigningAdapter::new(signer);
-    let request = params.serialize_request(&adapter).map_err(|error| adapter.explain(&error))?;
+    let request = params.serialize_request(&adapter).map_err(|error| adapter.convert_error(&error))?;
     Ok(Der::from(request.der().as_ref()))
 }
 
 /// Builds the CSR for cross-signing a root. The CSR has the root's own subject.
-pub fn build_bridge_csr(
+pub fn build_cross_cert_csr(
     signer: &dyn Signer,
     root: &CertificateFacts,
     trust_domain: &TrustDomain,

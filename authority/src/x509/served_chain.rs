@@ -11,32 +11,32 @@ use super::{
 };
 use crate::{
     key::Der,
-    root::{Bridge, Root},
+    root::{CrossCert, Root},
     time::Timestamp,
 };
 
 /// The certificates that are served after any issuer of one root.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Above {
-    bridge: Option<(Bridge, Vec<Der>)>,
+pub struct ParentCertificates {
+    bridge: Option<(CrossCert, Vec<Der>)>,
     own: Vec<Der>,
 }
 
-impl Above {
+impl ParentCertificates {
     /// Collects the certificates to serve after the issuers of `root`.
     ///
     /// `former` is the root that cross-signed `root`, while it is still in the trust bundle. Once it is removed, its
     /// chain must not follow the cross-signed certificate, because GnuTLS accepts a trusted root in the middle of a
     /// path only if the chain ends there.
     pub fn new(root: &Root, former: Option<&Root>) -> Result<Self, CertificateError> {
-        let above_former = former.map(with_its_chain).transpose()?.unwrap_or_default();
+        let above_former = former.map(servable_certificates).transpose()?.unwrap_or_default();
         let bridge = root.bridge.clone().map(|bridge| (bridge, above_former));
-        Ok(Self { bridge, own: with_its_chain(root)? })
+        Ok(Self { bridge, own: servable_certificates(root)? })
     }
 
     /// Returns the chain for a leaf that expires at `leaf_ends_at`. The issuer comes first, then the cross-signed
     /// certificate and its chain if that certificate is valid long enough, then the root's own chain.
-    pub fn serve(&self, issuer: &Der, leaf_ends_at: Timestamp) -> Vec<Der> {
+    pub fn chain_for_leaf(&self, issuer: &Der, leaf_ends_at: Timestamp) -> Vec<Der> {
         let mut served = vec![issuer.clone()];
         let bridge = self.bridge.iter().filter(|(bridge, _)| bridge.not_after >= leaf_ends_at);
         let by_bridge = bridge.flat_map(|(bridge, above)| std::iter::once(&bridge.certificate).chain(above));
@@ -51,7 +51,7 @@ impl Above {
 }
 
 /// Returns a root's certificate and its parent chain, without any self-signed certificates.
-fn with_its_chain(root: &Root) -> Result<Vec<Der>, CertificateError> {
+fn servable_certificates(root: &Root) -> Result<Vec<Der>, CertificateError> {
     let facts = CertificateFacts::read(root.made.certificate.as_bytes())?;
     // The stored chain ends with the self-signed enterprise root if that root has name constraints.
     let above = root.made.chain.iter().filter(|der| !is_self_issued(der));

@@ -20,7 +20,7 @@ use crate::{
     id::{NodeId, Serial},
     key::Signer,
     leaf::end_entity_template,
-    redacted::Given,
+    redacted::Redacted,
     spiffe::{Name, SpiffeError, TrustDomain},
     time::Timestamp,
 };
@@ -53,7 +53,7 @@ impl FromStr for ServerId {
     type Err = SpiffeError;
 
     fn from_str(text: &str) -> Result<Self, SpiffeError> {
-        let unknown = || SpiffeError::UnknownPath(Given::new(text).to_string());
+        let unknown = || SpiffeError::UnknownPath(Redacted::new(text).to_string());
         let rest = text.strip_prefix("spiffe://").ok_or_else(unknown)?;
         let segments: Vec<&str> = rest.split('/').collect();
         let [trust_domain, "dc", datacenter, "server", node] = segments.as_slice() else { return Err(unknown()) };
@@ -95,17 +95,23 @@ pub struct ServerProfile<'a> {
 }
 
 /// Creates a self-signed server CA root.
-pub fn server_root(signer: &dyn Signer, profile: &ServerRootProfile<'_>) -> Result<SignedCertificate, IssueError> {
+pub fn create_server_root(
+    signer: &dyn Signer,
+    profile: &ServerRootProfile<'_>,
+) -> Result<SignedCertificate, IssueError> {
     let ServerRootProfile { cluster, datacenter, serial, now, ttl } = *profile;
     let trust_domain = cluster_trust_domain(cluster);
     let key = &signer.public_key().id;
     let name = ca_name("carrack server root", datacenter.as_str(), key, trust_domain.as_str());
     let template = ca_template(name, &trust_domain, None)?;
-    sign_root(template, signer, serial, Validity::UNBOUNDED.starting(now, ttl)?)
+    sign_root(template, signer, serial, Validity::UNBOUNDED.for_ca_or_server(now, ttl)?)
 }
 
 /// Signs a server certificate, which is valid for both TLS server and TLS client authentication.
-pub fn server(root: &CertificateAuthority, profile: &ServerProfile<'_>) -> Result<SignedCertificate, IssueError> {
+pub fn sign_server_cert(
+    root: &CertificateAuthority,
+    profile: &ServerProfile<'_>,
+) -> Result<SignedCertificate, IssueError> {
     let ServerProfile { csr, id, dns_names, ip_addresses, serial, now, ttl } = *profile;
     let count = dns_names.len() + ip_addresses.len();
     if count > SERVER_NAMES_MAX {
@@ -118,7 +124,7 @@ pub fn server(root: &CertificateAuthority, profile: &ServerProfile<'_>) -> Resul
     names.extend(ip_addresses.iter().copied().map(SanType::IpAddress));
     let mut template = end_entity_template();
     template.subject_alt_names = names;
-    root.sign(template, Subject::new(csr.public_key()), serial, root.bounds().starting(now, ttl)?)
+    root.sign(template, Subject::new(csr.public_key()), serial, root.bounds().for_ca_or_server(now, ttl)?)
 }
 
 #[cfg(test)]

@@ -16,8 +16,8 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignatureError {
     /// The algorithm is unknown, is weak, or does not match the key type.
-    #[error("the signature algorithm {found} is not accepted for an {kind} key; use {}", accepted(*kind))]
-    UnsuitedAlgorithm {
+    #[error("the signature algorithm {found} is not accepted for an {kind} key; use {}", accepted_algorithms(*kind))]
+    UnsupportedAlgorithm {
         kind: KeyKind,
         /// The algorithm's OIDs.
         found: String,
@@ -29,10 +29,7 @@ pub enum SignatureError {
     PssParameters,
     /// The signature does not verify with this key.
     #[error("the signature was not created with the private key for the {kind} key {key}")]
-    Wrong {
-        kind: KeyKind,
-        key: crate::id::KeyId,
-    },
+    Invalid { kind: KeyKind, key: crate::id::KeyId },
 }
 
 /// The encoded OID of RSA-PSS (1.2.840.113549.1.1.10), which precedes its parameters.
@@ -57,7 +54,7 @@ pub static ALL: &[&dyn SignatureVerificationAlgorithm] = &[
 
 /// Converts a DER-encoded ECDSA signature to the JWS format (RFC 7518 section 3.4): `r` followed by `s`, each `bytes`
 /// long. Returns `None` if the signature is malformed.
-pub fn ecdsa_numbers(signature: &[u8], bytes: usize) -> Option<Vec<u8>> {
+pub fn ecdsa_der_to_jws(signature: &[u8], bytes: usize) -> Option<Vec<u8>> {
     let mut inside = Reader::single(signature, tag::SEQUENCE, "signature").ok()?.inside();
     let mut numbers = Vec::with_capacity(2 * bytes);
     for _ in 0..2 {
@@ -75,18 +72,19 @@ pub(crate) fn verify(
     message: &[u8],
     signature: &[u8],
 ) -> Result<(), SignatureError> {
-    let suited = Parameters::current().signature_verifiers.iter().filter(|candidate| suits(**candidate, key.kind));
+    let suited =
+        Parameters::current().signature_verifiers.iter().filter(|candidate| matches_key_kind(**candidate, key.kind));
     let found = suited.into_iter().find(|candidate| candidate.signature_alg_id().as_ref() == algorithm);
     let Some(verifier) = found else {
         if algorithm.starts_with(RSA_PSS) && matches!(key.kind, KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096)
         {
             return Err(SignatureError::PssParameters);
         }
-        return Err(SignatureError::UnsuitedAlgorithm { kind: key.kind, found: algorithm_text(algorithm) });
+        return Err(SignatureError::UnsupportedAlgorithm { kind: key.kind, found: algorithm_text(algorithm) });
     };
     verifier
         .verify_signature(key.subject_public_key(), message, signature)
-        .map_err(|_| SignatureError::Wrong { kind: key.kind, key: key.id })
+        .map_err(|_| SignatureError::Invalid { kind: key.kind, key: key.id })
 }
 
 /// Returns whether this signature algorithm is accepted for any key type. `algorithm` is the content of an
@@ -95,7 +93,7 @@ pub(crate) fn is_accepted(algorithm: &[u8]) -> bool {
     ALL.iter().any(|accepted| accepted.signature_alg_id().as_ref() == algorithm)
 }
 
-fn suits(algorithm: &dyn SignatureVerificationAlgorithm, kind: KeyKind) -> bool {
+fn matches_key_kind(algorithm: &dyn SignatureVerificationAlgorithm, kind: KeyKind) -> bool {
     use rustls_pki_types::alg_id;
     let key_algorithm = match kind {
         KeyKind::EcP256 => alg_id::ECDSA_P256,
@@ -106,7 +104,7 @@ fn suits(algorithm: &dyn SignatureVerificationAlgorithm, kind: KeyKind) -> bool 
     algorithm.public_key_alg_id() == key_algorithm
 }
 
-const fn accepted(kind: KeyKind) -> &'static str {
+const fn accepted_algorithms(kind: KeyKind) -> &'static str {
     match kind {
         KeyKind::EcP256 | KeyKind::EcP384 => "ECDSA with SHA-256, SHA-384 or SHA-512",
         KeyKind::Ed25519 => "Ed25519",

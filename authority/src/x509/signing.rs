@@ -41,7 +41,7 @@ impl<'a> SigningAdapter<'a> {
     }
 
     /// Converts an rcgen error, and returns the signer's own error if that was the cause.
-    pub(crate) fn explain(&self, error: &rcgen::Error) -> SigningError {
+    pub(crate) fn convert_error(&self, error: &rcgen::Error) -> SigningError {
         match self.failure.take() {
             Some(failure) => SigningError::Signer(failure),
             None => SigningError::Encoder { reason: error.to_string() },
@@ -70,7 +70,7 @@ impl SigningKey for SigningAdapter<'_> {
 
 /// DER-encoded names that are copied from other certificates into a new one.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Names<'a> {
+pub(crate) struct EncodedNames<'a> {
     /// The subject of the signing CA.
     pub(crate) issuer: &'a Der,
     /// The subject, or `None` to use the template's.
@@ -82,10 +82,10 @@ pub(crate) fn sign_certificate(
     template: &CertificateParams,
     key: &PublicKey,
     params: &CertificateParams,
-    names: Names<'_>,
+    names: EncodedNames<'_>,
     signer: &dyn Signer,
 ) -> Result<Vec<u8>, SigningError> {
-    let unsigned = Unsigned(signer.public_key());
+    let unsigned = DeferredSigningKey(signer.public_key());
     let encoder = rcgen::Issuer::from_params(params, &unsigned);
     let encoded = template.signed_by(&SubjectKey(key), &encoder);
     let encoded = encoded.map_err(|error| SigningError::Encoder { reason: error.to_string() })?;
@@ -98,13 +98,13 @@ pub(crate) fn sign_certificate(
 }
 
 /// Re-encodes a TBSCertificate (RFC 5280 section 4.1) with its issuer and subject replaced by `names`.
-fn with_names(mut fields: Reader<'_>, names: Names<'_>) -> Result<Vec<u8>, DerError> {
+fn with_names(mut fields: Reader<'_>, names: EncodedNames<'_>) -> Result<Vec<u8>, DerError> {
     let mut parts = Vec::with_capacity(TBS_FIELDS);
     while !fields.is_empty() {
         let field = fields.any()?.whole;
         parts.push(match (parts.len(), names.subject) {
-            (ISSUER_PLACE, _) => names.issuer.as_bytes(),
-            (SUBJECT_PLACE, Some(subject)) => subject.as_bytes(),
+            (ISSUER_INDEX, _) => names.issuer.as_bytes(),
+            (SUBJECT_INDEX, Some(subject)) => subject.as_bytes(),
             _ => field,
         });
     }
@@ -114,13 +114,13 @@ fn with_names(mut fields: Reader<'_>, names: Names<'_>) -> Result<Vec<u8>, DerEr
 /// The number of TBSCertificate fields: version, serial number, algorithm, issuer, validity, subject, key and
 /// extensions.
 const TBS_FIELDS: usize = 8;
-const ISSUER_PLACE: usize = 3;
-const SUBJECT_PLACE: usize = 5;
+const ISSUER_INDEX: usize = 3;
+const SUBJECT_INDEX: usize = 5;
 
 /// A stand-in signing key that gives rcgen an empty signature. The certificate is signed afterwards.
-struct Unsigned<'a>(&'a PublicKey);
+struct DeferredSigningKey<'a>(&'a PublicKey);
 
-impl PublicKeyData for Unsigned<'_> {
+impl PublicKeyData for DeferredSigningKey<'_> {
     fn der_bytes(&self) -> &[u8] {
         self.0.subject_public_key()
     }
@@ -130,7 +130,7 @@ impl PublicKeyData for Unsigned<'_> {
     }
 }
 
-impl SigningKey for Unsigned<'_> {
+impl SigningKey for DeferredSigningKey<'_> {
     fn sign(&self, _: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
         Ok(Vec::new())
     }

@@ -9,10 +9,10 @@ mod path;
 
 use std::time::Duration;
 
-pub use self::error::{Place, SuppliedError};
+pub use self::error::{CertificateLabel, SuppliedError};
 use super::{
     authority::SignedCertificate,
-    certificate::has_room_for_bridge,
+    certificate::path_length_allows_cross_cert,
     chain_file,
     dns_constraints::constrains_dns,
     extension::{ConstrainedName, KeyUsages, NameConstraints, Purpose},
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     key::{Der, PublicKey},
-    redacted::Given,
+    redacted::Redacted,
     root::{NewRoot, ROOT_CHAIN_MAX},
     spiffe::TrustDomain,
     time::Timestamp,
@@ -30,7 +30,7 @@ use crate::{
 
 /// The requirements that a supplied root must meet.
 #[derive(Clone, Copy, Debug)]
-pub struct SuppliedFor<'a> {
+pub struct SuppliedRootRequirements<'a> {
     /// The public key of the private key that was supplied with the root.
     pub key: &'a PublicKey,
     /// The trust domain of this CA.
@@ -58,7 +58,10 @@ pub struct SuppliedCertificates {
 
 /// Validates `RootCert`, which holds the root and its parent certificates in any order and in any text format of
 /// [`chain_file`].
-pub fn check_supplied(text: &str, wanted: &SuppliedFor<'_>) -> Result<SuppliedCertificates, SuppliedError> {
+pub fn check_supplied(
+    text: &str,
+    wanted: &SuppliedRootRequirements<'_>,
+) -> Result<SuppliedCertificates, SuppliedError> {
     let encoded = chain_file::decode_text(text)?;
     let supplied = path::build(&encoded, wanted.key, wanted.now)?;
     let (root, top) = (&supplied[0], &supplied[supplied.len() - 1]);
@@ -72,12 +75,12 @@ pub fn check_supplied(text: &str, wanted: &SuppliedFor<'_>) -> Result<SuppliedCe
     check_path_lengths(&supplied, wanted.without_cross_signing)?;
     supplied.iter().try_for_each(|certificate| check_dates(certificate, wanted))?;
     supplied.iter().try_for_each(|certificate| check_constraints(certificate, wanted.trust_domain))?;
-    check_beside(&root.facts, wanted.bundle)?;
+    check_distinct_from_bundle(&root.facts, wanted.bundle)?;
     let root = SignedCertificate { der: root.der.clone(), facts: root.facts.clone() };
     Ok(SuppliedCertificates { root, chain: stored_chain(&supplied) })
 }
 
-fn stored_chain(supplied: &[Supplied<'_>]) -> Vec<Der> {
+fn stored_chain(supplied: &[SuppliedCertificate<'_>]) -> Vec<Der> {
     let stored = supplied.iter().skip(1).filter(|above| !above.facts.is_self_issued() || constrains_dns(&above.facts));
     stored.map(|above| above.der.clone()).collect()
 }
@@ -102,7 +105,7 @@ pub(super) fn is_self_issued(der: &Der) -> bool {
 }
 
 /// Checks that a new root's key, key identifier and subject differ from those of every root in the trust bundle.
-pub fn check_beside(root: &CertificateFacts, bundle: &[CertificateFacts]) -> Result<(), SuppliedError> {
+pub fn check_distinct_from_bundle(root: &CertificateFacts, bundle: &[CertificateFacts]) -> Result<(), SuppliedError> {
     for other in bundle {
         let what = match other {
             it if it.public_key == root.public_key => "key",
@@ -110,27 +113,27 @@ pub fn check_beside(root: &CertificateFacts, bundle: &[CertificateFacts]) -> Res
             it if it.subject == root.subject => "subject",
             _ => continue,
         };
-        return Err(SuppliedError::AlreadyHere { what, other: other.key_id.unwrap_or(other.public_key.id) });
+        return Err(SuppliedError::ConflictsWithBundle { what, other: other.key_id.unwrap_or(other.public_key.id) });
     }
     Ok(())
 }
 
 /// Returns whether a root was signed by another CA, which makes it part of an enterprise PKI.
-pub fn is_below_another(root: &NewRoot) -> bool {
+pub fn has_parent_ca(root: &NewRoot) -> bool {
     !root.chain.is_empty()
         || CertificateFacts::read(root.certificate.as_bytes()).is_ok_and(|facts| !facts.is_self_issued())
 }
 
 /// Returns whether a root's path length allows it to cross-sign its successor. A root imported with
 /// `ForceWithoutCrossSigning` may be unable to.
-pub fn can_bridge(root: &NewRoot) -> bool {
-    CertificateFacts::read(root.certificate.as_bytes()).map_or(true, |facts| has_room_for_bridge(&facts))
+pub fn can_cross_sign(root: &NewRoot) -> bool {
+    CertificateFacts::read(root.certificate.as_bytes()).map_or(true, |facts| path_length_allows_cross_cert(&facts))
 }
 
-struct Supplied<'a> {
+struct SuppliedCertificate<'a> {
     der: &'a Der,
     facts: CertificateFacts,
-    place: Place,
+    place: CertificateLabel,
 }
 
 const fn expect_count(count: usize, count_max: usize) -> Result<(), SuppliedError> {
@@ -138,11 +141,11 @@ const fn expect_count(count: usize, count_max: usize) -> Result<(), SuppliedErro
 }
 
 /// Runs the checks that apply only to the root and not to its parents.
-fn check_root(root: &Supplied<'_>, wanted: &SuppliedFor<'_>) -> Result<(), SuppliedError> {
+fn check_root(root: &SuppliedCertificate<'_>, wanted: &SuppliedRootRequirements<'_>) -> Result<(), SuppliedError> {
     let (facts, place) = (&root.facts, || root.place.clone());
     if facts.public_key != *wanted.key {
         let (certified, supplied) = (facts.public_key.id, wanted.key.id);
-        return Err(SuppliedError::OtherKey { place: place(), certified, supplied });
+        return Err(SuppliedError::KeyMismatch { place: place(), certified, supplied });
     }
     if facts.has_empty_subject() {
         return Err(SuppliedError::NoSubject(place()));
@@ -152,14 +155,14 @@ fn check_root(root: &Supplied<'_>, wanted: &SuppliedFor<'_>) -> Result<(), Suppl
     }
     let own = format!("spiffe://{}", wanted.trust_domain);
     if !facts.uris.is_empty() && facts.uris != [own] {
-        let found: Vec<String> = facts.uris.iter().map(|uri| format!("`{}`", Given::new(uri))).collect();
+        let found: Vec<String> = facts.uris.iter().map(|uri| format!("`{}`", Redacted::new(uri))).collect();
         let (found, own) = (found.join(" and "), wanted.trust_domain.clone());
         return Err(SuppliedError::OtherTrustDomain { place: place(), found, own });
     }
     Ok(())
 }
 
-fn check_ca(certificate: &Supplied<'_>) -> Result<(), SuppliedError> {
+fn check_ca(certificate: &SuppliedCertificate<'_>) -> Result<(), SuppliedError> {
     let (facts, place) = (&certificate.facts, || certificate.place.clone());
     if !facts.is_ca {
         return Err(SuppliedError::NotACa(place()));
@@ -177,11 +180,11 @@ fn check_ca(certificate: &Supplied<'_>) -> Result<(), SuppliedError> {
 }
 
 /// Checks that each certificate is signed by the next one, and that the last one is self-signed if it claims to be.
-fn check_links(supplied: &[Supplied<'_>]) -> Result<(), SuppliedError> {
+fn check_links(supplied: &[SuppliedCertificate<'_>]) -> Result<(), SuppliedError> {
     for (index, (certificate, next)) in supplied.iter().zip(&supplied[1..]).enumerate() {
         if certificate.facts.is_self_issued() {
             let count = supplied.len() - index - 1;
-            return Err(SuppliedError::NothingAbove { place: certificate.place.clone(), count });
+            return Err(SuppliedError::CertificatesAfterSelfSigned { place: certificate.place.clone(), count });
         }
         check_link(certificate, next)?;
     }
@@ -200,7 +203,7 @@ fn check_links(supplied: &[Supplied<'_>]) -> Result<(), SuppliedError> {
     weak.map_or(Ok(()), |found| Err(SuppliedError::WeakSignature { place: top.place.clone(), found }))
 }
 
-fn check_link(certificate: &Supplied<'_>, next: &Supplied<'_>) -> Result<(), SuppliedError> {
+fn check_link(certificate: &SuppliedCertificate<'_>, next: &SuppliedCertificate<'_>) -> Result<(), SuppliedError> {
     let refuse = |reason: String| {
         let (place, next) = (certificate.place.clone(), next.place.clone());
         SuppliedError::NotSignedByNext { place, next, reason }
@@ -211,19 +214,21 @@ fn check_link(certificate: &Supplied<'_>, next: &Supplied<'_>) -> Result<(), Sup
     if let (Some(named), Some(found)) = (certificate.facts.authority_key_id, next.facts.key_id)
         && named != found
     {
-        return Err(refuse(format!("its authority key identifier is {named}, but the next certificate's subject key identifier is {found}")));
+        return Err(refuse(format!(
+            "its authority key identifier is {named}, but the next certificate's subject key identifier is {found}"
+        )));
     }
     check_signature(certificate, &next.facts.public_key, refuse)
 }
 
 fn check_signature(
-    certificate: &Supplied<'_>,
+    certificate: &SuppliedCertificate<'_>,
     key: &PublicKey,
     refuse: impl FnOnce(String) -> SuppliedError,
 ) -> Result<(), SuppliedError> {
     match CertificateFacts::read_signed_by(certificate.der.as_bytes(), key) {
         Ok(_) => Ok(()),
-        Err(CertificateError::Signature(SignatureError::UnsuitedAlgorithm { found, .. })) => {
+        Err(CertificateError::Signature(SignatureError::UnsupportedAlgorithm { found, .. })) => {
             Err(SuppliedError::WeakSignature { place: certificate.place.clone(), found })
         }
         Err(error) => Err(refuse(error.to_string())),
@@ -232,7 +237,7 @@ fn check_signature(
 
 /// Checks that every path length constraint allows the CAs below it. Self-issued certificates do not count (RFC 5280
 /// section 6.1.4 (l)), and carrack's issuer always does.
-fn check_path_lengths(supplied: &[Supplied<'_>], without_cross_signing: bool) -> Result<(), SuppliedError> {
+fn check_path_lengths(supplied: &[SuppliedCertificate<'_>], without_cross_signing: bool) -> Result<(), SuppliedError> {
     let mut needed = 1;
     for certificate in supplied {
         let with_bridge = needed + 1;
@@ -242,7 +247,7 @@ fn check_path_lengths(supplied: &[Supplied<'_>], without_cross_signing: bool) ->
                 return Err(SuppliedError::PathLength { place, path_length, needed, with_bridge });
             }
             if usize::from(path_length) < with_bridge && !without_cross_signing {
-                return Err(SuppliedError::PathLengthForBridge { place, path_length, with_bridge });
+                return Err(SuppliedError::PathLengthForCrossCert { place, path_length, with_bridge });
             }
         }
         needed += usize::from(!certificate.facts.is_self_issued());
@@ -250,30 +255,33 @@ fn check_path_lengths(supplied: &[Supplied<'_>], without_cross_signing: bool) ->
     Ok(())
 }
 
-fn check_dates(certificate: &Supplied<'_>, wanted: &SuppliedFor<'_>) -> Result<(), SuppliedError> {
-    let SuppliedFor { leaf_ttl, intermediate_ttl, now, .. } = *wanted;
+fn check_dates(
+    certificate: &SuppliedCertificate<'_>,
+    wanted: &SuppliedRootRequirements<'_>,
+) -> Result<(), SuppliedError> {
+    let SuppliedRootRequirements { leaf_ttl, intermediate_ttl, now, .. } = *wanted;
     let CertificateFacts { not_before, not_after, .. } = certificate.facts;
     let (place, needed_until) = (certificate.place.clone(), now.plus(intermediate_ttl.saturating_add(leaf_ttl)));
     if not_before > now {
         Err(SuppliedError::NotYetValid { place, not_before, now })
     } else if not_after <= now {
-        Err(SuppliedError::Ended { place, not_after, now })
+        Err(SuppliedError::Expired { place, not_after, now })
     } else if not_after < needed_until {
-        Err(SuppliedError::EndsTooSoon { place, not_after, needed_until, intermediate_ttl, leaf_ttl })
+        Err(SuppliedError::ExpiresTooSoon { place, not_after, needed_until, intermediate_ttl, leaf_ttl })
     } else {
         Ok(())
     }
 }
 
 /// Rejects constraints on URIs and subjects. [`crate::leaf::NamesInUse`] checks the constraints on DNS names.
-fn check_constraints(certificate: &Supplied<'_>, trust_domain: &TrustDomain) -> Result<(), SuppliedError> {
+fn check_constraints(certificate: &SuppliedCertificate<'_>, trust_domain: &TrustDomain) -> Result<(), SuppliedError> {
     let Some(NameConstraints { permitted, excluded }) = &certificate.facts.name_constraints else { return Ok(()) };
     let place = || certificate.place.clone();
     let excludes = |base: &ConstrainedName, how| {
         let (trust_domain, base) = (trust_domain.clone(), base.clone());
         Err(SuppliedError::ExcludesTrustDomain { place: place(), trust_domain, base, how })
     };
-    let is_ours = |base: &&ConstrainedName| matches!(base, ConstrainedName::Uri(host) if is_below(trust_domain, host));
+    let is_ours = |base: &&ConstrainedName| matches!(base, ConstrainedName::Uri(host) if uri_constraint_matches(trust_domain, host));
     let is_uri = |base: &&ConstrainedName| matches!(base, ConstrainedName::Uri(_));
     if let Some(base) = excluded.iter().find(is_ours) {
         return excludes(base, "excluded");
@@ -292,7 +300,7 @@ fn check_constraints(certificate: &Supplied<'_>, trust_domain: &TrustDomain) -> 
 
 /// Returns whether a URI constraint matches the trust domain. A host matches only itself, and with a leading dot it
 /// matches all subdomains (RFC 5280 section 4.2.1.10).
-fn is_below(trust_domain: &TrustDomain, base: &str) -> bool {
+fn uri_constraint_matches(trust_domain: &TrustDomain, base: &str) -> bool {
     let (host, base) = (trust_domain.as_str(), base.to_ascii_lowercase());
     if base.starts_with('.') { host.ends_with(&base) } else { host == base || base.is_empty() }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     CertificateFacts,
-    chain::{ChainError, Profile, Usage, one_uri, verify_with_profile},
+    chain::{ChainError, Profile, Usage, single_uri, verify_with_profile},
 };
 use crate::{
     key::Der,
@@ -47,7 +47,7 @@ pub fn verify_svid(
     let chain: Vec<&[u8]> = chain.iter().map(AsRef::as_ref).collect();
     let (leaf, intermediates) = chain.split_first().ok_or(SvidError::NoCertificate)?;
     let claimed = CertificateFacts::read(leaf).map_err(ChainError::from)?;
-    let id: SpiffeUri = one_uri(&claimed)?.parse().map_err(ChainError::from)?;
+    let id: SpiffeUri = single_uri(&claimed)?.parse().map_err(ChainError::from)?;
     if id.path().is_empty() {
         return Err(SvidError::NoPath(id));
     }

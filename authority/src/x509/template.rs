@@ -4,11 +4,13 @@
 use rcgen::CertificateParams;
 
 use super::{
-    authority::{IssueError, Subject, fill},
-    certificate::{BRIDGE_PATH_LENGTH, BridgeProfile, bridge_dates, ca_template, critical_name_constraints},
+    authority::{IssueError, Subject, fill_template},
+    certificate::{
+        CROSS_CERT_PATH_LENGTH, CrossCertProfile, ca_template, critical_name_constraints, cross_cert_validity,
+    },
     facts::CertificateFacts,
     name::ca_name,
-    signing::{Names, sign_certificate},
+    signing::{EncodedNames, sign_certificate},
     validity::Validity,
 };
 use crate::{
@@ -18,9 +20,9 @@ use crate::{
 };
 
 /// Builds the template for cross-signing the new root with the old root.
-pub fn bridge_template(old_root: &CertificateFacts, profile: &BridgeProfile<'_>) -> Result<Der, IssueError> {
-    let dates = bridge_dates(old_root, profile)?;
-    let template = Template { path_length: Some(BRIDGE_PATH_LENGTH), dates, name_constraints: None };
+pub fn cross_cert_template(old_root: &CertificateFacts, profile: &CrossCertProfile<'_>) -> Result<Der, IssueError> {
+    let dates = cross_cert_validity(old_root, profile)?;
+    let template = Template { path_length: Some(CROSS_CERT_PATH_LENGTH), dates, name_constraints: None };
     template.write(profile.new_root, profile.trust_domain, profile.serial, &PlaceholderSigner(&old_root.public_key))
 }
 
@@ -69,9 +71,9 @@ impl Template {
         let placeholder = ca_name("carrack template", "", &of.public_key.id, trust_domain.as_str());
         let mut template = ca_template(placeholder, trust_domain, self.path_length)?;
         template.custom_extensions = self.name_constraints.into_iter().map(critical_name_constraints).collect();
-        let subject = Subject::of(of);
-        fill(&mut template, subject, serial, self.dates)?;
-        let names = Names { issuer: &of.subject, subject: subject.name };
+        let subject = Subject::from_certificate(of);
+        fill_template(&mut template, subject, serial, self.dates)?;
+        let names = EncodedNames { issuer: &of.subject, subject: subject.name };
         let certificate = sign_certificate(&template, subject.key, &CertificateParams::default(), names, signer)?;
         Ok(Der::from(certificate))
     }

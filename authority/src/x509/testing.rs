@@ -24,7 +24,7 @@ use crate::{
     time::Timestamp,
     x509::{
         authority::{CertificateAuthority, SignedCertificate},
-        certificate::{self, BridgeProfile, IssuerProfile, RootProfile, sign_bridge, sign_issuer},
+        certificate::{self, CrossCertProfile, IssuerProfile, RootProfile, sign_cross_cert, sign_issuer},
         csr::{CsrLimits, VerifiedCsr, VerifiedIssuerCsr},
         request::{RequestedName, build_csr},
     },
@@ -54,7 +54,7 @@ pub(crate) fn serial(number: u8) -> Serial {
 /// A root of ten years.
 pub(crate) fn make_root(signer: &dyn Signer) -> SignedCertificate {
     let profile = RootProfile { trust_domain: &trust_domain(), serial: serial(1), now: NOW, ttl: DAY * 3650 };
-    certificate::make_root(signer, &profile).unwrap()
+    certificate::create_root(signer, &profile).unwrap()
 }
 
 /// A CA that can sign.
@@ -74,7 +74,7 @@ pub(crate) fn make_issuer(root: &CertificateAuthority, signer: &dyn Signer) -> S
 /// The new root cross-signed by the old one.
 pub(crate) fn make_bridge(old_root: &CertificateAuthority, new_root: &SignedCertificate) -> SignedCertificate {
     let (new_root, trust_domain) = (&new_root.facts, &trust_domain());
-    sign_bridge(old_root, &BridgeProfile { new_root, trust_domain, serial: serial(3), now: NOW }).unwrap()
+    sign_cross_cert(old_root, &CrossCertProfile { new_root, trust_domain, serial: serial(3), now: NOW }).unwrap()
 }
 
 /// An issuer ready for leaves of dc1.

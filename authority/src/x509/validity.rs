@@ -10,8 +10,8 @@ use crate::time::Timestamp;
 const END_OF_TIME: Timestamp = Timestamp::from_seconds(253_402_300_799);
 
 /// CA and server certificates are backdated by their TTL divided by this number, up to one day.
-const EARLY_SHARE: u32 = 4;
-const EARLY_MAX: Duration = Duration::from_secs(86_400);
+const BACKDATE_DIVISOR: u32 = 4;
+const BACKDATE_MAX: Duration = Duration::from_secs(86_400);
 
 /// The validity period of a certificate. Both bounds are inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct Validity {
 /// An error for a certificate that cannot be signed because its issuer or root has no validity left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot sign a certificate at {now}: its issuer or root is valid only until {ends_at}")]
-pub struct NoTimeLeft {
+pub struct IssuerExpired {
     /// The signing time.
     pub now: Timestamp,
     /// The time at which the certificate would expire.
@@ -44,32 +44,32 @@ impl Validity {
 
     /// Returns the validity period, within these bounds, for a CA or server certificate that is signed now. It is
     /// backdated to tolerate slow clocks on verifiers and on servers that sign under it.
-    pub fn starting(self, now: Timestamp, ttl: Duration) -> Result<Self, NoTimeLeft> {
-        let early = (ttl / EARLY_SHARE).clamp(BACKDATING, EARLY_MAX);
-        self.dated(now.minus(early), now, ttl)
+    pub fn for_ca_or_server(self, now: Timestamp, ttl: Duration) -> Result<Self, IssuerExpired> {
+        let early = (ttl / BACKDATE_DIVISOR).clamp(BACKDATING, BACKDATE_MAX);
+        self.clamped_period(now.minus(early), now, ttl)
     }
 
     /// Returns the validity period, within these bounds, for a leaf that is signed at cluster time `now`. `clocks` is
     /// the time on the servers' clocks.
-    pub fn of_leaf(self, clocks: Timestamp, now: Timestamp, ttl: Duration) -> Result<Self, NoTimeLeft> {
-        self.dated(clocks.min(now).minus(BACKDATING), now, ttl)
+    pub fn for_leaf(self, clocks: Timestamp, now: Timestamp, ttl: Duration) -> Result<Self, IssuerExpired> {
+        self.clamped_period(clocks.min(now).minus(BACKDATING), now, ttl)
     }
 
-    /// Estimates when a certificate was signed, given a validity period from [`Self::starting`].
+    /// Estimates when a certificate was signed, given a validity period from [`Self::for_ca_or_server`].
     pub fn signed_at(self) -> Timestamp {
         let life = self.not_after.since(self.not_before);
-        self.not_before.plus((life / (EARLY_SHARE + 1)).clamp(BACKDATING, EARLY_MAX)).min(self.not_after)
+        self.not_before.plus((life / (BACKDATE_DIVISOR + 1)).clamp(BACKDATING, BACKDATE_MAX)).min(self.not_after)
     }
 
     /// Builds a validity period that is rounded down to whole seconds and clamped to these bounds.
-    fn dated(self, from: Timestamp, now: Timestamp, ttl: Duration) -> Result<Self, NoTimeLeft> {
+    fn clamped_period(self, from: Timestamp, now: Timestamp, ttl: Duration) -> Result<Self, IssuerExpired> {
         let asked = Self {
             not_before: from.floor_to_second(),
             not_after: now.floor_to_second().plus(Duration::from_secs(ttl.as_secs())),
         };
         let dates = asked.within(self);
         if dates.not_after <= now || dates.not_after <= dates.not_before {
-            return Err(NoTimeLeft { now, ends_at: dates.not_after });
+            return Err(IssuerExpired { now, ends_at: dates.not_after });
         }
         Ok(dates)
     }
@@ -87,7 +87,7 @@ mod tests {
             let bounds = Validity { not_before: Timestamp(first), not_after: Timestamp(first).plus(Duration::from_millis(life)) };
             let now = Timestamp(now);
             let ttl = Duration::from_millis(ttl);
-            if let Ok(dates) = bounds.of_leaf(now, now, ttl) {
+            if let Ok(dates) = bounds.for_leaf(now, now, ttl) {
                 prop_assert!(bounds.not_before <= dates.not_before && dates.not_after <= bounds.not_after);
                 prop_assert!(dates.not_before < dates.not_after && now < dates.not_after);
                 prop_assert!(dates.not_after <= now.plus(ttl));
@@ -103,26 +103,26 @@ mod tests {
     #[test]
     fn a_leaf_begins_a_minute_ago_but_not_before_its_issuer() {
         let now = Timestamp(1_000_000_999);
-        let dates = Validity::UNBOUNDED.of_leaf(now, now, Duration::from_secs(3600)).unwrap();
+        let dates = Validity::UNBOUNDED.for_leaf(now, now, Duration::from_secs(3600)).unwrap();
         assert_eq!(dates, Validity { not_before: Timestamp(999_940_000), not_after: Timestamp(1_003_600_000) });
         let young = Validity { not_before: Timestamp(999_990_000), ..Validity::UNBOUNDED };
-        assert_eq!(young.of_leaf(now, now, Duration::from_secs(3600)).unwrap().not_before, Timestamp(999_990_000));
+        assert_eq!(young.for_leaf(now, now, Duration::from_secs(3600)).unwrap().not_before, Timestamp(999_990_000));
     }
 
     #[test]
     fn a_leaf_begins_by_the_clocks_where_the_log_is_ahead_of_them() {
         let (clocks, now, hour) = (Timestamp(1_000_000_000), Timestamp(1_007_200_000), Duration::from_secs(3600));
-        let dates = Validity::UNBOUNDED.of_leaf(clocks, now, hour).unwrap();
+        let dates = Validity::UNBOUNDED.for_leaf(clocks, now, hour).unwrap();
         assert_eq!(dates, Validity { not_before: Timestamp(999_940_000), not_after: Timestamp(1_010_800_000) });
         // Server clocks that are ahead of cluster time are ignored.
-        assert_eq!(Validity::UNBOUNDED.of_leaf(now, clocks, hour), Validity::UNBOUNDED.of_leaf(clocks, clocks, hour));
+        assert_eq!(Validity::UNBOUNDED.for_leaf(now, clocks, hour), Validity::UNBOUNDED.for_leaf(clocks, clocks, hour));
     }
 
     #[test]
     fn ca_certificates_begin_up_to_a_day_early_and_say_when_they_were_signed() {
         let now = Timestamp(1_000_000_000_000);
         for (ttl, early) in [(60, 60), (240, 60), (10_800, 2700), (345_600, 86_400), (31_536_000, 86_400)] {
-            let dates = Validity::UNBOUNDED.starting(now, Duration::from_secs(ttl)).unwrap();
+            let dates = Validity::UNBOUNDED.for_ca_or_server(now, Duration::from_secs(ttl)).unwrap();
             assert_eq!(dates.not_before, now.minus(Duration::from_secs(early)), "{ttl}");
             assert_eq!(dates.signed_at(), now, "{ttl}");
         }
@@ -131,10 +131,10 @@ mod tests {
     #[test]
     fn nothing_is_signed_under_an_expired_issuer() {
         let old = Validity { not_before: Timestamp::EPOCH, not_after: Timestamp(1_000_000_000) };
-        let refusal = old.starting(Timestamp(1_000_000_000), Duration::from_secs(1)).unwrap_err();
+        let refusal = old.for_ca_or_server(Timestamp(1_000_000_000), Duration::from_secs(1)).unwrap_err();
         assert_eq!(refusal.ends_at, Timestamp(1_000_000_000));
-        assert!(Validity::UNBOUNDED.starting(Timestamp(u64::MAX), Duration::from_secs(1)).is_err());
-        let far = Validity::UNBOUNDED.starting(Timestamp(1_000_000_000), Duration::MAX).unwrap();
+        assert!(Validity::UNBOUNDED.for_ca_or_server(Timestamp(u64::MAX), Duration::from_secs(1)).is_err());
+        let far = Validity::UNBOUNDED.for_ca_or_server(Timestamp(1_000_000_000), Duration::MAX).unwrap();
         assert_eq!(far.not_after, END_OF_TIME);
     }
 }

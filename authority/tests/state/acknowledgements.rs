@@ -6,7 +6,7 @@ use carrack_authority::{
     Command, Outcome, Rejection, State, WatchKey,
     agent::{Acknowledgement, LAGGING_NAMED_MAX, LaggingAgents},
     id::{NodeId, Revision},
-    plan::acknowledge::{Acknowledge, LAG_AFTER, REPORT_EVERY, Seen, SeenAgent, acknowledge},
+    plan::acknowledge::{AcknowledgeStep, AgentsView, LAG_AFTER, ObservedAgent, REPORT_EVERY, acknowledge},
     root::Ca,
     state::StateRecord,
 };
@@ -20,19 +20,19 @@ fn lagging(names: &[&str]) -> LaggingAgents {
 }
 
 fn tell(state: &mut State, node: NodeId, bundle: Revision, lagging: LaggingAgents) -> Result<Outcome, Rejection> {
-    propose(state, START, Command::AcknowledgeBundle { node, bundle, lagging }).accepted()
+    propose(state, START, Command::AcknowledgeBundle { node, bundle, lagging }).into_result()
 }
 
-fn agent(of: &str, has: Revision, known_for: Duration) -> SeenAgent {
-    SeenAgent { node: name(of), has, known_for }
+fn agent(of: &str, has: Revision, known_for: Duration) -> ObservedAgent {
+    ObservedAgent { node: name(of), has, known_for }
 }
 
-fn seen(agents: Vec<SeenAgent>) -> Seen {
-    Seen { agents, newest_for: LAG_AFTER * 2, ..Seen::default() }
+fn seen(agents: Vec<ObservedAgent>) -> AgentsView {
+    AgentsView { agents, newest_for: LAG_AFTER * 2, ..AgentsView::default() }
 }
 
-fn told(bundle: Revision, names: &[&str]) -> Acknowledge {
-    Acknowledge::Tell { bundle, lagging: lagging(names) }
+fn told(bundle: Revision, names: &[&str]) -> AcknowledgeStep {
+    AcknowledgeStep::Report { bundle, lagging: lagging(names) }
 }
 
 #[test]
@@ -73,8 +73,8 @@ fn a_server_speaks_of_its_own_agents_of_known_bundles_and_takes_nothing_back() {
 fn a_server_tells_at_once_when_all_have_it_and_after_a_while_who_has_not() {
     let mut state = issuing();
     let (newest, old) = (state.bundle_revision(), Revision(1));
-    let plan = |state: &State, seen: &Seen| acknowledge(state, NODE, seen);
-    assert_eq!(acknowledge(&state, NodeId(7), &seen(vec![])), Acknowledge::Wait(None), "it was removed");
+    let plan = |state: &State, seen: &AgentsView| acknowledge(state, NODE, seen);
+    assert_eq!(acknowledge(&state, NodeId(7), &seen(vec![])), AcknowledgeStep::Wait(None), "it was removed");
     assert_eq!(plan(&state, &seen(vec![])), told(newest, &[]), "nobody is behind");
     let all = vec![agent("n1", newest, LAG_AFTER), agent("n2", Revision(newest.0 + 5), Duration::ZERO)];
     assert_eq!(plan(&state, &seen(all.clone())), told(newest, &[]));
@@ -82,32 +82,32 @@ fn a_server_tells_at_once_when_all_have_it_and_after_a_while_who_has_not() {
     // Who has just come, or could not have it yet, does not lag; but nothing is acknowledged without them.
     let second = Duration::from_secs(1);
     let fresh = seen(vec![agent("n1", old, second)]);
-    assert_eq!(plan(&state, &fresh), Acknowledge::Wait(Some(LAG_AFTER - second)));
-    let young = Seen { newest_for: second, ..seen(vec![agent("n1", old, LAG_AFTER * 9)]) };
-    assert_eq!(plan(&state, &young), Acknowledge::Wait(Some(LAG_AFTER - second)));
+    assert_eq!(plan(&state, &fresh), AcknowledgeStep::Wait(Some(LAG_AFTER - second)));
+    let young = AgentsView { newest_for: second, ..seen(vec![agent("n1", old, LAG_AFTER * 9)]) };
+    assert_eq!(plan(&state, &young), AcknowledgeStep::Wait(Some(LAG_AFTER - second)));
 
     let one_lags = seen(vec![agent("n1", old, LAG_AFTER), agent("n2", newest, LAG_AFTER)]);
     assert_eq!(plan(&state, &one_lags), told(Revision(0), &["n1"]));
     tell(&mut state, NODE, Revision(0), lagging(&["n1"])).unwrap();
-    assert_eq!(plan(&state, &one_lags), Acknowledge::Wait(None), "it is told");
+    assert_eq!(plan(&state, &one_lags), AcknowledgeStep::Wait(None), "it is told");
     let two_lag = seen(vec![agent("n1", old, LAG_AFTER), agent("n2", old, LAG_AFTER)]);
-    let again = Seen { reported: Some(second), ..two_lag.clone() };
-    assert_eq!(plan(&state, &again), Acknowledge::Wait(Some(REPORT_EVERY - second)), "not too often");
+    let again = AgentsView { reported: Some(second), ..two_lag.clone() };
+    assert_eq!(plan(&state, &again), AcknowledgeStep::Wait(Some(REPORT_EVERY - second)), "not too often");
     assert_eq!(plan(&state, &two_lag), told(Revision(0), &["n1", "n2"]));
-    let done = Seen { reported: Some(second), ..seen(all) };
+    let done = AgentsView { reported: Some(second), ..seen(all) };
     assert_eq!(plan(&state, &done), told(newest, &[]), "the word that all have it never waits");
 
     // A process that has just started does not know who spoke to the one before, unless there are no agents.
-    let restarted = Seen { unknown_for: second, reported: None, ..done.clone() };
+    let restarted = AgentsView { unknown_for: second, reported: None, ..done.clone() };
     assert_eq!(plan(&state, &restarted), told(newest, &[]), "nobody can have spoken to it");
     admit(&mut state, "n1");
     assert_eq!(plan(&state, &restarted), told(Revision(0), &[]), "those that lagged are gone");
     tell(&mut state, NODE, Revision(0), lagging(&[])).unwrap();
-    assert_eq!(plan(&state, &restarted), Acknowledge::Wait(Some(second)));
+    assert_eq!(plan(&state, &restarted), AcknowledgeStep::Wait(Some(second)));
     tell(&mut state, NODE, newest, lagging(&[])).unwrap();
-    assert_eq!(plan(&state, &done), Acknowledge::Wait(None));
+    assert_eq!(plan(&state, &done), AcknowledgeStep::Wait(None));
 
     let crowd = (0..100).map(|number| agent(&format!("n{number}"), old, LAG_AFTER)).collect();
-    let Acknowledge::Tell { bundle, lagging } = plan(&state, &seen(crowd)) else { panic!("they lag") };
+    let AcknowledgeStep::Report { bundle, lagging } = plan(&state, &seen(crowd)) else { panic!("they lag") };
     assert_eq!((bundle, lagging.count, lagging.named.len()), (newest, 100, LAGGING_NAMED_MAX));
 }

@@ -26,7 +26,7 @@ fn make(state: &mut State, secret: &str, of: &str) {
 
 fn join(state: &mut State, secret: &str, of: &str, key: &str) -> Result<Outcome, Rejection> {
     let admit = Command::AdmitAgent { secret: digest(secret), node: name(of), public_key: digest(key) };
-    propose(state, START, admit).accepted()
+    propose(state, START, admit).into_result()
 }
 
 /// Lets an agent in with a token of its own.
@@ -63,7 +63,7 @@ fn a_token_lets_one_agent_in_and_a_lost_answer_is_given_again() {
     assert_eq!(join(&mut state, "s", "n1", "key"), Ok(Outcome::Done), "its answer was lost");
     let stolen = join(&mut state, "s", "n1", "another key").unwrap_err().to_string();
     assert!(stolen.contains("used already, by an agent with another key"), "{stolen}");
-    assert_eq!(state.agent_of_key(&digest("key")).unwrap().node, name("n1"));
+    assert_eq!(state.agent_by_key(&digest("key")).unwrap().node, name("n1"));
     make(&mut state, "s2", "n2");
     let taken = join(&mut state, "s2", "n2", "key").unwrap_err().to_string();
     assert!(taken.contains("an agent with this key, `n1`"), "{taken}");
@@ -80,15 +80,15 @@ fn a_host_that_is_set_up_anew_takes_its_names_place_and_a_removed_one_is_nobody(
     join(&mut state, "s2", "n1", "new key").unwrap();
     let second = state.agent(&name("n1")).unwrap().clone();
     assert_eq!((second.created, second.public_key), (first.created, digest("new key")));
-    assert!(state.agent_of_key(&first.public_key).is_none());
+    assert!(state.agent_by_key(&first.public_key).is_none());
     assert!(state.modified(&WatchKey::Agent(first.public_key)) > seen, "whoever holds its stream is woken");
     let late = join(&mut state, "s", "n1", "key").unwrap_err().to_string();
     assert!(late.contains("was removed or replaced since"), "{late}");
     let remove = |expected| Command::RemoveAgent { node: name("n1"), expected };
-    let bounced = propose(&mut state, START, remove(first.modified)).accepted();
+    let bounced = propose(&mut state, START, remove(first.modified)).into_result();
     assert!(matches!(bounced, Err(Rejection::Conflict { .. })), "it was replaced since it was looked at: {bounced:?}");
     assert_eq!(propose(&mut state, START, remove(second.modified)), Outcome::Done);
-    assert_eq!((state.agent_count(), state.agent_of_key(&digest("new key"))), (0, None));
+    assert_eq!((state.agent_count(), state.agent_by_key(&digest("new key"))), (0, None));
     assert_eq!(propose(&mut state, START, remove(second.modified)), Outcome::Done, "again");
 }
 
@@ -107,12 +107,12 @@ fn an_agent_gets_its_own_certificate_with_its_own_key_and_nothing_else() {
         (own_certificate(4, "n1", "n1", "other"), "is known by another key"),
         (Command::RecordIssuance(web), "entitled to its own certificate alone"),
     ] {
-        let refused = propose(&mut state, START, refused).accepted().unwrap_err();
+        let refused = propose(&mut state, START, refused).into_result().unwrap_err();
         assert!(matches!(refused, Rejection::GrantRefused { .. }) && refused.to_string().contains(reason), "{refused}");
     }
     let expected = state.agent(&name("n1")).unwrap().modified;
-    propose(&mut state, START, Command::RemoveAgent { node: name("n1"), expected }).accepted().unwrap();
-    let removed = propose(&mut state, START, own_certificate(5, "n1", "n1", "key")).accepted().unwrap_err();
+    propose(&mut state, START, Command::RemoveAgent { node: name("n1"), expected }).into_result().unwrap();
+    let removed = propose(&mut state, START, own_certificate(5, "n1", "n1", "key")).into_result().unwrap_err();
     assert!(removed.to_string().contains("not registered"), "{removed}");
 }
 
@@ -131,7 +131,7 @@ fn agent_tokens_end_are_bounded_and_used_ones_give_way() {
         make(&mut state, &format!("unused {number}"), "n1");
     }
     let token = Command::CreateAgentToken(agent_token("one more", "n1", START.plus(HOUR)));
-    let refused = propose(&mut state, START, token).accepted().unwrap_err();
+    let refused = propose(&mut state, START, token).into_result().unwrap_err();
     assert!(matches!(refused, Rejection::LimitReached { .. }), "{refused}");
     let tokens =
         |state: &State| state.to_records().filter(|record| matches!(record, StateRecord::AgentToken(_))).count();
@@ -139,7 +139,7 @@ fn agent_tokens_end_are_bounded_and_used_ones_give_way() {
     let records: Vec<StateRecord> = state.to_records().collect();
     let restored = State::from_records(records.clone()).unwrap();
     assert_eq!(restored.to_records().collect::<Vec<_>>(), records);
-    assert_eq!(restored.agent_of_key(&state.agent(&name("n1")).unwrap().public_key), state.agent(&name("n1")));
-    propose(&mut state, START.plus(HOUR * 2), Command::SetHalt { halted: false }).accepted().unwrap();
+    assert_eq!(restored.agent_by_key(&state.agent(&name("n1")).unwrap().public_key), state.agent(&name("n1")));
+    propose(&mut state, START.plus(HOUR * 2), Command::SetHalt { halted: false }).into_result().unwrap();
     assert_eq!(tokens(&state), 0, "they have ended");
 }

@@ -4,7 +4,7 @@ use carrack_authority::{
     Command, Outcome, State,
     id::{FeatureLevel, NodeId},
     root::Ca,
-    rotation::{RotationRequest, WantedRoot},
+    rotation::{RootSource, RotationRequest},
 };
 
 use crate::{
@@ -34,7 +34,7 @@ fn prune(state: &mut State) {
 }
 
 fn supply_first_root() -> Command {
-    let wanted = WantedRoot::Supplied(Box::new(new_root("root 1", START.minus(HOUR), None)));
+    let wanted = RootSource::Supplied(Box::new(new_root("root 1", START.minus(HOUR), None)));
     Command::StartRotation(Box::new(RotationRequest { wanted, ..rotation_from("root 2") }))
 }
 

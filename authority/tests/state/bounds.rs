@@ -12,13 +12,13 @@ use carrack_authority::{
     key::Der,
     member::{AdmitServer, JOIN_TOKENS_MAX, JoinToken, MEMBERS_MAX, REMOVED_MEMBERS_MAX},
     root::{Ca, NewRoot},
-    rotation::{RotationRequest, WantedRoot},
+    rotation::{RootSource, RotationRequest},
 };
 
 use crate::world::*;
 
 fn limit_of(outcome: Outcome) -> (String, u64) {
-    match outcome.accepted() {
+    match outcome.into_result() {
         Err(Rejection::LimitReached { what, limit }) => (what, limit),
         other => panic!("{other:?}"),
     }
@@ -33,7 +33,7 @@ fn server(number: usize) -> AdmitServer {
 }
 
 fn join(state: &mut State, number: usize) -> NodeId {
-    propose(state, START, Command::CreateJoinToken(token(number))).accepted().unwrap();
+    propose(state, START, Command::CreateJoinToken(token(number))).into_result().unwrap();
     match propose(state, START, Command::AdmitServer(Box::new(server(number)))) {
         Outcome::Admitted { node } => node,
         other => panic!("{other:?}"),
@@ -41,9 +41,9 @@ fn join(state: &mut State, number: usize) -> NodeId {
 }
 
 fn remove(state: &mut State, node: NodeId) {
-    propose(state, START, Command::RequestRemoval { node }).accepted().unwrap();
+    propose(state, START, Command::RequestRemoval { node }).into_result().unwrap();
     let expected = state.member(node).unwrap().modified;
-    propose(state, START, Command::RemoveServer { node, expected }).accepted().unwrap();
+    propose(state, START, Command::RemoveServer { node, expected }).into_result().unwrap();
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn unused_join_tokens_are_bounded_and_used_ones_give_way() {
         remove(&mut state, node);
     }
     for number in 100..100 + JOIN_TOKENS_MAX {
-        propose(&mut state, START, Command::CreateJoinToken(token(number))).accepted().unwrap();
+        propose(&mut state, START, Command::CreateJoinToken(token(number))).into_result().unwrap();
     }
     let refused = propose(&mut state, START, Command::CreateJoinToken(token(999)));
     assert_eq!(limit_of(refused), ("unused join tokens".into(), JOIN_TOKENS_MAX as u64));
@@ -68,7 +68,7 @@ fn servers_are_bounded() {
     for number in 1..MEMBERS_MAX {
         join(&mut state, number);
     }
-    propose(&mut state, START, Command::CreateJoinToken(token(99))).accepted().unwrap();
+    propose(&mut state, START, Command::CreateJoinToken(token(99))).into_result().unwrap();
     let refused = propose(&mut state, START, Command::AdmitServer(Box::new(server(99))));
     assert_eq!(limit_of(refused), ("servers".into(), MEMBERS_MAX as u64));
 }
@@ -103,7 +103,7 @@ fn the_roots_of_the_server_ca_are_never_more_than_other_datacenters_take() {
     let publish = |ca: Ca, root: NewRoot| Command::PublishRoot { ca, root };
     let refused = propose(&mut state, START, publish(Ca::Server, root("server root 2", room + 1)));
     assert_eq!(limit_of(refused), limit);
-    let wanted = WantedRoot::Supplied(Box::new(root("root 2", room + 1)));
+    let wanted = RootSource::Supplied(Box::new(root("root 2", room + 1)));
     let rotation = Command::StartRotation(Box::new(RotationRequest { wanted, ..rotation_from("root 1") }));
     assert_eq!(propose(&mut state, START, rotation), Outcome::Done, "it stays here");
     assert_eq!(propose(&mut state, START, publish(Ca::Server, root("server root 2", room))), Outcome::Done);
@@ -115,10 +115,10 @@ fn a_server_that_always_asks_for_issuers_uses_up_its_own_share() {
     let other = join(&mut state, 1);
     for number in 1..ISSUERS_PER_SERVER_MAX {
         let request = issuer_request(1, "root 1", &format!("issuer {number}"));
-        propose(&mut state, START, Command::RequestIssuer(request)).accepted().unwrap();
+        propose(&mut state, START, Command::RequestIssuer(request)).into_result().unwrap();
         let certificate = der(&format!("certificate {number}"));
         let signed = SignedIssuer { certificate, ..signed_issuer(1, state.index(), START) };
-        propose(&mut state, START, Command::RecordIssuer(signed)).accepted().unwrap();
+        propose(&mut state, START, Command::RecordIssuer(signed)).into_result().unwrap();
     }
     let again = propose(&mut state, START, Command::RequestIssuer(issuer_request(1, "root 1", "one more")));
     assert_eq!(limit_of(again), ("unexpired issuers of a server".into(), ISSUERS_PER_SERVER_MAX as u64));

@@ -15,8 +15,8 @@ use carrack_authority::{
     issuance::{Grant, Holder, Issuance, Keeper, Review},
     issuer::{Issuer, IssuerPhase, SignedIssuer},
     member::{AdmitServer, JoinToken, ServerCertificate, ServerCertificateRequest},
-    root::{Bridge, Ca, NewRoot, Root, RootPhase, SealedKey},
-    rotation::{RotationControl, WantedRoot},
+    root::{Ca, CrossCert, NewRoot, Root, RootPhase, SealedKey},
+    rotation::{RootSource, RotationControl},
     spiffe::Identity,
     time::Timestamp,
 };
@@ -391,7 +391,7 @@ impl<'a> Chooser<'a> {
             let (of, sealed) = (self.of(&ROOTS), self.sealed(state));
             let root = new_root(of, START.minus(DAY), Some(sealed));
             if self.once_in(4) {
-                request.wanted = WantedRoot::Supplied(Box::new(root));
+                request.wanted = RootSource::Supplied(Box::new(root));
             }
             let retired = state.roots(Ca::Mesh).bundle().into_iter().find(|root| root.phase == RootPhase::Retired);
             let retired = retired.map_or(key_id("x"), |root| root.made.id);
@@ -426,8 +426,8 @@ impl<'a> Chooser<'a> {
                 let mut not_after = active.made.not_after.min(new.made.not_after);
                 self.spoil(&mut not_after, &[self.now, Timestamp(u64::MAX)]);
                 let (certificate, signed_by) = (der("bridge"), active.made.id);
-                let bridge = Bridge { certificate, signed_by, not_before: active.made.not_before, not_after };
-                Command::BridgeRoot { root, expected, bridge: Box::new(bridge) }
+                let bridge = CrossCert { certificate, signed_by, not_before: active.made.not_before, not_after };
+                Command::CrossSignRoot { root, expected, bridge: Box::new(bridge) }
             }
         }
     }

@@ -9,7 +9,7 @@ use carrack_authority::{
     id::{FeatureLevel, NodeId},
     issuer::SignedIssuer,
     member::AdmitServer,
-    plan::compromise::{Response, Waits, respond},
+    plan::compromise::{CompromiseBlocker, CompromiseStep, respond},
     root::{Ca, SealedKey},
     rotation::RETIRED_MAX,
     state::StateRecord,
@@ -22,7 +22,7 @@ use crate::{
 
 const MINUTE: Duration = Duration::from_secs(60);
 
-fn next(state: &State) -> Response {
+fn next(state: &State) -> CompromiseStep {
     let server = state.compromised_servers().next().expect("it is recorded");
     respond(state, server)
 }
@@ -52,11 +52,11 @@ fn a_server_in_other_hands_is_kept_until_nothing_that_it_had_is_worth_anything()
         let response = next(&state);
         steps.push(format!("{response:?}"));
         let command = match response {
-            Response::RevokeIssuer(issuer) => {
+            CompromiseStep::RevokeIssuer(issuer) => {
                 Command::RevokeIssuer { issuer, reason: "stolen".into(), is_forced: true }
             }
-            Response::Remove(node) => Command::RequestRemoval { node },
-            Response::Wait(Waits::Removal) => {
+            CompromiseStep::Remove(node) => Command::RequestRemoval { node },
+            CompromiseStep::Wait(CompromiseBlocker::Removal) => {
                 let expected = state.member(NodeId(2)).expect("it is one").modified;
                 Command::RemoveServer { node: NodeId(2), expected }
             }
@@ -133,25 +133,29 @@ fn where_eight_roots_drain_one_without_leaves_makes_room_for_the_next() {
         steps.push(response.clone());
         let reason = "stolen".to_owned();
         let command = match response {
-            Response::RevokeIssuer(issuer) => Command::RevokeIssuer { issuer, reason, is_forced: true },
-            Response::Remove(node) => Command::RequestRemoval { node },
-            Response::Wait(Waits::Removal) => {
+            CompromiseStep::RevokeIssuer(issuer) => Command::RevokeIssuer { issuer, reason, is_forced: true },
+            CompromiseStep::Remove(node) => Command::RequestRemoval { node },
+            CompromiseStep::Wait(CompromiseBlocker::Removal) => {
                 let expected = state.member(NodeId(2)).expect("it is one").modified;
                 Command::RemoveServer { node: NodeId(2), expected }
             }
-            Response::ReplaceServerRoot => {
+            CompromiseStep::ReplaceServerRoot => {
                 let recovery = Some("age1recovery".into());
                 let sealed = SealedKey { ciphertext: der("sealed"), slots: state.sealing_slots(), recovery };
                 let root = Box::new(new_root("the next server CA", START, Some(sealed)));
                 let expected_active = state.roots(Ca::Server).active().expect("there is one").made.id;
                 Command::ReplaceServerRoot { expected_active, root }
             }
-            Response::Taint(root) => Command::TaintRoot { root, reason },
-            Response::MakeRoom(root) => Command::RevokeRoot { root, reason, is_forced: false },
+            CompromiseStep::Taint(root) => Command::TaintRoot { root, reason },
+            CompromiseStep::EvictRetiredRoot(root) => Command::RevokeRoot { root, reason, is_forced: false },
             _ => break,
         };
         let now = state.now().plus(Duration::from_millis(1));
         assert_eq!(propose(&mut state, now, command), Outcome::Done);
     }
-    assert_eq!(steps[steps.len() - 2..], [Response::MakeRoom(oldest), Response::Rotate], "{steps:?}");
+    assert_eq!(
+        steps[steps.len() - 2..],
+        [CompromiseStep::EvictRetiredRoot(oldest), CompromiseStep::Rotate],
+        "{steps:?}"
+    );
 }

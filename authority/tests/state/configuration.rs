@@ -6,7 +6,7 @@ use carrack_authority::{
     Command, State,
     ca_config::CaConfig,
     key::KeyKind,
-    rotation::{RotationCause, RotationRequest, WantedRoot},
+    rotation::{RootSource, RotationCause, RotationRequest},
 };
 
 use crate::{
@@ -25,7 +25,7 @@ fn the_configuration_and_the_rotation_that_it_means_come_together_or_not_at_all(
         Command::SetCaConfig { expected, config, rotation_period: period, rotation }
     };
     let to = |root: &str, key_kind: KeyKind| {
-        let wanted = WantedRoot::Made { provider: "builtin".into(), key_kind };
+        let wanted = RootSource::Generated { provider: "builtin".into(), key_kind };
         Some(RotationRequest { cause: RotationCause::Configuration, wanted, ..rotation_from(root) })
     };
     let rsa = KeyKind::Rsa2048;

@@ -63,7 +63,7 @@ fn a_new_intention_copies_few_of_the_10_000_sources_of_its_destination() {
     };
     let mut snapshot = issuing();
     (0..SOURCES).for_each(|number| put(&mut snapshot, &format!("service-{number}")));
-    let rows: Vec<_> = snapshot.intentions().of_destination(&party("db")).collect();
+    let rows: Vec<_> = snapshot.intentions().for_destination(&party("db")).collect();
     let references: Vec<usize> = rows.iter().map(|row| Arc::strong_count(row)).collect();
 
     let mut state = snapshot.clone();

@@ -9,7 +9,7 @@ use carrack_authority::{
     id::{FeatureLevel, KeyId, NodeId, Revision},
     key::KeyKind,
     member::AdmitServer,
-    plan::compromise::{Response, Waits, respond},
+    plan::compromise::{CompromiseBlocker, CompromiseStep, respond},
     root::{Ca, RootPhase, SealedKey},
     rotation::{RotationCause, RotationRequest},
 };
@@ -93,18 +93,20 @@ impl Story {
     fn next_of_leader(&self) -> Option<Command> {
         let reason = "stolen".to_owned();
         Some(match respond(&self.state, self.state.compromised_servers().next()?) {
-            Response::Remove(_) | Response::Wait(Waits::Removal) => self.next_of_removal()?,
-            Response::ReplaceServerRoot => {
+            CompromiseStep::Remove(_) | CompromiseStep::Wait(CompromiseBlocker::Removal) => self.next_of_removal()?,
+            CompromiseStep::ReplaceServerRoot => {
                 let expected_active = self.state.roots(Ca::Server).active()?.made.id;
                 let root = Box::new(new_root(&self.new_key(), START, self.sealed()));
                 Command::ReplaceServerRoot { expected_active, root }
             }
-            Response::DiscardRequest(key) => Command::DeleteRequestedRoot { key },
-            Response::Taint(root) => Command::TaintRoot { root, reason },
-            Response::MakeRoom(root) => Command::RevokeRoot { root, reason, is_forced: false },
-            Response::Rotate => self.start(RotationCause::Compromise),
-            Response::Wait(Waits::OwnRotation(_) | Waits::Rotation(_)) => self.next_of_rotation(),
-            Response::Close => Command::CloseCompromise { datacenter: name("dc1"), node: STOLEN },
+            CompromiseStep::DiscardRequest(key) => Command::DeleteRequestedRoot { key },
+            CompromiseStep::Taint(root) => Command::TaintRoot { root, reason },
+            CompromiseStep::EvictRetiredRoot(root) => Command::RevokeRoot { root, reason, is_forced: false },
+            CompromiseStep::Rotate => self.start(RotationCause::Compromise),
+            CompromiseStep::Wait(CompromiseBlocker::OwnRotation(_) | CompromiseBlocker::Rotation(_)) => {
+                self.next_of_rotation()
+            }
+            CompromiseStep::Close => Command::CloseCompromise { datacenter: name("dc1"), node: STOLEN },
             other => panic!("nothing here leads to {other:?}"),
         })
     }

@@ -5,8 +5,9 @@ use carrack_authority::{
     Command, Outcome, Rejection, State, WatchKey,
     acl::{Policy, Role, Token},
     federation::{
-        AdmitDatacenter, Change, Cursor, Datacenter, DatacenterFacts, FederationToken, Followed, KnownDatacenter,
-        KnownServers, Next, REMOTE_ISSUERS_PER_SERVER_MAX, RemoteIssuer, SERVERS_AT_ONCE_MAX, Table, next,
+        AdmitDatacenter, Change, Cursor, Datacenter, DatacenterInfo, FederationToken, KnownDatacenter, KnownServers,
+        NEW_SERVERS_PER_REPORT_MAX, REMOTE_ISSUERS_PER_SERVER_MAX, RemoteIssuer, ReplicationUpdate, Table, TableUpdate,
+        next_update,
     },
     id::{NodeId, Revision},
     intention::{Action, Effect, Intention},
@@ -21,9 +22,9 @@ use crate::world::*;
 const PRIMARY: Uuid = Uuid::from_u128(7);
 pub(crate) const SECONDARY: Uuid = Uuid::from_u128(8);
 
-fn facts() -> DatacenterFacts {
+fn facts() -> DatacenterInfo {
     let (server_roots, wan_addresses) = (vec![der("server root 2")], vec!["x:8302".into()]);
-    DatacenterFacts { name: name("dc2"), cluster: SECONDARY, server_roots, wan_addresses }
+    DatacenterInfo { name: name("dc2"), cluster: SECONDARY, server_roots, wan_addresses }
 }
 
 fn federation_token(of: &str) -> FederationToken {
@@ -61,15 +62,29 @@ pub(crate) fn secondary() -> State {
 }
 
 pub(crate) fn followed(table: Table, from: Cursor, to: Cursor, change: Change) -> Command {
-    Command::FollowPrimary(Box::new(Followed { primary: PRIMARY, table, from, to, change, is_all: true }))
+    Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
+        primary: PRIMARY,
+        table,
+        from,
+        to,
+        change,
+        is_all: true,
+    }))
 }
 
 /// Takes over the next change of a table; whether there was one.
 pub(crate) fn follow(primary: &State, secondary: &mut State, table: Table) -> bool {
-    let from = secondary.progress(table).cursor;
-    let Some(next) = next(primary, table, &from) else { return false };
-    let Next { change, to, is_all } = next;
-    let command = Command::FollowPrimary(Box::new(Followed { primary: PRIMARY, table, from, to, change, is_all }));
+    let from = secondary.replication_progress(table).cursor;
+    let Some(next) = next_update(primary, table, &from) else { return false };
+    let TableUpdate { change, to, is_all } = next;
+    let command = Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
+        primary: PRIMARY,
+        table,
+        from,
+        to,
+        change,
+        is_all,
+    }));
     let outcome = propose(secondary, START, command);
     assert_eq!(outcome, Outcome::Done);
     true
@@ -101,9 +116,9 @@ pub(crate) fn expect_equal(primary: &State, secondary: &State) {
     };
     // Behind a local token that of the primary waits.
     let (hidden, shown): (Vec<_>, Vec<_>) =
-        tokens(primary).into_iter().partition(|token| secondary.local_token_before(token).is_some());
+        tokens(primary).into_iter().partition(|token| secondary.shadowing_local_token(token).is_some());
     assert_eq!(shown, tokens(secondary));
-    assert_eq!(hidden, secondary.hidden_tokens().map(|token| bare(token)).collect::<Vec<_>>());
+    assert_eq!(hidden, secondary.shadowed_tokens().map(|token| bare(token)).collect::<Vec<_>>());
     let policies = |state: &State| state.acl().policies().map(|policy| bare_policy(policy)).collect::<Vec<_>>();
     assert_eq!(policies(primary), policies(secondary));
     let bare_role = |role: &Role| Role { created: Revision(0), modified: Revision(0), ..role.clone() };
@@ -120,14 +135,14 @@ pub(crate) fn expect_equal(primary: &State, secondary: &State) {
 }
 
 fn rejection(outcome: Outcome) -> Rejection {
-    outcome.accepted().unwrap_err()
+    outcome.into_result().unwrap_err()
 }
 
 #[test]
 fn a_datacenter_joins_once_with_its_token_and_under_its_name() {
     let mut primary = issuing();
     admit_dc2(&mut primary);
-    let admit = |secret: &str, facts: DatacenterFacts| {
+    let admit = |secret: &str, facts: DatacenterInfo| {
         Command::AdmitDatacenter(Box::new(AdmitDatacenter { secret: digest(secret), facts }))
     };
     let again = propose(&mut primary, START, admit("federation dc2", facts()));
@@ -136,11 +151,11 @@ fn a_datacenter_joins_once_with_its_token_and_under_its_name() {
     let mut raised = primary.clone();
     raise(&mut raised);
     assert_eq!(propose(&mut raised, START, admit("federation dc2", facts())), Outcome::Done);
-    let thief = DatacenterFacts { server_roots: vec![der("a root of the thief's")], ..facts() };
+    let thief = DatacenterInfo { server_roots: vec![der("a root of the thief's")], ..facts() };
     let refused = rejection(propose(&mut raised, START, admit("federation dc2", thief))).to_string();
     assert!(refused.contains("used already, by servers with other keys"), "{refused}");
     assert_eq!(raised.datacenter(&name("dc2")).unwrap().server_roots, facts().server_roots);
-    let other = DatacenterFacts { cluster: Uuid::from_u128(9), ..facts() };
+    let other = DatacenterInfo { cluster: Uuid::from_u128(9), ..facts() };
     let refused = rejection(propose(&mut primary, START, admit("federation dc2", other))).to_string();
     assert!(refused.contains("it was used already"), "{refused}");
     let unknown = rejection(propose(&mut primary, START, admit("federation x", facts()))).to_string();
@@ -244,7 +259,7 @@ fn what_cannot_be_of_the_primary_changes_nothing() {
     admit_dc2(&mut primary);
     let mut secondary = secondary();
     let begin = Cursor::default();
-    let ca = next(&primary, Table::Ca, &begin).unwrap();
+    let ca = next_update(&primary, Table::Ca, &begin).unwrap();
     let Change::CaAndSwitches(table, _) = &ca.change else { panic!("{ca:?}") };
     let mut foreign = table.clone();
     foreign.trust_domain = "evil.org".parse().unwrap();
@@ -278,7 +293,7 @@ fn what_cannot_be_of_the_primary_changes_nothing() {
         let refused = rejection(propose(&mut secondary, START, followed(table, begin, ca.to, change))).to_string();
         assert!(refused.contains(reason), "{refused}");
     }
-    let mut other = Followed {
+    let mut other = ReplicationUpdate {
         primary: SECONDARY,
         table: Table::Ca,
         from: begin,
@@ -286,10 +301,10 @@ fn what_cannot_be_of_the_primary_changes_nothing() {
         change: ca.change.clone(),
         is_all: true,
     };
-    let refused = rejection(propose(&mut secondary, START, Command::FollowPrimary(Box::new(other.clone()))));
+    let refused = rejection(propose(&mut secondary, START, Command::ReplicateFromPrimary(Box::new(other.clone()))));
     assert!(refused.to_string().contains("not the primary"), "{refused}");
     other.primary = PRIMARY;
-    let refused = rejection(propose(&mut primary, START, Command::FollowPrimary(Box::new(other))));
+    let refused = rejection(propose(&mut primary, START, Command::ReplicateFromPrimary(Box::new(other))));
     assert!(refused.to_string().contains("is the primary"), "{refused}");
     assert_eq!(before, secondary.to_records().skip(1).collect::<Vec<_>>());
     assert_eq!(propose(&mut secondary, START, followed(Table::Ca, begin, ca.to, ca.change.clone())), Outcome::Done);
@@ -426,7 +441,7 @@ fn every_datacenter_hears_which_servers_the_others_removed() {
     for (wrong, reason) in [
         (told(servers(&[2, 1], 3)), "ascending"),
         (told(servers(&[1], 1)), "not above"),
-        (told(servers(&[1], 4 + SERVERS_AT_ONCE_MAX)), "far above 3, which was told last"),
+        (told(servers(&[1], 4 + NEW_SERVERS_PER_REPORT_MAX)), "far above 3, which was told last"),
         (
             Command::AnnounceServersOf { datacenter: name("dc2"), cluster: PRIMARY, servers: servers(&[1], 3) },
             "recorded one has another cluster",
@@ -454,7 +469,7 @@ fn a_third_datacenter_hears_of_a_removed_server_through_the_primary() {
         KnownDatacenter { datacenter, servers }
     };
     let heard = |dc2: &mut State, dc3: Option<KnownServers>| {
-        let from = dc2.progress(Table::Datacenters).cursor;
+        let from = dc2.replication_progress(Table::Datacenters).cursor;
         let to = Cursor { revision: Revision(from.revision.0 + 1), ..from };
         let all = vec![known("dc1", PRIMARY, None), known("dc3", Uuid::from_u128(9), dc3)];
         propose(dc2, START, followed(Table::Datacenters, from, to, Change::DatacentersAndServers(all)))
@@ -464,7 +479,7 @@ fn a_third_datacenter_hears_of_a_removed_server_through_the_primary() {
     assert_eq!(heard(&mut dc2, Some(servers(&[2], 4))), Outcome::Done);
     assert_eq!(dc2.servers_of(&name("dc3")), Some(&servers(&[2], 4)));
     assert!(matches!(rejection(heard(&mut dc2, Some(servers(&[4], 4)))), Rejection::Invalid { .. }));
-    let from = dc2.progress(Table::Datacenters).cursor;
+    let from = dc2.replication_progress(Table::Datacenters).cursor;
     let gone = Change::DatacentersAndServers(vec![known("dc1", PRIMARY, None)]);
     assert_eq!(propose(&mut dc2, START, followed(Table::Datacenters, from, from, gone)), Outcome::Done);
     assert_eq!(dc2.servers_of(&name("dc3")), None, "it is gone with its datacenter");
@@ -485,7 +500,7 @@ fn a_secondary_that_does_not_hear_the_primary_knows_how_old_its_tokens_are() {
     assert!(!secondary.is_stale(&global, later, None), "unlimited");
     assert!(!secondary.is_stale(&local, later, Some(HOUR)), "its own");
     assert!(!primary.is_stale(&global, later, Some(HOUR)), "the primary itself");
-    let cursor = secondary.progress(Table::Tokens).cursor;
+    let cursor = secondary.replication_progress(Table::Tokens).cursor;
     let heard = followed(Table::Tokens, cursor, cursor, Change::Nothing);
     assert_eq!(propose(&mut secondary, later, heard), Outcome::Done);
     assert!(!secondary.is_stale(&global, later, Some(HOUR)), "the primary was heard again");
@@ -504,7 +519,7 @@ fn a_secondary_that_does_not_hear_the_primary_does_not_know_whether_it_has_halte
     assert!(!dc2.is_halt_unknown(later, None), "unlimited");
     assert!(!primary.is_halt_unknown(later, Some(HOUR)), "the primary itself");
     let hear = |dc2: &mut State, table| {
-        let cursor = dc2.progress(table).cursor;
+        let cursor = dc2.replication_progress(table).cursor;
         assert_eq!(propose(dc2, later, followed(table, cursor, cursor, Change::Nothing)), Outcome::Done);
     };
     hear(&mut dc2, Table::Tokens);

@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     Command, Entry, Outcome, Proposal, State, WatchKey,
-    federation::{Change, Next, Table, next},
+    federation::{Change, Table, TableUpdate, next_update},
     id::NodeId,
     intention::{Action, Intention},
 };
@@ -37,7 +37,7 @@ fn delete_all(state: &mut State, destination: &str) {
 }
 
 fn is_reading(secondary: &State) -> bool {
-    secondary.progress(Table::Intentions).cursor.reading.is_some()
+    secondary.replication_progress(Table::Intentions).cursor.reading.is_some()
 }
 
 #[test]
@@ -56,11 +56,11 @@ fn a_change_wakes_in_a_secondary_those_of_its_destination_and_nobody_else() {
     assert_eq!(secondary.destination_revision(&party("x")).0, 0);
 
     // The whole is read again, and is the same: nobody is woken.
-    let Next { change, .. } =
-        next(&primary, Table::Intentions, &carrack_authority::federation::Cursor::default()).unwrap();
+    let TableUpdate { change, .. } =
+        next_update(&primary, Table::Intentions, &carrack_authority::federation::Cursor::default()).unwrap();
     assert!(matches!(&change, Change::Intentions { page: Some(_), put, .. } if put.len() == 3));
     let seen = secondary.modified(&WatchKey::Intentions);
-    let cursor = secondary.progress(Table::Intentions).cursor;
+    let cursor = secondary.replication_progress(Table::Intentions).cursor;
     let again = crate::federation::followed(Table::Intentions, cursor, cursor, change);
     assert_eq!(propose(&mut secondary, START, again), Outcome::Done);
     assert_eq!(secondary.modified(&WatchKey::Intentions), seen);
@@ -84,8 +84,8 @@ fn a_deletion_of_thousands_while_a_table_is_read_fits_into_what_follows() {
     delete_all(&mut primary, "a");
     let (mut changes, mut largest) = (0, 0);
     loop {
-        let from = secondary.progress(Table::Intentions).cursor;
-        let Some(Next { change, .. }) = next(&primary, Table::Intentions, &from) else { break };
+        let from = secondary.replication_progress(Table::Intentions).cursor;
+        let Some(TableUpdate { change, .. }) = next_update(&primary, Table::Intentions, &from) else { break };
         let Change::Intentions { put, deleted, .. } = &change else { panic!("{change:?}") };
         largest = largest.max(put.iter().map(Intention::bytes).sum::<usize>() + 24 * deleted.len());
         changes += 1;

@@ -30,8 +30,8 @@ fn a_fresh_secondary_reads_many_tokens_in_pages_and_goes_on_in_the_middle() {
     assert!(follow(&primary, &mut secondary, Table::Tokens));
     let first = secondary.acl().token_count();
     assert!((100..1500).contains(&first), "{first} tokens came at once");
-    assert!(secondary.progress(Table::Tokens).cursor.reading.is_some());
-    assert_eq!(secondary.progress(Table::Tokens).heard_at, Timestamp::EPOCH, "a part is not all");
+    assert!(secondary.replication_progress(Table::Tokens).cursor.reading.is_some());
+    assert_eq!(secondary.replication_progress(Table::Tokens).heard_at, Timestamp::EPOCH, "a part is not all");
     // Meanwhile: one that was read goes, one that was not read goes, one that was read changes.
     let changed = primary.acl().token(accessor(11), START).unwrap().clone();
     for command in [
@@ -47,11 +47,11 @@ fn a_fresh_secondary_reads_many_tokens_in_pages_and_goes_on_in_the_middle() {
     assert!(follow(&primary, &mut secondary, Table::Tokens));
     assert!(secondary.acl().token(accessor(10), START).is_none(), "a deletion does not wait for the rest");
     assert_eq!(secondary.acl().token(accessor(11), START).unwrap().description, "changed");
-    assert!(secondary.progress(Table::Tokens).cursor.reading.is_some(), "and the reading goes on");
+    assert!(secondary.replication_progress(Table::Tokens).cursor.reading.is_some(), "and the reading goes on");
     follow_all(&primary, &mut secondary);
-    assert_eq!(secondary.progress(Table::Tokens).heard_at, START);
+    assert_eq!(secondary.replication_progress(Table::Tokens).heard_at, START);
     expect_equal(&primary, &secondary);
-    let cursor = secondary.progress(Table::Tokens).cursor;
+    let cursor = secondary.replication_progress(Table::Tokens).cursor;
     assert_eq!((cursor.reading, cursor.after), (None, None));
 }
 
@@ -73,13 +73,13 @@ fn a_local_token_stands_before_the_primarys_with_its_accessor_or_secret_until_it
     }
     follow_all(&primary, &mut secondary);
     let owner = |state: &State, secret: &str| {
-        state.acl().token_of_secret(&digest(secret), START).map(|token| (token.accessor, token.is_local))
+        state.acl().token_by_secret(&digest(secret), START).map(|token| (token.accessor, token.is_local))
     };
     assert_eq!(owner(&secondary, "another secret"), Some((accessor(5), true)), "who holds a local token goes on");
     assert_eq!(owner(&secondary, "token 6"), Some((accessor(9), true)));
     assert_eq!(owner(&secondary, "token 5"), None);
     assert_eq!(owner(&secondary, "token 7"), Some((accessor(7), false)));
-    let hidden: Vec<_> = secondary.hidden_tokens().map(|token| token.accessor).collect();
+    let hidden: Vec<_> = secondary.shadowed_tokens().map(|token| token.accessor).collect();
     assert_eq!(hidden, [accessor(5), accessor(6)]);
     expect_equal(&primary, &secondary);
 
@@ -96,7 +96,7 @@ fn a_local_token_stands_before_the_primarys_with_its_accessor_or_secret_until_it
     assert_eq!(propose(&mut secondary, START, Command::DeleteToken { accessor: accessor(5) }), Outcome::Done);
     assert_eq!(owner(&secondary, "token 5"), Some((accessor(5), false)));
     assert_eq!(secondary.acl().token(accessor(5), START).unwrap().description, "changed");
-    assert_eq!(secondary.hidden_tokens().count(), 0);
+    assert_eq!(secondary.shadowed_tokens().count(), 0);
     expect_equal(&primary, &secondary);
 }
 
@@ -112,11 +112,11 @@ fn a_hidden_token_comes_when_the_local_one_ends_and_not_after_its_own_end() {
     put_token(&mut primary, Token { expires_at: Some(soon), ..token(5) });
     put_token(&mut primary, Token { expires_at: Some(late), ..token(6) });
     follow_all(&primary, &mut secondary);
-    assert_eq!(secondary.hidden_tokens().count(), 2);
+    assert_eq!(secondary.shadowed_tokens().count(), 2);
     propose(&mut secondary, soon, Command::SetHalt { halted: false });
     let here = |number| secondary.acl().token(accessor(number), soon).map(|token| token.is_local);
     assert_eq!((here(5), here(6)), (None, Some(false)));
-    assert_eq!(secondary.hidden_tokens().count(), 0);
+    assert_eq!(secondary.shadowed_tokens().count(), 0);
 }
 
 /// The state of a primary that remembers no change before its last entry.
@@ -311,6 +311,6 @@ proptest! {
             delete_local(&mut secondary, &mut local, 0);
         }
         expect_equal(&primary, &secondary);
-        prop_assert_eq!(secondary.hidden_tokens().count(), 0);
+        prop_assert_eq!(secondary.shadowed_tokens().count(), 0);
     }
 }

@@ -48,7 +48,7 @@ fn legacy(number: u128, intention: Intention) -> Intention {
 }
 
 fn rows(state: &State, destination: &str) -> Vec<String> {
-    state.intentions().of_destination(&party(destination)).map(|row| row.to_string()).collect()
+    state.intentions().for_destination(&party(destination)).map(|row| row.to_string()).collect()
 }
 
 /// Proposals that share an entry.
@@ -123,18 +123,18 @@ fn a_story_of_rows_and_of_whole_destinations() {
 fn times_and_revisions_are_those_of_the_row() {
     let mut state = issuing();
     let find = |state: &State| state.intentions().exact(&party("db"), &party("web")).unwrap().clone();
-    propose(&mut state, START, put_intention(0, allow("web", "db"))).accepted().unwrap();
+    propose(&mut state, START, put_intention(0, allow("web", "db"))).into_result().unwrap();
     let first = find(&state);
-    propose(&mut state, START.plus(HOUR), put_intention(0, allow("api", "db"))).accepted().unwrap();
+    propose(&mut state, START.plus(HOUR), put_intention(0, allow("api", "db"))).into_result().unwrap();
     assert_eq!(find(&state), first, "another source changes nothing");
-    propose(&mut state, START.plus(HOUR), put_intention(first.modified.0, deny("web", "db"))).accepted().unwrap();
+    propose(&mut state, START.plus(HOUR), put_intention(first.modified.0, deny("web", "db"))).into_result().unwrap();
     let second = find(&state);
     assert_eq!((second.created, second.created_at), (first.created, START));
     assert_eq!((second.modified, second.updated_at), (Revision(state.index()), START.plus(HOUR)));
-    propose(&mut state, START.plus(DAY), put_all(None, "db", &[deny("web", "db")])).accepted().unwrap();
+    propose(&mut state, START.plus(DAY), put_all(None, "db", &[deny("web", "db")])).into_result().unwrap();
     assert_eq!(find(&state), second, "a whole destination changes only what is otherwise");
     let decision = |state: &State, source: &str| {
-        let rows: Vec<_> = state.intentions().about(&Source::from(&name(source)), &name("db")).cloned().collect();
+        let rows: Vec<_> = state.intentions().matching(&Source::from(&name(source)), &name("db")).cloned().collect();
         let default = DefaultPolicy::Acl(Action::Deny);
         decide(rows.iter().map(|row| &**row), &Source::from(&name(source)), &name("db"), None, default).reason()
     };
@@ -151,15 +151,15 @@ fn a_row_that_comes_by_itself_takes_over_what_its_destination_wants_of_jwts() {
     let provider = JwtProvider { name: "okta".into(), claims: Vec::new() };
     let jwt = Some(JwtRequirement { providers: vec![provider] });
     let entry = Intention { jwt: jwt.clone(), ..allow("web", "db") };
-    propose(&mut state, START, put_all(None, "db", &[entry])).accepted().unwrap();
+    propose(&mut state, START, put_all(None, "db", &[entry])).into_result().unwrap();
     let expected = state.index();
     for (expected, row) in [(0, allow("api", "db")), (expected, deny("web", "db"))] {
-        propose(&mut state, START, put_intention(expected, row)).accepted().unwrap();
+        propose(&mut state, START, put_intention(expected, row)).into_result().unwrap();
     }
-    assert!(state.intentions().of_destination(&party("db")).all(|row| row.jwt == jwt));
+    assert!(state.intentions().for_destination(&party("db")).all(|row| row.jwt == jwt));
     let (allowed, whole) = (allow("web", "db"), state.index());
-    propose(&mut state, START, put_all(Some(whole), "db", &[allowed])).accepted().unwrap();
-    assert!(state.intentions().of_destination(&party("db")).all(|row| row.jwt.is_none()));
+    propose(&mut state, START, put_all(Some(whole), "db", &[allowed])).into_result().unwrap();
+    assert!(state.intentions().for_destination(&party("db")).all(|row| row.jwt.is_none()));
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn writers_of_different_sources_never_collide() {
 fn a_write_wakes_those_of_its_destination_and_nobody_else() {
     let mut state = issuing();
     for destination in ["db", "cache"] {
-        propose(&mut state, START, put_intention(0, allow("web", destination))).accepted().unwrap();
+        propose(&mut state, START, put_intention(0, allow("web", destination))).into_result().unwrap();
     }
     let [db, cache] = ["db", "cache"].map(|destination| WatchKey::intentions_matching(&name(destination)));
     let revisions = |state: &State| ["db", "cache", "none"].map(|service| state.match_revision(&name(service)));
@@ -205,8 +205,8 @@ fn a_write_wakes_those_of_its_destination_and_nobody_else() {
 fn destinations_that_come_and_go_leave_nothing_behind() {
     let mut state = issuing();
     let rest = |state: &State| state.to_records().filter(|it| !matches!(it, StateRecord::Changed(..))).count();
-    propose(&mut state, START, put_intention(0, allow("web", "first"))).accepted().unwrap();
-    propose(&mut state, START, delete("web", "first")).accepted().unwrap();
+    propose(&mut state, START, put_intention(0, allow("web", "first"))).into_result().unwrap();
+    propose(&mut state, START, delete("web", "first")).into_result().unwrap();
     let before = rest(&state);
     for number in 0..100 {
         let destination = format!("service-{number}");
@@ -238,7 +238,7 @@ fn what_an_entry_wrote_and_deleted_is_not_made_anew_in_it() {
 #[test]
 fn what_is_too_large_is_refused_and_10_000_sources_come_row_by_row() {
     let mut state = issuing();
-    let refused = |outcome: Outcome| outcome.accepted().unwrap_err().to_string();
+    let refused = |outcome: Outcome| outcome.into_result().unwrap_err().to_string();
     let effect = Effect::Permissions(vec![permission(Action::Deny, "/"); PERMISSIONS_MAX + 1]);
     let many = refused(propose(&mut state, START, put_intention(0, Intention { effect, ..allow("web", "db") })));
     assert!(many.contains("permissions: 65, at most 64 are allowed"), "{many}");
@@ -249,7 +249,7 @@ fn what_is_too_large_is_refused_and_10_000_sources_come_row_by_row() {
         let outcomes = together(&mut state, part.iter().map(|row| put_intention(0, row.clone())));
         assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Done));
     }
-    assert_eq!(state.intentions().of_destination(&party("db")).count(), 10_000);
+    assert_eq!(state.intentions().for_destination(&party("db")).count(), 10_000);
     assert_eq!(propose(&mut state, START, put_all(None, "db", &all[..1000])), Outcome::Done);
     assert_eq!(state.intentions().count(), 1000);
 }
@@ -279,7 +279,7 @@ fn a_destination_takes_rows_up_to_its_bytes_and_room_comes_back() {
     );
     assert_eq!(together(&mut state, [delete("web-100", "db")]), [Outcome::Done]);
     assert_eq!(together(&mut state, [put_intention(0, row(999))]), [Outcome::Done]);
-    let sum = state.intentions().of_destination(&party("db")).map(|row| row.bytes()).sum::<usize>();
+    let sum = state.intentions().for_destination(&party("db")).map(|row| row.bytes()).sum::<usize>();
     assert_eq!(state.intentions().bytes_of_destination(&party("db")), sum);
 }
 

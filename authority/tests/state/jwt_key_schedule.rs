@@ -4,7 +4,7 @@ use carrack_authority::{
     Command, Outcome, State,
     id::NodeId,
     plan::jwt_key::is_jwt_key_due,
-    trust::{KEY_SIGNS_FOR, KEYS_PER_SERVER_MAX},
+    trust::{JWT_KEY_SIGNING_PERIOD, KEYS_PER_SERVER_MAX},
 };
 
 use crate::{
@@ -30,7 +30,7 @@ fn a_key_is_due_from_level_2_and_then_twice_per_signing_period() {
             published_at.push(state.now());
         }
     }
-    assert_eq!(published_at, (0..8).map(|number| START.plus(KEY_SIGNS_FOR / 2 * number)).collect::<Vec<_>>());
+    assert_eq!(published_at, (0..8).map(|number| START.plus(JWT_KEY_SIGNING_PERIOD / 2 * number)).collect::<Vec<_>>());
 }
 
 #[test]

@@ -5,31 +5,31 @@ use carrack_authority::{
     Command, State,
     id::Revision,
     intention::{Action, DefaultPolicy, Effect, Intention, Source, decide, permission::JwtRequirement},
-    plan::merge_intentions::{Merge, plan},
+    plan::merge_intentions::{DestinationMerge, plan},
 };
 
 use crate::world::*;
 
 fn put(state: &mut State, intention: Intention) {
-    propose(state, START, put_intention(0, intention)).accepted().unwrap();
+    propose(state, START, put_intention(0, intention)).into_result().unwrap();
 }
 
 fn is_allowed(state: &State, source: &str, destination: &str) -> bool {
     let (source, destination) = (name(source), name(destination));
-    let rows: Vec<_> = state.intentions().about(&Source::from(&source), &destination).collect();
+    let rows: Vec<_> = state.intentions().matching(&Source::from(&source), &destination).collect();
     let default = DefaultPolicy::Acl(Action::Deny);
     decide(rows.iter().map(|row| &***row), &Source::from(&source), &destination, None, default).is_allowed
 }
 
 /// Does what the leader does.
-fn merge(state: &mut State) -> Option<Merge> {
+fn merge(state: &mut State) -> Option<DestinationMerge> {
     let merge = plan(state)?;
     for (Revision(expected), intention) in merge.put.clone() {
-        propose(state, START, put_intention(expected, intention)).accepted().unwrap();
+        propose(state, START, put_intention(expected, intention)).into_result().unwrap();
     }
     for (expected, destination) in merge.others.clone() {
         let command = Command::DeleteServiceIntentions { expected: Some(expected), destination };
-        propose(state, START, command).accepted().unwrap();
+        propose(state, START, command).into_result().unwrap();
     }
     Some(merge)
 }
@@ -55,7 +55,7 @@ fn a_change_under_one_name_wakes_who_waits_for_the_other() {
     let restored = State::from_records(state.to_records()).unwrap();
     assert_eq!(restored.match_revision(&name("PAY")), Revision(state.index()));
     let (destination, source) = (party("Pay"), party("web"));
-    propose(&mut state, START, Command::DeleteIntention { destination, source }).accepted().unwrap();
+    propose(&mut state, START, Command::DeleteIntention { destination, source }).into_result().unwrap();
     assert_eq!(state.match_revision(&name("pay")), Revision(state.index()));
 }
 
@@ -84,8 +84,8 @@ fn names_of_one_destination_are_merged_and_what_is_denied_stays_denied() {
     assert_eq!(merged.contradictions, [party("api"), party("l7"), party("web")]);
     assert_eq!((plan(&state), decided(&state)), (None, before));
     assert_eq!(
-        state.intentions().of_entry(&party("DB")).len(),
-        state.intentions().of_destination(&party("db")).count()
+        state.intentions().for_config_entry(&party("DB")).len(),
+        state.intentions().for_destination(&party("db")).count()
     );
     let of_requests = state.intentions().between(&party("db"), &party("l7")).unwrap();
     assert_eq!(of_requests.effect, permissions, "permissions are stricter than `allow`");

@@ -89,13 +89,13 @@ fn with_a_method_go_its_rules_and_the_tokens_of_its_logins() {
     let records: Vec<StateRecord> = state.to_records().collect();
     let restored = State::from_records(records).unwrap();
     assert!(restored.logins().method(&name("platform")).is_some() && restored.logins().rule(&RULE).is_some());
-    assert_eq!(restored.acl().count_of_logins(&name("platform")), 1);
+    assert_eq!(restored.acl().login_token_count(&name("platform")), 1);
 
     assert_eq!(propose(&mut state, START, Command::DeleteAuthMethod { name: name("platform") }), Outcome::Done);
     assert!(state.acl().token(login.accessor, START).is_none());
-    assert_eq!((state.logins().rules().count(), state.acl().count_of_logins(&name("platform"))), (0, 0));
+    assert_eq!((state.logins().rules().count(), state.acl().login_token_count(&name("platform"))), (0, 0));
     let late = Command::PutToken { expected: Revision(0), token: login };
-    let refused = propose(&mut state, START, late).accepted().unwrap_err().to_string();
+    let refused = propose(&mut state, START, late).into_result().unwrap_err().to_string();
     assert!(refused.contains("auth method `platform`"), "{refused}");
 }
 
@@ -116,7 +116,7 @@ fn a_login_s_token_ends_and_holds_where_its_method_says() {
         let other = token(6);
         let wrong = Token { accessor: other.accessor, secret: other.secret, ..wrong };
         let command = Command::PutToken { expected: Revision(0), token: wrong };
-        assert!(propose(&mut state, START, command).accepted().is_err());
+        assert!(propose(&mut state, START, command).into_result().is_err());
     }
 }
 

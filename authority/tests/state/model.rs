@@ -216,12 +216,12 @@ fn check_lookups(state: &State, records: &[&IssuanceRecord]) {
         let issuance = &record.issuance;
         assert_eq!(log.find(&issuance.serial), Some(*record));
         assert_eq!(
-            sequences(log.of_identity(&issuance.identity).collect()),
+            sequences(log.for_identity(&issuance.identity).collect()),
             of(&|it| it.identity == issuance.identity)
         );
-        assert_eq!(sequences(log.of_grant(&issuance.grant).collect()), of(&|it| it.grant == issuance.grant));
-        assert_eq!(log.count_of_grant(&issuance.grant), log.of_grant(&issuance.grant).count() as u64);
-        assert_eq!(sequences(log.of_issuer(issuance.issuer).collect()), of(&|it| it.issuer == issuance.issuer));
+        assert_eq!(sequences(log.for_grant(&issuance.grant).collect()), of(&|it| it.grant == issuance.grant));
+        assert_eq!(log.count_for_grant(&issuance.grant), log.for_grant(&issuance.grant).count() as u64);
+        assert_eq!(sequences(log.for_issuer(issuance.issuer).collect()), of(&|it| it.issuer == issuance.issuer));
         let count = counts.entry(issuance.issuer).or_default();
         count.unexpired += 1;
         count.last_not_after = count.last_not_after.max(issuance.not_after);
@@ -230,8 +230,8 @@ fn check_lookups(state: &State, records: &[&IssuanceRecord]) {
             Some(by) => assert!(by > record.sequence && by <= log.length()),
             None => {
                 count.current += 1;
-                count.revoked += u64::from(state.revocations().of_serial(&issuance.serial).is_some());
-                assert_eq!(log.of_holder(&key.0, &key.1), Some(*record));
+                count.revoked += u64::from(state.revocations().find_by_serial(&issuance.serial).is_some());
+                assert_eq!(log.for_holder(&key.0, &key.1), Some(*record));
                 assert_eq!(current.insert(key, record.sequence), None, "two current leaves of one holder");
             }
         }
@@ -260,10 +260,10 @@ fn check_names(state: &State) {
         else {
             panic!("{} has DNS names", record.issuance.identity)
         };
-        if state.revocations().of_serial(&record.issuance.serial).is_some() {
+        if state.revocations().find_by_serial(&record.issuance.serial).is_some() {
             continue;
         }
-        let known = table.of(service).expect("a service whose leaves have names");
+        let known = table.for_service(service).expect("a service whose leaves have names");
         assert!(names.iter().all(|name| known.names.contains(name) || known.released.contains_key(name)));
     }
 }
@@ -273,26 +273,26 @@ fn check_intentions(state: &State) {
     let (table, all) = (state.intentions(), state.intentions().all().cloned().collect::<Vec<_>>());
     let sorted = |is_meant: &dyn Fn(&Intention) -> bool| {
         let mut found: Vec<&Arc<Intention>> = all.iter().filter(|row| is_meant(row)).collect();
-        found.sort_by(|one, other| one.order().cmp(&other.order()));
+        found.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
         found
     };
     assert_eq!((table.count(), table.after(None).count()), (all.len(), all.len()));
     for row in &all {
         assert_eq!(table.exact(&row.destination, &row.source), Some(row));
-        assert_eq!(table.of_key(row.key()), Some(row));
-        assert!(row.legacy_id.is_none_or(|id| table.of_legacy_id(id) == Some(row)));
+        assert_eq!(table.find_by_key(row.key()), Some(row));
+        assert!(row.legacy_id.is_none_or(|id| table.find_by_legacy_id(id) == Some(row)));
         assert!(row.created <= row.modified && row.modified <= state.destination_revision(&row.destination));
     }
     for name in ["web", "db", "cache", "other"].map(crate::world::name) {
         let party = Party::Service(name.clone());
-        assert_eq!(table.of_destination(&party).collect::<Vec<_>>(), sorted(&|row| row.destination == party));
+        assert_eq!(table.for_destination(&party).collect::<Vec<_>>(), sorted(&|row| row.destination == party));
         assert_eq!(
             table.matching_destination(&name).collect::<Vec<_>>(),
             sorted(&|row| row.destination.contains(&name))
         );
         assert_eq!(table.matching_source(&Source::from(&name)), sorted(&|row| row.source.contains(&name)));
-        let about: Vec<_> = table.about(&Source::from(&name), &crate::world::name("db")).collect();
-        assert_eq!(about, sorted(&|row| row.is_about(&Source::from(&name), &crate::world::name("db"))));
+        let about: Vec<_> = table.matching(&Source::from(&name), &crate::world::name("db")).collect();
+        assert_eq!(about, sorted(&|row| row.applies_to(&Source::from(&name), &crate::world::name("db"))));
     }
 }
 

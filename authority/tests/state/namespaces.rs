@@ -7,14 +7,14 @@ use carrack_authority::{
     acl::{
         Namespace, Policy, PolicyId, Role, ServiceIdentity, Token,
         namespace::{Deletion, record_name},
-        parse_rules_of,
+        parse_namespaced_rules,
     },
     id::{FeatureLevel, Revision},
     intention::{Action, Source},
     login::{BindKind, BindingRule},
     spiffe::Name,
     state::StateRecord,
-    traffic::Seen,
+    traffic::TrafficObservation,
 };
 
 use crate::{
@@ -47,12 +47,12 @@ fn write(state: &mut State, token: &Token) -> Outcome {
 
 fn policy_of(number: u128, namespace: &str, name: &str, source: &str) -> Policy {
     let of = Name::parse_namespace(namespace).unwrap();
-    let rules = parse_rules_of(&of, source).unwrap().rules.into();
+    let rules = parse_namespaced_rules(&of, source).unwrap().rules.into();
     Policy { name: carrack_authority::acl::namespace::join(&of, name), source: source.into(), rules, ..policy(number) }
 }
 
 fn refusal(outcome: Outcome) -> String {
-    outcome.accepted().unwrap_err().to_string()
+    outcome.into_result().unwrap_err().to_string()
 }
 
 /// With `team-a` and `team-b`, and token 5 that is `team-a/web`.
@@ -139,7 +139,7 @@ fn intentions_of_two_teams_do_not_meet() {
         assert_eq!(propose(&mut state, START, command), Outcome::Done, "{source} => {destination}");
     }
     let about = |source: &str, destination: &str| {
-        let found = state.intentions().about(&Source::from(&service(source)), &service(destination));
+        let found = state.intentions().matching(&Source::from(&service(source)), &service(destination));
         found.map(|row| (row.precedence(), row.to_string())).collect::<Vec<_>>()
     };
     assert_eq!(
@@ -175,7 +175,7 @@ fn with_a_namespace_goes_all_that_is_in_it_and_its_name_is_free_when_its_last_le
         assert_eq!(propose(&mut state, START, command), Outcome::Done);
     }
     let record = Arc::clone(state.namespace("team-a").unwrap());
-    let content = state.content_of_namespace(&record);
+    let content = state.count_namespace_contents(&record);
     assert_eq!(content, [("tokens", 1), ("policies", 1), ("roles", 0), ("intentions", 1)]);
 
     let role = deleted(&state, "team-a");
@@ -251,7 +251,7 @@ fn refer_to_teams(state: &mut State) {
 }
 
 fn note_connection(state: &mut State, destination: &str) {
-    let seen = Seen { destination: service(destination), ..crate::traffic::seen("api", "web", 1, 0) };
+    let seen = TrafficObservation { destination: service(destination), ..crate::traffic::seen("api", "web", 1, 0) };
     assert_eq!(propose(state, START, Command::NoteFlows(vec![seen])), Outcome::Done);
 }
 
@@ -303,7 +303,7 @@ fn a_deletion_keeps_the_traffic_of_a_partners_namespace_with_the_same_name() {
     let mut state = issuing();
     raise(&mut state);
     assert_eq!(put(&mut state, &namespace(11, "team-a")), Outcome::Done);
-    let seen = ["example.org", "partner.test"].map(|trust_domain| Seen {
+    let seen = ["example.org", "partner.test"].map(|trust_domain| TrafficObservation {
         source: format!("spiffe://{trust_domain}/ns/team-a/dc/dc1/svc/api").parse().unwrap(),
         ..crate::traffic::seen("api", "web", 1, 0)
     });

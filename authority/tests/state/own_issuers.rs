@@ -5,7 +5,7 @@ use carrack_authority::{
     ca_config::CaConfig,
     id::NodeId,
     issuer::SignedIssuer,
-    plan::renew::{OwnIssuer, own_issuers, to_ask},
+    plan::renew::{OwnIssuerStatus, next_root_to_request, own_issuers},
 };
 
 use crate::{
@@ -24,12 +24,12 @@ fn a_server_asks_for_one_issuer_at_a_time_and_under_no_root_that_is_left() {
     done(&mut primary, command);
     hear(&mut secondary, &primary);
     let own = |state: &State| own_issuers(state, NodeId(1), state.now(), |_| true);
-    assert_eq!(to_ask(&own(&secondary), |_| false), Some(key_id("root 1")), "the active one first");
+    assert_eq!(next_root_to_request(&own(&secondary), |_| false), Some(key_id("root 1")), "the active one first");
     done(&mut secondary, Command::RequestIssuer(issuer_request(1, "root 1", "k1")));
-    assert_eq!(to_ask(&own(&secondary), |_| false), None, "another request would take its place");
+    assert_eq!(next_root_to_request(&own(&secondary), |_| false), None, "another request would take its place");
     let signed = SignedIssuer { certificate: der("k1"), ..signed_issuer(1, secondary.index(), START.minus(HOUR)) };
     done(&mut secondary, Command::RecordIssuer(signed));
-    assert_eq!(to_ask(&own(&secondary), |_| false), Some(key_id("root 2")));
+    assert_eq!(next_root_to_request(&own(&secondary), |_| false), Some(key_id("root 2")));
     for step in [bridge_to, activate] {
         let command = step(&primary, "root 2");
         done(&mut primary, command);
@@ -37,7 +37,11 @@ fn a_server_asks_for_one_issuer_at_a_time_and_under_no_root_that_is_left() {
     hear(&mut secondary, &primary);
     let late = START.plus(DAY * 300);
     let own = own_issuers(&secondary, NodeId(1), late, |_| true);
-    assert_eq!(own, [OwnIssuer::Ask { root: key_id("root 2") }], "the primary signs nothing more under root 1");
+    assert_eq!(
+        own,
+        [OwnIssuerStatus::Request { root: key_id("root 2") }],
+        "the primary signs nothing more under root 1"
+    );
 }
 
 #[test]
@@ -48,9 +52,9 @@ fn a_root_whose_issuer_rests_keeps_the_next_root_waiting_for_nothing() {
     done(&mut state, command);
     let (first, second) = (key_id("root 1"), key_id("root 2"));
     let own = own_issuers(&state, NodeId(1), START.plus(DAY * 300), |_| true);
-    assert_eq!(own, [OwnIssuer::Ask { root: first }, OwnIssuer::Ask { root: second }]);
-    assert_eq!(to_ask(&own, |_| false), Some(first));
-    assert_eq!(to_ask(&own, |root| *root == first), Some(second));
+    assert_eq!(own, [OwnIssuerStatus::Request { root: first }, OwnIssuerStatus::Request { root: second }]);
+    assert_eq!(next_root_to_request(&own, |_| false), Some(first));
+    assert_eq!(next_root_to_request(&own, |root| *root == first), Some(second));
 }
 
 #[test]
@@ -66,9 +70,9 @@ fn an_issuer_that_clocks_made_which_were_ahead_is_replaced_at_once_however_short
     let signed = SignedIssuer { certificate: der("issuer b"), ..signed_issuer(1, state.index(), now.minus(HOUR)) };
     done(&mut state, Command::RecordIssuer(signed));
     let own = |state: &State| own_issuers(state, NodeId(1), now, |_| true);
-    assert!(matches!(own(&state)[..], [OwnIssuer::Good { .. }]), "the clocks are not known to be behind");
+    assert!(matches!(own(&state)[..], [OwnIssuerStatus::Valid { .. }]), "the clocks are not known to be behind");
     done(&mut state, Command::RecordClocks { ahead });
-    assert_eq!(own(&state), [OwnIssuer::Ask { root: key_id("root 1") }]);
+    assert_eq!(own(&state), [OwnIssuerStatus::Request { root: key_id("root 1") }]);
     done(&mut state, Command::RecordClocks { ahead: DAY * 2 });
-    assert!(matches!(own(&state)[..], [OwnIssuer::Good { .. }]), "the next one would begin no earlier");
+    assert!(matches!(own(&state)[..], [OwnIssuerStatus::Valid { .. }]), "the next one would begin no earlier");
 }

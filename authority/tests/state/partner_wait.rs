@@ -8,7 +8,7 @@ use carrack_authority::{
     partners::{BundleHost, REFRESH_HINT_MAX},
     plan::{
         partner_wait::partner_wait,
-        rotate::{Rotate, Waits, rotate},
+        rotate::{RotationBlocker, RotationStep, rotate},
     },
     root::Ca,
     rotation::{RotationCause, RotationControl},
@@ -58,8 +58,8 @@ fn a_recorded_hint_delays_activation_on_any_leader_and_survives_a_snapshot() {
     let state = State::from_records(state.to_records()).unwrap();
     let (until, plan) = (START.plus(WAIT), |now, own_hint| rotate(&state, now, &BTreeSet::new(), own_hint));
     let early = plan(until.minus(Duration::from_millis(1)), None);
-    assert_eq!((early.step, early.waits), (None, vec![Waits::Partners { until }]));
-    assert!(matches!(plan(until, None).step, Some(Rotate::Activate { .. })));
+    assert_eq!((early.step, early.waits), (None, vec![RotationBlocker::Partners { until }]));
+    assert!(matches!(plan(until, None).step, Some(RotationStep::Activate { .. })));
     assert_eq!(plan(START, Some(HINT / 2)).partner_wait_until(), Some(until), "the longest hint applies");
 }
 

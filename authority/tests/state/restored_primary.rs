@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use carrack_authority::{
     Command, State,
-    federation::{CaTable, Change, Cursor, Next, Switches, Table, next},
-    plan::rotate::{Waits, rotate},
+    federation::{CaTable, Change, Cursor, EmergencyControls, Table, TableUpdate, next_update},
+    plan::rotate::{RotationBlocker, rotate},
     root::{Ca, Root},
-    rotation::FORGOTTEN_MAX,
+    rotation::FORGOTTEN_ACTIVATIONS_MAX,
 };
 
 use crate::{
@@ -17,9 +17,9 @@ use crate::{
 };
 
 /// All that the primary says of its roots, from the beginning.
-fn told(primary: &State) -> (CaTable, Switches, Cursor) {
-    match next(primary, Table::Ca, &Cursor::default()) {
-        Some(Next { change: Change::CaAndSwitches(ca, switches), to, .. }) => (*ca, switches, to),
+fn told(primary: &State) -> (CaTable, EmergencyControls, Cursor) {
+    match next_update(primary, Table::Ca, &Cursor::default()) {
+        Some(TableUpdate { change: Change::CaAndSwitches(ca, switches), to, .. }) => (*ca, switches, to),
         other => panic!("{other:?}"),
     }
 }
@@ -43,15 +43,15 @@ fn a_halt_reaches_a_secondary_that_refuses_the_roots_and_changes_none() {
         }
         done(&mut copy, Command::SetHalt { halted: true });
         let (ca, switches, to) = told(&copy);
-        let from = secondary.progress(Table::Ca).cursor;
+        let from = secondary.replication_progress(Table::Ca).cursor;
         let all = Change::CaAndSwitches(Box::new(ca.clone()), switches.clone());
         assert!(refused(&mut secondary, followed(Table::Ca, from, to, all)).contains("followed activation 2 already"));
-        assert!(secondary.refuses_roots(&ca).is_some_and(|refused| refused.is_forgotten));
-        let before = (roots(&secondary), secondary.heard_activation().copied(), *secondary.ca_config());
-        let alone = secondary.switches_alone(&ca, &switches);
+        assert!(secondary.root_refusal(&ca).is_some_and(|refused| refused.is_forgotten));
+        let before = (roots(&secondary), secondary.pending_activation().copied(), *secondary.ca_config());
+        let alone = secondary.switches_only_change(&ca, &switches);
         done(&mut secondary, followed(Table::Ca, from, to, alone));
         assert!(secondary.is_halted());
-        assert_eq!((roots(&secondary), secondary.heard_activation().copied(), *secondary.ca_config()), before);
+        assert_eq!((roots(&secondary), secondary.pending_activation().copied(), *secondary.ca_config()), before);
     }
 }
 
@@ -70,7 +70,7 @@ fn the_primary_knows_who_follows_what_it_has_forgotten_and_one_rotation_leads_bo
         standing.activation = activation;
         Command::AnnounceStanding { datacenter: name("dc2"), cluster: SECONDARY, standing: Box::new(standing) }
     };
-    assert!(refused(&mut copy, stands(2 + FORGOTTEN_MAX)).contains("the last activation is 1"));
+    assert!(refused(&mut copy, stands(2 + FORGOTTEN_ACTIVATIONS_MAX)).contains("the last activation is 1"));
     done(&mut copy, stands(9));
     done(&mut copy, stands(4));
     assert_eq!(copy.forgotten_activation(&name("dc2")), Some(4));
@@ -82,14 +82,14 @@ fn the_primary_knows_who_follows_what_it_has_forgotten_and_one_rotation_leads_bo
     }
     acknowledge(&mut copy);
     issuer_under(&mut copy, "another root", "another issuer");
-    assert_eq!(rotate(&copy, copy.now(), &BTreeSet::new(), None).waits, Vec::<Waits>::new());
+    assert_eq!(rotate(&copy, copy.now(), &BTreeSet::new(), None).waits, Vec::<RotationBlocker>::new());
     let command = activate(&copy, "another root");
     done(&mut copy, command);
     assert_eq!(phases(&copy), [("active", 5), ("retired", 1)]);
     let (ca, switches, to) = told(&copy);
-    assert_eq!(secondary.refuses_roots(&ca), None);
+    assert_eq!(secondary.root_refusal(&ca), None);
     let all = Change::CaAndSwitches(Box::new(ca), switches);
-    let from = secondary.progress(Table::Ca).cursor;
+    let from = secondary.replication_progress(Table::Ca).cursor;
     done(&mut secondary, followed(Table::Ca, from, to, all));
     assert_eq!(phases(&secondary), [("active", 5), ("retired", 1)]);
 }

@@ -23,7 +23,7 @@ fn put(expected: Revision, description: &str) -> Command {
 #[test]
 fn what_an_entry_wrote_and_deleted_is_not_made_anew_in_it() {
     let mut state = issuing();
-    propose(&mut state, START, put(Revision(0), "first")).accepted().unwrap();
+    propose(&mut state, START, put(Revision(0), "first")).into_result().unwrap();
     let first = state.acl().policy(policy_id(1)).unwrap().modified;
     let delete = || Command::DeletePolicy { policy: policy_id(1) };
     let outcomes = together(&mut state, vec![put(first, "second"), delete(), put(Revision(0), "third")]);
@@ -43,7 +43,7 @@ fn what_an_entry_wrote_and_deleted_is_not_made_anew_in_it() {
 #[test]
 fn what_an_earlier_entry_wrote_may_be_replaced_within_one() {
     let mut state = issuing();
-    propose(&mut state, START, put(Revision(0), "first")).accepted().unwrap();
+    propose(&mut state, START, put(Revision(0), "first")).into_result().unwrap();
     let outcomes =
         together(&mut state, vec![Command::DeletePolicy { policy: policy_id(1) }, put(Revision(0), "second")]);
     assert_eq!(outcomes, [Outcome::Done, Outcome::Done]);

@@ -12,7 +12,7 @@ use crate::{
 
 fn revoke(state: &mut State, issuer: KeyId, is_forced: bool) -> Result<Outcome, Rejection> {
     let command = Command::RevokeIssuer { issuer, reason: "lost machine".into(), is_forced };
-    propose(state, START, command).accepted()
+    propose(state, START, command).into_result()
 }
 
 #[test]
@@ -22,9 +22,9 @@ fn an_issuer_in_use_is_revoked_by_force_alone_and_signs_nothing_more() {
     let stranger = revoke(&mut state, key_id("nobody's"), true).unwrap_err();
     assert!(matches!(stranger, Rejection::NotFound { .. }), "{stranger}");
     let reason = "x".repeat(REASON_BYTES_MAX + 1);
-    let long = propose(&mut state, START, Command::RevokeIssuer { issuer, reason, is_forced: true }).accepted();
+    let long = propose(&mut state, START, Command::RevokeIssuer { issuer, reason, is_forced: true }).into_result();
     assert!(matches!(long, Err(Rejection::Invalid { .. })), "{long:?}");
-    propose(&mut state, START, Command::RecordIssuance(issuance(1, "web", START))).accepted().unwrap();
+    propose(&mut state, START, Command::RecordIssuance(issuance(1, "web", START))).into_result().unwrap();
     let used = revoke(&mut state, issuer, false).unwrap_err().to_string();
     assert!(used.contains("1 leaves under it are in use") && used.contains("/svc/web"), "{used}");
     assert_eq!(state.revoked_issuers().count(), 0);
@@ -33,7 +33,7 @@ fn an_issuer_in_use_is_revoked_by_force_alone_and_signs_nothing_more() {
     assert_eq!(revoke(&mut state, issuer, true), Ok(Outcome::Done));
     assert!(state.bundle_revision() > bundle, "agents are told");
     assert_eq!(state.issuer(&issuer).unwrap().phase, IssuerPhase::Retired);
-    let refused = propose(&mut state, START, Command::RecordIssuance(issuance(2, "web", START))).accepted();
+    let refused = propose(&mut state, START, Command::RecordIssuance(issuance(2, "web", START))).into_result();
     assert!(matches!(refused, Err(Rejection::IssuerRefused { .. })), "{refused:?}");
     let seen = state.modified(&WatchKey::RevokedIssuers);
     assert_eq!(revoke(&mut state, issuer, true), Ok(Outcome::Done), "again");
@@ -44,7 +44,7 @@ fn an_issuer_in_use_is_revoked_by_force_alone_and_signs_nothing_more() {
     assert_eq!(restored.revoked_issuers(), state.revoked_issuers());
     assert_eq!(restored.to_records().collect::<Vec<_>>(), records);
     let until = state.revoked_issuers().find(&issuer).unwrap().until;
-    propose(&mut state, until.plus(HOUR), Command::SetHalt { halted: false }).accepted().unwrap();
+    propose(&mut state, until.plus(HOUR), Command::SetHalt { halted: false }).into_result().unwrap();
     assert_eq!(state.revoked_issuers().count(), 0, "it has ended by itself");
 }
 
@@ -59,10 +59,10 @@ fn every_datacenter_hears_of_it_and_only_the_primary_may_say_it() {
     while follow(&primary, &mut dc2, Table::RevokedIssuers) {}
     assert_eq!(dc2.revoked_issuers(), primary.revoked_issuers());
     let until = primary.revoked_issuers().find(&key_id("issuer a")).unwrap().until;
-    propose(&mut primary, until.plus(HOUR), Command::SetHalt { halted: false }).accepted().unwrap();
+    propose(&mut primary, until.plus(HOUR), Command::SetHalt { halted: false }).into_result().unwrap();
     while follow(&primary, &mut dc2, Table::RevokedIssuers) {}
     assert_eq!((primary.revoked_issuers().count(), dc2.revoked_issuers().count()), (0, 1), "each by its own time");
-    propose(&mut dc2, until.plus(HOUR), Command::SetHalt { halted: false }).accepted().unwrap();
+    propose(&mut dc2, until.plus(HOUR), Command::SetHalt { halted: false }).into_result().unwrap();
     assert_eq!(dc2.revoked_issuers().count(), 0);
 }
 
@@ -77,7 +77,7 @@ fn a_revocation_that_arrives_after_its_root_has_left_goes_with_the_next_list() {
     let earlier = primary.clone();
     rotate_to(&mut primary, "root 2", "issuer b");
     let gone = Command::RevokeRoot { root: key_id("root 1"), reason: "stolen".into(), is_forced: true };
-    propose(&mut primary, START, gone).accepted().unwrap();
+    propose(&mut primary, START, gone).into_result().unwrap();
     while follow(&primary, &mut dc2, Table::Ca) {}
     while follow(&earlier, &mut dc2, Table::RevokedIssuers) {}
     assert_eq!(dc2.revoked_issuers().count(), 1, "its root may be one that is still to come");

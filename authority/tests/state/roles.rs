@@ -3,7 +3,7 @@
 use carrack_authority::{
     Command, Outcome, Rejection, State,
     acl::{PolicyId, Role, Token, token::NodeIdentity},
-    federation::{Change, Cursor, Table, next},
+    federation::{Change, Cursor, Table, next_update},
     id::{FeatureLevel, Revision},
     levels::ROLES,
     state::StateRecord,
@@ -57,14 +57,16 @@ fn a_role_is_refused_with_the_name_or_the_id_of_another_record_and_with_links_to
     let (mut state, _) = with_role();
     let command = Command::PutPolicy { expected: Revision(0), policy: policy(7) };
     assert_eq!(propose(&mut state, START, command), Outcome::Done);
-    let refusal = |state: &mut State, role: Role| put(state, 0, role).accepted().unwrap_err().to_string();
+    let refusal = |state: &mut State, role: Role| put(state, 0, role).into_result().unwrap_err().to_string();
     assert_eq!(refusal(&mut state, Role { name: "role-1".into(), ..role(2) }), "a role named `role-1` exists already");
     let id = carrack_authority::acl::RoleId(policy_id(7).0);
     assert!(refusal(&mut state, Role { id, ..role(2) }).starts_with("a policy with the id"));
     assert!(refusal(&mut state, Role { policies: vec![policy_id(9)], ..role(2) }).contains("policy"));
     let taken = carrack_authority::acl::Policy { id: PolicyId(role_id(1).0), ..policy(8) };
     let command = Command::PutPolicy { expected: Revision(0), policy: taken };
-    assert!(propose(&mut state, START, command).accepted().unwrap_err().to_string().starts_with("a role with the id"));
+    assert!(
+        propose(&mut state, START, command).into_result().unwrap_err().to_string().starts_with("a role with the id")
+    );
 }
 
 #[test]
@@ -82,7 +84,7 @@ fn a_snapshot_keeps_roles() {
     let records: Vec<StateRecord> = state.to_records().collect();
     let restored = State::from_records(records).unwrap();
     assert!(restored.authorizer(&token).service_write(&name("service-1")));
-    assert!(restored.acl().role_of_name("role-1").is_some());
+    assert!(restored.acl().role_by_name("role-1").is_some());
 }
 
 #[test]
@@ -95,11 +97,11 @@ fn other_datacenters_follow_roles_and_those_of_the_first_level_hear_of_none() {
     expect_equal(&primary, &secondary);
     assert!(secondary.authorizer(&token).service_write(&name("service-1")));
 
-    let whole = next(&primary, Table::Policies, &Cursor::default()).expect("there is a role").change;
+    let whole = next_update(&primary, Table::Policies, &Cursor::default()).expect("there is a role").change;
     assert!(matches!(&whole, Change::PoliciesAndRoles { roles, .. } if roles.len() == 1), "{whole:?}");
     let old = whole.readable_at(FeatureLevel(1));
     assert!(matches!(&old, Change::Policies { put, .. } if put.is_empty()), "{old:?}");
-    let tokens = next(&primary, Table::Tokens, &Cursor::default()).expect("there is a token").change;
+    let tokens = next_update(&primary, Table::Tokens, &Cursor::default()).expect("there is a token").change;
     let told = |change: Change| match change {
         Change::Tokens { put, .. } => put.iter().any(|told| told.accessor == token.accessor),
         other => panic!("{other:?}"),

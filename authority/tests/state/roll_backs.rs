@@ -33,11 +33,11 @@ fn a_roll_back_is_begun_once_and_can_be_given_up() {
     assert_eq!((phases(&again), again.rotation()), (vec![("active", 2), ("retired", 1)], None));
     let last = again.last_rotation().unwrap();
     assert_eq!(
-        (last.rotation.id, last.end, again.taken_back().unwrap().rotation.id),
+        (last.rotation.id, last.end, again.last_rolled_back().unwrap().rotation.id),
         (id, RotationEnd::Finished, back)
     );
     let restored = State::from_records(again.to_records()).unwrap();
-    assert_eq!(restored.taken_back(), again.taken_back());
+    assert_eq!(restored.last_rolled_back(), again.last_rolled_back());
     done(&mut again, Command::RollBack { rotation: id });
     assert_eq!(again.rotation().unwrap().root, Some(key_id("root 1")), "it can begin once more");
 }
@@ -46,10 +46,10 @@ fn a_roll_back_is_begun_once_and_can_be_given_up() {
 fn a_revoked_leaf_keeps_no_root_waiting() {
     let mut state = issuing();
     raise(&mut state);
-    propose(&mut state, START, Command::RecordIssuance(issuance(1, "web", START))).accepted().unwrap();
+    propose(&mut state, START, Command::RecordIssuance(issuance(1, "web", START))).into_result().unwrap();
     let record = state.issuances().after(0).next().expect("a leaf").issuance.clone();
     rotate_to(&mut state, "root 2", "issuer 2");
-    let left = |state: &State| state.own_standing(|_| false).of_root(&key_id("root 1")).unwrap().current;
+    let left = |state: &State| state.own_standing(|_| false).for_root(&key_id("root 1")).unwrap().current;
     let before = left(&state);
     let revoked = Command::RevokeLeaf { serial: record.serial, until: record.not_after, reason: "gone".into() };
     done(&mut state, revoked.clone());
@@ -64,10 +64,10 @@ fn a_revoked_leaf_keeps_no_root_waiting() {
 fn a_leaf_that_outlives_its_revocation_is_in_use_again_on_every_server() {
     let mut state = issuing();
     raise(&mut state);
-    propose(&mut state, START, Command::RecordIssuance(issuance(1, "web", START))).accepted().unwrap();
+    propose(&mut state, START, Command::RecordIssuance(issuance(1, "web", START))).into_result().unwrap();
     let serial = state.issuances().after(0).next().expect("a leaf").issuance.serial;
     rotate_to(&mut state, "root 2", "issuer 2");
-    let left = |state: &State| state.own_standing(|_| false).of_root(&key_id("root 1")).unwrap().current;
+    let left = |state: &State| state.own_standing(|_| false).for_root(&key_id("root 1")).unwrap().current;
     let before = left(&state);
     // Who revokes a leaf of another datacenter says himself when it ends, and may be wrong.
     let revoke = |until| Command::RevokeLeaf { serial, until, reason: "gone".into() };

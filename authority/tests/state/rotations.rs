@@ -5,16 +5,19 @@ use std::collections::BTreeSet;
 use carrack_authority::{
     Command, Outcome, Rejection, State,
     agent::LaggingAgents,
-    federation::{Change, Cursor, Followed, Table, next},
+    federation::{Change, Cursor, ReplicationUpdate, Table, next_update},
     id::{NodeId, Revision},
     issuer::SignedIssuer,
     member::ServerCertificate,
-    plan::rotate::{Lacks, LacksHere, Rotate, Waits, due, follow, follow_waits, prune, rotate},
+    plan::rotate::{
+        LocalPrerequisite, RemotePrerequisite, RotationBlocker, RotationStep, activation_blockers, due_rotation, prune,
+        ready_activation, rotate,
+    },
     root::{Ca, NewRoot, RootPhase},
     rotation::{
-        CLOCK_SKEW, RETIRED_MAX, RotationCause, RotationControl, RotationEnd, RotationRequest, Standing, WantedRoot,
+        CLOCK_SKEW, RETIRED_MAX, RootSource, RotationCause, RotationControl, RotationEnd, RotationRequest, Standing,
     },
-    state::Depends,
+    state::RootDependency,
     time::Timestamp,
 };
 use uuid::Uuid;
@@ -63,13 +66,13 @@ pub(crate) fn prepare(state: &mut State) {
 /// What the plan would do now, as a command where it needs nobody else's key.
 pub(crate) fn planned(state: &State) -> Option<Command> {
     Some(match rotate(state, state.now(), &nobody(), None).step? {
-        Rotate::MakeRoot { .. } => publish_rotation_root(state, "root 2"),
-        Rotate::Bridge { .. } => bridge_to(state, "root 2"),
-        Rotate::Activate { root, expected, expected_active } => {
+        RotationStep::GenerateRoot { .. } => publish_rotation_root(state, "root 2"),
+        RotationStep::CrossSign { .. } => bridge_to(state, "root 2"),
+        RotationStep::Activate { root, expected, expected_active } => {
             Command::ActivateRoot { ca: Ca::Mesh, root, expected, expected_active }
         }
-        Rotate::Abandon { rotation, .. } => Command::RollBack { rotation },
-        Rotate::Finish { rotation, expected } => Command::FinishRotation { rotation, expected },
+        RotationStep::Abandon { rotation, .. } => Command::RollBack { rotation },
+        RotationStep::Finish { rotation, expected } => Command::FinishRotation { rotation, expected },
     })
 }
 
@@ -105,11 +108,11 @@ fn a_rotation_goes_through_its_phases_and_each_refusal_says_why() {
 
     story.title("it gets its bridge");
     story.step("activation before", activate(&story.state, "root 2"));
-    let Command::BridgeRoot { root, expected, bridge } = bridge_to(&story.state, "root 2") else { unreachable!() };
-    let spoiled = |edit: fn(&mut carrack_authority::root::Bridge)| {
+    let Command::CrossSignRoot { root, expected, bridge } = bridge_to(&story.state, "root 2") else { unreachable!() };
+    let spoiled = |edit: fn(&mut carrack_authority::root::CrossCert)| {
         let mut bridge = bridge.clone();
         edit(&mut bridge);
-        Command::BridgeRoot { root, expected, bridge }
+        Command::CrossSignRoot { root, expected, bridge }
     };
     story.step("that ends in an hour", spoiled(|bridge| bridge.not_after = START.plus(HOUR)));
     story.step("that outlives the roots", spoiled(|bridge| bridge.not_after = START.plus(DAY * 3651)));
@@ -144,7 +147,7 @@ fn a_rotation_goes_through_its_phases_and_each_refusal_says_why() {
 #[test]
 fn the_plan_waits_for_evidence_and_goes_through_to_the_end() {
     let mut state = issuing();
-    assert_eq!(rotate(&state, state.now(), &nobody(), None), carrack_authority::plan::rotate::Next::default());
+    assert_eq!(rotate(&state, state.now(), &nobody(), None), carrack_authority::plan::rotate::RotationPlan::default());
     done(&mut state, start_rotation("root 1"));
     let mut steps = Vec::new();
     while let Some(command) = planned(&state) {
@@ -154,12 +157,15 @@ fn the_plan_waits_for_evidence_and_goes_through_to_the_end() {
     assert_eq!(steps, ["PublishRotationRoot", "BridgeRoot"]);
     let waits = rotate(&state, state.now(), &nobody(), None).waits;
     let servers = vec![name("a")];
-    let agents = LacksHere::Agents { servers: servers.clone(), lagging: 0, named: Vec::new() };
-    assert_eq!(waits, [agents, LacksHere::Issuers { servers: servers.clone() }].map(Waits::Here));
+    let agents = LocalPrerequisite::Agents { servers: servers.clone(), lagging: 0, named: Vec::new() };
+    assert_eq!(waits, [agents, LocalPrerequisite::Issuers { servers: servers.clone() }].map(RotationBlocker::Local));
     acknowledge(&mut state);
-    assert_eq!(rotate(&state, state.now(), &nobody(), None).waits, [Waits::Here(LacksHere::Issuers { servers })]);
+    assert_eq!(
+        rotate(&state, state.now(), &nobody(), None).waits,
+        [RotationBlocker::Local(LocalPrerequisite::Issuers { servers })]
+    );
     issuer_under(&mut state, "root 2", "issuer 2");
-    assert!(matches!(rotate(&state, state.now(), &nobody(), None).step, Some(Rotate::Activate { .. })));
+    assert!(matches!(rotate(&state, state.now(), &nobody(), None).step, Some(RotationStep::Activate { .. })));
     while let Some(command) = planned(&state) {
         done(&mut state, command);
     }
@@ -190,7 +196,7 @@ fn a_server_that_is_away_is_not_waited_for_and_force_waives_agents_alone() {
     let waits = rotate(&state, state.now(), &nobody(), None).waits;
     assert_eq!(
         waits,
-        [Waits::Here(LacksHere::Issuers { servers: vec![name("b")] })],
+        [RotationBlocker::Local(LocalPrerequisite::Issuers { servers: vec![name("b")] })],
         "without an issuer it could not issue"
     );
 }
@@ -210,31 +216,31 @@ fn other_datacenters_are_waited_for_until_an_operator_decides() {
     acknowledge(&mut state);
     issuer_under(&mut state, "root 2", "issuer 2");
     let lacks = |state: &State| match &*rotate(state, state.now(), &nobody(), None).waits {
-        [Waits::Datacenter { lacks, .. }] => Some(*lacks),
+        [RotationBlocker::Datacenter { lacks, .. }] => Some(*lacks),
         [] => None,
         waits => panic!("{waits:?}"),
     };
-    assert_eq!(lacks(&state), Some(Lacks::Root), "it has said nothing");
+    assert_eq!(lacks(&state), Some(RemotePrerequisite::Root), "it has said nothing");
     let told = standing(1, |it| it.roots.retain(|root| root.root == key_id("root 1")), &state);
     done(&mut state, told);
-    assert_eq!(lacks(&state), Some(Lacks::Root));
+    assert_eq!(lacks(&state), Some(RemotePrerequisite::Root));
     let told = standing(1, |it| it.roots.iter_mut().for_each(|root| root.is_acknowledged = false), &state);
     done(&mut state, told);
-    assert_eq!(lacks(&state), Some(Lacks::Agents));
+    assert_eq!(lacks(&state), Some(RemotePrerequisite::Agents));
     let told = standing(1, |it| it.roots.iter_mut().for_each(|root| root.has_issuers = false), &state);
     done(&mut state, told);
-    assert_eq!(lacks(&state), Some(Lacks::Issuers));
+    assert_eq!(lacks(&state), Some(RemotePrerequisite::Issuers));
     let late = state.now().plus(DAY);
-    assert!(rotate(&state, late, &nobody(), None).waits.contains(&Waits::Decision));
+    assert!(rotate(&state, late, &nobody(), None).waits.contains(&RotationBlocker::Decision));
     let told = standing(1, |_| {}, &state);
     done(&mut state, told);
     assert_eq!(lacks(&state), None);
     let command = activate(&state, "root 2");
     done(&mut state, command);
-    assert_eq!(lacks(&state), Some(Lacks::Activation));
-    let unheard = state.now().plus(carrack_authority::rotation::UNHEARD_AFTER);
+    assert_eq!(lacks(&state), Some(RemotePrerequisite::Activation));
+    let unheard = state.now().plus(carrack_authority::rotation::UNREACHABLE_AFTER);
     assert!(
-        matches!(rotate(&state, unheard, &nobody(), None).step, Some(Rotate::Finish { .. })),
+        matches!(rotate(&state, unheard, &nobody(), None).step, Some(RotationStep::Finish { .. })),
         "it cannot be reached"
     );
     let told = standing(9, |_| {}, &state);
@@ -255,15 +261,18 @@ fn a_retired_root_stays_until_nothing_anywhere_depends_on_it() {
     rotate_to(&mut state, "root 2", "issuer 2");
     let root = |state: &State| state.roots(Ca::Mesh).find(&key_id("root 1")).unwrap().clone();
     let until = START.plus(DAY).plus(CLOCK_SKEW);
-    let depends = state.depends_on(&root(&state), state.now());
-    assert_eq!(depends, [Depends::Leaves { datacenter: None, unexpired: 1, until }]);
+    let depends = state.root_dependencies(&root(&state), state.now());
+    assert_eq!(depends, [RootDependency::Leaves { datacenter: None, unexpired: 1, until }]);
     assert_eq!(prune(&state, state.now()), (Vec::new(), Some(until)));
 
     let told = standing(2, |it| it.roots.iter_mut().for_each(|root| root.last_not_after = START.plus(DAY * 2)), &state);
     done(&mut state, told);
     propose(&mut state, until.plus(HOUR), Command::SetHalt { halted: false });
-    let depends = state.depends_on(&root(&state), state.now());
-    assert!(matches!(&*depends, [Depends::Leaves { datacenter: Some(dc2), .. }] if *dc2 == name("dc2")), "{depends:?}");
+    let depends = state.root_dependencies(&root(&state), state.now());
+    assert!(
+        matches!(&*depends, [RootDependency::Leaves { datacenter: Some(dc2), .. }] if *dc2 == name("dc2")),
+        "{depends:?}"
+    );
     let command = Command::PruneRoot { root: key_id("root 1"), expected: root(&state).modified };
     assert!(refused(&mut state, command.clone()).contains("something depends on it"));
 
@@ -298,10 +307,10 @@ fn a_datacenter_that_says_nothing_holds_a_root_for_as_long_as_its_issuers_live()
     let told = standing(1, |_| {}, &state);
     done(&mut state, told);
     let (datacenter, until) = (name("dc2"), end.plus(CLOCK_SKEW));
-    let depends = state.depends_on(&root, state.now());
-    assert_eq!(depends, [Depends::NoFence { datacenter, until }], "its word is of the activation before");
-    assert_eq!(state.depends_on(&root, until), depends);
-    assert_eq!(state.depends_on(&root, until.plus(HOUR)), []);
+    let depends = state.root_dependencies(&root, state.now());
+    assert_eq!(depends, [RootDependency::NoFence { datacenter, until }], "its word is of the activation before");
+    assert_eq!(state.root_dependencies(&root, until), depends);
+    assert_eq!(state.root_dependencies(&root, until.plus(HOUR)), []);
 }
 
 #[test]
@@ -344,16 +353,16 @@ fn an_abandoned_rotation_leaves_the_one_before_to_be_taken_back_and_ends_the_sch
     let first = state.last_rotation().unwrap().rotation.id;
     let period = Some(DAY * 90);
     done(&mut state, Command::SetRotationPeriod { period });
-    assert_eq!(due(&state, START.plus(DAY * 89)), None);
-    let request = due(&state, START.plus(DAY * 90)).unwrap();
+    assert_eq!(due_rotation(&state, START.plus(DAY * 89)), None);
+    let request = due_rotation(&state, START.plus(DAY * 90)).unwrap();
     assert_eq!((request.cause, request.expected_active), (RotationCause::Schedule, key_id("root 2")));
     let near_its_end = START.plus(DAY * 3000);
     done(&mut state, Command::SetRotationPeriod { period: Some(DAY * 3600) });
-    assert_eq!(due(&state, near_its_end).map(|request| request.cause), Some(RotationCause::Expiry));
+    assert_eq!(due_rotation(&state, near_its_end).map(|request| request.cause), Some(RotationCause::Expiry));
     done(&mut state, Command::StartRotation(Box::new(request)));
     let scheduled = state.rotation().unwrap().id;
     done(&mut state, Command::RollBack { rotation: scheduled });
-    assert_eq!((state.rotation_period(), due(&state, near_its_end)), (None, None));
+    assert_eq!((state.rotation_period(), due_rotation(&state, near_its_end)), (None, None));
     assert_eq!(state.last_rotation().unwrap().rotation.id, first);
     done(&mut state, Command::RollBack { rotation: first });
     assert_eq!(state.rotation().unwrap().root, Some(key_id("root 1")));
@@ -363,7 +372,7 @@ fn an_abandoned_rotation_leaves_the_one_before_to_be_taken_back_and_ends_the_sch
 fn the_hours_by_which_a_root_begins_earlier_than_it_was_made_do_not_count_towards_its_end() {
     let mut state = issuing();
     let root = NewRoot { not_after: START.plus(HOUR * 6), ..new_root("root 2", START.minus(DAY), None) };
-    let wanted = WantedRoot::Supplied(Box::new(root));
+    let wanted = RootSource::Supplied(Box::new(root));
     let request = RotationRequest { wanted, is_bridged: false, ..rotation_from("root 1") };
     done(&mut state, Command::StartRotation(Box::new(request)));
     done(&mut state, Command::RequestIssuer(issuer_request(1, "root 2", "issuer 2")));
@@ -374,8 +383,11 @@ fn the_hours_by_which_a_root_begins_earlier_than_it_was_made_do_not_count_toward
         done(&mut state, command);
     }
     done(&mut state, Command::SetRotationPeriod { period: Some(DAY * 90) });
-    assert_eq!((phases(&state), due(&state, START.plus(HOUR * 4))), (vec![("active", 2), ("retired", 1)], None));
-    assert_eq!(due(&state, START.plus(HOUR * 5)).map(|request| request.cause), Some(RotationCause::Expiry));
+    assert_eq!(
+        (phases(&state), due_rotation(&state, START.plus(HOUR * 4))),
+        (vec![("active", 2), ("retired", 1)], None)
+    );
+    assert_eq!(due_rotation(&state, START.plus(HOUR * 5)).map(|request| request.cause), Some(RotationCause::Expiry));
 }
 
 #[test]
@@ -401,15 +413,15 @@ fn a_root_that_was_made_while_the_clocks_were_ahead_is_rotated_away_from_by_itse
     }
     assert_eq!((phases(&state), state.rotation_period()), (vec![("active", 2), ("retired", 1)], None));
 
-    assert_eq!(due(&state, START.plus(DAY * 400)), None, "it is valid then");
-    let request = due(&state, START).unwrap();
+    assert_eq!(due_rotation(&state, START.plus(DAY * 400)), None, "it is valid then");
+    let request = due_rotation(&state, START).unwrap();
     assert_eq!((request.cause, request.is_bridged), (RotationCause::NotYetValid, false));
     let mut ahead = state.clone();
     done(&mut ahead, Command::RecordClocks { ahead: HOUR * 20 });
-    let cause = due(&ahead, START.plus(DAY * 400 + HOUR)).map(|request| request.cause);
+    let cause = due_rotation(&ahead, START.plus(DAY * 400 + HOUR)).map(|request| request.cause);
     assert_eq!(cause, Some(RotationCause::NotYetValid), "the log's time alone has reached it");
     rotate_to(&mut state, "root 3", "issuer 3");
-    assert_eq!(due(&state, START), None);
+    assert_eq!(due_rotation(&state, START), None);
     let back = Command::RollBack { rotation: state.last_rotation().unwrap().rotation.id };
     assert!(refused(&mut state, back).contains("is not valid before"));
 }
@@ -431,7 +443,7 @@ fn a_secondary_that_has_not_followed_goes_on_through_a_roll_back_in_the_primary(
     }
     hear(&mut secondary, &primary);
     assert_eq!(phases(&secondary), [("active", 3), ("retired", 2)]);
-    assert_eq!(secondary.heard_activation(), None);
+    assert_eq!(secondary.pending_activation(), None);
 }
 
 #[test]
@@ -449,7 +461,7 @@ fn a_rotation_gives_up_waiting_for_those_who_are_slow_to_follow() {
     let late = state.now().plus(DAY);
     let told = standing(1, |it| it.lagging = 1, &state);
     assert_eq!(propose(&mut state, late, told), Outcome::Done);
-    assert!(matches!(rotate(&state, late, &nobody(), None).step, Some(Rotate::Finish { .. })));
+    assert!(matches!(rotate(&state, late, &nobody(), None).step, Some(RotationStep::Finish { .. })));
 }
 
 #[test]
@@ -472,19 +484,19 @@ fn a_root_of_the_operators_own_is_published_as_the_rotation_begins() {
     let own = || Box::new(new_root("own", START.minus(HOUR), Some(sealed(&[(1, "a")]))));
     let begin = |wanted| Command::StartRotation(Box::new(RotationRequest { wanted, ..rotation_from("root 1") }));
     let stranger = Box::new(new_root("own", START, Some(sealed(&[(1, "a"), (2, "b")]))));
-    assert!(refused(&mut state, begin(WantedRoot::Supplied(stranger))).contains("other recipients"));
-    done(&mut state, begin(WantedRoot::Supplied(own())));
+    assert!(refused(&mut state, begin(RootSource::Supplied(stranger))).contains("other recipients"));
+    done(&mut state, begin(RootSource::Supplied(own())));
     assert_eq!(phases(&state), [("active", 1), ("prepared", 0)]);
-    assert!(matches!(rotate(&state, state.now(), &nobody(), None).step, Some(Rotate::Bridge { .. })));
+    assert!(matches!(rotate(&state, state.now(), &nobody(), None).step, Some(RotationStep::CrossSign { .. })));
 }
 
 /// Lets a secondary hear all of the primary's roots.
 pub(crate) fn hear(secondary: &mut State, primary: &State) {
-    let from = secondary.progress(Table::Ca).cursor;
-    let Some(next) = next(primary, Table::Ca, &from) else { return };
+    let from = secondary.replication_progress(Table::Ca).cursor;
+    let Some(next) = next_update(primary, Table::Ca, &from) else { return };
     let (primary, to): (Uuid, Cursor) = (primary.cluster().unwrap().id, next.to);
-    let heard = Followed { primary, table: Table::Ca, from, to, change: next.change, is_all: true };
-    done(secondary, Command::FollowPrimary(Box::new(heard)));
+    let heard = ReplicationUpdate { primary, table: Table::Ca, from, to, change: next.change, is_all: true };
+    done(secondary, Command::ReplicateFromPrimary(Box::new(heard)));
 }
 
 #[test]
@@ -496,16 +508,16 @@ fn a_secondary_flips_when_its_own_agents_and_servers_can_and_not_before() {
     rotate_to(&mut primary, "root 2", "issuer 2");
     hear(&mut secondary, &primary);
     assert_eq!(phases(&secondary), [("active", 1), ("prepared", 0)]);
-    assert_eq!(follow(&secondary, &nobody()), None);
+    assert_eq!(ready_activation(&secondary, &nobody()), None);
     let servers: Vec<_> = secondary.members().map(|member| member.name.clone()).collect();
-    let agents = LacksHere::Agents { servers: servers.clone(), lagging: 0, named: Vec::new() };
-    assert_eq!(follow_waits(&secondary, &nobody()), [agents, LacksHere::Issuers { servers }]);
+    let agents = LocalPrerequisite::Agents { servers: servers.clone(), lagging: 0, named: Vec::new() };
+    assert_eq!(activation_blockers(&secondary, &nobody()), [agents, LocalPrerequisite::Issuers { servers }]);
     let restored = State::from_records(secondary.to_records()).unwrap();
-    assert_eq!(restored.heard_activation(), secondary.heard_activation());
+    assert_eq!(restored.pending_activation(), secondary.pending_activation());
     acknowledge(&mut secondary);
     issuer_under(&mut secondary, "root 2", "own issuer");
-    assert_eq!(follow(&secondary, &nobody()), Some(2));
-    assert_eq!(follow_waits(&secondary, &nobody()), []);
+    assert_eq!(ready_activation(&secondary, &nobody()), Some(2));
+    assert_eq!(activation_blockers(&secondary, &nobody()), []);
     assert!(refused(&mut secondary, Command::FollowActivation { activation: 3 }).contains("the activation to follow"));
     done(&mut secondary, Command::FollowActivation { activation: 2 });
     done(&mut secondary, Command::FollowActivation { activation: 2 });
@@ -543,7 +555,7 @@ fn a_secondary_whose_root_was_pruned_meanwhile_goes_on_under_the_active_one_at_o
         let pruned = primary.roots(Ca::Mesh).find(&key_id("root 1")).unwrap().modified;
         done(&mut primary, Command::PruneRoot { root: key_id("root 1"), expected: pruned });
         hear(&mut secondary, &primary);
-        assert_eq!((phases(&secondary), secondary.heard_activation()), (vec![("active", 2)], None));
+        assert_eq!((phases(&secondary), secondary.pending_activation()), (vec![("active", 2)], None));
     }
 }
 
@@ -561,7 +573,7 @@ fn a_secondary_is_halted_with_the_primary_and_by_itself() {
     assert!(secondary.is_halted(), "its own switch is still set");
     done(&mut secondary, Command::SetHalt { halted: false });
     assert!(!secondary.is_halted());
-    assert!(matches!(next(&primary, Table::Ca, &Cursor::default()).unwrap().change, Change::CaAndSwitches(..)));
+    assert!(matches!(next_update(&primary, Table::Ca, &Cursor::default()).unwrap().change, Change::CaAndSwitches(..)));
 }
 
 #[test]

@@ -24,7 +24,7 @@ fn dns(names: &[&str]) -> BTreeSet<DnsName> {
 }
 
 fn put(state: &State, service: &str, names: &[&str], takes_over: bool) -> Command {
-    let found = state.named_services().of(&name(service)).filter(|found| !found.names.is_empty());
+    let found = state.named_services().for_service(&name(service)).filter(|found| !found.names.is_empty());
     let expected = found.map_or_else(Revision::default, |found| found.modified);
     Command::PutServiceNames { expected, service: name(service), names: dns(names), takes_over }
 }
@@ -60,7 +60,7 @@ fn a_name_is_one_services_until_another_takes_it_over() {
 
     let taken = put(&state, "db", &["web.internal"], true);
     done(&mut state, taken);
-    let names = |service: &str| state.named_services().of(&name(service)).map(|record| record.names.clone());
+    let names = |service: &str| state.named_services().for_service(&name(service)).map(|record| record.names.clone());
     assert_eq!((names("web"), names("db")), (Some(dns(&["shop.internal"])), Some(dns(&["web.internal"]))));
 }
 
@@ -97,10 +97,10 @@ fn a_name_that_was_given_up_is_free_when_the_last_leaf_with_it_ends_or_is_revoke
     }
     let taken = put(&later, "cache", &["unused.internal"], false);
     assert!(matches!(propose(&mut later, at, taken), Outcome::Rejected(_)));
-    assert!(later.named_services().of(&name("web")).is_some(), "a refusal changes nothing");
+    assert!(later.named_services().for_service(&name("web")).is_some(), "a refusal changes nothing");
     let command = put(&later, "cache", &["web.internal"], false);
     assert_eq!(propose(&mut later, at, command), Outcome::Done);
-    assert!(later.named_services().of(&name("web")).is_none(), "there is nothing left to know");
+    assert!(later.named_services().for_service(&name("web")).is_none(), "there is nothing left to know");
 
     // The same service has it back at once, and gives it up after its leaf was revoked.
     give(&mut state, "web", &["web.internal"]);
@@ -136,7 +136,7 @@ fn what_is_remembered_of_former_names_is_bounded() {
     for number in 0..RELEASED_MAX + 10 {
         give(&mut state, "web", &[&format!("n{number}.internal")]);
     }
-    assert_eq!(state.named_services().of(&name("web")).unwrap().released.len(), RELEASED_MAX);
+    assert_eq!(state.named_services().for_service(&name("web")).unwrap().released.len(), RELEASED_MAX);
 }
 
 #[test]
@@ -151,7 +151,8 @@ fn secondaries_follow_names_and_decide_by_them() {
     let mut dc2 = secondary();
     raise(&mut dc2);
     while follow(&primary, &mut dc2, Table::Policies) {}
-    let names = |state: &State, service: &str| state.named_services().of(&name(service)).map(|it| it.names.clone());
+    let names =
+        |state: &State, service: &str| state.named_services().for_service(&name(service)).map(|it| it.names.clone());
     assert_eq!(names(&dc2, "web"), Some(dns(&["web.internal"])));
     assert!(dc2.modified(&WatchKey::ServiceNames) > Revision(0));
     let written_there = put(&dc2, "db", &["db.internal"], false);

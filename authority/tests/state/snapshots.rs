@@ -9,7 +9,7 @@ use carrack_authority::{
     intention::Action,
     issuance::{BadIssuance, IssuanceRecord},
     root::{Ca, Root, RootPhase},
-    state::{BadRecords, StateHead, StateRecord},
+    state::{InvalidSnapshot, StateHead, StateRecord},
 };
 use proptest::prelude::*;
 
@@ -34,11 +34,11 @@ fn full() -> State {
         Command::DeleteIntention { destination: party("gone"), source: party("web") },
     ];
     for command in commands {
-        propose(&mut state, START, command).accepted().unwrap();
+        propose(&mut state, START, command).into_result().unwrap();
     }
     for number in 0..40 {
         let service = format!("service-{}", number % 7);
-        propose(&mut state, START, Command::RecordIssuance(issuance(number, &service, START))).accepted().unwrap();
+        propose(&mut state, START, Command::RecordIssuance(issuance(number, &service, START))).into_result().unwrap();
     }
     state
 }
@@ -47,12 +47,12 @@ fn records() -> Vec<StateRecord> {
     full().to_records().collect()
 }
 
-fn error_of(records: Vec<StateRecord>) -> BadRecords {
+fn error_of(records: Vec<StateRecord>) -> InvalidSnapshot {
     State::from_records(records).map(|state| state.index()).unwrap_err()
 }
 
 /// The error after one kind of record was changed, wherever it is.
-fn error_after(mut edit: impl FnMut(&mut StateRecord)) -> BadRecords {
+fn error_after(mut edit: impl FnMut(&mut StateRecord)) -> InvalidSnapshot {
     let mut records = records();
     records.iter_mut().for_each(&mut edit);
     error_of(records)
@@ -63,7 +63,7 @@ fn error_after_issuance(sequence: u64, edit: impl Fn(&mut IssuanceRecord)) -> Ba
         StateRecord::Issuance(record) if record.sequence == sequence => edit(record),
         _ => {}
     });
-    let BadRecords::Issuance(error) = error else { panic!("{error}") };
+    let InvalidSnapshot::Issuance(error) = error else { panic!("{error}") };
     error
 }
 
@@ -93,11 +93,11 @@ fn a_state_that_has_not_begun_is_restored() {
 
 #[test]
 fn the_head_comes_first_and_once() {
-    assert_eq!(error_of(Vec::new()), BadRecords::NoHead);
-    assert_eq!(error_of(records().split_off(1)), BadRecords::NoHead);
+    assert_eq!(error_of(Vec::new()), InvalidSnapshot::NoHead);
+    assert_eq!(error_of(records().split_off(1)), InvalidSnapshot::NoHead);
     let mut twice = records();
     twice.push(twice[0].clone());
-    assert_eq!(error_of(twice), BadRecords::SecondHead);
+    assert_eq!(error_of(twice), InvalidSnapshot::SecondHead);
 }
 
 #[test]
@@ -107,8 +107,8 @@ fn any_record_twice_is_an_error() {
         doubled.push(doubled[place].clone());
         let error = error_of(doubled);
         let is_named = match &error {
-            BadRecords::Twice { .. } | BadRecords::Issuance(BadIssuance::OutOfOrder { .. }) => true,
-            BadRecords::Contradiction { what, .. } => what.starts_with("root"),
+            InvalidSnapshot::Duplicate { .. } | InvalidSnapshot::Issuance(BadIssuance::OutOfOrder { .. }) => true,
+            InvalidSnapshot::Contradiction { what, .. } => what.starts_with("root"),
             _ => false,
         };
         assert!(is_named, "{place}: {error}");
@@ -129,7 +129,7 @@ fn counters_at_their_end_are_no_head() {
                 edit(head)
             }
         });
-        assert!(matches!(error, BadRecords::Contradiction { .. }), "{error}");
+        assert!(matches!(error, InvalidSnapshot::Contradiction { .. }), "{error}");
     }
 }
 
@@ -186,7 +186,7 @@ fn a_changed_issuance_breaks_the_chain() {
             head.issuance_head = Digest([7; 32])
         }
     });
-    assert!(matches!(error, BadRecords::Issuance(BadIssuance::BrokenChain { sequence: 40, .. })));
+    assert!(matches!(error, InvalidSnapshot::Issuance(BadIssuance::BrokenChain { sequence: 40, .. })));
 }
 
 #[test]
@@ -196,10 +196,10 @@ fn issuances_that_no_log_has_are_named() {
             head.issuance_length = 39
         }
     });
-    assert!(matches!(error, BadRecords::Issuance(_)), "{error}");
+    assert!(matches!(error, InvalidSnapshot::Issuance(_)), "{error}");
     let serial = issuance(0, "x", START).serial;
     let error = error_after_issuance(2, |record| record.issuance.serial = serial);
-    assert_eq!(error, BadIssuance::SerialTwice { serial, sequence: 2, former: 1 });
+    assert_eq!(error, BadIssuance::DuplicateSerial { serial, sequence: 2, former: 1 });
     for (by, sequence) in [(1, 1), (0, 5), (41, 5), (4, 5)] {
         let error = error_after_issuance(sequence, |record| record.superseded_by = Some(by));
         assert_eq!(error, BadIssuance::BadSuccession { sequence, other: by });

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, State,
-    traffic::{DECIDER_BYTES_MAX, FLOW_KEPT_FOR, FLOWS_AT_ONCE_MAX, FLOWS_MAX, Seen},
+    traffic::{DECIDER_BYTES_MAX, FLOW_RETENTION, FLOWS_MAX, FLOWS_PER_REPORT_MAX, TrafficObservation},
 };
 
 use crate::{
@@ -12,8 +12,8 @@ use crate::{
     world::*,
 };
 
-pub(crate) fn seen(source: &str, destination: &str, allowed: u64, denied: u64) -> Seen {
-    Seen {
+pub(crate) fn seen(source: &str, destination: &str, allowed: u64, denied: u64) -> TrafficObservation {
+    TrafficObservation {
         source: format!("spiffe://example.org/ns/default/dc/dc1/svc/{source}").parse().unwrap(),
         destination: name(destination),
         allowed,
@@ -35,14 +35,14 @@ fn sums_grow_and_the_last_decision_stands() {
     done(&mut state, Command::NoteFlows(vec![seen("web", "db", 3, 0), seen("web", "cache", 1, 0)]));
     let first_at = state.now();
     propose(&mut state, first_at.plus(HOUR), Command::NoteFlows(vec![seen("web", "db", 0, 2)]));
-    let flow = state.flows().of(&name("db"), &seen("web", "db", 0, 0).source).unwrap();
+    let flow = state.flows().find(&name("db"), &seen("web", "db", 0, 0).source).unwrap();
     assert_eq!((flow.seen.allowed, flow.seen.denied, flow.seen.is_allowed), (3, 2, false));
     assert_eq!((flow.first_at, flow.last_at), (first_at, first_at.plus(HOUR)));
     let records: Vec<_> = state.to_records().collect();
     assert!(State::from_records(records.clone()).unwrap().to_records().eq(records));
 
     // By a jump nothing ends before the servers have run for an hour.
-    let later = first_at.plus(FLOW_KEPT_FOR + HOUR / 2);
+    let later = first_at.plus(FLOW_RETENTION + HOUR / 2);
     for minute in (0..62).rev() {
         propose(&mut state, later.minus(Duration::from_secs(60 * minute)), Command::SetHalt { halted: false });
     }
@@ -52,16 +52,16 @@ fn sums_grow_and_the_last_decision_stands() {
 #[test]
 fn their_number_is_bounded_and_the_oldest_go() {
     let mut state = begun();
-    for page in 0..=FLOWS_MAX / FLOWS_AT_ONCE_MAX {
-        let all = (0..FLOWS_AT_ONCE_MAX).map(|number| seen(&format!("s{page}-{number}"), "db", 1, 0)).collect();
+    for page in 0..=FLOWS_MAX / FLOWS_PER_REPORT_MAX {
+        let all = (0..FLOWS_PER_REPORT_MAX).map(|number| seen(&format!("s{page}-{number}"), "db", 1, 0)).collect();
         let at = state.now().plus(Duration::from_secs(1));
         propose(&mut state, at, Command::NoteFlows(all));
     }
     assert_eq!(state.flows().count(), FLOWS_MAX);
-    let is_there = |source: &str| state.flows().of(&name("db"), &seen(source, "db", 0, 0).source).is_some();
+    let is_there = |source: &str| state.flows().find(&name("db"), &seen(source, "db", 0, 0).source).is_some();
     assert!(!is_there("s0-0") && is_there("s1-511"));
-    let many = vec![seen("web", "db", 1, 0); FLOWS_AT_ONCE_MAX + 1];
+    let many = vec![seen("web", "db", 1, 0); FLOWS_PER_REPORT_MAX + 1];
     assert!(refused(&mut state, Command::NoteFlows(many)).contains("pairs in a report"));
-    let long = Seen { decider: "x".repeat(DECIDER_BYTES_MAX + 1), ..seen("web", "db", 1, 0) };
+    let long = TrafficObservation { decider: "x".repeat(DECIDER_BYTES_MAX + 1), ..seen("web", "db", 1, 0) };
     assert!(refused(&mut state, Command::NoteFlows(vec![long])).contains("what has decided"));
 }

@@ -6,7 +6,7 @@ use carrack_authority::{
     id::{NodeId, Revision},
     key::{Der, KeyKind, PublicKey},
     trust::{
-        BUNDLE_BYTES_MAX, FederatedBundle, JWT_SVID_TTL_MAX, JwtKey, KEY_PUBLISHED_AFTER, KEY_SIGNS_FOR,
+        BUNDLE_BYTES_MAX, FederatedBundle, JWT_KEY_GRACE_PERIOD, JWT_KEY_SIGNING_PERIOD, JWT_SVID_TTL_MAX, JwtKey,
         KEYS_PER_SERVER_MAX,
     },
 };
@@ -47,15 +47,15 @@ fn a_key_signs_once_every_datacenter_publishes_it() {
     let (mut primary, mut dc2) = federated();
     done(&mut primary, publish("dc1", 1, "a"));
     done(&mut primary, publish("dc2", 1, "b"));
-    let signs = |state: &State, key: &str| state.jwt_key(&key_id(key)).map(|it| it.signs(state.now()));
+    let signs = |state: &State, key: &str| state.jwt_key(&key_id(key)).map(|it| it.can_sign(state.now()));
     assert_eq!((signs(&primary, "a"), signs(&dc2, "a")), (Some(false), None));
     while follow(&primary, &mut dc2, Table::Policies) {}
     let waiting = dc2.jwt_keys_to_confirm();
     assert_eq!((waiting.len(), signs(&dc2, "b")), (2, Some(false)), "the primary does not know that it is published");
     for key in waiting {
-        let confirmed = primary.news_of_jwt_key(&key, &name("dc2")).unwrap();
+        let confirmed = primary.jwt_key_confirmation(&key, &name("dc2")).unwrap();
         done(&mut primary, confirmed);
-        assert_eq!(primary.news_of_jwt_key(&key, &name("dc2")), None, "it is said once");
+        assert_eq!(primary.jwt_key_confirmation(&key, &name("dc2")), None, "it is said once");
     }
     while follow(&primary, &mut dc2, Table::Policies) {}
     assert_eq!([signs(&primary, "a"), signs(&primary, "b"), signs(&dc2, "a"), signs(&dc2, "b")], [Some(true); 4]);
@@ -86,8 +86,8 @@ fn a_key_is_published_for_longer_than_it_signs_and_one_of_a_stolen_server_no_mor
     done(&mut primary, publish("dc1", 1, "a"));
     done(&mut primary, publish("dc2", 1, "b"));
     let key = primary.jwt_key(&key_id("a")).unwrap().clone();
-    assert_eq!(key.signs_until, primary.now().plus(KEY_SIGNS_FOR));
-    assert_eq!(key.not_after, key.signs_until.plus(KEY_PUBLISHED_AFTER));
+    assert_eq!(key.signs_until, primary.now().plus(JWT_KEY_SIGNING_PERIOD));
+    assert_eq!(key.not_after, key.signs_until.plus(JWT_KEY_GRACE_PERIOD));
 
     // A server that is removed signs no more, and what it has signed ends by itself.
     let servers = KnownServers { present: [NodeId(2)].into(), next: NodeId(3) };
@@ -119,7 +119,7 @@ fn a_datacenter_that_is_gone_keeps_no_key_waiting() {
     let (mut primary, _) = federated();
     done(&mut primary, publish("dc1", 1, "a"));
     done(&mut primary, Command::RemoveDatacenter { name: name("dc2") });
-    assert!(primary.jwt_key(&key_id("a")).unwrap().signs(primary.now()));
+    assert!(primary.jwt_key(&key_id("a")).unwrap().can_sign(primary.now()));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use carrack_authority::{
     Command, Outcome, agent::AgentToken, federation::FederationToken, id::Revision, member::JOIN_TOKENS_MAX,
-    state::Joiner,
+    state::JoinerKind,
 };
 
 use crate::{rotations::refused, world::*};
@@ -29,7 +29,7 @@ fn an_unused_token_is_deleted_and_makes_room_and_a_used_one_stays() {
     let unused: Vec<_> = state.unused_tokens().collect();
     assert_eq!(unused.len(), JOIN_TOKENS_MAX + 1);
     let last = unused.last().unwrap();
-    assert_eq!((last.joiner, last.name.as_str(), last.expires_at), (Joiner::Agent, "web-1", end));
+    assert_eq!((last.joiner, last.name.as_str(), last.expires_at), (JoinerKind::Agent, "web-1", end));
     let delete = |secret| Command::DeleteUnusedToken { secret };
     assert!(refused(&mut state, delete(unused[0].secret)).contains("feature level"));
     raise(&mut state);

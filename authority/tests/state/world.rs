@@ -13,8 +13,8 @@ use carrack_authority::{
     issuer::{IssuerRequest, SignedIssuer},
     key::{Der, KeyKind},
     member::{Addresses, AdmitServer, JoinToken, Member},
-    root::{Bridge, Ca, NewRoot, SealedKey},
-    rotation::{ACK_TIMEOUT, RotationCause, RotationRequest, WantedRoot},
+    root::{Ca, CrossCert, NewRoot, SealedKey},
+    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
     spiffe::{Identity, Name, SpiffeId, TrustDomain},
     time::Timestamp,
 };
@@ -300,7 +300,7 @@ pub(crate) fn rotation_from(active: &str) -> RotationRequest {
     RotationRequest {
         cause: RotationCause::Operator,
         expected_active: key_id(active),
-        wanted: WantedRoot::Made { provider: "builtin".into(), key_kind: KeyKind::EcP256 },
+        wanted: RootSource::Generated { provider: "builtin".into(), key_kind: KeyKind::EcP256 },
         is_bridged: true,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
@@ -323,13 +323,13 @@ pub(crate) fn publish_rotation_root(state: &State, root: &str) -> Command {
 /// The bridge from the active root to another one, for as long as both live.
 pub(crate) fn bridge_to(state: &State, root: &str) -> Command {
     let (active, new) = (state.roots(Ca::Mesh).active().unwrap(), state.roots(Ca::Mesh).find(&key_id(root)).unwrap());
-    let bridge = Bridge {
+    let bridge = CrossCert {
         certificate: der(&format!("bridge to {root}")),
         signed_by: active.made.id,
         not_before: active.made.not_before,
         not_after: active.made.not_after.min(new.made.not_after),
     };
-    Command::BridgeRoot { root: key_id(root), expected: new.modified, bridge: Box::new(bridge) }
+    Command::CrossSignRoot { root: key_id(root), expected: new.modified, bridge: Box::new(bridge) }
 }
 
 pub(crate) fn activate(state: &State, root: &str) -> Command {

@@ -81,11 +81,11 @@ impl Log for MemoryLog {
         self.state.lock().unwrap().clone()
     }
 
-    fn log_time(&self) -> Timestamp {
+    fn cluster_time(&self) -> Timestamp {
         START
     }
 
-    fn confirmed(&self, _within: Duration) -> BoxFuture<'_, Result<State, LogError>> {
+    fn confirmed_state(&self, _within: Duration) -> BoxFuture<'_, Result<State, LogError>> {
         async move {
             if *self.is_cut_off.lock().unwrap() { Err(LogError("no majority".into())) } else { Ok(self.state()) }
         }
@@ -119,7 +119,7 @@ impl Log for MemoryLog {
         .boxed()
     }
 
-    fn absent(&self) -> BTreeSet<NodeId> {
+    fn absent_servers(&self) -> BTreeSet<NodeId> {
         BTreeSet::new()
     }
 
@@ -139,12 +139,12 @@ impl Log for MemoryLog {
     }
 }
 
-fn tokens(log: &Arc<MemoryLog>, from: Cursor) -> BoxStream<'static, Result<Heard, PrimaryError>> {
-    follow(log.clone(), Table::Tokens, from, FeatureLevel::SUPPORTED).boxed()
+fn tokens(log: &Arc<MemoryLog>, from: Cursor) -> BoxStream<'static, Result<ReplicationMessage, PrimaryError>> {
+    stream_table(log.clone(), Table::Tokens, from, FeatureLevel::SUPPORTED).boxed()
 }
 
-async fn heard(stream: &mut BoxStream<'static, Result<Heard, PrimaryError>>) -> Heard {
-    let next = timeout(ALIVE_EVERY + Duration::from_secs(1), stream.next()).await;
+async fn heard(stream: &mut BoxStream<'static, Result<ReplicationMessage, PrimaryError>>) -> ReplicationMessage {
+    let next = timeout(STREAM_HEARTBEAT_INTERVAL + Duration::from_secs(1), stream.next()).await;
     next.expect("something is said in time").unwrap().unwrap()
 }
 
@@ -191,7 +191,7 @@ async fn what_does_not_concern_a_follower_does_not_silence_his_stream() {
 #[tokio::test(start_paused = true)]
 async fn the_list_of_datacenters_is_told_at_once_and_then_rests() {
     let log = MemoryLog::begun();
-    let mut stream = follow(log.clone(), Table::Datacenters, Cursor::default(), FeatureLevel::SUPPORTED).boxed();
+    let mut stream = stream_table(log.clone(), Table::Datacenters, Cursor::default(), FeatureLevel::SUPPORTED).boxed();
     let began = Instant::now();
     heard(&mut stream).await;
     assert!(began.elapsed() < Duration::from_millis(1), "the first word is due at once");
@@ -208,7 +208,9 @@ async fn the_list_of_datacenters_is_told_at_once_and_then_rests() {
     });
     let mut told = 0;
     loop {
-        let Heard { change: Change::DatacentersAndServers(all), .. } = heard(&mut stream).await else { continue };
+        let ReplicationMessage { change: Change::DatacentersAndServers(all), .. } = heard(&mut stream).await else {
+            continue;
+        };
         told += 1;
         if all[0].datacenter.wan_addresses == ["x:99"] {
             break;

@@ -9,13 +9,13 @@ use std::{
 use carrack_authority::{
     Command, State,
     backoff::Backoff,
-    federation::{Change, Cursor, Datacenter, DatacenterFacts, Followed, Table},
+    federation::{Change, Cursor, Datacenter, DatacenterInfo, ReplicationUpdate, Table},
     id::{FeatureLevel, NodeId, Revision},
     issuer::SignedIssuer,
     key::Der,
     plan::sign::{SignIssuer, requested_issuers},
     root::Ca,
-    rotation::{STANDING_TOLD_EVERY, Standing},
+    rotation::{STANDING_REPORT_INTERVAL, Standing},
     time::Timestamp,
     x509::{
         CertificateFacts,
@@ -26,34 +26,34 @@ use carrack_authority::{
 use tokio::time::Instant;
 
 use super::status::{SecondaryStatus, StreamError};
-use crate::ports::{Announcement, Heard, IssuerAsked, WanError};
+use crate::ports::{Announcement, IssuerSigningRequest, ReplicationMessage, WanError};
 
 /// The initial retry delay, which doubles after each failure.
-const PAUSE_MIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
 /// The maximum retry delay. It bounds how long the datacenter takes to reconnect after a WAN outage.
-const PAUSE_MAX: Duration = Duration::from_secs(15);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
 /// A stream that is idle for this long is considered broken. This is three times the primary's heartbeat interval.
-const SILENT_MAX: Duration = Duration::from_secs(15);
+const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Interval for resending an unchanged announcement to the primary, in case a delayed one from a deposed leader has
 /// overwritten it.
-const TOLD_EVERY: Duration = Duration::from_secs(300);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(300);
 /// Interval for recording in the Raft log that an unchanged table is still in sync with the primary.
-const HEARD_EVERY: Duration = Duration::from_secs(30);
+const SYNC_RECORD_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Interval for reporting the leaf counts under retired roots while those counts change.
-const COUNTS_TOLD_EVERY: Duration = Duration::from_secs(5);
+const COUNTS_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An event for the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
     /// The primary sent a message on a table's stream.
-    Heard(Table, Heard),
+    Received(Table, ReplicationMessage),
     /// The local replica does not match the primary's digest, although it is fully caught up.
-    Differs(Table, Cursor),
+    DigestMismatch(Table, Cursor),
     /// A stream was closed or could not be opened.
-    Ended(Table, StreamError),
+    StreamClosed(Table, StreamError),
     /// The result of committing a replicated update to the Raft log.
-    Followed(Table, Result<(), String>),
+    UpdateCommitted(Table, Result<(), String>),
     /// The primary's response to an issuer request, which is identified by its revision.
     Signed(NodeId, Revision, Result<Der, WanError>),
     /// The result of committing an issuer to the Raft log.
@@ -61,7 +61,7 @@ pub enum Input {
     /// The result of sending an announcement to the primary.
     Announced(Announcement, Result<(), WanError>),
     /// The result of reporting this datacenter's rotation status to the primary.
-    Stood(Standing, Result<(), WanError>),
+    StatusReported(Standing, Result<(), WanError>),
 }
 
 /// An operation that the state machine requests from its driver.
@@ -72,24 +72,24 @@ pub enum Action {
     /// Close a table's stream.
     Close(Table),
     /// Switch to another server in the primary, because this stream's server has stopped sending.
-    Distrust(Table),
+    AvoidServer(Table),
     /// Commit a replicated update. The stream is paused until the commit finishes.
-    Follow(Table, Command),
+    CommitUpdate(Table, Command),
     /// Read the next message from a table's stream.
     Continue(Table),
     /// Request a signed issuer from the primary.
-    Sign(Revision, IssuerAsked),
+    Sign(Revision, IssuerSigningRequest),
     /// Commit a signed issuer.
     Record(NodeId, Command),
     /// Report this datacenter's addresses and server list to the primary.
     Announce(Announcement),
     /// Report this datacenter's rotation status to the primary.
-    Stand(Standing),
+    ReportStatus(Standing),
 }
 
 /// The output of one step of the state machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub struct MachineOutput {
     /// The actions to perform now.
     pub actions: Vec<Action>,
     /// When to poll the state machine again if no input arrives.
@@ -105,7 +105,7 @@ struct Retry {
 
 impl Default for Retry {
     fn default() -> Self {
-        Self { backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX), at: None }
+        Self { backoff: Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX), at: None }
     }
 }
 
@@ -129,7 +129,7 @@ struct Stream {
 }
 
 #[derive(Debug, Default)]
-struct Signing {
+struct PendingIssuer {
     /// The revision of the issuer request that is being signed by the primary or committed locally.
     asked: Option<Revision>,
     retry: Retry,
@@ -137,26 +137,26 @@ struct Signing {
 
 /// The state of a report that is sent to the primary whenever its content changes.
 #[derive(Debug)]
-struct Telling<T> {
+struct ReportSender<T> {
     is_under_way: bool,
     /// The last report that was sent successfully, and when.
     told: Option<(T, Instant)>,
     retry: Retry,
 }
 
-impl<T> Default for Telling<T> {
+impl<T> Default for ReportSender<T> {
     fn default() -> Self {
         Self { is_under_way: false, told: None, retry: Retry::default() }
     }
 }
 
-impl<T> Telling<T> {
+impl<T> ReportSender<T> {
     /// Returns whether to send the report now, and marks it as in flight if so. Otherwise schedules a wakeup. Given the
     /// last report, `again` returns when to resend, or `None` to send immediately.
     fn is_due(
         &mut self,
         now: Instant,
-        verdict: &mut Verdict,
+        verdict: &mut MachineOutput,
         again: impl FnOnce(&T, Instant) -> Option<Instant>,
     ) -> bool {
         if self.is_under_way {
@@ -174,7 +174,7 @@ impl<T> Telling<T> {
     }
 
     /// Records the result of sending a report. Returns the error message if it failed.
-    fn ended(&mut self, now: Instant, told: T, result: Result<(), WanError>) -> Option<String> {
+    fn record_result(&mut self, now: Instant, told: T, result: Result<(), WanError>) -> Option<String> {
         self.is_under_way = false;
         match result {
             Ok(()) => {
@@ -192,11 +192,11 @@ impl<T> Telling<T> {
 
 /// The federation state machine for one term of a secondary's leader.
 #[derive(Debug, Default)]
-pub struct Machine {
+pub struct SecondaryMachine {
     streams: BTreeMap<Table, Stream>,
-    signing: BTreeMap<NodeId, Signing>,
-    announcing: Telling<Announcement>,
-    standing: Telling<Standing>,
+    signing: BTreeMap<NodeId, PendingIssuer>,
+    announcing: ReportSender<Announcement>,
+    standing: ReportSender<Standing>,
     absent: BTreeSet<NodeId>,
     /// The feature level with which the streams were opened.
     level: FeatureLevel,
@@ -205,56 +205,58 @@ pub struct Machine {
     status: SecondaryStatus,
 }
 
-impl Machine {
+impl SecondaryMachine {
     pub const fn status(&self) -> &SecondaryStatus {
         &self.status
     }
 
     /// Updates the set of local servers that have not responded for a while.
-    pub fn see_absent(&mut self, absent: BTreeSet<NodeId>) {
+    pub fn set_absent(&mut self, absent: BTreeSet<NodeId>) {
         self.absent = absent;
     }
 
     /// Handles an input and returns the resulting actions.
-    pub fn take(&mut self, state: &State, log_time: Timestamp, now: Instant, input: Input) -> Verdict {
-        let mut actions = self.see_level(state);
-        actions.extend(self.see_activation(state));
+    pub fn handle_input(&mut self, state: &State, log_time: Timestamp, now: Instant, input: Input) -> MachineOutput {
+        let mut actions = self.check_level_change(state);
+        actions.extend(self.check_activation_change(state));
         match input {
-            Input::Heard(table, heard) => actions.extend(self.heard(state, now, table, heard)),
-            Input::Differs(table, cursor) => actions.extend(self.begin_anew(state, table, cursor)),
-            Input::Ended(table, reason) => self.ended(now, table, reason),
-            Input::Followed(table, result) => actions.push(self.followed(now, table, result)),
+            Input::Received(table, heard) => actions.extend(self.on_message(state, now, table, heard)),
+            Input::DigestMismatch(table, cursor) => actions.extend(self.start_resync(state, table, cursor)),
+            Input::StreamClosed(table, reason) => self.on_stream_closed(now, table, reason),
+            Input::UpdateCommitted(table, result) => actions.push(self.on_update_committed(now, table, result)),
             Input::Signed(node, revision, result) => {
-                actions.extend(self.signed(state, log_time, now, node, revision, result));
+                actions.extend(self.on_issuer_signed(state, log_time, now, node, revision, result));
             }
-            Input::Recorded(node, result) => self.recorded(now, node, result),
-            Input::Announced(told, result) => self.status.unannounced = self.announcing.ended(now, told, result),
-            Input::Stood(told, result) => self.status.unstood = self.standing.ended(now, told, result),
+            Input::Recorded(node, result) => self.on_issuer_recorded(now, node, result),
+            Input::Announced(told, result) => {
+                self.status.unannounced = self.announcing.record_result(now, told, result)
+            }
+            Input::StatusReported(told, result) => self.status.unstood = self.standing.record_result(now, told, result),
         }
-        let mut verdict = self.look(state, now);
+        let mut verdict = self.poll(state, now);
         actions.append(&mut verdict.actions);
-        Verdict { actions, wake_at: verdict.wake_at }
+        MachineOutput { actions, wake_at: verdict.wake_at }
     }
 
     /// Returns the actions that are due for the current state and time.
-    pub fn look(&mut self, state: &State, now: Instant) -> Verdict {
-        let mut verdict = Verdict { actions: self.see_level(state), wake_at: None };
-        verdict.actions.extend(self.see_activation(state));
+    pub fn poll(&mut self, state: &State, now: Instant) -> MachineOutput {
+        let mut verdict = MachineOutput { actions: self.check_level_change(state), wake_at: None };
+        verdict.actions.extend(self.check_activation_change(state));
         if primary(state).is_none() {
             return verdict;
         }
         for table in Table::ALL {
-            self.keep_stream(state, now, table, &mut verdict);
+            self.poll_stream(state, now, table, &mut verdict);
         }
-        self.keep_announced(state, now, &mut verdict);
-        self.keep_issuers(state, now, &mut verdict);
-        self.keep_standing(state.own_standing(|node| self.absent.contains(&node)), now, &mut verdict);
+        self.poll_announcement(state, now, &mut verdict);
+        self.poll_issuer_requests(state, now, &mut verdict);
+        self.poll_status_report(state.own_standing(|node| self.absent.contains(&node)), now, &mut verdict);
         verdict
     }
 
     /// Closes all streams after the feature level is raised. They reopen at the cursors that `State::apply` has reset,
     /// and so fetch the records that were omitted at the old level.
-    fn see_level(&mut self, state: &State) -> Vec<Action> {
+    fn check_level_change(&mut self, state: &State) -> Vec<Action> {
         let level = state.feature_level();
         if std::mem::replace(&mut self.level, level) == level {
             return Vec::new();
@@ -267,7 +269,7 @@ impl Machine {
     /// Closes the CA stream after this datacenter applies a root activation, so that the roots are fetched again. Until
     /// the activation, the old root stayed active here regardless of its phase in the primary, where a rollback may
     /// have prepared it again.
-    fn see_activation(&mut self, state: &State) -> Option<Action> {
+    fn check_activation_change(&mut self, state: &State) -> Option<Action> {
         let activation = state.roots(Ca::Mesh).activation();
         let before = std::mem::replace(&mut self.activation, activation);
         // The first activation arrives together with the roots, so they are already current.
@@ -278,19 +280,22 @@ impl Machine {
         stream.since.take().map(|_| Action::Close(Table::Ca))
     }
 
-    fn keep_stream(&mut self, state: &State, now: Instant, table: Table, verdict: &mut Verdict) {
+    fn poll_stream(&mut self, state: &State, now: Instant, table: Table, verdict: &mut MachineOutput) {
         let stream = self.streams.entry(table).or_default();
         let status = self.status.streams.entry(table).or_default();
         if let Some(since) = stream.since {
             let silent_since = status.heard.map_or(since, |heard| heard.max(since));
-            if now < silent_since + SILENT_MAX {
-                return wake(verdict, silent_since + SILENT_MAX);
+            if now < silent_since + STREAM_IDLE_TIMEOUT {
+                return wake(verdict, silent_since + STREAM_IDLE_TIMEOUT);
             }
             stream.since = None;
             stream.retry.failed(now);
             status.is_open = false;
-            status.trouble = Some(StreamError::Other(format!("no message was received from the primary for {} s", SILENT_MAX.as_secs())));
-            verdict.actions.push(Action::Distrust(table));
+            status.trouble = Some(StreamError::Other(format!(
+                "no message was received from the primary for {} s",
+                STREAM_IDLE_TIMEOUT.as_secs()
+            )));
+            verdict.actions.push(Action::AvoidServer(table));
             verdict.actions.push(Action::Close(table));
         }
         if stream.retry.is_due(now) {
@@ -298,15 +303,15 @@ impl Machine {
             // Always fetch these tables in full: each fits in one message and has no digest. A primary that was
             // restored from backup may have changed them at a revision below the cursor.
             let is_anew = matches!(table, Table::Ca | Table::Datacenters | Table::RevokedIssuers);
-            let from = if is_anew { Cursor::default() } else { state.progress(table).cursor };
+            let from = if is_anew { Cursor::default() } else { state.replication_progress(table).cursor };
             verdict.actions.push(Action::Open(table, from));
-            wake(verdict, now + SILENT_MAX);
+            wake(verdict, now + STREAM_IDLE_TIMEOUT);
         } else if let Some(at) = stream.retry.at {
             wake(verdict, at);
         }
     }
 
-    fn heard(&mut self, state: &State, now: Instant, table: Table, heard: Heard) -> Option<Action> {
+    fn on_message(&mut self, state: &State, now: Instant, table: Table, heard: ReplicationMessage) -> Option<Action> {
         // Ignore messages from a stream that has since been closed.
         self.streams.get(&table)?.since?;
         let heard = self.without_refused_roots(state, heard);
@@ -314,30 +319,30 @@ impl Machine {
         let status = self.status.streams.entry(table).or_default();
         (status.is_open, status.heard, status.primary_revision) = (true, Some(now), heard.primary_revision);
         status.lag = if heard.is_all { 0 } else { heard.primary_revision.0.saturating_sub(heard.to.revision.0) };
-        let progress = state.progress(table);
+        let progress = state.replication_progress(table);
         let is_news = heard.change != Change::Nothing || heard.to != progress.cursor;
-        let is_due = state.now().since(progress.heard_at) >= HEARD_EVERY;
+        let is_due = state.now().since(progress.heard_at) >= SYNC_RECORD_INTERVAL;
         if !is_news && !is_due && progress.heard_at != Timestamp::EPOCH {
             stream.retry = Retry::default();
             status.trouble = None;
             return Some(Action::Continue(table));
         }
-        if begins_a_reading(&heard.change) {
+        if is_first_resync_page(&heard.change) {
             let revision = progress.cursor.revision;
             tracing::info!(%table, %revision, "starting a full resync of a table from the primary");
         }
         let primary = primary(state)?.cluster;
-        let Heard { change, to, is_all, .. } = heard;
-        let followed = Followed { primary, table, from: progress.cursor, to, change, is_all };
-        Some(Action::Follow(table, Command::FollowPrimary(Box::new(followed))))
+        let ReplicationMessage { change, to, is_all, .. } = heard;
+        let followed = ReplicationUpdate { primary, table, from: progress.cursor, to, change, is_all };
+        Some(Action::CommitUpdate(table, Command::ReplicateFromPrimary(Box::new(followed))))
     }
 
     /// Removes rejected roots from a message but keeps the halt flag and the tainted roots, so that a global halt still
     /// applies here.
-    fn without_refused_roots(&mut self, state: &State, heard: Heard) -> Heard {
+    fn without_refused_roots(&mut self, state: &State, heard: ReplicationMessage) -> ReplicationMessage {
         let Change::CaAndSwitches(ca, switches) = &heard.change else { return heard };
-        let refused = state.refuses_roots(ca);
-        let alone = refused.is_some().then(|| state.switches_alone(ca, switches));
+        let refused = state.root_refusal(ca);
+        let alone = refused.is_some().then(|| state.switches_only_change(ca, switches));
         if refused != self.status.refused_roots {
             if let Some(refused) = &refused {
                 tracing::error!(reason = %refused.reason, "the primary's roots are refused; replicating only its halt flag and tainted roots");
@@ -345,25 +350,28 @@ impl Machine {
             self.status.refused_roots = refused;
         }
         match alone {
-            Some(change) => Heard { change, ..heard },
+            Some(change) => ReplicationMessage { change, ..heard },
             None => heard,
         }
     }
 
     /// Proposes a reset of the table's replication cursor, which makes the primary send the whole table.
-    fn begin_anew(&mut self, state: &State, table: Table, from: Cursor) -> Option<Action> {
+    fn start_resync(&mut self, state: &State, table: Table, from: Cursor) -> Option<Action> {
         let stream = self.streams.entry(table).or_default();
         stream.since?;
         stream.begins_anew = true;
-        let trouble = format!("the local replica did not match the primary at revision {}; starting a full resync", from.revision);
+        let trouble = format!(
+            "the local replica did not match the primary at revision {}; starting a full resync",
+            from.revision
+        );
         tracing::error!(%table, "{trouble}");
         self.status.streams.entry(table).or_default().trouble = Some(StreamError::Other(trouble));
         let (primary, to, change) = (primary(state)?.cluster, Cursor::default(), Change::Nothing);
-        let followed = Followed { primary, table, from, to, change, is_all: false };
-        Some(Action::Follow(table, Command::FollowPrimary(Box::new(followed))))
+        let followed = ReplicationUpdate { primary, table, from, to, change, is_all: false };
+        Some(Action::CommitUpdate(table, Command::ReplicateFromPrimary(Box::new(followed))))
     }
 
-    fn followed(&mut self, now: Instant, table: Table, result: Result<(), String>) -> Action {
+    fn on_update_committed(&mut self, now: Instant, table: Table, result: Result<(), String>) -> Action {
         let stream = self.streams.entry(table).or_default();
         let status = self.status.streams.entry(table).or_default();
         let begins_anew = std::mem::take(&mut stream.begins_anew);
@@ -388,7 +396,7 @@ impl Machine {
         }
     }
 
-    fn ended(&mut self, now: Instant, table: Table, reason: StreamError) {
+    fn on_stream_closed(&mut self, now: Instant, table: Table, reason: StreamError) {
         let stream = self.streams.entry(table).or_default();
         if stream.since.take().is_some() {
             stream.retry.failed(now);
@@ -399,7 +407,7 @@ impl Machine {
 
     /// Sends the pending issuer requests. They wait while an announcement is in flight, because the primary signs only
     /// for servers that have been announced.
-    fn keep_issuers(&mut self, state: &State, now: Instant, verdict: &mut Verdict) {
+    fn poll_issuer_requests(&mut self, state: &State, now: Instant, verdict: &mut MachineOutput) {
         let requests = requested_issuers(state);
         self.signing.retain(|node, signing| {
             signing.asked.is_some() || requests.iter().any(|request| request.member.node == *node)
@@ -418,15 +426,16 @@ impl Machine {
             }
             signing.asked = Some(request.revision);
             let (node, node_name, csr) = (member.node, member.name.clone(), request.csr.clone());
-            verdict
-                .actions
-                .push(Action::Sign(request.revision, IssuerAsked { node, node_name, root: root.made.id, csr }));
+            verdict.actions.push(Action::Sign(
+                request.revision,
+                IssuerSigningRequest { node, node_name, root: root.made.id, csr },
+            ));
         }
     }
 
     /// Verifies the primary's certificate before proposing it: the key, the root's signature, the path length, the
     /// validity period and the trust domain.
-    fn signed(
+    fn on_issuer_signed(
         &mut self,
         state: &State,
         log_time: Timestamp,
@@ -444,23 +453,23 @@ impl Machine {
         match verified {
             Ok(signed) => Some(Action::Record(node, Command::RecordIssuer(signed))),
             Err(reason) => {
-                self.not_signed(now, node, reason);
+                self.on_issuer_failed(now, node, reason);
                 None
             }
         }
     }
 
-    fn recorded(&mut self, now: Instant, node: NodeId, result: Result<(), String>) {
+    fn on_issuer_recorded(&mut self, now: Instant, node: NodeId, result: Result<(), String>) {
         match result {
             Ok(()) => {
                 self.signing.remove(&node);
                 self.status.unsigned.remove(&node);
             }
-            Err(reason) => self.not_signed(now, node, reason),
+            Err(reason) => self.on_issuer_failed(now, node, reason),
         }
     }
 
-    fn not_signed(&mut self, now: Instant, node: NodeId, reason: String) {
+    fn on_issuer_failed(&mut self, now: Instant, node: NodeId, reason: String) {
         let signing = self.signing.entry(node).or_default();
         signing.asked = None;
         signing.retry.failed(now);
@@ -470,9 +479,9 @@ impl Machine {
         self.status.unsigned.insert(node, reason);
     }
 
-    fn keep_announced(&mut self, state: &State, now: Instant, verdict: &mut Verdict) {
+    fn poll_announcement(&mut self, state: &State, now: Instant, verdict: &mut MachineOutput) {
         let Some(own) = state.own_datacenter() else { return };
-        let facts = DatacenterFacts {
+        let facts = DatacenterInfo {
             name: own.name,
             cluster: own.cluster,
             server_roots: own.server_roots,
@@ -486,27 +495,27 @@ impl Machine {
             jwt_keys: state.jwt_keys_to_confirm(),
             refresh_hint: state.longest_refresh_hint(),
         };
-        if self.announcing.is_due(now, verdict, |told, at| (*told == to_tell).then(|| at + TOLD_EVERY)) {
+        if self.announcing.is_due(now, verdict, |told, at| (*told == to_tell).then(|| at + ANNOUNCE_INTERVAL)) {
             verdict.actions.push(Action::Announce(to_tell));
         }
     }
 
     /// Reports the rotation status. Changes that a rotation waits for are sent immediately, changed leaf counts are
     /// rate limited, and an unchanged status is resent as a heartbeat.
-    fn keep_standing(&mut self, standing: Standing, now: Instant, verdict: &mut Verdict) {
+    fn poll_status_report(&mut self, standing: Standing, now: Instant, verdict: &mut MachineOutput) {
         let again = |told: &Standing, at: Instant| match told {
-            told if told.differs_in_kind(&standing) => None,
-            told if *told == standing => Some(at + STANDING_TOLD_EVERY),
-            _ => Some(at + COUNTS_TOLD_EVERY),
+            told if told.differs_significantly(&standing) => None,
+            told if *told == standing => Some(at + STANDING_REPORT_INTERVAL),
+            _ => Some(at + COUNTS_REPORT_INTERVAL),
         };
         if self.standing.is_due(now, verdict, again) {
-            verdict.actions.push(Action::Stand(standing));
+            verdict.actions.push(Action::ReportStatus(standing));
         }
     }
 }
 
 /// Returns whether a change is the first page of a full resync.
-const fn begins_a_reading(change: &Change) -> bool {
+const fn is_first_resync_page(change: &Change) -> bool {
     match change {
         Change::Policies { page: Some(page), .. }
         | Change::Tokens { page: Some(page), .. }
@@ -516,7 +525,7 @@ const fn begins_a_reading(change: &Change) -> bool {
     }
 }
 
-fn wake(verdict: &mut Verdict, at: Instant) {
+fn wake(verdict: &mut MachineOutput, at: Instant) {
     verdict.wake_at = Some(verdict.wake_at.map_or(at, |other| other.min(at)));
 }
 
@@ -531,7 +540,7 @@ fn verify(state: &State, log_time: Timestamp, request: &SignIssuer, certificate:
     let csr = csr.map_err(|error| format!("the local issuer CSR cannot be read: {error}"))?;
     let root = CertificateFacts::read(request.root.made.certificate.as_bytes()).map_err(|error| wrong(&error))?;
     let check = |at| check_issuer(certificate.as_bytes(), csr.public_key(), &root, &cluster.trust_domain, at);
-    let facts = check(log_time).map_err(|error| match check(state.clock().by_clocks(log_time)) {
+    let facts = check(log_time).map_err(|error| match check(state.clock().to_wall_time(log_time)) {
         Ok(_) => format!(
             "{}. The certificate is valid according to the servers' clocks, but cluster time is ahead of them; run `carrack clock set-back` in this datacenter",
             wrong(&error)

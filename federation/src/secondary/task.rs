@@ -11,7 +11,7 @@ use carrack_authority::{
     Command, State, WatchKey,
     federation::{Cursor, Datacenter, Table},
     id::{FeatureLevel, NodeId, Revision},
-    plan::renew::LOOK_AGAIN,
+    plan::renew::RECHECK_INTERVAL,
     root::Ca,
 };
 use futures::StreamExt;
@@ -22,13 +22,13 @@ use tokio::{
 };
 
 use super::{
-    machine::{Action, Input, Machine, Verdict},
+    machine::{Action, Input, MachineOutput, SecondaryMachine},
     status::{SecondaryStatus, StreamError},
 };
-use crate::ports::{Digests, Following, FromPrimary, IssuerAsked, Log, WanError};
+use crate::ports::{IssuerSigningRequest, Log, PrimaryPort, ReplicationStream, TableDigests, WanError};
 
 /// Timeout for committing a command.
-const PROPOSE_WITHIN: Duration = Duration::from_secs(10);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Capacity of the input queue. Each stream has at most one pending input, and each server at most one issuer request.
 const INPUTS_MAX: usize = 64;
 
@@ -44,26 +44,26 @@ const WATCHED: [WatchKey; 7] = [
 ];
 
 /// Runs a secondary's replication and reporting until the future is dropped, which happens when leadership is lost.
-pub async fn run(log: Arc<dyn Log>, primary: Arc<dyn FromPrimary>, status: watch::Sender<SecondaryStatus>) {
+pub async fn run(log: Arc<dyn Log>, primary: Arc<dyn PrimaryPort>, status: watch::Sender<SecondaryStatus>) {
     let (inputs, mut received) = mpsc::channel(INPUTS_MAX);
     let mut driver =
         Driver { log: log.clone(), primary, inputs, work: JoinSet::new(), streams: BTreeMap::new(), next_stream: 0 };
-    let mut machine = Machine::default();
+    let mut machine = SecondaryMachine::default();
     loop {
         let state = log.state();
-        machine.see_absent(log.absent());
-        let verdict = machine.look(&state, Instant::now());
+        machine.set_absent(log.absent_servers());
+        let verdict = machine.poll(&state, Instant::now());
         let mut wake_at = driver.perform(&state, verdict);
         publish(&status, &machine);
         loop {
-            let deadline = wake_at.unwrap_or_else(|| Instant::now() + LOOK_AGAIN);
+            let deadline = wake_at.unwrap_or_else(|| Instant::now() + RECHECK_INTERVAL);
             let seen = WATCHED.iter().map(|key| (*key, state.modified(key))).collect();
             tokio::select! {
                 Some(input) = received.recv() => {
-                    let Some(input) = driver.current(input) else { continue };
+                    let Some(input) = driver.filter_stale(input) else { continue };
                     let state = log.state();
-                    machine.see_absent(log.absent());
-                    let verdict = machine.take(&state, log.log_time(), Instant::now(), input);
+                    machine.set_absent(log.absent_servers());
+                    let verdict = machine.handle_input(&state, log.cluster_time(), Instant::now(), input);
                     wake_at = driver.perform(&state, verdict);
                     publish(&status, &machine);
                 }
@@ -75,7 +75,7 @@ pub async fn run(log: Arc<dyn Log>, primary: Arc<dyn FromPrimary>, status: watch
     }
 }
 
-fn publish(status: &watch::Sender<SecondaryStatus>, machine: &Machine) {
+fn publish(status: &watch::Sender<SecondaryStatus>, machine: &SecondaryMachine) {
     status.send_if_modified(|shown| {
         let is_new = shown != machine.status();
         if is_new {
@@ -86,7 +86,7 @@ fn publish(status: &watch::Sender<SecondaryStatus>, machine: &Machine) {
 }
 
 /// An input, tagged with the stream that produced it, if any.
-struct Arrived {
+struct TaggedInput {
     input: Input,
     stream: Option<(Table, u64)>,
 }
@@ -102,8 +102,8 @@ struct OpenStream {
 
 struct Driver {
     log: Arc<dyn Log>,
-    primary: Arc<dyn FromPrimary>,
-    inputs: mpsc::Sender<Arrived>,
+    primary: Arc<dyn PrimaryPort>,
+    inputs: mpsc::Sender<TaggedInput>,
     work: JoinSet<()>,
     streams: BTreeMap<Table, OpenStream>,
     next_stream: u64,
@@ -111,21 +111,21 @@ struct Driver {
 
 impl Driver {
     /// Returns the input, or `None` if it comes from a stream that has since been closed.
-    fn current(&self, arrived: Arrived) -> Option<Input> {
+    fn filter_stale(&self, arrived: TaggedInput) -> Option<Input> {
         let is_current = arrived
             .stream
             .is_none_or(|(table, number)| self.streams.get(&table).is_some_and(|stream| stream.number == number));
         is_current.then_some(arrived.input)
     }
 
-    fn perform(&mut self, state: &State, verdict: Verdict) -> Option<Instant> {
+    fn perform(&mut self, state: &State, verdict: MachineOutput) -> Option<Instant> {
         for action in verdict.actions {
             match action {
                 Action::Open(table, from) => self.open(state, table, from),
                 Action::Close(table) => self.close(table),
-                Action::Distrust(table) => self.distrust(state, table),
+                Action::AvoidServer(table) => self.avoid_server(state, table),
                 Action::Continue(table) => self.proceed(table),
-                Action::Follow(table, command) => self.follow(table, command),
+                Action::CommitUpdate(table, command) => self.commit_update(table, command),
                 Action::Sign(revision, asked) => self.sign(state, revision, asked),
                 Action::Record(node, command) => self.record(node, command),
                 Action::Announce(told) => {
@@ -136,12 +136,12 @@ impl Driver {
                         Input::Announced(told, result)
                     });
                 }
-                Action::Stand(standing) => {
+                Action::ReportStatus(standing) => {
                     let Some(known) = known_primary(state) else { continue };
                     let primary = self.primary.clone();
                     self.spawn(None, async move {
-                        let result = primary.stand(&known, standing.clone()).await;
-                        Input::Stood(standing, result)
+                        let result = primary.report_rotation_status(&known, standing.clone()).await;
+                        Input::StatusReported(standing, result)
                     });
                 }
             }
@@ -154,7 +154,7 @@ impl Driver {
         self.work.spawn(async move {
             let input = work.await;
             // Sending fails only after leadership is lost, when the result is no longer needed.
-            drop(inputs.send(Arrived { input, stream }).await);
+            drop(inputs.send(TaggedInput { input, stream }).await);
         });
     }
 
@@ -165,7 +165,7 @@ impl Driver {
         let (number, reads) = (self.next_stream, state.feature_level());
         let (proceed, proceeds) = mpsc::channel(1);
         let server = Arc::new(OnceLock::new());
-        let reader = Reader {
+        let reader = StreamReader {
             table,
             number,
             inputs: self.inputs.clone(),
@@ -178,11 +178,11 @@ impl Driver {
         self.streams.insert(table, OpenStream { number, proceed, reader, server });
     }
 
-    fn distrust(&self, state: &State, table: Table) {
+    fn avoid_server(&self, state: &State, table: Table) {
         let server = self.streams.get(&table).and_then(|stream| stream.server.get());
         // If the stream never opened, the client that was opening it switches servers on its own.
         if let (Some(known), Some(server)) = (known_primary(state), server) {
-            self.primary.distrust(&known, server);
+            self.primary.avoid_server(&known, server);
         }
     }
 
@@ -200,9 +200,9 @@ impl Driver {
         }
     }
 
-    fn follow(&mut self, table: Table, command: Command) {
+    fn commit_update(&mut self, table: Table, command: Command) {
         let (log, number) = (self.log.clone(), self.streams.get(&table).map(|stream| (table, stream.number)));
-        self.spawn(number, async move { Input::Followed(table, propose(&*log, command).await) });
+        self.spawn(number, async move { Input::UpdateCommitted(table, propose(&*log, command).await) });
     }
 
     fn record(&mut self, node: NodeId, command: Command) {
@@ -210,7 +210,7 @@ impl Driver {
         self.spawn(None, async move { Input::Recorded(node, propose(&*log, command).await) });
     }
 
-    fn sign(&mut self, state: &State, revision: Revision, asked: IssuerAsked) {
+    fn sign(&mut self, state: &State, revision: Revision, asked: IssuerSigningRequest) {
         let Some(known) = known_primary(state) else { return };
         let (primary, node) = (self.primary.clone(), asked.node);
         self.spawn(None, async move {
@@ -225,36 +225,36 @@ fn known_primary(state: &State) -> Option<Datacenter> {
 }
 
 async fn propose(log: &dyn Log, command: Command) -> Result<(), String> {
-    let outcome = log.propose(command, PROPOSE_WITHIN).await.map_err(|error| error.to_string())?;
-    outcome.accepted().map(drop).map_err(|rejection| rejection.to_string())
+    let outcome = log.propose(command, PROPOSE_TIMEOUT).await.map_err(|error| error.to_string())?;
+    outcome.into_result().map(drop).map_err(|rejection| rejection.to_string())
 }
 
-struct Reader {
+struct StreamReader {
     table: Table,
     number: u64,
-    inputs: mpsc::Sender<Arrived>,
+    inputs: mpsc::Sender<TaggedInput>,
     proceeds: mpsc::Receiver<()>,
     server: Arc<OnceLock<String>>,
     log: Arc<dyn Log>,
 }
 
-impl Reader {
-    async fn read(mut self, primary: &dyn FromPrimary, known: &Datacenter, from: Cursor, reads: FeatureLevel) {
-        let reason = match self.items(primary, known, from, reads).await {
+impl StreamReader {
+    async fn read(mut self, primary: &dyn PrimaryPort, known: &Datacenter, from: Cursor, reads: FeatureLevel) {
+        let reason = match self.forward_messages(primary, known, from, reads).await {
             Ok(()) => StreamError::Other("the primary closed the stream".into()),
             Err(error) => StreamError::Wan(error),
         };
-        self.send(Input::Ended(self.table, reason)).await;
+        self.send(Input::StreamClosed(self.table, reason)).await;
     }
 
-    async fn items(
+    async fn forward_messages(
         &mut self,
-        primary: &dyn FromPrimary,
+        primary: &dyn PrimaryPort,
         known: &Datacenter,
         from: Cursor,
         reads: FeatureLevel,
     ) -> Result<(), WanError> {
-        let Following { server, mut heard } = primary.follow(known, self.table, from, reads).await?;
+        let ReplicationStream { server, mut heard } = primary.watch_table(known, self.table, from, reads).await?;
         self.server.get_or_init(|| server);
         while let Some(heard) = heard.next().await {
             let heard = heard?;
@@ -263,13 +263,13 @@ impl Reader {
             // nothing. Any remaining difference is due to revocations that a restored primary has lost, and no resync
             // removes those here.
             digests.ending.take_if(|_| from == Cursor::default());
-            self.send(Input::Heard(self.table, heard)).await;
+            self.send(Input::Received(self.table, heard)).await;
             if self.proceeds.recv().await.is_none() {
                 return Ok(());
             }
-            if digests != Digests::default() && self.differs(digests, to, reads).await {
+            if digests != TableDigests::default() && self.has_digest_mismatch(digests, to, reads).await {
                 // The state machine closes this stream and reopens it from the beginning.
-                self.send(Input::Differs(self.table, to)).await;
+                self.send(Input::DigestMismatch(self.table, to)).await;
                 self.proceeds.recv().await;
             }
         }
@@ -277,9 +277,9 @@ impl Reader {
     }
 
     /// Returns whether the fully synced local replica differs from the primary's digests.
-    async fn differs(&self, digests: Digests, to: Cursor, reads: FeatureLevel) -> bool {
+    async fn has_digest_mismatch(&self, digests: TableDigests, to: Cursor, reads: FeatureLevel) -> bool {
         let state = self.log.state();
-        if state.progress(self.table).cursor != to {
+        if state.replication_progress(self.table).cursor != to {
             return false;
         }
         let lasting = digests.lasting.map(|digest| (None, digest));
@@ -296,6 +296,6 @@ impl Reader {
     async fn send(&self, input: Input) {
         let stream = Some((self.table, self.number));
         // Sending fails only after leadership is lost, when the result is no longer needed.
-        drop(self.inputs.send(Arrived { input, stream }).await);
+        drop(self.inputs.send(TaggedInput { input, stream }).await);
     }
 }

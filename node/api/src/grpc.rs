@@ -9,7 +9,7 @@ mod forwarded_requests;
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_daemon::server::{context::Context, federation::wan::WAN_MESSAGE_BYTES_MAX};
+use carrack_daemon::server::{context::ServerContext, federation::wan::WAN_MESSAGE_BYTES_MAX};
 use carrack_proto::{
     agent::{agents_server::AgentsServer, calls_server::CallsServer},
     server::{
@@ -23,13 +23,13 @@ use tonic::{
 };
 
 use self::{
-    agents::{Agents, agent_of},
-    certificates::Certificates,
-    cluster::Cluster,
-    federation::Federation,
-    forwarded_requests::Calls,
+    agents::{AgentsService, authenticate_agent},
+    certificates::CertificatesService,
+    cluster::ClusterService,
+    federation::FederationService,
+    forwarded_requests::AgentCallsService,
 };
-use crate::{http::Edge, wan};
+use crate::{http::ApiState, wan};
 
 /// The maximum message size. It is many times the size of a CSR with its names.
 pub const MESSAGE_BYTES_MAX: usize = 64 * 1024;
@@ -41,28 +41,28 @@ pub const PENDING_RESETS_MAX: usize = 32;
 /// The HTTP/2 keep-alive interval and timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(20);
 /// The keep-alive timeout of Raft connections, which allows for slow links.
-const SLOW_LINK_ANSWERS_WITHIN: Duration = Duration::from_secs(60);
+const RAFT_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of any request. The slowest request is a join, which waits for the leader to sign a certificate.
-const REQUEST_WITHIN: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns a gRPC server with the connection limits and the request timeout.
 pub fn limited_server() -> Server {
-    unhurried_server().timeout(REQUEST_WITHIN)
+    server_without_timeout().timeout(REQUEST_TIMEOUT)
 }
 
 /// Returns a gRPC server for the Raft listener, which has no request timeout. On a slow link a snapshot can take hours,
 /// and keep-alive responses queue behind it.
 pub fn raft_server() -> Server {
-    unhurried_server().http2_keepalive_timeout(Some(SLOW_LINK_ANSWERS_WITHIN))
+    server_without_timeout().http2_keepalive_timeout(Some(RAFT_KEEP_ALIVE_TIMEOUT))
 }
 
 /// Returns a gRPC server for the agent's Unix socket. It has no request timeout, because streams stay open for as long
 /// as the client runs.
 pub fn host_server() -> Server {
-    unhurried_server()
+    server_without_timeout()
 }
 
-fn unhurried_server() -> Server {
+fn server_without_timeout() -> Server {
     Server::builder()
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
@@ -71,18 +71,18 @@ fn unhurried_server() -> Server {
 }
 
 /// Returns the services of the gRPC listener.
-pub fn routes(context: &Arc<Context>, edge: &Arc<Edge>) -> Routes {
-    let cluster = ClusterServer::new(Cluster::new(context.clone()));
-    let agents = AgentsServer::new(Agents::new(context.clone(), edge.clone()));
-    let certificates = CertificatesServer::new(Certificates::new(context.clone()));
-    let federation = FederationServer::new(Federation::new(context.clone()));
-    let calls = CallsServer::new(Calls::new(edge.clone(), context.stopped.clone()));
+pub fn routes(context: &Arc<ServerContext>, edge: &Arc<ApiState>) -> Routes {
+    let cluster = ClusterServer::new(ClusterService::new(context.clone()));
+    let agents = AgentsServer::new(AgentsService::new(context.clone(), edge.clone()));
+    let certificates = CertificatesServer::new(CertificatesService::new(context.clone()));
+    let federation = FederationServer::new(FederationService::new(context.clone()));
+    let calls = CallsServer::new(AgentCallsService::new(edge.clone(), context.stopped.clone()));
     let calls = calls.max_decoding_message_size(wan::REQUEST_BYTES_MAX);
     let calls = calls.max_encoding_message_size(WAN_MESSAGE_BYTES_MAX);
     // Authenticate the agent before decoding, so that only agents can make the server allocate such large messages.
     let known = context.clone();
     let calls = InterceptedService::new(calls, move |request: Request<()>| {
-        agent_of(&request, &known)?;
+        authenticate_agent(&request, &known)?;
         Ok(request)
     });
     Routes::new(cluster.max_decoding_message_size(MESSAGE_BYTES_MAX))

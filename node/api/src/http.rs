@@ -25,15 +25,15 @@ use std::sync::Arc;
 
 pub use self::{
     login::unix,
-    state::{Edge, Listener},
+    state::{ApiState, Listener},
 };
 
 /// Returns the router for one listener.
-pub fn router(edge: &Arc<Edge>, listener: Listener) -> axum::Router {
+pub fn router(edge: &Arc<ApiState>, listener: Listener) -> axum::Router {
     dispatch::router(edge, listener)
 }
 
 /// Returns the context of the server that `edge` belongs to.
-pub(crate) fn context_of(edge: &Edge) -> Arc<carrack_daemon::server::context::Context> {
+pub(crate) fn server_context(edge: &ApiState) -> Arc<carrack_daemon::server::context::ServerContext> {
     edge.context.clone()
 }

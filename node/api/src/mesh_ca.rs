@@ -13,65 +13,71 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_daemon::server::{
-    context::Context,
-    issuance::service::{DnsNames, Granted, IssueError, IssueRequest, Issued},
+    context::ServerContext,
+    issuance::service::{DnsNameSelection, IssuanceCredential, IssueError, IssueRequest, RecordedLeaf},
 };
 use carrack_integrations::auth::kubernetes::{
-    TOKEN_BYTES_MAX, Trouble, account::Account, mesh::Mesh, settings::Settings,
+    KubernetesError, TOKEN_BYTES_MAX, account::Account, mesh::Mesh, settings::Settings,
 };
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
 /// How long a newly started server waits to catch up with the Raft log before it reviews a token.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(7);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// Authenticates the proxies of one mesh with Kubernetes TokenReviews, and issues their certificates.
 struct Reviewer {
-    context: Arc<Context>,
+    context: Arc<ServerContext>,
     mesh: Arc<Mesh>,
     /// The audience of this mesh's service account tokens. Tokens for any other audience are rejected.
     audience: &'static str,
 }
 
 /// The service account that a token belongs to, and the auth method that verified it.
-struct Reviewed {
+struct ReviewedAccount {
     method: Name,
     account: Account,
 }
 
 /// The reason why a token review failed.
-enum Refusal {
+enum ReviewError {
     /// The token is invalid.
-    Token(String),
+    InvalidToken(String),
     /// The token cannot be verified now, for a reason that the proxy cannot fix.
     Unavailable(String),
 }
 
 impl Reviewer {
-    async fn review(&self, token: &str) -> Result<Reviewed, Refusal> {
+    async fn review(&self, token: &str) -> Result<ReviewedAccount, ReviewError> {
         if token.len() > TOKEN_BYTES_MAX {
-            return Err(Refusal::Token(format!("the token has more than {TOKEN_BYTES_MAX} bytes")));
+            return Err(ReviewError::InvalidToken(format!("the token has more than {TOKEN_BYTES_MAX} bytes")));
         }
-        let caught_up = self.context.catch_up(Instant::now() + CAUGHT_UP_WITHIN).await;
-        caught_up.map_err(|error| Refusal::Unavailable(error.to_string()))?;
-        let method = self.mesh.method(&self.context.replica.state().state).cloned().map_err(Refusal::Unavailable)?;
-        let settings = Settings::stored(&method.config).map_err(Refusal::Unavailable)?;
+        let caught_up = self.context.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await;
+        caught_up.map_err(|error| ReviewError::Unavailable(error.to_string()))?;
+        let method =
+            self.mesh.method(&self.context.replica.state().state).cloned().map_err(ReviewError::Unavailable)?;
+        let settings = Settings::from_stored(&method.config).map_err(ReviewError::Unavailable)?;
         let settings = Settings { audiences: vec![self.audience.into()], ..settings };
         let name = &method.name;
-        let reviewed = match self.context.kubernetes.prove(name, &settings, token).await {
-            Ok(proven) => Ok(Reviewed { method: name.clone(), account: proven.account }),
-            Err(Trouble::Shown(why)) => Err(Refusal::Token(why)),
-            Err(trouble @ (Trouble::Reviewer(_) | Trouble::Away(_) | Trouble::Busy)) => {
-                let culprit =
-                    if matches!(trouble, Trouble::Reviewer(_)) { "its reviewer token" } else { "the API server" };
+        let reviewed = match self.context.kubernetes.authenticate(name, &settings, token).await {
+            Ok(proven) => Ok(ReviewedAccount { method: name.clone(), account: proven.account }),
+            Err(KubernetesError::TokenRejected(why)) => Err(ReviewError::InvalidToken(why)),
+            Err(
+                trouble @ (KubernetesError::ReviewerToken(_) | KubernetesError::Unavailable(_) | KubernetesError::Busy),
+            ) => {
+                let culprit = if matches!(trouble, KubernetesError::ReviewerToken(_)) {
+                    "its reviewer token"
+                } else {
+                    "the API server"
+                };
                 let text =
                     format!("the auth method `{name}` cannot verify this token with Kubernetes: {culprit}: {trouble}");
                 log::warn!("{text}");
                 // Overload is temporary and does not indicate a broken auth method.
-                if trouble != Trouble::Busy {
+                if trouble != KubernetesError::Busy {
                     self.mesh.record_review(&method, Some(text.clone()));
                 }
-                return Err(Refusal::Unavailable(text));
+                return Err(ReviewError::Unavailable(text));
             }
         };
         self.mesh.record_review(&method, None);
@@ -80,22 +86,22 @@ impl Reviewer {
 
     async fn issue(
         &self,
-        reviewed: &Reviewed,
+        reviewed: &ReviewedAccount,
         identity: Identity,
         csr: Vec<u8>,
         life: Option<Duration>,
-    ) -> Result<Issued, IssueError> {
+    ) -> Result<RecordedLeaf, IssueError> {
         let Account { namespace, name, uid } = &reviewed.account;
         let digest = Digest(Sha256::digest(format!("{namespace}/{name}/{uid}")).into());
         let review = Review { method: reviewed.method.clone(), digest };
-        let granted = Granted::Reviewed(Arc::new(review), identity);
+        let granted = IssuanceCredential::TokenReview(Arc::new(review), identity);
         let keeper = Keeper::Server(self.context.identity.node);
         // Without an explicit slot, the slot is derived from the key, so a proxy that keeps its key has only one
         // current certificate.
         let issued = self
             .context
             .desk
-            .issue(IssueRequest { csr, granted, keeper, slot: None, ttl: life, dns_names: DnsNames::AsAsked })
+            .issue(IssueRequest { csr, granted, keeper, slot: None, ttl: life, dns_names: DnsNameSelection::Requested })
             .await?;
         let issuance = &issued.issuance;
         log::info!(identity = %issuance.identity, until = %issuance.not_after, "issued a certificate to a mesh proxy");

@@ -8,8 +8,8 @@ macro_rules! rpcs {
         fn $name<'service: 'answer, 'answer>(
             &'service self,
             request: tonic::Request<$request>,
-        ) -> $crate::rpcs::Answer<'answer, $response> {
-            fn unbounded(service: &$service, request: tonic::Request<$request>) -> $crate::rpcs::Answer<'_, $response> {
+        ) -> $crate::rpcs::RpcFuture<'answer, $response> {
+            fn unbounded(service: &$service, request: tonic::Request<$request>) -> $crate::rpcs::RpcFuture<'_, $response> {
                 Box::pin(service.$name(request))
             }
             unbounded(self, request)
@@ -19,5 +19,5 @@ macro_rules! rpcs {
 
 pub(crate) use rpcs;
 
-pub(crate) type Answer<'a, T> = futures::future::BoxFuture<'a, Result<tonic::Response<T>, tonic::Status>>;
-pub(crate) type Answers<T> = futures::stream::BoxStream<'static, Result<T, tonic::Status>>;
+pub(crate) type RpcFuture<'a, T> = futures::future::BoxFuture<'a, Result<tonic::Response<T>, tonic::Status>>;
+pub(crate) type RpcStream<T> = futures::stream::BoxStream<'static, Result<T, tonic::Status>>;

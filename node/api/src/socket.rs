@@ -17,7 +17,7 @@ use std::{io, path::Path, sync::Arc};
 use carrack_base::{
     local_sockets::{Caller, LocalSockets},
     log,
-    open_files::Share,
+    open_files::FdQuota,
 };
 use carrack_proto::{
     envoy_auth::authorization_server::AuthorizationServer,
@@ -29,7 +29,7 @@ use tonic::{Request, Status, service::Routes};
 
 pub use self::sds::{DISABLE_SPIFFE_VALIDATION, ROOTS, ROOTS_BY_DOMAIN};
 use self::{
-    callers::{CallerProof, Callers, NoIdentity},
+    callers::{CallerAuthentication, Callers, IdentityError},
     changes::Connections,
     connection::{Listener, accept},
     ext_authz::Authorization,
@@ -37,11 +37,11 @@ use self::{
     sds::Secrets,
     workload_api::WorkloadApi,
 };
-use super::{grpc::host_server, http::agent_api::HostEdge};
+use super::{grpc::host_server, http::agent_api::AgentApiState};
 
 /// Maximum size of an SDS or authorization request. An authorization request from Envoy includes the HTTP headers and
 /// the client's certificate chain.
-const QUESTION_BYTES_MAX: usize = 256 * 1024;
+const REQUEST_BYTES_MAX: usize = 256 * 1024;
 
 /// The agent's socket, bound but not yet serving.
 pub struct Socket {
@@ -54,9 +54,9 @@ impl Socket {
     pub fn open(
         sockets: &dyn LocalSockets,
         path: &Path,
-        proof: CallerProof,
-        edge: Arc<HostEdge>,
-        share: Share,
+        proof: CallerAuthentication,
+        edge: Arc<AgentApiState>,
+        share: FdQuota,
     ) -> io::Result<Self> {
         let callers = Callers::new(proof, edge.link.clone(), edge.followed.clone());
         let listener = Listener::open(sockets, path, share, edge.metrics.clone())?;
@@ -71,8 +71,8 @@ impl Socket {
         let connections = ConnectionsServer::new(Connections::new(identities.clone()));
         let routes = Routes::new(SpiffeWorkloadApiServer::new(WorkloadApi::new(identities)))
             .add_service(connections)
-            .add_service(secrets.max_decoding_message_size(QUESTION_BYTES_MAX))
-            .add_service(authorization.max_decoding_message_size(QUESTION_BYTES_MAX));
+            .add_service(secrets.max_decoding_message_size(REQUEST_BYTES_MAX))
+            .add_service(authorization.max_decoding_message_size(REQUEST_BYTES_MAX));
         let serving = host_server().add_routes(routes).serve_with_incoming(accept(listener));
         tokio::select! {
             served = serving => if let Err(error) = served {
@@ -86,16 +86,16 @@ impl Socket {
 }
 
 /// Returns the peer credentials of the request's connection.
-fn caller_of<T>(request: &Request<T>) -> Result<Caller, Status> {
+fn peer_caller<T>(request: &Request<T>) -> Result<Caller, Status> {
     let caller = request.extensions().get::<Caller>().cloned();
     caller.ok_or_else(|| Status::internal("the connection has no peer credentials"))
 }
 
-impl From<NoIdentity> for Status {
-    fn from(none: NoIdentity) -> Self {
+impl From<IdentityError> for Status {
+    fn from(none: IdentityError) -> Self {
         match none {
-            NoIdentity::Denied(why) => Self::permission_denied(why),
-            NoIdentity::Unavailable(why) => Self::unavailable(why),
+            IdentityError::Denied(why) => Self::permission_denied(why),
+            IdentityError::Unavailable(why) => Self::unavailable(why),
         }
     }
 }

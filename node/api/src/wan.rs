@@ -12,7 +12,7 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command,
-    federation::DatacenterFacts,
+    federation::DatacenterInfo,
     levels::readers::{Reader, level_from_wire},
     partners::BundleHost,
     trust::JwtKey,
@@ -20,20 +20,20 @@ use carrack_authority::{
 };
 use carrack_base::{
     log,
-    tls::wan_port::{PeerDatacenter, name_datacenter},
+    tls::wan_port::{PeerDatacenter, attach_peer_datacenter},
 };
 use carrack_daemon::server::federation::wan::{ReplicaLog, WAN_MESSAGE_BYTES_MAX};
 use carrack_federation::{
     IssuerSigner, Log,
-    ports::IssuerAsked,
+    ports::IssuerSigningRequest,
     primary::{self, PrimaryError},
 };
 use carrack_proto::{
     convert::{
         agent::namespaces_from_wire,
         wan::{
-            BadMessage, cursor_from_wire, der_from_wire, der_to_wire, key_id_from_wire, name_from_wire,
-            public_key_from_wire, rotation::standing_from_wire, servers_from_wire, table_from_wire,
+            MalformedMessage, cursor_from_wire, der_from_wire, der_to_wire, key_id_from_wire, name_from_wire,
+            public_key_from_wire, rotation::rotation_progress_from_wire, servers_from_wire, table_from_wire,
         },
     },
     wan::{
@@ -44,11 +44,11 @@ use carrack_proto::{
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService, transport::Server};
 
-use self::quotas::Shares;
-pub use self::{forwarded_requests::calls, reports::reports};
+use self::quotas::DatacenterQuotas;
+pub use self::{forwarded_requests::forwarded_request_service, reports::reports};
 use crate::{
     grpc::{PENDING_RESETS_MAX, STREAMS_PER_CONNECTION_MAX},
-    rpcs::{Answers, rpcs},
+    rpcs::{RpcStream, rpcs},
 };
 
 /// Maximum size of a request from another datacenter. It fits a forwarded client request with the largest body, path
@@ -57,7 +57,7 @@ pub(crate) const REQUEST_BYTES_MAX: usize = 256 * 1024;
 /// Interval between HTTP/2 keepalive pings on an idle connection, and the timeout for each ping.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// A gRPC interceptor that attaches the caller's identity to each request.
-type Named = fn(Request<()>) -> Result<Request<()>, Status>;
+type PeerInterceptor = fn(Request<()>) -> Result<Request<()>, Status>;
 
 /// The dependencies of the WAN services.
 pub struct WanParts {
@@ -65,7 +65,7 @@ pub struct WanParts {
     /// Signs issuer certificates with the root key.
     pub signer: Arc<dyn IssuerSigner>,
     /// The rate and concurrency limits of each calling datacenter.
-    pub shares: Arc<Shares>,
+    pub shares: Arc<DatacenterQuotas>,
     /// Becomes true when the server shuts down, which closes streams and blocking queries.
     pub stopped: watch::Receiver<bool>,
 }
@@ -87,9 +87,9 @@ impl WanService {
 
     /// Commits a command with information that another datacenter reported about itself.
     async fn record(&self, command: Command) -> Result<(), Status> {
-        let outcome = self.parts.log.propose(command, carrack_daemon::server::reconciler::PROPOSE_WITHIN).await;
+        let outcome = self.parts.log.propose(command, carrack_daemon::server::reconciler::PROPOSE_TIMEOUT).await;
         let outcome = outcome.map_err(|error| Status::unavailable(error.to_string()))?;
-        outcome.accepted().map(drop).map_err(|rejection| Status::failed_precondition(rejection.to_string()))
+        outcome.into_result().map(drop).map_err(|rejection| Status::failed_precondition(rejection.to_string()))
     }
 }
 
@@ -104,25 +104,26 @@ pub fn limited_server() -> Server {
 }
 
 /// Wraps the service in the interceptor that identifies the caller's datacenter.
-pub fn service(service: WanService) -> InterceptedService<wan_server::WanServer<WanService>, Named> {
+pub fn service(service: WanService) -> InterceptedService<wan_server::WanServer<WanService>, PeerInterceptor> {
     let server = wan_server::WanServer::new(service);
     let server = server.max_decoding_message_size(REQUEST_BYTES_MAX).max_encoding_message_size(WAN_MESSAGE_BYTES_MAX);
-    InterceptedService::new(server, name_datacenter)
+    InterceptedService::new(server, attach_peer_datacenter)
 }
 
 /// Returns the identity of the server that sent the request.
 fn peer<T>(request: &Request<T>) -> Result<ServerId, Status> {
     let peer = request.extensions().get::<PeerDatacenter>();
-    peer.map(|peer| peer.server.clone()).ok_or_else(|| Status::unauthenticated("the request has no authenticated peer identity"))
+    peer.map(|peer| peer.server.clone())
+        .ok_or_else(|| Status::unauthenticated("the request has no authenticated peer identity"))
 }
 
 impl wan_server::Wan for WanService {
-    type FollowStream = Answers<FollowResponse>;
+    type FollowStream = RpcStream<FollowResponse>;
 
     rpcs! {
         WanService:
         sign_issuer(SignIssuerRequest) -> SignIssuerResponse;
-        follow(FollowRequest) -> Answers<FollowResponse>;
+        follow(FollowRequest) -> RpcStream<FollowResponse>;
         announce(AnnounceRequest) -> AnnounceResponse;
         stand(StandRequest) -> StandResponse;
         publish_jwt_key(PublishJwtKeyRequest) -> PublishJwtKeyResponse;
@@ -133,14 +134,14 @@ impl WanService {
     async fn sign_issuer(&self, request: Request<SignIssuerRequest>) -> Result<Response<SignIssuerResponse>, Status> {
         let peer = peer(&request)?;
         let message = request.into_inner();
-        let asked = IssuerAsked {
+        let asked = IssuerSigningRequest {
             node: carrack_authority::id::NodeId(message.node_id),
             node_name: name_from_wire("node name", &message.node_name).map_err(malformed)?,
             root: key_id_from_wire("root", &message.root).map_err(malformed)?,
             csr: der_from_wire(&message.csr),
         };
-        let share = self.parts.shares.of(&peer.datacenter);
-        let _place = share.signature()?;
+        let share = self.parts.shares.for_datacenter(&peer.datacenter);
+        let _place = share.try_acquire_signature()?;
         let (log, signer) = (&*self.parts.log, &*self.parts.signer);
         let signed = primary::sign_issuer(log, signer, &peer.datacenter, asked).await;
         let certificate = signed.map_err(|error| {
@@ -151,28 +152,30 @@ impl WanService {
         Ok(Response::new(SignIssuerResponse { certificate: der_to_wire(&certificate) }))
     }
 
-    async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<Answers<FollowResponse>>, Status> {
+    async fn follow(&self, request: Request<FollowRequest>) -> Result<Response<RpcStream<FollowResponse>>, Status> {
         let peer = peer(&request)?;
         let message = request.into_inner();
         let table = table_from_wire(message.table).map_err(malformed)?;
         let from = cursor_from_wire(message.from).map_err(malformed)?;
-        let place = self.parts.shares.of(&peer.datacenter).stream()?;
+        let place = self.parts.shares.for_datacenter(&peer.datacenter).try_acquire_stream()?;
         log::debug!(datacenter = %peer.datacenter, server = %peer.node, %table, revision = %from.revision, "another datacenter started replicating a table");
-        let heard = primary::follow(self.parts.log.clone(), table, from, level_from_wire(message.reads));
+        let heard = primary::stream_table(self.parts.log.clone(), table, from, level_from_wire(message.reads));
         Ok(Response::new(tables::responses(heard, place, self.parts.stopped.clone())))
     }
 
     async fn announce(&self, request: Request<AnnounceRequest>) -> Result<Response<AnnounceResponse>, Status> {
         let peer = peer(&request)?;
-        self.parts.shares.of(&peer.datacenter).announcement()?;
+        self.parts.shares.for_datacenter(&peer.datacenter).admit_announcement()?;
         let message = request.into_inner();
         let servers = message.servers.as_ref().map(servers_from_wire);
         if let Some(servers) = servers.as_ref().filter(|servers| !servers.present.contains(&peer.node)) {
             let (node, told) = (peer.node, servers.present.len());
-            let reason = format!("announcement rejected: its sender, server {node}, is not among the {told} servers that it lists");
+            let reason = format!(
+                "announcement rejected: its sender, server {node}, is not among the {told} servers that it lists"
+            );
             return Err(Status::failed_precondition(reason));
         }
-        let facts = DatacenterFacts {
+        let facts = DatacenterInfo {
             name: peer.datacenter.clone(),
             cluster: peer.cluster,
             server_roots: message.server_roots.iter().map(|der| der_from_wire(der)).collect(),
@@ -184,13 +187,13 @@ impl WanService {
             self.record(Command::AnnounceServersOf { datacenter, cluster, servers }).await?;
         }
         for namespace in namespaces_from_wire(&message.deleted_namespaces).map_err(malformed)? {
-            if let Some(confirmed) = self.parts.log.state().news_of_deletion(&namespace, &peer.datacenter) {
+            if let Some(confirmed) = self.parts.log.state().deletion_confirmation(&namespace, &peer.datacenter) {
                 self.record(confirmed).await?;
             }
         }
         for key in &message.jwt_keys {
             let key = key_id_from_wire("JWT signing key", key).map_err(malformed)?;
-            if let Some(confirmed) = self.parts.log.state().news_of_jwt_key(&key, &peer.datacenter) {
+            if let Some(confirmed) = self.parts.log.state().jwt_key_confirmation(&key, &peer.datacenter) {
                 self.record(confirmed).await?;
             }
         }
@@ -200,7 +203,7 @@ impl WanService {
             self.record(update).await?;
         }
         let reader = Reader::Datacenter(peer.datacenter, peer.cluster);
-        if let Some(told) = self.parts.log.state().news_of_reader(reader, level_from_wire(message.reads)) {
+        if let Some(told) = self.parts.log.state().reader_level_update(reader, level_from_wire(message.reads)) {
             self.record(told).await?;
         }
         Ok(Response::new(AnnounceResponse {}))
@@ -208,8 +211,8 @@ impl WanService {
 
     async fn stand(&self, request: Request<StandRequest>) -> Result<Response<StandResponse>, Status> {
         let peer = peer(&request)?;
-        self.parts.shares.of(&peer.datacenter).standing()?;
-        let standing = Box::new(standing_from_wire(request.into_inner()).map_err(malformed)?);
+        self.parts.shares.for_datacenter(&peer.datacenter).admit_rotation_progress()?;
+        let standing = Box::new(rotation_progress_from_wire(request.into_inner()).map_err(malformed)?);
         let (datacenter, cluster) = (peer.datacenter, peer.cluster);
         self.record(Command::AnnounceStanding { datacenter, cluster, standing }).await?;
         Ok(Response::new(StandResponse {}))
@@ -220,8 +223,8 @@ impl WanService {
         request: Request<PublishJwtKeyRequest>,
     ) -> Result<Response<PublishJwtKeyResponse>, Status> {
         let peer = peer(&request)?;
-        let share = self.parts.shares.of(&peer.datacenter);
-        let _place = share.signature()?;
+        let share = self.parts.shares.for_datacenter(&peer.datacenter);
+        let _place = share.try_acquire_signature()?;
         let key = public_key_from_wire(&request.into_inner().public_key).map_err(malformed)?;
         // Below feature level 3 the state machine does not check this.
         let allowed = self.parts.log.state().check_may_publish_jwt_key(&peer.datacenter, peer.node);
@@ -232,16 +235,16 @@ impl WanService {
 }
 
 /// Returns the error sent during shutdown, which makes the caller fail over to another server.
-fn stopping() -> Status {
+fn shutdown_status() -> Status {
     Status::unavailable("this server is shutting down")
 }
 
-async fn ended(mut stopped: watch::Receiver<bool>) {
+async fn wait_for_shutdown(mut stopped: watch::Receiver<bool>) {
     // An error means that the server has been dropped, which also counts as a shutdown.
     drop(stopped.wait_for(|stopped| *stopped).await);
 }
 
-fn malformed(error: BadMessage) -> Status {
+fn malformed(error: MalformedMessage) -> Status {
     Status::invalid_argument(error.to_string())
 }
 

@@ -4,7 +4,7 @@ use aws_sdk_acmpca::types::CertificateAuthorityStatus;
 
 use crate::{
     PrivateCa,
-    error::{AwsError, failed},
+    error::{AwsError, map_sdk_error},
     private_ca::status_of,
 };
 
@@ -22,12 +22,12 @@ impl PrivateCa {
         }
         let asked = self.client.delete_certificate_authority().certificate_authority_arn(arn);
         let asked = asked.permanent_deletion_time_in_days(RESTORABLE_DAYS).send().await;
-        asked.map(drop).map_err(failed("DeleteCertificateAuthority", arn))
+        asked.map(drop).map_err(map_sdk_error("DeleteCertificateAuthority", arn))
     }
 
     async fn disable(&self, arn: &str) -> Result<(), AwsError> {
         let asked = self.client.update_certificate_authority().certificate_authority_arn(arn);
         let asked = asked.status(CertificateAuthorityStatus::Disabled).send().await;
-        asked.map(drop).map_err(failed("UpdateCertificateAuthority", arn))
+        asked.map(drop).map_err(map_sdk_error("UpdateCertificateAuthority", arn))
     }
 }

@@ -47,15 +47,17 @@ pub enum AwsError {
     #[error(
         "no usable response from AWS Private CA to {action} for {about}: {reason}; check that this server can reach the endpoint, and retry (a retry does not duplicate work that AWS has started)"
     )]
-    NoAnswer {
+    NoResponse {
         action: &'static str,
         /// The CA's ARN or name.
         about: String,
         reason: String,
     },
     /// The response lacks a required field.
-    #[error("the response from AWS Private CA to {action} for {about} is missing {missing}; check that the endpoint is AWS Private CA")]
-    BadAnswer {
+    #[error(
+        "the response from AWS Private CA to {action} for {about} is missing {missing}; check that the endpoint is AWS Private CA"
+    )]
+    InvalidResponse {
         action: &'static str,
         /// The CA's ARN or name.
         about: String,
@@ -75,7 +77,7 @@ pub enum AwsError {
     #[error(
         "the CA {arn} has the unsupported key algorithm {algorithm}; use a CA with EC_prime256v1, EC_secp384r1, RSA_2048, RSA_3072 or RSA_4096"
     )]
-    KeyNotAccepted {
+    UnsupportedKey {
         arn: String,
         /// The key algorithm, as reported by AWS.
         algorithm: String,
@@ -108,18 +110,18 @@ pub enum AwsError {
 }
 
 /// Returns a function that converts the SDK error of a request into an [`AwsError`].
-pub(crate) fn failed<E>(action: &'static str, about: &str) -> impl FnOnce(SdkError<E>) -> AwsError
+pub(crate) fn map_sdk_error<E>(action: &'static str, about: &str) -> impl FnOnce(SdkError<E>) -> AwsError
 where
     E: ProvideErrorMetadata + Error + 'static,
 {
     let about = about.to_owned();
     move |error| {
         let Some(status) = error.raw_response().map(|response| response.status()) else {
-            return AwsError::NoAnswer { action, about, reason: causes(&error) };
+            return AwsError::NoResponse { action, about, reason: causes(&error) };
         };
         if error.as_service_error().is_none() {
             let reason = format!("the response with HTTP status {status} cannot be read: {}", causes(&error));
-            return AwsError::NoAnswer { action, about, reason };
+            return AwsError::NoResponse { action, about, reason };
         }
         let code = error.code().map_or_else(|| format!("HTTP {status}"), str::to_owned);
         let message = first_line(error.message().unwrap_or("AWS gave no reason"));

@@ -11,13 +11,13 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{
     KeyAlgorithm, PrivateCa,
-    error::{AwsError, failed, is_in_progress},
-    patience::Patience,
-    private_ca::{expect_pem, without},
+    error::{AwsError, is_in_progress, map_sdk_error},
+    patience::PollBackoff,
+    private_ca::{expect_pem, missing_field},
 };
 
 /// Timeout for a certificate to be issued after AWS has accepted the request. Issuance usually takes about a second.
-const ISSUED_WITHIN: Duration = Duration::from_secs(30);
+const ISSUE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The path length constraint of a subordinate CA certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +29,7 @@ pub enum PathLength {
 }
 
 /// The parameters of an `IssueCertificate` request.
-pub(crate) struct Order<'a> {
+pub(crate) struct IssueParameters<'a> {
     /// The template name, which is the last part of the template's ARN.
     pub(crate) template: &'static str,
     /// The key algorithm of the signing CA.
@@ -59,10 +59,10 @@ impl PrivateCa {
             PathLength::One => "SubordinateCACertificate_PathLen1/V1",
         };
         let signer = self.active_key(arn).await?;
-        self.issue(arn, Order { template, signer, csr_pem, not_before, not_after, name }).await
+        self.issue(arn, IssueParameters { template, signer, csr_pem, not_before, not_after, name }).await
     }
 
-    pub(crate) async fn issue(&self, arn: &str, order: Order<'_>) -> Result<String, AwsError> {
+    pub(crate) async fn issue(&self, arn: &str, order: IssueParameters<'_>) -> Result<String, AwsError> {
         const ACTION: &str = "IssueCertificate";
         let asked = self
             .client
@@ -73,24 +73,24 @@ impl PrivateCa {
             .csr(Blob::new(order.csr_pem))
             .set_validity_not_before(order.not_before.map(|at| validity(at, arn)).transpose()?)
             .validity(validity(order.not_after, arn)?)
-            .idempotency_token(token(&["certificate", arn, order.template, order.csr_pem, order.name]));
-        let answer = asked.send().await.map_err(failed(ACTION, arn))?;
-        let certificate = answer.certificate_arn.ok_or_else(|| without(ACTION, arn, "the certificate's ARN"))?;
-        self.issued(arn, &certificate).await
+            .idempotency_token(idempotency_token(&["certificate", arn, order.template, order.csr_pem, order.name]));
+        let answer = asked.send().await.map_err(map_sdk_error(ACTION, arn))?;
+        let certificate = answer.certificate_arn.ok_or_else(|| missing_field(ACTION, arn, "the certificate's ARN"))?;
+        self.wait_for_certificate(arn, &certificate).await
     }
 
-    async fn issued(&self, arn: &str, certificate: &str) -> Result<String, AwsError> {
+    async fn wait_for_certificate(&self, arn: &str, certificate: &str) -> Result<String, AwsError> {
         const ACTION: &str = "GetCertificate";
-        let mut patience = Patience::of(ISSUED_WITHIN);
+        let mut patience = PollBackoff::new(ISSUE_TIMEOUT);
         loop {
             let asked = self.client.get_certificate().certificate_authority_arn(arn).certificate_arn(certificate);
             match asked.send().await {
                 Ok(answer) => return expect_pem(answer.certificate, ACTION, arn),
                 Err(error) if is_in_progress(&error) => {}
-                Err(error) => return Err(failed(ACTION, arn)(error)),
+                Err(error) => return Err(map_sdk_error(ACTION, arn)(error)),
             }
-            if !patience.is_left().await {
-                return Err(AwsError::NotReady { what: "a certificate", about: arn.into(), within: ISSUED_WITHIN });
+            if !patience.wait_for_next_attempt().await {
+                return Err(AwsError::NotReady { what: "a certificate", about: arn.into(), within: ISSUE_TIMEOUT });
             }
         }
     }
@@ -111,7 +111,7 @@ fn validity(at: SystemTime, about: &str) -> Result<Validity, AwsError> {
 }
 
 /// Derives a deterministic idempotency token from `parts`, whose order matters. AWS allows at most 36 characters.
-pub(crate) fn token(parts: &[&str]) -> String {
+pub(crate) fn idempotency_token(parts: &[&str]) -> String {
     let mut hash = Sha256::new();
     for part in parts {
         hash.update(part.len().to_be_bytes());
@@ -128,9 +128,9 @@ mod tests {
 
     #[test]
     fn a_token_is_that_of_its_parts_and_fits() {
-        assert_eq!(token(&["a", "b"]), token(&["a", "b"]));
-        assert_ne!(token(&["a", "b"]), token(&["ab"]));
-        assert_eq!(token(&[&"a".repeat(1000)]).len(), 32);
+        assert_eq!(idempotency_token(&["a", "b"]), idempotency_token(&["a", "b"]));
+        assert_ne!(idempotency_token(&["a", "b"]), idempotency_token(&["ab"]));
+        assert_eq!(idempotency_token(&[&"a".repeat(1000)]).len(), 32);
     }
 
     #[test]

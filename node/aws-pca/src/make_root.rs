@@ -13,14 +13,14 @@ use aws_sdk_acmpca::{
 
 use crate::{
     KeyAlgorithm, PrivateCa,
-    error::{AwsError, failed, is_in_progress},
-    issue::{Order, token},
-    patience::Patience,
-    private_ca::{not_active, status_of, without},
+    error::{AwsError, is_in_progress, map_sdk_error},
+    issue::{IssueParameters, idempotency_token},
+    patience::PollBackoff,
+    private_ca::{missing_field, not_active, status_of},
 };
 
 /// Timeout for a CA to be created after AWS has accepted the request.
-const CREATED_WITHIN: Duration = Duration::from_secs(60);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of pages to search when listing CAs. A page has up to 100 CAs, and an account usually has at most
 /// 200.
 const PAGES_MAX: usize = 20;
@@ -32,7 +32,7 @@ const ORGANIZATION_CHARACTERS_MAX: usize = 64;
 impl PrivateCa {
     /// Creates the root CA with this name in this trust domain, or finishes a partially created one, and returns its
     /// ARN. An existing active root is left unchanged.
-    pub async fn make_root(
+    pub async fn create_root(
         &self,
         name: &str,
         key: KeyAlgorithm,
@@ -56,13 +56,13 @@ impl PrivateCa {
         }
     }
 
-    /// Performs the read-only first step of [`Self::make_root`], which checks the endpoint, the credentials and the permission to list CAs.
+    /// Performs the read-only first step of [`Self::create_root`], which checks the endpoint, the credentials and the permission to list CAs.
     pub async fn check_access(&self, name: &str, trust_domain: &str) -> Result<(), AwsError> {
         self.find(name, &common_name(name, trust_domain)).await.map(drop)
     }
 
     /// Returns the ARN of the CA whose subject has this common name, or `None` if there is none or it is deleted.
-    pub async fn of_common_name(&self, common_name: &str) -> Result<Option<String>, AwsError> {
+    pub async fn find_by_common_name(&self, common_name: &str) -> Result<Option<String>, AwsError> {
         self.find(common_name, common_name).await
     }
 
@@ -72,9 +72,9 @@ impl PrivateCa {
         for _ in 0..PAGES_MAX {
             let asked = self.client.list_certificate_authorities().resource_owner(ResourceOwner::SelfValue);
             let answer = asked.set_next_token(next_page).send().await;
-            let answer = answer.map_err(failed("ListCertificateAuthorities", name))?;
+            let answer = answer.map_err(map_sdk_error("ListCertificateAuthorities", name))?;
             let cas = answer.certificate_authorities.unwrap_or_default();
-            if let Some(ca) = cas.into_iter().find(|ca| is_ours(ca, common_name)) {
+            if let Some(ca) = cas.into_iter().find(|ca| is_live_match(ca, common_name)) {
                 return Ok(ca.arn);
             }
             next_page = answer.next_token;
@@ -104,17 +104,17 @@ impl PrivateCa {
             .client
             .create_certificate_authority()
             .certificate_authority_type(CertificateAuthorityType::Root)
-            .certificate_authority_configuration(configuration.map_err(|_| without(ACTION, name, "a key"))?)
-            .idempotency_token(token(&["root", common_name]))
-            .tags(tag.map_err(|_| without(ACTION, name, "a tag"))?);
-        let answer = asked.send().await.map_err(failed(ACTION, name))?;
-        answer.certificate_authority_arn.ok_or_else(|| without(ACTION, name, "the CA's ARN"))
+            .certificate_authority_configuration(configuration.map_err(|_| missing_field(ACTION, name, "a key"))?)
+            .idempotency_token(idempotency_token(&["root", common_name]))
+            .tags(tag.map_err(|_| missing_field(ACTION, name, "a tag"))?);
+        let answer = asked.send().await.map_err(map_sdk_error(ACTION, name))?;
+        answer.certificate_authority_arn.ok_or_else(|| missing_field(ACTION, name, "the CA's ARN"))
     }
 
     /// Waits until AWS has created the CA. Returns `true` if the CA is active, and `false` if it has no certificate
     /// yet.
     async fn is_active_already(&self, arn: &str) -> Result<bool, AwsError> {
-        let mut patience = Patience::of(CREATED_WITHIN);
+        let mut patience = PollBackoff::new(CREATE_TIMEOUT);
         loop {
             match status_of(&self.describe(arn).await?, arn)? {
                 CertificateAuthorityStatus::Active => return Ok(true),
@@ -124,47 +124,53 @@ impl PrivateCa {
                 // disabled it.
                 other => return Err(not_active(arn, other)),
             }
-            if !patience.is_left().await {
-                return Err(AwsError::NotReady { what: "the CA key", about: arn.into(), within: CREATED_WITHIN });
+            if !patience.wait_for_next_attempt().await {
+                return Err(AwsError::NotReady { what: "the CA key", about: arn.into(), within: CREATE_TIMEOUT });
             }
         }
     }
 
-    async fn request_of(&self, arn: &str) -> Result<String, AwsError> {
+    async fn fetch_csr(&self, arn: &str) -> Result<String, AwsError> {
         const ACTION: &str = "GetCertificateAuthorityCsr";
-        let mut patience = Patience::of(CREATED_WITHIN);
+        let mut patience = PollBackoff::new(CREATE_TIMEOUT);
         loop {
             let asked = self.client.get_certificate_authority_csr().certificate_authority_arn(arn);
             match asked.send().await {
-                Ok(answer) => return answer.csr.ok_or_else(|| without(ACTION, arn, "a certificate signing request")),
+                Ok(answer) => {
+                    return answer.csr.ok_or_else(|| missing_field(ACTION, arn, "a certificate signing request"));
+                }
                 Err(error) if is_in_progress(&error) => {}
-                Err(error) => return Err(failed(ACTION, arn)(error)),
+                Err(error) => return Err(map_sdk_error(ACTION, arn)(error)),
             }
-            if !patience.is_left().await {
-                return Err(AwsError::NotReady { what: "the certificate signing request", about: arn.into(), within: CREATED_WITHIN });
+            if !patience.wait_for_next_attempt().await {
+                return Err(AwsError::NotReady {
+                    what: "the certificate signing request",
+                    about: arn.into(),
+                    within: CREATE_TIMEOUT,
+                });
             }
         }
     }
 
     /// Issues the CA's self-signed certificate and imports it, which activates the CA.
     async fn activate(&self, arn: &str, name: &str, key: KeyAlgorithm, not_after: SystemTime) -> Result<(), AwsError> {
-        let csr_pem = self.request_of(arn).await?;
+        let csr_pem = self.fetch_csr(arn).await?;
         let template = "RootCACertificate/V1";
-        let order = Order { template, signer: key, csr_pem: &csr_pem, not_before: None, not_after, name };
+        let order = IssueParameters { template, signer: key, csr_pem: &csr_pem, not_before: None, not_after, name };
         let certificate = self.issue(arn, order).await?;
         let asked = self.client.import_certificate_authority_certificate().certificate_authority_arn(arn);
         let installed = asked.certificate(Blob::new(certificate)).send().await;
-        installed.map(drop).map_err(failed("ImportCertificateAuthorityCertificate", arn))
+        installed.map(drop).map_err(map_sdk_error("ImportCertificateAuthorityCertificate", arn))
     }
 }
 
 /// Derives the root's common name. It is unique per name and trust domain, and therefore per key, because one account
 /// may hold the roots of several meshes.
 fn common_name(name: &str, trust_domain: &str) -> String {
-    format!("carrack root {}", token(&[trust_domain, name]))
+    format!("carrack root {}", idempotency_token(&[trust_domain, name]))
 }
 
-fn is_ours(ca: &CertificateAuthority, common_name: &str) -> bool {
+fn is_live_match(ca: &CertificateAuthority, common_name: &str) -> bool {
     let subject = ca.certificate_authority_configuration().and_then(|configuration| configuration.subject());
     let is_gone = matches!(ca.status(), Some(CertificateAuthorityStatus::Deleted | CertificateAuthorityStatus::Failed));
     subject.and_then(Asn1Subject::common_name) == Some(common_name) && !is_gone

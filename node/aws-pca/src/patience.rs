@@ -9,19 +9,19 @@ const FIRST_PAUSE: Duration = Duration::from_millis(200);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
 /// The backoff state and deadline of a polling loop.
-pub(crate) struct Patience {
+pub(crate) struct PollBackoff {
     ends_at: Instant,
     pause: Duration,
 }
 
-impl Patience {
+impl PollBackoff {
     /// Starts a polling loop that times out after `within`.
-    pub(crate) fn of(within: Duration) -> Self {
+    pub(crate) fn new(within: Duration) -> Self {
         Self { ends_at: Instant::now() + within, pause: FIRST_PAUSE }
     }
 
     /// Sleeps until the next attempt. Returns `false` without sleeping if that attempt would be after the deadline.
-    pub(crate) async fn is_left(&mut self) -> bool {
+    pub(crate) async fn wait_for_next_attempt(&mut self) -> bool {
         if Instant::now() + self.pause > self.ends_at {
             return false;
         }
@@ -38,8 +38,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn patience_ends_in_time_and_pauses_grow() {
         let (began_at, mut asked) = (Instant::now(), 0);
-        let mut patience = Patience::of(Duration::from_secs(30));
-        while patience.is_left().await {
+        let mut patience = PollBackoff::new(Duration::from_secs(30));
+        while patience.wait_for_next_attempt().await {
             asked += 1;
         }
         let waited = began_at.elapsed();

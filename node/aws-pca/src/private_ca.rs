@@ -12,16 +12,16 @@ use tokio::time::timeout;
 
 use crate::{
     KeyAlgorithm, Settings,
-    error::{AwsError, causes, failed},
+    error::{AwsError, causes, map_sdk_error},
     http_client::{ProxySelector, host, is_loopback},
 };
 
 /// Timeout for discovering the region, and separately the credentials, from the environment, profile, container or
 /// instance metadata. Outside of AWS, the metadata service may never respond.
-const FOUND_WITHIN: Duration = Duration::from_secs(5);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for one attempt of a request. The next constant limits all attempts together, including backoff.
-const ATTEMPT_WITHIN: Duration = Duration::from_secs(4);
-const REQUEST_WITHIN: Duration = Duration::from_secs(12);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 /// Maximum number of attempts for a request that is throttled or fails in transit.
 const ATTEMPTS_MAX: u32 = 5;
 const FIRST_RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -48,9 +48,9 @@ impl PrivateCa {
     /// request to AWS Private CA.
     pub async fn open(settings: &Settings) -> Result<Self, AwsError> {
         let timeouts = TimeoutConfig::builder()
-            .connect_timeout(ATTEMPT_WITHIN)
-            .operation_attempt_timeout(ATTEMPT_WITHIN)
-            .operation_timeout(REQUEST_WITHIN);
+            .connect_timeout(ATTEMPT_TIMEOUT)
+            .operation_attempt_timeout(ATTEMPT_TIMEOUT)
+            .operation_timeout(REQUEST_TIMEOUT);
         let retries = RetryConfig::standard().with_max_attempts(ATTEMPTS_MAX).with_initial_backoff(FIRST_RETRY_AFTER);
         let mut loader =
             aws_config::defaults(BehaviorVersion::latest()).timeout_config(timeouts.build()).retry_config(retries);
@@ -61,7 +61,7 @@ impl PrivateCa {
         if let Some(endpoint) = &settings.endpoint {
             loader = loader.endpoint_url(endpoint);
         }
-        let config = timeout(FOUND_WITHIN, loader.load()).await.map_err(|_| AwsError::NoRegion)?;
+        let config = timeout(DISCOVERY_TIMEOUT, loader.load()).await.map_err(|_| AwsError::NoRegion)?;
         if config.region().is_none() {
             return Err(AwsError::NoRegion);
         }
@@ -70,9 +70,11 @@ impl PrivateCa {
         }
         let without = |reason| AwsError::NoCredentials { reason };
         let provider = config.credentials_provider().ok_or_else(|| without("none are configured".into()))?;
-        let found = timeout(FOUND_WITHIN, provider.provide_credentials()).await;
-        let found = found.map_err(|_| without(format!("no credential provider responded within {} s", FOUND_WITHIN.as_secs())))?;
-        found.map_err(|error| without(why_none(&error)))?;
+        let found = timeout(DISCOVERY_TIMEOUT, provider.provide_credentials()).await;
+        let found = found.map_err(|_| {
+            without(format!("no credential provider responded within {} s", DISCOVERY_TIMEOUT.as_secs()))
+        })?;
+        found.map_err(|error| without(describe_credentials_error(&error)))?;
         Ok(Self { client: Client::new(&config) })
     }
 
@@ -81,7 +83,7 @@ impl PrivateCa {
         const ACTION: &str = "GetCertificateAuthorityCertificate";
         let key = self.active_key(arn).await?;
         let asked = self.client.get_certificate_authority_certificate().certificate_authority_arn(arn);
-        let answer = asked.send().await.map_err(failed(ACTION, arn))?;
+        let answer = asked.send().await.map_err(map_sdk_error(ACTION, arn))?;
         let pem = expect_pem(answer.certificate, ACTION, arn)?;
         Ok(Certificate { pem, chain_pem: answer.certificate_chain.unwrap_or_default(), key })
     }
@@ -102,8 +104,8 @@ impl PrivateCa {
 
     pub(crate) async fn describe(&self, arn: &str) -> Result<CertificateAuthority, AwsError> {
         let asked = self.client.describe_certificate_authority().certificate_authority_arn(arn);
-        let answer = asked.send().await.map_err(failed(DESCRIBE, arn))?;
-        answer.certificate_authority.ok_or_else(|| without(DESCRIBE, arn, "a CA"))
+        let answer = asked.send().await.map_err(map_sdk_error(DESCRIBE, arn))?;
+        answer.certificate_authority.ok_or_else(|| missing_field(DESCRIBE, arn, "a CA"))
     }
 }
 
@@ -114,7 +116,7 @@ fn is_secure(endpoint: &str) -> bool {
 
 /// Formats a credentials error on one line. If no credentials were found, the SDK's message is a heading followed by
 /// one line per provider that it tried.
-fn why_none(error: &CredentialsError) -> String {
+fn describe_credentials_error(error: &CredentialsError) -> String {
     match (error, error.source()) {
         (CredentialsError::CredentialsNotLoaded(_), Some(places)) => {
             places.to_string().lines().skip(1).map(str::trim).collect::<Vec<_>>().join("; ")
@@ -129,14 +131,14 @@ pub(crate) fn status_of<'a>(
     ca: &'a CertificateAuthority,
     arn: &str,
 ) -> Result<&'a CertificateAuthorityStatus, AwsError> {
-    ca.status().ok_or_else(|| without(DESCRIBE, arn, "the CA's status"))
+    ca.status().ok_or_else(|| missing_field(DESCRIBE, arn, "the CA's status"))
 }
 
 fn key_of(ca: &CertificateAuthority, arn: &str) -> Result<KeyAlgorithm, AwsError> {
     let algorithm = ca.certificate_authority_configuration().map(|configuration| configuration.key_algorithm());
-    let algorithm = algorithm.ok_or_else(|| without(DESCRIBE, arn, "the CA's key algorithm"))?;
+    let algorithm = algorithm.ok_or_else(|| missing_field(DESCRIBE, arn, "the CA's key algorithm"))?;
     KeyAlgorithm::from_sdk(algorithm)
-        .ok_or_else(|| AwsError::KeyNotAccepted { arn: arn.into(), algorithm: algorithm.as_str().into() })
+        .ok_or_else(|| AwsError::UnsupportedKey { arn: arn.into(), algorithm: algorithm.as_str().into() })
 }
 
 /// Builds the error for a CA that is not active, with advice that depends on its status.
@@ -145,7 +147,9 @@ pub(crate) fn not_active(arn: &str, status: &CertificateAuthorityStatus) -> AwsE
         CertificateAuthorityStatus::Creating => "retry in a minute",
         CertificateAuthorityStatus::PendingCertificate => "install its certificate in AWS, then retry",
         CertificateAuthorityStatus::Disabled => "enable it in AWS, or use another CA",
-        CertificateAuthorityStatus::Deleted => "restore it in AWS before the restoration period ends, or use another CA",
+        CertificateAuthorityStatus::Deleted => {
+            "restore it in AWS before the restoration period ends, or use another CA"
+        }
         _ => "use another CA",
     };
     AwsError::NotActive { arn: arn.into(), status: status.as_str().into(), next }
@@ -154,11 +158,11 @@ pub(crate) fn not_active(arn: &str, status: &CertificateAuthorityStatus) -> AwsE
 /// Returns `text` if it starts with a PEM certificate header, and fails otherwise.
 pub(crate) fn expect_pem(text: Option<String>, action: &'static str, about: &str) -> Result<String, AwsError> {
     let pem = text.filter(|text| text.trim_start().starts_with("-----BEGIN CERTIFICATE-----"));
-    pem.ok_or_else(|| without(action, about, "a certificate"))
+    pem.ok_or_else(|| missing_field(action, about, "a certificate"))
 }
 
-pub(crate) fn without(action: &'static str, about: &str, missing: &'static str) -> AwsError {
-    AwsError::BadAnswer { action, about: about.into(), missing }
+pub(crate) fn missing_field(action: &'static str, about: &str, missing: &'static str) -> AwsError {
+    AwsError::InvalidResponse { action, about: about.into(), missing }
 }
 
 #[cfg(test)]
@@ -187,7 +191,7 @@ mod tests {
     fn calls_can_move_between_threads() {
         fn expect_send<T: Send>(_: impl FnOnce(&'static PrivateCa) -> T) {}
         expect_send(|ca| ca.certificate("arn"));
-        expect_send(|ca| ca.make_root("name", KeyAlgorithm::EcP256, "mesh.example", SystemTime::UNIX_EPOCH));
+        expect_send(|ca| ca.create_root("name", KeyAlgorithm::EcP256, "mesh.example", SystemTime::UNIX_EPOCH));
         expect_send(|ca| ca.sign("arn", "csr", PathLength::Zero, None, SystemTime::UNIX_EPOCH, "name"));
         expect_send(|ca| ca.delete("arn"));
     }

@@ -31,7 +31,7 @@ use carrack_authority::{
     ca_config::CaConfig,
     intention::Action,
     key::KeyKind,
-    redacted::Given,
+    redacted::Redacted,
     spiffe::{Name, TrustDomain},
 };
 pub use layers::Layers;
@@ -238,7 +238,7 @@ impl HostPort {
 
 /// Returns the server addresses to try when joining with a token: first those from `server_address`, then those in the
 /// token, without duplicates.
-pub fn configured_first(configured: &[HostPort], of_token: &[String]) -> Vec<String> {
+pub fn join_addresses(configured: &[HostPort], of_token: &[String]) -> Vec<String> {
     let mut seen = BTreeSet::new();
     let all = configured.iter().map(ToString::to_string).chain(of_token.iter().cloned());
     all.filter(|address| seen.insert(address.clone())).collect()
@@ -253,9 +253,10 @@ impl FromStr for HostPort {
         }
         let (host, port) = text.rsplit_once(':').ok_or("the port is missing")?;
         let port = port.parse::<u16>().ok().filter(|port| *port > 0);
-        let port =
-            port.ok_or_else(|| format!("`{}` is not a valid port", Given::new(text.rsplit(':').next().unwrap_or_default())))?;
-        host_name(host).map(|host| Self { host, port })
+        let port = port.ok_or_else(|| {
+            format!("`{}` is not a valid port", Redacted::new(text.rsplit(':').next().unwrap_or_default()))
+        })?;
+        parse_host_name(host).map(|host| Self { host, port })
     }
 }
 
@@ -269,14 +270,14 @@ impl fmt::Display for HostPort {
 }
 
 /// Validates the characters and length of a host name. IP addresses are also accepted.
-fn host_name(text: &str) -> Result<String, String> {
+fn parse_host_name(text: &str) -> Result<String, String> {
     let is_address = text.parse::<std::net::IpAddr>().is_ok();
     // A name that has only digits and dots is most likely a mistyped IP address.
     let is_name = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
         && !text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     match !text.is_empty() && text.len() <= HOST_BYTES_MAX && (is_address || is_name) {
         true => Ok(text.into()),
-        false => Err(format!("`{}` is not a valid host name or IP address", Given::new(text))),
+        false => Err(format!("`{}` is not a valid host name or IP address", Redacted::new(text))),
     }
 }
 
@@ -291,7 +292,7 @@ pub enum Purpose {
 
 /// A loaded configuration, with its warnings and the source of each value.
 #[derive(Clone, Debug)]
-pub struct Loaded<C = Config> {
+pub struct LoadedConfig<C = Config> {
     pub config: C,
     /// Warnings about settings that are valid but probably mistakes.
     pub warnings: Vec<String>,
@@ -300,7 +301,7 @@ pub struct Loaded<C = Config> {
     values: Vec<(&'static str, toml::Value)>,
 }
 
-impl<C> Loaded<C> {
+impl<C> LoadedConfig<C> {
     /// Returns the names of the settings whose values differ in `other`.
     pub fn changed(&self, other: &Self) -> Vec<&'static str> {
         let of = |loaded: &Self, name: &str| {
@@ -311,13 +312,13 @@ impl<C> Loaded<C> {
     }
 
     /// Returns `true` if the operator set `name` in the file, in the environment or with a flag.
-    pub fn is_given(&self, name: &str) -> bool {
-        !matches!(self.source(name), Source::Default | Source::Found)
+    pub fn is_explicitly_set(&self, name: &str) -> bool {
+        !matches!(self.source(name), Source::Default | Source::JoinToken)
     }
 
     /// Returns a warning that the setting `name` has no effect, or `None` if the operator did not set it.
-    pub fn no_effect(&self, name: &str, why: &str) -> Option<String> {
-        self.is_given(name).then(|| format!("{name} ({}) has no effect: {why}", self.source(name)))
+    pub fn no_effect_warning(&self, name: &str, why: &str) -> Option<String> {
+        self.is_explicitly_set(name).then(|| format!("{name} ({}) has no effect: {why}", self.source(name)))
     }
 
     /// Returns the source of a setting's value.
@@ -327,9 +328,9 @@ impl<C> Loaded<C> {
 }
 
 /// Reads and validates a server's configuration. The error lists all problems, not just the first.
-pub fn load(layers: &Layers, purpose: Purpose) -> Result<Loaded, ConfigError> {
+pub fn load(layers: &Layers, purpose: Purpose) -> Result<LoadedConfig, ConfigError> {
     let mut loaded = load_as(layers, &key::SERVER, |reader| validate::config(reader, purpose), Config::values)?;
-    loaded.warnings.extend(unused::of_server(&loaded, layers));
+    loaded.warnings.extend(unused::server_warnings(&loaded, layers));
     Ok(loaded)
 }
 
@@ -340,8 +341,8 @@ fn load_as<C>(
     schema: &'static key::Schema,
     read: impl FnOnce(&mut read::Reader) -> Option<C>,
     values: impl FnOnce(&C) -> Vec<(&'static str, toml::Value)>,
-) -> Result<Loaded<C>, ConfigError> {
-    let overlay = layers::Overlay::read(layers, schema)?;
+) -> Result<LoadedConfig<C>, ConfigError> {
+    let overlay = layers::MergedSettings::read(layers, schema)?;
     let tables = schema.tables.filter(|_| !overlay.tables.is_empty()).map(|name| (name, Source::File));
     let sources =
         overlay.settings.iter().map(|(name, setting)| (*name, setting.source.clone())).chain(tables).collect();
@@ -350,11 +351,11 @@ fn load_as<C>(
     match read(&mut reader) {
         Some(config) if reader.problems.is_empty() => {
             let values = values(&config);
-            Ok(Loaded { config, warnings, sources, values })
+            Ok(LoadedConfig { config, warnings, sources, values })
         }
         _ => {
             if reader.problems.is_empty() {
-                reader.refuse_empty();
+                reader.report_empty_values();
             }
             Err(ConfigError::Problems(reader.problems))
         }

@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 pub use self::{
     identity::{IdentityError, NodeIdentity},
-    storage::{LocalDirectory, OpenPlace, Place, Space},
+    storage::{DiskSpace, LocalDirectory, OpenStorageBackend, StorageBackend},
 };
 use crate::{
     input_file::{decode, read_bytes_from, read_text_blocking},
@@ -41,19 +41,19 @@ pub const BOOTSTRAP_SECRET: &str = "acl-bootstrap-secret";
 pub const BOOTSTRAP_RESET: &str = "acl-bootstrap-reset";
 /// Marker file with which an operator requests single-server recovery, after all other servers of the datacenter are
 /// permanently lost.
-pub const GO_ON_ALONE: &str = "go-on-alone";
+pub const SINGLE_SERVER_RECOVERY_FILE: &str = "go-on-alone";
 
 /// Maximum size of the small files in this directory. It is enough for ten server CA roots.
 const IDENTITY_BYTES_MAX: usize = 64 * 1024;
 
 /// Returns `true` if the directory belongs to a server that has bootstrapped or joined a datacenter.
-pub fn holds_server(root: &Path) -> bool {
+pub fn is_initialized(root: &Path) -> bool {
     root.join(IDENTITY).exists()
 }
 
 /// Returns the identity of the server that owns the directory, without locking it. Errors yield `None`, because server
 /// startup reports them later.
-pub(crate) fn server_of(root: &Path) -> Option<NodeIdentity> {
+pub(crate) fn read_node_identity(root: &Path) -> Option<NodeIdentity> {
     let text = read_text_blocking(&root.join(IDENTITY), IDENTITY_BYTES_MAX).ok()?;
     NodeIdentity::from_text(&text).ok()
 }
@@ -74,7 +74,7 @@ pub(crate) fn has_detected_address(root: &Path) -> bool {
 /// An open data directory.
 pub struct DataDirectory {
     root: PathBuf,
-    place: Arc<dyn Place>,
+    place: Arc<dyn StorageBackend>,
     files: Arc<dyn Files>,
 }
 
@@ -86,11 +86,11 @@ impl fmt::Debug for DataDirectory {
 
 /// The initialization state of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Contents {
+pub enum DirectoryState {
     /// The directory is empty, so a server can bootstrap or join with it.
     Empty,
     /// A bootstrap or join was interrupted. Repeating the same command resumes it.
-    HalfMade {
+    PartiallyInitialized {
         /// The non-empty subdirectories, relative to the data directory.
         found: Vec<String>,
     },
@@ -117,10 +117,7 @@ pub enum DataDirectoryError {
         "the data directory {path} has mode {mode:04o}, which lets other users access it; run `chmod 700 {path}`",
         path = path.display()
     )]
-    Exposed {
-        path: PathBuf,
-        mode: u32,
-    },
+    Exposed { path: PathBuf, mode: u32 },
     /// The identity file exists, but a required subdirectory is missing or empty.
     #[error(
         "the data directory {path} belongs to server {name} (node id {node}), but its `{part}` subdirectory is missing or empty. If `carrack status` on another server shows a leader, run `carrack members remove {name}` there, wait until it reports the removal, and join again with an empty directory, which gives this server a new node id. If no server shows a leader, keep this directory and start the servers that are down. Follow docs/operations/recovery.md only if at least half of the servers, including this one, are permanently lost",
@@ -140,31 +137,24 @@ pub enum DataDirectoryError {
         "the data directory {path} is empty: create a new datacenter with `carrack server --bootstrap`, or join an existing one with `carrack server --join TOKEN`; to get a token, run `carrack token join` on one of its servers",
         path = path.display()
     )]
-    Empty {
-        path: PathBuf,
-    },
+    Empty { path: PathBuf },
     /// A bootstrap or a join was interrupted.
     #[error(
         "the data directory {path} is only partially initialized (it contains {found}), because a bootstrap or join was interrupted; repeat the same command with the same token to resume, or delete the directory to start over",
         path = path.display(),
         found = found.join(", ")
     )]
-    HalfMade {
+    PartiallyInitialized {
         path: PathBuf,
         /// The non-empty subdirectories.
         found: Vec<String>,
     },
     /// The identity file is invalid.
     #[error("the identity file {path} cannot be used", path = path.display())]
-    Identity {
-        path: PathBuf,
-        source: IdentityError,
-    },
+    Identity { path: PathBuf, source: IdentityError },
     /// The directory already holds a different identity.
     #[error("the data directory {path} already belongs to a server", path = path.display())]
-    AlreadyInitialised {
-        path: PathBuf,
-    },
+    AlreadyInitialised { path: PathBuf },
     /// A file system operation failed.
     #[error("cannot {what} {path}", path = path.display())]
     Io {
@@ -177,7 +167,7 @@ pub enum DataDirectoryError {
 
 impl DataDirectory {
     /// Creates a handle for the data directory at `root`, backed by the storage `place`.
-    pub fn new(root: &Path, place: Arc<dyn Place>) -> Self {
+    pub fn new(root: &Path, place: Arc<dyn StorageBackend>) -> Self {
         let files = place.files();
         Self { root: root.into(), place, files }
     }
@@ -203,40 +193,46 @@ impl DataDirectory {
     }
 
     /// Returns the free and total disk space, or `None` if the storage has no size limit.
-    pub fn space(&self) -> Result<Option<Space>, DataDirectoryError> {
-        self.place.space().map_err(|source| io_error("measure the free space of", &self.root, source))
+    pub fn disk_space(&self) -> Result<Option<DiskSpace>, DataDirectoryError> {
+        self.place.disk_space().map_err(|source| io_error("measure the free space of", &self.root, source))
     }
 
     /// Returns the directory's initialization state. The identity file is written last, so its presence means that a
     /// bootstrap or join completed.
-    pub fn contents(&self) -> Result<Contents, DataDirectoryError> {
+    pub fn contents(&self) -> Result<DirectoryState, DataDirectoryError> {
         let Some(identity) = self.identity()? else {
-            let found = self.found()?;
-            return Ok(if found.is_empty() { Contents::Empty } else { Contents::HalfMade { found } });
+            let found = self.non_empty_parts()?;
+            return Ok(if found.is_empty() {
+                DirectoryState::Empty
+            } else {
+                DirectoryState::PartiallyInitialized { found }
+            });
         };
         for part in [KEYS, LOG] {
-            if !self.is_filled(part)? {
+            if !self.has_entries(part)? {
                 let (path, name) = (self.root.clone(), identity.name.to_string());
                 return Err(DataDirectoryError::PartMissing { path, name, node: identity.node.0, part });
             }
         }
-        Ok(Contents::Initialised(Box::new(identity)))
+        Ok(DirectoryState::Initialised(Box::new(identity)))
     }
 
     /// Returns the identity of the server that owns the directory. Fails with advice if the directory is not
     /// initialized.
-    pub fn server(&self) -> Result<NodeIdentity, DataDirectoryError> {
+    pub fn require_identity(&self) -> Result<NodeIdentity, DataDirectoryError> {
         let path = self.root.clone();
         match self.contents()? {
-            Contents::Initialised(identity) => Ok(*identity),
-            Contents::Empty => Err(DataDirectoryError::Empty { path }),
-            Contents::HalfMade { found } => Err(DataDirectoryError::HalfMade { path, found }),
+            DirectoryState::Initialised(identity) => Ok(*identity),
+            DirectoryState::Empty => Err(DataDirectoryError::Empty { path }),
+            DirectoryState::PartiallyInitialized { found } => {
+                Err(DataDirectoryError::PartiallyInitialized { path, found })
+            }
         }
     }
 
     /// Returns the store ID for a bootstrap or join, generating it with `draw` and persisting it on the first attempt.
     /// A retry reuses the ID, because it must open the log that the interrupted attempt created.
-    pub fn new_store(&self, draw: impl FnOnce() -> StoreId) -> Result<StoreId, DataDirectoryError> {
+    pub fn load_or_create_store_id(&self, draw: impl FnOnce() -> StoreId) -> Result<StoreId, DataDirectoryError> {
         let path = self.root.join(STORE);
         match self.read(STORE) {
             Ok(text) => match text.trim().parse() {
@@ -278,7 +274,7 @@ impl DataDirectory {
 
     /// Deletes the stored advertised address. Call it once the operator has configured an address.
     pub fn forget_address(&self) -> Result<(), DataDirectoryError> {
-        if self.read_if_there(ADDRESS)?.is_none() {
+        if self.read_optional(ADDRESS)?.is_none() {
             return Ok(());
         }
         self.files.remove(ADDRESS).map_err(|source| io_error("delete", &self.root.join(ADDRESS), source))
@@ -295,18 +291,18 @@ impl DataDirectory {
     /// Returns the ACL bootstrap secret. It exists only on the server that bootstrapped the datacenter, and only until
     /// the first management token is created.
     pub fn bootstrap_secret(&self) -> Result<Option<Uuid>, DataDirectoryError> {
-        let text = self.read_if_there(BOOTSTRAP_SECRET)?;
+        let text = self.read_optional(BOOTSTRAP_SECRET)?;
         Ok(text.and_then(|text| text.trim().parse().ok()))
     }
 
     /// Returns the content of the `acl-bootstrap-reset` file, with which an operator allows another ACL bootstrap.
     pub fn bootstrap_reset(&self) -> Result<Option<String>, DataDirectoryError> {
-        self.read_if_there(BOOTSTRAP_RESET)
+        self.read_optional(BOOTSTRAP_RESET)
     }
 
     /// Deletes the ACL bootstrap secret and the reset file after a management token was created, so that they cannot be
     /// reused.
-    pub fn forget_bootstrap(&self) -> Result<(), DataDirectoryError> {
+    pub fn delete_bootstrap_files(&self) -> Result<(), DataDirectoryError> {
         let remove =
             |name: &str| self.files.remove(name).map_err(|source| io_error("delete", &self.root.join(name), source));
         remove(BOOTSTRAP_SECRET)?;
@@ -314,16 +310,18 @@ impl DataDirectory {
     }
 
     /// Returns `true` if the operator has requested single-server recovery with the `go-on-alone` file.
-    pub fn goes_on_alone(&self) -> Result<bool, DataDirectoryError> {
-        Ok(self.read_if_there(GO_ON_ALONE)?.is_some())
+    pub fn is_recovery_requested(&self) -> Result<bool, DataDirectoryError> {
+        Ok(self.read_optional(SINGLE_SERVER_RECOVERY_FILE)?.is_some())
     }
 
     /// Deletes the `go-on-alone` file after single-server recovery, so that the next startup is a normal one.
-    pub fn has_gone_on_alone(&self) -> Result<(), DataDirectoryError> {
-        self.files.remove(GO_ON_ALONE).map_err(|source| io_error("delete", &self.root.join(GO_ON_ALONE), source))
+    pub fn clear_recovery_request(&self) -> Result<(), DataDirectoryError> {
+        self.files
+            .remove(SINGLE_SERVER_RECOVERY_FILE)
+            .map_err(|source| io_error("delete", &self.root.join(SINGLE_SERVER_RECOVERY_FILE), source))
     }
 
-    fn read_if_there(&self, name: &str) -> Result<Option<String>, DataDirectoryError> {
+    fn read_optional(&self, name: &str) -> Result<Option<String>, DataDirectoryError> {
         match self.read(name) {
             Ok(text) => Ok(Some(text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -353,18 +351,18 @@ impl DataDirectory {
 
     /// Returns the non-empty subdirectories, in a fixed order. Without an identity file, they are left over from an
     /// interrupted bootstrap or join.
-    fn found(&self) -> Result<Vec<String>, DataDirectoryError> {
+    fn non_empty_parts(&self) -> Result<Vec<String>, DataDirectoryError> {
         let mut found = Vec::new();
         for part in [KEYS, LOG, SNAPSHOTS, AUDIT] {
-            if self.is_filled(part)? {
+            if self.has_entries(part)? {
                 found.push(part.to_owned());
             }
         }
         Ok(found)
     }
 
-    fn is_filled(&self, part: &str) -> Result<bool, DataDirectoryError> {
-        self.place.is_filled(part).map_err(|source| io_error("list", &self.root.join(part), source))
+    fn has_entries(&self, part: &str) -> Result<bool, DataDirectoryError> {
+        self.place.has_entries(part).map_err(|source| io_error("list", &self.root.join(part), source))
     }
 }
 

@@ -8,12 +8,12 @@ mod pattern;
 use regex::Regex;
 use serde_json::Value;
 
-use self::parser::Origin;
+use self::parser::ExpressionOrigin;
 
 /// An error from parsing an expression, with its position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} at character {place}")]
-pub struct BadExpression {
+pub struct ParseExpressionError {
     what: String,
     place: usize,
 }
@@ -33,7 +33,7 @@ enum Node {
     /// A comparison. `wants` is `false` if it is negated.
     Test {
         selector: Selector,
-        test: Test,
+        test: Comparison,
         wants: bool,
     },
 }
@@ -43,8 +43,8 @@ pub type Selector = Vec<String>;
 
 /// A comparison that is applied to a field's value.
 #[derive(Clone, Debug)]
-pub enum Test {
-    Is(String),
+pub enum Comparison {
+    Equals(String),
     Contains(String),
     Matches(Regex),
     Empty,
@@ -52,14 +52,14 @@ pub enum Test {
 
 impl Expression {
     /// Parses an expression from a request.
-    pub fn parse(text: &str) -> Result<Self, BadExpression> {
-        parser::parse(text, Origin::New)
+    pub fn parse(text: &str) -> Result<Self, ParseExpressionError> {
+        parser::parse(text, ExpressionOrigin::New)
     }
 
     /// Parses a stored selector. Syntax that feature level 2 accepted, but that [`Self::parse`] rejects, keeps its old
     /// meaning.
-    pub fn parse_stored(text: &str) -> Result<Self, BadExpression> {
-        parser::parse(text, Origin::Stored)
+    pub fn parse_stored(text: &str) -> Result<Self, ParseExpressionError> {
+        parser::parse(text, ExpressionOrigin::Stored)
     }
 
     /// Returns `true` if feature level 2 interpreted this expression differently, because it dropped backslashes in
@@ -69,41 +69,41 @@ impl Expression {
     }
 
     /// Evaluates a binding rule selector on the fields of a login. An absent field counts as the empty string.
-    pub fn holds(&self, fields: &Value) -> bool {
-        self.root.holds(fields, &Value::String(String::new()), &|_| false)
+    pub fn matches(&self, fields: &Value) -> bool {
+        self.root.evaluate(fields, &Value::String(String::new()), &|_| false)
     }
 
     /// Evaluates a filter on a row of a list response. An absent field is empty and is not equal to any value. Rows
     /// omit empty lists, so `is_list` must report which field names are lists.
-    pub fn holds_of_row(&self, row: &Value, is_list: &dyn Fn(&str) -> bool) -> bool {
-        self.root.holds(row, &Value::Null, is_list)
+    pub fn matches_row(&self, row: &Value, is_list: &dyn Fn(&str) -> bool) -> bool {
+        self.root.evaluate(row, &Value::Null, is_list)
     }
 
     /// Returns every field that the expression reads, with the comparison applied to it.
-    pub fn tests(&self) -> Vec<(&Selector, &Test)> {
-        self.root.tests()
+    pub fn comparisons(&self) -> Vec<(&Selector, &Comparison)> {
+        self.root.comparisons()
     }
 }
 
 impl Node {
-    fn holds(&self, record: &Value, absent: &Value, is_list: &dyn Fn(&str) -> bool) -> bool {
+    fn evaluate(&self, record: &Value, absent: &Value, is_list: &dyn Fn(&str) -> bool) -> bool {
         match self {
-            Self::And(operands) => operands.iter().all(|operand| operand.holds(record, absent, is_list)),
-            Self::Or(operands) => operands.iter().any(|operand| operand.holds(record, absent, is_list)),
-            Self::Not(inner) => !inner.holds(record, absent, is_list),
+            Self::And(operands) => operands.iter().all(|operand| operand.evaluate(record, absent, is_list)),
+            Self::Or(operands) => operands.iter().any(|operand| operand.evaluate(record, absent, is_list)),
+            Self::Not(inner) => !inner.evaluate(record, absent, is_list),
             Self::Test { selector, test, wants } => match selector.as_slice() {
                 [first, _, ..] if record.get(first).is_none() && is_list(first) => false,
-                names => {
-                    holds_at(record, names, &|value| test.holds(if value.is_null() { absent } else { value }) == *wants)
-                }
+                names => matches_at_path(record, names, &|value| {
+                    test.evaluate(if value.is_null() { absent } else { value }) == *wants
+                }),
             },
         }
     }
 
-    fn tests(&self) -> Vec<(&Selector, &Test)> {
+    fn comparisons(&self) -> Vec<(&Selector, &Comparison)> {
         match self {
-            Self::And(operands) | Self::Or(operands) => operands.iter().flat_map(Self::tests).collect(),
-            Self::Not(inner) => inner.tests(),
+            Self::And(operands) | Self::Or(operands) => operands.iter().flat_map(Self::comparisons).collect(),
+            Self::Not(inner) => inner.comparisons(),
             Self::Test { selector, test, .. } => vec![(selector, test)],
         }
     }
@@ -111,33 +111,33 @@ impl Node {
 
 /// Returns `true` if `test` passes for the value at the path `names`. If the path crosses a list, one matching element
 /// is enough. As in Consul, that also applies to negated comparisons.
-fn holds_at(value: &Value, names: &[String], test: &dyn Fn(&Value) -> bool) -> bool {
+fn matches_at_path(value: &Value, names: &[String], test: &dyn Fn(&Value) -> bool) -> bool {
     match (names, value) {
         ([], value) => test(value),
-        (names, Value::Array(elements)) => elements.iter().any(|element| holds_at(element, names, test)),
-        ([name, others @ ..], value) => holds_at(value.get(name).unwrap_or(&Value::Null), others, test),
+        (names, Value::Array(elements)) => elements.iter().any(|element| matches_at_path(element, names, test)),
+        ([name, others @ ..], value) => matches_at_path(value.get(name).unwrap_or(&Value::Null), others, test),
     }
 }
 
-impl Test {
-    fn holds(&self, value: &Value) -> bool {
+impl Comparison {
+    fn evaluate(&self, value: &Value) -> bool {
         match (self, value) {
-            (Self::Is(wanted), value) => text(value).is_some_and(|text| text == *wanted),
+            (Self::Equals(wanted), value) => scalar_text(value).is_some_and(|text| text == *wanted),
             (Self::Contains(wanted), Value::Array(values)) => {
-                values.iter().any(|value| text(value).is_some_and(|text| text == *wanted))
+                values.iter().any(|value| scalar_text(value).is_some_and(|text| text == *wanted))
             }
             (Self::Contains(wanted), Value::Object(fields)) => fields.contains_key(wanted),
-            (Self::Contains(wanted), value) => text(value).is_some_and(|text| text.contains(wanted)),
-            (Self::Matches(pattern), value) => text(value).is_some_and(|text| pattern.is_match(&text)),
+            (Self::Contains(wanted), value) => scalar_text(value).is_some_and(|text| text.contains(wanted)),
+            (Self::Matches(pattern), value) => scalar_text(value).is_some_and(|text| pattern.is_match(&text)),
             (Self::Empty, Value::Array(values)) => values.is_empty(),
             (Self::Empty, Value::Object(fields)) => fields.is_empty(),
-            (Self::Empty, value) => text(value).is_none_or(|text| text.is_empty()),
+            (Self::Empty, value) => scalar_text(value).is_none_or(|text| text.is_empty()),
         }
     }
 }
 
 /// Returns a scalar value as a string for comparison, or `None` for null, arrays and objects.
-fn text(value: &Value) -> Option<String> {
+fn scalar_text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Number(number) => Some(number.to_string()),

@@ -6,12 +6,12 @@ use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 
 pub const HEADER: &str = "date";
 /// The UTC offset in an RFC 2822 date. HTTP uses `GMT` instead.
-const UTC_OF_MAILS: &str = "+0000";
+const RFC2822_UTC_OFFSET: &str = "+0000";
 
 /// Formats `time` as an HTTP date. Returns `None` if the time is out of range.
 pub fn write(time: Timestamp) -> Option<String> {
     let date = time.to_date_time()?.format(&Rfc2822).ok()?;
-    Some(date.replace(UTC_OF_MAILS, "GMT"))
+    Some(date.replace(RFC2822_UTC_OFFSET, "GMT"))
 }
 
 /// Parses an HTTP date.

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use carrack_authority::redacted::Given;
+use carrack_authority::redacted::Redacted;
 use serde_json::{Map, Value};
 
 use crate::{
@@ -43,28 +43,28 @@ pub fn json(body: &[u8]) -> Result<Value, FieldError> {
 
 impl Fields {
     /// Parses a request body. An empty body is treated as `{}`, as in Consul.
-    pub fn of_body(what: &'static str, body: &[u8]) -> Result<Self, FieldError> {
+    pub fn from_body(what: &'static str, body: &[u8]) -> Result<Self, FieldError> {
         if body.trim_ascii().is_empty() {
-            return Self::of_map(what, Map::new());
+            return Self::from_map(what, Map::new());
         }
         let value = json(body)?;
-        Self::of_value(what, value)
+        Self::from_value(what, value)
     }
 
     /// Wraps a JSON value, which must be an object or `null`.
-    pub fn of_value(what: &'static str, value: Value) -> Result<Self, FieldError> {
+    pub fn from_value(what: &'static str, value: Value) -> Result<Self, FieldError> {
         match value {
-            Value::Object(map) => Self::of_map(what, map),
-            Value::Null => Self::of_map(what, Map::new()),
+            Value::Object(map) => Self::from_map(what, map),
+            Value::Null => Self::from_map(what, Map::new()),
             _ => Err(FieldError::Malformed(format!("{what} must be an object"))),
         }
     }
 
-    fn of_map(what: &'static str, map: Map<String, Value>) -> Result<Self, FieldError> {
+    fn from_map(what: &'static str, map: Map<String, Value>) -> Result<Self, FieldError> {
         let mut left = BTreeMap::new();
         for (name, value) in map {
-            if left.insert(normal(&name), (name.clone(), value)).is_some() {
-                let name = Given::new(&name);
+            if left.insert(normalize_name(&name), (name.clone(), value)).is_some() {
+                let name = Redacted::new(&name);
                 return Err(FieldError::Malformed(format!("{what} has the duplicate field `{name}`")));
             }
         }
@@ -74,12 +74,12 @@ impl Fields {
     /// Removes and returns a field. `null` is treated as absent.
     pub fn take(&mut self, name: &'static str) -> Option<Value> {
         self.known.push(name);
-        self.left.remove(&normal(name)).map(|(_, value)| value).filter(|value| !value.is_null())
+        self.left.remove(&normalize_name(name)).map(|(_, value)| value).filter(|value| !value.is_null())
     }
 
     /// Returns whether the field is present, is not `null`, and has not been consumed yet.
     pub fn has(&self, name: &str) -> bool {
-        self.left.get(&normal(name)).is_some_and(|(_, value)| !value.is_null())
+        self.left.get(&normalize_name(name)).is_some_and(|(_, value)| !value.is_null())
     }
 
     /// Consumes a string field.
@@ -87,12 +87,12 @@ impl Fields {
         match self.take(name) {
             None => Ok(None),
             Some(Value::String(text)) => Ok(Some(text)),
-            Some(_) => Err(self.wrong(name, "a string")),
+            Some(_) => Err(self.type_error(name, "a string")),
         }
     }
 
     /// Consumes a string field. An empty string is treated as absent, because Go clients send it for an unset field.
-    pub fn some_text(&mut self, name: &'static str) -> Result<Option<String>, FieldError> {
+    pub fn non_empty_text(&mut self, name: &'static str) -> Result<Option<String>, FieldError> {
         Ok(self.text(name)?.filter(|text| !text.is_empty()))
     }
 
@@ -102,8 +102,8 @@ impl Fields {
             None => Ok(None),
             Some(Value::Bool(flag)) => Ok(Some(flag)),
             Some(Value::String(text)) if text.is_empty() => Ok(None),
-            Some(Value::String(text)) => text.parse().map(Some).map_err(|_| self.wrong(name, "true or false")),
-            Some(_) => Err(self.wrong(name, "true or false")),
+            Some(Value::String(text)) => text.parse().map(Some).map_err(|_| self.type_error(name, "true or false")),
+            Some(_) => Err(self.type_error(name, "true or false")),
         }
     }
 
@@ -111,11 +111,11 @@ impl Fields {
     pub fn number(&mut self, name: &'static str) -> Result<Option<u32>, FieldError> {
         let number = match self.take(name) {
             None => return Ok(None),
-            Some(Value::Number(number)) => whole(&number),
+            Some(Value::Number(number)) => to_integer(&number),
             Some(Value::String(text)) => text.parse().ok(),
             Some(_) => None,
         };
-        number.map(Some).ok_or_else(|| self.wrong(name, "an integer from 0 to 4294967295"))
+        number.map(Some).ok_or_else(|| self.type_error(name, "an integer from 0 to 4294967295"))
     }
 
     /// Consumes a rate field. A fractional rate is rounded up, so that a small rate does not become zero.
@@ -126,7 +126,7 @@ impl Fields {
             Some(Value::String(text)) => rate::parse(&text),
             Some(_) => None,
         };
-        rate.map(Some).ok_or_else(|| self.wrong(name, "a number from 0 to 4294967295"))
+        rate.map(Some).ok_or_else(|| self.type_error(name, "a number from 0 to 4294967295"))
     }
 
     /// Consumes a Raft index field. Zero is treated as absent, because Go clients send it for an unset field.
@@ -136,18 +136,18 @@ impl Fields {
             Some(Value::Number(number)) => number.as_u64(),
             Some(_) => None,
         };
-        let index = index.ok_or_else(|| self.wrong(name, "an index returned by an earlier read"))?;
+        let index = index.ok_or_else(|| self.type_error(name, "an index returned by an earlier read"))?;
         Ok((index > 0).then_some(index))
     }
 
     /// Consumes a duration field: a string such as `72h`, or a number of nanoseconds as Go encodes it. An empty string
     /// and zero are treated as absent.
-    pub fn span(&mut self, name: &'static str) -> Result<Option<Duration>, FieldError> {
-        Ok(self.span_or_zero(name)?.filter(|span| !span.is_zero()))
+    pub fn duration(&mut self, name: &'static str) -> Result<Option<Duration>, FieldError> {
+        Ok(self.duration_or_zero(name)?.filter(|span| !span.is_zero()))
     }
 
     /// Consumes a duration field for which zero is a meaningful value. An empty string is treated as absent.
-    pub fn span_or_zero(&mut self, name: &'static str) -> Result<Option<Duration>, FieldError> {
+    pub fn duration_or_zero(&mut self, name: &'static str) -> Result<Option<Duration>, FieldError> {
         let span = match self.take(name) {
             None => return Ok(None),
             Some(Value::String(text)) if text.is_empty() => return Ok(None),
@@ -155,7 +155,7 @@ impl Fields {
             Some(Value::Number(number)) => number.as_u64().map(Duration::from_nanos),
             Some(_) => None,
         };
-        span.map(Some).ok_or_else(|| self.wrong(name, "a duration such as 72h or 1h30m"))
+        span.map(Some).ok_or_else(|| self.type_error(name, "a duration such as 72h or 1h30m"))
     }
 
     /// Consumes an array field. Returns an empty list if the field is absent.
@@ -163,7 +163,7 @@ impl Fields {
         match self.take(name) {
             None => Ok(Vec::new()),
             Some(Value::Array(list)) => Ok(list),
-            Some(_) => Err(self.wrong(name, "a list")),
+            Some(_) => Err(self.type_error(name, "a list")),
         }
     }
 
@@ -173,7 +173,7 @@ impl Fields {
             Value::String(text) => Some(text),
             _ => None,
         });
-        texts.collect::<Option<_>>().ok_or_else(|| self.wrong(name, "a list of strings"))
+        texts.collect::<Option<_>>().ok_or_else(|| self.type_error(name, "a list of strings"))
     }
 
     /// Consumes a field of any type. Returns `null` if the field is absent.
@@ -204,21 +204,21 @@ impl Fields {
     /// Fails if any field has not been consumed, and reports that field as unknown.
     pub fn finish(self) -> Result<(), FieldError> {
         let Some((name, _)) = self.left.into_values().next() else { return Ok(()) };
-        let field = Given::new(&name).to_string();
+        let field = Redacted::new(&name).to_string();
         Err(FieldError::Unknown { what: self.what, field, known: self.known.join(", ") })
     }
 
-    fn wrong(&self, name: &str, form: &str) -> FieldError {
+    fn type_error(&self, name: &str, form: &str) -> FieldError {
         FieldError::Malformed(format!("the field `{name}` of {} must be {form}", self.what))
     }
 }
 
-fn normal(name: &str) -> String {
+fn normalize_name(name: &str) -> String {
     name.chars().filter(|character| *character != '_').flat_map(char::to_lowercase).collect()
 }
 
 /// Converts a JSON number to an integer. Go clients and HCL write integers as `256` or `256.0`.
-fn whole(number: &serde_json::Number) -> Option<u32> {
+fn to_integer(number: &serde_json::Number) -> Option<u32> {
     if let Some(number) = number.as_u64() {
         return u32::try_from(number).ok();
     }
@@ -231,13 +231,13 @@ mod tests {
     use super::*;
 
     fn fields(body: &str) -> Fields {
-        Fields::of_body("a token", body.as_bytes()).unwrap()
+        Fields::from_body("a token", body.as_bytes()).unwrap()
     }
 
     #[test]
     fn names_are_read_without_case_and_underscores() {
         let mut fields = fields(r#"{"leaf_cert_ttl":"72h","PRIVATEKEYBITS":"256","name":"a","Local":true}"#);
-        assert_eq!(fields.span("LeafCertTTL"), Ok(Some(Duration::from_secs(259_200))));
+        assert_eq!(fields.duration("LeafCertTTL"), Ok(Some(Duration::from_secs(259_200))));
         assert_eq!(fields.number("PrivateKeyBits"), Ok(Some(256)));
         assert_eq!(fields.text("Name"), Ok(Some("a".into())));
         assert_eq!(fields.flag("Local"), Ok(Some(true)));
@@ -248,7 +248,7 @@ mod tests {
     fn a_body_is_read_as_an_editor_saves_it() {
         let wide: Vec<u8> = r#"{"Name":"a"}"#.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for body in [b"\xef\xbb\xbf{\"Name\":\"a\"}".to_vec(), [&[0xff, 0xfe], &wide[..]].concat(), wide.clone()] {
-            let name = Fields::of_body("a token", &body).and_then(|mut fields| fields.text("Name"));
+            let name = Fields::from_body("a token", &body).and_then(|mut fields| fields.text("Name"));
             assert_eq!(name, Ok(Some("a".into())), "{body:?}");
         }
     }
@@ -293,14 +293,14 @@ mod tests {
             format!(r#"{{"SecretID":"{secret}"#),
             format!(r#"["{secret}"]"#),
         ] {
-            let error = Fields::of_body("a token", body.as_bytes()).and_then(|mut fields| fields.text("SecretID"));
+            let error = Fields::from_body("a token", body.as_bytes()).and_then(|mut fields| fields.text("SecretID"));
             assert!(!error.unwrap_err().to_string().contains(secret), "{body}");
         }
     }
 
     #[test]
     fn a_field_given_twice_in_two_spellings_is_refused() {
-        assert!(Fields::of_body("a token", br#"{"SecretID":"a","secret_id":"b"}"#).is_err());
+        assert!(Fields::from_body("a token", br#"{"SecretID":"a","secret_id":"b"}"#).is_err());
     }
 
     #[test]
@@ -315,6 +315,6 @@ mod tests {
     #[test]
     fn deep_bodies_are_refused() {
         let deep = "[".repeat(100_000);
-        assert!(Fields::of_body("a token", deep.as_bytes()).is_err());
+        assert!(Fields::from_body("a token", deep.as_bytes()).is_err());
     }
 }

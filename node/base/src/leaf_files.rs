@@ -15,26 +15,26 @@ use std::path::PathBuf;
 use carrack_authority::spiffe::Name;
 
 pub use self::{
-    contents::{CHAIN, Contents, ROOTS, copy_of, key_file, leaf_file},
-    directory::{FilesError, unkept},
-    errors::Troubles,
-    permissions::{Access, BadAccess, Mode, Owner, group_name, user_name},
+    contents::{CHAIN, LeafFileContents, ROOTS, clone_key, key_file, leaf_file},
+    directory::{FilesError, lock_if_unmanaged},
+    errors::LeafFileProblems,
+    permissions::{FileAccess, FileAccessError, Mode, Owner, group_name, user_name},
     pkcs12::Pkcs12Error,
-    reload_hook::{BadTelling, CommandLine, SignalTo, TellError, Telling},
-    renewal::{KeepError, KeptFiles, LeafFeed},
+    reload_hook::{CommandLine, ParseReloadHookError, ReloadHook, ReloadHookError, ReloadSignal},
+    renewal::{LeafFeed, LeafFileUpdateError, LeafFileWriter},
 };
 
 /// Settings for one service's certificate files: their location, permissions and reload hook.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FilesSettings {
+pub struct LeafFileSettings {
     /// The service that the certificate identifies. The files are named after it.
     pub service: Name,
     /// The output directory.
     pub directory: PathBuf,
     /// The owner and mode of the files.
-    pub access: Access,
+    pub access: FileAccess,
     /// The reload hook that notifies the consuming program after each update.
-    pub telling: Option<Telling>,
+    pub telling: Option<ReloadHook>,
     /// The file that contains the PKCS#12 password. If `None`, no PKCS#12 file is written.
     pub pkcs12_password_file: Option<PathBuf>,
 }

@@ -15,7 +15,7 @@ use crate::{log, os};
 
 /// Socket file mode. Any user who can reach the file may connect, because authorization is based on the peer's
 /// credentials.
-const FOR_EVERYBODY: u32 = 0o666;
+const SOCKET_MODE: u32 = 0o666;
 
 /// The process at the other end of a Unix socket, as identified by the kernel.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,7 +28,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    fn of(known: &UCred) -> Self {
+    fn from_credentials(known: &UCred) -> Self {
         let path = known.pid().and_then(os::executable_path);
         let path = path.and_then(|path| path.into_os_string().into_string().ok()).unwrap_or_default();
         Self { uid: known.uid(), gid: known.gid(), path }
@@ -45,13 +45,13 @@ impl fmt::Display for Caller {
 pub trait LocalSockets: Send + Sync {
     /// Listens at `path`. Replaces a stale socket left by an earlier process, but fails if a running process is
     /// listening there.
-    fn listen(&self, path: &Path) -> io::Result<Box<dyn ListenLocally>>;
+    fn listen(&self, path: &Path) -> io::Result<Box<dyn LocalListener>>;
 
     fn connect(&self, path: &Path) -> BoxFuture<'static, io::Result<BoxedStream>>;
 }
 
 /// A listening Unix socket. The socket file is removed on drop.
-pub trait ListenLocally: Send {
+pub trait LocalListener: Send {
     /// Accepts the next connection, and returns it with the identity of the connecting process.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxedStream, Caller)>>;
 }
@@ -60,25 +60,25 @@ pub trait ListenLocally: Send {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct UnixSockets;
 
-struct Opened {
+struct UnixSocketListener {
     listener: UnixListener,
     path: PathBuf,
 }
 
 impl LocalSockets for UnixSockets {
-    fn listen(&self, path: &Path) -> io::Result<Box<dyn ListenLocally>> {
+    fn listen(&self, path: &Path) -> io::Result<Box<dyn LocalListener>> {
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent)?;
         }
-        remove_left(path)?;
+        remove_stale_socket(path)?;
         let listener = UnixListener::bind(path)?;
-        fs::set_permissions(path, fs::Permissions::from_mode(FOR_EVERYBODY))?;
+        fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE))?;
         if cfg!(not(target_os = "linux")) {
             log::warn!(
                 "cannot identify the executable of a caller on this operating system; `unix.path` is always empty"
             );
         }
-        Ok(Box::new(Opened { listener, path: path.to_owned() }))
+        Ok(Box::new(UnixSocketListener { listener, path: path.to_owned() }))
     }
 
     fn connect(&self, path: &Path) -> BoxFuture<'static, io::Result<BoxedStream>> {
@@ -87,13 +87,13 @@ impl LocalSockets for UnixSockets {
     }
 }
 
-impl ListenLocally for Opened {
+impl LocalListener for UnixSocketListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxedStream, Caller)>> {
         async {
             loop {
                 let (stream, _) = self.listener.accept().await?;
                 match stream.peer_cred() {
-                    Ok(known) => return Ok((Box::new(stream) as BoxedStream, Caller::of(&known))),
+                    Ok(known) => return Ok((Box::new(stream) as BoxedStream, Caller::from_credentials(&known))),
                     Err(error) => {
                         log::debug!(%error, "a connection to the Unix socket closed before its peer credentials could be read");
                     }
@@ -104,7 +104,7 @@ impl ListenLocally for Opened {
     }
 }
 
-impl Drop for Opened {
+impl Drop for UnixSocketListener {
     fn drop(&mut self) {
         // Ignore the error: the next start removes a stale socket file.
         drop(fs::remove_file(&self.path));
@@ -112,7 +112,7 @@ impl Drop for Opened {
 }
 
 /// Removes a stale socket file left by a process that has exited. Fails if the path is not a socket or is still in use.
-fn remove_left(path: &Path) -> io::Result<()> {
+fn remove_stale_socket(path: &Path) -> io::Result<()> {
     let found = match fs::symlink_metadata(path) {
         Ok(found) => found,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

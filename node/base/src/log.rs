@@ -12,7 +12,7 @@ pub use crate::{log_debug as debug, log_error as error, log_info as info, log_wa
 /// Maximum length of a log target, twice the longest current module path. A longer target is a compile error.
 const TARGET_BYTES_MAX: usize = 128;
 /// Maps each crate name to the prefix that replaces it in log targets.
-const BEGINNINGS: [(&str, &str); 5] = [
+const TARGET_PREFIXES: [(&str, &str); 5] = [
     ("carrack_api", "carrack::api"),
     ("carrack_startup", "carrack::startup"),
     ("carrack_base", "carrack"),
@@ -28,14 +28,14 @@ pub struct Target {
 
 impl Target {
     /// Builds the log target for a module path. Fails to compile in a crate that is missing from the prefix table.
-    pub const fn of(module: &str) -> Self {
+    pub const fn for_module(module: &str) -> Self {
         let mut row = 0;
         loop {
-            let (of_module, of_target) = BEGINNINGS[row];
+            let (of_module, of_target) = TARGET_PREFIXES[row];
             if let Some((beginning, rest)) = module.split_at_checked(of_module.len())
                 && beginning.eq_ignore_ascii_case(of_module)
             {
-                return Self { bytes: [0; TARGET_BYTES_MAX], length: 0 }.and(of_target).and(rest);
+                return Self { bytes: [0; TARGET_BYTES_MAX], length: 0 }.append(of_target).append(rest);
             }
             row += 1;
         }
@@ -48,7 +48,7 @@ impl Target {
         }
     }
 
-    const fn and(mut self, text: &str) -> Self {
+    const fn append(mut self, text: &str) -> Self {
         let (_, free) = self.bytes.split_at_mut(self.length);
         free.split_at_mut(text.len()).0.copy_from_slice(text.as_bytes());
         self.length += text.len();
@@ -60,7 +60,7 @@ impl Target {
 #[macro_export]
 macro_rules! log_at {
     ($level:ident, $($line:tt)+) => {{
-        const LOG_TARGET: &str = $crate::log::Target::of(module_path!()).as_str();
+        const LOG_TARGET: &str = $crate::log::Target::for_module(module_path!()).as_str();
         $crate::log::event!(target: LOG_TARGET, $crate::log::Level::$level, { $($line)+ })
     }};
 }
@@ -91,8 +91,8 @@ mod tests {
 
     #[test]
     fn targets_are_those_that_released_filters_name() {
-        assert_eq!(Target::of("carrack_base::tls::acceptor").as_str(), "carrack::tls::acceptor");
-        assert_eq!(Target::of("carrack_daemon::leader::rotate").as_str(), "carrack::leader::rotate");
-        assert_eq!(Target::of("carrack_api::http::serve").as_str(), "carrack::api::http::serve");
+        assert_eq!(Target::for_module("carrack_base::tls::acceptor").as_str(), "carrack::tls::acceptor");
+        assert_eq!(Target::for_module("carrack_daemon::leader::rotate").as_str(), "carrack::leader::rotate");
+        assert_eq!(Target::for_module("carrack_api::http::serve").as_str(), "carrack::api::http::serve");
     }
 }

@@ -38,7 +38,7 @@ impl Network for Tcp {
         let address = address.to_owned();
         async move {
             let stream = TcpStream::connect(address).await?;
-            lower_latency(&stream);
+            enable_nodelay(&stream);
             Ok(Box::new(stream) as BoxedStream)
         }
         .boxed()
@@ -49,7 +49,7 @@ impl Listen for TcpListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxedStream, SocketAddr)>> {
         async {
             let (stream, address) = Self::accept(self).await?;
-            lower_latency(&stream);
+            enable_nodelay(&stream);
             Ok((Box::new(stream) as BoxedStream, address))
         }
         .boxed()
@@ -57,7 +57,7 @@ impl Listen for TcpListener {
 }
 
 /// Sets `TCP_NODELAY`. With Nagle's algorithm, a small request would wait for the ACK of the previous one.
-fn lower_latency(stream: &TcpStream) {
+fn enable_nodelay(stream: &TcpStream) {
     if let Err(error) = stream.set_nodelay(true) {
         debug!(%error, "cannot set TCP_NODELAY; the connection works, but may have higher latency");
     }

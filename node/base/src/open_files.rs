@@ -20,31 +20,31 @@ use crate::{
 const RESERVED: usize = 256;
 /// Divisor that caps the reserve at a quarter of the file descriptor limit. The Raft listener's quota has the same size
 /// as the reserve.
-const RESERVED_PART: usize = 4;
+const RESERVE_DIVISOR: usize = 4;
 /// Recommended minimum file descriptor limit, which exceeds the sum of all connection limits of a server. With a lower
 /// limit, a listener may reject connections before it reaches its own connection limit.
-const ENOUGH: usize = 131_072;
+const RECOMMENDED_LIMIT: usize = 131_072;
 
 /// The maximum number of open file descriptors. `None` means unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OpenFiles(Option<usize>);
+pub struct OpenFileLimit(Option<usize>);
 
 /// The file descriptor quota of one listener: a guaranteed number, plus any that are free in a shared pool.
 #[derive(Clone, Debug)]
-pub struct Share {
+pub struct FdQuota {
     own: usize,
     common: Arc<AtomicUsize>,
 }
 
 /// The file descriptor quotas of a server's listeners.
-pub struct Shares {
+pub struct ListenerFdQuotas {
     /// The quota of the Raft listener, which serves the other servers in this datacenter.
-    pub raft: Share,
+    pub raft: FdQuota,
     /// The quota of each other listener.
-    pub other: Share,
+    pub other: FdQuota,
 }
 
-impl OpenFiles {
+impl OpenFileLimit {
     pub const UNLIMITED: Self = Self(None);
 
     /// Raises the soft limit on open files to the hard limit. On most systems the default soft limit is too low for a
@@ -59,8 +59,8 @@ impl OpenFiles {
         {
             warn!(current, maximum, %error, "cannot raise the soft limit on open files");
         }
-        if let Self(Some(most)) = Self::of_process()
-            && most < ENOUGH
+        if let Self(Some(most)) = Self::for_process()
+            && most < RECOMMENDED_LIMIT
         {
             info!(
                 most,
@@ -70,48 +70,50 @@ impl OpenFiles {
     }
 
     /// Returns this process's current soft limit on open files.
-    pub fn of_process() -> Self {
+    pub fn for_process() -> Self {
         let most = getrlimit(Resource::Nofile).current;
         Self(most.map(|most| usize::try_from(most).unwrap_or(usize::MAX)))
     }
 
     /// Divides the limit evenly among `count` nodes that run in the same process.
-    pub fn part_of(self, count: usize) -> Self {
+    pub fn divide_by(self, count: usize) -> Self {
         Self(self.0.map(|most| most / count.max(1)))
     }
 
     /// Returns the quota for a process that has only one listener.
-    pub fn for_one_port(self) -> Share {
+    pub fn for_one_port(self) -> FdQuota {
         let own = self.0.map_or(usize::MAX, |most| most - reserved(most));
-        Share { own, common: Arc::default() }
+        FdQuota { own, common: Arc::default() }
     }
 
     /// Returns the quotas for a server with a Raft listener and `others` additional listeners.
-    pub fn for_ports(self, others: usize) -> Shares {
-        let Some(most) = self.0 else { return Shares { raft: Share::unlimited(), other: Share::unlimited() } };
+    pub fn for_ports(self, others: usize) -> ListenerFdQuotas {
+        let Some(most) = self.0 else {
+            return ListenerFdQuotas { raft: FdQuota::unlimited(), other: FdQuota::unlimited() };
+        };
         let raft = reserved(most);
         let left = most - reserved(most) - raft;
         let own = left / 2 / others.max(1);
         let common = Arc::new(AtomicUsize::new(left - own * others));
-        Shares { raft: Share { own: raft, common: Arc::default() }, other: Share { own, common } }
+        ListenerFdQuotas { raft: FdQuota { own: raft, common: Arc::default() }, other: FdQuota { own, common } }
     }
 }
 
-impl Share {
+impl FdQuota {
     pub fn unlimited() -> Self {
         Self { own: usize::MAX, common: Arc::default() }
     }
 
     /// Tries to acquire a descriptor for a listener that has `open` connections. Returns `false` if the quota is
     /// exhausted.
-    pub fn take(&self, open: usize) -> bool {
+    pub fn try_acquire(&self, open: usize) -> bool {
         let one_less = |left: usize| left.checked_sub(1);
         open < self.own || self.common.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less).is_ok()
     }
 
     /// Releases the descriptor of a closed connection. `open` is the listener's connection count, including that
     /// connection.
-    pub fn give_back(&self, open: usize) {
+    pub fn release(&self, open: usize) {
         if open > self.own {
             self.common.fetch_add(1, Ordering::Relaxed);
         }
@@ -119,7 +121,7 @@ impl Share {
 }
 
 fn reserved(most: usize) -> usize {
-    RESERVED.min(most / RESERVED_PART)
+    RESERVED.min(most / RESERVE_DIVISOR)
 }
 
 #[cfg(test)]
@@ -129,7 +131,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     #[test]
     fn as_many_files_may_be_open_as_the_system_allows() {
-        OpenFiles::raise();
+        OpenFileLimit::raise();
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         assert_eq!(current, maximum);
     }
@@ -137,10 +139,11 @@ mod tests {
     #[test]
     fn no_port_takes_what_is_kept_for_files_and_for_the_other_ports() {
         for most in [0, 7, 64, 1024, 4096, 1_000_000] {
-            let Shares { raft, other } = OpenFiles(Some(most)).for_ports(5);
-            let ports: Vec<Share> = std::iter::once(raft).chain(std::iter::repeat_n(other, 5)).collect();
+            let ListenerFdQuotas { raft, other } = OpenFileLimit(Some(most)).for_ports(5);
+            let ports: Vec<FdQuota> = std::iter::once(raft).chain(std::iter::repeat_n(other, 5)).collect();
             // The first listeners to get connections take as much of the shared pool as they can.
-            let open: Vec<usize> = ports.iter().map(|port| (0..).take_while(|open| port.take(*open)).count()).collect();
+            let open: Vec<usize> =
+                ports.iter().map(|port| (0..).take_while(|open| port.try_acquire(*open)).count()).collect();
             let all: usize = open.iter().sum();
             assert_eq!(all, most - reserved(most), "{open:?} of {most}");
             assert!(open.iter().skip(2).all(|taken| *taken >= most / 25), "{open:?} of {most}");
@@ -149,11 +152,11 @@ mod tests {
 
     #[test]
     fn what_a_port_had_of_the_common_part_comes_back() {
-        let Shares { other, .. } = OpenFiles(Some(64)).for_ports(2);
-        let fill = || (0..).take_while(|open| other.take(*open)).count();
+        let ListenerFdQuotas { other, .. } = OpenFileLimit(Some(64)).for_ports(2);
+        let fill = || (0..).take_while(|open| other.try_acquire(*open)).count();
         let first = fill();
-        (1..=first).rev().for_each(|open| other.give_back(open));
+        (1..=first).rev().for_each(|open| other.release(open));
         assert_eq!(fill(), first);
-        assert!(Share::unlimited().take(usize::MAX - 1));
+        assert!(FdQuota::unlimited().try_acquire(usize::MAX - 1));
     }
 }

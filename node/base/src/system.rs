@@ -6,9 +6,9 @@ use carrack_raft::ports::{Entropy, WallClock};
 
 /// The system wall clock.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct MachineClock;
+pub struct SystemClock;
 
-impl WallClock for MachineClock {
+impl WallClock for SystemClock {
     #[expect(clippy::disallowed_methods, reason = "this is the production implementation of `WallClock`")]
     fn now(&self) -> Timestamp {
         let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
@@ -18,10 +18,12 @@ impl WallClock for MachineClock {
 
 /// The system's cryptographically secure random number generator.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct MachineEntropy;
+pub struct SystemEntropy;
 
-impl Entropy for MachineEntropy {
+impl Entropy for SystemEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        SystemRandom::new().fill(bytes).expect("the operating system must provide random bytes; carrack cannot run securely without them");
+        SystemRandom::new()
+            .fill(bytes)
+            .expect("the operating system must provide random bytes; carrack cannot run securely without them");
     }
 }

@@ -3,34 +3,34 @@
 
 use std::fs;
 
-use carrack_base::leaf_files::{BadTelling, SignalTo, TellError, Telling};
+use carrack_base::leaf_files::{ParseReloadHookError, ReloadHook, ReloadHookError, ReloadSignal};
 use rustix::process::Signal;
 
 #[tokio::test]
 async fn a_command_that_fails_or_is_none_is_named() {
-    let told = |text: &str| Telling::Run(text.parse().expect("a command"));
-    told("true").tell().await.expect("it ends well");
-    let failed = told("sh -c 'exit 3'").tell().await.expect_err("it fails");
+    let told = |text: &str| ReloadHook::Run(text.parse().expect("a command"));
+    told("true").run().await.expect("it ends well");
+    let failed = told("sh -c 'exit 3'").run().await.expect_err("it fails");
     assert_eq!(failed.to_string(), "the command `sh -c 'exit 3'` ended with exit status: 3");
-    assert!(matches!(told("no-such-program x").tell().await, Err(TellError::NotStarted(..))));
+    assert!(matches!(told("no-such-program x").run().await, Err(ReloadHookError::NotStarted(..))));
 }
 
 #[tokio::test]
 async fn a_signal_goes_to_the_one_process_of_its_file() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("pid");
-    let told = Telling::Signal(format!("USR1:{}", file.display()).parse().expect("a signal"));
-    assert!(matches!(told.tell().await, Err(TellError::NoProcess(_, Some(_)))), "no file is there");
+    let told = ReloadHook::Signal(format!("USR1:{}", file.display()).parse().expect("a signal"));
+    assert!(matches!(told.run().await, Err(ReloadHookError::NoProcess(_, Some(_)))), "no file is there");
     for text in ["", "0", "-1", "x", "1 2"] {
         fs::write(&file, text).expect("it is written");
-        assert!(matches!(told.tell().await, Err(TellError::NoProcess(_, None))), "{text}");
+        assert!(matches!(told.run().await, Err(ReloadHookError::NoProcess(_, None))), "{text}");
     }
     let mut child = std::process::Command::new("sleep").arg("60").spawn().expect("it starts");
     fs::write(&file, format!("{}\nmore\n", child.id())).expect("it is written");
-    told.tell().await.expect("it is sent");
+    told.run().await.expect("it is sent");
     let ended = child.wait().expect("it ends");
     assert_eq!(std::os::unix::process::ExitStatusExt::signal(&ended), Some(Signal::USR1.as_raw()));
     for text in ["HUP", "HUP:", "KILL:/run/a.pid", "hup:/run/a.pid", "1:/run/a.pid"] {
-        assert_eq!(text.parse::<SignalTo>(), Err(BadTelling::NoSignal), "{text}");
+        assert_eq!(text.parse::<ReloadSignal>(), Err(ParseReloadHookError::NoSignal), "{text}");
     }
 }

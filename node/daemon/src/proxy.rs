@@ -18,15 +18,15 @@ use carrack_authority::spiffe::Name;
 use carrack_base::{
     local_sockets::{LocalSockets, UnixSockets},
     network::relay::{RelayListener, RelayNetwork, RelayTcp},
-    system::MachineClock,
+    system::SystemClock,
 };
 use carrack_raft::ports::WallClock;
 use futures::future::BoxFuture;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 
-use self::{agent::Agent, inbound::Inbound, metrics::ProxyMetrics, upstream::Outbound};
+use self::{agent::AgentClient, inbound::Inbound, metrics::ProxyMetrics, upstream::Outbound};
 pub use self::{
-    agent::{AGAIN, SERVICE},
+    agent::{RECHECK_EXTENSION, SERVICE_EXTENSION},
     options::{REMOTES_MAX, Upstream, UpstreamTarget, has_port},
 };
 
@@ -60,8 +60,8 @@ pub struct ProxyPorts {
 
 impl ProxyPorts {
     /// Returns the implementations for a real host.
-    pub fn of_machine() -> Self {
-        Self { wall_clock: Arc::new(MachineClock), network: Arc::new(RelayTcp), sockets: Arc::new(UnixSockets) }
+    pub fn for_host() -> Self {
+        Self { wall_clock: Arc::new(SystemClock), network: Arc::new(RelayTcp), sockets: Arc::new(UnixSockets) }
     }
 }
 
@@ -70,15 +70,16 @@ impl ProxyPorts {
 pub enum ProxyError {
     /// A listener cannot be bound.
     #[error("cannot listen on {address}; use another address, or stop the process that is using it")]
-    Listen {
-        address: SocketAddr,
-        source: io::Error,
-    },
+    Listen { address: SocketAddr, source: io::Error },
 }
 
 /// Runs a proxy until the future is dropped. Calls `ready` with the service name once the proxy has its leaf. The
 /// future is boxed, because an `async fn` is compiled, with everything that it starts, in each crate that awaits it.
-pub fn run(options: ProxyOptions, ports: ProxyPorts, ready: Ready<'_>) -> BoxFuture<'_, Result<(), ProxyError>> {
+pub fn run(
+    options: ProxyOptions,
+    ports: ProxyPorts,
+    ready: ReadyCallback<'_>,
+) -> BoxFuture<'_, Result<(), ProxyError>> {
     run_in_namespace(options, None, ports, ready)
 }
 
@@ -88,18 +89,18 @@ pub fn run_in_namespace(
     options: ProxyOptions,
     namespace: Option<Name>,
     ports: ProxyPorts,
-    ready: Ready<'_>,
+    ready: ReadyCallback<'_>,
 ) -> BoxFuture<'_, Result<(), ProxyError>> {
     Box::pin(serve(options, namespace, ports, ready))
 }
 
-type Ready<'a> = Box<dyn FnOnce(&Name) + Send + 'a>;
+type ReadyCallback<'a> = Box<dyn FnOnce(&Name) + Send + 'a>;
 
 async fn serve(
     options: ProxyOptions,
     namespace: Option<Name>,
     ports: ProxyPorts,
-    ready: Ready<'_>,
+    ready: ReadyCallback<'_>,
 ) -> Result<(), ProxyError> {
     let metrics = Arc::new(ProxyMetrics::default());
     let mut tasks = JoinSet::new();
@@ -109,10 +110,10 @@ async fn serve(
     }
     // Bind the listeners only after the leaf has arrived, so that clients never wait on a proxy that cannot serve them.
     let network = ports.network.clone();
-    let agent = Arc::new(Agent::new(options.socket, options.service, namespace, ports));
+    let agent = Arc::new(AgentClient::new(options.socket, options.service, namespace, ports));
     let service = {
         let (following, agent) = (agent.clone(), agent.clone());
-        tasks.spawn(async move { following.follow().await });
+        tasks.spawn(async move { following.watch_certificate().await });
         agent.service().await
     };
     // Started after the certificate has arrived, so that a missing identity is logged only once.

@@ -24,7 +24,7 @@ use carrack_authority::{
     id::{KeyId, NodeId, Serial},
     key::{Der, KeyKind},
     leaf::NamesInUse,
-    root::{Bridge, Ca, NewRoot, Root},
+    root::{Ca, CrossCert, NewRoot, Root},
     spiffe::{Name, TrustDomain},
     state::Cluster,
     time::Timestamp,
@@ -52,7 +52,7 @@ pub struct RootRequest {
     /// How far cluster time (`now`) is ahead of the servers' clocks.
     pub ahead: Duration,
     /// The recipients that the key is sealed to, if the provider stores the key in the replicated state.
-    pub seal_to: SealTo,
+    pub seal_to: SealRecipients,
     /// The root's name in an external provider. A retry after a crash uses it to find the root that was already
     /// created.
     pub name: String,
@@ -74,26 +74,26 @@ impl RootRequest {
     /// within the datacenter.
     pub fn new(state: &State, cluster: &Cluster, now: Timestamp, what: impl fmt::Display) -> Self {
         let config = &state.ca_config().config;
-        let (clocks, _) = state.clock().life_of_ca(now, config.root_ttl);
+        let (clocks, _) = state.clock().ca_validity(now, config.root_ttl);
         Self {
             trust_domain: cluster.trust_domain.clone(),
             key_kind: config.key_kind,
             now,
             ttl: config.root_ttl,
             ahead: now.since(clocks),
-            seal_to: SealTo { slots: state.sealing_slots(), recovery: cluster.recovery.clone() },
+            seal_to: SealRecipients { slots: state.sealing_slots(), recovery: cluster.recovery.clone() },
             name: format!("carrack-{}-{what}", cluster.id.simple()),
             lives_below: (config.leaf_ttl, config.intermediate_ttl),
             bundle: state.roots(Ca::Mesh).bundle().iter().map(|root| root.made.certificate.clone()).collect(),
             is_named_by_sha1: false,
             history: RootHistory::new(state),
-            dns_names: NamesInUse::of(state),
+            dns_names: NamesInUse::from_state(state),
         }
     }
 
     /// Returns the start time and the TTL to sign with. Like every CA certificate, the root starts at wall-clock time
     /// rather than cluster time.
-    pub fn life(&self) -> (Timestamp, Duration) {
+    pub fn validity(&self) -> (Timestamp, Duration) {
         (self.now.minus(self.ahead), self.ttl.saturating_add(self.ahead))
     }
 
@@ -105,7 +105,7 @@ impl RootRequest {
 
 /// The result of a provider's read-only health check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outlook {
+pub struct ProviderCheck {
     /// A root in the provider that is newer than the active root and that carrack did not request.
     pub newer_root: Option<KeyId>,
     /// A problem that does not stop the provider yet, such as a token that will expire.
@@ -114,7 +114,7 @@ pub struct Outlook {
 
 /// The recipients of a sealed key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SealTo {
+pub struct SealRecipients {
     /// The node ID and encryption recipient of each server, sorted by ID.
     pub slots: Vec<(NodeId, String)>,
     /// The operator's recovery recipient.
@@ -137,7 +137,7 @@ pub struct IssuerToSign {
 
 /// A request to cross-sign the next root with the previous root.
 #[derive(Clone, Debug)]
-pub struct BridgeToSign {
+pub struct CrossCertToSign {
     /// The next root's certificate, from any provider. It is self-signed, or an intermediate under the operator's own
     /// root.
     pub next_root: Der,
@@ -155,7 +155,7 @@ pub trait CaProvider: Send + Sync {
     fn name(&self) -> &str;
 
     /// Creates a root.
-    fn make_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>>;
+    fn create_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>>;
 
     /// Signs an issuer under a root of this provider.
     fn sign_issuer<'a>(
@@ -170,26 +170,26 @@ pub trait CaProvider: Send + Sync {
 
     /// Checks the prerequisites for a rotation to this provider, and for a later rotation away from it, without
     /// creating anything. Returns a human-readable description of the next root.
-    fn try_next<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {
+    fn check_next_root<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {
         let made = format!("a new root with an {} key", request.key_kind);
         async move { Ok(made) }.boxed()
     }
 
     /// Returns whether this provider has the key of a root that a provider of the same kind created, possibly at
     /// another location.
-    fn holds<'a>(&'a self, _root: &'a Root) -> BoxFuture<'a, Result<bool, ProviderError>> {
+    fn holds_key<'a>(&'a self, _root: &'a Root) -> BoxFuture<'a, Result<bool, ProviderError>> {
         async { Ok(false) }.boxed()
     }
 
     /// Checks that this root can cross-sign the next root, without signing anything.
-    fn try_bridge<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<(), ProviderError>> {
-        async move { self.watch(Some(root)).await.map(drop) }.boxed()
+    fn check_cross_signing<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<(), ProviderError>> {
+        async move { self.check_health(Some(root)).await.map(drop) }.boxed()
     }
 
     /// Keeps the session with the provider alive, and checks that the active root can still sign. Without an active
     /// root, checks only the connection.
-    fn watch<'a>(&'a self, _active: Option<&'a Root>) -> BoxFuture<'a, Result<Outlook, ProviderError>> {
-        async { Ok(Outlook::default()) }.boxed()
+    fn check_health<'a>(&'a self, _active: Option<&'a Root>) -> BoxFuture<'a, Result<ProviderCheck, ProviderError>> {
+        async { Ok(ProviderCheck::default()) }.boxed()
     }
 
     /// Generates a key and a CSR for a root that an external CA will sign.
@@ -214,17 +214,17 @@ pub trait CaProvider: Send + Sync {
     }
 
     /// Returns whether this provider needs a CSR from the next root in order to cross-sign it.
-    fn bridges_by_request(&self) -> bool {
+    fn needs_cross_sign_csr(&self) -> bool {
         false
     }
 
     /// Returns whether this provider's roots can create a CSR for cross-signing.
-    fn requests_bridges(&self) -> bool {
+    fn supports_cross_sign_csr(&self) -> bool {
         false
     }
 
     /// Creates the CSR for cross-signing a root of this provider. Returns `None` if the provider cannot create one.
-    fn request_bridge<'a>(
+    fn create_cross_sign_csr<'a>(
         &'a self,
         _root: &'a Root,
         _trust_domain: &'a TrustDomain,
@@ -233,13 +233,17 @@ pub trait CaProvider: Send + Sync {
     }
 
     /// Releases the provider's resources for a root that is being removed from the trust bundle.
-    fn leave<'a>(&'a self, _root: &'a Root) -> BoxFuture<'a, Result<(), ProviderError>> {
+    fn release_root<'a>(&'a self, _root: &'a Root) -> BoxFuture<'a, Result<(), ProviderError>> {
         async { Ok(()) }.boxed()
     }
 
     /// Cross-signs the next root with a root of this provider. The cross-signed certificate has path length 1. It is
     /// not valid before `root` is, and expires when the first of the two roots does.
-    fn cross_sign<'a>(&'a self, root: &'a Root, bridge: BridgeToSign) -> BoxFuture<'a, Result<Bridge, ProviderError>>;
+    fn cross_sign<'a>(
+        &'a self,
+        root: &'a Root,
+        bridge: CrossCertToSign,
+    ) -> BoxFuture<'a, Result<CrossCert, ProviderError>>;
 }
 
 /// A failed CA provider operation.
@@ -254,10 +258,7 @@ pub enum ProviderError {
     },
     /// The provider rejected the operation or could not complete it.
     #[error("the CA provider `{provider}` failed: {reason}")]
-    Refused {
-        provider: String,
-        reason: String,
-    },
+    Refused { provider: String, reason: String },
     /// The root has no sealed key, so the built-in provider did not create it.
     #[error("root {0} has no sealed key in the replicated state, because another provider holds its key")]
     NoSealedKey(KeyId),

@@ -4,7 +4,7 @@
 use cryptoki::error::{Error, RvError};
 
 /// Formats a failed PKCS#11 call and its return code, as in `C_Sign: CKR_DEVICE_ERROR`.
-pub(crate) fn named(error: &Error) -> String {
+pub(crate) fn describe_error(error: &Error) -> String {
     match error {
         Error::Pkcs11(code, function) => format!("C_{function:?}: {}", code_name(*code)),
         other => other.to_string(),
@@ -14,11 +14,11 @@ pub(crate) fn named(error: &Error) -> String {
 fn code_name(code: RvError) -> String {
     match code {
         RvError::VendorDefined(number) | RvError::UnknownErrorCode(number) => format!("code {number:#010x}"),
-        known => format!("CKR_{}", capitals(&format!("{known:?}"))),
+        known => format!("CKR_{}", to_screaming_snake_case(&format!("{known:?}"))),
     }
 }
 
-fn capitals(name: &str) -> String {
+fn to_screaming_snake_case(name: &str) -> String {
     let mut text = String::new();
     for character in name.chars() {
         if character.is_uppercase() && !text.is_empty() {
@@ -35,7 +35,9 @@ pub(crate) fn advice(error: &Error) -> &'static str {
         return "the PKCS#11 module may have a version that is not supported";
     };
     match code {
-        RvError::KeyFunctionNotPermitted => "the key is not permitted to sign: set its CKA_SIGN attribute, or generate another key",
+        RvError::KeyFunctionNotPermitted => {
+            "the key is not permitted to sign: set its CKA_SIGN attribute, or generate another key"
+        }
         RvError::UserPinNotInitialized => "the token has no user PIN yet: set one with the HSM's own tools",
         RvError::PinExpired => "the PIN has expired: set a new one with the HSM's own tools",
         RvError::SessionCount => "the token has no free sessions: close a session of another program",
@@ -49,7 +51,7 @@ pub(crate) fn advice(error: &Error) -> &'static str {
 }
 
 /// Returns whether the session, the login or an object handle is no longer valid, so that logging in again may help.
-pub(crate) fn is_lost(error: &Error) -> bool {
+pub(crate) fn is_session_lost(error: &Error) -> bool {
     use RvError as Code;
     let Error::Pkcs11(code, _) = error else { return false };
     matches!(
@@ -68,7 +70,7 @@ pub(crate) fn is_lost(error: &Error) -> bool {
 }
 
 /// Returns whether the PKCS#11 module itself has failed, so that reinitializing it may help.
-pub(crate) fn is_of_module(error: &Error) -> bool {
+pub(crate) fn is_module_failure(error: &Error) -> bool {
     matches!(error, Error::Pkcs11(RvError::GeneralError | RvError::CryptokiNotInitialized, _))
 }
 
@@ -80,7 +82,7 @@ mod tests {
 
     #[test]
     fn codes_are_named_as_the_specification_names_them() {
-        let named = |code| named(&Error::Pkcs11(code, Function::SignInit));
+        let named = |code| describe_error(&Error::Pkcs11(code, Function::SignInit));
         assert_eq!(named(RvError::SessionHandleInvalid), "C_SignInit: CKR_SESSION_HANDLE_INVALID");
         assert_eq!(named(RvError::RandomNoRng), "C_SignInit: CKR_RANDOM_NO_RNG");
         assert_eq!(named(RvError::VendorDefined(0x8000_0001)), "C_SignInit: code 0x80000001");
@@ -88,7 +90,7 @@ mod tests {
 
     #[test]
     fn a_new_login_is_tried_after_a_lost_one_only() {
-        let is_lost = |code| is_lost(&Error::Pkcs11(code, Function::Sign));
+        let is_lost = |code| is_session_lost(&Error::Pkcs11(code, Function::Sign));
         for code in [RvError::SessionHandleInvalid, RvError::DeviceRemoved, RvError::UserNotLoggedIn] {
             assert!(is_lost(code), "{code:?}");
         }

@@ -18,10 +18,7 @@ pub enum HsmError {
         "the PKCS#11 module {} cannot be read: {reason}; install the HSM's software on this server, or correct the path",
         path.display()
     )]
-    NoModule {
-        path: PathBuf,
-        reason: String,
-    },
+    NoModule { path: PathBuf, reason: String },
     /// The file is not a shared library, or does not implement PKCS#11.
     #[error(
         "{} cannot be loaded as a PKCS#11 module on this server: {reason}; specify the PKCS#11 shared library from the HSM vendor",
@@ -60,37 +57,27 @@ pub enum HsmError {
     },
     /// The PIN is malformed, so no login was attempted.
     #[error("the PIN was not sent to the HSM token `{token}`, because {defect}; correct Pin, PinFile or PinVariable")]
-    MalformedPin {
-        token: String,
-        defect: PinDefect,
-    },
+    MalformedPin { token: String, defect: PinDefect },
     /// The token rejected the PIN.
     #[error(
         "the HSM token `{token}` rejected the PIN; provide the correct PIN (this one is not retried, because tokens lock after a few failed logins)"
     )]
-    WrongPin {
-        token: String,
-    },
+    WrongPin { token: String },
     /// The token rejected this PIN earlier, so no login was attempted.
     #[error(
         "the HSM token `{token}` rejected this PIN earlier, and it is not retried because tokens lock after a few failed logins; provide the correct PIN, or restart this process if the token's PIN has since been changed to this one"
     )]
-    PinRefusedBefore {
-        token: String,
-    },
+    PinRefusedBefore { token: String },
     /// The token's user PIN is locked.
     #[error(
         "the PIN of the HSM token `{token}` is locked after too many failed logins; the token's security officer can set a new PIN"
     )]
-    PinLocked {
-        token: String,
-    },
+    PinLocked { token: String },
     /// A key pair cannot be generated, because its label is already in use.
-    #[error("the HSM token `{token}` already has a key with the label `{label}`; use that key, or choose another label")]
-    LabelTaken {
-        token: String,
-        label: String,
-    },
+    #[error(
+        "the HSM token `{token}` already has a key with the label `{label}`; use that key, or choose another label"
+    )]
+    LabelTaken { token: String, label: String },
     /// Several private keys have the label.
     #[error("{keys} private keys in the HSM token `{token}` have the label `{label}`; give each key a unique label")]
     SeveralKeys {
@@ -103,11 +90,7 @@ pub enum HsmError {
     #[error(
         "the HSM token `{token}` has no private key that matches the {kind} public key {id}; configure the token that holds the key, or import the private and public key with the same CKA_ID"
     )]
-    NoKey {
-        token: String,
-        kind: KeyKind,
-        id: KeyId,
-    },
+    NoKey { token: String, kind: KeyKind, id: KeyId },
     /// The token has no public key that matches a private key.
     #[error(
         "the HSM token `{token}` has no public key that matches its private key `{label}`; import the public key into the token with the same CKA_ID as the private key"
@@ -119,10 +102,7 @@ pub enum HsmError {
     },
     /// A key in the token has a type that carrack does not support.
     #[error("a key in the HSM token `{token}` cannot be used: {reason}")]
-    KeyNotAccepted {
-        token: String,
-        reason: PublicKeyError,
-    },
+    UnsupportedKey { token: String, reason: PublicKeyError },
     /// The token supports no PKCS#11 mechanism for this key type.
     #[error(
         "the HSM token `{token}` cannot {work} {kind} keys: it has none of the mechanisms {mechanisms}; choose another key type ({ACCEPTED_KEYS}) or another token"
@@ -139,10 +119,7 @@ pub enum HsmError {
     #[error(
         "the HSM token `{token}` returned a signature with the wrong length for the key type {kind}; update the HSM's PKCS#11 module, or choose another key type"
     )]
-    OddSignature {
-        token: String,
-        kind: KeyKind,
-    },
+    MalformedSignature { token: String, kind: KeyKind },
     /// Any other failed PKCS#11 call.
     #[error("a call to the HSM token `{token}` failed ({reason}); {advice}")]
     Refused {

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use carrack_authority::{
     key::{KeyKind, PublicKey},
-    redacted::Given,
+    redacted::Redacted,
 };
 use cryptoki::{
     object::{Attribute, ObjectClass, ObjectHandle},
@@ -16,9 +16,9 @@ use crate::{
     error::HsmError,
     key::HsmKey,
     module::Module,
-    place::Place,
+    place::HsmTokenConfig,
     public, search, template,
-    token::{Failure, Login, Opened},
+    token::{Login, SessionError, TokenSession},
 };
 
 /// A logged-in HSM token. The login lasts until the last clone and the last of its keys are dropped. All calls may
@@ -36,7 +36,7 @@ impl Hsm {
     /// login.
     ///
     /// A PIN that the token rejected is not tried again in this process, because tokens lock after a few failed logins.
-    pub fn open(place: &Place) -> Result<Self, HsmError> {
+    pub fn open(place: &HsmTokenConfig) -> Result<Self, HsmError> {
         let login = Module::load(&place.module)?.token(&place.token)?.log_in(&place.pin)?;
         Ok(Self { login: Arc::new(login) })
     }
@@ -45,10 +45,11 @@ impl Hsm {
     ///
     /// Signs a test message to prove that the public key that was found matches the private key.
     pub fn find(&self, label: &str) -> Result<Option<HsmKey>, HsmError> {
-        self.login.work(|opened| {
-            let Some(private) = search::labelled(opened, label)? else { return Ok(None) };
-            let lonely = || HsmError::NoPublicKey { token: opened.token.clone(), label: Given::new(label).to_string() };
-            let public = search::public_of(opened, private)?.ok_or_else(lonely)?;
+        self.login.with_session(|opened| {
+            let Some(private) = search::find_private_by_label(opened, label)? else { return Ok(None) };
+            let lonely =
+                || HsmError::NoPublicKey { token: opened.token.clone(), label: Redacted::new(label).to_string() };
+            let public = search::find_public_key(opened, private)?.ok_or_else(lonely)?;
             Ok(Some(HsmKey::new(Arc::clone(&self.login), public, opened.number, private)))
         })
     }
@@ -58,9 +59,9 @@ impl Hsm {
     ///
     /// Fails if a key already has this label. Two processes that generate a key at the same time can both succeed, and
     /// [`Self::find`] then reports the duplicate.
-    pub fn make(&self, label: &str, kind: KeyKind) -> Result<HsmKey, HsmError> {
-        let public = self.login.work(|opened| {
-            refuse_taken(opened, label)?;
+    pub fn generate(&self, label: &str, kind: KeyKind) -> Result<HsmKey, HsmError> {
+        let public = self.login.with_session(|opened| {
+            check_label_unused(opened, label)?;
             let mechanism = template::mechanism(kind);
             if !opened.mechanisms.contains(&mechanism.mechanism_type()) {
                 let mechanisms = mechanism.mechanism_type().to_string();
@@ -68,7 +69,7 @@ impl Hsm {
                     HsmError::NoMechanism { token: opened.token.clone(), work: "generate", kind, mechanisms }.into()
                 );
             }
-            let session = self.login.writing(opened.slot)?;
+            let session = self.login.open_write_session(opened.slot)?;
             // The ID is derived from the public key, which does not exist yet. Use the pair's unique label as a
             // temporary CKA_ID.
             let (public, private) = session.generate_key_pair(
@@ -77,32 +78,32 @@ impl Hsm {
                 &template::private(label, label.as_bytes()),
             )?;
             let unreadable =
-                || HsmError::NoPublicKey { token: opened.token.clone(), label: Given::new(label).to_string() };
+                || HsmError::NoPublicKey { token: opened.token.clone(), label: Redacted::new(label).to_string() };
             let key = public::read(&session, public)?.ok_or_else(unreadable)?;
-            let key = key.map_err(|reason| HsmError::KeyNotAccepted { token: opened.token.clone(), reason })?;
-            name(&session, opened, &key, [private, public]);
+            let key = key.map_err(|reason| HsmError::UnsupportedKey { token: opened.token.clone(), reason })?;
+            assign_key_id(&session, opened, &key, [private, public]);
             Ok(key)
         })?;
-        self.of(&public)
+        self.find_by_public_key(&public)
     }
 
     /// Finds the private key that matches a public key, even if another tool generated it. Searches by CKA_ID, then by
     /// the public key.
     ///
     /// Signs a test message to prove that the keys match.
-    pub fn of(&self, key: &PublicKey) -> Result<HsmKey, HsmError> {
-        self.login.work(|opened| {
-            let private = search::expected(opened, key)?;
+    pub fn find_by_public_key(&self, key: &PublicKey) -> Result<HsmKey, HsmError> {
+        self.login.with_session(|opened| {
+            let private = search::require_private_key(opened, key)?;
             Ok(HsmKey::new(Arc::clone(&self.login), key.clone(), opened.number, private))
         })
     }
 }
 
-fn refuse_taken(opened: &Opened, label: &str) -> Result<(), Failure> {
+fn check_label_unused(opened: &TokenSession, label: &str) -> Result<(), SessionError> {
     for class in [ObjectClass::PRIVATE_KEY, ObjectClass::PUBLIC_KEY] {
         let wanted = [Attribute::Class(class), Attribute::Label(label.into())];
         if !search::objects(&opened.session, &wanted)?.is_empty() {
-            let label = Given::new(label).to_string();
+            let label = Redacted::new(label).to_string();
             return Err(HsmError::LabelTaken { token: opened.token.clone(), label }.into());
         }
     }
@@ -111,10 +112,10 @@ fn refuse_taken(opened: &Opened, label: &str) -> Result<(), Failure> {
 
 /// Sets the CKA_ID of the private and the public key to the key ID. Some tokens do not allow this change; on those, the
 /// pair is later found by its public key.
-fn name(session: &Session, opened: &Opened, key: &PublicKey, halves: [ObjectHandle; 2]) {
+fn assign_key_id(session: &Session, opened: &TokenSession, key: &PublicKey, halves: [ObjectHandle; 2]) {
     for half in halves {
         if let Err(error) = session.update_attributes(half, &[Attribute::Id(key.id.0.into())]) {
-            let reason = code::named(&error);
+            let reason = code::describe_error(&error);
             tracing::warn!(token = opened.token, key = %key.id, reason, "cannot update the CKA_ID of a new key; the key keeps its initial CKA_ID");
             return;
         }
@@ -123,6 +124,6 @@ fn name(session: &Session, opened: &Opened, key: &PublicKey, halves: [ObjectHand
 
 impl fmt::Debug for Hsm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Hsm(`{}`, ...)", self.login.shown())
+        write!(f, "Hsm(`{}`, ...)", self.login.display_label())
     }
 }

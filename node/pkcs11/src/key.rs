@@ -11,7 +11,7 @@ use cryptoki::object::ObjectHandle;
 use crate::{
     error::HsmError,
     search,
-    token::{Failure, Login, Opened},
+    token::{Login, SessionError, TokenSession},
 };
 
 /// A private key in an HSM. Signing may block. Several threads may sign concurrently, but their calls to the token are
@@ -19,12 +19,12 @@ use crate::{
 pub struct HsmKey {
     login: Arc<Login>,
     public: PublicKey,
-    found: Mutex<Found>,
+    found: Mutex<SessionKeyHandle>,
 }
 
 /// A private key's object handle, which is valid only in the session that found it.
 #[derive(Clone, Copy)]
-struct Found {
+struct SessionKeyHandle {
     session: u64,
     private: ObjectHandle,
 }
@@ -32,19 +32,22 @@ struct Found {
 impl HsmKey {
     /// Creates a key from the handle `private`, which was found in the session with the number `session`.
     pub(crate) fn new(login: Arc<Login>, public: PublicKey, session: u64, private: ObjectHandle) -> Self {
-        Self { login, public, found: Mutex::new(Found { session, private }) }
+        Self { login, public, found: Mutex::new(SessionKeyHandle { session, private }) }
     }
 
-    fn handle(&self, opened: &Opened) -> Result<ObjectHandle, Failure> {
+    fn handle(&self, opened: &TokenSession) -> Result<ObjectHandle, SessionError> {
         let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
         if found.session != opened.number {
-            *found = Found { session: opened.number, private: search::expected(opened, &self.public)? };
+            *found = SessionKeyHandle {
+                session: opened.number,
+                private: search::require_private_key(opened, &self.public)?,
+            };
         }
         Ok(found.private)
     }
 
-    fn signed(&self, message: &[u8]) -> Result<Vec<u8>, HsmError> {
-        self.login.work(|opened| search::sign(opened, self.handle(opened)?, self.public.kind, message))
+    fn sign_in_token(&self, message: &[u8]) -> Result<Vec<u8>, HsmError> {
+        self.login.with_session(|opened| search::sign(opened, self.handle(opened)?, self.public.kind, message))
     }
 }
 
@@ -56,12 +59,12 @@ impl Signer for HsmKey {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, SignerError> {
         let refusal =
             |error: HsmError| SignerError { kind: self.public.kind, id: self.public.id, reason: error.to_string() };
-        self.signed(message).map_err(refusal)
+        self.sign_in_token(message).map_err(refusal)
     }
 }
 
 impl fmt::Debug for HsmKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "HsmKey({} {} in `{}`)", self.public.kind, self.public.id, self.login.shown())
+        write!(f, "HsmKey({} {} in `{}`)", self.public.kind, self.public.id, self.login.display_label())
     }
 }

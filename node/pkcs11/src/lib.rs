@@ -20,4 +20,4 @@ pub use error::HsmError;
 pub use hsm::Hsm;
 pub use key::HsmKey;
 pub use pin::PinDefect;
-pub use place::Place;
+pub use place::HsmTokenConfig;

@@ -11,7 +11,7 @@ use std::{
     },
 };
 
-use carrack_authority::redacted::Given;
+use carrack_authority::redacted::Redacted;
 use cryptoki::{
     context::{CInitializeArgs, CInitializeFlags, Pkcs11},
     error::{Error, RvError},
@@ -58,7 +58,7 @@ impl Module {
         if let Some(known) = tokens.iter().find(|token| token.label() == label) {
             return Ok(Arc::clone(known));
         }
-        self.mend(&tokens, None);
+        self.reinitialize_if_broken(&tokens, None);
         self.slot(label)?;
         let token = Arc::new(Token::new(Arc::clone(self), label));
         tokens.push(Arc::clone(&token));
@@ -66,25 +66,25 @@ impl Module {
     }
 
     /// Marks the module as broken if `error` is one that may require reinitialization.
-    pub(crate) fn saw(&self, error: &Error) {
-        if code::is_of_module(error) {
+    pub(crate) fn record_error(&self, error: &Error) {
+        if code::is_module_failure(error) {
             self.is_broken.store(true, Ordering::Relaxed);
         }
     }
 
     /// Reinitializes the module if it is broken and no other token has an open session. `own` is the caller's token,
     /// which must have no open session.
-    pub(crate) fn mend_for(&self, own: &Token) {
+    pub(crate) fn reinitialize_for(&self, own: &Token) {
         if self.is_broken.load(Ordering::Relaxed) {
-            self.mend(&self.tokens.lock().unwrap_or_else(PoisonError::into_inner), Some(own));
+            self.reinitialize_if_broken(&self.tokens.lock().unwrap_or_else(PoisonError::into_inner), Some(own));
         }
     }
 
-    fn mend(&self, tokens: &[Arc<Token>], own: Option<&Token>) {
+    fn reinitialize_if_broken(&self, tokens: &[Arc<Token>], own: Option<&Token>) {
         let others = tokens.iter().filter(|token| own.is_none_or(|own| !std::ptr::eq(&***token, own)));
         // Hold the tokens' locks until the function returns, because finalizing the module would close any session
         // opened in the meantime.
-        let unused: Option<Vec<_>> = others.map(|token| token.unused()).collect();
+        let unused: Option<Vec<_>> = others.map(|token| token.lock_if_idle()).collect();
         if unused.is_none() || !self.is_broken.load(Ordering::Relaxed) {
             return;
         }
@@ -97,7 +97,7 @@ impl Module {
     /// Returns the slot that currently holds the token with this label.
     pub(crate) fn slot(&self, label: &str) -> Result<Slot, HsmError> {
         let slots = self.context.get_slots_with_token().map_err(|error| {
-            self.saw(&error);
+            self.record_error(&error);
             not_started(&self.path, &error)
         })?;
         let (mut suited, mut others) = (Vec::new(), Vec::new());
@@ -105,19 +105,23 @@ impl Module {
             match self.context.get_token_info(slot) {
                 Ok(token) if !token.token_initialized() => {}
                 Ok(token) if token.label() == label => suited.push(slot),
-                Ok(token) => others.push(format!("`{}`", Given::new(token.label()))),
+                Ok(token) => others.push(format!("`{}`", Redacted::new(token.label()))),
                 Err(error) => {
-                    self.saw(&error);
-                    others.push(format!("a token that cannot be read ({})", code::named(&error)));
+                    self.record_error(&error);
+                    others.push(format!("a token that cannot be read ({})", code::describe_error(&error)));
                 }
             }
         }
         let path = self.path.clone();
         match suited.as_slice() {
             [slot] => Ok(*slot),
-            [] => Err(HsmError::NoToken { path, label: Given::new(label).to_string(), found: listed(&others) }),
+            [] => Err(HsmError::NoToken {
+                path,
+                label: Redacted::new(label).to_string(),
+                found: format_token_list(&others),
+            }),
             several => {
-                Err(HsmError::SeveralTokens { path, label: Given::new(label).to_string(), tokens: several.len() })
+                Err(HsmError::SeveralTokens { path, label: Redacted::new(label).to_string(), tokens: several.len() })
             }
         }
     }
@@ -128,7 +132,7 @@ impl Module {
 }
 
 fn start(path: &Path) -> Result<Pkcs11, HsmError> {
-    let foreign = |error: Error| HsmError::NotPkcs11 { path: path.into(), reason: code::named(&error) };
+    let foreign = |error: Error| HsmError::NotPkcs11 { path: path.into(), reason: code::describe_error(&error) };
     let context = Pkcs11::new(path).map_err(foreign)?;
     match initialize(&context) {
         Ok(()) => Ok(context),
@@ -145,10 +149,10 @@ fn initialize(context: &Pkcs11) -> Result<(), Error> {
 }
 
 fn not_started(path: &Path, error: &Error) -> HsmError {
-    HsmError::NotStarted { path: path.into(), reason: code::named(error) }
+    HsmError::NotStarted { path: path.into(), reason: code::describe_error(error) }
 }
 
-fn listed(tokens: &[String]) -> String {
+fn format_token_list(tokens: &[String]) -> String {
     let shown = tokens.iter().take(LISTED_TOKENS_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
     match tokens.len() {
         0 => "none".into(),

@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 
 /// The settings for opening an HSM token: the PKCS#11 module, the token's label and its PIN.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct HsmTokenConfig {
     /// The path of the PKCS#11 module, a shared library from the HSM vendor.
     pub module: PathBuf,
     /// The label of the token.
@@ -15,9 +15,9 @@ pub struct Place {
     pub pin: Zeroizing<String>,
 }
 
-impl fmt::Debug for Place {
+impl fmt::Debug for HsmTokenConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Place").field("module", &self.module).field("token", &self.token).finish_non_exhaustive()
+        f.debug_struct("HsmTokenConfig").field("module", &self.module).field("token", &self.token).finish_non_exhaustive()
     }
 }
 
@@ -27,7 +27,8 @@ mod tests {
 
     #[test]
     fn a_place_is_shown_without_its_pin() {
-        let place = Place { module: "hsm.so".into(), token: "roots".into(), pin: Zeroizing::new("471100".into()) };
-        assert_eq!(format!("{place:?}"), r#"Place { module: "hsm.so", token: "roots", .. }"#);
+        let place =
+            HsmTokenConfig { module: "hsm.so".into(), token: "roots".into(), pin: Zeroizing::new("471100".into()) };
+        assert_eq!(format!("{place:?}"), r#"HsmTokenConfig { module: "hsm.so", token: "roots", .. }"#);
     }
 }

@@ -49,12 +49,12 @@ fn spki(attributes: &[Attribute]) -> Option<Vec<u8>> {
     if kind == KeyType::RSA {
         let (modulus, exponent) = (value(AttributeType::Modulus)?, value(AttributeType::PublicExponent)?);
         let key = der::write(0x30, &[&unsigned(modulus), &unsigned(exponent)]);
-        return Some(assembled(&[&RSA_ENCRYPTION], &key));
+        return Some(encode_spki(&[&RSA_ENCRYPTION], &key));
     }
     let point = value(AttributeType::EcPoint)?;
     match kind {
-        KeyType::EC => Some(assembled(&[&EC_PUBLIC_KEY, value(AttributeType::EcParams)?], unwrapped(point))),
-        KeyType::EC_EDWARDS => Some(assembled(&[&ED25519], unwrapped(point))),
+        KeyType::EC => Some(encode_spki(&[&EC_PUBLIC_KEY, value(AttributeType::EcParams)?], unwrap_ec_point(point))),
+        KeyType::EC_EDWARDS => Some(encode_spki(&[&ED25519], unwrap_ec_point(point))),
         _ => None,
     }
 }
@@ -72,13 +72,13 @@ fn octets(attribute: &Attribute) -> Option<&[u8]> {
     (!octets.is_empty()).then_some(octets)
 }
 
-fn assembled(algorithm: &[&[u8]], key: &[u8]) -> Vec<u8> {
+fn encode_spki(algorithm: &[&[u8]], key: &[u8]) -> Vec<u8> {
     der::write(0x30, &[&der::write(0x30, algorithm), &der::write(3, &[&[0], key])])
 }
 
 /// Strips the OCTET STRING wrapper from an EC point, if present; some tokens omit it. The tag and an uncompressed point
 /// both start with the octet 4, so the length octet distinguishes them.
-fn unwrapped(point: &[u8]) -> &[u8] {
+fn unwrap_ec_point(point: &[u8]) -> &[u8] {
     match point {
         [4, length, inside @ ..] if usize::from(*length) == inside.len() => inside,
         bare => bare,
@@ -86,7 +86,7 @@ fn unwrapped(point: &[u8]) -> &[u8] {
 }
 
 /// Returns the attributes by which to search for this key's objects, one for each encoding that tokens use.
-pub(crate) fn searches(key: &PublicKey) -> Vec<Attribute> {
+pub(crate) fn search_attributes(key: &PublicKey) -> Vec<Attribute> {
     let bits = key.subject_public_key();
     match key.kind {
         KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => vec![Attribute::Modulus(modulus(bits).to_vec())],
@@ -130,7 +130,7 @@ mod tests {
         let key = read(&point);
         assert_eq!((key.kind, key.subject_public_key()), (KeyKind::EcP256, point.as_slice()));
         assert_eq!(read(&wrapped), key);
-        assert_eq!(searches(&key), [Attribute::EcPoint(wrapped), Attribute::EcPoint(point)]);
+        assert_eq!(search_attributes(&key), [Attribute::EcPoint(wrapped), Attribute::EcPoint(point)]);
     }
 
     #[test]
@@ -143,7 +143,7 @@ mod tests {
                 Attribute::PublicExponent(vec![1, 0, 1]),
             ];
             let key = PublicKey::from_spki(&spki(&attributes).unwrap()).unwrap();
-            assert_eq!((key.kind, searches(&key)), (kind, vec![Attribute::Modulus(modulus)]));
+            assert_eq!((key.kind, search_attributes(&key)), (kind, vec![Attribute::Modulus(modulus)]));
         }
     }
 

@@ -3,7 +3,7 @@
 
 use carrack_authority::{
     key::{KeyKind, PublicKey},
-    redacted::Given,
+    redacted::Redacted,
 };
 use cryptoki::{
     error::Error,
@@ -15,7 +15,7 @@ use crate::{
     code,
     error::HsmError,
     public, signature,
-    token::{Failure, Opened},
+    token::{SessionError, TokenSession},
 };
 
 /// Maximum number of objects with the same label or CKA_ID to examine.
@@ -35,14 +35,14 @@ pub(crate) fn objects(session: &Session, wanted: &[Attribute]) -> Result<Vec<Obj
 }
 
 /// Returns the private key with this label. Fails if there are several.
-pub(crate) fn labelled(opened: &Opened, label: &str) -> Result<Option<ObjectHandle>, Failure> {
+pub(crate) fn find_private_by_label(opened: &TokenSession, label: &str) -> Result<Option<ObjectHandle>, SessionError> {
     let wanted = [Attribute::Class(ObjectClass::PRIVATE_KEY), Attribute::Label(label.into())];
     match objects(&opened.session, &wanted)?.as_slice() {
         [] => Ok(None),
         [key] => Ok(Some(*key)),
-        several => Err(Failure::Known(HsmError::SeveralKeys {
+        several => Err(SessionError::Known(HsmError::SeveralKeys {
             token: opened.token.clone(),
-            label: Given::new(label).to_string(),
+            label: Redacted::new(label).to_string(),
             keys: several.len(),
         })),
     }
@@ -50,7 +50,7 @@ pub(crate) fn labelled(opened: &Opened, label: &str) -> Result<Option<ObjectHand
 
 /// Finds the public key for a private key. Reads it from the private key object itself, or from a public key object
 /// with the same CKA_ID or label.
-pub(crate) fn public_of(opened: &Opened, private: ObjectHandle) -> Result<Option<PublicKey>, Failure> {
+pub(crate) fn find_public_key(opened: &TokenSession, private: ObjectHandle) -> Result<Option<PublicKey>, SessionError> {
     let session = &opened.session;
     let kind = key_type(session, private)?;
     let mut tellers = vec![private];
@@ -66,7 +66,7 @@ pub(crate) fn public_of(opened: &Opened, private: ObjectHandle) -> Result<Option
         match public::read(session, teller)? {
             Some(Ok(key)) if is_pair(opened, private, &key)? => return Ok(Some(key)),
             Some(Err(reason)) => {
-                not_accepted = Some(HsmError::KeyNotAccepted { token: opened.token.clone(), reason });
+                not_accepted = Some(HsmError::UnsupportedKey { token: opened.token.clone(), reason });
             }
             _ => {}
         }
@@ -78,17 +78,17 @@ pub(crate) fn public_of(opened: &Opened, private: ObjectHandle) -> Result<Option
 /// scan of all keys.
 ///
 /// Only the second step searches by attributes other than class, ID and label, which are all that a YubiHSM supports.
-fn private_of(opened: &Opened, key: &PublicKey) -> Result<Option<ObjectHandle>, Failure> {
+fn find_private_key(opened: &TokenSession, key: &PublicKey) -> Result<Option<ObjectHandle>, SessionError> {
     let session = &opened.session;
     if let Some(private) = linked_private(opened, key, Attribute::Id(key.id.0.into()))? {
         return Ok(Some(private));
     }
-    let by_value = public::searches(key).into_iter().map(|value| (value, true));
+    let by_value = public::search_attributes(key).into_iter().map(|value| (value, true));
     let by_class = [ObjectClass::PUBLIC_KEY, ObjectClass::PRIVATE_KEY].map(|class| (Attribute::Class(class), false));
     for (wanted, is_optional) in by_value.chain(by_class) {
         let found = session.iter_objects(&[wanted]).and_then(|found| found.take(LISTED_KEYS_MAX).collect());
         let found: Vec<ObjectHandle> = match found {
-            Err(error) if is_optional && !code::is_lost(&error) => continue,
+            Err(error) if is_optional && !code::is_session_lost(&error) => continue,
             found => found?,
         };
         for object in found {
@@ -102,11 +102,15 @@ fn private_of(opened: &Opened, key: &PublicKey) -> Result<Option<ObjectHandle>, 
 
 /// Returns the private key that belongs to `object`, if `object` holds `key`. The check is needed because a token may
 /// ignore a search attribute and return unrelated objects.
-fn private_of_object(opened: &Opened, key: &PublicKey, object: ObjectHandle) -> Result<Option<ObjectHandle>, Failure> {
+fn private_of_object(
+    opened: &TokenSession,
+    key: &PublicKey,
+    object: ObjectHandle,
+) -> Result<Option<ObjectHandle>, SessionError> {
     let session = &opened.session;
     match public::read(session, object) {
         Ok(Some(Ok(found))) if found == *key => {}
-        Err(error) if code::is_lost(&error) => return Err(error.into()),
+        Err(error) if code::is_session_lost(&error) => return Err(error.into()),
         // Skip unreadable objects, so that another application's key cannot abort the search.
         _ => return Ok(None),
     }
@@ -122,7 +126,11 @@ fn private_of_object(opened: &Opened, key: &PublicKey, object: ObjectHandle) -> 
 }
 
 /// Finds the private key that has this CKA_ID or CKA_LABEL and matches `key`.
-fn linked_private(opened: &Opened, key: &PublicKey, link: Attribute) -> Result<Option<ObjectHandle>, Failure> {
+fn linked_private(
+    opened: &TokenSession,
+    key: &PublicKey,
+    link: Attribute,
+) -> Result<Option<ObjectHandle>, SessionError> {
     let kind = [Attribute::KeyType(public::key_type(key.kind))];
     for private in objects(&opened.session, &[Attribute::Class(ObjectClass::PRIVATE_KEY), link])? {
         if key_type(&opened.session, private)? == kind && is_pair(opened, private, key)? {
@@ -137,9 +145,9 @@ fn key_type(session: &Session, object: ObjectHandle) -> Result<Vec<Attribute>, E
 }
 
 /// Finds the private key for a public key, and fails if there is none.
-pub(crate) fn expected(opened: &Opened, key: &PublicKey) -> Result<ObjectHandle, Failure> {
+pub(crate) fn require_private_key(opened: &TokenSession, key: &PublicKey) -> Result<ObjectHandle, SessionError> {
     let missing = || HsmError::NoKey { token: opened.token.clone(), kind: key.kind, id: key.id };
-    Ok(private_of(opened, key)?.ok_or_else(missing)?)
+    Ok(find_private_key(opened, key)?.ok_or_else(missing)?)
 }
 
 /// Returns the object's non-empty CKA_ID and CKA_LABEL, which the two objects of a key pair share.
@@ -149,18 +157,23 @@ fn links(session: &Session, object: ObjectHandle) -> Result<Vec<Attribute>, Erro
     Ok(links)
 }
 
-fn is_pair(opened: &Opened, private: ObjectHandle, key: &PublicKey) -> Result<bool, Failure> {
+fn is_pair(opened: &TokenSession, private: ObjectHandle, key: &PublicKey) -> Result<bool, SessionError> {
     match sign(opened, private, key.kind, PROOF) {
-        Ok(signature) => Ok(signature::is_of(key, PROOF, &signature)),
+        Ok(signature) => Ok(signature::is_valid(key, PROOF, &signature)),
         // A signature of the wrong length means that the private key has another size.
-        Err(Failure::Known(HsmError::OddSignature { .. })) => Ok(false),
+        Err(SessionError::Known(HsmError::MalformedSignature { .. })) => Ok(false),
         Err(failure) => Err(failure),
     }
 }
 
 /// Signs `message` with a private key in the token.
-pub(crate) fn sign(opened: &Opened, private: ObjectHandle, kind: KeyKind, message: &[u8]) -> Result<Vec<u8>, Failure> {
-    let Some((mechanism, input)) = signature::offered(signature::mechanisms(kind), &opened.mechanisms) else {
+pub(crate) fn sign(
+    opened: &TokenSession,
+    private: ObjectHandle,
+    kind: KeyKind,
+    message: &[u8],
+) -> Result<Vec<u8>, SessionError> {
+    let Some((mechanism, input)) = signature::first_supported(signature::mechanisms(kind), &opened.mechanisms) else {
         let needed = signature::mechanisms(kind)
             .iter()
             .map(|(mechanism, _)| mechanism.mechanism_type().to_string())
@@ -169,5 +182,6 @@ pub(crate) fn sign(opened: &Opened, private: ObjectHandle, kind: KeyKind, messag
         return Err(HsmError::NoMechanism { token: opened.token.clone(), work: "sign with", kind, mechanisms }.into());
     };
     let answer = opened.session.sign(&mechanism, private, &signature::input(kind, input, message))?;
-    signature::encoded(kind, answer).ok_or_else(|| HsmError::OddSignature { token: opened.token.clone(), kind }.into())
+    signature::to_x509_signature(kind, answer)
+        .ok_or_else(|| HsmError::MalformedSignature { token: opened.token.clone(), kind }.into())
 }

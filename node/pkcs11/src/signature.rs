@@ -18,7 +18,7 @@ use cryptoki::mechanism::{
 
 /// The input format of a signing mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Input {
+pub(crate) enum MechanismInput {
     /// The message, which the token hashes.
     Message,
     /// The digest of the message.
@@ -32,39 +32,43 @@ const SHA256_INFO: [u8; 19] = [0x30, 0x31, 0x30, 0x0d, 6, 9, 0x60, 0x86, 0x48, 1
 
 /// Returns the signing mechanisms for this key type in order of preference. Mechanisms that hash inside the token come
 /// first.
-pub(crate) fn mechanisms(kind: KeyKind) -> Vec<(Mechanism<'static>, Input)> {
+pub(crate) fn mechanisms(kind: KeyKind) -> Vec<(Mechanism<'static>, MechanismInput)> {
     match kind {
-        KeyKind::EcP256 => vec![(Mechanism::EcdsaSha256, Input::Message), (Mechanism::Ecdsa, Input::Digest)],
-        KeyKind::EcP384 => vec![(Mechanism::EcdsaSha384, Input::Message), (Mechanism::Ecdsa, Input::Digest)],
+        KeyKind::EcP256 => {
+            vec![(Mechanism::EcdsaSha256, MechanismInput::Message), (Mechanism::Ecdsa, MechanismInput::Digest)]
+        }
+        KeyKind::EcP384 => {
+            vec![(Mechanism::EcdsaSha384, MechanismInput::Message), (Mechanism::Ecdsa, MechanismInput::Digest)]
+        }
         KeyKind::Ed25519 => {
-            vec![(Mechanism::Eddsa(EddsaParams::new(EddsaSignatureScheme::Ed25519)), Input::Message)]
+            vec![(Mechanism::Eddsa(EddsaParams::new(EddsaSignatureScheme::Ed25519)), MechanismInput::Message)]
         }
         KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => {
-            vec![(Mechanism::Sha256RsaPkcs, Input::Message), (Mechanism::RsaPkcs, Input::DigestInfo)]
+            vec![(Mechanism::Sha256RsaPkcs, MechanismInput::Message), (Mechanism::RsaPkcs, MechanismInput::DigestInfo)]
         }
     }
 }
 
 /// Returns the first of `mechanisms` that the token supports.
-pub(crate) fn offered(
-    mechanisms: Vec<(Mechanism<'static>, Input)>,
+pub(crate) fn first_supported(
+    mechanisms: Vec<(Mechanism<'static>, MechanismInput)>,
     offer: &[MechanismType],
-) -> Option<(Mechanism<'static>, Input)> {
+) -> Option<(Mechanism<'static>, MechanismInput)> {
     mechanisms.into_iter().find(|(mechanism, _)| offer.contains(&mechanism.mechanism_type()))
 }
 
 /// Converts a message to the input that the mechanism expects.
-pub(crate) fn input(kind: KeyKind, input: Input, message: &[u8]) -> Vec<u8> {
+pub(crate) fn input(kind: KeyKind, input: MechanismInput, message: &[u8]) -> Vec<u8> {
     let algorithm = if kind == KeyKind::EcP384 { &SHA384 } else { &SHA256 };
     match input {
-        Input::Message => message.to_vec(),
-        Input::Digest => digest(algorithm, message).as_ref().to_vec(),
-        Input::DigestInfo => [&SHA256_INFO, digest(algorithm, message).as_ref()].concat(),
+        MechanismInput::Message => message.to_vec(),
+        MechanismInput::Digest => digest(algorithm, message).as_ref().to_vec(),
+        MechanismInput::DigestInfo => [&SHA256_INFO, digest(algorithm, message).as_ref()].concat(),
     }
 }
 
 /// Converts the token's raw signature to the X.509 encoding. Returns `None` if it has the wrong length.
-pub(crate) fn encoded(kind: KeyKind, answer: Vec<u8>) -> Option<Vec<u8>> {
+pub(crate) fn to_x509_signature(kind: KeyKind, answer: Vec<u8>) -> Option<Vec<u8>> {
     let bytes = match kind {
         KeyKind::EcP256 | KeyKind::Ed25519 => 64,
         KeyKind::EcP384 => 96,
@@ -93,7 +97,7 @@ pub(crate) fn unsigned(octets: &[u8]) -> Vec<u8> {
 }
 
 /// Returns whether `signature` is a valid signature of `message` for `key`.
-pub(crate) fn is_of(key: &PublicKey, message: &[u8], signature: &[u8]) -> bool {
+pub(crate) fn is_valid(key: &PublicKey, message: &[u8], signature: &[u8]) -> bool {
     let algorithm: &'static dyn VerificationAlgorithm = match key.kind {
         KeyKind::EcP256 => &ECDSA_P256_SHA256_ASN1,
         KeyKind::EcP384 => &ECDSA_P384_SHA384_ASN1,
@@ -111,18 +115,18 @@ mod tests {
     fn the_two_numbers_of_ecdsa_become_der_without_needless_zeros() {
         let (mut r, mut s) = ([0; 32], [0; 32]);
         (r[30], r[31], s[31]) = (0x80, 1, 5);
-        assert_eq!(encoded(KeyKind::EcP256, [r, s].concat()), Some(vec![0x30, 8, 2, 3, 0, 0x80, 1, 2, 1, 5]));
+        assert_eq!(to_x509_signature(KeyKind::EcP256, [r, s].concat()), Some(vec![0x30, 8, 2, 3, 0, 0x80, 1, 2, 1, 5]));
         assert_eq!(unsigned(&[0, 0]), [2, 1, 0]);
-        assert_eq!(encoded(KeyKind::EcP384, vec![1; 64]), None);
+        assert_eq!(to_x509_signature(KeyKind::EcP384, vec![1; 64]), None);
     }
 
     #[test]
     fn a_token_that_hashes_is_left_to_do_so() {
-        let first = |kind, offer: &[MechanismType]| offered(mechanisms(kind), offer).map(|(_, input)| input);
+        let first = |kind, offer: &[MechanismType]| first_supported(mechanisms(kind), offer).map(|(_, input)| input);
         let both = [MechanismType::ECDSA, MechanismType::ECDSA_SHA384];
-        assert_eq!(first(KeyKind::EcP384, &both), Some(Input::Message));
-        assert_eq!(first(KeyKind::EcP256, &both), Some(Input::Digest));
-        assert_eq!(first(KeyKind::Rsa2048, &[MechanismType::RSA_PKCS]), Some(Input::DigestInfo));
+        assert_eq!(first(KeyKind::EcP384, &both), Some(MechanismInput::Message));
+        assert_eq!(first(KeyKind::EcP256, &both), Some(MechanismInput::Digest));
+        assert_eq!(first(KeyKind::Rsa2048, &[MechanismType::RSA_PKCS]), Some(MechanismInput::DigestInfo));
         assert_eq!(first(KeyKind::Ed25519, &both), None);
     }
 }

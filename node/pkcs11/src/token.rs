@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use carrack_authority::redacted::Given;
+use carrack_authority::redacted::Redacted;
 use cryptoki::{
     error::{Error, RvError},
     mechanism::MechanismType,
@@ -30,23 +30,23 @@ const REFUSED_MAX: usize = 16;
 pub(crate) struct Token {
     module: Arc<Module>,
     label: String,
-    state: Mutex<State>,
+    state: Mutex<TokenState>,
 }
 
 #[derive(Default)]
-struct State {
+struct TokenState {
     /// The number of live [`Login`]s. When it reaches zero, the session is closed and the PIN is erased.
     logins: usize,
     pin: Zeroizing<String>,
     /// The most recent PINs that the token rejected, at most [`REFUSED_MAX`].
     refused: VecDeque<Zeroizing<String>>,
-    opened: Option<Opened>,
+    opened: Option<TokenSession>,
     /// The number of sessions opened so far.
     sessions: u64,
 }
 
 /// An open, logged-in session with an HSM token.
-pub(crate) struct Opened {
+pub(crate) struct TokenSession {
     /// The token's label, formatted for messages.
     pub(crate) token: String,
     pub(crate) session: Session,
@@ -58,20 +58,20 @@ pub(crate) struct Opened {
 }
 
 /// An error from an operation on an HSM session.
-pub(crate) enum Failure {
+pub(crate) enum SessionError {
     /// A PKCS#11 call failed.
     Call(Error),
     /// Any other error, already converted to an [`HsmError`].
     Known(HsmError),
 }
 
-impl From<Error> for Failure {
+impl From<Error> for SessionError {
     fn from(error: Error) -> Self {
         Self::Call(error)
     }
 }
 
-impl From<HsmError> for Failure {
+impl From<HsmError> for SessionError {
     fn from(error: HsmError) -> Self {
         Self::Known(error)
     }
@@ -87,7 +87,7 @@ impl Token {
         &self.label
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, TokenState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -104,15 +104,15 @@ impl Token {
         Ok(Login { token: Arc::clone(self) })
     }
 
-    fn open<'a>(&self, state: &'a mut State, pin: &Zeroizing<String>) -> Result<&'a Opened, HsmError> {
-        let malformed = |defect| HsmError::MalformedPin { token: self.shown(), defect };
+    fn open<'a>(&self, state: &'a mut TokenState, pin: &Zeroizing<String>) -> Result<&'a TokenSession, HsmError> {
+        let malformed = |defect| HsmError::MalformedPin { token: self.display_label(), defect };
         check_characters(pin).map_err(malformed)?;
         if state.refused.contains(pin) {
-            return Err(HsmError::PinRefusedBefore { token: self.shown() });
+            return Err(HsmError::PinRefusedBefore { token: self.display_label() });
         }
         // Close the old session before opening the next, because some tokens support only one.
         state.opened = None;
-        self.module.mend_for(self);
+        self.module.reinitialize_for(self);
         let slot = self.module.slot(&self.label)?;
         let context = self.module.context();
         let info = context.get_token_info(slot).map_err(|error| self.refused(&error))?;
@@ -120,9 +120,9 @@ impl Token {
         // Some modules open only read-write sessions.
         let session = context.open_ro_session(slot).or_else(|error| context.open_rw_session(slot).map_err(|_| error));
         let session = session.map_err(|error| self.refused(&error))?;
-        if let Err(error) = enter(&session, pin) {
-            self.module.saw(&error);
-            let error = not_entered(self.shown(), &error);
+        if let Err(error) = login_as_user(&session, pin) {
+            self.module.record_error(&error);
+            let error = login_error(self.display_label(), &error);
             if matches!(error, HsmError::WrongPin { .. }) {
                 state.refused.truncate(REFUSED_MAX - 1);
                 state.refused.push_front(pin.clone());
@@ -131,37 +131,43 @@ impl Token {
         }
         let mechanisms = context.get_mechanism_list(slot).map_err(|error| self.refused(&error))?;
         state.sessions += 1;
-        Ok(state.opened.insert(Opened { token: self.shown(), session, slot, mechanisms, number: state.sessions }))
+        Ok(state.opened.insert(TokenSession {
+            token: self.display_label(),
+            session,
+            slot,
+            mechanisms,
+            number: state.sessions,
+        }))
     }
 
     /// Locks the token's state and returns the guard, unless a session is open or is being opened.
-    pub(crate) fn unused(&self) -> Option<impl Sized + '_> {
+    pub(crate) fn lock_if_idle(&self) -> Option<impl Sized + '_> {
         self.state.try_lock().ok().filter(|state| state.opened.is_none())
     }
 
     fn refused(&self, error: &Error) -> HsmError {
-        self.module.saw(error);
-        refused(self.shown(), error)
+        self.module.record_error(error);
+        refused(self.display_label(), error)
     }
 
-    fn said(&self, failure: Failure) -> HsmError {
+    fn to_hsm_error(&self, failure: SessionError) -> HsmError {
         match failure {
-            Failure::Call(error) => self.refused(&error),
-            Failure::Known(error) => error,
+            SessionError::Call(error) => self.refused(&error),
+            SessionError::Known(error) => error,
         }
     }
 
-    fn shown(&self) -> String {
-        Given::new(&self.label).to_string()
+    fn display_label(&self) -> String {
+        Redacted::new(&self.label).to_string()
     }
 }
 
 fn refused(token: String, error: &Error) -> HsmError {
-    HsmError::Refused { token, reason: code::named(error), advice: code::advice(error) }
+    HsmError::Refused { token, reason: code::describe_error(error), advice: code::advice(error) }
 }
 
 /// Converts the error of a failed login into an [`HsmError`].
-fn not_entered(token: String, error: &Error) -> HsmError {
+fn login_error(token: String, error: &Error) -> HsmError {
     let Error::Pkcs11(code, _) = error else { return refused(token, error) };
     match code {
         RvError::PinIncorrect | RvError::PinInvalid | RvError::PinLenRange => HsmError::WrongPin { token },
@@ -170,7 +176,7 @@ fn not_entered(token: String, error: &Error) -> HsmError {
     }
 }
 
-fn enter(session: &Session, pin: &Zeroizing<String>) -> Result<(), Error> {
+fn login_as_user(session: &Session, pin: &Zeroizing<String>) -> Result<(), Error> {
     let pin = AuthPin::new(pin.as_str().into());
     match session.login(UserType::User, Some(&pin)) {
         // The token did not check the PIN, so log out and in again. Otherwise a wrong PIN would go unnoticed until the
@@ -191,30 +197,33 @@ pub(crate) struct Login {
 impl Login {
     /// Runs `work` with the token's session. If the session or login was lost, logs in again and runs `work` a second
     /// time, so `work` must be safe to repeat.
-    pub(crate) fn work<T>(&self, work: impl Fn(&Opened) -> Result<T, Failure>) -> Result<T, HsmError> {
+    pub(crate) fn with_session<T>(
+        &self,
+        work: impl Fn(&TokenSession) -> Result<T, SessionError>,
+    ) -> Result<T, HsmError> {
         let token = &self.token;
         let mut state = token.lock();
         if let Some(opened) = &state.opened {
             match work(opened) {
-                Err(Failure::Call(error)) if code::is_lost(&error) => {
-                    let reason = code::named(&error);
-                    tracing::warn!(token = token.shown(), reason, "the HSM session was lost; logging in again");
+                Err(SessionError::Call(error)) if code::is_session_lost(&error) => {
+                    let reason = code::describe_error(&error);
+                    tracing::warn!(token = token.display_label(), reason, "the HSM session was lost; logging in again");
                 }
-                done => return done.map_err(|failure| token.said(failure)),
+                done => return done.map_err(|failure| token.to_hsm_error(failure)),
             }
         }
         let pin = state.pin.clone();
-        work(token.open(&mut state, &pin)?).map_err(|failure| token.said(failure))
+        work(token.open(&mut state, &pin)?).map_err(|failure| token.to_hsm_error(failure))
     }
 
     /// Opens an additional read-write session, which shares the existing login.
-    pub(crate) fn writing(&self, slot: Slot) -> Result<Session, Error> {
+    pub(crate) fn open_write_session(&self, slot: Slot) -> Result<Session, Error> {
         self.token.module.context().open_rw_session(slot)
     }
 
     /// Returns the token's label, formatted for messages.
-    pub(crate) fn shown(&self) -> String {
-        self.token.shown()
+    pub(crate) fn display_label(&self) -> String {
+        self.token.display_label()
     }
 }
 
@@ -237,7 +246,7 @@ mod tests {
 
     #[test]
     fn a_refused_login_says_whether_the_pin_is_wrong_or_locked() {
-        let said = |code| not_entered("roots".into(), &Error::Pkcs11(code, Function::Login)).to_string();
+        let said = |code| login_error("roots".into(), &Error::Pkcs11(code, Function::Login)).to_string();
         assert!(said(RvError::PinIncorrect).starts_with("the token `roots` refused the PIN; it is not tried again"));
         assert!(said(RvError::PinLocked).contains("is locked after too many wrong ones; its security officer can"));
         let without_pin = said(RvError::UserPinNotInitialized);

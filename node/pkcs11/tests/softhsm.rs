@@ -21,11 +21,11 @@ use carrack_authority::{
     x509::{
         CertificateAuthority, CsrLimits, RequestedName, SignedCertificate, Usage, VerifiedCsr, VerifiedIssuerCsr,
         build_csr,
-        certificate::{BridgeProfile, IssuerProfile, RootProfile, make_root, sign_bridge, sign_issuer},
+        certificate::{CrossCertProfile, IssuerProfile, RootProfile, create_root, sign_cross_cert, sign_issuer},
         pem, verify_chain,
     },
 };
-use carrack_pkcs11::{Hsm, HsmError, HsmKey, Place};
+use carrack_pkcs11::{Hsm, HsmError, HsmKey, HsmTokenConfig};
 use cryptoki::{
     context::{CInitializeArgs, CInitializeFlags, Pkcs11},
     session::UserType,
@@ -77,12 +77,12 @@ fn pkcs11_tool(token: &str, arguments: &[&str]) -> String {
     run(Command::new("pkcs11-tool").args(login).args(arguments))
 }
 
-fn place(token: &str) -> Place {
-    Place { module: MODULE.into(), token: token.into(), pin: PIN.to_owned().into() }
+fn place(token: &str) -> HsmTokenConfig {
+    HsmTokenConfig { module: MODULE.into(), token: token.into(), pin: PIN.to_owned().into() }
 }
 
-fn with_pin(token: &str, pin: &str) -> Place {
-    Place { pin: pin.to_owned().into(), ..place(token) }
+fn with_pin(token: &str, pin: &str) -> HsmTokenConfig {
+    HsmTokenConfig { pin: pin.to_owned().into(), ..place(token) }
 }
 
 fn open(token: &str) -> Hsm {
@@ -103,7 +103,7 @@ fn name(text: &str) -> Name {
 
 fn root_of(key: &dyn Signer) -> SignedCertificate {
     let profile = RootProfile { trust_domain: &trust_domain(), serial: serial(1), now: NOW, ttl: DAY * 3650 };
-    make_root(key, &profile).unwrap()
+    create_root(key, &profile).unwrap()
 }
 
 /// A key of an HSM signs as its public key verifies: the request of a CA is verified with the algorithm of the key's kind.
@@ -119,12 +119,14 @@ fn each_kind_of_key_is_made_found_again_and_signs() {
         for kind in KeyKind::ALL {
             let label = format!("the {kind} key");
             assert!(open("roots").find(&label).unwrap().is_none());
-            let made = open("roots").make(&label, kind).unwrap();
+            let made = open("roots").generate(&label, kind).unwrap();
             assert_eq!(made.public_key().kind, kind);
             assert_signs(&made);
             let public = made.public_key().clone();
             drop(made);
-            for found in [open("roots").find(&label).unwrap().unwrap(), open("roots").of(&public).unwrap()] {
+            for found in
+                [open("roots").find(&label).unwrap().unwrap(), open("roots").find_by_public_key(&public).unwrap()]
+            {
                 assert_eq!(found.public_key(), &public);
                 assert_signs(&found);
             }
@@ -142,17 +144,17 @@ fn each_kind_of_key_is_made_found_again_and_signs() {
 #[test]
 fn roots_in_two_tokens_sign_an_issuer_and_a_bridge_that_others_verify() {
     alone(&["old", "new"], "", |directory| {
-        let make = |token, label, kind| Arc::new(open(token).make(label, kind).unwrap());
+        let make = |token, label, kind| Arc::new(open(token).generate(label, kind).unwrap());
         let (old_key, new_key) = (make("old", "root", KeyKind::EcP384), make("new", "root", KeyKind::Rsa3072));
         assert_ne!(old_key.public_key(), new_key.public_key());
         let (old, new) = (root_of(&*old_key), root_of(&*new_key));
         let (old_ca, new_ca) = (authority(&old, old_key), authority(&new, new_key));
         let domain = trust_domain();
-        let bridge = BridgeProfile { new_root: &new.facts, trust_domain: &domain, serial: serial(3), now: NOW };
-        let bridge = sign_bridge(&old_ca, &bridge).unwrap();
+        let bridge = CrossCertProfile { new_root: &new.facts, trust_domain: &domain, serial: serial(3), now: NOW };
+        let bridge = sign_cross_cert(&old_ca, &bridge).unwrap();
         let issuer_key = make("new", "issuer", KeyKind::EcP256);
         let issuer = issuer_of(&new_ca, &*issuer_key);
-        let leaf = leaf_of(&new, &issuer, issuer_key, &open("old").make("leaf", KeyKind::EcP256).unwrap());
+        let leaf = leaf_of(&new, &issuer, issuer_key, &open("old").generate("leaf", KeyKind::EcP256).unwrap());
 
         let between = [issuer.der.as_bytes(), bridge.der.as_bytes()];
         let named = verify_chain(leaf.der.as_bytes(), &between, &[old.der.as_bytes()], NOW, Usage::Server).unwrap();
@@ -234,14 +236,14 @@ fn keys_that_other_programs_brought_are_found_by_their_public_keys_and_labels() 
 
         let hsm = open("roots");
         for (label, key) in [("elliptic", elliptic_key), ("rsa", rsa_key)] {
-            assert_eq!(hsm.of(&key).unwrap().public_key(), &key);
+            assert_eq!(hsm.find_by_public_key(&key).unwrap().public_key(), &key);
             assert_eq!(hsm.find(label).unwrap().unwrap().public_key(), &key);
-            assert_signs(&hsm.of(&key).unwrap());
+            assert_signs(&hsm.find_by_public_key(&key).unwrap());
         }
         for label in ["unnumbered", "another"] {
             let key = hsm.find(label).unwrap().unwrap();
             assert_signs(&key);
-            assert_signs(&hsm.of(key.public_key()).unwrap());
+            assert_signs(&hsm.find_by_public_key(key.public_key()).unwrap());
         }
     });
 }
@@ -256,20 +258,20 @@ fn a_private_key_alone_is_found_by_its_id_and_never_paired_with_a_foreign_public
         pkcs11_tool("roots", &["--write-object", file, "--type", "pubkey", "--label", "alone", "--id", &id]);
 
         let hsm = open("roots");
-        assert_signs(&hsm.of(&key).unwrap());
+        assert_signs(&hsm.find_by_public_key(&key).unwrap());
         let error = hsm.find("alone").unwrap_err().to_string();
         let start = "the token `roots` has no public key that belongs to its private key `alone`; write the public key";
         assert!(error.starts_with(start), "{error}");
         let foreign = PublicKey::from_spki(&fs::read(foreign).unwrap()).unwrap();
-        assert!(matches!(hsm.of(&foreign), Err(HsmError::NoKey { .. })));
+        assert!(matches!(hsm.find_by_public_key(&foreign), Err(HsmError::NoKey { .. })));
     });
 }
 
 #[test]
 fn a_place_that_is_no_hsm_says_what_there_is() {
     alone(&["roots", "spare", "twin", "twin"], "", |directory| {
-        let error = |place: &Place| Hsm::open(place).unwrap_err().to_string();
-        let with_module = |module: PathBuf| error(&Place { module, ..place("roots") });
+        let error = |place: &HsmTokenConfig| Hsm::open(place).unwrap_err().to_string();
+        let with_module = |module: PathBuf| error(&HsmTokenConfig { module, ..place("roots") });
         let missing = with_module(directory.join("missing.so"));
         assert!(missing.contains("missing.so cannot be read: No such file or directory"), "{missing}");
         let text = directory.join("text.so");
@@ -297,7 +299,7 @@ fn a_wrong_pin_is_tried_once_and_the_right_one_still_opens() {
         assert_eq!(errors[1], HsmError::PinRefusedBefore { token: "roots".into() });
         assert!(errors.iter().all(|error| !format!("{error} {error:?}").contains("161803")));
 
-        let key = open("roots").make("root", KeyKind::EcP256).unwrap();
+        let key = open("roots").generate("root", KeyKind::EcP256).unwrap();
         // A login that others have does not let a wrong PIN pass, and outlives it.
         assert!(matches!(Hsm::open(&with_pin("roots", "1618033")), Err(HsmError::WrongPin { .. })));
         assert!(matches!(Hsm::open(&wrong), Err(HsmError::PinRefusedBefore { .. })));
@@ -313,7 +315,7 @@ fn a_malformed_pin_costs_no_login_attempt() {
             assert!(matches!(error, HsmError::MalformedPin { .. }), "{pin:?}: {error}");
             assert!(!format!("{error} {error:?}").contains("271"));
         }
-        assert_signs(&open("roots").make("root", KeyKind::EcP256).unwrap());
+        assert_signs(&open("roots").generate("root", KeyKind::EcP256).unwrap());
     });
 }
 
@@ -329,7 +331,7 @@ fn a_login_that_the_process_made_before_lets_no_wrong_pin_pass() {
         session.login(UserType::User, Some(&AuthPin::new(PIN.into()))).unwrap();
         assert!(matches!(Hsm::open(&with_pin("roots", "161803")), Err(HsmError::WrongPin { .. })));
         session.login(UserType::User, Some(&AuthPin::new(PIN.into()))).unwrap();
-        assert_signs(&open("roots").make("root", KeyKind::EcP256).unwrap());
+        assert_signs(&open("roots").generate("root", KeyKind::EcP256).unwrap());
     });
 }
 
@@ -346,10 +348,10 @@ fn keys_that_cannot_be_used_say_why() {
         assert!(found("large").contains("public keys of the algorithm 1.2.840.10045.2.1 with parameter 1.3.132.0.35"));
         assert!(found("small").contains("an RSA key with 1024 bits is not accepted"));
 
-        let taken = hsm.make("twin", KeyKind::EcP256).unwrap_err().to_string();
+        let taken = hsm.generate("twin", KeyKind::EcP256).unwrap_err().to_string();
         assert!(taken.starts_with("the token `roots` has a key with the label `twin` already"), "{taken}");
         let (_, _, absent) = key_files(directory, "absent", &P256);
-        let error = hsm.of(&absent).unwrap_err().to_string();
+        let error = hsm.find_by_public_key(&absent).unwrap_err().to_string();
         let start = format!("the token `roots` has no private key that signs for the ec-p256 key {}", absent.id);
         assert!(error.starts_with(&start), "{error}");
     });
@@ -360,8 +362,8 @@ fn a_token_that_only_signs_digests_is_given_digests_and_a_missing_mechanism_is_n
     let without = "slots.mechanisms = -CKM_SHA256_RSA_PKCS,CKM_EC_EDWARDS_KEY_PAIR_GEN";
     alone(&["roots"], without, |_| {
         let hsm = open("roots");
-        assert_signs(&hsm.make("rsa", KeyKind::Rsa2048).unwrap());
-        let error = hsm.make("edwards", KeyKind::Ed25519).unwrap_err().to_string();
+        assert_signs(&hsm.generate("rsa", KeyKind::Rsa2048).unwrap());
+        let error = hsm.generate("edwards", KeyKind::Ed25519).unwrap_err().to_string();
         let start =
             "the token `roots` cannot make ed25519 keys: it has none of the mechanisms CKM_EC_EDWARDS_KEY_PAIR_GEN";
         assert!(error.starts_with(start), "{error}");
@@ -378,7 +380,7 @@ fn restart_module() {
 #[test]
 fn a_key_signs_again_after_its_session_ended_and_its_token_came_back() {
     alone(&["roots"], "", |directory| {
-        let key = open("roots").make("root", KeyKind::EcP256).unwrap();
+        let key = open("roots").generate("root", KeyKind::EcP256).unwrap();
         restart_module();
         assert_signs(&key);
 
@@ -399,24 +401,24 @@ fn a_key_signs_again_after_its_session_ended_and_its_token_came_back() {
 #[test]
 fn an_hsm_that_was_away_is_found_again_without_a_restart_of_the_process() {
     alone(&["roots"], "", |directory| {
-        let public = open("roots").make("root", KeyKind::EcP256).unwrap().public_key().clone();
+        let public = open("roots").generate("root", KeyKind::EcP256).unwrap().public_key().clone();
         let (here, away) = (directory.join("tokens"), directory.join("away"));
         fs::rename(&here, &away).unwrap();
         for _ in 0..3 {
-            let sign = Hsm::open(&place("roots")).and_then(|hsm| hsm.of(&public));
+            let sign = Hsm::open(&place("roots")).and_then(|hsm| hsm.find_by_public_key(&public));
             assert!(sign.is_err(), "{sign:?}");
         }
         fs::rename(&away, &here).unwrap();
         // The first call may find out that the module no longer works.
-        drop(Hsm::open(&place("roots")).and_then(|hsm| hsm.of(&public)));
-        assert_signs(&open("roots").of(&public).unwrap());
+        drop(Hsm::open(&place("roots")).and_then(|hsm| hsm.find_by_public_key(&public)));
+        assert_signs(&open("roots").find_by_public_key(&public).unwrap());
     });
 }
 
 #[test]
 fn a_pin_that_was_changed_is_asked_for_and_not_guessed() {
     alone(&["roots"], "", |_| {
-        let key = open("roots").make("root", KeyKind::EcP256).unwrap();
+        let key = open("roots").generate("root", KeyKind::EcP256).unwrap();
         pkcs11_tool("roots", &["--change-pin", "--new-pin", "577215"]);
         restart_module();
         let refused = [key.sign(b"message").unwrap_err().reason, key.sign(b"message").unwrap_err().reason];
@@ -430,7 +432,7 @@ fn a_pin_that_was_changed_is_asked_for_and_not_guessed() {
 #[test]
 fn several_threads_sign_with_several_keys_of_two_tokens() {
     alone(&["one", "two"], "", |_| {
-        let make = |token, label, kind| open(token).make(label, kind).unwrap();
+        let make = |token, label, kind| open(token).generate(label, kind).unwrap();
         let keys = [
             make("one", "a", KeyKind::EcP256),
             make("one", "b", KeyKind::Ed25519),
@@ -457,13 +459,13 @@ fn keys_are_generated_and_found_with_the_restrictions_of_cloudhsm_and_yubihsm() 
         let (rsa, _, rsa_key) = key_files(directory, "rsa", &RSA);
         import(&rsa, "rsa", "000b", &["--no-public-key"]);
 
-        let hsm = Hsm::open(&Place { module, ..place("roots") }).unwrap();
-        let generated = hsm.make("generated", KeyKind::EcP256).unwrap().public_key().clone();
+        let hsm = Hsm::open(&HsmTokenConfig { module, ..place("roots") }).unwrap();
+        let generated = hsm.generate("generated", KeyKind::EcP256).unwrap().public_key().clone();
         for (label, key) in [("generated", generated), ("elliptic", elliptic_key), ("rsa", rsa_key)] {
             assert_eq!(hsm.find(label).unwrap().unwrap().public_key(), &key);
-            assert_signs(&hsm.of(&key).unwrap());
+            assert_signs(&hsm.find_by_public_key(&key).unwrap());
         }
         let (_, _, absent) = key_files(directory, "absent", &P256);
-        assert!(matches!(hsm.of(&absent), Err(HsmError::NoKey { .. })));
+        assert!(matches!(hsm.find_by_public_key(&absent), Err(HsmError::NoKey { .. })));
     });
 }

@@ -16,17 +16,17 @@ use serde_json::{Value, json};
 
 use self::{
     binding_rule::{MethodCommand, RuleCommand},
-    grants::{GrantArgs, by_name, change, link_names, nodes, services},
+    grants::{GrantArgs, format_node_identities, format_service_identities, link_names, links_by_name, update_record},
     role::RoleCommand,
 };
 use super::{
-    api::{AclLink, AclPolicy, AclToken, segment},
+    api::{AclLink, AclPolicy, AclToken, encode_path_segment},
     client::Client,
     error::CliError,
     files,
     files::STANDARD_INPUT,
-    namespace::scope::{Spelling, outside_namespace},
-    output::{Fact, Format, Output, or_dash, visible},
+    namespace::scope::{ServiceNameFormat, outside_namespace},
+    output::{Format, LabeledValue, Output, or_dash, visible},
     token::duration_text,
 };
 
@@ -188,7 +188,8 @@ impl AclCommand {
         match self {
             Self::Bootstrap { secret } => {
                 let secret = secret.as_deref().map(files::secret).transpose()?;
-                let answer = client.write_with("/v1/acl/bootstrap", &json!({}), BOOTSTRAP_SECRET, secret).await?;
+                let answer =
+                    client.write_with_header("/v1/acl/bootstrap", &json!({}), BOOTSTRAP_SECRET, secret).await?;
                 print_new_token(&answer, client, output)
             }
             Self::Token(command) => command.run(client, output).await,
@@ -213,7 +214,7 @@ impl TokenCommand {
                 match output.format() {
                     Format::Json => output.json(&answer),
                     Format::Table => {
-                        print_token(client.typed(&route, &answer)?, Spelling::for_user(client).await, output)
+                        print_token(client.typed(&route, &answer)?, ServiceNameFormat::for_user(client).await, output)
                     }
                 }
             }
@@ -221,19 +222,19 @@ impl TokenCommand {
                 let route = token_route(accessor);
                 let mut changes = grants.changes();
                 changes.extend(description.as_ref().map(|text| ("Description", json!(text))));
-                changes.extend((!roles.is_empty()).then(|| ("Roles", by_name(roles))));
-                let answer = change(client, &route, changes).await?;
+                changes.extend((!roles.is_empty()).then(|| ("Roles", links_by_name(roles))));
+                let answer = update_record(client, &route, changes).await?;
                 match output.format() {
                     Format::Json => output.json(&answer),
                     Format::Table => {
-                        print_token(client.typed(&route, &answer)?, Spelling::for_user(client).await, output)
+                        print_token(client.typed(&route, &answer)?, ServiceNameFormat::for_user(client).await, output)
                     }
                 }
             }
             Self::Clone { accessor, description } => {
                 let body = description.as_ref().map_or_else(|| json!({}), |text| json!({ "Description": text }));
                 let answer = client.write(&format!("{}/clone", token_route(accessor)), &body).await?;
-                print_new_token_as(&answer, Spelling::for_user(client).await, client, output)
+                print_new_token_as(&answer, ServiceNameFormat::for_user(client).await, client, output)
             }
             Self::List { stale } => list_tokens(*stale, client, output).await,
             Self::Delete { accessor } => delete_token(accessor, client, output).await,
@@ -242,14 +243,17 @@ impl TokenCommand {
 }
 
 fn token_route(accessor: &str) -> String {
-    format!("/v1/acl/token/{}", segment(accessor))
+    format!("/v1/acl/token/{}", encode_path_segment(accessor))
 }
 
 /// Deletes a token by accessor ID or secret. The token is looked up first because the delete route, like Consul's, also
 /// succeeds for an unknown ID. Otherwise a typo would look like a successful revocation.
 async fn delete_token(given: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     if given.trim().is_empty() {
-        return Err(CliError::usage("the token argument is empty", "pass the accessor ID of the token to delete; if you used a shell variable, check that it is set"));
+        return Err(CliError::usage(
+            "the token argument is empty",
+            "pass the accessor ID of the token to delete; if you used a shell variable, check that it is set",
+        ));
     }
     let within = client.listed_namespace().map(|name| format!(" in the namespace `{name}`")).unwrap_or_default();
     let found = match client.read(&token_route(given), &[]).await {
@@ -260,7 +264,7 @@ async fn delete_token(given: &str, client: &Client, output: &mut Output<'_>) -> 
             .read(&token_route("self"), &[])
             .await
             .map_err(|error| match error {
-                CliError::Refused { reason: Some(ErrorReason::TokenNotFound), .. } => CliError::Absent {
+                CliError::Refused { reason: Some(ErrorReason::TokenNotFound), .. } => CliError::NothingToDelete {
                     what: format!(
                         "nothing was deleted: the argument is not the accessor ID or the secret of any token{within}"
                     ),
@@ -276,13 +280,13 @@ async fn delete_token(given: &str, client: &Client, output: &mut Output<'_>) -> 
         return Err(outside_namespace("the token", client));
     }
     client.delete(&token_route(&accessor)).await?;
-    deleted("token", &accessor, output)
+    print_deleted("token", &accessor, output)
 }
 
 impl TokenCreateArgs {
     fn body(&self) -> Value {
         let mut body = json!({ "Description": self.description, "Local": self.local });
-        let roles = (!self.roles.is_empty()).then(|| ("Roles", by_name(&self.roles)));
+        let roles = (!self.roles.is_empty()).then(|| ("Roles", links_by_name(&self.roles)));
         for (field, value) in self.grants.changes().into_iter().chain(roles) {
             body[field] = value;
         }
@@ -295,12 +299,12 @@ impl TokenCreateArgs {
 
 /// Prints a token that was created in the user's own namespace.
 pub(super) fn print_new_token(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    print_new_token_as(answer, Spelling::for_selection(&client.selection()), client, output)
+    print_new_token_as(answer, ServiceNameFormat::for_selection(&client.selection()), client, output)
 }
 
 fn print_new_token_as(
     answer: &Value,
-    spelling: Spelling,
+    spelling: ServiceNameFormat,
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
@@ -311,18 +315,21 @@ fn print_new_token_as(
     output.line("\nThe secret is shown only once. To use the token: export CARRACK_TOKEN=<SecretID>")
 }
 
-fn print_token(token: AclToken, spelling: Spelling, output: &mut Output<'_>) -> Result<(), CliError> {
-    output.facts([
-        Fact::new("AccessorID", Some(token.accessor_id.clone())),
-        Fact::new("SecretID", Some(token.secret_id.clone()).filter(|secret| !secret.is_empty())),
-        Fact::new("Namespace", token.namespace.clone()),
-        Fact::new("Description", Some(token.description.clone()).filter(|text| !text.is_empty())),
-        Fact::list("Policies", link_names(token.policies.as_deref())),
-        Fact::list("Roles", link_names(token.roles.as_deref())),
-        Fact::list("Services", services(token.service_identities.as_deref(), token.namespace.as_deref(), spelling)),
-        Fact::list("Nodes", nodes(token.node_identities.as_deref())),
-        Fact::new("Created", Some(token.create_time).filter(|time| !time.is_empty())),
-        Fact::new("Valid until", token.expiration_time),
+fn print_token(token: AclToken, spelling: ServiceNameFormat, output: &mut Output<'_>) -> Result<(), CliError> {
+    output.labeled_values([
+        LabeledValue::new("AccessorID", Some(token.accessor_id.clone())),
+        LabeledValue::new("SecretID", Some(token.secret_id.clone()).filter(|secret| !secret.is_empty())),
+        LabeledValue::new("Namespace", token.namespace.clone()),
+        LabeledValue::new("Description", Some(token.description.clone()).filter(|text| !text.is_empty())),
+        LabeledValue::list("Policies", link_names(token.policies.as_deref())),
+        LabeledValue::list("Roles", link_names(token.roles.as_deref())),
+        LabeledValue::list(
+            "Services",
+            format_service_identities(token.service_identities.as_deref(), token.namespace.as_deref(), spelling),
+        ),
+        LabeledValue::list("Nodes", format_node_identities(token.node_identities.as_deref())),
+        LabeledValue::new("Created", Some(token.create_time).filter(|time| !time.is_empty())),
+        LabeledValue::new("Valid until", token.expiration_time),
     ])
 }
 
@@ -332,12 +339,13 @@ async fn list_tokens(stale: bool, client: &Client, output: &mut Output<'_>) -> R
         return output.json(&answer);
     }
     let tokens: Vec<AclToken> = client.typed("/v1/acl/tokens", &answer)?;
-    let spelling = Spelling::for_selection(&client.selection());
+    let spelling = ServiceNameFormat::for_selection(&client.selection());
     let rows = tokens.into_iter().map(|token| {
         let links = |links: &Option<Vec<AclLink>>| or_dash(Some(link_names(links.as_deref()).join(", ")));
         let (policies, roles) = (links(&token.policies), links(&token.roles));
         let services = or_dash(Some(
-            services(token.service_identities.as_deref(), token.namespace.as_deref(), spelling).join(", "),
+            format_service_identities(token.service_identities.as_deref(), token.namespace.as_deref(), spelling)
+                .join(", "),
         ));
         let row = [token.accessor_id, token.description, policies, roles, services, or_dash(token.expiration_time)];
         (token.namespace, row)
@@ -375,7 +383,9 @@ impl PolicyCommand {
                 let rules = rules_text(rules.as_deref(), rules_file.as_deref())?;
                 let changes = [("Name", name.clone()), ("Description", description.clone()), ("Rules", rules)];
                 let changes = changes.into_iter().filter_map(|(field, text)| Some((field, json!(text?)))).collect();
-                let answer = change(client, &format!("/v1/acl/policy/{}", segment(&found.id)), changes).await?;
+                let answer =
+                    update_record(client, &format!("/v1/acl/policy/{}", encode_path_segment(&found.id)), changes)
+                        .await?;
                 print_policy(&answer, client, output)
             }
             Self::List => list_policies(client, output).await,
@@ -383,8 +393,8 @@ impl PolicyCommand {
                 let route = policy_route(policy);
                 // The API, like Consul's, deletes policies only by ID.
                 let found: AclPolicy = client.typed(&route, &client.read(&route, &[]).await?)?;
-                client.delete(&format!("/v1/acl/policy/{}", segment(&found.id))).await?;
-                deleted("policy", policy, output)
+                client.delete(&format!("/v1/acl/policy/{}", encode_path_segment(&found.id))).await?;
+                print_deleted("policy", policy, output)
             }
         }
     }
@@ -410,7 +420,7 @@ fn rules_text(rules: Option<&str>, file: Option<&Path>) -> Result<Option<String>
 fn policy_route(policy: &str) -> String {
     match uuid::Uuid::try_parse(policy) {
         Ok(id) => format!("/v1/acl/policy/{id}"),
-        Err(_) => format!("/v1/acl/policy/name/{}", segment(policy)),
+        Err(_) => format!("/v1/acl/policy/name/{}", encode_path_segment(policy)),
     }
 }
 
@@ -427,11 +437,11 @@ fn print_policy(answer: &Value, client: &Client, output: &mut Output<'_>) -> Res
         return output.json(answer);
     }
     let policy: AclPolicy = client.typed("/v1/acl/policy", answer)?;
-    output.facts([
-        Fact::new("ID", Some(policy.id)),
-        Fact::new("Name", Some(policy.name)),
-        Fact::new("Description", Some(policy.description).filter(|text| !text.is_empty())),
-        Fact::list("Datacenters", policy.datacenters.unwrap_or_default()),
+    output.labeled_values([
+        LabeledValue::new("ID", Some(policy.id)),
+        LabeledValue::new("Name", Some(policy.name)),
+        LabeledValue::new("Description", Some(policy.description).filter(|text| !text.is_empty())),
+        LabeledValue::list("Datacenters", policy.datacenters.unwrap_or_default()),
     ])?;
     output.line("")?;
     output.indented(policy.rules.trim_end())?;
@@ -448,7 +458,7 @@ async fn list_policies(client: &Client, output: &mut Output<'_>) -> Result<(), C
     print_list(["ID", "Name", "Description"], rows, client, output)
 }
 
-pub(super) fn deleted(what: &str, name: &str, output: &mut Output<'_>) -> Result<(), CliError> {
+pub(super) fn print_deleted(what: &str, name: &str, output: &mut Output<'_>) -> Result<(), CliError> {
     match output.format() {
         Format::Json => output.json(&json!({ "Deleted": name })),
         Format::Table => output.line(&format!("The {what} {} was deleted.", visible(name))),

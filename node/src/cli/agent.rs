@@ -5,9 +5,9 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::time::readable;
+use carrack_authority::time::format_short_duration;
 use carrack_base::{
-    config::{Loaded, agent::AgentConfig, configured_first},
+    config::{LoadedConfig, agent::AgentConfig, join_addresses},
     telemetry::hardening::harden_process,
 };
 use carrack_daemon::{
@@ -20,11 +20,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    acl::binding_rule::{SERVICE_ACCOUNT_TOKEN, ShownArgs},
-    api::segment,
+    acl::binding_rule::{LoginCredentialArgs, SERVICE_ACCOUNT_TOKEN},
+    api::encode_path_segment,
     client::Client,
     error::CliError,
-    namespace::scope::{Spelling, is_listed},
+    namespace::scope::{ServiceNameFormat, is_in_selected_namespace},
     output::{Format, Output, or_dash, visible, yes_or_no},
     server::{
         settings::{AgentFlags, ConfigArgs},
@@ -105,7 +105,7 @@ impl AgentArgs {
         client: impl FnOnce() -> Result<Client, CliError>,
     ) -> Result<Option<AgentLogin>, CliError> {
         let Some(method) = &self.login else { return Ok(None) };
-        let (config, ports) = (self.config.load()?.config, AgentPorts::of_machine());
+        let (config, ports) = (self.config.load()?.config, AgentPorts::for_host());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|source| CliError::Setup { what: "the async runtime", source: source.into() })?;
         let has_joined = config.data_dir.join(AGENT_FILE).exists();
@@ -117,7 +117,7 @@ impl AgentArgs {
                 return Ok(None);
             }
         }
-        let shown = ShownArgs { method: method.clone(), bearer_token_file: self.bearer_token_file.clone() };
+        let shown = LoginCredentialArgs { method: method.clone(), bearer_token_file: self.bearer_token_file.clone() };
         let (client, body) = (client()?, shown.body()?);
         let response = runtime.block_on(client.post(LOGIN_ROUTE, &body))?;
         let LoginResponse { token, node_name, warning } = client.typed(LOGIN_ROUTE, &response)?;
@@ -138,7 +138,7 @@ impl AgentArgs {
 
     /// Returns the validated configuration and the agent's options. `token` is the join token obtained by `--login`, if
     /// any.
-    pub fn resolve(&self, token: Option<&String>) -> Result<(Loaded<AgentConfig>, AgentOptions), CliError> {
+    pub fn resolve(&self, token: Option<&String>) -> Result<(LoadedConfig<AgentConfig>, AgentOptions), CliError> {
         let next = "create a join token with `carrack token agent --node <name>` on a server of the datacenter";
         let parse = |text: &String| {
             token_text(text)?.parse().map_err(|error: BadToken| CliError::usage(error.to_string(), next))
@@ -162,7 +162,7 @@ impl AgentArgs {
         };
         let servers: Vec<String> = config.server_addresses.iter().map(ToString::to_string).collect();
         if let Some(token) = &mut join {
-            token.addresses = configured_first(&config.server_addresses, &token.addresses);
+            token.addresses = join_addresses(&config.server_addresses, &token.addresses);
         }
         let AgentConfig { data_dir, http, http_connections, http_names, staleness_max, .. } = config.clone();
         let options = AgentOptions { data_dir, http, http_connections, http_names, staleness_max, servers, join };
@@ -183,7 +183,7 @@ impl AgentCommand {
 async fn cache(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let mut answer = client.unscoped().read(CACHE_ROUTE, &[]).await?;
     if let Some(leaves) = answer.get_mut("Leaves").and_then(Value::as_array_mut) {
-        leaves.retain(|leaf| is_listed(leaf["Service"].as_str().unwrap_or_default(), client));
+        leaves.retain(|leaf| is_in_selected_namespace(leaf["Service"].as_str().unwrap_or_default(), client));
     }
     if output.format() == Format::Json {
         return output.json(&answer);
@@ -191,15 +191,18 @@ async fn cache(client: &Client, output: &mut Output<'_>) -> Result<(), CliError>
     let cache: AgentCache = client.typed(CACHE_ROUTE, &answer)?;
     // Only a server can look up the token, and this command must not wait for one during an outage.
     let spelling = if cache.server.is_some() {
-        Spelling::for_user(client).await
+        ServiceNameFormat::for_user(client).await
     } else {
-        Spelling::for_selection(&client.selection())
+        ServiceNameFormat::for_selection(&client.selection())
     };
-    output.facts([
+    output.labeled_values([
         ("Agent", Some(cache.node_name)),
         ("Datacenter", Some(cache.datacenter)),
         ("Server", cache.server),
-        ("Last contact", cache.silent_seconds.map(|seconds| format!("{} ago", readable(Duration::from_secs(seconds))))),
+        (
+            "Last contact",
+            cache.silent_seconds.map(|seconds| format!("{} ago", format_short_duration(Duration::from_secs(seconds)))),
+        ),
         ("Error", cache.trouble),
         ("Not serving", cache.not_serving),
         (
@@ -207,7 +210,7 @@ async fn cache(client: &Client, output: &mut Output<'_>) -> Result<(), CliError>
             Some(
                 cache
                     .staleness_max_seconds
-                    .map_or_else(|| "unlimited".into(), |most| readable(Duration::from_secs(most))),
+                    .map_or_else(|| "unlimited".into(), |most| format_short_duration(Duration::from_secs(most))),
             ),
         ),
         ("Bundle", cache.bundle_revision.map(|revision| format!("revision {revision}, roots: {}", cache.roots))),
@@ -245,7 +248,7 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
 }
 
 async fn remove(node: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    client.delete(&format!("{ROUTE}/{}", segment(node))).await?;
+    client.delete(&format!("{ROUTE}/{}", encode_path_segment(node))).await?;
     if output.format() == Format::Json {
         return output.json(&json!({ "Removed": node }));
     }

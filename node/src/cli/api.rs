@@ -35,14 +35,14 @@ pub struct FederationToken {
 /// The response of `GET /v1/agent/self`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct About {
-    pub config: AboutConfig,
+pub struct AgentSelfResponse {
+    pub config: AgentSelfConfig,
 }
 
 /// The part of a server's configuration that any token can read.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct AboutConfig {
+pub struct AgentSelfConfig {
     pub datacenter: String,
 }
 
@@ -157,7 +157,7 @@ pub struct AclPolicy {
 }
 
 /// Percent-encodes `text` as one URL path segment. Only unreserved characters (RFC 3986 section 2.3) stay unescaped.
-pub fn segment(text: &str) -> String {
+pub fn encode_path_segment(text: &str) -> String {
     let mut escaped = String::new();
     for byte in text.bytes() {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn a_name_stays_one_segment() {
-        assert_eq!(segment("web-1.a_b"), "web-1.a_b");
-        assert_eq!(segment("../a b?c#\u{e9}"), "..%2Fa%20b%3Fc%23%C3%A9");
+        assert_eq!(encode_path_segment("web-1.a_b"), "web-1.a_b");
+        assert_eq!(encode_path_segment("../a b?c#\u{e9}"), "..%2Fa%20b%3Fc%23%C3%A9");
     }
 }

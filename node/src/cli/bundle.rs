@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    api::segment,
+    api::encode_path_segment,
     client::Client,
     error::CliError,
     files,
@@ -72,7 +72,7 @@ pub struct FederateArgs {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Entry {
+struct FederatedBundleEntry {
     trust_domain: String,
     #[serde(default)]
     roots: usize,
@@ -107,7 +107,7 @@ impl BundleCommand {
                 if output.format() == Format::Json {
                     return output.json(&answer);
                 }
-                let entries: Vec<Entry> = client.typed(ROUTE, &answer)?;
+                let entries: Vec<FederatedBundleEntry> = client.typed(ROUTE, &answer)?;
                 let rows = entries.into_iter().map(|entry| {
                     let (roots, keys) = (entry.roots.to_string(), entry.jwt_keys.to_string());
                     [
@@ -131,7 +131,7 @@ impl BundleCommand {
                 put(client, trust_domain, &body, output).await
             }
             Self::Delete { trust_domain } => {
-                client.delete(&format!("{ROUTE}/{}", segment(trust_domain))).await?;
+                client.delete(&format!("{ROUTE}/{}", encode_path_segment(trust_domain))).await?;
                 match output.format() {
                     Format::Json => output.json(&json!({ "Deleted": trust_domain })),
                     Format::Table => output.line("The bundle is deleted. Intentions with sources in this trust domain remain, but no longer allow any client."),
@@ -165,11 +165,11 @@ fn read_file(path: &Path) -> Result<String, CliError> {
 }
 
 async fn put(client: &Client, trust_domain: &str, body: &Value, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.write(&format!("{ROUTE}/{}", segment(trust_domain)), body).await?;
+    let answer = client.write(&format!("{ROUTE}/{}", encode_path_segment(trust_domain)), body).await?;
     if output.format() == Format::Json {
         return output.json(&answer);
     }
-    let entry: Entry = client.typed(ROUTE, &answer)?;
+    let entry: FederatedBundleEntry = client.typed(ROUTE, &answer)?;
     if answer["Bundle"].is_null() {
         return output.line("carrack is fetching the bundle. `carrack bundle list` shows the result.");
     }
@@ -179,7 +179,8 @@ async fn put(client: &Client, trust_domain: &str, body: &Value, output: &mut Out
     if entry.roots == 0 && entry.jwt_keys == 0 {
         output.line("The bundle has no usable keys, so every SVID of this trust domain is rejected.")?;
     } else {
-        output.line(&format!("The bundle of this trust domain now has {roots}, and {keys} for verifying JWT-SVIDs."))?;
+        output
+            .line(&format!("The bundle of this trust domain now has {roots}, and {keys} for verifying JWT-SVIDs."))?;
     }
     match entry.url {
         Some(_) => output.line("carrack polls the endpoint. `carrack bundle list` shows fetch errors."),

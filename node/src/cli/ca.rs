@@ -15,7 +15,7 @@ pub(crate) mod rotation_watch;
 
 use std::path::PathBuf;
 
-use carrack_api::http::bodies::ca::Roots;
+use carrack_api::http::bodies::ca::RootsResponse;
 use carrack_authority::x509::pem::CERTIFICATE;
 use clap::{ArgGroup, Subcommand};
 use serde::Deserialize;
@@ -23,7 +23,7 @@ use serde_json::json;
 
 use self::{
     ceremony::{CsrArguments, ImportArguments},
-    config::{CONFIGURATION, change, change_configuration, plan_changes, read_changes, show_configuration},
+    config::{CONFIGURATION, change_configuration, parse_change, plan_changes, read_changes, show_configuration},
     confirmation::{Change, Confirmation},
     rotation::RotateArguments,
     rotation_watch::ProbeArguments,
@@ -66,7 +66,7 @@ pub enum CaCommand {
     Config {
         /// Settings to change, such as LeafCertTTL=24h or PrivateKeyType=rsa. KEY=@FILE reads a value from a file, such
         /// as PrivateKey=@root.key. @FILE reads all settings from a Consul CA configuration file in HCL or JSON
-        #[arg(value_name = "KEY=VALUE", value_parser = change)]
+        #[arg(value_name = "KEY=VALUE", value_parser = parse_change)]
         changes: Vec<(String, String)>,
         /// Confirm a key type that some TLS clients reject (ed25519)
         #[arg(long)]
@@ -235,7 +235,7 @@ async fn roots(client: &Client, output: &mut Output<'_>) -> Result<(), CliError>
     if output.format() == Format::Json {
         return output.json(&answer);
     }
-    let roots: Roots = client.typed(ROOTS, &answer)?;
+    let roots: RootsResponse = client.typed(ROOTS, &answer)?;
     output.line(&format!("Trust domain {}\n", visible(&roots.trust_domain)))?;
     let rows = roots.roots.into_iter().map(|root| {
         let bridges = root.intermediate_certs.unwrap_or_default().len();
@@ -262,7 +262,10 @@ async fn halt(halted: bool, client: &Client, output: &mut Output<'_>) -> Result<
     output.line(&if halted {
         format!("Issuing is halted{scope}. No certificates are issued until you run `carrack ca unhalt`.")
     } else if is_still_halted && is_secondary {
-        format!("Issuing is still halted by the primary datacenter {}. Run `carrack ca unhalt` there to resume it.", visible(primary))
+        format!(
+            "Issuing is still halted by the primary datacenter {}. Run `carrack ca unhalt` there to resume it.",
+            visible(primary)
+        )
     } else {
         "Issuing has resumed.".into()
     })?;

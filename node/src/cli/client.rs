@@ -22,7 +22,9 @@ use serde_json::Value;
 use zeroize::Zeroizing;
 
 use self::connection::Connection;
-use super::{api::segment, error::CliError, files, leaf::inspect::NOT_PEM, namespace::scope::NamespaceSelection};
+use super::{
+    api::encode_path_segment, error::CliError, files, leaf::inspect::NOT_PEM, namespace::scope::NamespaceSelection,
+};
 
 /// Time limit for connecting, after which the server counts as unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,7 +34,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Extra time allowed for a blocking query beyond its `wait`. Consul adds up to a sixteenth of the wait as jitter.
 const BLOCKING_SLACK: Duration = Duration::from_secs(60);
 /// Maximum size of a response body. A page of 10,000 issuance records is about 8 MiB.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of bytes of an error response that are shown.
 const ERROR_TEXT_BYTES_MAX: usize = 2048;
 
@@ -60,7 +62,7 @@ impl Client {
 
     /// Returns a client for another address, with the same token and trusted CAs. It sends the namespace even if this
     /// client is [unscoped](Self::unscoped).
-    pub fn at(&self, address: String) -> Result<Self, CliError> {
+    pub fn with_address(&self, address: String) -> Result<Self, CliError> {
         Self::new(Connection { address, ..self.connection.clone() })
     }
 
@@ -115,7 +117,7 @@ impl Client {
         let answer = self.read(path, &[]).await?;
         let named = self.connection.namespace.as_deref().filter(|name| !matches!(*name, "*" | DEFAULT_NAMESPACE));
         if let Some(name) = named.filter(|_| answer.as_array().is_some_and(Vec::is_empty)) {
-            let found = self.read(&format!("/v1/namespace/{}", segment(name)), &[]).await;
+            let found = self.read(&format!("/v1/namespace/{}", encode_path_segment(name)), &[]).await;
             // Only a 404 is an error, so a token that cannot read the namespace learns nothing from this check.
             if let Err(error @ CliError::Refused { status: 404, .. }) = found {
                 return Err(error);
@@ -127,13 +129,13 @@ impl Client {
     /// Sends a GET request and parses the JSON response. The values in `query` are URL-encoded here.
     pub async fn read(&self, path: &str, query: &[(&str, String)]) -> Result<Value, CliError> {
         let body = self.send(Method::GET, path, query, None, REQUEST_TIMEOUT).await?;
-        self.understood(&format!("GET {path}"), &body)
+        self.parse_json(&format!("GET {path}"), &body)
     }
 
     /// Sends a blocking query, which the server may hold for up to `wait`.
     pub async fn read_blocking(&self, path: &str, query: &[(&str, String)], wait: Duration) -> Result<Value, CliError> {
         let body = self.send(Method::GET, path, query, None, wait + BLOCKING_SLACK).await?;
-        self.understood(&format!("GET {path}"), &body)
+        self.parse_json(&format!("GET {path}"), &body)
     }
 
     /// Sends a blocking query that returns when the content hash differs from `hash`, or after `wait`.
@@ -148,10 +150,10 @@ impl Client {
     ) -> Result<(T, Option<String>), CliError> {
         let wanted = hash.map(|hash| ("hash", hash.to_owned()));
         let query: Vec<_> = wanted.into_iter().chain([("wait", format!("{}s", wait.as_secs()))]).collect();
-        let (headers, body) = self.ask(Method::GET, path, &query, None, wait + BLOCKING_SLACK).await?;
+        let (headers, body) = self.request_with_headers(Method::GET, path, &query, None, wait + BLOCKING_SLACK).await?;
         let body = Zeroizing::new(body);
         let read = serde_json::from_slice(&body);
-        let read = read.map_err(|source| self.not_understood(&format!("GET {path}"), source))?;
+        let read = read.map_err(|source| self.invalid_response(&format!("GET {path}"), source))?;
         let hash = headers.get(CONTENT_HASH).and_then(|hash| hash.to_str().ok()).map(str::to_owned);
         Ok((read, hash))
     }
@@ -164,31 +166,36 @@ impl Client {
 
     /// Sends a PUT request and parses the JSON response. An empty response becomes null.
     pub async fn write(&self, path: &str, body: &(impl Serialize + Sync)) -> Result<Value, CliError> {
-        self.write_by(Method::PUT, path, body).await
+        self.write_with_method(Method::PUT, path, body).await
     }
 
     /// Like [`Self::write`], but sends a POST request.
     pub async fn post(&self, path: &str, body: &(impl Serialize + Sync)) -> Result<Value, CliError> {
-        self.write_by(Method::POST, path, body).await
+        self.write_with_method(Method::POST, path, body).await
     }
 
     /// Like [`Self::post`], and also returns the server's note for the user, if there is one.
     pub async fn post_with_note(&self, path: &str, body: &Value) -> Result<(Value, Option<String>), CliError> {
         let body = Some(body.to_string().into_bytes());
-        let (headers, response) = self.ask(Method::POST, path, &[], body, REQUEST_TIMEOUT).await?;
+        let (headers, response) = self.request_with_headers(Method::POST, path, &[], body, REQUEST_TIMEOUT).await?;
         let note = headers.get("x-carrack-note").map(|note| String::from_utf8_lossy(note.as_bytes()).into_owned());
-        Ok((self.understood(&format!("POST {path}"), &response)?, note))
+        Ok((self.parse_json(&format!("POST {path}"), &response)?, note))
     }
 
-    async fn write_by(&self, method: Method, path: &str, body: &(impl Serialize + Sync)) -> Result<Value, CliError> {
+    async fn write_with_method(
+        &self,
+        method: Method,
+        path: &str,
+        body: &(impl Serialize + Sync),
+    ) -> Result<Value, CliError> {
         let request = format!("{method} {path}");
-        let body = serde_json::to_vec(body).map_err(|source| self.not_understood(&request, source))?;
+        let body = serde_json::to_vec(body).map_err(|source| self.invalid_response(&request, source))?;
         let answer = self.send(method, path, &[], Some(body), REQUEST_TIMEOUT).await?;
-        if answer.is_empty() { Ok(Value::Null) } else { self.understood(&request, &answer) }
+        if answer.is_empty() { Ok(Value::Null) } else { self.parse_json(&request, &answer) }
     }
 
     /// Like [`Self::write`], but also sends the header `name` if `value` is present.
-    pub async fn write_with(
+    pub async fn write_with_header(
         &self,
         path: &str,
         body: &(impl Serialize + Sync),
@@ -206,15 +213,15 @@ impl Client {
 
     /// Deserializes a JSON response. `request` names the request in the error message.
     pub fn typed<T: DeserializeOwned>(&self, request: &str, answer: &Value) -> Result<T, CliError> {
-        T::deserialize(answer).map_err(|source| self.not_understood(request, source))
+        T::deserialize(answer).map_err(|source| self.invalid_response(request, source))
     }
 
-    fn understood(&self, request: &str, body: &[u8]) -> Result<Value, CliError> {
-        serde_json::from_slice(body).map_err(|source| self.not_understood(request, source))
+    fn parse_json(&self, request: &str, body: &[u8]) -> Result<Value, CliError> {
+        serde_json::from_slice(body).map_err(|source| self.invalid_response(request, source))
     }
 
-    fn not_understood(&self, request: &str, source: serde_json::Error) -> CliError {
-        CliError::NotUnderstood { address: self.address().into(), request: request.into(), source }
+    fn invalid_response(&self, request: &str, source: serde_json::Error) -> CliError {
+        CliError::InvalidResponse { address: self.address().into(), request: request.into(), source }
     }
 
     async fn send(
@@ -225,10 +232,10 @@ impl Client {
         body: Option<Vec<u8>>,
         timeout: Duration,
     ) -> Result<Vec<u8>, CliError> {
-        self.ask(method, path, query, body, timeout).await.map(|(_, body)| body)
+        self.request_with_headers(method, path, query, body, timeout).await.map(|(_, body)| body)
     }
 
-    async fn ask(
+    async fn request_with_headers(
         &self,
         method: Method,
         path: &str,
@@ -257,25 +264,25 @@ impl Client {
         }
         let response = builder.send().await.map_err(unreachable)?;
         let (status, headers) = (response.status(), response.headers().clone());
-        let body = bounded(response).await.map_err(unreachable)?;
-        let body = body.ok_or_else(|| CliError::TooLong {
+        let body = read_bounded_body(response).await.map_err(unreachable)?;
+        let body = body.ok_or_else(|| CliError::ResponseTooLarge {
             address: self.address().into(),
             request: request.clone(),
-            bytes_max: ANSWER_BYTES_MAX,
+            bytes_max: RESPONSE_BYTES_MAX,
         })?;
         match status {
             // A 202 means that the request is recorded but not carried out yet, so it must not count as success.
-            StatusCode::ACCEPTED => Err(CliError::NotYet { text: not_yet(&request, &body) }),
+            StatusCode::ACCEPTED => Err(CliError::Pending { text: pending_message(&request, &body) }),
             status if status.is_success() => Ok((headers, body)),
-            status => Err(self.refused(request, status, &headers, &body)),
+            status => Err(self.error_from_response(request, status, &headers, &body)),
         }
     }
 
-    fn refused(&self, request: String, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> CliError {
+    fn error_from_response(&self, request: String, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> CliError {
         let text = String::from_utf8_lossy(&body[..body.len().min(ERROR_TEXT_BYTES_MAX)]);
         let text = match text.trim() {
             "" => status.canonical_reason().unwrap_or("no reason given").to_owned(),
-            text => over_lines(text),
+            text => replace_control_characters(text),
         };
         let status = status.as_u16();
         let reason = ErrorReason::from_response(headers.get(ERROR_REASON).map(HeaderValue::as_bytes), status, &text);
@@ -285,24 +292,24 @@ impl Client {
 
 /// Replaces control characters with spaces so that they cannot reach the terminal. Newlines are kept, because some
 /// error responses include YAML to apply.
-fn over_lines(text: &str) -> String {
+fn replace_control_characters(text: &str) -> String {
     text.chars().map(|it| if it.is_control() && it != '\n' { ' ' } else { it }).collect()
 }
 
 /// Returns the message of a 202 response. Falls back to a generic message for older servers, which send none.
-fn not_yet(request: &str, body: &[u8]) -> String {
+fn pending_message(request: &str, body: &[u8]) -> String {
     let text = serde_json::from_slice::<String>(&body[..body.len().min(ERROR_TEXT_BYTES_MAX)]);
     text.map_or_else(
         |_| format!("{request} was accepted but has not been carried out yet; run `carrack status` against the leader to see why"),
-        |text| over_lines(&text),
+        |text| replace_control_characters(&text),
     )
 }
 
 /// Reads the response body. Returns `None` if it exceeds the size limit.
-async fn bounded(mut response: Response) -> Result<Option<Vec<u8>>, reqwest::Error> {
+async fn read_bounded_body(mut response: Response) -> Result<Option<Vec<u8>>, reqwest::Error> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
-        if body.len() + chunk.len() > ANSWER_BYTES_MAX {
+        if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
             return Ok(None);
         }
         body.extend_from_slice(&chunk);
@@ -314,7 +321,7 @@ async fn bounded(mut response: Response) -> Result<Option<Vec<u8>>, reqwest::Err
 fn tls(connection: &Connection) -> Result<rustls::ClientConfig, CliError> {
     let is_https = connection.address.starts_with("https://");
     let roots = match &connection.cacert {
-        Some(path) => trusted(path)?,
+        Some(path) => load_trust_store(path)?,
         None if is_https => {
             let what = format!("no CA certificate is configured to verify {}", connection.address);
             return Err(CliError::usage(what, "pass the CA's PEM file with --cacert or CARRACK_CACERT"));
@@ -327,9 +334,9 @@ fn tls(connection: &Connection) -> Result<rustls::ClientConfig, CliError> {
     Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
-fn trusted(path: &Path) -> Result<rustls::RootCertStore, CliError> {
+fn load_trust_store(path: &Path) -> Result<rustls::RootCertStore, CliError> {
     let mut roots = rustls::RootCertStore::empty();
-    for path in files::within(path)? {
+    for path in files::list_files(path)? {
         let pem = files::pem(&path, CERTIFICATE)?;
         let unusable = |why: String| CliError::Certificate { what: format!("the CA file {}", path.display()), why };
         let before = roots.len();

@@ -17,7 +17,7 @@ const ROUTE: &str = "/v1/carrack/clock";
 /// The response of `GET /v1/carrack/clock`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Clock {
+struct ClockStatusResponse {
     log_time: String,
     servers_time: Option<String>,
     ahead_seconds: u64,
@@ -65,24 +65,31 @@ impl ClockCommand {
     }
 }
 
-fn print(clock: &Clock, output: &mut Output<'_>) -> Result<(), CliError> {
-    let Clock { voters, answered, .. } = clock;
+fn print(clock: &ClockStatusResponse, output: &mut Output<'_>) -> Result<(), CliError> {
+    let ClockStatusResponse { voters, answered, .. } = clock;
     let servers = clock.servers_time.clone();
-    let servers = servers.unwrap_or_else(|| format!("no majority of the clocks agrees within 5 s ({answered} of {voters} voters responded)"));
+    let servers = servers.unwrap_or_else(|| {
+        format!("no majority of the clocks agrees within 5 s ({answered} of {voters} voters responded)")
+    });
     let measured = clock.measured_ahead_seconds.unwrap_or_default();
     let ahead = match (clock.ahead_seconds, clock.is_issuing_stopped) {
         (0, _) if measured > 0 => {
             let ahead = duration::format(Duration::from_secs(measured));
-            format!("{ahead} ahead of the servers' clocks; the leader records this within seconds, so run the command again")
+            format!(
+                "{ahead} ahead of the servers' clocks; the leader records this within seconds, so run the command again"
+            )
         }
         (0, _) => "agrees with the servers' clocks".into(),
         (seconds, is_stopped) => {
-            let next =
-                if is_stopped { "no certificates are issued until you run `carrack clock set-back`" } else { "certificate validity periods use the servers' clocks instead" };
+            let next = if is_stopped {
+                "no certificates are issued until you run `carrack clock set-back`"
+            } else {
+                "certificate validity periods use the servers' clocks instead"
+            };
             format!("{} ahead of the servers' clocks: {next}", duration::format(Duration::from_secs(seconds)))
         }
     };
-    output.facts([
+    output.labeled_values([
         ("Cluster time", Some(clock.log_time.clone())),
         ("Servers' clocks", Some(servers)),
         ("Cluster time skew", Some(ahead)),

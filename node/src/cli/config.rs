@@ -1,7 +1,7 @@
 //! `carrack config validate|show`: checks or prints the configuration of a server or agent without starting it.
 
 use carrack_base::config::{
-    Loaded, Purpose,
+    LoadedConfig, Purpose,
     agent::load_agent,
     key::{AGENT, SERVER},
     load,
@@ -39,7 +39,7 @@ pub struct ConfigPurposeArgs {
 
 /// The action to perform on a configuration.
 #[derive(Clone, Copy)]
-enum Look {
+enum ConfigAction {
     Validate,
     Show,
 }
@@ -47,23 +47,23 @@ enum Look {
 impl ConfigCommand {
     pub fn run(&self, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
-            Self::Validate(arguments) => arguments.look(Look::Validate, output),
-            Self::Show(arguments) => arguments.look(Look::Show, output),
+            Self::Validate(arguments) => arguments.load_and_perform(ConfigAction::Validate, output),
+            Self::Show(arguments) => arguments.load_and_perform(ConfigAction::Show, output),
         }
     }
 }
 
 impl ConfigPurposeArgs {
-    fn look(&self, look: Look, output: &mut Output<'_>) -> Result<(), CliError> {
-        self.refuse_flags_of_others()?;
+    fn load_and_perform(&self, look: ConfigAction, output: &mut Output<'_>) -> Result<(), CliError> {
+        self.reject_inapplicable_flags()?;
         if self.agent {
-            return look.at(&load_agent(&self.config.layers())?, output);
+            return look.perform(&load_agent(&self.config.layers())?, output);
         }
         let purpose = if self.bootstrap { Purpose::Bootstrap } else { Purpose::Start };
-        look.at(&load(&self.config.layers(), purpose)?, output)
+        look.perform(&load(&self.config.layers(), purpose)?, output)
     }
 
-    fn refuse_flags_of_others(&self) -> Result<(), CliError> {
+    fn reject_inapplicable_flags(&self) -> Result<(), CliError> {
         let (schema, others, next) = match self.agent {
             true => (&AGENT, "servers", "remove the setting, or remove --agent"),
             false => (&SERVER, "agents", "add --agent, or remove the setting"),
@@ -78,8 +78,8 @@ impl ConfigPurposeArgs {
     }
 }
 
-impl Look {
-    fn at<C>(self, loaded: &Loaded<C>, output: &mut Output<'_>) -> Result<(), CliError> {
+impl ConfigAction {
+    fn perform<C>(self, loaded: &LoadedConfig<C>, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Validate => validate(loaded, output),
             Self::Show => match output.format() {
@@ -90,7 +90,7 @@ impl Look {
     }
 }
 
-fn validate<C>(loaded: &Loaded<C>, output: &mut Output<'_>) -> Result<(), CliError> {
+fn validate<C>(loaded: &LoadedConfig<C>, output: &mut Output<'_>) -> Result<(), CliError> {
     if output.format() == Format::Json {
         return output.json(&serde_json::json!({ "Valid": true, "Warnings": loaded.warnings }));
     }

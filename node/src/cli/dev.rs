@@ -18,7 +18,7 @@ use carrack_startup::{AgentStartError, StartError};
 use tokio::time::Instant;
 
 use self::{formation::Datacenter, layout::Dev};
-use crate::cli::{error::CliError, server::signals::Ends};
+use crate::cli::{error::CliError, server::signals::ShutdownSignals};
 
 /// The names of a datacenter's servers, in the order in which they join.
 const SERVERS: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -33,7 +33,7 @@ pub const SERVERS_MAX: u8 = 5;
 const SERVICE: &str = "web";
 const CALLER: &str = "api";
 /// Time limit for a datacenter to become ready.
-const FORM_WITHIN: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The options of `carrack dev`.
 #[derive(Clone, Debug)]
@@ -53,41 +53,23 @@ pub struct DevOptions {
 pub enum DevError {
     /// A file or directory could not be accessed.
     #[error("cannot access {path}", path = path.display())]
-    File {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    File { path: PathBuf, source: std::io::Error },
     /// The shutdown signal handlers could not be installed.
     #[error("cannot install the handler for Ctrl-C")]
     Signals(#[source] std::io::Error),
     #[error("server {name} failed to start")]
-    Start {
-        name: String,
-        source: Box<StartError>,
-    },
+    Start { name: String, source: Box<StartError> },
     #[error("cannot create a join token for server {name}")]
-    JoinToken {
-        name: String,
-        source: CreateTokenError,
-    },
+    JoinToken { name: String, source: CreateTokenError },
     #[error("cannot create a federation token for datacenter {name}")]
-    FederationToken {
-        name: Name,
-        source: CreateTokenError,
-    },
+    FederationToken { name: Name, source: CreateTokenError },
     #[error("cannot create a join token for the agent of datacenter {name}")]
-    AgentToken {
-        name: Name,
-        source: CreateTokenError,
-    },
+    AgentToken { name: Name, source: CreateTokenError },
     #[error("the agent of datacenter {name} failed to start")]
-    Agent {
-        name: Name,
-        source: Box<AgentStartError>,
-    },
+    Agent { name: Name, source: Box<AgentStartError> },
     /// An agent's authorization decision did not match the intentions within the time limit.
-    #[error("the agent's authorization decision for {caller} => {called} still does not match the intentions after {} s: {reason}", FORM_WITHIN.as_secs())]
-    Undecided {
+    #[error("the agent's authorization decision for {caller} => {called} still does not match the intentions after {} s: {reason}", STARTUP_TIMEOUT.as_secs())]
+    UnexpectedDecision {
         /// The source service.
         caller: &'static str,
         /// The destination service.
@@ -99,8 +81,8 @@ pub enum DevError {
     #[error("the mTLS handshake between the services {CALLER} and {SERVICE} failed")]
     Handshake(#[source] Box<dyn std::error::Error + Send + Sync>),
     /// The datacenter did not become ready in time.
-    #[error("datacenter {name} was not ready within {} s: {state}", FORM_WITHIN.as_secs())]
-    NotFormed {
+    #[error("datacenter {name} was not ready within {} s: {state}", STARTUP_TIMEOUT.as_secs())]
+    NotReady {
         name: Name,
         /// A description of the conditions that were not met.
         state: String,
@@ -127,19 +109,19 @@ pub async fn run(
     let dev = Dev { directory, options };
     let mut datacenters: Vec<Datacenter> = Vec::new();
     for position in 0..dev.options.datacenters {
-        let datacenter = dev.form(position, datacenters.first(), progress).await?;
+        let datacenter = dev.start_datacenter(position, datacenters.first(), progress).await?;
         datacenters.push(datacenter);
     }
     let token = dev.management_token(progress).await?;
     dev.write_environment(&token)?;
-    let shown = dev.sample(&datacenters, &token, progress).await?;
+    let shown = dev.run_demo(&datacenters, &token, progress).await?;
     progress.end(&format!("ready after {:.1} s", began.elapsed().as_secs_f64()));
-    let mut ends = Ends::new().map_err(DevError::Signals)?;
-    dev.close(&token, &shown, output)?;
+    let mut ends = ShutdownSignals::new().map_err(DevError::Signals)?;
+    dev.print_summary(&token, &shown, output)?;
     let prober = dev.prober(&token)?;
     tokio::select! {
-        () = ends.come() => {}
-        shown = dev.live(&datacenters[0], &prober, &token, progress, output) => shown?,
+        () = ends.recv() => {}
+        shown = dev.report_rotations(&datacenters[0], &prober, &token, progress, output) => shown?,
     }
     prober.stop().await;
     progress.begin("stopping");
@@ -155,25 +137,25 @@ pub trait Progress {
     /// Reports that the last step has finished with `result`.
     fn end(&mut self, result: &str);
     /// Runs `write` with the spinner suspended, so that their output does not interleave.
-    fn aside(&mut self, write: &mut dyn FnMut());
+    fn suspend(&mut self, write: &mut dyn FnMut());
 }
 
 /// Creates the data directory. For a temporary one, also returns a guard that deletes it.
-fn directory(data_dir: Option<PathBuf>) -> Result<(PathBuf, Option<Temporary>), DevError> {
+fn directory(data_dir: Option<PathBuf>) -> Result<(PathBuf, Option<TempDirGuard>), DevError> {
     let path = match &data_dir {
         Some(path) => path.clone(),
         None => std::env::temp_dir().join(format!("carrack-dev-{}", std::process::id())),
     };
     let made = std::os::unix::fs::DirBuilderExt::mode(std::fs::DirBuilder::new().recursive(true), 0o700).create(&path);
     made.map_err(|source| DevError::File { path: path.clone(), source })?;
-    let temporary = data_dir.is_none().then(|| Temporary(path.clone()));
+    let temporary = data_dir.is_none().then(|| TempDirGuard(path.clone()));
     Ok((path, temporary))
 }
 
 /// A guard that deletes a temporary directory when dropped.
-struct Temporary(PathBuf);
+struct TempDirGuard(PathBuf);
 
-impl Drop for Temporary {
+impl Drop for TempDirGuard {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.0) {
             tracing::warn!(path = %self.0.display(), %error, "failed to delete the temporary directory");

@@ -11,7 +11,7 @@ use carrack_base::{
     terminal_text::{multi_line, single_line, with_indentation},
 };
 use carrack_daemon::{proxy::ProxyError, server::error_reason::ErrorReason};
-use carrack_raft::error_chain::{chain_of, find_cause, message_of};
+use carrack_raft::error_chain::{find_cause, format_chain, readable_message};
 use carrack_startup::{AgentStartError, StartError};
 
 use super::dev::DevError;
@@ -56,13 +56,13 @@ pub enum CliError {
     },
     /// The server accepted the request (HTTP 202), but has not carried it out yet.
     #[error("{text}")]
-    NotYet {
+    Pending {
         /// The message from the response body.
         text: String,
     },
     /// The response does not have the format that this version expects.
     #[error("cannot parse the response of the server at {address} to {request}")]
-    NotUnderstood {
+    InvalidResponse {
         address: String,
         /// The request's method and path.
         request: String,
@@ -71,7 +71,7 @@ pub enum CliError {
     },
     /// The response exceeds the size limit.
     #[error("the response of the server at {address} to {request} exceeds the limit of {bytes_max} bytes")]
-    TooLong {
+    ResponseTooLarge {
         address: String,
         /// The request's method and path.
         request: String,
@@ -79,7 +79,7 @@ pub enum CliError {
     },
     /// The object to delete does not exist. The exit code is 0, so that deletions in scripts are idempotent.
     #[error("{what}")]
-    Absent {
+    NothingToDelete {
         /// The message that names the missing object.
         what: String,
         /// Advice on what to do next.
@@ -136,7 +136,7 @@ pub enum CliError {
     Problems,
     /// `carrack leaf get --renew` could not keep the certificate files up to date.
     #[error("{0}")]
-    NotFresh(String),
+    Renewal(String),
     #[error("cannot write the output")]
     Output(#[source] io::Error),
 }
@@ -171,7 +171,7 @@ impl CliError {
         match self {
             Self::Usage { .. } => 2,
             Self::Problems => 3,
-            Self::Absent { .. } => 0,
+            Self::NothingToDelete { .. } => 0,
             _ => 1,
         }
     }
@@ -182,13 +182,13 @@ impl CliError {
     }
 
     /// Returns advice on what to do next, if there is any for this error.
-    fn next(&self) -> Option<String> {
+    fn advice(&self) -> Option<String> {
         Some(match self {
-            Self::Usage { next, .. } | Self::Absent { next, .. } => next.clone(),
+            Self::Usage { next, .. } | Self::NothingToDelete { next, .. } => next.clone(),
             Self::Config(_) => "correct the settings above; `carrack config validate` checks them without starting a server or agent".into(),
             Self::Server(error) => match &**error {
                 StartError::Data(DataDirectoryError::Io { source, .. }) => storage_advice(source)?.into(),
-                StartError::Keys { .. } | StartError::Open(_) | StartError::Own(_) => storage_advice(find_cause(&**error)?)?.into(),
+                StartError::Keys { .. } | StartError::Open(_) | StartError::OwnKeys(_) => storage_advice(find_cause(&**error)?)?.into(),
                 _ => return None,
             },
             Self::Agent(error) => match &**error {
@@ -199,7 +199,7 @@ impl CliError {
                 "the address is reachable, but only one side uses TLS: use https:// for port 8501, and http:// for port 8500"
                     .into()
             }
-            Self::Unreachable { source, .. } if chain_of(source).contains("failed to parse header value") => {
+            Self::Unreachable { source, .. } if format_chain(source).contains("failed to parse header value") => {
                 "the token contains an invalid character, such as a line break: remove it and try again".into()
             }
             Self::Unreachable { source, .. } => match find_cause(source) {
@@ -207,7 +207,7 @@ impl CliError {
                 _ => "check that a server is running at that address, or select another one with --http-addr or CARRACK_HTTP_ADDR".into(),
             },
             Self::Refused { request, status, reason, .. } => refusal_advice(request, *status, *reason)?.into(),
-            Self::NotUnderstood { .. } => "check that the address belongs to a carrack server of the same version as this CLI".into(),
+            Self::InvalidResponse { .. } => "check that the address belongs to a carrack server of the same version as this CLI".into(),
             Self::BrokenChain { .. } => "keep this output as evidence: either a server rewrote its issuance log, or responses were modified in transit".into(),
             _ => return None,
         })
@@ -221,7 +221,7 @@ impl CliError {
     /// Like [`Self::report`], but applies `redact` to each message. Redaction runs before terminal sanitizing, which
     /// could alter a secret so that it no longer matches.
     pub(super) fn redacted_report(&self, redact: impl Fn(&str) -> String) -> String {
-        let kind = if matches!(self, Self::Absent { .. }) { "note" } else { "error" };
+        let kind = if matches!(self, Self::NothingToDelete { .. }) { "note" } else { "error" };
         let sanitize = match self {
             // The message has one problem per line, and each line is already sanitized.
             Self::Config(ConfigError::Problems(_)) => multi_line,
@@ -231,7 +231,8 @@ impl CliError {
         };
         let mut text = format!("{kind}: {}\n", sanitize(&redact(&self.to_string())));
         let causes = std::iter::successors(self.source(), |&error| error.source());
-        let details = causes.map(|cause| ("because", message_of(cause))).chain(self.next().map(|next| ("next", next)));
+        let details =
+            causes.map(|cause| ("because", readable_message(cause))).chain(self.advice().map(|next| ("next", next)));
         text.extend(details.map(|(label, detail)| format!("  {label}: {}\n", single_line(&redact(&detail)))));
         text
     }
@@ -243,9 +244,9 @@ fn storage_advice(error: &io::Error) -> Option<&'static str> {
         io::ErrorKind::PermissionDenied => Some(
             "run carrack as the user that owns the data directory, make the current user the owner (`chown -R`), or choose another directory with --data-dir",
         ),
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            Some("the disk is full: free some space or enlarge the volume, but do not delete anything in the data directory")
-        }
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Some(
+            "the disk is full: free some space or enlarge the volume, but do not delete anything in the data directory",
+        ),
         io::ErrorKind::ReadOnlyFilesystem => {
             Some("mount the volume writable, or choose another directory with --data-dir")
         }
@@ -276,7 +277,7 @@ fn certificate_advice(error: &rustls::CertificateError) -> &'static str {
 pub(super) fn is_scheme_mismatch(error: &(dyn Error + 'static)) -> bool {
     // reqwest does not expose hyper's parse errors as a type.
     matches!(find_cause(error), Some(rustls::Error::InvalidMessage(_)))
-        || chain_of(error).to_ascii_lowercase().contains("invalid http ")
+        || format_chain(error).to_ascii_lowercase().contains("invalid http ")
 }
 
 /// Returns advice for an error response. Most 5xx responses already include their own.
@@ -286,7 +287,9 @@ fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Op
         (Some(ErrorReason::UnknownRoute), _) => {
             "the address may belong to an agent, which lacks this route; pass the address of a server with --http-addr or CARRACK_HTTP_ADDR"
         }
-        (Some(ErrorReason::BootstrapDone), _) => "the management token has already been created: use the existing token",
+        (Some(ErrorReason::BootstrapDone), _) => {
+            "the management token has already been created: use the existing token"
+        }
         (Some(ErrorReason::NoServerReachable), _) => {
             "check the agent's log for the cause, or contact a server directly with --http-addr or CARRACK_HTTP_ADDR"
         }
@@ -305,7 +308,9 @@ fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Op
         (Some(ErrorReason::TokenNotFound), _) => {
             "the token is unknown in this datacenter: it is mistyped, deleted or expired; pass another one with --token or CARRACK_TOKEN"
         }
-        (Some(ErrorReason::NoBindingRule), _) => "run the suggested `carrack acl binding-rule test` command with a token that has `acl:read`",
+        (Some(ErrorReason::NoBindingRule), _) => {
+            "run the suggested `carrack acl binding-rule test` command with a token that has `acl:read`"
+        }
         (_, 403) if request.ends_with("/v1/acl/login") => "pass a different bearer token with --bearer-token-file",
         (Some(ErrorReason::Halted), _) => "`carrack ca status` shows in which datacenters issuance is halted",
         (Some(ErrorReason::NoLeader), _) => {

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use carrack_api::http::bodies::federation::{DatacenterEntry, Federation, HiddenTokenEntry, SecondaryEntry};
-use carrack_authority::time::readable;
+use carrack_api::http::bodies::federation::{DatacenterEntry, FederationResponse, HiddenTokenEntry, SecondaryEntry};
+use carrack_authority::time::format_short_duration;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
 use super::{
-    api::{FederationToken, segment},
+    api::{FederationToken, encode_path_segment},
     client::Client,
     error::CliError,
     output::{Format, Output, or_dash, visible, yes_or_no},
@@ -97,7 +97,7 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
     if output.format() == Format::Json {
         return output.json(&answer["Datacenters"]);
     }
-    let federation: Federation = client.typed(ROUTE, &answer)?;
+    let federation: FederationResponse = client.typed(ROUTE, &answer)?;
     let own = DatacenterEntry {
         name: federation.datacenter.clone(),
         cluster_id: federation.cluster_id.clone(),
@@ -131,17 +131,18 @@ fn print_datacenters<'a>(
             or_dash(
                 datacenter
                     .last_contact_seconds_ago
-                    .map(|seconds| format!("{} ago", readable(Duration::from_secs(seconds)))),
+                    .map(|seconds| format!("{} ago", format_short_duration(Duration::from_secs(seconds)))),
             ),
         ]
     });
-    let headings = ["Datacenter", "Role", "WAN addresses", "Known since", "Issuers signed", "Issuers expire", "Last contact"];
+    let headings =
+        ["Datacenter", "Role", "WAN addresses", "Known since", "Issuers signed", "Issuers expire", "Last contact"];
     output.table(headings, rows)
 }
 
 async fn show(name: Option<&str>, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let answer = client.read(ROUTE, &[]).await?;
-    let federation: Federation = client.typed(ROUTE, &answer)?;
+    let federation: FederationResponse = client.typed(ROUTE, &answer)?;
     let found = federation.datacenters.iter().find(|other| Some(other.name.as_str()) == name);
     if let Some(name) = name.filter(|name| found.is_none() && *name != federation.datacenter) {
         return Err(CliError::usage(
@@ -154,7 +155,7 @@ async fn show(name: Option<&str>, client: &Client, output: &mut Output<'_>) -> R
     }
     let rows: Vec<&DatacenterEntry> =
         federation.datacenters.iter().filter(|other| found.is_none_or(|found| found.name == other.name)).collect();
-    output.facts([
+    output.labeled_values([
         ("Datacenter", Some(federation.datacenter.clone())),
         ("Primary", Some(federation.primary.clone())),
         ("Trust domain", Some(federation.trust_domain.clone())),
@@ -178,10 +179,10 @@ async fn show(name: Option<&str>, client: &Client, output: &mut Output<'_>) -> R
 
 /// Prints a secondary datacenter's replication status and its tolerance of a primary outage.
 pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> Result<(), CliError> {
-    output.line(&format!("\n{}", independence(secondary)))?;
-    output.line(&honours(secondary))?;
+    output.line(&format!("\n{}", describe_issuer_validity(secondary)))?;
+    output.line(&describe_token_staleness_limit(secondary))?;
     if !secondary.halt_staleness_max.is_empty() {
-        output.line(&issues(secondary))?;
+        output.line(&describe_halt_staleness_limit(secondary))?;
     }
     output.line("")?;
     let rows = secondary.streams.iter().map(|stream| {
@@ -198,7 +199,10 @@ pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> R
                 stream
                     .silent_seconds
                     .map(|seconds| {
-                        format!("{} ago", carrack_authority::time::readable(std::time::Duration::from_secs(seconds)))
+                        format!(
+                            "{} ago",
+                            carrack_authority::time::format_short_duration(std::time::Duration::from_secs(seconds))
+                        )
                     })
                     .or_else(|| stream.heard_at.clone()),
             ),
@@ -214,16 +218,24 @@ pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> R
         ))?;
     }
     for unsigned in &secondary.unsigned_issuers {
-        output.line(&format!("\nthe primary has not signed an issuer for server {}: {}", visible(&unsigned.node_name), visible(&unsigned.reason)))?;
+        output.line(&format!(
+            "\nthe primary has not signed an issuer for server {}: {}",
+            visible(&unsigned.node_name),
+            visible(&unsigned.reason)
+        ))?;
     }
     if let Some(reason) = &secondary.unannounced {
-        output.line(&format!("\nfailed to report this datacenter's addresses and server CA to the primary: {}", visible(reason)))?;
+        output.line(&format!(
+            "\nfailed to report this datacenter's addresses and server CA to the primary: {}",
+            visible(reason)
+        ))?;
     }
     if let Some(reason) = &secondary.refused_roots {
         output.line(&format!("\n{}", visible(reason)))?;
     } else if let Some(reason) = &secondary.unstood {
         let reason = visible(reason);
-        output.line(&format!("\nfailed to report this datacenter's root rotation progress to the primary: {reason}"))?;
+        output
+            .line(&format!("\nfailed to report this datacenter's root rotation progress to the primary: {reason}"))?;
     }
     for HiddenTokenEntry { accessor, local } in &secondary.hidden_tokens {
         let (accessor, local) = (visible(accessor), visible(local));
@@ -235,7 +247,7 @@ pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> R
 }
 
 /// Describes how long a secondary can keep issuing certificates if the primary is unreachable.
-pub fn independence(secondary: &SecondaryEntry) -> String {
+pub fn describe_issuer_validity(secondary: &SecondaryEntry) -> String {
     if secondary.halt_unknown {
         return format!(
             "cannot issue certificates: the primary {} has been unreachable for longer than ca.halt_staleness_max ({}), and may have halted issuance",
@@ -245,7 +257,12 @@ pub fn independence(secondary: &SecondaryEntry) -> String {
     }
     let seconds = secondary.issues_for_seconds;
     let span = match seconds {
-        0 => return format!("cannot issue certificates: this datacenter has no valid issuer signed by the primary {}", secondary.primary),
+        0 => {
+            return format!(
+                "cannot issue certificates: this datacenter has no valid issuer signed by the primary {}",
+                secondary.primary
+            );
+        }
         seconds if seconds >= 2 * 86_400 => format!("{} d", seconds / 86_400),
         seconds if seconds >= 2 * 3600 => format!("{} h", seconds / 3600),
         seconds => format!("{} min", seconds / 60),
@@ -254,17 +271,23 @@ pub fn independence(secondary: &SecondaryEntry) -> String {
 }
 
 /// Describes how long a secondary accepts global tokens while the primary is unreachable.
-pub fn honours(secondary: &SecondaryEntry) -> String {
-    format!("time limit for accepting global tokens while the primary is unreachable: {}", visible(&secondary.token_staleness_max))
+pub fn describe_token_staleness_limit(secondary: &SecondaryEntry) -> String {
+    format!(
+        "time limit for accepting global tokens while the primary is unreachable: {}",
+        visible(&secondary.token_staleness_max)
+    )
 }
 
 /// Describes how long a secondary keeps issuing while it cannot check whether the primary has halted issuance.
-pub fn issues(secondary: &SecondaryEntry) -> String {
-    format!("time limit for issuing certificates while the primary's halt state is unknown: {}", visible(&secondary.halt_staleness_max))
+pub fn describe_halt_staleness_limit(secondary: &SecondaryEntry) -> String {
+    format!(
+        "time limit for issuing certificates while the primary's halt state is unknown: {}",
+        visible(&secondary.halt_staleness_max)
+    )
 }
 
 async fn remove(name: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    client.delete(&format!("{ROUTE}/{}", segment(name))).await?;
+    client.delete(&format!("{ROUTE}/{}", encode_path_segment(name))).await?;
     if output.format() == Format::Json {
         return output.json(&json!({ "Removed": name }));
     }
@@ -279,7 +302,7 @@ mod tests {
     use super::*;
 
     fn with_seconds(issues_for_seconds: u64) -> String {
-        independence(&secondary(issues_for_seconds, false))
+        describe_issuer_validity(&secondary(issues_for_seconds, false))
     }
 
     fn secondary(issues_for_seconds: u64, halt_unknown: bool) -> SecondaryEntry {
@@ -307,6 +330,6 @@ mod tests {
         assert_eq!(with_seconds(5400), "can issue without the primary dc1 for 90 min");
         assert!(with_seconds(0).starts_with("cannot issue"));
         let stopped = "issues nothing: no contact with dc1 for longer than ca.halt_staleness_max (24h), and issuing may be halted there";
-        assert_eq!(independence(&secondary(0, true)), stopped);
+        assert_eq!(describe_issuer_validity(&secondary(0, true)), stopped);
     }
 }

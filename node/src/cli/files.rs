@@ -17,7 +17,7 @@ use carrack_authority::{
 };
 use carrack_base::{
     input_file,
-    keys::public::{NotPublic, expect_public},
+    keys::public::{NotPublicKeyError, expect_public},
 };
 use zeroize::Zeroizing;
 
@@ -52,7 +52,7 @@ pub fn text(path: &Path) -> Result<String, CliError> {
 
 /// Like [`text`], but returns a buffer that is zeroized on drop.
 pub fn secret_text(path: &Path) -> Result<Zeroizing<String>, CliError> {
-    input_file::decode(&read(path)?).map_err(|_| no_text(path))
+    input_file::decode(&read(path)?).map_err(|_| not_text_error(path))
 }
 
 /// Reads a file of public keys or certificates. Fails if it contains a private key, so that the key is never sent to a
@@ -64,12 +64,13 @@ pub fn public_text(path: &Path) -> Result<String, CliError> {
 
 /// Returns an error if `text`, read from `path`, contains a private key.
 pub fn check_public(path: &Path, text: &str) -> Result<(), CliError> {
-    let refused = |why: NotPublic| CliError::Certificate { what: path.display().to_string(), why: why.to_string() };
+    let refused =
+        |why: NotPublicKeyError| CliError::Certificate { what: path.display().to_string(), why: why.to_string() };
     expect_public(text).map_err(refused)
 }
 
 /// Returns the files in a directory, sorted by name. If `path` is not a directory, returns only `path`.
-pub fn within(path: &Path) -> Result<Vec<PathBuf>, CliError> {
+pub fn list_files(path: &Path) -> Result<Vec<PathBuf>, CliError> {
     if !path.is_dir() {
         return Ok(vec![path.into()]);
     }
@@ -112,13 +113,13 @@ pub fn pem(path: &Path, label: &str) -> Result<String, CliError> {
     match ((label == CERTIFICATE).then(|| decode_certificates(&bytes)), input_file::decode(&bytes)) {
         (Some(Ok(certificates)), _) => Ok(certificates),
         (_, Ok(mut text)) => Ok(std::mem::take(&mut *text)),
-        _ if bytes.first() != Some(&SEQUENCE) => Err(no_text(path)),
+        _ if bytes.first() != Some(&SEQUENCE) => Err(not_text_error(path)),
         (Some(Err(error)), Err(_)) => Err(not_certificates(path, &error)),
         (None, Err(_)) => Ok(encode(label, &Der::from(bytes.to_vec()))),
     }
 }
 
-fn no_text(path: &Path) -> CliError {
+fn not_text_error(path: &Path) -> CliError {
     CliError::usage(format!("the file {} is not a text file", path.display()), "save it as UTF-8 text")
 }
 
@@ -196,13 +197,13 @@ mod tests {
     #[test]
     fn a_directory_stands_for_its_files() {
         let directory = tempfile::tempdir().expect("a directory");
-        assert!(within(directory.path()).expect_err("it is empty").report().contains("no file is in it"));
+        assert!(list_files(directory.path()).expect_err("it is empty").report().contains("no file is in it"));
         let [one, two] = ["a.pem", "b.pem"].map(|name| directory.path().join(name));
         for path in [&two, &one] {
             fs::write(path, "x").expect("it is written");
         }
-        assert_eq!(within(directory.path()).expect("it is read"), [one.clone(), two]);
-        assert_eq!(within(&one).expect("it is a file"), [one]);
+        assert_eq!(list_files(directory.path()).expect("it is read"), [one.clone(), two]);
+        assert_eq!(list_files(&one).expect("it is a file"), [one]);
     }
 
     #[test]

@@ -13,11 +13,11 @@ use serde_json::{Value, json};
 
 use self::{config_entry::apply, traffic::SuggestArgs};
 use super::{
-    api::segment,
+    api::encode_path_segment,
     client::Client,
     error::CliError,
     files,
-    namespace::scope::Spelling,
+    namespace::scope::ServiceNameFormat,
     output::{Format, Output, or_dash, visible},
 };
 
@@ -127,13 +127,13 @@ struct Intention {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Checked {
+struct CheckResponse {
     allowed: bool,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Explained {
+struct ExplainResponse {
     allowed: bool,
     reason: String,
     #[serde(default)]
@@ -168,12 +168,16 @@ impl IntentionCommand {
 }
 
 impl PairArgs {
-    fn shown(&self) -> String {
+    fn describe(&self) -> String {
         format!("{} => {}", self.source, self.destination)
     }
 
-    fn exact(&self) -> String {
-        format!("{ROUTE}/exact?source={}&destination={}", segment(&self.source), segment(&self.destination))
+    fn exact_route(&self) -> String {
+        format!(
+            "{ROUTE}/exact?source={}&destination={}",
+            encode_path_segment(&self.source),
+            encode_path_segment(&self.destination)
+        )
     }
 
     fn query(&self) -> Vec<(&'static str, String)> {
@@ -186,8 +190,8 @@ impl PairArgs {
         if output.format() == Format::Json {
             return output.json(&answer);
         }
-        let Checked { allowed } = client.typed(&route, &answer)?;
-        output.line(&format!("{}: {}", visible(&self.shown()), word(allowed)))
+        let CheckResponse { allowed } = client.typed(&route, &answer)?;
+        output.line(&format!("{}: {}", visible(&self.describe()), decision_label(allowed)))
     }
 }
 
@@ -196,39 +200,39 @@ impl PairArgs {
     async fn delete(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match client.read(&format!("{ROUTE}/exact"), &self.query()).await {
             Err(CliError::Refused { reason: Some(ErrorReason::IntentionNotFound), .. }) => {
-                return Err(self.absent(client).await);
+                return Err(self.not_found_error(client).await);
             }
             read => drop(read?),
         }
-        client.delete(&self.exact()).await?;
+        client.delete(&self.exact_route()).await?;
         match output.format() {
-            Format::Json => output.json(&json!({ "Deleted": self.shown() })),
-            Format::Table => output.line(&format!("The intention {} was deleted.", visible(&self.shown()))),
+            Format::Json => output.json(&json!({ "Deleted": self.describe() })),
+            Format::Table => output.line(&format!("The intention {} was deleted.", visible(&self.describe()))),
         }
     }
 
     /// Builds the error for a missing intention. Suggests a source that differs only in case, if the server knows one.
-    async fn absent(&self, client: &Client) -> CliError {
+    async fn not_found_error(&self, client: &Client) -> CliError {
         let explained = client.read(EXPLAIN_ROUTE, &self.query()).await.ok();
         let similar = explained.as_ref().and_then(|explained| explained["SimilarSource"].as_str());
         let next = match similar {
             Some(similar) => {
-                let similar = visible(&Spelling::for_user(client).await.format(similar));
+                let similar = visible(&ServiceNameFormat::for_user(client).await.format(similar));
                 format!("source names are case-sensitive, and there are intentions for the source {similar}")
             }
             None => "`carrack intention list` shows the existing intentions".into(),
         };
-        CliError::Absent { what: format!("there is no intention {}", visible(&self.shown())), next }
+        CliError::NothingToDelete { what: format!("there is no intention {}", visible(&self.describe())), next }
     }
 }
 
-const fn word(is_allowed: bool) -> &'static str {
+const fn decision_label(is_allowed: bool) -> &'static str {
     if is_allowed { "allowed" } else { "denied" }
 }
 
 impl CreateArgs {
     async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        client.write(&self.pair.exact(), &self.body()?).await?;
+        client.write(&self.pair.exact_route(), &self.body()?).await?;
         let route = format!("{ROUTE}/exact");
         let answer = client.read(&route, &self.pair.query()).await?;
         match output.format() {
@@ -266,15 +270,17 @@ impl ExplainArgs {
         if output.format() == Format::Json {
             return output.json(&answer);
         }
-        let explained: Explained = client.typed(EXPLAIN_ROUTE, &answer)?;
-        output.line(&format!("{}: {}", visible(&self.pair.shown()), word(explained.allowed)))?;
+        let explained: ExplainResponse = client.typed(EXPLAIN_ROUTE, &answer)?;
+        output.line(&format!("{}: {}", visible(&self.pair.describe()), decision_label(explained.allowed)))?;
         output.line(&visible(&explained.reason))?;
         if !explained.detail.is_empty() {
             output.line(&visible(&explained.detail))?;
         }
         let from = match explained.default_from.as_str() {
             "acl" => "from the default ACL policy",
-            "full_id" => "because wildcards and the default policy never allow a source that is identified by its full SPIFFE ID",
+            "full_id" => {
+                "because wildcards and the default policy never allow a source that is identified by its full SPIFFE ID"
+            }
             _ => "from the setting default_intention_policy",
         };
         match (explained.intention, explained.beaten.is_empty()) {
@@ -289,7 +295,7 @@ impl ExplainArgs {
         let Some(similar) = explained.similar_source else { return Ok(()) };
         output.line(&format!(
             "Source names are case-sensitive, and there are intentions for the source {}.",
-            visible(&Spelling::for_user(client).await.format(&similar))
+            visible(&ServiceNameFormat::for_user(client).await.format(&similar))
         ))
     }
 }
@@ -311,7 +317,7 @@ async fn list_matching(
 }
 
 async fn print(intentions: Vec<Intention>, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let spelling = Spelling::for_user(client).await;
+    let spelling = ServiceNameFormat::for_user(client).await;
     let rows = intentions.into_iter().map(|row| {
         let says = match row.permissions.len() {
             0 => row.action,

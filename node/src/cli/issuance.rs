@@ -11,7 +11,7 @@ use carrack_authority::{
     time::Timestamp,
     x509::dns_name::DnsNameError,
 };
-use carrack_base::system::MachineClock;
+use carrack_base::system::SystemClock;
 use carrack_raft::ports::WallClock;
 use clap::{Args, Subcommand};
 use serde_json::Value;
@@ -20,7 +20,7 @@ use super::{
     api::IssuancePage,
     client::Client,
     error::CliError,
-    namespace::scope::is_identity_listed,
+    namespace::scope::is_identity_in_selected_namespace,
     output::{Format, Output, visible},
 };
 
@@ -79,7 +79,7 @@ pub(super) async fn find(
         for record in &page.records {
             let record: IssuanceEntry = client.typed(ROUTE, record)?;
             after = after.max(record.sequence);
-            let has_ended = timestamp(&record.not_after).is_ok_and(|end| end < MachineClock.now());
+            let has_ended = timestamp(&record.not_after).is_ok_and(|end| end < SystemClock.now());
             if fits(&record) && !has_ended {
                 found.push(record);
             }
@@ -135,7 +135,7 @@ impl Export<'_> {
         self.last = Some((record.sequence, hash));
         // Never move the cursor backwards, so that a faulty server cannot cause an infinite loop.
         self.after = self.after.max(record.sequence);
-        if !is_identity_listed(&record.identity, self.client) {
+        if !is_identity_in_selected_namespace(&record.identity, self.client) {
             return Ok(());
         }
         match output.format() {
@@ -228,7 +228,8 @@ fn accessor_id(text: &str) -> Option<AccessorId> {
 
 fn timestamp(text: &str) -> Result<Timestamp, String> {
     let format = time::format_description::well_known::Rfc3339;
-    let date = time::OffsetDateTime::parse(text, &format).map_err(|error| format!("`{text}` is not a valid timestamp: {error}"))?;
+    let date = time::OffsetDateTime::parse(text, &format)
+        .map_err(|error| format!("`{text}` is not a valid timestamp: {error}"))?;
     Ok(Timestamp::from_date_time(date))
 }
 

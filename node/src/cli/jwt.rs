@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    api::segment,
+    api::encode_path_segment,
     client::Client,
     error::CliError,
     namespace::scope::ServiceArg,
@@ -46,14 +46,14 @@ pub struct GetArgs {
 }
 
 #[derive(Debug, Deserialize)]
-struct Signed {
+struct JwtSvidResponse {
     #[serde(rename = "SVID")]
     svid: String,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Key {
+struct JwtKeyEntry {
     #[serde(rename = "ID")]
     id: String,
     datacenter: String,
@@ -74,7 +74,7 @@ impl JwtCommand {
                 if output.format() == Format::Json {
                     return output.json(&answer);
                 }
-                let Signed { svid } = client.typed(ROUTE, &answer)?;
+                let JwtSvidResponse { svid } = client.typed(ROUTE, &answer)?;
                 output.line(&svid)
             }
             Self::Keys => {
@@ -82,7 +82,7 @@ impl JwtCommand {
                 if output.format() == Format::Json {
                     return output.json(&answer);
                 }
-                let keys: Vec<Key> = client.typed(KEYS_ROUTE, &answer)?;
+                let keys: Vec<JwtKeyEntry> = client.typed(KEYS_ROUTE, &answer)?;
                 let rows = keys.into_iter().map(|key| {
                     let waits = Some(key.unconfirmed.join(", ")).filter(|text| !text.is_empty());
                     let server = format!("{} in {}", key.server_id, key.datacenter);
@@ -91,7 +91,7 @@ impl JwtCommand {
                 output.table(["ID", "Server", "Algorithm", "Signs until", "Not yet published by"], rows)
             }
             Self::Revoke { id } => {
-                client.delete(&format!("{KEYS_ROUTE}/{}", segment(id))).await?;
+                client.delete(&format!("{KEYS_ROUTE}/{}", encode_path_segment(id))).await?;
                 match output.format() {
                     Format::Json => output.json(&json!({ "Revoked": id })),
                     Format::Table => {

@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_api::http::bodies::ca::{Roots, SignedCertificate};
+use carrack_api::http::bodies::ca::{RootsResponse, SignedCertificate};
 use carrack_authority::{
     issuance::SLOT_BYTES_MAX,
     key::KeyKind,
@@ -20,10 +20,10 @@ use carrack_authority::{
 };
 use carrack_base::{
     keys::{
-        aws_lc::AwsLcKeyMaker,
-        secret::{KeyMaker, SecretKey},
+        aws_lc::AwsLcKeyFactory,
+        secret::{KeyFactory, SecretKey},
     },
-    leaf_files::{CHAIN as CHAIN_FILE, ROOTS as ROOTS_FILE, key_file, leaf_file, unkept},
+    leaf_files::{CHAIN as CHAIN_FILE, ROOTS as ROOTS_FILE, key_file, leaf_file, lock_if_unmanaged},
 };
 use clap::{Args, Subcommand};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
@@ -32,17 +32,17 @@ use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use self::{
-    csr_file::{left_out, request_in},
+    csr_file::{extract_csr, omitted_key_usages},
     records::{LeafListArgs, LeafRevokeArgs},
     renewal::RenewalArgs,
 };
 use super::{
-    api::About,
+    api::AgentSelfResponse,
     client::Client,
     error::CliError,
     files,
     namespace::scope::ServiceArg,
-    output::{Format, Output, for_shell, visible},
+    output::{Format, Output, shell_quote, visible},
     token::duration_text,
 };
 
@@ -50,7 +50,7 @@ const SIGN: &str = "/v1/carrack/sign";
 const ROOTS: &str = "/v1/connect/ca/roots";
 /// The route that provides the datacenter's name. Any token may read it, so a service's token needs no permission to
 /// read the status.
-const ABOUT: &str = "/v1/agent/self";
+const AGENT_SELF: &str = "/v1/agent/self";
 
 /// The subcommands of `carrack leaf`.
 #[derive(Clone, Debug, Subcommand)]
@@ -128,7 +128,7 @@ impl LeafGetArgs {
             return renewal::run(self, client).await;
         }
         // Fail early if another process manages the directory. The check is repeated when the files are written.
-        drop(self.unkept()?);
+        drop(self.ensure_unmanaged()?);
         let identity = self.identity(client).await?;
         let (key, signed, served) = self.sign(&identity, client).await?;
         let written = self.write(&key, &served, &signed)?;
@@ -142,9 +142,9 @@ impl LeafGetArgs {
         identity: &SpiffeId,
         client: &Client,
     ) -> Result<(SecretKey, SignedCertificate, String), CliError> {
-        let key = AwsLcKeyMaker.make(self.key)?;
+        let key = AwsLcKeyFactory.generate(self.key)?;
         let csr = Csr::new(&key, identity)?;
-        let slot = self.request.slot.clone().or_else(|| slot_of(&self.out));
+        let slot = self.request.slot.clone().or_else(|| default_slot(&self.out));
         let request = RequestArgs { slot, ttl: self.request.ttl.clone() };
         // The identity is already resolved, and a qualified name may be outside the selected namespace.
         let answer = request.sign(&csr.pem, &client.unscoped()).await?;
@@ -154,10 +154,12 @@ impl LeafGetArgs {
     }
 
     pub(super) async fn identity(&self, client: &Client) -> Result<SpiffeId, CliError> {
-        let roots: Roots = client.typed(ROOTS, &client.read(ROOTS, &[]).await?)?;
+        let roots: RootsResponse = client.typed(ROOTS, &client.read(ROOTS, &[]).await?)?;
         let datacenter = match &self.datacenter {
             Some(datacenter) => datacenter.clone(),
-            None => client.typed::<About>(ABOUT, &client.read(ABOUT, &[]).await?)?.config.datacenter,
+            None => {
+                client.typed::<AgentSelfResponse>(AGENT_SELF, &client.read(AGENT_SELF, &[]).await?)?.config.datacenter
+            }
         };
         let unusable = |error: carrack_authority::spiffe::SpiffeError| {
             CliError::usage(error.to_string(), "check --datacenter against `carrack status`")
@@ -170,7 +172,7 @@ impl LeafGetArgs {
     /// Writes the roots and chain first, then the key and the leaf. A concurrent reader sees either the old key pair,
     /// or a new key whose certificate follows immediately.
     fn write(&self, key: &SecretKey, served: &str, signed: &SignedCertificate) -> Result<Vec<PathBuf>, CliError> {
-        let _held = self.unkept()?;
+        let _held = self.ensure_unmanaged()?;
         let key = key.to_pem();
         let files: [(String, &[u8]); 4] = [
             (ROOTS_FILE.into(), signed.roots_pem.as_bytes()),
@@ -183,8 +185,8 @@ impl LeafGetArgs {
 
     /// Fails if another process renews the files in the output directory. Overwriting them would lose their owner, mode
     /// and additional formats.
-    fn unkept(&self) -> Result<Option<File>, CliError> {
-        unkept(&self.out).map_err(|_| {
+    fn ensure_unmanaged(&self) -> Result<Option<File>, CliError> {
+        lock_if_unmanaged(&self.out).map_err(|_| {
             let what =
                 format!("the files in {} are managed by an agent or by `carrack leaf get --renew`", self.out.display());
             CliError::usage(what, "use the existing files, or choose another directory with --out")
@@ -194,7 +196,7 @@ impl LeafGetArgs {
 
 /// Derives a slot name from the host and output directory. The next certificate written there supersedes this one, so a
 /// root rotation does not wait for an overwritten certificate.
-fn slot_of(directory: &Path) -> Option<String> {
+fn default_slot(directory: &Path) -> Option<String> {
     let directory = std::fs::canonicalize(directory).or_else(|_| std::path::absolute(directory)).ok()?;
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let place = format!("{host}:{}", directory.display());
@@ -219,20 +221,23 @@ impl SignArgs {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let csr = files::pem(&self.csr, CERTIFICATE_REQUEST)?;
         let what = || self.csr.display().to_string();
-        let csr = request_in(&csr).map_err(|why| CliError::Certificate { what: what(), why: why.into() })?;
+        let csr = extract_csr(&csr).map_err(|why| CliError::Certificate { what: what(), why: why.into() })?;
         let mut answer = self.request.sign(&csr, client).await?;
         let signed: SignedCertificate = client.typed(SIGN, &answer)?;
-        let left_out = left_out(&csr, &signed.cert_pem);
+        let left_out = omitted_key_usages(&csr, &signed.cert_pem);
         if output.format() == Format::Json {
             if !left_out.is_empty() {
                 answer["LeftOut"] = json!(left_out);
             }
             return output.json(&answer);
         }
-        output.text(&served(&what(), &signed)?)?;
+        output.text(&leaf_with_chain(&what(), &signed)?)?;
         if !left_out.is_empty() {
             // Use standard error, because standard output is the certificate and is usually redirected to a file.
-            let text = format!("the certificate does not have these key usages that the CSR requested: {}", left_out.join(", "));
+            let text = format!(
+                "the certificate does not have these key usages that the CSR requested: {}",
+                left_out.join(", ")
+            );
             output.note(&text);
         }
         Ok(())
@@ -266,15 +271,18 @@ impl Csr {
             return Err(refused("the certificate is for a different public key".into()));
         }
         if signed.spiffe_id != identity.to_string() {
-            return Err(refused(format!("the request was for {identity}, but the certificate is for {}", signed.spiffe_id)));
+            return Err(refused(format!(
+                "the request was for {identity}, but the certificate is for {}",
+                signed.spiffe_id
+            )));
         }
-        served("the server's response", signed)
+        leaf_with_chain("the server's response", signed)
     }
 }
 
 /// Returns the leaf followed by its intermediates, as a TLS server presents them. Some responses already append the
 /// chain to the leaf, so only the first certificate of `cert_pem` is used.
-fn served(what: &str, signed: &SignedCertificate) -> Result<String, CliError> {
+fn leaf_with_chain(what: &str, signed: &SignedCertificate) -> Result<String, CliError> {
     let end = "-----END CERTIFICATE-----";
     let Some(position) = signed.cert_pem.find(end) else {
         return Err(CliError::Certificate { what: what.into(), why: "it contains no leaf certificate".into() });
@@ -293,20 +301,20 @@ fn print(signed: &SignedCertificate, written: &[PathBuf], output: &mut Output<'_
             "Files": written.iter().map(|path| shown(path)).collect::<Vec<_>>(),
         }));
     }
-    output.facts([
+    output.labeled_values([
         ("Identity", Some(signed.spiffe_id.clone())),
         ("Serial", Some(signed.serial_number.clone())),
         ("Valid until", Some(signed.valid_before.clone())),
     ])?;
     if let [roots, chain, key, leaf] = written {
         output.line("")?;
-        output.facts([
+        output.labeled_values([
             ("Key", Some(shown(key))),
             ("Leaf and issuer", Some(shown(leaf))),
             ("Issuer", Some(shown(chain))),
             ("Roots", Some(shown(roots))),
         ])?;
-        let word = |path: &Path| for_shell(&shown(path));
+        let word = |path: &Path| shell_quote(&shown(path));
         let check = format!("openssl verify -CAfile {} -untrusted {} {}", word(roots), word(chain), word(leaf));
         output.line(&format!("\nTo verify the certificate: {}", visible(&check)))?;
     }
@@ -339,7 +347,7 @@ mod tests {
     #[test]
     fn a_request_is_made_for_each_kind_of_key() {
         for kind in KeyKind::ALL {
-            let key = AwsLcKeyMaker.make(kind).expect("a key");
+            let key = AwsLcKeyFactory.generate(kind).expect("a key");
             let csr = Csr::new(&key, &identity("web")).expect("a CSR");
             let pair = rcgen::KeyPair::from_pem(&key.to_pem()).expect("the same key");
             assert!(csr.check(&signed(&pair, &identity("web")), &identity("web")).is_ok(), "{kind}");
@@ -349,16 +357,16 @@ mod tests {
     #[test]
     fn a_directory_has_one_slot_however_it_is_written() {
         let place = tempfile::tempdir().expect("a directory");
-        let slot = slot_of(place.path()).expect("a slot");
-        assert_eq!(slot_of(&place.path().join(".")), Some(slot.clone()));
-        assert_ne!(slot_of(&place.path().join("other")), Some(slot));
-        let long = slot_of(Path::new(&"/\u{e9}".repeat(200))).expect("a slot");
+        let slot = default_slot(place.path()).expect("a slot");
+        assert_eq!(default_slot(&place.path().join(".")), Some(slot.clone()));
+        assert_ne!(default_slot(&place.path().join("other")), Some(slot));
+        let long = default_slot(Path::new(&"/\u{e9}".repeat(200))).expect("a slot");
         assert!(long.len() <= SLOT_BYTES_MAX && long.is_ascii(), "{long}");
     }
 
     #[test]
     fn a_leaf_for_another_key_or_identity_is_refused() {
-        let key = AwsLcKeyMaker.make(KeyKind::EcP256).expect("a key");
+        let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("a key");
         let csr = Csr::new(&key, &identity("web")).expect("a CSR");
         let other = rcgen::KeyPair::generate().expect("a key");
         let error = csr.check(&signed(&other, &identity("web")), &identity("web")).expect_err("another key");
@@ -372,7 +380,7 @@ mod tests {
         let pair = rcgen::KeyPair::generate().expect("a key");
         let mut signed = signed(&pair, &identity("web"));
         signed.cert_pem.push_str(&signed.chain_pem.clone());
-        let served = served("test", &signed).expect("it has a leaf");
+        let served = leaf_with_chain("test", &signed).expect("it has a leaf");
         assert_eq!(served.matches("BEGIN CERTIFICATE").count(), 2);
         assert!(served.contains("-----END CERTIFICATE-----\n-----BEGIN CERTIFICATE-----"));
     }

@@ -7,7 +7,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::{
-    acl::{binding_rule::ShownArgs, print_new_token},
+    acl::{binding_rule::LoginCredentialArgs, print_new_token},
     client::Client,
     error::CliError,
     files,
@@ -19,7 +19,7 @@ use super::{
 pub struct LoginArgs {
     /// Auth method and bearer token of the workload
     #[command(flatten)]
-    shown: ShownArgs,
+    shown: LoginCredentialArgs,
     /// File to write the token's secret to, for use with CONSUL_HTTP_TOKEN_FILE; default: print the secret
     #[arg(long, value_name = "FILE")]
     token_sink_file: Option<PathBuf>,
@@ -35,7 +35,7 @@ fn pair(text: &str) -> Result<(String, String), &'static str> {
 
 impl LoginArgs {
     pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        let sink = self.token_sink_file.as_deref().map(Sink::check).transpose()?;
+        let sink = self.token_sink_file.as_deref().map(TokenSinkFile::check).transpose()?;
         let mut body = self.shown.body()?;
         body["Meta"] = self.meta.iter().map(|(name, text)| (name.clone(), json!(text))).collect::<Value>();
         let (answer, note) = client.post_with_note("/v1/acl/login", &body).await?;
@@ -52,21 +52,20 @@ impl LoginArgs {
         let until = answer["ExpirationTime"].as_str().unwrap_or_default();
         match output.format() {
             Format::Json => output.json(&json!({ "AccessorID": answer["AccessorID"], "ExpirationTime": until })),
-            Format::Table => {
-                output.line(&format!("Logged in. The token expires {until}, and its secret is in {}.", sink.path.display()))
-            }
+            Format::Table => output
+                .line(&format!("Logged in. The token expires {until}, and its secret is in {}.", sink.path.display())),
         }
     }
 }
 
 /// The file to which the token's secret is written.
-struct Sink<'a> {
+struct TokenSinkFile<'a> {
     path: &'a Path,
     directory: &'a Path,
     name: &'a str,
 }
 
-impl<'a> Sink<'a> {
+impl<'a> TokenSinkFile<'a> {
     /// Validates the path. Called before the login, so that a bad path does not lose a token.
     fn check(path: &'a Path) -> Result<Self, CliError> {
         let wrong = |why: &str| {

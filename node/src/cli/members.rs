@@ -4,7 +4,7 @@ use carrack_api::http::bodies::status::MemberEntry;
 use clap::Subcommand;
 
 use super::{
-    api::segment,
+    api::encode_path_segment,
     client::Client,
     error::CliError,
     output::{Format, Output, or_dash, yes_or_no},
@@ -43,7 +43,7 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
 }
 
 async fn remove(node: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    client.delete(&format!("{ROUTE}/{}", segment(node))).await?;
+    client.delete(&format!("{ROUTE}/{}", encode_path_segment(node))).await?;
     if output.format() == Format::Json {
         return output.json(&serde_json::json!({ "Removed": node }));
     }

@@ -8,11 +8,11 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    acl::grants::{by_name, link_names},
-    api::{AclLink, segment},
+    acl::grants::{link_names, links_by_name},
+    api::{AclLink, encode_path_segment},
     client::Client,
     error::CliError,
-    output::{Fact, Format, Output, or_dash},
+    output::{Format, LabeledValue, Output, or_dash},
 };
 
 const NAMESPACES: &str = "/v1/namespaces";
@@ -80,21 +80,21 @@ struct Namespace {
     #[serde(default)]
     description: String,
     #[serde(rename = "ACLs")]
-    acls: Option<Defaults>,
+    acls: Option<NamespaceAclDefaults>,
     deleted_at: Option<String>,
     warning: Option<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Defaults {
+struct NamespaceAclDefaults {
     policy_defaults: Option<Vec<AclLink>>,
     role_defaults: Option<Vec<AclLink>>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Content {
+struct NamespaceContents {
     tokens: usize,
     policies: usize,
     roles: usize,
@@ -106,7 +106,7 @@ struct Content {
     free_at: Option<String>,
 }
 
-impl Content {
+impl NamespaceContents {
     const fn is_empty(&self) -> bool {
         self.tokens + self.policies + self.roles + self.intentions == 0
     }
@@ -122,15 +122,18 @@ impl NamespaceCommand {
         match self {
             Self::Create { name, settings } => {
                 let mut body = json!({ "Name": name });
-                settings.put_into(&mut body);
+                settings.apply_to(&mut body);
                 print(&client.write("/v1/namespace", &body).await?, client, output)
             }
             Self::Read { name } => read(name, client, output).await,
             Self::Update { name, settings } => {
                 let route = route(name);
                 let mut body = client.read(&route, &[]).await?;
-                if !settings.put_into(&mut body) {
-                    return Err(CliError::usage("there is nothing to change", "pass at least one flag to update; `--help` lists them"));
+                if !settings.apply_to(&mut body) {
+                    return Err(CliError::usage(
+                        "there is nothing to change",
+                        "pass at least one flag to update; `--help` lists them",
+                    ));
                 }
                 print(&client.write(&route, &body).await?, client, output)
             }
@@ -142,24 +145,24 @@ impl NamespaceCommand {
 
 impl SettingArgs {
     /// Sets the fields for the flags that the user passed. Returns whether there were any.
-    fn put_into(&self, body: &mut Value) -> bool {
+    fn apply_to(&self, body: &mut Value) -> bool {
         if let Some(description) = &self.description {
             body["Description"] = json!(description);
         }
         let lists = [("PolicyDefaults", &self.policies), ("RoleDefaults", &self.roles)];
         for (field, names) in lists.into_iter().filter(|(_, names)| !names.is_empty()) {
-            body["ACLs"][field] = by_name(names);
+            body["ACLs"][field] = links_by_name(names);
         }
         self.description.is_some() || !self.policies.is_empty() || !self.roles.is_empty()
     }
 }
 
 fn route(name: &str) -> String {
-    format!("/v1/namespace/{}", segment(name))
+    format!("/v1/namespace/{}", encode_path_segment(name))
 }
 
-async fn content(name: &str, client: &Client) -> Result<Content, CliError> {
-    let route = format!("/v1/carrack/namespace/{}", segment(name));
+async fn content(name: &str, client: &Client) -> Result<NamespaceContents, CliError> {
+    let route = format!("/v1/carrack/namespace/{}", encode_path_segment(name));
     client.typed(&route, &client.read(&route, &[]).await?)
 }
 
@@ -168,18 +171,18 @@ fn print(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(),
         return output.json(answer);
     }
     let namespace: Namespace = client.typed("/v1/namespace", answer)?;
-    output.facts(facts(namespace))
+    output.labeled_values(facts(namespace))
 }
 
-fn facts(namespace: Namespace) -> [Fact; 6] {
+fn facts(namespace: Namespace) -> [LabeledValue; 6] {
     let defaults = namespace.acls.unwrap_or_default();
     [
-        Fact::new("Name", Some(namespace.name)),
-        Fact::new("Description", Some(namespace.description).filter(|text| !text.is_empty())),
-        Fact::list("Default policies", link_names(defaults.policy_defaults.as_deref())),
-        Fact::list("Default roles", link_names(defaults.role_defaults.as_deref())),
-        Fact::new("Deleted", namespace.deleted_at),
-        Fact::new("Warning", namespace.warning),
+        LabeledValue::new("Name", Some(namespace.name)),
+        LabeledValue::new("Description", Some(namespace.description).filter(|text| !text.is_empty())),
+        LabeledValue::list("Default policies", link_names(defaults.policy_defaults.as_deref())),
+        LabeledValue::list("Default roles", link_names(defaults.role_defaults.as_deref())),
+        LabeledValue::new("Deleted", namespace.deleted_at),
+        LabeledValue::new("Warning", namespace.warning),
     ]
 }
 
@@ -190,11 +193,11 @@ async fn read(name: &str, client: &Client, output: &mut Output<'_>) -> Result<()
     }
     let namespace: Namespace = client.typed("/v1/namespace", &answer)?;
     let is_deleted = namespace.deleted_at.is_some();
-    output.facts(facts(namespace))?;
+    output.labeled_values(facts(namespace))?;
     if is_deleted {
         let waits = content(name, client).await?;
         let unconfirmed = Some(waits.unconfirmed.join(", ")).filter(|text| !text.is_empty());
-        output.facts([("Deletion not yet confirmed by", unconfirmed), ("Name reusable at", waits.free_at)])?;
+        output.labeled_values([("Deletion not yet confirmed by", unconfirmed), ("Name reusable at", waits.free_at)])?;
     }
     Ok(())
 }

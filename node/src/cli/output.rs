@@ -21,13 +21,13 @@ pub enum Format {
     Json,
 }
 
-/// A labeled value for [`Output::facts`].
-pub struct Fact {
+/// A labeled value for [`Output::labeled_values`].
+pub struct LabeledValue {
     name: &'static str,
     lines: Vec<String>,
 }
 
-impl Fact {
+impl LabeledValue {
     /// Creates a single-line value. `None` is omitted from the output.
     pub fn new(name: &'static str, value: Option<String>) -> Self {
         Self::list(name, Vec::from_iter(value))
@@ -39,7 +39,7 @@ impl Fact {
     }
 }
 
-impl From<(&'static str, Option<String>)> for Fact {
+impl From<(&'static str, Option<String>)> for LabeledValue {
     fn from((name, value): (&'static str, Option<String>)) -> Self {
         Self::new(name, value)
     }
@@ -163,9 +163,9 @@ impl<'a> Output<'a> {
     }
 
     /// Prints labeled values in two aligned columns. Labels without a value are omitted.
-    pub fn facts(&mut self, facts: impl IntoIterator<Item = impl Into<Fact>>) -> Result<(), CliError> {
+    pub fn labeled_values(&mut self, facts: impl IntoIterator<Item = impl Into<LabeledValue>>) -> Result<(), CliError> {
         let mut table = plain_table();
-        for Fact { name, lines } in facts.into_iter().map(Into::into) {
+        for LabeledValue { name, lines } in facts.into_iter().map(Into::into) {
             if !lines.is_empty() {
                 let lines: Vec<String> = lines.iter().map(|line| visible(line)).collect();
                 table.add_row([name.to_owned(), lines.join("\n")]);
@@ -203,7 +203,7 @@ fn plain_table() -> Table {
 }
 
 /// Quotes `text` as one shell word, for commands that users copy and paste.
-pub fn for_shell(text: &str) -> String {
+pub fn shell_quote(text: &str) -> String {
     let is_plain = |character: char| character.is_alphanumeric() || "/._-+:@%,=".contains(character);
     match !text.is_empty() && text.chars().all(is_plain) {
         true => text.to_owned(),
@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn a_path_is_one_word_for_a_shell() {
-        let words = ["api/web.pem", "api dir/web.pem", "it's", ""].map(for_shell);
+        let words = ["api/web.pem", "api dir/web.pem", "it's", ""].map(shell_quote);
         assert_eq!(words, ["api/web.pem", "'api dir/web.pem'", r"'it'\''s'", "''"]);
     }
 

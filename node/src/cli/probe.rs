@@ -21,19 +21,19 @@ use std::{
 use carrack_authority::spiffe::{SpiffeId, SpiffePath};
 use carrack_base::tls::{
     HANDSHAKE_TIMEOUT,
-    workload::{Verified, shake_hands},
+    workload::{VerifiedWorkload, run_mtls_handshake},
 };
-use carrack_raft::{error_chain::chain_of, ports::WallClock};
+use carrack_raft::{error_chain::format_chain, ports::WallClock};
 use tokio::{
     sync::watch,
     task::JoinSet,
     time::{sleep, timeout},
 };
 
-use self::workload::Followed;
+use self::workload::WatchedWorkload;
 pub use self::{
     target::{Target, WORKLOADS_MAX},
-    view::{Look, View},
+    view::{ProbeReport, ProbeReporter},
 };
 use crate::cli::client::Client;
 
@@ -46,7 +46,7 @@ const FAILURES_MAX: usize = 8;
 
 /// A snapshot of a prober's results.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct ProbeResults {
     /// The number of successful handshakes.
     pub shaken: u64,
     /// The number of failed handshakes.
@@ -64,7 +64,7 @@ pub struct Prober {
 }
 
 struct Shared {
-    workloads: Vec<Arc<Followed>>,
+    workloads: Vec<Arc<WatchedWorkload>>,
     wall_clock: Arc<dyn WallClock>,
     shaken: AtomicU64,
     failed: AtomicU64,
@@ -78,7 +78,7 @@ impl Prober {
     /// Starts probing. Each workload comes with a client for its agent.
     pub fn start(workloads: Vec<(Target, Client)>, wall_clock: Arc<dyn WallClock>) -> Self {
         let mut tasks = JoinSet::new();
-        let followed = workloads.into_iter().map(|(target, client)| Followed::start(target, client, &mut tasks));
+        let followed = workloads.into_iter().map(|(target, client)| WatchedWorkload::start(target, client, &mut tasks));
         let shared = Arc::new(Shared {
             workloads: followed.collect(),
             wall_clock,
@@ -94,9 +94,9 @@ impl Prober {
     }
 
     /// Returns a snapshot of the results so far.
-    pub fn seen(&self) -> Seen {
-        let troubles = self.shared.workloads.iter().filter_map(|workload| workload.trouble());
-        Seen {
+    pub fn results(&self) -> ProbeResults {
+        let troubles = self.shared.workloads.iter().filter_map(|workload| workload.error());
+        ProbeResults {
             shaken: self.shared.shaken.load(Ordering::Relaxed),
             failed: self.shared.failed.load(Ordering::Relaxed),
             failures: self.shared.failures.lock().unwrap_or_else(PoisonError::into_inner).clone(),
@@ -144,17 +144,16 @@ impl Shared {
 
     /// Runs one handshake. Returns whether the pair counts for this round, which requires each workload to have either
     /// a certificate or a known error.
-    async fn connect(&self, calling: &Followed, called: &Followed) -> bool {
+    async fn connect(&self, calling: &WatchedWorkload, called: &WatchedWorkload) -> bool {
         let (Some(client), Some(server)) = (calling.workload(), called.workload()) else {
-            let is_told = |it: &Followed| it.workload().is_some() || it.trouble().is_some();
+            let is_told = |it: &WatchedWorkload| it.workload().is_some() || it.error().is_some();
             return is_told(calling) && is_told(called);
         };
         let now = self.wall_clock.now();
-        let failure = match timeout(HANDSHAKE_TIMEOUT, shake_hands(&server, &client, now)).await {
-            Ok(Ok((seen_by_server, seen_by_client))) => {
-                unexpected(&seen_by_client, called.target()).or_else(|| unexpected(&seen_by_server, calling.target()))
-            }
-            Ok(Err(error)) => Some(chain_of(&error)),
+        let failure = match timeout(HANDSHAKE_TIMEOUT, run_mtls_handshake(&server, &client, now)).await {
+            Ok(Ok((seen_by_server, seen_by_client))) => identity_mismatch(&seen_by_client, called.target())
+                .or_else(|| identity_mismatch(&seen_by_server, calling.target())),
+            Ok(Err(error)) => Some(format_chain(&error)),
             Err(_) => Some(format!("it was not done within {} s", HANDSHAKE_TIMEOUT.as_secs())),
         };
         match failure {
@@ -176,7 +175,7 @@ impl Shared {
 
 /// Returns an error message if the peer is not the expected service. The handshake has already verified the trust
 /// domain.
-fn unexpected(seen: &Verified, expected: &Target) -> Option<String> {
+fn identity_mismatch(seen: &VerifiedWorkload, expected: &Target) -> Option<String> {
     let is_it = |id: &SpiffeId| matches!(&id.path, SpiffePath::Service { service, .. } if expected.matches(service));
     (!is_it(&seen.id))
         .then(|| format!("the service {} was expected, and the leaf is that of {}", expected.service(), seen.id))

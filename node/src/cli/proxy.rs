@@ -9,10 +9,10 @@ use carrack_authority::spiffe::Name;
 use carrack_daemon::proxy::{ProxyOptions, UpstreamTarget};
 use clap::Args;
 
-use self::mesh_args::PlaceArgs;
+use self::mesh_args::MeshArgs;
 use super::{
     error::CliError,
-    namespace::scope::{NamespaceSelection, ServiceArg, Spelling},
+    namespace::scope::{NamespaceSelection, ServiceArg, ServiceNameFormat},
     output::Output,
     server::run,
 };
@@ -25,7 +25,7 @@ pub struct ProxyArgs {
     pub service: Option<ServiceArg>,
     /// The proxy's listener, upstreams and agent socket.
     #[command(flatten)]
-    pub place: PlaceArgs,
+    pub place: MeshArgs,
     /// Address on which the proxy serves its own /metrics
     #[arg(long, value_name = "IP:PORT")]
     pub listen_metrics: Option<SocketAddr>,
@@ -47,7 +47,7 @@ impl ProxyArgs {
             if options.service.is_none() {
                 self.place.hint_at_bare_upstreams(service, selection, output);
             }
-            announce_proxy(&options, service, Spelling::for_selection(selection), &mut output.writer())
+            announce_proxy(&options, service, ServiceNameFormat::for_selection(selection), &mut output.writer())
         })
     }
 
@@ -80,7 +80,7 @@ impl ProxyArgs {
 fn announce_proxy(
     options: &ProxyOptions,
     service: &Name,
-    spelling: Spelling,
+    spelling: ServiceNameFormat,
     output: &mut (dyn Write + Send),
 ) -> std::io::Result<()> {
     writeln!(output, "proxy of {}", spelling.format(service.as_str()))?;

@@ -11,15 +11,15 @@ use std::{
 };
 
 use carrack_base::{
-    config::{ConfigError, Loaded, Purpose},
-    data_directory::holds_server,
+    config::{ConfigError, LoadedConfig, Purpose},
+    data_directory::is_initialized,
 };
 use carrack_daemon::server::enroll::{
     federation_token::FederationTokenText,
     join_token::JoinTokenText,
     token_format::{BadToken, TOKEN_TEXT_BYTES_MAX},
 };
-use carrack_startup::Start;
+use carrack_startup::StartMode;
 use clap::Args;
 
 use self::settings::{ConfigArgs, ServerFlags};
@@ -88,14 +88,14 @@ pub struct DevArgs {
 
 impl ServerArgs {
     /// Returns the validated configuration and the start mode.
-    pub fn resolve(&self) -> Result<(Loaded, Start), CliError> {
+    pub fn resolve(&self) -> Result<(LoadedConfig, StartMode), CliError> {
         let purpose = if self.bootstrap { Purpose::Bootstrap } else { Purpose::Start };
         let token = self.token();
-        let found = token.as_ref().ok().and_then(Option::as_ref).map(Token::tells).unwrap_or_default();
+        let found = token.as_ref().ok().and_then(Option::as_ref).map(Token::derived_settings).unwrap_or_default();
         let mut loaded = self.config.load(purpose, found)?;
         // Ignore token errors on a restart. A supervisor passes the same arguments every time, and the token file may
         // have been deleted.
-        if holds_server(&loaded.config.data_dir) && !self.all_restored {
+        if is_initialized(&loaded.config.data_dir) && !self.all_restored {
             loaded.warnings.extend(self.first_start_flag().map(|flag| {
                 format!(
                     "{flag} has no effect: the data directory {} already contains server {} of datacenter {}, which is being restarted. To create or join a datacenter, use an empty data directory",
@@ -104,22 +104,22 @@ impl ServerArgs {
                     loaded.config.datacenter
                 )
             }));
-            return Ok((loaded, Start::Again));
+            return Ok((loaded, StartMode::Restart));
         }
         let start = match token? {
-            Some(Token::Join(token)) => Start::Join(token),
-            Some(Token::Federation(token)) => Start::BootstrapSecondary(token),
-            None if self.bootstrap => Start::Bootstrap,
-            None if self.all_restored => Start::Restored,
-            None => Start::Again,
+            Some(Token::Join(token)) => StartMode::Join(token),
+            Some(Token::Federation(token)) => StartMode::BootstrapSecondary(token),
+            None if self.bootstrap => StartMode::Bootstrap,
+            None if self.all_restored => StartMode::Restored,
+            None => StartMode::Restart,
         };
         Ok((loaded, start))
     }
 
     /// Loads the configuration again for a running server.
-    pub fn reload(&self) -> Result<Loaded, ConfigError> {
+    pub fn reload(&self) -> Result<LoadedConfig, ConfigError> {
         let token = self.token().ok().flatten();
-        self.config.load(Purpose::Start, token.as_ref().map(Token::tells).unwrap_or_default())
+        self.config.load(Purpose::Start, token.as_ref().map(Token::derived_settings).unwrap_or_default())
     }
 
     /// Returns the name of the flag that the user passed and that applies only to an empty data directory, if any.
@@ -148,13 +148,13 @@ enum Token {
 
 impl Token {
     /// Returns the settings that can be derived from the token.
-    fn tells(&self) -> BTreeMap<&'static str, String> {
+    fn derived_settings(&self) -> BTreeMap<&'static str, String> {
         let (name, datacenter, servers) = match self {
             Self::Join(token) => (Some(&token.node_name), &token.datacenter, &token.addresses),
             Self::Federation(token) => (None, &token.datacenter, &token.addresses),
         };
         let name = name.map(|name| ("node_name", name.to_string()));
-        let address = servers.iter().find_map(|server| address_towards(server));
+        let address = servers.iter().find_map(|server| local_address_for(server));
         let address = address.map(|address| ("advertise.address", address.to_string()));
         [("datacenter", datacenter.to_string())].into_iter().chain(name).chain(address).collect()
     }
@@ -162,7 +162,7 @@ impl Token {
 
 /// Returns the local IP address that this host uses to reach `server`. No packet is sent: connecting a UDP socket only
 /// looks up the route.
-fn address_towards(server: &str) -> Option<IpAddr> {
+fn local_address_for(server: &str) -> Option<IpAddr> {
     let server = server.to_socket_addrs().ok()?.next()?;
     let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{
     client::Client,
     error::CliError,
-    namespace::scope::{ServiceArg, Spelling, is_listed},
+    namespace::scope::{ServiceArg, ServiceNameFormat, is_in_selected_namespace},
     output::{Format, Output, or_dash, visible},
 };
 
@@ -39,17 +39,17 @@ pub struct NamesArgs {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Entry {
+struct ServiceNamesEntry {
     service: String,
     #[serde(rename = "DNSNames")]
     dns_names: Vec<String>,
     #[serde(default)]
-    released: Vec<Released>,
+    released: Vec<ReleasedDnsName>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Released {
+struct ReleasedDnsName {
     #[serde(rename = "DNSName")]
     dns_name: String,
     until: String,
@@ -67,19 +67,19 @@ impl ServiceCommand {
         let mut answer = client.read(ROUTE, &[]).await?;
         let is_meant = |entry: &Value| match &service {
             Some(service) => entry["Service"] == service.as_str(),
-            None => is_listed(entry["Service"].as_str().unwrap_or_default(), client),
+            None => is_in_selected_namespace(entry["Service"].as_str().unwrap_or_default(), client),
         };
         if let Some(entries) = answer.as_array_mut() {
             entries.retain(is_meant);
         }
         if let Some(service) = service.as_ref().filter(|_| !add.is_empty() || !remove.is_empty()) {
-            let had: Vec<Entry> = client.typed(ROUTE, &answer)?;
+            let had: Vec<ServiceNamesEntry> = client.typed(ROUTE, &answer)?;
             let has =
                 |name: &String| had.iter().flat_map(|it| &it.dns_names).any(|it| it.eq_ignore_ascii_case(name.trim()));
             if add.is_empty() && !remove.iter().any(has) {
-                let service = Spelling::for_user(client).await.format(service.as_str());
+                let service = ServiceNameFormat::for_user(client).await.format(service.as_str());
                 let names = visible(&remove.join(", "));
-                return Err(CliError::NotYet {
+                return Err(CliError::Pending {
                     text: format!(
                         "nothing was changed: {service} does not have {names}; `carrack service names` lists the DNS names of every service"
                     ),
@@ -91,9 +91,9 @@ impl ServiceCommand {
         if output.format() == Format::Json {
             return output.json(&answer);
         }
-        let entries: Vec<Entry> = client.typed(ROUTE, &answer)?;
-        let spelling = Spelling::for_user(client).await;
-        let released = |it: &Released| format!("{} until {}", it.dns_name, it.until);
+        let entries: Vec<ServiceNamesEntry> = client.typed(ROUTE, &answer)?;
+        let spelling = ServiceNameFormat::for_user(client).await;
+        let released = |it: &ReleasedDnsName| format!("{} until {}", it.dns_name, it.until);
         let lines = |list: Vec<String>| or_dash(Some(list.join(", ")).filter(|text| !text.is_empty()));
         let rows = entries.into_iter().map(|entry| {
             let left = entry.released.iter().map(released).collect();

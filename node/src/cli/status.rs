@@ -1,6 +1,6 @@
 //! `carrack status`: shows the leader, the Raft log's progress, the servers, the CA and current problems.
 
-use carrack_api::http::bodies::status::{BundleStatus, CaSummary, SnapshotTransfer, Status};
+use carrack_api::http::bodies::status::{BundleStatus, CaSummary, SnapshotTransfer, StatusResponse};
 
 use super::{
     client::Client,
@@ -24,7 +24,7 @@ pub async fn run(client: &Client, output: &mut Output<'_>) -> Result<(), CliErro
 /// Prints only the problems. Returns [`CliError::Problems`] if there are any.
 pub async fn problems(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let answer = client.read(ROUTE, &[]).await?;
-    let problems = client.typed::<Status>(ROUTE, &answer)?.problems;
+    let problems = client.typed::<StatusResponse>(ROUTE, &answer)?.problems;
     match output.format() {
         Format::Json => output.json(&serde_json::json!(problems))?,
         Format::Table => problems.iter().try_for_each(|problem| output.line(&visible(problem)))?,
@@ -33,7 +33,7 @@ pub async fn problems(client: &Client, output: &mut Output<'_>) -> Result<(), Cl
     if problems.is_empty() { Ok(()) } else { Err(CliError::Problems) }
 }
 
-fn print(status: &Status, output: &mut Output<'_>) -> Result<(), CliError> {
+fn print(status: &StatusResponse, output: &mut Output<'_>) -> Result<(), CliError> {
     let leader = status.leader.as_ref();
     let leader_id = leader.map(|leader| leader.node_id);
     let leader = leader.map_or("none".into(), |leader| format!("{} (id {})", leader.node_name, leader.node_id));
@@ -51,14 +51,18 @@ fn print(status: &Status, output: &mut Output<'_>) -> Result<(), CliError> {
         (false, true) => "on",
         (false, false) => "not started: the CA is not initialized yet",
     };
-    output.facts([
+    output.labeled_values([
         ("Datacenter", Some(status.datacenter.clone())),
         ("Trust domain", Some(status.trust_domain.clone())),
-        ("Secondary", status.secondary.as_ref().map(federation::independence)),
-        ("Global tokens", status.secondary.as_ref().map(federation::honours)),
+        ("Secondary", status.secondary.as_ref().map(federation::describe_issuer_validity)),
+        ("Global tokens", status.secondary.as_ref().map(federation::describe_token_staleness_limit)),
         (
             "Halt staleness",
-            status.secondary.as_ref().filter(|it| !it.halt_staleness_max.is_empty()).map(federation::issues),
+            status
+                .secondary
+                .as_ref()
+                .filter(|it| !it.halt_staleness_max.is_empty())
+                .map(federation::describe_halt_staleness_limit),
         ),
         ("Leader", Some(leader)),
         ("Queried server", Some(format!("{} (id {}, {})", status.node_name, status.node_id, status.role))),
@@ -102,7 +106,9 @@ fn transfers(all: &[SnapshotTransfer]) -> String {
         let SnapshotTransfer { from_node, to_node, last_index, bytes, bytes_total, seconds } = transfer;
         let total = bytes_total.map(|total| format!(" of {}", mebibytes(total))).unwrap_or_default();
         let moved = mebibytes(*bytes);
-        format!("transferring from {from_node} to {to_node}: {moved}{total} MiB in {seconds} s, up to index {last_index}")
+        format!(
+            "transferring from {from_node} to {to_node}: {moved}{total} MiB in {seconds} s, up to index {last_index}"
+        )
     });
     texts.collect::<Vec<_>>().join("; ")
 }
@@ -166,7 +172,7 @@ mod tests {
             "Datacenter": "dc1", "TrustDomain": "example.org", "NodeId": 1, "NodeName": "a", "Role": "leader", "Term": 2,
             "SnapshotTransfers": all,
         });
-        let status: Status = serde_json::from_value(answer).unwrap();
+        let status: StatusResponse = serde_json::from_value(answer).unwrap();
         let mut bytes = Vec::<u8>::new();
         print(&status, &mut Output::new(Format::Table, &mut bytes)).unwrap();
         let text = String::from_utf8(bytes).unwrap();

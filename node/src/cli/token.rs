@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    api::{JoinToken, segment},
+    api::{JoinToken, encode_path_segment},
     client::Client,
     error::CliError,
     output::{Format, Output, visible},
@@ -60,15 +60,15 @@ struct UnusedToken {
 }
 
 /// Validates a duration and returns it as text, which is the form that the Consul-compatible API expects.
-pub fn duration_text(text: &str) -> Result<String, duration::BadDuration> {
+pub fn duration_text(text: &str) -> Result<String, duration::ParseDurationError> {
     duration::parse(text).map(|_| text.to_owned())
 }
 
 impl TokenCommand {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
-            Self::Join { node, ttl } => make(JOIN_ROUTE, node, ttl.as_ref(), client, output).await,
-            Self::Agent { node, ttl } => make(AGENT_ROUTE, node, ttl.as_ref(), client, output).await,
+            Self::Join { node, ttl } => create_token(JOIN_ROUTE, node, ttl.as_ref(), client, output).await,
+            Self::Agent { node, ttl } => create_token(AGENT_ROUTE, node, ttl.as_ref(), client, output).await,
             Self::List => list(client, output).await,
             Self::Delete { id } => delete(id, client, output).await,
         }
@@ -86,14 +86,14 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
 }
 
 async fn delete(id: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    client.delete(&format!("{UNUSED_ROUTE}/{}", segment(id))).await?;
+    client.delete(&format!("{UNUSED_ROUTE}/{}", encode_path_segment(id))).await?;
     match output.format() {
         Format::Json => output.json(&json!({ "ID": id })),
         Format::Table => output.line("The token is deleted and can no longer be used to join."),
     }
 }
 
-async fn make(
+async fn create_token(
     route: &str,
     node: &str,
     ttl: Option<&String>,

@@ -43,8 +43,9 @@ pub fn describe(upgrade: &UpgradeStatus) -> String {
     let UpgradeStatus { feature_level: level, newest_feature_level: newest, .. } = upgrade;
     if !upgrade.older_servers.is_empty() {
         let older = upgrade.older_servers.iter();
-        let older: Vec<String> =
-            older.map(|server| format!("server {} supports only level {}", server.node_name, server.feature_level)).collect();
+        let older: Vec<String> = older
+            .map(|server| format!("server {} supports only level {}", server.node_name, server.feature_level))
+            .collect();
         return format!(
             "{level}; an upgrade to level {newest} is in progress: {}; install the new release on those servers, then run `carrack upgrade finish`",
             older.join(", ")

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use carrack_api::http::ca::rotation::is_bridged;
+use carrack_api::http::ca::rotation::will_cross_sign;
 use carrack_authority::{
     Command, State,
     id::{FeatureLevel, Revision},
     key::KeyKind,
-    plan::rotate::due,
+    plan::rotate::due_rotation,
     root::{Ca, Root},
-    rotation::{ACK_TIMEOUT, RotationCause, RotationControl, RotationRequest, WantedRoot},
+    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationControl, RotationRequest},
     time::Timestamp,
 };
-use carrack_base::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
+use carrack_base::keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
@@ -48,7 +48,7 @@ async fn a_change_that_means_another_root_begins_a_rotation_and_answers_when_tha
 
     // The operator's own key, for which a root is made.
     wait_until_over(&datacenter).await;
-    let key = AwsLcKeyMaker.make(KeyKind::EcP384).unwrap();
+    let key = AwsLcKeyFactory.generate(KeyKind::EcP384).unwrap();
     let own = json!({ "PrivateKey": *key.to_pem(), "RotationPeriod": "0s" });
     let rotated = put(own.clone()).await;
     let id: u64 = rotated.header("x-carrack-rotation").parse().unwrap();
@@ -97,8 +97,9 @@ async fn a_provider_is_wanted_by_its_name_and_one_that_signs_no_bridge_is_left_o
     let mut root = Root::clone(state(&datacenter).roots(Ca::Mesh).active().unwrap());
     let (providers, now) = (&datacenter.server.context().providers, root.made.not_before);
     let (hour, found) = (Duration::from_secs(3600), state(&datacenter));
-    let bridged =
-        |root: &Root, now, may_be_without| is_bridged(&found, root, providers, (now, hour), may_be_without, "FLAG");
+    let bridged = |root: &Root, now, may_be_without| {
+        will_cross_sign(&found, root, providers, (now, hour), may_be_without, "FLAG")
+    };
     assert_eq!(bridged(&root, now, false), Ok(true));
     let late = root.made.not_after.minus(hour / 2);
     let refused = bridged(&root, late, false).unwrap_err().to_string();
@@ -125,7 +126,7 @@ fn state(datacenter: &Datacenter) -> State {
 async fn propose(datacenter: &Datacenter, command: Command) -> u64 {
     let deadline = Instant::now() + Duration::from_secs(10);
     let proposed = datacenter.server.context().replica.propose(command, deadline).await.unwrap();
-    proposed.outcome.accepted().unwrap();
+    proposed.outcome.into_result().unwrap();
     proposed.index
 }
 
@@ -135,7 +136,7 @@ async fn begin_paused(datacenter: &Datacenter, key_kind: KeyKind) -> Revision {
     let request = RotationRequest {
         cause: RotationCause::Configuration,
         expected_active: active.id,
-        wanted: WantedRoot::Made { provider: active.provider, key_kind },
+        wanted: RootSource::Generated { provider: active.provider, key_kind },
         is_bridged: true,
         pauses_before_activation: true,
         ack_timeout: ACK_TIMEOUT,
@@ -209,7 +210,7 @@ fn company() -> (String, String) {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.key_identifier_method = KeyIdMethod::PreSpecified(common_name.bytes().cycle().take(20).collect());
-        let now = carrack_raft::ports::WallClock::now(&carrack_base::system::MachineClock);
+        let now = carrack_raft::ports::WallClock::now(&carrack_base::system::SystemClock);
         params.not_before = now.minus(Duration::from_secs(86_400)).to_date_time().unwrap();
         params.not_after = now.plus(Duration::from_secs(3000 * 86_400)).to_date_time().unwrap();
         params.use_authority_key_identifier_extension = true;
@@ -232,7 +233,11 @@ async fn a_ca_that_a_company_has_signed_is_not_rotated_away_from_by_itself() {
     let late = |state: &State| -> Timestamp { state.now().plus(Duration::from_secs(2000 * 86_400)) };
     put(&json!({ "RotationPeriod": "2160h" }), 200).await;
     let before = state(&datacenter);
-    assert_eq!(due(&before, late(&before)).map(|it| it.cause), Some(RotationCause::Schedule), "the provider's own");
+    assert_eq!(
+        due_rotation(&before, late(&before)).map(|it| it.cause),
+        Some(RotationCause::Schedule),
+        "the provider's own"
+    );
     let (key, certificates) = company();
     let own = json!({ "PrivateKey": key, "RootCert": certificates });
     assert_ne!(put(&own, 200).await.header("x-carrack-rotation"), "");
@@ -240,7 +245,7 @@ async fn a_ca_that_a_company_has_signed_is_not_rotated_away_from_by_itself() {
     let after = state(&datacenter);
     let above = after.roots(Ca::Mesh).active().unwrap().made.chain.len();
     assert_eq!(above, 1, "what the company has signed, without its root");
-    assert_eq!((after.rotation_period(), due(&after, late(&after))), (before.rotation_period(), None));
+    assert_eq!((after.rotation_period(), due_rotation(&after, late(&after))), (before.rotation_period(), None));
 
     assert_eq!(put(&own, 200).await.header("x-carrack-rotation"), "", "it is there");
     // A leaf under it lives on, and so it stays in the bundle when it is left.

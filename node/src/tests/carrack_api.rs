@@ -21,7 +21,7 @@ fn csr(datacenter: &Datacenter, service: &str) -> String {
     let context = datacenter.server.context();
     let name = |text| Name::parse("name", text).unwrap();
     let id = SpiffeId::service(context.identity.trust_domain.clone(), name("dc1"), name(service));
-    let key = context.key_maker.make(KeyKind::EcP256).unwrap();
+    let key = context.key_maker.generate(KeyKind::EcP256).unwrap();
     let signer = context.key_maker.signer(&key).unwrap();
     let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id))).unwrap();
     pem::encode(pem::CERTIFICATE_REQUEST, &csr)
@@ -31,7 +31,7 @@ fn csr(datacenter: &Datacenter, service: &str) -> String {
 async fn the_status_tells_what_an_operator_looks_at_first() {
     let datacenter = Datacenter::begin().await;
     let answer = datacenter.get("/v1/carrack/status").managed().ok().await;
-    let status: bodies::status::Status = typed(answer.clone());
+    let status: bodies::status::StatusResponse = typed(answer.clone());
     assert_eq!((status.datacenter.as_str(), status.trust_domain.as_str()), ("dc1", "test.carrack"));
     assert_eq!((status.role.as_str(), status.leader.unwrap().node_name.as_str()), ("leader", "a"));
     assert!(status.clock_ready && !status.halted && status.problems.is_empty(), "{answer}");

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use carrack_api::http::{
     agent_api, routes,
     routes::{BOOTSTRAP, ROUTES},
-    unsupported::NOT_HERE,
+    unsupported::UNSUPPORTED_PREFIXES,
 };
 
 use crate::{
@@ -19,7 +19,7 @@ fn the_page_on_consuls_api_says_what_is_here_and_what_is_not() {
     let is_consuls = |path: &str| path.starts_with("/v1/") && !path.starts_with("/v1/carrack/");
     for route in ROUTES.iter().filter(|route| is_consuls(route.path) && !route.is_vaults) {
         let is_known_to_agents = agent_api::ROUTES.iter().any(|(_, path, _)| *path == route.path);
-        let by_agent = match (is_known_to_agents, routes::is_answered_by_servers(route.path)) {
+        let by_agent = match (is_known_to_agents, routes::is_forwarded_to_server(route.path)) {
             (true, _) => "served from memory",
             (false, true) => "forwarded to a server",
             (false, false) => "not available",
@@ -30,7 +30,7 @@ fn the_page_on_consuls_api_says_what_is_here_and_what_is_not() {
         writeln!(here, "| `{} {}` | {by_agent} | {other} | {} |", route.method, route.path, rows.join(", ")).unwrap();
     }
     let mut missing = String::from("| path prefix | unsupported feature |\n|---|---|\n");
-    for (beginning, what) in NOT_HERE {
+    for (beginning, what) in UNSUPPORTED_PREFIXES {
         writeln!(missing, "| {} | {} |", code(beginning), prose(what)).unwrap();
     }
     expect_tables("reference/consul-api.md", &[("routes", here), ("missing", missing)]);

@@ -8,11 +8,11 @@ use axum::{
     extract::ConnectInfo,
     http::{HeaderMap, Request, StatusCode},
 };
-use carrack_api::http::{Edge, Listener, router};
+use carrack_api::http::{ApiState, Listener, router};
 use carrack_authority::{id::FeatureLevel, plan::upgrade::upgrade};
 use carrack_base::config::{self, Layers, Purpose};
 use carrack_daemon::server::{ServerPorts, error_reason::ErrorReason};
-use carrack_startup::{Server, Start};
+use carrack_startup::{Server, StartMode};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
@@ -26,7 +26,7 @@ const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// A datacenter of one server, bootstrapped, with its routers.
 pub(super) struct Datacenter {
     pub(super) server: Server,
-    pub(super) edge: Arc<Edge>,
+    pub(super) edge: Arc<ApiState>,
     pub(super) management: String,
     directory: TempDir,
 }
@@ -60,7 +60,7 @@ impl Datacenter {
 
     /// The same with a server that supports no feature level above this one.
     pub(super) async fn begin_at(level: FeatureLevel) -> Self {
-        let mut datacenter = Self::start(tempfile::tempdir().unwrap(), Start::Bootstrap, level).await;
+        let mut datacenter = Self::start(tempfile::tempdir().unwrap(), StartMode::Bootstrap, level).await;
         let made = datacenter.put("/v1/acl/bootstrap").ok().await;
         datacenter.management = made["SecretID"].as_str().unwrap().to_owned();
         datacenter
@@ -68,7 +68,7 @@ impl Datacenter {
 
     /// The same before anybody made a token.
     pub(super) async fn begin_without_tokens() -> Self {
-        Self::start(tempfile::tempdir().unwrap(), Start::Bootstrap, FeatureLevel::SUPPORTED).await
+        Self::start(tempfile::tempdir().unwrap(), StartMode::Bootstrap, FeatureLevel::SUPPORTED).await
     }
 
     /// Restarts the server with support for the newest feature level, and raises the datacenter to it.
@@ -76,14 +76,15 @@ impl Datacenter {
         let Self { server, edge, management, directory } = self;
         drop(edge);
         server.stop().await;
-        let datacenter = Self { management, ..Self::start(directory, Start::Again, FeatureLevel::SUPPORTED).await };
+        let datacenter =
+            Self { management, ..Self::start(directory, StartMode::Restart, FeatureLevel::SUPPORTED).await };
         let is_announced = |datacenter: &Self| upgrade(&datacenter.server.context().replica.state().state).can_finish();
         datacenter.until(is_announced).await;
         datacenter.put("/v1/carrack/upgrade/finish").managed().ok().await;
         datacenter
     }
 
-    async fn start(directory: TempDir, start: Start, supports: FeatureLevel) -> Self {
+    async fn start(directory: TempDir, start: StartMode, supports: FeatureLevel) -> Self {
         let flags = BTreeMap::from([
             ("data_dir", directory.path().join("a").display().to_string()),
             ("node_name", "a".to_owned()),
@@ -102,9 +103,9 @@ impl Datacenter {
         }
         // A runtime that ends takes a server's tasks one by one; that must not end the process of the other tests.
         let fatal = std::sync::Arc::new(|reason: &str| tracing::error!("the server cannot go on: {reason}"));
-        let ports = ServerPorts { fatal, supports, ..ServerPorts::of_machine().unwrap() };
+        let ports = ServerPorts { fatal, supports, ..ServerPorts::for_host().unwrap() };
         let server = Server::start(config, start, ports).await.unwrap();
-        let edge = Edge::new(server.context().clone());
+        let edge = ApiState::new(server.context().clone());
         let datacenter = Self { server, edge, management: String::new(), directory };
         datacenter.until(|datacenter| datacenter.server.context().desk.issuer().is_some()).await;
         datacenter

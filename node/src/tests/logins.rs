@@ -18,7 +18,7 @@ struct Platform {
 impl Platform {
     /// One whose clock is that of the datacenter.
     fn beside(datacenter: &Datacenter) -> Self {
-        let now = datacenter.server.context().replica.log_time().seconds();
+        let now = datacenter.server.context().replica.cluster_time().seconds();
         Self { key: KeyPair::generate().unwrap(), now: i64::try_from(now).unwrap() }
     }
 

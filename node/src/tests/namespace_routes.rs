@@ -1,7 +1,7 @@
 //! Every route either honors the request's namespace or refuses it, and a deleted namespace disappears from all of them.
 
 use carrack_api::http::routes::{NamespaceUse, ROUTES};
-use carrack_authority::{Command, spiffe::Name, traffic::Seen};
+use carrack_authority::{Command, spiffe::Name, traffic::TrafficObservation};
 use serde_json::{Value, json};
 use tokio::time::{Duration, Instant};
 
@@ -57,7 +57,7 @@ async fn populate(datacenter: &Datacenter, namespace: &str) -> Vec<String> {
     let names = json!({ "Service": name, "Add": [format!("{name}.example")] });
     made(datacenter, &at("carrack/service-names"), names).await;
     datacenter.get(&at(&format!("agent/connect/ca/leaf/{name}"))).managed().ok().await;
-    let seen = Seen {
+    let seen = TrafficObservation {
         source: format!("spiffe://test.carrack/ns/{namespace}/dc/dc1/svc/api").parse().unwrap(),
         destination: Name::parse_service("service", &format!("{namespace}/{name}")).unwrap(),
         allowed: 1,
@@ -66,7 +66,7 @@ async fn populate(datacenter: &Datacenter, namespace: &str) -> Vec<String> {
         decider: String::new(),
     };
     let (replica, deadline) = (&datacenter.server.context().replica, Instant::now() + Duration::from_secs(60));
-    replica.propose(Command::NoteFlows(vec![seen]), deadline).await.unwrap().outcome.accepted().unwrap();
+    replica.propose(Command::NoteFlows(vec![seen]), deadline).await.unwrap().outcome.into_result().unwrap();
     let path = |kind: &str, id: &Value| format!("/v1/{kind}/{}", id.as_str().unwrap());
     vec![
         path("acl/token", &token["AccessorID"]),

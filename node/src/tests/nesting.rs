@@ -7,7 +7,7 @@ use carrack_authority::{
     key::{Der, KeyKind},
     x509::{der, pem},
 };
-use carrack_base::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
+use carrack_base::keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory};
 use serde_json::{Value, json};
 
 use super::{
@@ -33,7 +33,7 @@ async fn nested_der_is_rejected_wherever_a_csr_certificate_or_key_is_expected() 
     const METHOD: &str = "/v1/acl/auth-method";
     const URL: &str = "https://127.0.0.1:1";
     let datacenter = &Datacenter::begin().await;
-    let key = AwsLcKeyMaker.make(KeyKind::EcP256).unwrap().to_pem();
+    let key = AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap().to_pem();
     datacenter.put("/v1/carrack/ca/root-request").managed().json(&json!({})).ok().await;
 
     for nested in nested_encodings() {

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use carrack_api::http::{
-    request::authorization::Right,
+    request::authorization::RoutePermission,
     routes::{NamespaceUse, ROUTES, Route},
 };
 use serde_json::json;
@@ -68,7 +68,7 @@ async fn every_route_asks_for_the_rights_that_the_table_says_and_for_no_other() 
     let mut asked = 0;
     for (number, (rules, given)) in GRANTS.iter().enumerate() {
         let secret = datacenter.token_with_rules(&format!("grant-{number}"), rules).await;
-        for route in ROUTES.iter().filter(|route| route.right != Right::Public) {
+        for route in ROUTES.iter().filter(|route| route.right != RoutePermission::Public) {
             let Some((path, body)) = request(route) else { continue };
             let method = ["GET", "PUT", "POST", "DELETE"].into_iter().find(|method| *method == route.method.as_str());
             let answered = datacenter.ask(method.unwrap(), &path).token(&secret).body(body).send().await;
@@ -99,24 +99,24 @@ fn the_page_on_rights_says_what_the_table_says() {
     for route in ROUTES {
         let rights: Vec<String> = needed(route).iter().map(|right| format!("`{right}`")).collect();
         let (rights, on) = match (route.right, route.named) {
-            (Right::Public, _) => ("none".into(), ""),
-            (Right::AnyToken, []) if ENDS_A_LOGIN.contains(&route.path) => {
+            (RoutePermission::Public, _) => ("none".into(), ""),
+            (RoutePermission::AnyToken, []) if ENDS_A_LOGIN.contains(&route.path) => {
                 ("any token".into(), "the caller's token, which must come from a login")
             }
-            (Right::AnyToken, []) => ("any token".into(), "only the data that the token may read"),
-            (Right::AnyToken, _) => (rights.join(" and "), "the resource named in the request"),
+            (RoutePermission::AnyToken, []) => ("any token".into(), "only the data that the token may read"),
+            (RoutePermission::AnyToken, _) => (rights.join(" and "), "the resource named in the request"),
             (
-                Right::ServiceWrite
-                | Right::IntentionRead
-                | Right::IntentionWrite
-                | Right::NamespaceRead
-                | Right::NamespaceWrite,
+                RoutePermission::ServiceWrite
+                | RoutePermission::IntentionRead
+                | RoutePermission::IntentionWrite
+                | RoutePermission::NamespaceRead
+                | RoutePermission::NamespaceWrite,
                 _,
             ) => (rights.join(""), "the resource named in the path"),
-            (Right::AclReadWithin | Right::AclWriteWithin, _) => {
+            (RoutePermission::AclReadScoped | RoutePermission::AclWriteScoped, _) => {
                 (rights.join(""), "the request's namespace, which defaults to the token's")
             }
-            (Right::AgentRead, _) => (rights.join(""), "the node that receives the request"),
+            (RoutePermission::AgentRead, _) => (rights.join(""), "the node that receives the request"),
             _ => (rights.join(""), ""),
         };
         let namespace = match route.namespace_use {

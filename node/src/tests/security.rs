@@ -2,7 +2,7 @@
 
 use carrack_api::http::{
     request::{
-        authorization::Right,
+        authorization::RoutePermission,
         body::{BODY_BYTES_MAX, POLICY_BODY_BYTES_MAX},
     },
     routes::{ROUTES, Route},
@@ -47,19 +47,19 @@ async fn every_route_refuses_whoever_lacks_its_right() {
             (ask().send().await, ask().token(weak).send().await, ask().token(unknown).send().await);
         let what = format!("{} {}", route.method, route.path);
         match route.right {
-            Right::Public => assert!(!unknown.sentence().starts_with("ACL not found"), "{what}"),
+            RoutePermission::Public => assert!(!unknown.sentence().starts_with("ACL not found"), "{what}"),
             right => {
                 assert_eq!((anonymous.status.as_u16(), unknown.status.as_u16()), (403, 403), "{what}");
                 let refusal = anonymous.sentence();
                 assert!(refusal.starts_with("Permission denied: anonymous token"), "{what}: {refusal}");
                 assert!(unknown.sentence().starts_with("ACL not found"), "{what}");
-                let is_refused = right != Right::AnyToken || ENDS_A_LOGIN.contains(&route.path);
+                let is_refused = right != RoutePermission::AnyToken || ENDS_A_LOGIN.contains(&route.path);
                 assert_eq!(weak.status.as_u16() == 403, is_refused, "{what}: {}", weak.text);
             }
         }
     }
     let public: Vec<&str> =
-        ROUTES.iter().filter(|route| route.right == Right::Public).map(|route| route.path).collect();
+        ROUTES.iter().filter(|route| route.right == RoutePermission::Public).map(|route| route.path).collect();
     let expected = [
         "/v1/connect/ca/roots",
         "/v1/agent/connect/ca/roots",
@@ -170,7 +170,7 @@ async fn no_answer_holds_a_secret_or_a_key_except_the_one_that_made_it() {
     };
     // Vault's command line keeps the token that this one repeats to its holder.
     let repeats_own = |route: &Route| route.path == "/v1/auth/token/lookup-self";
-    for route in ROUTES.iter().filter(|route| route.right != Right::ServiceWrite) {
+    for route in ROUTES.iter().filter(|route| route.right != RoutePermission::ServiceWrite) {
         let path = concrete(route).replace("11111111-2222-3333-4444-555555555555", &accessor);
         if method(route) == "GET" && !repeats_own(route) {
             assert_clean(&path, &datacenter.get(&path).managed().send().await);

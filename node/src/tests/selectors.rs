@@ -18,7 +18,7 @@ const CHANGED: &str = "has a selector whose meaning changed";
 async fn store(datacenter: &Datacenter, command: Command) {
     let deadline = Instant::now() + Duration::from_secs(60);
     let proposed = datacenter.server.context().replica.propose(command, deadline).await;
-    proposed.unwrap().outcome.accepted().unwrap();
+    proposed.unwrap().outcome.into_result().unwrap();
 }
 
 fn rule(selector: &str) -> Value {

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{acl::token::secret_digest, spiffe::Name};
-use carrack_daemon::server::agent_feed::topics::{Following, Found, Topic};
+use carrack_daemon::server::agent_feed::topics::{Subscriptions, Topic, TopicValue};
 use carrack_proto::agent::follow_response::Told;
 use serde_json::json;
 use tokio::time::timeout;
@@ -19,8 +19,8 @@ impl Datacenter {
         self.put(&path).managed().json(&json!({ "Action": action })).ok().await;
     }
 
-    fn follower(&self) -> Following {
-        self.server.context().topics.enter()
+    fn follower(&self) -> Subscriptions {
+        self.server.context().topics.register_stream()
     }
 }
 
@@ -28,11 +28,11 @@ fn destination(name: &str) -> Topic {
     Topic::Destination(Name::parse("destination", name).unwrap())
 }
 
-async fn changed(following: &mut Following) -> (u32, Arc<Found>) {
+async fn changed(following: &mut Subscriptions) -> (u32, Arc<TopicValue>) {
     timeout(PATIENCE, following.changed()).await.expect("a change is told")
 }
 
-fn rows(found: &Found) -> usize {
+fn rows(found: &TopicValue) -> usize {
     let Told::Intentions(told) = &found.told else { panic!("{found:?}") };
     told.intentions.len()
 }
@@ -41,10 +41,10 @@ fn rows(found: &Found) -> usize {
 async fn what_many_streams_follow_is_found_once_and_only_its_own_change_is_told() {
     let datacenter = Datacenter::begin().await;
     let (mut one, mut other) = (datacenter.follower(), datacenter.follower());
-    let first = one.follow(7, destination("db")).unwrap();
+    let first = one.subscribe(7, destination("db")).unwrap();
     assert_eq!(rows(&first), 0);
-    assert!(Arc::ptr_eq(&first, &other.follow(3, destination("db")).unwrap()), "it is found once");
-    other.follow(4, destination("cache")).unwrap();
+    assert!(Arc::ptr_eq(&first, &other.subscribe(3, destination("db")).unwrap()), "it is found once");
+    other.subscribe(4, destination("cache")).unwrap();
 
     datacenter.write_row("queue", "allow").await;
     datacenter.write_row("db", "allow").await;
@@ -69,19 +69,19 @@ async fn a_token_that_is_deleted_ends_and_what_nobody_follows_is_forgotten() {
     let secret = secret_digest(&secret.parse().unwrap());
     let (mut one, mut other) = (datacenter.follower(), datacenter.follower());
     for following in [&mut one, &mut other] {
-        assert!(matches!(following.follow(1, Topic::Token(secret)).unwrap().told, Told::Rights(_)));
+        assert!(matches!(following.subscribe(1, Topic::Token(secret)).unwrap().told, Told::Rights(_)));
     }
-    one.follow(2, Topic::Revoked).unwrap();
-    assert_eq!(topics.followed(), 3);
+    one.subscribe(2, Topic::Revoked).unwrap();
+    assert_eq!(topics.subscription_count(), 3);
 
     datacenter.delete(&format!("/v1/acl/token/{accessor}")).managed().ok().await;
     for following in [&mut one, &mut other] {
         let (number, found) = changed(following).await;
         assert!(number == 1 && matches!(found.told, Told::NoToken(_)), "{found:?}");
         assert!(!following.is_in_use(1));
-        assert!(following.follow(1, Topic::Token(secret)).unwrap().is_end(), "and it is not followed again");
+        assert!(following.subscribe(1, Topic::Token(secret)).unwrap().is_terminal(), "and it is not followed again");
     }
-    assert_eq!(topics.followed(), 1);
+    assert_eq!(topics.subscription_count(), 1);
     drop(one);
-    assert_eq!(topics.followed(), 0);
+    assert_eq!(topics.subscription_count(), 0);
 }

@@ -8,44 +8,44 @@ use std::{
 };
 
 use carrack_api::{
-    http::{agent_api, agent_api::HostEdge, serve},
-    socket::{Socket, callers::CallerProof},
+    http::{agent_api, agent_api::AgentApiState, serve},
+    socket::{Socket, callers::CallerAuthentication},
 };
 use carrack_base::{
     config::agent::{AgentFiles, SocketSettings},
-    data_directory::{LocalDirectory, OpenPlace, Place},
-    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker},
-    leaf_files::KeptFiles,
+    data_directory::{LocalDirectory, OpenStorageBackend, StorageBackend},
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
+    leaf_files::LeafFileWriter,
     local_sockets::{LocalSockets, UnixSockets},
     log,
     network::{Listen, Network, Tcp},
-    open_files::OpenFiles,
-    system::{MachineClock, MachineEntropy},
+    open_files::OpenFileLimit,
+    system::{SystemClock, SystemEntropy},
     telemetry::{labels::Port, metrics::Metrics, traffic::Traffic},
     tls::{
-        acceptor::{Acceptor, Limits},
+        acceptor::{Acceptor, ConnectionLimits},
         clock::TlsClock,
         identity::{IdentityError, ServerIdentity},
     },
 };
 use carrack_daemon::{
     agent::{
-        certificate_renewal::OwnCertificateTask,
-        data_directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, Contacts},
+        certificate_renewal::CertificateRenewalTask,
+        data_directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, ServerContacts},
         file_feed::FileFeed,
         join::{AgentJoinError, join},
         leaf_cache::LeafCache,
         log_limiter::LogLimiter,
         registration,
-        remote_leaf_source::AgentSource,
-        server_connection::Link,
-        state_cache::Followed,
+        remote_leaf_source::RemoteLeafSource,
+        server_connection::ServerLink,
+        state_cache::StateCache,
         traffic_report::report,
     },
-    server::{enroll::agent_token::AgentTokenText, grpc_client::reason},
+    server::{enroll::agent_token::AgentTokenText, grpc_client::failure_reason},
 };
 use carrack_raft::{
-    error_chain::chain_of,
+    error_chain::format_chain,
     ports::{Entropy, WallClock},
 };
 use futures::future::BoxFuture;
@@ -57,15 +57,15 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 
 /// The interval for detecting that the agent was suspended, and for dropping idle subscriptions.
-const TICK: Duration = Duration::from_secs(1);
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum interval between checks of the revocation list.
-const REVOCATIONS_APART: Duration = Duration::from_secs(2);
+const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a stopping agent waits for its tasks to finish.
-const STOP_WITHIN: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of accepted connections that wait to be served.
-const ACCEPTED_MAX: usize = 64;
+const ACCEPT_QUEUE_MAX: usize = 64;
 /// The agent's Unix socket may use one in this many of the process's open files.
-const SOCKETS_PART: usize = 4;
+const SOCKET_SHARE_DIVISOR: usize = 4;
 
 /// The interfaces through which an agent accesses its host. The simulator substitutes its own implementation of each.
 #[derive(Clone)]
@@ -73,28 +73,28 @@ pub struct AgentPorts {
     pub wall_clock: Arc<dyn WallClock>,
     pub entropy: Arc<dyn Entropy>,
     /// Generates private keys.
-    pub key_maker: Arc<dyn KeyMaker>,
+    pub key_maker: Arc<dyn KeyFactory>,
     /// Opens and accepts network connections.
     pub network: Arc<dyn Network>,
     /// Accepts Unix socket connections.
     pub sockets: Arc<dyn LocalSockets>,
     /// The limit on open files and connections.
-    pub open_files: OpenFiles,
+    pub open_files: OpenFileLimit,
     /// Opens the data directory, which holds the agent's key.
-    pub place: OpenPlace,
+    pub place: OpenStorageBackend,
 }
 
 impl AgentPorts {
     /// Returns the production implementations, which use the real host.
-    pub fn of_machine() -> Self {
+    pub fn for_host() -> Self {
         Self {
-            wall_clock: Arc::new(MachineClock),
-            entropy: Arc::new(MachineEntropy),
-            key_maker: Arc::new(AwsLcKeyMaker),
+            wall_clock: Arc::new(SystemClock),
+            entropy: Arc::new(SystemEntropy),
+            key_maker: Arc::new(AwsLcKeyFactory),
             network: Arc::new(Tcp),
             sockets: Arc::new(UnixSockets),
-            open_files: OpenFiles::of_process(),
-            place: Arc::new(|path| Ok(Arc::new(LocalDirectory::open(path)?) as Arc<dyn Place>)),
+            open_files: OpenFileLimit::for_process(),
+            place: Arc::new(|path| Ok(Arc::new(LocalDirectory::open(path)?) as Arc<dyn StorageBackend>)),
         }
     }
 }
@@ -129,26 +129,20 @@ pub enum AgentStartError {
     Join(#[from] AgentJoinError),
     /// The agent has not joined yet, and no token was given.
     #[error("the data directory {path} holds no agent yet: create a token with `carrack token agent --node <name>`, and start the agent with --join", path = path.display())]
-    NotJoined {
-        path: PathBuf,
-    },
+    NotJoined { path: PathBuf },
     /// The agent's certificate cannot be loaded for TLS.
     #[error("cannot load the agent's own certificate for TLS")]
     Identity(#[from] IdentityError),
     /// The HTTP listener cannot be opened.
     #[error("cannot listen on {address}: set --listen-http to another address, or stop the process that uses this one")]
-    Listen {
-        address: SocketAddr,
-        source: std::io::Error,
-    },
+    Listen { address: SocketAddr, source: std::io::Error },
     /// The Unix socket cannot be opened.
     #[error("cannot open the socket {} (listen.socket): choose another path, or stop the process that uses this one", path.display())]
-    Socket {
-        path: PathBuf,
-        source: std::io::Error,
-    },
+    Socket { path: PathBuf, source: std::io::Error },
     /// The HTTP address is not a loopback address.
-    #[error("--listen-http {0} is not a loopback address: responses contain private keys, so the agent serves only clients on this machine")]
+    #[error(
+        "--listen-http {0} is not a loopback address: responses contain private keys, so the agent serves only clients on this machine"
+    )]
     NotLoopback(SocketAddr),
 }
 
@@ -156,7 +150,7 @@ pub enum AgentStartError {
 pub struct Agent {
     identity: AgentIdentity,
     directory: Arc<AgentDirectory>,
-    edge: Arc<HostEdge>,
+    edge: Arc<AgentApiState>,
     stop: watch::Sender<bool>,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -179,7 +173,7 @@ impl Agent {
         let Some((_, mut contacts)) = directory.joined()? else { return Ok(false) };
         contacts.servers.extend(servers);
         let identity = Arc::new(ServerIdentity::default());
-        identity.show(&directory.credential(&*ports.key_maker)?)?;
+        identity.set_credential(&directory.credential(&*ports.key_maker)?)?;
         let wall_clock = ports.wall_clock.clone();
         let clock = TlsClock::new(move || wall_clock.now());
         Ok(registration::is_rejected(&contacts, &identity, &ports.network, &clock).await)
@@ -199,12 +193,12 @@ impl Agent {
         let clock = TlsClock::new(move || wall_clock.now());
         let listener = ports.network.listen(options.http).await;
         let listener = listener.map_err(|source| AgentStartError::Listen { address: options.http, source })?;
-        let (identity, contacts) = joined(&options, &directory, &ports, &clock).await?;
+        let (identity, contacts) = load_or_join(&options, &directory, &ports, &clock).await?;
         let shown = Arc::new(ServerIdentity::default());
-        shown.show(&directory.credential(&*ports.key_maker)?)?;
-        let followed = Arc::new(Followed::new(ports.wall_clock.clone()));
-        let metrics = Arc::new(Metrics::of_agent());
-        let link = Link::new(
+        shown.set_credential(&directory.credential(&*ports.key_maker)?)?;
+        let followed = Arc::new(StateCache::new(ports.wall_clock.clone()));
+        let metrics = Arc::new(Metrics::for_agent());
+        let link = ServerLink::new(
             ports.network.clone(),
             ports.entropy.clone(),
             clock,
@@ -213,8 +207,8 @@ impl Agent {
             metrics.clone(),
             contacts.clone(),
         );
-        let link = Arc::new(link.of_node(&identity.node, options.servers.clone()));
-        let source = AgentSource {
+        let link = Arc::new(link.with_node(&identity.node, options.servers.clone()));
+        let source = RemoteLeafSource {
             identity: identity.clone(),
             followed: followed.clone(),
             link: link.clone(),
@@ -225,7 +219,7 @@ impl Agent {
             log_limiter: LogLimiter::default(),
         };
         let leaves = Arc::new(LeafCache::new(Arc::new(source), metrics.clone()));
-        let edge = Arc::new(HostEdge {
+        let edge = Arc::new(AgentApiState {
             identity: identity.clone(),
             address: options.http,
             followed: followed.clone(),
@@ -233,13 +227,13 @@ impl Agent {
             metrics: metrics.clone(),
             entropy: ports.entropy.clone(),
             link: link.clone(),
-            forwarding: agent_api::forwarding::at_once(),
+            forwarding: agent_api::forwarding::concurrency_limits(),
             http_names: options.http_names.clone(),
             staleness_max: options.staleness_max,
             traffic: Traffic::default(),
         });
         let stop = watch::Sender::new(false);
-        let own = OwnCertificateTask {
+        let own = CertificateRenewalTask {
             identity: identity.clone(),
             directory: directory.clone(),
             shown,
@@ -255,17 +249,18 @@ impl Agent {
             async move {
                 tokio::join!(
                     link.run(),
-                    leaves.keep_fresh(),
+                    leaves.run_renewals(),
                     own.run(),
-                    watch_sleep(&link, &followed),
-                    follow_bundles(&followed, &leaves, &directory, &identity, contacts),
-                    follow_revocations(&followed, &leaves),
+                    detect_suspension(&link, &followed),
+                    watch_bundles(&followed, &leaves, &directory, &identity, contacts),
+                    watch_revocations(&followed, &leaves),
                 );
             }
         };
-        tasks.spawn(until(stop.subscribe(), work));
-        let acceptor = Acceptor::plain(Port::Http, Limits::loopback(options.http_connections), edge.metrics.clone());
-        serve_http(&edge, listener, acceptor.within(ports.open_files.for_one_port()), &stop, &mut tasks);
+        tasks.spawn(run_until_stopped(stop.subscribe(), work));
+        let acceptor =
+            Acceptor::plain(Port::Http, ConnectionLimits::loopback(options.http_connections), edge.metrics.clone());
+        serve_http(&edge, listener, acceptor.with_fd_quota(ports.open_files.for_one_port()), &stop, &mut tasks);
         Ok(Self { identity, directory, edge, stop, tasks: Mutex::new(tasks) })
     }
 
@@ -274,7 +269,7 @@ impl Agent {
     }
 
     /// Returns the agent's cache of the trust bundle, tokens and intentions.
-    pub fn followed(&self) -> &Arc<Followed> {
+    pub fn state_cache(&self) -> &Arc<StateCache> {
         &self.edge.followed
     }
 
@@ -284,21 +279,21 @@ impl Agent {
     }
 
     /// Returns the state that the agent's API handlers share.
-    pub fn edge(&self) -> &Arc<HostEdge> {
+    pub fn api_state(&self) -> &Arc<AgentApiState> {
         &self.edge
     }
 
     /// Starts tasks that write leaves to files and keep them renewed. Errors are logged, and reported by
-    /// [`Followed::heard`].
-    pub fn keep_files(&self, all: Vec<AgentFiles>, ports: &AgentPorts) {
+    /// [`StateCache::last_contact`].
+    pub fn start_leaf_files(&self, all: Vec<AgentFiles>, ports: &AgentPorts) {
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         for AgentFiles { files, token_file } in all {
             let (followed, leaves) = (self.edge.followed.clone(), self.edge.leaves.clone());
             let mut feed = FileFeed { service: files.service.clone(), token_file, followed, leaves, given: None };
-            let troubles = self.edge.followed.file_troubles().clone();
+            let troubles = self.edge.followed.file_errors().clone();
             let (clock, entropy) = (ports.wall_clock.clone(), ports.entropy.clone());
-            let kept = KeptFiles { settings: files, troubles, clock, entropy };
-            tasks.spawn(until(self.stop.subscribe(), async move { kept.keep_anyway(&mut feed).await }));
+            let kept = LeafFileWriter { settings: files, troubles, clock, entropy };
+            tasks.spawn(run_until_stopped(self.stop.subscribe(), async move { kept.run_forever(&mut feed).await }));
         }
     }
 
@@ -306,7 +301,7 @@ impl Agent {
     pub fn report_traffic(&self) {
         let edge = self.edge.clone();
         let work = async move { report(&edge.link, &edge.traffic).await };
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(until(self.stop.subscribe(), work));
+        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(run_until_stopped(self.stop.subscribe(), work));
     }
 
     /// Starts serving workload identities to local programs on the agent's Unix socket.
@@ -314,10 +309,10 @@ impl Agent {
         let SocketSettings { path, auth_method, bearer_token_file } = settings;
         let method = auth_method.to_string();
         let proof = match bearer_token_file {
-            Some(token_file) => CallerProof::Platform { method, token_file },
-            None => CallerProof::Kernel { method },
+            Some(token_file) => CallerAuthentication::Platform { method, token_file },
+            None => CallerAuthentication::Kernel { method },
         };
-        let share = ports.open_files.part_of(SOCKETS_PART).for_one_port();
+        let share = ports.open_files.divide_by(SOCKET_SHARE_DIVISOR).for_one_port();
         let socket = Socket::open(&*ports.sockets, &path, proof, self.edge.clone(), share);
         let socket = socket.map_err(|source| AgentStartError::Socket { path, source })?;
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(socket.serve(self.stop.subscribe()));
@@ -327,8 +322,8 @@ impl Agent {
     /// Deregisters the stopped agent from the servers, and deletes its identity from the data directory.
     pub async fn leave(&self) {
         let left = match self.edge.link.leave().await {
-            Ok(()) => self.directory.forget().map_err(|error| chain_of(&error)),
-            Err(status) => Err(reason(&status)),
+            Ok(()) => self.directory.delete_identity().map_err(|error| format_chain(&error)),
+            Err(status) => Err(failure_reason(&status)),
         };
         if let Err(error) = left {
             let node = &self.identity.node;
@@ -341,18 +336,18 @@ impl Agent {
         self.stop.send_replace(true);
         let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         let ended = async { while tasks.join_next().await.is_some() {} };
-        if timeout(STOP_WITHIN, ended).await.is_err() {
+        if timeout(STOP_TIMEOUT, ended).await.is_err() {
             log::warn!("the agent's tasks did not stop in time");
         }
     }
 }
 
-async fn joined(
+async fn load_or_join(
     options: &AgentOptions,
     directory: &AgentDirectory,
     ports: &AgentPorts,
     clock: &TlsClock,
-) -> Result<(AgentIdentity, Contacts), AgentStartError> {
+) -> Result<(AgentIdentity, ServerContacts), AgentStartError> {
     match (directory.joined()?, &options.join) {
         // A token is not an error here, because a supervisor passes the same command line on every start.
         (Some(joined), token) => {
@@ -372,18 +367,18 @@ async fn joined(
 }
 
 fn serve_http(
-    edge: &Arc<HostEdge>,
+    edge: &Arc<AgentApiState>,
     listener: Box<dyn Listen>,
     acceptor: Acceptor,
     stop: &watch::Sender<bool>,
     tasks: &mut JoinSet<()>,
 ) {
-    let (accepted, connections) = mpsc::channel(ACCEPTED_MAX);
+    let (accepted, connections) = mpsc::channel(ACCEPT_QUEUE_MAX);
     tasks.spawn(acceptor.run(listener, accepted));
     tasks.spawn(serve::serve(agent_api::router(edge), ReceiverStream::new(connections), stop.subscribe()));
 }
 
-async fn until(mut stopped: watch::Receiver<bool>, work: impl Future<Output = ()>) {
+async fn run_until_stopped(mut stopped: watch::Receiver<bool>, work: impl Future<Output = ()>) {
     tokio::select! {
         () = work => {}
         // An error means that the agent was dropped, which also counts as a stop.
@@ -392,54 +387,54 @@ async fn until(mut stopped: watch::Receiver<bool>, work: impl Future<Output = ()
 }
 
 /// Uses the wall clock to detect that this process was paused or its machine was suspended.
-async fn watch_sleep(link: &Link, followed: &Followed) {
+async fn detect_suspension(link: &ServerLink, followed: &StateCache) {
     loop {
-        if followed.is_awake() {
+        if followed.detect_suspend() {
             log::warn!(
                 "this agent was suspended, or the clock jumped forward: it fetches the bundle again before it serves any request"
             );
-            link.sleep_is_over();
+            link.resync_after_suspend();
         }
-        followed.leave_idle();
-        sleep(TICK).await;
+        followed.unsubscribe_idle();
+        sleep(HOUSEKEEPING_INTERVAL).await;
     }
 }
 
 /// Renews cached leaves as soon as they are revoked.
-async fn follow_revocations(followed: &Followed, leaves: &LeafCache) {
+async fn watch_revocations(followed: &StateCache, leaves: &LeafCache) {
     loop {
         // The delay paces retries while the server cannot send the revocation list, and polling while no leaf is
         // cached.
-        sleep(REVOCATIONS_APART).await;
+        sleep(REVOCATION_CHECK_INTERVAL).await;
         if !leaves.is_empty() {
-            followed.revocations_change(|| leaves.look_again()).await;
+            followed.wait_for_revocation_change(|| leaves.wake()).await;
         }
     }
 }
 
 /// Handles each new trust bundle: renews leaves under its active root immediately, and saves the server addresses for
 /// the next start.
-async fn follow_bundles(
-    followed: &Followed,
+async fn watch_bundles(
+    followed: &StateCache,
     leaves: &LeafCache,
     directory: &AgentDirectory,
     identity: &AgentIdentity,
-    mut kept: Contacts,
+    mut kept: ServerContacts,
 ) {
     let mut bundles = followed.bundles();
     while bundles.changed().await.is_ok() {
-        leaves.look_again();
+        leaves.wake();
         let Some(bundle) = bundles.borrow_and_update().clone() else { continue };
         let contacts =
-            Contacts { servers: bundle.told.servers.clone(), server_roots: bundle.told.server_roots.clone() };
+            ServerContacts { servers: bundle.told.servers.clone(), server_roots: bundle.told.server_roots.clone() };
         if contacts == kept {
             continue;
         }
-        match directory.keep(identity, &contacts) {
+        match directory.save(identity, &contacts) {
             Ok(()) => kept = contacts,
             // The disk may be full, for example. Keep running, and retry with the next bundle.
             Err(error) => {
-                log::warn!(error = %chain_of(&error), "cannot save the addresses of the servers for the next start");
+                log::warn!(error = %format_chain(&error), "cannot save the addresses of the servers for the next start");
             }
         }
     }

@@ -3,13 +3,13 @@
 
 use carrack_authority::{State, federation::Datacenter, id::StoreId, spiffe::TrustDomain};
 use carrack_base::{
-    config::{Config, configured_first},
-    data_directory::{Contents, DataDirectory, NodeIdentity},
+    config::{Config, join_addresses},
+    data_directory::{DataDirectory, DirectoryState, NodeIdentity},
 };
 use carrack_daemon::server::enroll::{
     bootstrap::FIRST_NODE,
     federation_token::FederationTokenText,
-    join::{JoinError, Joiner, join},
+    join::{JoinError, JoiningServer, join},
     join_primary::{JoinPrimaryError, PrimaryContact},
     join_token::JoinTokenText,
     token_format::{BadToken, TOKEN_TEXT_BYTES_MAX},
@@ -18,39 +18,42 @@ use uuid::{Builder, Uuid};
 
 use super::{
     other_servers,
-    start::{Parts, Start},
+    start::{ServerBuilder, StartMode},
     start_error::StartError,
 };
 
-impl Parts {
+impl ServerBuilder {
     /// Returns this server's identity, either from the data directory or by bootstrapping or joining a datacenter.
-    pub(super) async fn identity(&self, data: &DataDirectory, start: Start) -> Result<NodeIdentity, StartError> {
+    pub(super) async fn identity(&self, data: &DataDirectory, start: StartMode) -> Result<NodeIdentity, StartError> {
         match (data.contents()?, start) {
-            (Contents::Initialised(_), Start::Again | Start::Restored) => Ok(data.server()?),
-            (Contents::Initialised(identity), Start::Bootstrap | Start::BootstrapSecondary(_)) => {
-                Err(self.has_server(&identity, "--bootstrap"))
+            (DirectoryState::Initialised(_), StartMode::Restart | StartMode::Restored) => Ok(data.require_identity()?),
+            (DirectoryState::Initialised(identity), StartMode::Bootstrap | StartMode::BootstrapSecondary(_)) => {
+                Err(self.already_initialized_error(&identity, "--bootstrap"))
             }
-            (Contents::Initialised(identity), Start::Join(_)) => Err(self.has_server(&identity, "--join")),
+            (DirectoryState::Initialised(identity), StartMode::Join(_)) => {
+                Err(self.already_initialized_error(&identity, "--join"))
+            }
             // This returns an error that explains whether the directory is empty or only partly initialized.
-            (_, Start::Again | Start::Restored) => Ok(data.server()?),
-            (contents, Start::Bootstrap) => {
-                if contents == Contents::Empty {
-                    other_servers::rule_out_datacenter(&self.config, &self.ports.network, &self.tls_clock()).await?;
+            (_, StartMode::Restart | StartMode::Restored) => Ok(data.require_identity()?),
+            (contents, StartMode::Bootstrap) => {
+                if contents == DirectoryState::Empty {
+                    other_servers::ensure_no_existing_datacenter(&self.config, &self.ports.network, &self.tls_clock())
+                        .await?;
                 }
                 // An earlier attempt to bootstrap as a secondary may have left a federation token behind.
-                self.keys.forget_federation_token().map_err(|error| StartError::Own(error.into()))?;
+                self.keys.delete_federation_token().map_err(|error| StartError::OwnKeys(error.into()))?;
                 self.new_datacenter(data, None)
             }
-            (_, Start::BootstrapSecondary(token)) => {
+            (_, StartMode::BootstrapSecondary(token)) => {
                 self.check_federation_token(&token)?;
                 let token = self.with_configured_addresses(token);
-                self.primary_contact(token.clone()).welcome().await?;
-                let kept = self.keys.keep_federation_token(&token.expose_text());
-                kept.map_err(|error| StartError::Own(error.into()))?;
+                self.primary_contact(token.clone()).fetch_primary().await?;
+                let kept = self.keys.store_federation_token(&token.expose_text());
+                kept.map_err(|error| StartError::OwnKeys(error.into()))?;
                 self.new_datacenter(data, Some(&token.trust_domain))
             }
-            (_, Start::Join(mut token)) => {
-                token.addresses = configured_first(&self.config.server_addresses, &token.addresses);
+            (_, StartMode::Join(mut token)) => {
+                token.addresses = join_addresses(&self.config.server_addresses, &token.addresses);
                 self.join(data, &token).await
             }
         }
@@ -75,7 +78,7 @@ impl Parts {
     /// Adds the `server_address` values to the token's addresses. The token is stored until the primary has admitted
     /// this datacenter, so it must stay within the size limit.
     fn with_configured_addresses(&self, mut token: FederationTokenText) -> FederationTokenText {
-        token.addresses = configured_first(&self.config.server_addresses, &token.addresses);
+        token.addresses = join_addresses(&self.config.server_addresses, &token.addresses);
         while token.addresses.len() > 1 && token.expose_text().len() > TOKEN_TEXT_BYTES_MAX {
             token.addresses.pop();
         }
@@ -89,12 +92,12 @@ impl Parts {
         if token == stored {
             return Ok(());
         }
-        self.keys.keep_federation_token(&token.expose_text()).map_err(|error| StartError::Own(error.into()))
+        self.keys.store_federation_token(&token.expose_text()).map_err(|error| StartError::OwnKeys(error.into()))
     }
 
     fn stored_federation_token(&self) -> Result<Option<FederationTokenText>, StartError> {
-        let text = self.keys.federation_token().map_err(|error| StartError::Own(error.into()))?;
-        text.map(|text| text.parse().map_err(|error: BadToken| StartError::Own(error.into()))).transpose()
+        let text = self.keys.federation_token().map_err(|error| StartError::OwnKeys(error.into()))?;
+        text.map(|text| text.parse().map_err(|error: BadToken| StartError::OwnKeys(error.into()))).transpose()
     }
 
     fn primary_contact(&self, token: FederationTokenText) -> PrimaryContact {
@@ -103,12 +106,12 @@ impl Parts {
 
     /// Fetches the primary's record if this secondary is not bootstrapped yet. Every start fetches it again, because
     /// only the token is stored until bootstrap.
-    pub(super) async fn primary(&self, state: &State) -> Result<Option<Datacenter>, StartError> {
+    pub(super) async fn fetch_primary(&self, state: &State) -> Result<Option<Datacenter>, StartError> {
         if state.cluster().is_some() {
             return Ok(None);
         }
         let Some(token) = self.stored_federation_token()? else { return Ok(None) };
-        Ok(Some(self.primary_contact(token).welcome().await?))
+        Ok(Some(self.primary_contact(token).fetch_primary().await?))
     }
 
     fn new_datacenter(&self, data: &DataDirectory, primary: Option<&TrustDomain>) -> Result<NodeIdentity, StartError> {
@@ -118,7 +121,9 @@ impl Parts {
         let cluster = self.random_uuid();
         let trust_domain = match primary.or(self.config.trust_domain.as_ref()) {
             Some(trust_domain) => trust_domain.clone(),
-            None => format!("{cluster}.carrack").parse().expect("a lowercase UUID with this suffix is a valid trust domain"),
+            None => {
+                format!("{cluster}.carrack").parse().expect("a lowercase UUID with this suffix is a valid trust domain")
+            }
         };
         if primary.is_none() {
             data.write_bootstrap_secret(&self.random_uuid())?;
@@ -129,7 +134,7 @@ impl Parts {
             trust_domain,
             node: FIRST_NODE,
             name: self.config.node_name.clone(),
-            store: data.new_store(|| self.random_store())?,
+            store: data.load_or_create_store_id(|| self.random_store())?,
         })
     }
 
@@ -143,9 +148,9 @@ impl Parts {
                 datacenter: datacenter.clone(),
             }));
         }
-        let store = data.new_store(|| self.random_store())?;
+        let store = data.load_or_create_store_id(|| self.random_store())?;
         let clock = self.tls_clock();
-        let joiner = Joiner { addresses: self.addresses(), store, supports: self.ports.supports };
+        let joiner = JoiningServer { addresses: self.addresses(), store, supports: self.ports.supports };
         Ok(join(token, &joiner, &self.keys, &self.ports.network, &clock).await?)
     }
 
@@ -156,15 +161,15 @@ impl Parts {
         ] {
             if configured != found {
                 let (configured, found) = (configured.to_string(), found.to_string());
-                return Err(StartError::OtherServer { key, configured, found });
+                return Err(StartError::IdentityMismatch { key, configured, found });
             }
         }
         Ok(())
     }
 
-    fn has_server(&self, identity: &NodeIdentity, flag: &'static str) -> StartError {
+    fn already_initialized_error(&self, identity: &NodeIdentity, flag: &'static str) -> StartError {
         let (name, datacenter) = (identity.name.to_string(), identity.datacenter.to_string());
-        StartError::HasServer { path: self.config.data_dir.clone(), name, datacenter, flag }
+        StartError::AlreadyInitialized { path: self.config.data_dir.clone(), name, datacenter, flag }
     }
 
     fn random_uuid(&self) -> Uuid {

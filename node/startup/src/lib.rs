@@ -15,6 +15,6 @@ mod tls_clock;
 pub use self::{
     agent::{Agent, AgentOptions, AgentPorts, AgentStartError},
     server::Server,
-    start::Start,
+    start::StartMode,
     start_error::StartError,
 };

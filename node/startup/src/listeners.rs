@@ -7,17 +7,17 @@ use carrack_api::{grpc, http, mesh_ca, wan, wan::WanService};
 use carrack_base::{
     config, log,
     network::{Listen, Network},
-    open_files::{OpenFiles, Shares},
+    open_files::{ListenerFdQuotas, OpenFileLimit},
     telemetry::labels::Port,
     tls::{
-        acceptor::{Acceptor, Limits},
+        acceptor::{Acceptor, ConnectionLimits},
         client::Alpn,
         clock::TlsClock,
         connection::Connection,
-        raft_port::name_peer,
+        raft_port::attach_peer_server,
     },
 };
-use carrack_daemon::server::{cluster::transport::Transport, context::Context};
+use carrack_daemon::server::{cluster::transport::Transport, context::ServerContext};
 use carrack_raft::ports::BoxedStream;
 use tokio::{
     sync::{mpsc, watch},
@@ -26,19 +26,21 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::{Routes, interceptor::InterceptedService};
 
-use super::server::{Stop, Tasks};
+use super::server::{ServerTasks, StopSignals};
 
 /// The maximum number of accepted connections that wait to be served. The queue absorbs a burst while the server is
 /// busy.
-const ACCEPTED_MAX: usize = 64;
+const ACCEPT_QUEUE_MAX: usize = 64;
 
 /// The number of listeners that always get a share of the open files, in addition to Raft: WAN, gRPC, HTTP, HTTPS and
 /// metrics. The Linkerd, Istio and bundle listeners are rarely used, and count only if enabled.
-const PORTS_BESIDE_RAFT: usize = 5;
+const STANDARD_LISTENER_COUNT: usize = 5;
 
 /// A listener cannot be opened.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {address} for {port}: set `listen.{port}` to another address, or stop the process that uses this one")]
+#[error(
+    "cannot listen on {address} for {port}: set `listen.{port}` to another address, or stop the process that uses this one"
+)]
 pub struct ListenError {
     pub port: Port,
     pub address: SocketAddr,
@@ -46,7 +48,7 @@ pub struct ListenError {
 }
 
 /// The listeners of a server, bound but not yet served.
-pub(super) struct Bound {
+pub(super) struct BoundListeners {
     raft: Box<dyn Listen>,
     wan: Option<Box<dyn Listen>>,
     grpc: Box<dyn Listen>,
@@ -56,31 +58,31 @@ pub(super) struct Bound {
     linkerd: Option<Box<dyn Listen>>,
     istio: Option<Box<dyn Listen>>,
     bundle: Option<Box<dyn Listen>>,
-    shares: Shares,
+    shares: ListenerFdQuotas,
     http_connections: Option<usize>,
 }
 
-type Accepted = ReceiverStream<io::Result<Connection<BoxedStream>>>;
+type AcceptedConnections = ReceiverStream<io::Result<Connection<BoxedStream>>>;
 
-impl Bound {
+impl BoundListeners {
     /// Binds every configured listener. The error names the first one that fails.
     pub(super) async fn bind(
         network: &dyn Network,
         listen: &config::Listen,
-        open_files: OpenFiles,
+        open_files: OpenFileLimit,
     ) -> Result<Self, ListenError> {
         Ok(Self {
             raft: bind(network, Port::Raft, listen.raft).await?,
             grpc: bind(network, Port::Grpc, listen.grpc).await?,
-            wan: bind_if(network, Port::Wan, listen.wan).await?,
-            http: bind_if(network, Port::Http, listen.http).await?,
-            https: bind_if(network, Port::Https, listen.https).await?,
-            metrics: bind_if(network, Port::Metrics, listen.metrics).await?,
-            linkerd: bind_if(network, Port::Linkerd, listen.linkerd).await?,
-            istio: bind_if(network, Port::Istio, listen.istio).await?,
-            bundle: bind_if(network, Port::Bundle, listen.bundle).await?,
+            wan: bind_optional(network, Port::Wan, listen.wan).await?,
+            http: bind_optional(network, Port::Http, listen.http).await?,
+            https: bind_optional(network, Port::Https, listen.https).await?,
+            metrics: bind_optional(network, Port::Metrics, listen.metrics).await?,
+            linkerd: bind_optional(network, Port::Linkerd, listen.linkerd).await?,
+            istio: bind_optional(network, Port::Istio, listen.istio).await?,
+            bundle: bind_optional(network, Port::Bundle, listen.bundle).await?,
             shares: open_files.for_ports(
-                PORTS_BESIDE_RAFT + [listen.linkerd, listen.istio, listen.bundle].into_iter().flatten().count(),
+                STANDARD_LISTENER_COUNT + [listen.linkerd, listen.istio, listen.bundle].into_iter().flatten().count(),
             ),
             http_connections: listen.http_connections,
         })
@@ -89,62 +91,66 @@ impl Bound {
     /// Spawns the tasks that serve every listener until `stop` is signaled.
     pub(super) fn serve(
         self,
-        context: &Arc<Context>,
+        context: &Arc<ServerContext>,
         transport: &Arc<Transport>,
         clock: &TlsClock,
         wan: WanService,
-        stop: &Stop,
-        tasks: &mut Tasks,
+        stop: &StopSignals,
+        tasks: &mut ServerTasks,
     ) {
-        let (Shares { raft, other: share }, http_connections) = (self.shares, self.http_connections);
+        let (ListenerFdQuotas { raft, other: share }, http_connections) = (self.shares, self.http_connections);
         let stopped = stop.all_but_raft.subscribe();
-        let Tasks { all_but_raft: tasks, raft_port } = tasks;
+        let ServerTasks { all_but_raft: tasks, raft_port } = tasks;
         let metrics = &context.metrics;
         let (identity, trust) = (&transport.identity, &transport.trust);
         let public =
             |port, alpn, limits| Acceptor::public(port, identity.clone(), clock, alpn, limits, metrics.clone());
-        let (limits, taps) = (Limits::RAFT, transport.taps.clone());
+        let (limits, taps) = (ConnectionLimits::RAFT, transport.taps.clone());
         let members =
             Acceptor::members(identity.clone(), trust.clone(), clock.clone(), limits, metrics.clone(), taps.clone());
-        let accepted = accept(members.within(raft), self.raft, raft_port);
+        let accepted = accept(members.with_fd_quota(raft), self.raft, raft_port);
         raft_port.spawn(serve_raft(context.clone(), accepted, stop.raft_port.subscribe()));
-        let agents = Acceptor::agents(identity.clone(), clock, Limits::RPC, metrics.clone());
-        let accepted = accept(agents.within(share.clone()), self.grpc, tasks);
-        let edge = http::Edge::new(context.clone());
+        let agents = Acceptor::agents(identity.clone(), clock, ConnectionLimits::RPC, metrics.clone());
+        let accepted = accept(agents.with_fd_quota(share.clone()), self.grpc, tasks);
+        let edge = http::ApiState::new(context.clone());
         tasks.spawn(serve_grpc(context.clone(), edge.clone(), accepted, stopped.clone()));
         if let Some(listener) = self.wan {
             let (trust, metrics) = (transport.wan_trust.clone(), metrics.clone());
-            let others = Acceptor::wan(identity.clone(), trust, clock.clone(), Limits::WAN, metrics, taps);
-            let accepted = accept(others.within(share.clone()), listener, tasks);
+            let others = Acceptor::wan(identity.clone(), trust, clock.clone(), ConnectionLimits::WAN, metrics, taps);
+            let accepted = accept(others.with_fd_quota(share.clone()), listener, tasks);
             tasks.spawn(serve_wan(wan, edge.clone(), accepted, stopped.clone()));
         }
         let meshes = context.kubernetes.meshes();
         if let (Some(listener), Some(linkerd), Some(mesh)) = (self.linkerd, &context.linkerd, &meshes.linkerd) {
             let (shown, metrics) = (linkerd.leaf.shown.clone(), metrics.clone());
-            let acceptor = Acceptor::public(Port::Linkerd, shown, clock, Alpn::Http2, Limits::RPC, metrics);
-            let accepted = accept(acceptor.within(share.clone()), listener, tasks);
+            let acceptor = Acceptor::public(Port::Linkerd, shown, clock, Alpn::Http2, ConnectionLimits::RPC, metrics);
+            let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
             let service = Routes::new(mesh_ca::linkerd::service(context.clone(), linkerd.clone(), mesh.clone()));
             tasks.spawn(serve_proxies(service, Port::Linkerd, accepted, stopped.clone()));
         }
         if let (Some(listener), Some(mesh)) = (self.istio, &meshes.istio) {
-            let accepted = accept(public(Port::Istio, Alpn::Http2, Limits::RPC).within(share.clone()), listener, tasks);
+            let accepted = accept(
+                public(Port::Istio, Alpn::Http2, ConnectionLimits::RPC).with_fd_quota(share.clone()),
+                listener,
+                tasks,
+            );
             let service = Routes::new(mesh_ca::istio::service(context.clone(), mesh.clone()));
             tasks.spawn(serve_proxies(service, Port::Istio, accepted, stopped.clone()));
         }
         if let (Some(listener), Some(leaf)) = (self.bundle, &context.bundle_leaf) {
             let acceptor = Acceptor::bundle_endpoint(leaf.shown.clone(), clock, metrics.clone());
-            let accepted = accept(acceptor.within(share.clone()), listener, tasks);
+            let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
             let router = http::router(&edge, http::Listener::Bundle);
             tasks.spawn(http::serve::serve(router, accepted, stopped.clone()));
         }
         let plain = |port, limits| Acceptor::plain(port, limits, metrics.clone());
         for (listener, acceptor, kind) in [
-            (self.https, public(Port::Https, Alpn::Http2OrHttp1, Limits::HTTP), http::Listener::Https),
-            (self.http, plain(Port::Http, Limits::loopback(http_connections)), http::Listener::LoopbackHttp),
-            (self.metrics, plain(Port::Metrics, Limits::HTTP), http::Listener::Monitoring),
+            (self.https, public(Port::Https, Alpn::Http2OrHttp1, ConnectionLimits::HTTP), http::Listener::Https),
+            (self.http, plain(Port::Http, ConnectionLimits::loopback(http_connections)), http::Listener::LoopbackHttp),
+            (self.metrics, plain(Port::Metrics, ConnectionLimits::HTTP), http::Listener::Monitoring),
         ] {
             if let Some(listener) = listener {
-                let accepted = accept(acceptor.within(share.clone()), listener, tasks);
+                let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
                 tasks.spawn(http::serve::serve(http::router(&edge, kind), accepted, stopped.clone()));
             }
         }
@@ -156,7 +162,7 @@ async fn bind(network: &dyn Network, port: Port, address: SocketAddr) -> Result<
     network.listen(address).await.map_err(|source| ListenError { port, address, source })
 }
 
-async fn bind_if(
+async fn bind_optional(
     network: &dyn Network,
     port: Port,
     address: Option<SocketAddr>,
@@ -168,52 +174,64 @@ async fn bind_if(
 }
 
 /// Spawns the acceptor and returns its stream of connections. The acceptor exits when the stream is dropped.
-fn accept(acceptor: Acceptor, listener: Box<dyn Listen>, tasks: &mut JoinSet<()>) -> Accepted {
-    let (accepted, connections) = mpsc::channel(ACCEPTED_MAX);
+fn accept(acceptor: Acceptor, listener: Box<dyn Listen>, tasks: &mut JoinSet<()>) -> AcceptedConnections {
+    let (accepted, connections) = mpsc::channel(ACCEPT_QUEUE_MAX);
     tasks.spawn(acceptor.run(listener, accepted));
     ReceiverStream::new(connections)
 }
 
-async fn serve_raft(context: Arc<Context>, accepted: Accepted, stopped: watch::Receiver<bool>) {
-    let service = InterceptedService::new(context.replica.service(), name_peer);
-    let serving = grpc::raft_server().add_service(service).serve_with_incoming_shutdown(accepted, ended(stopped));
+async fn serve_raft(context: Arc<ServerContext>, accepted: AcceptedConnections, stopped: watch::Receiver<bool>) {
+    let service = InterceptedService::new(context.replica.service(), attach_peer_server);
+    let serving =
+        grpc::raft_server().add_service(service).serve_with_incoming_shutdown(accepted, wait_for_stop(stopped));
     if let Err(error) = serving.await {
         log::error!(%error, "the Raft listener failed and no longer serves requests");
     }
 }
 
-async fn serve_grpc(context: Arc<Context>, edge: Arc<http::Edge>, accepted: Accepted, stopped: watch::Receiver<bool>) {
+async fn serve_grpc(
+    context: Arc<ServerContext>,
+    edge: Arc<http::ApiState>,
+    accepted: AcceptedConnections,
+    stopped: watch::Receiver<bool>,
+) {
     let routes = grpc::routes(&context, &edge);
-    let serving = grpc::limited_server().add_routes(routes).serve_with_incoming_shutdown(accepted, ended(stopped));
+    let serving =
+        grpc::limited_server().add_routes(routes).serve_with_incoming_shutdown(accepted, wait_for_stop(stopped));
     if let Err(error) = serving.await {
         log::error!(%error, "the gRPC listener failed and no longer serves requests");
     }
 }
 
-async fn serve_wan(service: WanService, edge: Arc<http::Edge>, accepted: Accepted, stopped: watch::Receiver<bool>) {
-    let calls = wan::calls(&edge, service.parts());
+async fn serve_wan(
+    service: WanService,
+    edge: Arc<http::ApiState>,
+    accepted: AcceptedConnections,
+    stopped: watch::Receiver<bool>,
+) {
+    let calls = wan::forwarded_request_service(&edge, service.parts());
     let reports = wan::reports(&edge, service.parts());
     let server = wan::limited_server().add_service(wan::service(service)).add_service(calls).add_service(reports);
-    if let Err(error) = server.serve_with_incoming_shutdown(accepted, ended(stopped)).await {
+    if let Err(error) = server.serve_with_incoming_shutdown(accepted, wait_for_stop(stopped)).await {
         log::error!(%error, "the WAN listener failed and no longer serves requests");
     }
 }
 
-async fn serve_proxies(service: Routes, port: Port, accepted: Accepted, stopped: watch::Receiver<bool>) {
+async fn serve_proxies(service: Routes, port: Port, accepted: AcceptedConnections, stopped: watch::Receiver<bool>) {
     let server = grpc::limited_server().add_routes(service);
-    if let Err(error) = server.serve_with_incoming_shutdown(accepted, ended(stopped)).await {
+    if let Err(error) = server.serve_with_incoming_shutdown(accepted, wait_for_stop(stopped)).await {
         log::error!(%port, %error, "the listener for mesh proxies failed and no longer serves requests");
     }
 }
 
-async fn keep_leaves_fresh(edge: Arc<http::Edge>, stopped: watch::Receiver<bool>) {
+async fn keep_leaves_fresh(edge: Arc<http::ApiState>, stopped: watch::Receiver<bool>) {
     tokio::select! {
         () = edge.keep_leaves_fresh() => {}
-        () = ended(stopped) => {}
+        () = wait_for_stop(stopped) => {}
     }
 }
 
-async fn ended(mut stopped: watch::Receiver<bool>) {
+async fn wait_for_stop(mut stopped: watch::Receiver<bool>) {
     // An error means that the server was dropped, which also counts as a stop.
     drop(stopped.wait_for(|stopped| *stopped).await);
 }

@@ -11,7 +11,11 @@ use carrack_raft::Replica;
 use super::start_error::StartError;
 
 /// Replaces each unspecified host in `advertise` with the recorded one.
-pub(super) fn complete(advertise: &mut Advertise, me: &NodeIdentity, replica: &Replica) -> Result<(), StartError> {
+pub(super) fn fill_unspecified(
+    advertise: &mut Advertise,
+    me: &NodeIdentity,
+    replica: &Replica,
+) -> Result<(), StartError> {
     let Advertise { raft, grpc, wan } = advertise;
     if ![&*raft, &*grpc].into_iter().chain(&*wan).any(HostPort::is_unspecified) {
         return Ok(());
@@ -49,7 +53,7 @@ fn adopt(key: &'static str, address: &mut HostPort, recorded: &str) -> Result<()
         // A different port is either a NAT mapping or an outdated listener. Only the operator knows which.
         let usable = recorded.parse().ok().filter(|recorded: &HostPort| recorded.port == address.port);
         *address =
-            usable.ok_or_else(|| StartError::OtherPort { key, recorded: recorded.into(), port: address.port })?;
+            usable.ok_or_else(|| StartError::PortMismatch { key, recorded: recorded.into(), port: address.port })?;
     }
     Ok(())
 }

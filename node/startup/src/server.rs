@@ -5,41 +5,41 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::time::readable;
+use carrack_authority::time::format_short_duration;
 use carrack_base::{config::Config, data_directory::DataDirectory, log};
-use carrack_daemon::server::{ServerPorts, context::Context};
+use carrack_daemon::server::{ServerPorts, context::ServerContext};
 use futures::future::BoxFuture;
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
-    start::{self, Start},
+    start::{self, StartMode},
     start_error::StartError,
 };
 
 /// How long a stopping server waits for its tasks to finish.
-const STOP_WITHIN: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a stopping server waits for Raft connections to close after the replica has shut down.
-const RAFT_PORT_WITHIN: Duration = Duration::from_secs(2);
+const RAFT_LISTENER_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running server.
 pub struct Server {
-    pub(super) context: Arc<Context>,
+    pub(super) context: Arc<ServerContext>,
     pub(super) config: Config,
-    pub(super) stop: Stop,
-    pub(super) tasks: Mutex<Tasks>,
+    pub(super) stop: StopSignals,
+    pub(super) tasks: Mutex<ServerTasks>,
     /// Keeps the data directory locked while the server runs.
     pub(super) _data: Arc<DataDirectory>,
 }
 
 /// The shutdown signals of a server's tasks. The Raft listener stops last.
-pub(super) struct Stop {
+pub(super) struct StopSignals {
     pub(super) all_but_raft: watch::Sender<bool>,
     pub(super) raft_port: watch::Sender<bool>,
 }
 
 /// The running tasks of a server.
 #[derive(Default)]
-pub(super) struct Tasks {
+pub(super) struct ServerTasks {
     pub(super) all_but_raft: JoinSet<()>,
     pub(super) raft_port: JoinSet<()>,
 }
@@ -50,12 +50,12 @@ impl Server {
     ///
     /// The future is boxed because an `async fn` is compiled, with everything that it calls, in each crate that awaits
     /// it.
-    pub fn start(config: Config, start: Start, ports: ServerPorts) -> BoxFuture<'static, Result<Self, StartError>> {
+    pub fn start(config: Config, start: StartMode, ports: ServerPorts) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(start::start(config, start, ports))
     }
 
     /// Returns the state that the server's API handlers share.
-    pub fn context(&self) -> &Arc<Context> {
+    pub fn context(&self) -> &Arc<ServerContext> {
         &self.context
     }
 
@@ -66,20 +66,20 @@ impl Server {
     /// Stops accepting clients, lets in-flight requests finish while Raft can still commit them, and closes the store
     /// cleanly.
     pub async fn stop(self) {
-        let Tasks { all_but_raft, raft_port } =
+        let ServerTasks { all_but_raft, raft_port } =
             std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         self.stop.all_but_raft.send_replace(true);
-        end("some tasks", all_but_raft, STOP_WITHIN).await;
+        join_or_abort("some tasks", all_but_raft, STOP_TIMEOUT).await;
         self.stop.raft_port.send_replace(true);
         // Shut down the replica first, because the peers' replication streams stay open until then.
         self.context.replica.shutdown().await;
-        end("the connections of the Raft listener", raft_port, RAFT_PORT_WITHIN).await;
+        join_or_abort("the connections of the Raft listener", raft_port, RAFT_LISTENER_STOP_TIMEOUT).await;
     }
 }
 
-async fn end(what: &str, mut tasks: JoinSet<()>, within: Duration) {
+async fn join_or_abort(what: &str, mut tasks: JoinSet<()>, within: Duration) {
     if tokio::time::timeout(within, async { while tasks.join_next().await.is_some() {} }).await.is_err() {
-        log::warn!("{what} did not stop within {} and were aborted", readable(within));
+        log::warn!("{what} did not stop within {} and were aborted", format_short_duration(within));
         tasks.shutdown().await;
     }
 }

@@ -9,29 +9,29 @@ use carrack_authority::{
 };
 use carrack_base::{
     config::Config,
-    data_directory::{Contents, DataDirectory, NodeIdentity},
+    data_directory::{DataDirectory, DirectoryState, NodeIdentity},
     keys::{pool::SigningPool, server_keys::ServerKeys},
     telemetry::{metrics::Metrics, traffic::Traffic},
     tls::clock::TlsClock,
 };
 use carrack_daemon::server::{
-    agent_feed::{overdue_agents::OverdueAgents, shared_messages::ToldToAll, topics::Topics},
-    cluster::{discovery::Search, peer_health::Silence, transport::Transport},
-    context::{Context, ServerIdentityInfo},
+    agent_feed::{overdue_agents::OverdueAgents, shared_messages::SharedMessages, topics::Topics},
+    cluster::{discovery::PeerDiscovery, peer_health::PeerHealth, transport::Transport},
+    context::{ServerContext, ServerIdentityInfo},
     enroll::{bootstrap::FIRST_NODE, federation_token::FederationTokenText, join_token::JoinTokenText},
     federation::{
-        forwarding::WanCalls,
-        wan::{ProviderSigner, ReplicaLog, ToPrimary, WanChannels},
+        forwarding::WanForwarder,
+        wan::{PrimaryWanClient, ProviderSigner, ReplicaLog, WanChannels},
     },
     issuance::{
-        halt_timer::HaltSeen,
+        halt_timer::HaltTimer,
         jwt_keys::JwtKeys,
-        linkerd_identity::Linkerd,
-        listener_leaf::OwnLeaf,
-        service::{IssuingDesk, jwt_svid::SvidDesk},
+        linkerd_identity::LinkerdListener,
+        listener_leaf::ListenerLeaf,
+        service::{IssuanceService, jwt_svid::JwtSvidIssuer},
     },
     ports::ServerPorts,
-    reconciler::Troubles,
+    reconciler::TaskErrors,
 };
 use carrack_federation::secondary::SecondaryStatus;
 use carrack_integrations::{
@@ -39,24 +39,24 @@ use carrack_integrations::{
         Kubernetes, Pod,
         mesh::{Mesh, Meshes},
     },
-    provider::{BuiltinProvider, Providers, external::OutsidePorts},
+    provider::{BuiltinProvider, Providers, external::ExternalProviderPorts},
 };
-use carrack_raft::{Replica, ReplicaOptions, ReplicaPorts, Tuning, ports::Answers};
+use carrack_raft::{Replica, ReplicaOptions, ReplicaPorts, Tuning, ports::ListenerProbe};
 use futures::future::FutureExt;
 use tokio::sync::watch;
 
 use super::{
-    listeners::Bound,
+    listeners::BoundListeners,
     other_servers, recorded_addresses,
-    server::{Server, Stop, Tasks},
+    server::{Server, ServerTasks, StopSignals},
     start_error::StartError,
-    tasks::{Reports, start_streams},
-    tls_clock::LateClock,
+    tasks::{TaskSenders, start_streams},
+    tls_clock::CertificateClock,
 };
 
 /// The mode in which a server starts.
 #[derive(Debug)]
-pub enum Start {
+pub enum StartMode {
     /// Creates a new datacenter.
     Bootstrap,
     /// Creates a new datacenter as a secondary of the primary that created the token.
@@ -64,24 +64,24 @@ pub enum Start {
     /// Joins the datacenter that created the token.
     Join(JoinTokenText),
     /// Restarts from the existing data directory.
-    Again,
+    Restart,
     /// Restarts from a backup of the data directory. Every server of the datacenter must be restored this way.
     Restored,
 }
 
-pub(super) async fn start(config: Config, start: Start, ports: ServerPorts) -> Result<Server, StartError> {
+pub(super) async fn start(config: Config, start: StartMode, ports: ServerPorts) -> Result<Server, StartError> {
     let data = Arc::new(DataDirectory::new(&config.data_dir, (ports.place)(&config.data_dir)?));
     let store = data.keys().map_err(|source| StartError::Keys { path: data.root().into(), source })?;
     let keys = ServerKeys::new(store, ports.key_maker.clone(), ports.sealer.clone());
-    let is_restored = matches!(start, Start::Restored);
-    let parts = Parts { config, ports, keys: Arc::new(keys), is_restored };
+    let is_restored = matches!(start, StartMode::Restored);
+    let parts = ServerBuilder { config, ports, keys: Arc::new(keys), is_restored };
     let identity = parts.identity(&data, start).await?;
     parts.check_identity(&identity)?;
     parts.run(data, identity).await
 }
 
 /// The inputs from which a server is built.
-pub(super) struct Parts {
+pub(super) struct ServerBuilder {
     pub(super) config: Config,
     pub(super) ports: ServerPorts,
     pub(super) keys: Arc<ServerKeys>,
@@ -90,23 +90,23 @@ pub(super) struct Parts {
 }
 
 /// The components that exist once the Raft log is open.
-pub(super) struct Opened {
+pub(super) struct OpenedServer {
     pub(super) identity: NodeIdentity,
     pub(super) transport: Arc<Transport>,
-    pub(super) clock: LateClock,
+    pub(super) clock: CertificateClock,
     data: Arc<DataDirectory>,
     metrics: Arc<Metrics>,
     replica: Replica,
 }
 
 /// The channels on which API handlers receive updates from background tasks.
-struct Reported {
+struct TaskReceivers {
     secondary: watch::Receiver<Option<SecondaryStatus>>,
-    told: watch::Receiver<Arc<ToldToAll>>,
+    told: watch::Receiver<Arc<SharedMessages>>,
     stopped: watch::Receiver<bool>,
 }
 
-impl Parts {
+impl ServerBuilder {
     pub(super) fn tls_clock(&self) -> TlsClock {
         let wall_clock = self.ports.wall_clock.clone();
         TlsClock::new(move || wall_clock.now())
@@ -115,22 +115,22 @@ impl Parts {
     /// Binds the listeners, opens the log, starts serving and starts the tasks, in this order. Binding comes first so
     /// that a port conflict leaves the data directory unchanged.
     async fn run(mut self, data: Arc<DataDirectory>, identity: NodeIdentity) -> Result<Server, StartError> {
-        let bound = Bound::bind(&*self.ports.network, &self.config.listen, self.ports.open_files).await?;
-        let is_first = data.contents()? != Contents::Initialised(Box::new(identity.clone()));
+        let bound = BoundListeners::bind(&*self.ports.network, &self.config.listen, self.ports.open_files).await?;
+        let is_first = data.contents()? != DirectoryState::Initialised(Box::new(identity.clone()));
         let opened = self.open(identity, data.clone(), is_first).await?;
-        recorded_addresses::complete(&mut self.config.advertise, &opened.identity, &opened.replica)?;
+        recorded_addresses::fill_unspecified(&mut self.config.advertise, &opened.identity, &opened.replica)?;
         self.update_stored_federation_token()?;
-        let primary = self.primary(&opened.replica.state().state).await?;
+        let primary = self.fetch_primary(&opened.replica.state().state).await?;
 
-        let stop = Stop { all_but_raft: watch::Sender::new(false), raft_port: watch::Sender::new(false) };
+        let stop = StopSignals { all_but_raft: watch::Sender::new(false), raft_port: watch::Sender::new(false) };
         let ((secondary, seen), (told, to_all)) = (watch::channel(None), watch::channel(Arc::default()));
-        let reported = Reported { secondary: seen, told: to_all, stopped: stop.all_but_raft.subscribe() };
-        let search = Arc::new(self.search(&opened));
+        let reported = TaskReceivers { secondary: seen, told: to_all, stopped: stop.all_but_raft.subscribe() };
+        let search = Arc::new(self.peer_discovery(&opened));
         let channels = self.wan_channels(&opened, &search);
         let context = self.context(&opened, reported, search, &channels);
-        context.replica.know_agents(context.agents.clone());
+        context.replica.set_agent_registry(context.agents.clone());
 
-        let mut tasks = Tasks::default();
+        let mut tasks = ServerTasks::default();
         let log = self.log(&context);
         let wan = self.wan_service(&context, &log);
         bound.serve(&context, &opened.transport, &opened.clock.tls(), wan, &stop, &mut tasks);
@@ -138,7 +138,7 @@ impl Parts {
             context.replica.initialize(&self.config.advertise.raft.to_string()).await?;
         }
         self.start_reconcilers(&opened, &context, primary, &mut tasks)?;
-        start_streams(&context, (log, channels), Reports { secondary, told }, is_first, &mut tasks);
+        start_streams(&context, (log, channels), TaskSenders { secondary, told }, is_first, &mut tasks);
         Ok(Server { context, config: self.config, stop, tasks: Mutex::new(tasks), _data: data })
     }
 
@@ -148,35 +148,35 @@ impl Parts {
         identity: NodeIdentity,
         data: Arc<DataDirectory>,
         is_first: bool,
-    ) -> Result<Opened, StartError> {
-        let credential = self.keys.server().map_err(|error| StartError::Own(error.into()))?;
+    ) -> Result<OpenedServer, StartError> {
+        let credential = self.keys.server().map_err(|error| StartError::OwnKeys(error.into()))?;
         let taps = self.ports.taps.clone();
         let transport = Transport::new(identity.clone(), credential.as_ref(), data.clone(), taps);
-        let transport = Arc::new(transport.map_err(StartError::Own)?);
+        let transport = Arc::new(transport.map_err(StartError::OwnKeys)?);
         let metrics = Arc::new(Metrics::new());
-        let clock = LateClock::new(self.ports.wall_clock.clone());
+        let clock = CertificateClock::new(self.ports.wall_clock.clone());
         let replica = self.open_replica(is_first, &data, &identity, &transport, &metrics, &clock.tls()).await?;
-        clock.follow(replica.clone());
+        clock.attach_replica(replica.clone());
         data.write_identity(&identity)?;
-        transport.follow(&replica.state().state).map_err(StartError::Own)?;
-        Ok(Opened { identity, transport, clock, data, metrics, replica })
+        transport.update_trust(&replica.state().state).map_err(StartError::OwnKeys)?;
+        Ok(OpenedServer { identity, transport, clock, data, metrics, replica })
     }
 
     /// Creates the pool of connections to other datacenters.
-    fn wan_channels(&self, opened: &Opened, search: &Arc<Search>) -> Arc<WanChannels> {
-        let Opened { transport, clock, metrics, .. } = opened;
+    fn wan_channels(&self, opened: &OpenedServer, search: &Arc<PeerDiscovery>) -> Arc<WanChannels> {
+        let OpenedServer { transport, clock, metrics, .. } = opened;
         let dialer = transport.wan_dialer(self.ports.network.clone(), &clock.tls(), metrics);
         Arc::new(WanChannels::new(dialer, search.clone()))
     }
 
     /// Creates the adapter through which the federation reads and writes the Raft log.
-    fn log(&self, context: &Context) -> Arc<ReplicaLog> {
+    fn log(&self, context: &ServerContext) -> Arc<ReplicaLog> {
         let workers = self.ports.workers.clone();
         Arc::new(ReplicaLog::new(context.replica.clone(), context.presence.clone(), workers))
     }
 
     /// Creates the gRPC service that handles requests from other datacenters.
-    fn wan_service(&self, context: &Context, log: &Arc<ReplicaLog>) -> WanService {
+    fn wan_service(&self, context: &ServerContext, log: &Arc<ReplicaLog>) -> WanService {
         let (providers, replica) = (context.providers.clone(), context.replica.clone());
         let signer = ProviderSigner { providers, replica, entropy: self.ports.entropy.clone() };
         let (signer, stopped) = (Arc::new(signer), context.stopped.clone());
@@ -192,9 +192,9 @@ impl Parts {
         metrics: &Arc<Metrics>,
         clock: &TlsClock,
     ) -> Result<Replica, StartError> {
-        let is_alone = data.goes_on_alone()?;
+        let is_alone = data.is_recovery_requested()?;
         if is_alone {
-            other_servers::rule_out_survivors(identity, &self.config, &self.ports.network, clock).await?;
+            other_servers::ensure_no_other_survivors(identity, &self.config, &self.ports.network, clock).await?;
         }
         let raft = &self.config.raft;
         let options = ReplicaOptions {
@@ -223,13 +223,13 @@ impl Parts {
             entropy: self.ports.entropy.clone(),
             fatal: self.ports.fatal.clone(),
             observer: self.ports.observer.clone(),
-            survivor: is_alone.then(|| self.answers()),
+            survivor: is_alone.then(|| self.connect_probe()),
         };
         Ok(Replica::open(options, ports).await?)
     }
 
     /// Returns a probe that checks whether an address accepts connections.
-    fn answers(&self) -> Answers {
+    fn connect_probe(&self) -> ListenerProbe {
         let network = self.ports.network.clone();
         Arc::new(move |address| {
             let connected = network.connect(address);
@@ -240,15 +240,15 @@ impl Parts {
     /// Creates the state that the server's API handlers share.
     fn context(
         &self,
-        opened: &Opened,
-        reported: Reported,
-        search: Arc<Search>,
+        opened: &OpenedServer,
+        reported: TaskReceivers,
+        search: Arc<PeerDiscovery>,
         channels: &Arc<WanChannels>,
-    ) -> Arc<Context> {
-        let Opened { identity, metrics, .. } = opened;
+    ) -> Arc<ServerContext> {
+        let OpenedServer { identity, metrics, .. } = opened;
         let (replica, data) = (opened.replica.clone(), opened.data.clone());
-        let Reported { secondary, told, stopped } = reported;
-        let desk = IssuingDesk::new(
+        let TaskReceivers { secondary, told, stopped } = reported;
+        let desk = IssuanceService::new(
             identity.node,
             replica.clone(),
             SigningPool::new(self.ports.executor.clone()),
@@ -261,7 +261,7 @@ impl Parts {
         let builtin = self.builtin();
         let (entropy, api_servers) = (self.ports.entropy.clone(), self.ports.api_servers.clone());
         let kubernetes =
-            Kubernetes::new(self.keys.clone(), entropy, Pod::of_process(), api_servers).with_meshes(Meshes {
+            Kubernetes::new(self.keys.clone(), entropy, Pod::from_env(), api_servers).with_meshes(Meshes {
                 linkerd: self
                     .config
                     .listen
@@ -269,19 +269,19 @@ impl Parts {
                     .map(|_| Arc::new(Mesh::linkerd(self.config.linkerd.auth_method.clone()))),
                 istio: self.config.listen.istio.map(|_| Arc::new(Mesh::istio(self.config.istio_auth_method.clone()))),
             });
-        Arc::new(Context {
+        Arc::new(ServerContext {
             replica,
             entropy: self.ports.entropy.clone(),
             key_maker: self.ports.key_maker.clone(),
-            providers: Providers::new(builtin.clone(), &self.ports.providers, self.outside_ports()),
+            providers: Providers::new(builtin.clone(), &self.ports.providers, self.external_ports()),
             builtin,
             kubernetes: Arc::new(kubernetes),
-            linkerd: self.config.listen.linkerd.map(|_| Arc::new(Linkerd::new(self.config.linkerd.clone()))),
+            linkerd: self.config.listen.linkerd.map(|_| Arc::new(LinkerdListener::new(self.config.linkerd.clone()))),
             metrics: metrics.clone(),
             desk: Arc::new(desk),
             svids: self.svids(opened, channels),
             bundle_troubles: Arc::default(),
-            bundle_leaf: self.config.listen.bundle.map(|_| Arc::new(OwnLeaf::of_server())),
+            bundle_leaf: self.config.listen.bundle.map(|_| Arc::new(ListenerLeaf::for_bundle_endpoint())),
             refresh_hint: self.config.bundle.refresh_hint,
             polled_refresh_hint: self.config.polled_refresh_hint(),
             traffic: Traffic::default(),
@@ -292,8 +292,8 @@ impl Parts {
                 node: identity.node,
                 name: identity.name.clone(),
             },
-            troubles: Troubles::default(),
-            others: Arc::new(WanCalls { replica: opened.replica.clone(), channels: channels.clone() }),
+            troubles: TaskErrors::default(),
+            others: Arc::new(WanForwarder { replica: opened.replica.clone(), channels: channels.clone() }),
             search,
             secondary,
             told,
@@ -310,24 +310,24 @@ impl Parts {
                 .map_or(DefaultPolicy::Acl(Action::Deny), DefaultPolicy::Intentions),
             data,
             presence: Arc::default(),
-            silence: Silence::default(),
-            halt_seen: HaltSeen::default(),
+            silence: PeerHealth::default(),
+            halt_seen: HaltTimer::default(),
             overdue_agents: OverdueAgents::default(),
             has_caught_up: AtomicBool::new(false),
         })
     }
 
     /// Creates the keys and settings for signing JWT-SVIDs.
-    fn svids(&self, opened: &Opened, channels: &Arc<WanChannels>) -> SvidDesk {
+    fn svids(&self, opened: &OpenedServer, channels: &Arc<WanChannels>) -> JwtSvidIssuer {
         let own = (opened.identity.datacenter.clone(), opened.identity.node);
-        let (replica, primary) = (opened.replica.clone(), Arc::new(ToPrimary(channels.clone())));
+        let (replica, primary) = (opened.replica.clone(), Arc::new(PrimaryWanClient(channels.clone())));
         let keys = JwtKeys::new(own, self.config.jwt.key_kind, replica, self.keys.clone(), primary);
-        SvidDesk { keys, issuer: self.config.jwt.issuer.clone() }
+        JwtSvidIssuer { keys, issuer: self.config.jwt.issuer.clone() }
     }
 
-    fn search(&self, opened: &Opened) -> Search {
-        let Opened { identity, transport, clock, .. } = opened;
-        Search {
+    fn peer_discovery(&self, opened: &OpenedServer) -> PeerDiscovery {
+        let OpenedServer { identity, transport, clock, .. } = opened;
+        PeerDiscovery {
             own: identity.clone(),
             addresses: self.addresses(),
             configured: self.config.server_addresses.iter().map(ToString::to_string).collect(),
@@ -342,9 +342,9 @@ impl Parts {
         Arc::new(BuiltinProvider::new(maker, sealer, keys, entropy))
     }
 
-    fn outside_ports(&self) -> OutsidePorts {
+    fn external_ports(&self) -> ExternalProviderPorts {
         let (maker, entropy) = (self.ports.key_maker.clone(), self.ports.entropy.clone());
-        OutsidePorts { maker, entropy, workers: self.ports.workers.clone() }
+        ExternalProviderPorts { maker, entropy, workers: self.ports.workers.clone() }
     }
 
     pub(super) fn addresses(&self) -> Addresses {

@@ -30,7 +30,7 @@ pub enum StartError {
         "the data directory {path} already belongs to server {name} of datacenter {datacenter}: start the server without {flag}",
         path = path.display()
     )]
-    HasServer {
+    AlreadyInitialized {
         /// The data directory.
         path: PathBuf,
         /// The name of the existing server.
@@ -44,7 +44,7 @@ pub enum StartError {
     #[error(
         "{key} is set to `{configured}`, but the data directory has the {key} `{found}`, which cannot change: set {key} to `{found}`, or choose another data directory"
     )]
-    OtherServer {
+    IdentityMismatch {
         /// The setting that differs.
         key: &'static str,
         /// The configured value.
@@ -59,7 +59,7 @@ pub enum StartError {
     NoRecordedAddress,
     /// No advertised address is configured, and the recorded one does not match the listener.
     #[error("this server is recorded at {recorded}, but now listens on port {port}: set {key} or --advertise-address")]
-    OtherPort {
+    PortMismatch {
         /// The setting that is missing.
         key: &'static str,
         /// The recorded address.
@@ -89,7 +89,7 @@ pub enum StartError {
     Initialize(#[from] InitializeError),
     /// This server's own keys or certificates cannot be used.
     #[error("this server's own keys and certificates cannot be used")]
-    Own(#[source] StepError),
+    OwnKeys(#[source] StepError),
     /// A datacenter with this name already exists, and this server would bootstrap a second one.
     #[error(
         "server {server} of datacenter `{datacenter}` is running at {address}, and this data directory is empty: bootstrapping would create a second CA with that name. If this server has lost its disk, run `carrack members remove` for it in that datacenter, then `carrack token join`, and start this server with `--join`. To create a new datacenter, omit `--server-address`"

@@ -12,39 +12,39 @@ use carrack_daemon::{
         members::MembersTask,
         merge_intentions::MergeIntentionsTask,
         namespaces::NamespacesTask,
-        provider_health::WatchProviderTask,
+        provider_health::ProviderHealthTask,
         prune::PruneTask,
         publish_server_ca::PublishServerCaTask,
-        reviewer_tokens::ReviewersTask,
+        reviewer_tokens::ReviewerTokensTask,
         rotate::RotateTask,
         seal::SealTask,
         server_ca::ServerCaTask,
-        service_accounts::AccountsTask,
+        service_accounts::ServiceAccountsTask,
         sign::{SERVER_CERTIFICATE_TTL, SignTask},
         survivor::SurvivorTask,
     },
     server::{
         agent_feed::{
-            acknowledge::acknowledge_bundles, connections::tell_others, shared_messages, shared_messages::ToldToAll,
-            traffic::keep_flows,
+            acknowledge::acknowledge_bundles, connections::announce_agents, shared_messages,
+            shared_messages::SharedMessages, traffic::record_flows,
         },
         cluster::{
-            disk_reserve::SpaceTask, leaderless::LeaderlessTask, member_record::OwnRecordTask, peer_health,
+            disk_reserve::DiskReserveTask, leaderless::LeaderlessTask, member_record::MemberRecordTask, peer_health,
             trust_task::TrustTask,
         },
-        context::Context,
+        context::ServerContext,
         enroll::{
-            bootstrap::{BeginTask, Beginning},
+            bootstrap::{BootstrapSettings, BootstrapTask},
             federation_token::FederationTokenText,
             join_primary::JoinPrimaryTask,
         },
         federation::{
             refresh_hint::RefreshHintTask,
-            secondary::follow_primary,
-            wan::{ReplicaLog, ToPrimary, WanChannels},
+            secondary::replicate_from_primary,
+            wan::{PrimaryWanClient, ReplicaLog, WanChannels},
         },
-        issuance::{issuer_renewal::OwnIssuerTask, jwt_key_task::JwtKeyTask, listener_leaf::OwnLeafTask},
-        monitoring::{metrics_task::observe, reports, reports::settings::shared_values},
+        issuance::{issuer_renewal::OwnIssuerTask, jwt_key_task::JwtKeyTask, listener_leaf::ListenerLeafTask},
+        monitoring::{metrics_task::refresh_metrics, reports, reports::settings::shared_values},
         reconciler::{Task, run},
     },
 };
@@ -52,34 +52,34 @@ use carrack_federation::secondary::SecondaryStatus;
 use tokio::sync::watch;
 
 use super::{
-    server::Tasks,
-    start::{Opened, Parts},
+    server::ServerTasks,
+    start::{OpenedServer, ServerBuilder},
     start_error::StartError,
 };
 
 /// The channels on which background tasks publish updates to the API handlers.
-pub(super) struct Reports {
+pub(super) struct TaskSenders {
     pub(super) secondary: watch::Sender<Option<SecondaryStatus>>,
-    pub(super) told: watch::Sender<Arc<ToldToAll>>,
+    pub(super) told: watch::Sender<Arc<SharedMessages>>,
 }
 
-impl Parts {
+impl ServerBuilder {
     /// Starts every reconciler. `primary` is the primary's record if this datacenter is about to bootstrap as a
     /// secondary.
     pub(super) fn start_reconcilers(
         &self,
-        opened: &Opened,
-        context: &Arc<Context>,
+        opened: &OpenedServer,
+        context: &Arc<ServerContext>,
         primary: Option<Datacenter>,
-        tasks: &mut Tasks,
+        tasks: &mut ServerTasks,
     ) -> Result<(), StartError> {
         context.reports().set_own_settings(shared_values(&self.config));
         let primary = primary.map(|primary| self.with_external_addresses(primary)).transpose()?;
-        let mut all = self.reconcilers(opened, context, self.beginning(primary));
+        let mut all = self.reconcilers(opened, context, self.bootstrap_settings(primary));
         all.extend(self.join_primary_task(&opened.clock.tls())?);
         let of_linkerd = context.linkerd.as_ref().map(|linkerd| &linkerd.leaf);
         for leaf in of_linkerd.into_iter().chain(&context.bundle_leaf) {
-            all.push(Arc::new(OwnLeafTask { context: context.clone(), leaf: leaf.clone() }));
+            all.push(Arc::new(ListenerLeafTask { context: context.clone(), leaf: leaf.clone() }));
         }
         all.push(Arc::new(JwtKeyTask::new(context.clone())));
         all.push(Arc::new(FederatedBundlesTask {
@@ -88,8 +88,13 @@ impl Parts {
             troubles: context.bundle_troubles.clone(),
         }));
         let (replica, reserve) = (&context.replica, self.config.disk_reserve);
-        all.push(Arc::new(SpaceTask::new(replica.clone(), context.data.clone(), reserve, context.metrics.clone())));
-        if context.data.goes_on_alone()? {
+        all.push(Arc::new(DiskReserveTask::new(
+            replica.clone(),
+            context.data.clone(),
+            reserve,
+            context.metrics.clone(),
+        )));
+        if context.data.is_recovery_requested()? {
             let (me, replica, data) = (context.identity.node, replica.clone(), context.data.clone());
             all.push(Arc::new(SurvivorTask { me, replica, data }));
         }
@@ -101,11 +106,16 @@ impl Parts {
     }
 
     /// Returns the leader's reconcilers for the datacenter, and the reconcilers that every server runs for itself.
-    fn reconcilers(&self, opened: &Opened, context: &Context, beginning: Option<Beginning>) -> Vec<Arc<dyn Task>> {
-        let (Opened { identity, transport, .. }, Context { replica, builtin, .. }) = (opened, context);
+    fn reconcilers(
+        &self,
+        opened: &OpenedServer,
+        context: &ServerContext,
+        beginning: Option<BootstrapSettings>,
+    ) -> Vec<Arc<dyn Task>> {
+        let (OpenedServer { identity, transport, .. }, ServerContext { replica, builtin, .. }) = (opened, context);
         let (entropy, keys) = (self.ports.entropy.clone(), self.keys.clone());
         vec![
-            Arc::new(BeginTask {
+            Arc::new(BootstrapTask {
                 identity: identity.clone(),
                 beginning,
                 replica: replica.clone(),
@@ -122,8 +132,8 @@ impl Parts {
                 server_certificate_ttl: SERVER_CERTIFICATE_TTL,
             }),
             Arc::new(SealTask { replica: replica.clone(), builtin: builtin.clone() }),
-            Arc::new(ReviewersTask { replica: replica.clone(), kubernetes: context.kubernetes.clone() }),
-            Arc::new(AccountsTask::new(replica.clone(), context.kubernetes.clone())),
+            Arc::new(ReviewerTokensTask { replica: replica.clone(), kubernetes: context.kubernetes.clone() }),
+            Arc::new(ServiceAccountsTask::new(replica.clone(), context.kubernetes.clone())),
             Arc::new(PublishServerCaTask::new(context.kubernetes.clone())),
             Arc::new(RotateTask {
                 replica: replica.clone(),
@@ -132,7 +142,7 @@ impl Parts {
                 presence: context.presence.clone(),
                 polled_refresh_hint: context.polled_refresh_hint,
             }),
-            Arc::new(WatchProviderTask { replica: replica.clone(), providers: context.providers.clone() }),
+            Arc::new(ProviderHealthTask { replica: replica.clone(), providers: context.providers.clone() }),
             Arc::new(PruneTask { replica: replica.clone(), providers: context.providers.clone() }),
             Arc::new(CompromiseTask { replica: replica.clone(), builtin: builtin.clone() }),
             Arc::new(ServerCaTask {
@@ -144,7 +154,7 @@ impl Parts {
             Arc::new(NamespacesTask { replica: replica.clone() }),
             Arc::new(MembersTask { replica: replica.clone() }),
             Arc::new(TrustTask { transport: transport.clone() }),
-            Arc::new(OwnRecordTask {
+            Arc::new(MemberRecordTask {
                 node: identity.node,
                 addresses: self.addresses(),
                 replica: replica.clone(),
@@ -168,50 +178,50 @@ impl Parts {
     /// Returns the task that joins this datacenter to the primary. Returns `None` if no federation token is stored,
     /// which is the case once the join has succeeded.
     fn join_primary_task(&self, clock: &TlsClock) -> Result<Option<Arc<dyn Task>>, StartError> {
-        let token = self.keys.federation_token().map_err(|error| StartError::Own(error.into()))?;
+        let token = self.keys.federation_token().map_err(|error| StartError::OwnKeys(error.into()))?;
         let (keys, network, clock) = (self.keys.clone(), self.ports.network.clone(), clock.clone());
         Ok(token.map(|_| Arc::new(JoinPrimaryTask { keys, network, clock }) as Arc<dyn Task>))
     }
 
     /// Adds the external WAN addresses from the federation token to the record of the primary.
     fn with_external_addresses(&self, mut primary: Datacenter) -> Result<Datacenter, StartError> {
-        if let Some(text) = self.keys.federation_token().map_err(|error| StartError::Own(error.into()))? {
-            let token = text.parse::<FederationTokenText>().map_err(|error| StartError::Own(error.into()))?;
+        if let Some(text) = self.keys.federation_token().map_err(|error| StartError::OwnKeys(error.into()))? {
+            let token = text.parse::<FederationTokenText>().map_err(|error| StartError::OwnKeys(error.into()))?;
             token.add_wan_addresses(&mut primary);
         }
         Ok(primary)
     }
 
-    fn beginning(&self, primary: Option<Datacenter>) -> Option<Beginning> {
+    fn bootstrap_settings(&self, primary: Option<Datacenter>) -> Option<BootstrapSettings> {
         let recovery = match self.config.recovery.as_ref()? {
             Recovery::Recipient(recipient) => Some(recipient.clone()),
             Recovery::Without => None,
         };
         let (addresses, config) = (self.addresses(), self.config.ca);
         let server_certificate_ttl = SERVER_CERTIFICATE_TTL;
-        Some(Beginning { addresses, recovery, config, server_certificate_ttl, primary })
+        Some(BootstrapSettings { addresses, recovery, config, server_certificate_ttl, primary })
     }
 }
 
 /// Starts the long-running tasks that are not reconcilers: replication from the primary, streams to agents and other
 /// servers, and the periodic metrics refresh.
 pub(super) fn start_streams(
-    context: &Arc<Context>,
+    context: &Arc<ServerContext>,
     (log, channels): (Arc<ReplicaLog>, Arc<WanChannels>),
-    reports: Reports,
+    reports: TaskSenders,
     is_first: bool,
-    tasks: &mut Tasks,
+    tasks: &mut ServerTasks,
 ) {
     let (tasks, replica, stopped) = (&mut tasks.all_but_raft, &context.replica, &context.stopped);
     tasks.spawn(reports::exchange::run(context.clone(), channels.clone()));
-    let to_primary = Arc::new(ToPrimary(channels));
-    tasks.spawn(follow_primary(replica.clone(), log, to_primary, reports.secondary, stopped.clone()));
+    let to_primary = Arc::new(PrimaryWanClient(channels));
+    tasks.spawn(replicate_from_primary(replica.clone(), log, to_primary, reports.secondary, stopped.clone()));
     let own = (context.identity.node, context.default_policy);
-    tasks.spawn(shared_messages::tell(replica.clone(), own, reports.told, stopped.clone()));
+    tasks.spawn(shared_messages::publish_shared_messages(replica.clone(), own, reports.told, stopped.clone()));
     tasks.spawn(acknowledge_bundles(context.clone(), is_first));
-    tasks.spawn(tell_others(replica.clone(), context.agents.clone(), stopped.clone()));
-    tasks.spawn(peer_health::listen(context.clone(), stopped.clone()));
+    tasks.spawn(announce_agents(replica.clone(), context.agents.clone(), stopped.clone()));
+    tasks.spawn(peer_health::monitor_peers(context.clone(), stopped.clone()));
     tasks.spawn(context.topics.clone().run(stopped.clone()));
-    tasks.spawn(keep_flows(context.clone(), stopped.clone()));
-    tasks.spawn(observe(context.clone(), stopped.clone()));
+    tasks.spawn(record_flows(context.clone(), stopped.clone()));
+    tasks.spawn(refresh_metrics(context.clone(), stopped.clone()));
 }

@@ -8,18 +8,18 @@ use carrack_raft::{Replica, ports::WallClock};
 /// A clock that returns the later of cluster time and the machine's time. A server that was down for a long time has an
 /// outdated cluster time until it reaches its peers, and must not reject their newer certificates before then.
 #[derive(Clone)]
-pub(super) struct LateClock {
+pub(super) struct CertificateClock {
     wall_clock: Arc<dyn WallClock>,
     replica: Arc<OnceLock<Replica>>,
 }
 
-impl LateClock {
+impl CertificateClock {
     pub(super) fn new(wall_clock: Arc<dyn WallClock>) -> Self {
         Self { wall_clock, replica: Arc::default() }
     }
 
     /// Makes the clock also use the cluster time of `replica`.
-    pub(super) fn follow(&self, replica: Replica) {
+    pub(super) fn attach_replica(&self, replica: Replica) {
         // A server has only one replica, so a second call is ignored.
         drop(self.replica.set(replica));
     }
@@ -28,7 +28,7 @@ impl LateClock {
         let clock = self.clone();
         TlsClock::new(move || {
             let wall = clock.wall_clock.now();
-            let of_log = |replica: &Replica| replica.state().state.clock().without_wrong_jumps(replica.log_time());
+            let of_log = |replica: &Replica| replica.state().state.clock().without_wrong_jumps(replica.cluster_time());
             clock.replica.get().map_or(wall, |replica| of_log(replica).max(wall))
         })
     }

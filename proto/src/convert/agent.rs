@@ -12,20 +12,20 @@ use carrack_authority::{
     intention::{Action, DefaultPolicy, Intention},
     key::{Der, PublicKey},
     revocation::{RevokedIssuer, RevokedIssuers},
-    root::{Bridge, NewRoot, Root, RootPhase},
+    root::{CrossCert, NewRoot, Root, RootPhase},
     spiffe::{Name, TrustDomain},
     time::Timestamp,
-    traffic::Seen,
+    traffic::TrafficObservation,
     x509::CertificateFacts,
 };
 use prost::Message;
 use uuid::Uuid;
 
 use super::wan::{
-    BadMessage, bad, der_from_wire, der_to_wire,
+    MalformedMessage, der_from_wire, der_to_wire,
     intentions::{intention_from_wire, intention_to_wire},
-    name_from_wire, public_key_from_wire, revoked_issuer_from_wire, revoked_issuer_to_wire, rule_from_wire,
-    rule_to_wire, service_from_wire, uuid_from_wire, uuid_to_wire,
+    malformed_field, name_from_wire, public_key_from_wire, revoked_issuer_from_wire, revoked_issuer_to_wire,
+    rule_from_wire, rule_to_wire, service_from_wire, uuid_from_wire, uuid_to_wire,
 };
 use crate::{agent, wan};
 
@@ -41,7 +41,7 @@ pub const PROCESS_KEY: &str = "carrack-process";
 
 /// The trust bundle that a server sends to agents, together with the servers' addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BundleTold {
+pub struct BundleUpdate {
     /// The ID of the datacenter's Raft cluster.
     pub cluster: Uuid,
     pub trust_domain: TrustDomain,
@@ -74,7 +74,7 @@ pub struct BundleTold {
 
 /// A token's permissions in the datacenter, as a server sends them to an agent.
 #[derive(Clone, Debug)]
-pub struct RightsTold {
+pub struct TokenPermissions {
     /// The token's accessor ID, which is not secret.
     pub accessor: AccessorId,
     /// When the token expires, or `None` if it never does.
@@ -91,7 +91,7 @@ pub struct RightsTold {
 const RESOURCES: [Resource; 4] = [Resource::Agent, Resource::Intention, Resource::Node, Resource::Service];
 
 /// Encodes a trust bundle for an agent.
-pub fn bundle_to_wire(bundle: &BundleTold) -> agent::Bundle {
+pub fn bundle_to_wire(bundle: &BundleUpdate) -> agent::Bundle {
     agent::Bundle {
         cluster_id: uuid_to_wire(bundle.cluster),
         trust_domain: bundle.trust_domain.to_string(),
@@ -120,23 +120,23 @@ pub fn bundle_to_wire(bundle: &BundleTold) -> agent::Bundle {
 }
 
 /// Parses a list of namespace names.
-pub fn namespaces_from_wire(names: &[String]) -> Result<BTreeSet<Name>, BadMessage> {
-    names.iter().map(|name| Name::parse_namespace(name).map_err(|error| bad("namespace", error))).collect()
+pub fn namespaces_from_wire(names: &[String]) -> Result<BTreeSet<Name>, MalformedMessage> {
+    names.iter().map(|name| Name::parse_namespace(name).map_err(|error| malformed_field("namespace", error))).collect()
 }
 
 fn federated_to_wire((trust_domain, document): (&TrustDomain, &String)) -> agent::FederatedBundle {
     agent::FederatedBundle { trust_domain: trust_domain.to_string(), document: document.clone() }
 }
 
-fn federated_from_wire(bundle: agent::FederatedBundle) -> Result<(TrustDomain, String), BadMessage> {
-    Ok((bundle.trust_domain.parse().map_err(|error| bad("trust domain", error))?, bundle.document))
+fn federated_from_wire(bundle: agent::FederatedBundle) -> Result<(TrustDomain, String), MalformedMessage> {
+    Ok((bundle.trust_domain.parse().map_err(|error| malformed_field("trust domain", error))?, bundle.document))
 }
 
 fn renamed_to_wire((service, at): (&Name, &Revision)) -> agent::Renamed {
     agent::Renamed { service: service.to_string(), revision: at.0 }
 }
 
-fn renamed_from_wire(renamed: &agent::Renamed) -> Result<(Name, Revision), BadMessage> {
+fn renamed_from_wire(renamed: &agent::Renamed) -> Result<(Name, Revision), MalformedMessage> {
     Ok((service_from_wire("service with DNS names", &renamed.service)?, Revision(renamed.revision)))
 }
 
@@ -145,22 +145,22 @@ fn leaving_to_wire((issuer, within): (&KeyId, &Duration)) -> agent::Leaving {
     agent::Leaving { issuer: Bytes::copy_from_slice(&issuer.0), within_ms }
 }
 
-fn leaving_from_wire(leaving: &agent::Leaving) -> Result<(KeyId, Duration), BadMessage> {
-    let issuer = <[u8; 20]>::try_from(&*leaving.issuer).map_err(|error| bad("issuer", error))?;
+fn leaving_from_wire(leaving: &agent::Leaving) -> Result<(KeyId, Duration), MalformedMessage> {
+    let issuer = <[u8; 20]>::try_from(&*leaving.issuer).map_err(|error| malformed_field("issuer", error))?;
     Ok((KeyId(issuer), Duration::from_millis(leaving.within_ms)))
 }
 
 /// Decodes a trust bundle received from a server.
-pub fn bundle_from_wire(bundle: agent::Bundle) -> Result<BundleTold, BadMessage> {
+pub fn bundle_from_wire(bundle: agent::Bundle) -> Result<BundleUpdate, MalformedMessage> {
     let default_policy = match bundle.default_policy() {
         agent::DefaultPolicy::AclDeny => DefaultPolicy::Acl(Action::Deny),
         agent::DefaultPolicy::IntentionsAllow => DefaultPolicy::Intentions(Action::Allow),
         agent::DefaultPolicy::IntentionsDeny => DefaultPolicy::Intentions(Action::Deny),
     };
-    Ok(BundleTold {
+    Ok(BundleUpdate {
         default_policy,
         cluster: uuid_from_wire("cluster id", &bundle.cluster_id)?,
-        trust_domain: bundle.trust_domain.parse().map_err(|error| bad("trust domain", error))?,
+        trust_domain: bundle.trust_domain.parse().map_err(|error| malformed_field("trust domain", error))?,
         primary: name_from_wire("primary", &bundle.primary)?,
         roots: bundle.roots.into_iter().map(root_from_wire).collect::<Result<_, _>>()?,
         server_roots: bundle.server_roots.iter().map(|der| der_from_wire(der)).collect(),
@@ -168,15 +168,15 @@ pub fn bundle_from_wire(bundle: agent::Bundle) -> Result<BundleTold, BadMessage>
         deleted_namespaces: namespaces_from_wire(&bundle.deleted_namespaces)?,
         renamed: bundle.renamed.iter().map(renamed_from_wire).collect::<Result<_, _>>()?,
         servers: bundle.servers,
-        revoked_issuers: bundle.revoked_issuers.iter().map(revoked_issuer_of_server).collect::<Result<_, _>>()?,
+        revoked_issuers: bundle.revoked_issuers.iter().map(decode_revoked_issuer).collect::<Result<_, _>>()?,
         jwt_keys: bundle.jwt_keys.iter().map(|spki| public_key_from_wire(spki)).collect::<Result<_, _>>()?,
         federated_bundles: bundle.federated_bundles.into_iter().map(federated_from_wire).collect::<Result<_, _>>()?,
         sequence: bundle.sequence,
     })
 }
 
-fn revoked_issuer_of_server(message: &Bytes) -> Result<RevokedIssuer, BadMessage> {
-    let revoked = wan::RevokedIssuer::decode(&**message).map_err(|error| bad("revoked issuer", error))?;
+fn decode_revoked_issuer(message: &Bytes) -> Result<RevokedIssuer, MalformedMessage> {
+    let revoked = wan::RevokedIssuer::decode(&**message).map_err(|error| malformed_field("revoked issuer", error))?;
     revoked_issuer_from_wire(revoked)
 }
 
@@ -196,19 +196,20 @@ fn root_to_wire(root: &Root) -> agent::Root {
 }
 
 /// Decodes a root. Fields that the message omits are taken from the root's certificate.
-fn root_from_wire(root: agent::Root) -> Result<Root, BadMessage> {
+fn root_from_wire(root: agent::Root) -> Result<Root, MalformedMessage> {
     let phase = match root.phase() {
         agent::Phase::Prepared => RootPhase::Prepared,
         agent::Phase::Active => RootPhase::Active,
         agent::Phase::Retired => RootPhase::Retired,
-        agent::Phase::Unspecified => return Err(bad("root", format!("unknown phase {}", root.phase))),
+        agent::Phase::Unspecified => return Err(malformed_field("root", format!("unknown phase {}", root.phase))),
     };
-    let facts = CertificateFacts::read(&root.certificate).map_err(|error| bad("root", error))?;
+    let facts = CertificateFacts::read(&root.certificate).map_err(|error| malformed_field("root", error))?;
     let bridge = (!root.bridge.is_empty()).then(|| {
-        let facts = CertificateFacts::read(&root.bridge).map_err(|error| bad("bridge", error))?;
-        let signed_by = facts.authority_key_id.ok_or_else(|| bad("bridge", "it has no authority key identifier"))?;
+        let facts = CertificateFacts::read(&root.bridge).map_err(|error| malformed_field("bridge", error))?;
+        let signed_by =
+            facts.authority_key_id.ok_or_else(|| malformed_field("bridge", "it has no authority key identifier"))?;
         let (not_before, not_after) = (facts.not_before, facts.not_after);
-        Ok(Bridge { certificate: der_from_wire(&root.bridge), signed_by, not_before, not_after })
+        Ok(CrossCert { certificate: der_from_wire(&root.bridge), signed_by, not_before, not_after })
     });
     Ok(Root {
         made: NewRoot {
@@ -231,7 +232,7 @@ fn root_from_wire(root: agent::Root) -> Result<Root, BadMessage> {
 }
 
 /// Encodes a traffic report.
-pub fn traffic_to_wire(seen: &[Seen]) -> agent::Traffic {
+pub fn traffic_to_wire(seen: &[TrafficObservation]) -> agent::Traffic {
     let seen = seen.iter().map(|seen| agent::Seen {
         source: seen.source.to_string(),
         destination: seen.destination.to_string(),
@@ -244,10 +245,10 @@ pub fn traffic_to_wire(seen: &[Seen]) -> agent::Traffic {
 }
 
 /// Decodes a traffic report received from an agent.
-pub fn traffic_from_wire(traffic: agent::Traffic) -> Result<Vec<Seen>, BadMessage> {
+pub fn traffic_from_wire(traffic: agent::Traffic) -> Result<Vec<TrafficObservation>, MalformedMessage> {
     let seen = traffic.seen.into_iter().map(|seen| {
-        Ok(Seen {
-            source: seen.source.parse().map_err(|error| bad("client", error))?,
+        Ok(TrafficObservation {
+            source: seen.source.parse().map_err(|error| malformed_field("client", error))?,
             destination: service_from_wire("service", &seen.destination)?,
             allowed: seen.allowed,
             denied: seen.denied,
@@ -264,18 +265,18 @@ pub fn call_to_wire(request: &wan::CallRequest) -> agent::CallRequest {
 }
 
 /// Decodes a client request forwarded by an agent.
-pub fn call_from_wire(message: &agent::CallRequest) -> Result<wan::CallRequest, BadMessage> {
-    wan::CallRequest::decode(&*message.request).map_err(|error| bad("request", error))
+pub fn call_from_wire(message: &agent::CallRequest) -> Result<wan::CallRequest, MalformedMessage> {
+    wan::CallRequest::decode(&*message.request).map_err(|error| malformed_field("request", error))
 }
 
 /// Wraps a server's response to a forwarded request.
-pub fn called_to_wire(response: &wan::CallResponse) -> agent::CallResponse {
+pub fn call_response_to_wire(response: &wan::CallResponse) -> agent::CallResponse {
     agent::CallResponse { response: response.encode_to_vec().into() }
 }
 
 /// Decodes a server's response to a forwarded request.
-pub fn called_from_wire(message: &agent::CallResponse) -> Result<wan::CallResponse, BadMessage> {
-    wan::CallResponse::decode(&*message.response).map_err(|error| bad("answer", error))
+pub fn call_response_from_wire(message: &agent::CallResponse) -> Result<wan::CallResponse, MalformedMessage> {
+    wan::CallResponse::decode(&*message.response).map_err(|error| malformed_field("answer", error))
 }
 
 /// Encodes intentions for an agent. Descriptions and metadata are omitted, because they do not affect authorization and
@@ -292,9 +293,9 @@ pub fn intentions_to_wire<'a>(intentions: impl Iterator<Item = &'a Intention>) -
 }
 
 /// Decodes intentions received from a server.
-pub fn intentions_from_wire(told: &agent::Intentions) -> Result<Vec<Intention>, BadMessage> {
+pub fn intentions_from_wire(told: &agent::Intentions) -> Result<Vec<Intention>, MalformedMessage> {
     let decoded = told.intentions.iter().map(|bytes| {
-        let intention = wan::Intention::decode(&**bytes).map_err(|error| bad("intention", error))?;
+        let intention = wan::Intention::decode(&**bytes).map_err(|error| malformed_field("intention", error))?;
         intention_from_wire(intention)
     });
     decoded.collect()
@@ -306,8 +307,9 @@ pub fn revoked_to_wire<'a>(serials: impl Iterator<Item = &'a Serial>) -> agent::
 }
 
 /// Decodes the serial numbers of revoked leaves received from a server.
-pub fn revoked_from_wire(told: &agent::Revoked) -> Result<BTreeSet<Serial>, BadMessage> {
-    let serial = |bytes: &Bytes| <[u8; 20]>::try_from(&**bytes).map(Serial).map_err(|error| bad("serial", error));
+pub fn revoked_from_wire(told: &agent::Revoked) -> Result<BTreeSet<Serial>, MalformedMessage> {
+    let serial =
+        |bytes: &Bytes| <[u8; 20]>::try_from(&**bytes).map(Serial).map_err(|error| malformed_field("serial", error));
     told.serials.iter().map(serial).collect()
 }
 
@@ -325,16 +327,16 @@ fn rules_to_wire(authorizer: &Authorizer) -> Vec<agent::Rule> {
     rules.collect()
 }
 
-fn rules_from_wire(rules: Vec<agent::Rule>) -> Result<Vec<Rule>, BadMessage> {
+fn rules_from_wire(rules: Vec<agent::Rule>) -> Result<Vec<Rule>, MalformedMessage> {
     let rules = rules.into_iter().map(|agent::Rule { resource, scope, access }| {
         let scope = scope.map(|scope| {
             Ok(match scope {
                 agent::rule::Scope::All(_) => wan::rule::Scope::All(true),
                 agent::rule::Scope::Exact(name) => wan::rule::Scope::Exact(name),
                 agent::rule::Scope::Prefix(prefix) => wan::rule::Scope::Prefix(prefix),
-                agent::rule::Scope::Within(within) => {
-                    wan::rule::Scope::Within(wan::Within::decode(&*within).map_err(|error| bad("rule", error))?)
-                }
+                agent::rule::Scope::Within(within) => wan::rule::Scope::Within(
+                    wan::Within::decode(&*within).map_err(|error| malformed_field("rule", error))?,
+                ),
             })
         });
         rule_from_wire(wan::Rule { resource, scope: scope.transpose()?, access })
@@ -342,25 +344,25 @@ fn rules_from_wire(rules: Vec<agent::Rule>) -> Result<Vec<Rule>, BadMessage> {
     rules.collect()
 }
 
-fn texts(names: &[Name]) -> Vec<String> {
+fn names_to_strings(names: &[Name]) -> Vec<String> {
     names.iter().map(ToString::to_string).collect()
 }
 
 /// Encodes a token's permissions for an agent.
-pub fn rights_to_wire(rights: &RightsTold) -> agent::Rights {
+pub fn permissions_to_wire(rights: &TokenPermissions) -> agent::Rights {
     agent::Rights {
         accessor: uuid_to_wire(rights.accessor.0),
         expires_at: rights.expires_at.map(|end| end.0),
         is_management: rights.authorizer.is_management(),
         rules: rules_to_wire(&rights.authorizer),
-        services: texts(rights.authorizer.services()),
-        nodes: texts(rights.authorizer.nodes()),
+        services: names_to_strings(rights.authorizer.services()),
+        nodes: names_to_strings(rights.authorizer.nodes()),
         modified: rights.modified.0,
         namespace: if rights.namespace.is_default() { String::new() } else { rights.namespace.to_string() },
         defaults: rights.authorizer.defaults().map(|defaults| agent::Defaults {
             rules: rules_to_wire(defaults),
-            services: texts(defaults.services()),
-            nodes: texts(defaults.nodes()),
+            services: names_to_strings(defaults.services()),
+            nodes: names_to_strings(defaults.nodes()),
         }),
     }
 }
@@ -369,14 +371,14 @@ fn authorizer_from_wire(
     rules: Vec<agent::Rule>,
     services: &[String],
     nodes: &[String],
-) -> Result<Authorizer, BadMessage> {
+) -> Result<Authorizer, MalformedMessage> {
     let services = services.iter().map(|text| service_from_wire("service", text)).collect::<Result<Vec<_>, _>>()?;
     let nodes = nodes.iter().map(|text| name_from_wire("node", text)).collect::<Result<Vec<_>, _>>()?;
     Ok(Authorizer::new([rules_from_wire(rules)?.into()], services, nodes))
 }
 
 /// Decodes a token's permissions received from a server.
-pub fn rights_from_wire(rights: agent::Rights) -> Result<RightsTold, BadMessage> {
+pub fn permissions_from_wire(rights: agent::Rights) -> Result<TokenPermissions, MalformedMessage> {
     let authorizer = authorizer_from_wire(rights.rules, &rights.services, &rights.nodes)?;
     let authorizer = if rights.is_management { authorizer.with_management() } else { authorizer };
     let authorizer = match rights.defaults {
@@ -385,9 +387,9 @@ pub fn rights_from_wire(rights: agent::Rights) -> Result<RightsTold, BadMessage>
     };
     let namespace = match rights.namespace.as_str() {
         "" => Name::default_namespace(),
-        namespace => Name::parse_namespace(namespace).map_err(|error| bad("namespace", error))?,
+        namespace => Name::parse_namespace(namespace).map_err(|error| malformed_field("namespace", error))?,
     };
-    Ok(RightsTold {
+    Ok(TokenPermissions {
         namespace,
         accessor: AccessorId(uuid_from_wire("accessor", &rights.accessor)?),
         expires_at: rights.expires_at.map(Timestamp),

@@ -13,19 +13,19 @@ use bytes::Bytes;
 use carrack_authority::{
     acl::{AccessorId, PolicyId},
     ca_config::CaConfig,
-    federation::{CaTable, Change, Cursor, Datacenter, KnownDatacenter, KnownServers, Page, Switches, Table},
+    federation::{CaTable, Change, Cursor, Datacenter, EmergencyControls, KnownDatacenter, KnownServers, Page, Table},
     id::{KeyId, NodeId, Revision, Serial},
     intention::IntentionKey,
     key::{Der, PublicKey},
     revocation::{Revocation, RevokedIssuer},
-    root::{Bridge, NewRoot, Root, RootPhase},
+    root::{CrossCert, NewRoot, Root, RootPhase},
     spiffe::Name,
     time::Timestamp,
 };
 use uuid::Uuid;
 
 pub(super) use self::acl::{rule_from_wire, rule_to_wire};
-pub use self::digest::{ending_digest, followed_digest};
+pub use self::digest::{expiring_records_digest, replicated_table_digest};
 use self::{
     acl::{policy_from_wire, policy_to_wire, role_from_wire, role_to_wire, token_from_wire, token_to_wire},
     intentions::{intention_from_wire, intention_to_wire},
@@ -38,19 +38,19 @@ use crate::wan;
 /// A message from another server that has a missing or invalid field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid {what} in a message from another server: {reason}")]
-pub struct BadMessage {
+pub struct MalformedMessage {
     /// Description of the invalid field.
     pub what: &'static str,
     pub reason: String,
 }
 
-pub(super) fn bad(what: &'static str, reason: impl ToString) -> BadMessage {
-    BadMessage { what, reason: reason.to_string() }
+pub(super) fn malformed_field(what: &'static str, reason: impl ToString) -> MalformedMessage {
+    MalformedMessage { what, reason: reason.to_string() }
 }
 
 /// Parses a DER-encoded SubjectPublicKeyInfo. Fails if the key type is not supported.
-pub fn public_key_from_wire(spki: &[u8]) -> Result<PublicKey, BadMessage> {
-    PublicKey::from_spki(spki).map_err(|error| bad("JWT-SVID signing key", error))
+pub fn public_key_from_wire(spki: &[u8]) -> Result<PublicKey, MalformedMessage> {
+    PublicKey::from_spki(spki).map_err(|error| malformed_field("JWT-SVID signing key", error))
 }
 
 /// Converts a replicated table to its protobuf enum value.
@@ -67,7 +67,7 @@ pub const fn table_to_wire(table: Table) -> wan::Table {
 }
 
 /// Converts a protobuf enum value to a replicated table.
-pub fn table_from_wire(number: i32) -> Result<Table, BadMessage> {
+pub fn table_from_wire(number: i32) -> Result<Table, MalformedMessage> {
     match wan::Table::try_from(number) {
         Ok(wan::Table::Ca) => Ok(Table::Ca),
         Ok(wan::Table::Datacenters) => Ok(Table::Datacenters),
@@ -76,7 +76,7 @@ pub fn table_from_wire(number: i32) -> Result<Table, BadMessage> {
         Ok(wan::Table::Intentions) => Ok(Table::Intentions),
         Ok(wan::Table::Revocations) => Ok(Table::Revocations),
         Ok(wan::Table::RevokedIssuers) => Ok(Table::RevokedIssuers),
-        Ok(wan::Table::Unspecified) | Err(_) => Err(bad("table", format!("unknown table number {number}"))),
+        Ok(wan::Table::Unspecified) | Err(_) => Err(malformed_field("table", format!("unknown table number {number}"))),
     }
 }
 
@@ -90,7 +90,7 @@ pub fn cursor_to_wire(cursor: &Cursor) -> wan::Cursor {
 }
 
 /// Parses a replication cursor. A missing cursor means the start of the table.
-pub fn cursor_from_wire(cursor: Option<wan::Cursor>) -> Result<Cursor, BadMessage> {
+pub fn cursor_from_wire(cursor: Option<wan::Cursor>) -> Result<Cursor, MalformedMessage> {
     let cursor = cursor.unwrap_or_default();
     Ok(Cursor {
         revision: Revision(cursor.revision),
@@ -101,10 +101,15 @@ pub fn cursor_from_wire(cursor: Option<wan::Cursor>) -> Result<Cursor, BadMessag
 
 /// Builds the response that carries one table change to a secondary datacenter. `to` is the secondary's cursor after it
 /// applies the change.
-pub fn heard_to_wire(change: &Change, to: &Cursor, is_all: bool, primary_revision: Revision) -> wan::FollowResponse {
+pub fn follow_response_to_wire(
+    change: &Change,
+    to: &Cursor,
+    is_all: bool,
+    primary_revision: Revision,
+) -> wan::FollowResponse {
     let change = match change {
         Change::Nothing => None,
-        Change::Ca(ca) => Some(wan::follow_response::Change::Ca(ca_to_wire(ca, &Switches::default()))),
+        Change::Ca(ca) => Some(wan::follow_response::Change::Ca(ca_to_wire(ca, &EmergencyControls::default()))),
         Change::CaAndSwitches(ca, switches) => Some(wan::follow_response::Change::Ca(ca_to_wire(ca, switches))),
         Change::Datacenters(datacenters) => {
             let datacenters = datacenters.iter().map(|datacenter| datacenter_to_wire(datacenter, None)).collect();
@@ -162,14 +167,16 @@ pub fn heard_to_wire(change: &Change, to: &Cursor, is_all: bool, primary_revisio
 
 /// Parses a replication response from the primary. Returns the change, the secondary's cursor after applying it,
 /// whether the secondary has then caught up, and the primary's revision.
-pub fn heard_from_wire(response: wan::FollowResponse) -> Result<(Change, Cursor, bool, Revision), BadMessage> {
+pub fn follow_response_from_wire(
+    response: wan::FollowResponse,
+) -> Result<(Change, Cursor, bool, Revision), MalformedMessage> {
     let (to, is_all) = (cursor_from_wire(response.to)?, response.is_all);
     let change = match response.change {
         None => Change::Nothing,
         Some(wan::follow_response::Change::Ca(ca)) => {
             let is_halted = ca.is_halted;
             let tainted = ca.tainted.iter().map(tainted_from_wire).collect::<Result<_, _>>()?;
-            Change::CaAndSwitches(Box::new(ca_from_wire(ca)?), Switches { is_halted, tainted })
+            Change::CaAndSwitches(Box::new(ca_from_wire(ca)?), EmergencyControls { is_halted, tainted })
         }
         Some(wan::follow_response::Change::Datacenters(table)) => {
             let datacenters = table.datacenters.into_iter().map(datacenter_from_wire);
@@ -178,7 +185,7 @@ pub fn heard_from_wire(response: wan::FollowResponse) -> Result<(Change, Cursor,
         Some(wan::follow_response::Change::Policies(change)) => {
             let page = change.page.as_ref().map(page_from_wire).transpose()?;
             let put = change.put.into_iter().map(policy_from_wire).collect::<Result<_, _>>()?;
-            let deleted = uuids("deleted policy", &change.deleted)?.into_iter().map(PolicyId).collect();
+            let deleted = uuids_from_wire("deleted policy", &change.deleted)?.into_iter().map(PolicyId).collect();
             let roles: Vec<_> = change.roles.iter().map(role_from_wire).collect::<Result<_, _>>()?;
             let names: Vec<_> = change.names.iter().map(service_names_from_wire).collect::<Result<_, _>>()?;
             let keys: Vec<_> = change.keys.iter().map(jwt_key_from_wire).collect::<Result<_, _>>()?;
@@ -191,7 +198,7 @@ pub fn heard_from_wire(response: wan::FollowResponse) -> Result<(Change, Cursor,
         Some(wan::follow_response::Change::Tokens(change)) => Change::Tokens {
             page: change.page.as_ref().map(page_from_wire).transpose()?,
             put: change.put.into_iter().map(token_from_wire).collect::<Result<_, _>>()?,
-            deleted: uuids("deleted token", &change.deleted)?.into_iter().map(AccessorId).collect(),
+            deleted: uuids_from_wire("deleted token", &change.deleted)?.into_iter().map(AccessorId).collect(),
         },
         Some(wan::follow_response::Change::Revocations(change)) => Change::Revocations {
             page: change.page.as_ref().map(page_from_wire).transpose()?,
@@ -203,13 +210,13 @@ pub fn heard_from_wire(response: wan::FollowResponse) -> Result<(Change, Cursor,
         Some(wan::follow_response::Change::Intentions(change)) => Change::Intentions {
             page: change.page.as_ref().map(page_from_wire).transpose()?,
             put: change.put.into_iter().map(intention_from_wire).collect::<Result<_, _>>()?,
-            deleted: uuids("deleted intention", &change.deleted)?.into_iter().map(IntentionKey).collect(),
+            deleted: uuids_from_wire("deleted intention", &change.deleted)?.into_iter().map(IntentionKey).collect(),
         },
     };
     Ok((change, to, is_all, Revision(response.primary_revision)))
 }
 
-fn ca_to_wire(ca: &CaTable, switches: &Switches) -> wan::CaTable {
+fn ca_to_wire(ca: &CaTable, switches: &EmergencyControls) -> wan::CaTable {
     let config = &ca.config;
     wan::CaTable {
         trust_domain: ca.trust_domain.to_string(),
@@ -228,15 +235,15 @@ fn ca_to_wire(ca: &CaTable, switches: &Switches) -> wan::CaTable {
     }
 }
 
-fn ca_from_wire(ca: wan::CaTable) -> Result<CaTable, BadMessage> {
-    let config = ca.config.ok_or_else(|| bad("CA configuration", "the field is missing"))?;
+fn ca_from_wire(ca: wan::CaTable) -> Result<CaTable, MalformedMessage> {
+    let config = ca.config.ok_or_else(|| malformed_field("CA configuration", "the field is missing"))?;
     Ok(CaTable {
-        trust_domain: ca.trust_domain.parse().map_err(|error| bad("trust domain", error))?,
+        trust_domain: ca.trust_domain.parse().map_err(|error| malformed_field("trust domain", error))?,
         config: CaConfig {
             leaf_ttl: Duration::from_millis(config.leaf_ttl_ms),
             intermediate_ttl: Duration::from_millis(config.intermediate_ttl_ms),
             root_ttl: Duration::from_millis(config.root_ttl_ms),
-            key_kind: config.key_kind.parse().map_err(|error| bad("key type", error))?,
+            key_kind: config.key_kind.parse().map_err(|error| malformed_field("key type", error))?,
             csr_max_per_second: config.csr_max_per_second,
             csr_max_concurrent: config.csr_max_concurrent,
         },
@@ -271,15 +278,15 @@ fn root_to_wire(root: &Root) -> wan::Root {
     }
 }
 
-fn root_from_wire(root: wan::Root) -> Result<Root, BadMessage> {
+fn root_from_wire(root: wan::Root) -> Result<Root, MalformedMessage> {
     let phase = match root.phase() {
         wan::RootPhase::Prepared => RootPhase::Prepared,
         wan::RootPhase::Active => RootPhase::Active,
         wan::RootPhase::Retired => RootPhase::Retired,
-        wan::RootPhase::Unspecified => return Err(bad("root", format!("unknown phase {}", root.phase))),
+        wan::RootPhase::Unspecified => return Err(malformed_field("root", format!("unknown phase {}", root.phase))),
     };
     let bridge = root.bridge.map(|bridge| {
-        Ok::<_, BadMessage>(Bridge {
+        Ok::<_, MalformedMessage>(CrossCert {
             certificate: der_from_wire(&bridge.certificate),
             signed_by: key_id_from_wire("bridge", &bridge.signed_by)?,
             not_before: Timestamp(bridge.not_before_ms),
@@ -292,7 +299,7 @@ fn root_from_wire(root: wan::Root) -> Result<Root, BadMessage> {
             provider: root.provider,
             certificate: der_from_wire(&root.certificate),
             chain: root.chain.iter().map(|der| der_from_wire(der)).collect(),
-            key_kind: root.key_kind.parse().map_err(|error| bad("key type", error))?,
+            key_kind: root.key_kind.parse().map_err(|error| malformed_field("key type", error))?,
             not_before: Timestamp(root.not_before_ms),
             not_after: Timestamp(root.not_after_ms),
             sealed_key: None,
@@ -317,7 +324,7 @@ fn datacenter_to_wire(datacenter: &Datacenter, servers: Option<&KnownServers>) -
     }
 }
 
-fn datacenter_from_wire(datacenter: wan::Datacenter) -> Result<KnownDatacenter, BadMessage> {
+fn datacenter_from_wire(datacenter: wan::Datacenter) -> Result<KnownDatacenter, MalformedMessage> {
     let servers = datacenter.servers.map(|servers| servers_from_wire(&servers));
     let datacenter = Datacenter {
         name: name_from_wire("datacenter", &datacenter.name)?,
@@ -351,8 +358,9 @@ fn revocation_to_wire(revocation: &Revocation) -> wan::Revocation {
     }
 }
 
-fn revocation_from_wire(revocation: wan::Revocation) -> Result<Revocation, BadMessage> {
-    let serial = <[u8; 20]>::try_from(&*revocation.serial).map_err(|error| bad("serial number of a revocation", error))?;
+fn revocation_from_wire(revocation: wan::Revocation) -> Result<Revocation, MalformedMessage> {
+    let serial = <[u8; 20]>::try_from(&*revocation.serial)
+        .map_err(|error| malformed_field("serial number of a revocation", error))?;
     Ok(Revocation {
         serial: Serial(serial),
         until: Timestamp(revocation.until_ms),
@@ -375,7 +383,7 @@ pub fn revoked_issuer_to_wire(revoked: &RevokedIssuer) -> wan::RevokedIssuer {
 }
 
 /// Parses a revoked issuer from its protobuf form.
-pub fn revoked_issuer_from_wire(revoked: wan::RevokedIssuer) -> Result<RevokedIssuer, BadMessage> {
+pub fn revoked_issuer_from_wire(revoked: wan::RevokedIssuer) -> Result<RevokedIssuer, MalformedMessage> {
     Ok(RevokedIssuer {
         issuer: key_id_from_wire("revoked issuer", &revoked.issuer)?,
         root: key_id_from_wire("root of a revoked issuer", &revoked.root)?,
@@ -389,7 +397,7 @@ fn page_to_wire(page: &Page) -> wan::Page {
     wan::Page { after: key_to_wire(page.after), upto: key_to_wire(page.upto) }
 }
 
-fn page_from_wire(page: &wan::Page) -> Result<Page, BadMessage> {
+fn page_from_wire(page: &wan::Page) -> Result<Page, MalformedMessage> {
     Ok(Page { after: key_from_wire("page", &page.after)?, upto: key_from_wire("page", &page.upto)? })
 }
 
@@ -397,7 +405,7 @@ fn key_to_wire(key: Option<Uuid>) -> Bytes {
     key.map_or_else(Bytes::new, uuid_to_wire)
 }
 
-fn key_from_wire(what: &'static str, key: &[u8]) -> Result<Option<Uuid>, BadMessage> {
+fn key_from_wire(what: &'static str, key: &[u8]) -> Result<Option<Uuid>, MalformedMessage> {
     if key.is_empty() { Ok(None) } else { uuid_from_wire(what, key).map(Some) }
 }
 
@@ -407,31 +415,31 @@ pub fn uuid_to_wire(id: Uuid) -> Bytes {
 }
 
 /// Parses a UUID from 16 bytes.
-pub fn uuid_from_wire(what: &'static str, bytes: &[u8]) -> Result<Uuid, BadMessage> {
-    Uuid::from_slice(bytes).map_err(|error| bad(what, error))
+pub fn uuid_from_wire(what: &'static str, bytes: &[u8]) -> Result<Uuid, MalformedMessage> {
+    Uuid::from_slice(bytes).map_err(|error| malformed_field(what, error))
 }
 
-fn uuids(what: &'static str, all: &[Bytes]) -> Result<Vec<Uuid>, BadMessage> {
+fn uuids_from_wire(what: &'static str, all: &[Bytes]) -> Result<Vec<Uuid>, MalformedMessage> {
     all.iter().map(|bytes| uuid_from_wire(what, bytes)).collect()
 }
 
 /// Parses and validates a name. `what` describes the field for the error message.
-pub fn name_from_wire(what: &'static str, text: &str) -> Result<Name, BadMessage> {
-    Name::parse(what, text).map_err(|error| bad(what, error))
+pub fn name_from_wire(what: &'static str, text: &str) -> Result<Name, MalformedMessage> {
+    Name::parse(what, text).map_err(|error| malformed_field(what, error))
 }
 
 /// Parses a service name, which includes its namespace unless that is `default`.
-pub fn service_from_wire(what: &'static str, text: &str) -> Result<Name, BadMessage> {
-    Name::parse_service(what, text).map_err(|error| bad(what, error))
+pub fn service_from_wire(what: &'static str, text: &str) -> Result<Name, MalformedMessage> {
+    Name::parse_service(what, text).map_err(|error| malformed_field(what, error))
 }
 
-fn names(what: &'static str, texts: &[String]) -> Result<Vec<Name>, BadMessage> {
+fn names(what: &'static str, texts: &[String]) -> Result<Vec<Name>, MalformedMessage> {
     texts.iter().map(|text| name_from_wire(what, text)).collect()
 }
 
 /// Parses a 20-byte key identifier.
-pub fn key_id_from_wire(what: &'static str, bytes: &[u8]) -> Result<KeyId, BadMessage> {
-    <[u8; 20]>::try_from(bytes).map(KeyId).map_err(|error| bad(what, error))
+pub fn key_id_from_wire(what: &'static str, bytes: &[u8]) -> Result<KeyId, MalformedMessage> {
+    <[u8; 20]>::try_from(bytes).map(KeyId).map_err(|error| malformed_field(what, error))
 }
 
 /// Copies a DER value into a protobuf `bytes` field.

@@ -9,7 +9,7 @@ use super::envelope::{EncodeError, Kind, Schema, encode_with};
 /// Returns the SHA-256 hash of all state records. Each record is encoded as in a snapshot, with the schema of the
 /// state's feature level.
 pub fn state_digest(state: &State) -> Result<Digest, EncodeError> {
-    let schema = Schema::of(state.feature_level());
+    let schema = Schema::for_level(state.feature_level());
     let (mut hash, mut bytes) = (Sha256::new(), Vec::new());
     for record in state.to_records() {
         bytes.clear();
@@ -25,8 +25,8 @@ pub fn state_digest(state: &State) -> Result<Digest, EncodeError> {
 /// Issuance records are skipped. The head of the issuance log's hash chain covers every recorded certificate, and a
 /// count covers the unexpired ones.
 pub fn summary_digest(state: &State) -> Result<Digest, EncodeError> {
-    let schema = Schema::of(state.feature_level());
-    let (mut sum, mut bytes) = (Sum::default(), Vec::new());
+    let schema = Schema::for_level(state.feature_level());
+    let (mut sum, mut bytes) = (UnorderedDigest::default(), Vec::new());
     sum.add(&state.issuances().unexpired().to_le_bytes());
     for record in state.to_records().filter(|record| !matches!(record, StateRecord::Issuance(_))) {
         bytes.clear();
@@ -38,9 +38,9 @@ pub fn summary_digest(state: &State) -> Result<Digest, EncodeError> {
 
 /// An order-independent digest of a set of values: the sum of their SHA-256 hashes.
 #[derive(Default)]
-pub(crate) struct Sum([u64; 4]);
+pub(crate) struct UnorderedDigest([u64; 4]);
 
-impl Sum {
+impl UnorderedDigest {
     pub(crate) fn add(&mut self, value: &[u8]) {
         for (part, hash) in self.0.iter_mut().zip(Sha256::digest(value).chunks_exact(8)) {
             *part = part.wrapping_add(u64::from_le_bytes(hash.try_into().expect("each chunk is eight bytes long")));

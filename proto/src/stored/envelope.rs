@@ -17,7 +17,7 @@ pub const PAYLOAD_BYTES_MAX: usize = Parameters::DEFAULT.envelope_payload_bytes;
 const MAGIC: u16 = u16::from_le_bytes(*b"ck");
 
 /// Offset of the checksum in the header. The checksum covers the header bytes before this offset.
-const CHECKSUM_AT: usize = 10;
+const CHECKSUM_OFFSET: usize = 10;
 
 /// The schema version of a payload. It equals the feature level of the state that wrote the payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,11 +29,11 @@ impl Schema {
 
     /// Returns the newest schema version that this build can read.
     pub fn newest() -> Self {
-        Self::of(FeatureLevel::SUPPORTED)
+        Self::for_level(FeatureLevel::SUPPORTED)
     }
 
     /// Returns the schema version for a state at feature level `level`.
-    pub fn of(level: FeatureLevel) -> Self {
+    pub fn for_level(level: FeatureLevel) -> Self {
         Self(u16::try_from(level.0).unwrap_or(u16::MAX)).max(Self::FIRST)
     }
 
@@ -81,8 +81,8 @@ kinds! {
     SnapshotRecords = 8,
     /// The last envelope of a snapshot file: [`super::v1::SnapshotEnd`].
     SnapshotEnd = 9,
-    /// The incarnations file: [`super::v1::Starts`].
-    Starts = 10,
+    /// The incarnations file: [`super::v1::Incarnations`].
+    Incarnations = 10,
     /// A Raft protocol message between two servers.
     RaftMessage = 64,
     /// Commands that a server forwards to the leader.
@@ -119,7 +119,9 @@ pub enum DecodeError {
         computed: u32,
     },
     /// The data was written by a newer build.
-    #[error("the data uses schema version {found}, but this build only supports up to version {newest}: start a newer carrack")]
+    #[error(
+        "the data uses schema version {found}, but this build only supports up to version {newest}: start a newer carrack"
+    )]
     UnknownSchema {
         /// The schema version in the header.
         found: u16,
@@ -147,9 +149,7 @@ pub enum DecodeError {
     },
     /// The input continues after the end of the payload.
     #[error("{bytes} unexpected bytes after the payload")]
-    TrailingBytes {
-        bytes: usize,
-    },
+    TrailingBytes { bytes: usize },
     /// The payload cannot be deserialized as the expected type.
     #[error("cannot deserialize the payload")]
     Payload(#[source] bincode::Error),
@@ -190,7 +190,7 @@ pub fn encode_with<T: Serialize + ?Sized>(
     header[4] = kind as u8;
     header[6..10].copy_from_slice(&length.to_le_bytes());
     let checksum = checksum(header, payload);
-    header[CHECKSUM_AT..].copy_from_slice(&checksum.to_le_bytes());
+    header[CHECKSUM_OFFSET..].copy_from_slice(&checksum.to_le_bytes());
     Ok(())
 }
 
@@ -222,7 +222,7 @@ pub fn open(kind: Kind, bytes: &[u8]) -> Result<(Schema, &[u8]), DecodeError> {
         return Err(DecodeError::TrailingBytes { bytes: payload.len() - length });
     }
     check_checksum(header, payload)?;
-    let schema = check_meaning(kind, header)?;
+    let schema = check_header_fields(kind, header)?;
     Ok((schema, payload))
 }
 
@@ -248,7 +248,7 @@ fn check_checksum(header: &[u8], payload: &[u8]) -> Result<(), DecodeError> {
     if found == computed { Ok(()) } else { Err(DecodeError::ChecksumMismatch { found, computed }) }
 }
 
-fn check_meaning(kind: Kind, header: &[u8]) -> Result<Schema, DecodeError> {
+fn check_header_fields(kind: Kind, header: &[u8]) -> Result<Schema, DecodeError> {
     let schema = Schema(u16::from_le_bytes([header[2], header[3]]));
     let newest = Schema::newest();
     if schema < Schema::FIRST || schema > newest {
@@ -264,7 +264,7 @@ fn check_meaning(kind: Kind, header: &[u8]) -> Result<Schema, DecodeError> {
 }
 
 fn checksum(header: &[u8], payload: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&header[..CHECKSUM_AT]), payload)
+    crc32c::crc32c_append(crc32c::crc32c(&header[..CHECKSUM_OFFSET]), payload)
 }
 
 fn options() -> impl Options {
@@ -290,7 +290,7 @@ mod tests {
         bytes[position] = value;
         let (header, payload) = bytes.split_at_mut(HEADER_BYTES);
         let sum = checksum(header, payload);
-        header[CHECKSUM_AT..].copy_from_slice(&sum.to_le_bytes());
+        header[CHECKSUM_OFFSET..].copy_from_slice(&sum.to_le_bytes());
         bytes
     }
 

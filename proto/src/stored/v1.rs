@@ -71,7 +71,8 @@ pub struct HighWater {
 /// An incarnation of a server, which identifies one run of its process. A server restored from a backup has a different
 /// incarnation than the original reached after the backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ServerStart {
+#[serde(rename = "ServerStart")]
+pub struct Incarnation {
     /// Sequence number, starting at 1. It is incremented on restart only if another server has recorded this
     /// incarnation.
     pub number: u64,
@@ -81,24 +82,26 @@ pub struct ServerStart {
 
 /// The latest known incarnation and log position of another server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KnownStart {
+#[serde(rename = "KnownStart")]
+pub struct KnownIncarnation {
     /// The server's latest known incarnation.
-    pub start: ServerStart,
+    pub start: Incarnation,
     /// A committed index up to which that server's log is known to have been durable.
     pub has: u64,
 }
 
 /// The content of the incarnations file (`starts`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Starts {
+#[serde(rename = "Starts")]
+pub struct StoredIncarnations {
     /// This server's latest incarnation.
-    pub own: ServerStart,
+    pub own: Incarnation,
     /// Whether another server has recorded the incarnation `own`.
     pub is_told: bool,
     /// The reason why this server is excluded from the cluster, if it is. The exclusion lasts until the server rejoins.
     pub refusal: Option<String>,
     /// The known incarnations of the other servers, by node ID.
-    pub others: BTreeMap<u64, KnownStart>,
+    pub others: BTreeMap<u64, KnownIncarnation>,
 }
 
 /// The identity of a Raft log store.

@@ -20,15 +20,15 @@ use carrack_authority::{
     ca_config::{BadCaConfig, CaConfig, StoredCaConfig},
     command::Bootstrap,
     federation::{
-        AdmitDatacenter, CaTable, Change, Cursor, Datacenter, DatacenterFacts, FederationToken, Followed,
-        KnownDatacenter, KnownServers, Page, Progress, RemoteIssuer, Table,
+        AdmitDatacenter, CaTable, Change, Cursor, Datacenter, DatacenterInfo, FederationToken, KnownDatacenter,
+        KnownServers, Page, RemoteIssuer, ReplicationProgress, ReplicationUpdate, Table,
     },
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial, StoreId},
     issuance::{Grant, Holder, Issuance, IssuanceRecord, Keeper, Review},
     issuer::{Issuer, IssuerPhase, IssuerRequest, SignedIssuer},
     key::{Der, KeyKind},
     member::{Addresses, AdmitServer, JoinToken, Member, RemovedMember, ServerCertificate, ServerCertificateRequest},
-    root::{Bridge, Ca, NewRoot, Root, RootPhase, SealedKey},
+    root::{Ca, CrossCert, NewRoot, Root, RootPhase, SealedKey},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     state::{Cluster, StateHead, StateRecord},
     time::Timestamp,
@@ -270,13 +270,13 @@ fn commands() -> Vec<Command> {
     commands
 }
 
-fn facts() -> DatacenterFacts {
+fn facts() -> DatacenterInfo {
     let (server_roots, wan_addresses) = (vec![der("server root")], vec!["x:8302".into()]);
-    DatacenterFacts { name: name("dc2"), cluster: Uuid::from_u128(130), server_roots, wan_addresses }
+    DatacenterInfo { name: name("dc2"), cluster: Uuid::from_u128(130), server_roots, wan_addresses }
 }
 
 fn datacenter() -> Datacenter {
-    let DatacenterFacts { name, cluster, server_roots, wan_addresses } = facts();
+    let DatacenterInfo { name, cluster, server_roots, wan_addresses } = facts();
     let (joined_at, created, modified) = (Timestamp(131), Revision(132), Revision(133));
     Datacenter { name, cluster, server_roots, wan_addresses, is_primary: true, joined_at, created, modified }
 }
@@ -333,7 +333,7 @@ fn federation_commands() -> Vec<Command> {
     ];
     let followed = changes.map(|(table, change)| {
         let (primary, from, to) = (Uuid::from_u128(153), cursor(None, None), cursor(Some(Revision(154)), key));
-        Command::FollowPrimary(Box::new(Followed { primary, table, from, to, change, is_all: true }))
+        Command::ReplicateFromPrimary(Box::new(ReplicationUpdate { primary, table, from, to, change, is_all: true }))
     });
     let mut commands = vec![
         Command::BootstrapSecondary { bootstrap: Box::new(bootstrap()), primary: Box::new(datacenter()) },
@@ -360,7 +360,14 @@ fn server_commands() -> [Command; 2] {
     let change = Change::DatacentersAndServers(known.into());
     let cluster = Uuid::from_u128(168);
     [
-        Command::FollowPrimary(Box::new(Followed { primary, table, from: at, to: at, change, is_all: false })),
+        Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
+            primary,
+            table,
+            from: at,
+            to: at,
+            change,
+            is_all: false,
+        })),
         Command::AnnounceServersOf { datacenter: name("dc2"), cluster, servers: servers() },
     ]
 }
@@ -372,11 +379,11 @@ fn federation_records() -> Vec<StateRecord> {
         StateRecord::Datacenter(Arc::new(datacenter())),
         StateRecord::FederationToken(federation_token()),
         StateRecord::RemoteIssuer(Arc::new(remote_issuer())),
-        StateRecord::Followed(Table::Tokens, Progress { cursor, heard_at: Timestamp(159) }),
+        StateRecord::ReplicationProgress(Table::Tokens, ReplicationProgress { cursor, heard_at: Timestamp(159) }),
         StateRecord::Changed(Table::Policies, Revision(160), Uuid::from_u128(161)),
         StateRecord::Forgotten(Table::Tokens, Revision(162)),
     ];
-    let keys = [WatchKey::Datacenters, WatchKey::FederationTokens, WatchKey::RemoteIssuers, WatchKey::Followed];
+    let keys = [WatchKey::Datacenters, WatchKey::FederationTokens, WatchKey::RemoteIssuers, WatchKey::Replication];
     records.extend(keys.map(|key| StateRecord::Modified(key, Revision(163))));
     records
 }
@@ -418,7 +425,7 @@ fn records() -> Vec<StateRecord> {
     let root = |phase| {
         let (certificate, signed_by) = (der("bridge"), KeyId([90; 20]));
         let (not_before, not_after) = (Timestamp(91), Timestamp(92));
-        let bridge = Some(Bridge { certificate, signed_by, not_before, not_after });
+        let bridge = Some(CrossCert { certificate, signed_by, not_before, not_after });
         let (created, modified) = (Revision(94), Revision(95));
         let root =
             Root { made: new_root(), phase, activation: 93, bridge, phase_since: Timestamp(96), created, modified };

@@ -21,8 +21,8 @@ use carrack_authority::{
 use carrack_proto::stored::{
     Kind, Schema, decode, encode,
     v1::{
-        HighWater, KnownStart, LogEntry, LogId, Membership, Payload, ServerStart, SnapshotEnd, SnapshotHead, Starts,
-        StoreIdentity, Vote,
+        HighWater, Incarnation, KnownIncarnation, LogEntry, LogId, Membership, Payload, SnapshotEnd, SnapshotHead,
+        StoreIdentity, StoredIncarnations, Vote,
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -74,10 +74,10 @@ fn the_high_water_file() {
 
 #[test]
 fn the_file_of_starts() {
-    let start = |number, id| ServerStart { number, id };
-    let others = BTreeMap::from([(2, KnownStart { start: start(5, 0x1234), has: 77 })]);
+    let start = |number, id| Incarnation { number, id };
+    let others = BTreeMap::from([(2, KnownIncarnation { start: start(5, 0x1234), has: 77 })]);
     let refusal = Some("an old copy".to_owned());
-    check("starts", Kind::Starts, &Starts { own: start(3, 0xabcd), is_told: true, refusal, others });
+    check("starts", Kind::Incarnations, &StoredIncarnations { own: start(3, 0xabcd), is_told: true, refusal, others });
 }
 
 #[test]

@@ -9,7 +9,7 @@ use carrack_authority::{
         rules::{Access, Resource, Scope},
     },
     ca_config::CaConfig,
-    federation::{CaTable, Change, Cursor, Datacenter, KnownDatacenter, KnownServers, Page, Switches, Table},
+    federation::{CaTable, Change, Cursor, Datacenter, EmergencyControls, KnownDatacenter, KnownServers, Page, Table},
     id::{Digest, KeyId, NodeId, Revision},
     intention::{
         Action, Effect, Intention, IntentionKey, Party, Pattern, Permission,
@@ -17,7 +17,7 @@ use carrack_authority::{
     },
     key::{Der, KeyKind, PublicKey},
     revocation::RevokedIssuer,
-    root::{Bridge, NewRoot, Root, RootPhase},
+    root::{CrossCert, NewRoot, Root, RootPhase},
     rotation::TaintedRoot,
     service_names::ServiceNames,
     spiffe::Name,
@@ -25,7 +25,7 @@ use carrack_authority::{
     trust::{BundleEndpoint, BundleProfile, FederatedBundle, JwtKey},
 };
 use carrack_proto::{
-    convert::wan::{heard_from_wire, heard_to_wire, table_from_wire, table_to_wire},
+    convert::wan::{follow_response_from_wire, follow_response_to_wire, table_from_wire, table_to_wire},
     wan,
 };
 use prost::Message;
@@ -43,7 +43,7 @@ fn id(number: u128) -> Uuid {
     Uuid::from_u128(number)
 }
 
-fn root(phase: RootPhase, bridge: Option<Bridge>) -> Root {
+fn root(phase: RootPhase, bridge: Option<CrossCert>) -> Root {
     Root {
         made: NewRoot {
             id: KeyId([1; 20]),
@@ -176,7 +176,7 @@ fn bundles() -> Vec<FederatedBundle> {
 }
 
 fn changes() -> Vec<Change> {
-    let bridge = Bridge {
+    let bridge = CrossCert {
         certificate: der("bridge"),
         signed_by: KeyId([5; 20]),
         not_before: Timestamp(6),
@@ -226,11 +226,11 @@ fn changes() -> Vec<Change> {
     };
     let endless = Token { expires_at: None, ..token.clone() };
     let pages = [None, Some(Page { after: None, upto: Some(id(18)) }), Some(Page { after: Some(id(19)), upto: None })];
-    let ca = |switches: Switches| Change::CaAndSwitches(Box::new(ca.clone()), switches);
+    let ca = |switches: EmergencyControls| Change::CaAndSwitches(Box::new(ca.clone()), switches);
     let tainted =
         TaintedRoot { root: KeyId([34; 20]), reason: "stolen".into(), tainted_at: Timestamp(35), is_compromised: true };
-    let switched = ca(Switches { is_halted: true, tainted: vec![tainted] });
-    let mut changes = vec![Change::Nothing, ca(Switches::default()), Change::DatacentersAndServers(known)];
+    let switched = ca(EmergencyControls { is_halted: true, tainted: vec![tainted] });
+    let mut changes = vec![Change::Nothing, ca(EmergencyControls::default()), Change::DatacentersAndServers(known)];
     let (issuer, root, reason) = (KeyId([30; 20]), KeyId([31; 20]), "lost machine".to_owned());
     let revoked = RevokedIssuer { issuer, root, until: Timestamp(32), reason, revoked_at: Timestamp(33) };
     for page in pages {
@@ -269,8 +269,8 @@ fn every_change_comes_as_it_was_sent() {
     ];
     for change in changes() {
         for to in cursors {
-            let bytes = heard_to_wire(&change, &to, true, Revision(25)).encode_to_vec();
-            let heard = heard_from_wire(wan::FollowResponse::decode(&*bytes).unwrap()).unwrap();
+            let bytes = follow_response_to_wire(&change, &to, true, Revision(25)).encode_to_vec();
+            let heard = follow_response_from_wire(wan::FollowResponse::decode(&*bytes).unwrap()).unwrap();
             assert_eq!(heard, (change.clone(), to, true, Revision(25)));
         }
     }
@@ -281,8 +281,8 @@ fn every_change_comes_as_it_was_sent() {
 
 #[test]
 fn what_is_not_in_its_form_is_refused_by_name() {
-    let sent = |change: &Change| heard_to_wire(change, &Cursor::default(), false, Revision(1));
-    let refusal = |response: wan::FollowResponse| heard_from_wire(response).unwrap_err().to_string();
+    let sent = |change: &Change| follow_response_to_wire(change, &Cursor::default(), false, Revision(1));
+    let refusal = |response: wan::FollowResponse| follow_response_from_wire(response).unwrap_err().to_string();
     let changes = changes();
     let mut cursor = sent(&changes[0]);
     cursor.to = Some(wan::Cursor { after: vec![1, 2].into(), ..wan::Cursor::default() });

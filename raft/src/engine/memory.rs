@@ -9,7 +9,7 @@ use std::{
 use futures::{FutureExt, future::BoxFuture};
 use tokio::sync::Semaphore;
 
-use super::{Engine, EngineError, Indexed, Slot};
+use super::{Engine, EngineError, IndexedEntry, Slot};
 
 /// A simulated disk. Its content outlives an engine, so a test can reopen the store.
 #[derive(Clone)]
@@ -76,7 +76,7 @@ impl MemoryDisk {
 struct MemoryEngine(MemoryDisk);
 
 impl Engine for MemoryEngine {
-    fn append(&mut self, entries: &[Indexed]) -> Result<(), EngineError> {
+    fn append(&mut self, entries: &[IndexedEntry]) -> Result<(), EngineError> {
         self.0.lock().written.log.extend(entries.iter().cloned());
         Ok(())
     }
@@ -93,7 +93,7 @@ impl Engine for MemoryEngine {
         Ok(())
     }
 
-    fn recover(&mut self, _purged: Option<u64>) -> Result<Vec<Indexed>, EngineError> {
+    fn recover(&mut self, _purged: Option<u64>) -> Result<Vec<IndexedEntry>, EngineError> {
         Ok(self.0.lock().written.log.iter().map(|(index, bytes)| (*index, bytes.clone())).collect())
     }
 

@@ -22,7 +22,7 @@ use std::{
 
 use futures::future::BoxFuture;
 
-use super::{Engine, EngineError, Indexed, Slot};
+use super::{Engine, EngineError, IndexedEntry, Slot};
 
 /// Maximum number of changes in one sled batch. Measurements show that larger batches make sled's files grow without
 /// bound.
@@ -102,11 +102,11 @@ impl SledEngine {
     }
 
     /// Implements [`Engine::recover`], without catching panics.
-    fn read_all(&self, purged: Option<u64>) -> Result<Vec<Indexed>, EngineError> {
+    fn read_all(&self, purged: Option<u64>) -> Result<Vec<IndexedEntry>, EngineError> {
         if let Some(purged) = purged {
             self.delete_purged(purged)?;
         }
-        let mut entries: Vec<Indexed> = Vec::new();
+        let mut entries: Vec<IndexedEntry> = Vec::new();
         let mut unfinished: Vec<(u64, u16)> = Vec::new();
         let mut pairs = self.log.iter().peekable();
         while let Some(pair) = pairs.next() {
@@ -118,16 +118,16 @@ impl SledEngine {
             }
             let next = entries.last().map(|(last, _)| last + 1).or(purged.map(|purged| purged + 1)).unwrap_or(index);
             if let Some((missing, _)) = unfinished.first() {
-                return Err(EngineError::Hole { missing: *missing, found: index });
+                return Err(EngineError::Gap { missing: *missing, found: index });
             }
             if index != next {
-                return Err(EngineError::Hole { missing: next, found: index });
+                return Err(EngineError::Gap { missing: next, found: index });
             }
             let mut entry = Reassembly::begin(index, &key, &value)?;
             while !entry.is_complete() {
                 let (key, value) = match pairs.next() {
                     Some(pair) => pair.map_err(failed("read the log"))?,
-                    None => return Err(entry.cut()),
+                    None => return Err(entry.missing_part_error()),
                 };
                 entry.add(&key, &value)?;
             }
@@ -153,8 +153,8 @@ type Key = [u8; 10];
 type Change = (Key, Option<Vec<u8>>);
 
 impl Engine for SledEngine {
-    fn append(&mut self, entries: &[Indexed]) -> Result<(), EngineError> {
-        let changes: Vec<Change> = entries.iter().flat_map(|(index, bytes)| parts_of(*index, bytes)).collect();
+    fn append(&mut self, entries: &[IndexedEntry]) -> Result<(), EngineError> {
+        let changes: Vec<Change> = entries.iter().flat_map(|(index, bytes)| split_into_parts(*index, bytes)).collect();
         self.change_log(&changes)
     }
 
@@ -170,7 +170,7 @@ impl Engine for SledEngine {
         self.delete_purged(last)
     }
 
-    fn recover(&mut self, purged: Option<u64>) -> Result<Vec<Indexed>, EngineError> {
+    fn recover(&mut self, purged: Option<u64>) -> Result<Vec<IndexedEntry>, EngineError> {
         // sled panics on some kinds of corruption. Catching the panic is safe because the caller drops the engine after
         // an error.
         let recovered = catch_unwind(AssertUnwindSafe(|| self.read_all(purged)));
@@ -187,7 +187,9 @@ impl Engine for SledEngine {
     }
 
     fn get(&self, slot: Slot) -> Result<Option<Vec<u8>>, EngineError> {
-        let Some(value) = self.slots.get(slot.name()).map_err(failed("read a metadata record"))? else { return Ok(None) };
+        let Some(value) = self.slots.get(slot.name()).map_err(failed("read a metadata record"))? else {
+            return Ok(None);
+        };
         let damaged = |reason: String| EngineError::Damaged { place: slot.name().to_owned(), reason };
         let Some((found, record)) = value.split_first_chunk() else {
             return Err(damaged(format!("the value is only {} bytes long", value.len())));
@@ -209,13 +211,13 @@ impl Engine for SledEngine {
         self.database.size_on_disk().map_err(failed("report its size on disk"))
     }
 
-    fn weakness(&self) -> Option<String> {
+    fn durability_warning(&self) -> Option<String> {
         self.weakness.clone()
     }
 }
 
 /// Splits an entry into parts and returns them as database changes, with the first part last.
-fn parts_of(index: u64, bytes: &[u8]) -> impl Iterator<Item = Change> {
+fn split_into_parts(index: u64, bytes: &[u8]) -> impl Iterator<Item = Change> {
     let parts = bytes.len().div_ceil(PART_BYTES_MAX).max(1);
     let count = u16::try_from(parts).expect("the envelope size limit keeps the number of parts within a u16");
     let length = u32::try_from(bytes.len()).expect("the envelope size limit keeps the entry length within a u32");
@@ -254,7 +256,7 @@ impl Reassembly {
     fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), EngineError> {
         let (index, part) = parse_key(key)?;
         if (index, part) != (self.index, self.next) {
-            return Err(self.cut());
+            return Err(self.missing_part_error());
         }
         let (parts, length) = check_part(index, key, value)?;
         if (parts, length) != (self.parts, self.length) {
@@ -269,7 +271,7 @@ impl Reassembly {
         self.next == self.parts
     }
 
-    fn cut(&self) -> EngineError {
+    fn missing_part_error(&self) -> EngineError {
         damaged(self.index, format!("part {} of {} is missing", self.next, self.parts))
     }
 

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use carrack_authority::id::{Digest, NodeId};
 use carrack_proto::{
     raft::{self as wire, Introduction},
-    stored::v1::{KnownStart, ServerStart},
+    stored::v1::{Incarnation, KnownIncarnation},
 };
 use futures::future::join_all;
 use tokio::{
@@ -14,21 +14,21 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{Starts, StartsError};
+use super::{IncarnationTracker, IncarnationsFileError};
 use crate::{
-    network::{Links, known_of},
+    network::{PeerChannels, known_incarnation_from_status},
     status::Leadership,
 };
 
 /// If a server did not respond, the next announcement follows after the regular interval divided by this number.
-const AGAIN_PART: u32 = 12;
+const RETRY_INTERVAL_DIVISOR: u32 = 12;
 /// Maximum number of incarnations accepted from one announcement. It exceeds the size of any real datacenter.
 const SERVERS_MAX: usize = 64;
 
-impl Starts {
+impl IncarnationTracker {
     /// Builds this server's announcement: known incarnations, exclusion reason, state digests and disk space shortage.
-    pub(crate) fn introduction(&self) -> Introduction {
-        let known = |(node, known): (u64, KnownStart)| wire::KnownStart {
+    pub(crate) fn announcement(&self) -> Introduction {
+        let known = |(node, known): (u64, KnownIncarnation)| wire::KnownStart {
             node,
             number: known.start.number,
             id: known.start.id,
@@ -36,35 +36,40 @@ impl Starts {
         };
         let servers = self.all_known().into_iter().map(known).collect();
         let digest = |(index, digest): (u64, Digest)| wire::StateDigest { index, digest: digest.0.to_vec().into() };
-        let digests = self.digests.own().into_iter().map(digest).collect();
-        let (refusal, lack) = (self.refusal().unwrap_or_default(), self.room.of(self.me).unwrap_or_default());
+        let digests = self.digests.local_digests().into_iter().map(digest).collect();
+        let (refusal, lack) =
+            (self.exclusion_reason().unwrap_or_default(), self.room.for_node(self.me).unwrap_or_default());
         Introduction { servers, refusal, digests, lack }
     }
 
     /// Processes an announcement from another server.
-    pub(crate) async fn introduced(&self, from: NodeId, told: Introduction) -> Result<(), StartsError> {
+    pub(crate) async fn receive_announcement(
+        &self,
+        from: NodeId,
+        told: Introduction,
+    ) -> Result<(), IncarnationsFileError> {
         let known = |told: wire::KnownStart| {
-            (told.node, KnownStart { start: ServerStart { number: told.number, id: told.id }, has: told.has })
+            (told.node, KnownIncarnation { start: Incarnation { number: told.number, id: told.id }, has: told.has })
         };
-        let servers: BTreeMap<u64, KnownStart> = told.servers.into_iter().take(SERVERS_MAX).map(known).collect();
+        let servers: BTreeMap<u64, KnownIncarnation> = told.servers.into_iter().take(SERVERS_MAX).map(known).collect();
         if let Some(known) = servers.get(&self.me.0) {
-            self.hear(from, *known).await?;
+            self.check_record_of_self(from, *known).await?;
         }
-        self.hear_refusal(from, told.refusal);
-        self.room.hear(from, told.lack);
+        self.record_peer_exclusion(from, told.refusal);
+        self.room.record(from, told.lack);
         let digests = told.digests.into_iter();
         let digests = digests.filter_map(|told| Some((told.index, Digest(told.digest.as_ref().try_into().ok()?))));
-        self.digests.hear(from, digests);
+        self.digests.record_peer_digests(from, digests);
         // Merging is safe even if the sender runs from a stale copy: its records of other servers are outdated but not
         // wrong.
-        self.learn(&servers).await
+        self.merge_known(&servers).await
     }
 }
 
 /// Sends announcements until the replica stops.
-pub(crate) async fn introduce(
-    starts: Arc<Starts>,
-    links: Arc<Links>,
+pub(crate) async fn run_announcements(
+    starts: Arc<IncarnationTracker>,
+    links: Arc<PeerChannels>,
     mut leadership: watch::Receiver<Leadership>,
     every: Duration,
 ) {
@@ -74,15 +79,15 @@ pub(crate) async fn introduce(
             (leadership.membership.addresses.clone(), leadership.membership.voters.clone())
         };
         let others = members.iter().filter(|(node, _)| **node != starts.me);
-        let told = others.map(|(node, address)| tell(&starts, &links, *node, address));
+        let told = others.map(|(node, address)| announce_to(&starts, &links, *node, address));
         let is_everybody_told = join_all(told).await.into_iter().all(|is_told| is_told);
-        starts.judge(&voters).await;
+        starts.check_state_digests(&voters).await;
         // The membership is empty until openraft publishes its first metrics. Keep all records until then.
-        let kept = starts.keep(|node| members.is_empty() || members.contains_key(&NodeId(node))).await;
+        let kept = starts.retain_members(|node| members.is_empty() || members.contains_key(&NodeId(node))).await;
         if let Err(error) = kept {
             tracing::warn!(%error, "cannot persist the incarnations of the other servers");
         }
-        let again = Instant::now() + if is_everybody_told { every } else { every / AGAIN_PART };
+        let again = Instant::now() + if is_everybody_told { every } else { every / RETRY_INTERVAL_DIVISOR };
         let others_are_there = leadership.wait_for(|now| now.membership.addresses != members);
         let is_end = tokio::select! {
             biased;
@@ -96,12 +101,12 @@ pub(crate) async fn introduce(
 }
 
 /// Exchanges announcements with one server. Returns `false` if the exchange should be retried soon.
-async fn tell(starts: &Starts, links: &Arc<Links>, node: NodeId, address: &str) -> bool {
-    let answer = match links.introduce(node.0, address, starts.introduction()).await {
+async fn announce_to(starts: &IncarnationTracker, links: &Arc<PeerChannels>, node: NodeId, address: &str) -> bool {
+    let answer = match links.exchange_announcements(node.0, address, starts.announcement()).await {
         Ok(answer) => answer,
         Err(status) => {
-            if let Some(known) = known_of(&status)
-                && let Err(error) = starts.hear(node, known).await
+            if let Some(known) = known_incarnation_from_status(&status)
+                && let Err(error) = starts.check_record_of_self(node, known).await
             {
                 tracing::warn!(%error, "cannot persist a peer's report about this server's incarnation");
             }
@@ -110,8 +115,8 @@ async fn tell(starts: &Starts, links: &Arc<Links>, node: NodeId, address: &str) 
             return status.code() == tonic::Code::Unimplemented;
         }
     };
-    let taken = match starts.introduced(node, answer).await {
-        Ok(()) => starts.is_told().await,
+    let taken = match starts.receive_announcement(node, answer).await {
+        Ok(()) => starts.mark_announced().await,
         Err(error) => Err(error),
     };
     taken.inspect_err(|error| tracing::warn!(%error, "cannot persist the incarnations that a peer announced")).is_ok()

@@ -5,12 +5,12 @@ use std::{collections::BTreeMap, io};
 use carrack_authority::id::NodeId;
 use carrack_proto::stored::{
     self, Kind, Schema,
-    v1::{self, ServerStart},
+    v1::{self, Incarnation},
 };
 use tokio::sync::oneshot;
 
 use crate::{
-    high_water::rejoin,
+    high_water::rejoin_instructions,
     ports::{Files, Workers},
 };
 
@@ -18,20 +18,17 @@ const NAME: &str = "starts";
 
 /// An error from reading or writing the incarnations file.
 #[derive(Debug, thiserror::Error)]
-pub enum StartsError {
+pub enum IncarnationsFileError {
     #[error("the incarnations file `{NAME}` cannot be read")]
     Read(#[source] io::Error),
     #[error("the incarnations file `{NAME}` cannot be written")]
     Write(#[source] io::Error),
     /// The file is corrupt.
-    #[error("this server's incarnations file `{NAME}` is damaged: {}", rejoin(*node))]
-    Damaged {
-        node: NodeId,
-        source: stored::DecodeError,
-    },
+    #[error("this server's incarnations file `{NAME}` is damaged: {}", rejoin_instructions(*node))]
+    Damaged { node: NodeId, source: stored::DecodeError },
     /// The file was written by a newer build, which can still read it.
     #[error("the incarnations file `{NAME}` was written by a newer version of carrack")]
-    Newer(#[source] stored::DecodeError),
+    NewerSchema(#[source] stored::DecodeError),
     #[error("the incarnations file `{NAME}` cannot be encoded")]
     Encode(#[from] stored::EncodeError),
     /// The worker thread exited without returning a result.
@@ -40,42 +37,42 @@ pub enum StartsError {
 }
 
 /// Returns the file content for this startup, given the content `last` from the previous run.
-pub(super) fn next(last: Option<v1::Starts>, id: u64) -> v1::Starts {
+pub(super) fn next_incarnation(last: Option<v1::StoredIncarnations>, id: u64) -> v1::StoredIncarnations {
     match last {
         None => {
-            let own = ServerStart { number: 1, id };
-            v1::Starts { own, is_told: false, refusal: None, others: BTreeMap::new() }
+            let own = Incarnation { number: 1, id };
+            v1::StoredIncarnations { own, is_told: false, refusal: None, others: BTreeMap::new() }
         }
         // Reuse an incarnation that no peer has recorded. Otherwise a stale copy could overtake the original server's
         // incarnation number just by restarting.
         Some(last) if !last.is_told => last,
         Some(last) => {
-            let own = ServerStart { number: last.own.number + 1, id };
-            v1::Starts { own, is_told: false, ..last }
+            let own = Incarnation { number: last.own.number + 1, id };
+            v1::StoredIncarnations { own, is_told: false, ..last }
         }
     }
 }
 
-pub(super) fn read(files: &dyn Files, node: NodeId) -> Result<Option<v1::Starts>, StartsError> {
-    let Some(bytes) = files.read(NAME).map_err(StartsError::Read)? else { return Ok(None) };
-    stored::decode(Kind::Starts, &bytes).map(Some).map_err(|source| match source {
-        stored::DecodeError::UnknownSchema { .. } => StartsError::Newer(source),
-        _ => StartsError::Damaged { node, source },
+pub(super) fn read(files: &dyn Files, node: NodeId) -> Result<Option<v1::StoredIncarnations>, IncarnationsFileError> {
+    let Some(bytes) = files.read(NAME).map_err(IncarnationsFileError::Read)? else { return Ok(None) };
+    stored::decode(Kind::Incarnations, &bytes).map(Some).map_err(|source| match source {
+        stored::DecodeError::UnknownSchema { .. } => IncarnationsFileError::NewerSchema(source),
+        _ => IncarnationsFileError::Damaged { node, source },
     })
 }
 
-pub(super) fn write(files: &dyn Files, content: &v1::Starts) -> Result<(), StartsError> {
-    let bytes = stored::encode(Kind::Starts, Schema::FIRST, content)?;
-    files.replace(NAME, &bytes).map_err(StartsError::Write)
+pub(super) fn write(files: &dyn Files, content: &v1::StoredIncarnations) -> Result<(), IncarnationsFileError> {
+    let bytes = stored::encode(Kind::Incarnations, Schema::FIRST, content)?;
+    files.replace(NAME, &bytes).map_err(IncarnationsFileError::Write)
 }
 
 pub(super) async fn on_worker<T: Send + 'static>(
     workers: &dyn Workers,
-    work: impl FnOnce() -> Result<T, StartsError> + Send + 'static,
-) -> Result<T, StartsError> {
+    work: impl FnOnce() -> Result<T, IncarnationsFileError> + Send + 'static,
+) -> Result<T, IncarnationsFileError> {
     let (done, result) = oneshot::channel();
     // The caller may have been cancelled, in which case the result is not needed.
     let work = async move { drop(done.send(work())) };
-    workers.run("raft-starts", Box::pin(work)).map_err(StartsError::Write)?;
-    result.await.map_err(|_| StartsError::WorkerGone)?
+    workers.run("raft-starts", Box::pin(work)).map_err(IncarnationsFileError::Write)?;
+    result.await.map_err(|_| IncarnationsFileError::WorkerGone)?
 }

@@ -3,23 +3,23 @@
 
 use std::str::FromStr;
 
-use carrack_proto::stored::v1::{KnownStart, ServerStart};
+use carrack_proto::stored::v1::{Incarnation, KnownIncarnation};
 
 /// The incarnation and log position that a server presents to its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Shown {
+pub(crate) struct IncarnationClaim {
     /// The server's current incarnation.
-    pub(crate) start: ServerStart,
+    pub(crate) start: Incarnation,
     /// The server's last log index when its process started.
     pub(crate) began_at: u64,
     /// A committed index up to which the server's log is now durable.
     pub(crate) has: u64,
 }
 
-impl Shown {
+impl IncarnationClaim {
     /// Returns `true` if the server that presents this claim has lost data, compared with the record `known`. That
     /// means it was started from a stale copy of its data directory, or is running twice.
-    pub(super) fn forgets(&self, known: &KnownStart) -> bool {
+    pub(super) fn is_stale(&self, known: &KnownIncarnation) -> bool {
         match self.start.number.cmp(&known.start.number) {
             std::cmp::Ordering::Less => true,
             std::cmp::Ordering::Equal => self.start.id != known.start.id,
@@ -34,24 +34,28 @@ impl Shown {
 
     pub(crate) fn from_text(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
-        Some(Self { start: start(&mut parts)?, began_at: number(&mut parts)?, has: number(&mut parts)? })
+        Some(Self {
+            start: parse_incarnation(&mut parts)?,
+            began_at: parse_number(&mut parts)?,
+            has: parse_number(&mut parts)?,
+        })
     }
 }
 
-pub(crate) fn known_to_text(known: &KnownStart) -> String {
+pub(crate) fn known_to_text(known: &KnownIncarnation) -> String {
     format!("{}-{:016x}-{}", known.start.number, known.start.id, known.has)
 }
 
-pub(crate) fn known_from_text(text: &str) -> Option<KnownStart> {
+pub(crate) fn known_from_text(text: &str) -> Option<KnownIncarnation> {
     let mut parts = text.split('-');
-    Some(KnownStart { start: start(&mut parts)?, has: number(&mut parts)? })
+    Some(KnownIncarnation { start: parse_incarnation(&mut parts)?, has: parse_number(&mut parts)? })
 }
 
-fn start<'a>(parts: &mut impl Iterator<Item = &'a str>) -> Option<ServerStart> {
-    Some(ServerStart { number: number(parts)?, id: u64::from_str_radix(parts.next()?, 16).ok()? })
+fn parse_incarnation<'a>(parts: &mut impl Iterator<Item = &'a str>) -> Option<Incarnation> {
+    Some(Incarnation { number: parse_number(parts)?, id: u64::from_str_radix(parts.next()?, 16).ok()? })
 }
 
-fn number<'a>(parts: &mut impl Iterator<Item = &'a str>) -> Option<u64> {
+fn parse_number<'a>(parts: &mut impl Iterator<Item = &'a str>) -> Option<u64> {
     u64::from_str(parts.next()?).ok()
 }
 
@@ -59,30 +63,30 @@ fn number<'a>(parts: &mut impl Iterator<Item = &'a str>) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn shown(number: u64, id: u64, began_at: u64) -> Shown {
-        Shown { start: ServerStart { number, id }, began_at, has: began_at }
+    fn shown(number: u64, id: u64, began_at: u64) -> IncarnationClaim {
+        IncarnationClaim { start: Incarnation { number, id }, began_at, has: began_at }
     }
 
     #[test]
     fn an_older_start_another_one_of_the_same_number_and_a_shorter_log_have_forgotten_something() {
-        let known = KnownStart { start: ServerStart { number: 5, id: 7 }, has: 100 };
-        assert!(shown(4, 7, 200).forgets(&known));
-        assert!(shown(5, 8, 200).forgets(&known));
-        assert!(shown(6, 8, 99).forgets(&known));
-        assert!(!shown(6, 8, 100).forgets(&known));
+        let known = KnownIncarnation { start: Incarnation { number: 5, id: 7 }, has: 100 };
+        assert!(shown(4, 7, 200).is_stale(&known));
+        assert!(shown(5, 8, 200).is_stale(&known));
+        assert!(shown(6, 8, 99).is_stale(&known));
+        assert!(!shown(6, 8, 100).is_stale(&known));
         // Within one incarnation, the log may have been shorter at startup than it is now.
-        assert!(!shown(5, 7, 3).forgets(&known));
+        assert!(!shown(5, 7, 3).is_stale(&known));
     }
 
     #[test]
     fn what_is_said_is_understood_with_more_behind_it_and_nothing_else_is() {
         let one = shown(3, 0xabcd, 9);
         assert_eq!(one.to_text(), "3-000000000000abcd-9-9");
-        assert_eq!(Shown::from_text(&(one.to_text() + "-more")), Some(one));
-        let known = KnownStart { start: one.start, has: 4 };
+        assert_eq!(IncarnationClaim::from_text(&(one.to_text() + "-more")), Some(one));
+        let known = KnownIncarnation { start: one.start, has: 4 };
         assert_eq!(known_from_text(&(known_to_text(&known) + "-more")), Some(known));
         for bad in ["", "3", "3-x-9-9", "3-abcd-9", "-3-abcd-9-9", "99999999999999999999-1-1-1"] {
-            assert_eq!(Shown::from_text(bad), None, "{bad}");
+            assert_eq!(IncarnationClaim::from_text(bad), None, "{bad}");
         }
     }
 }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use carrack_authority::{id::NodeId, time::Timestamp};
 
-use super::AGREEMENT;
+use super::CLOCK_SKEW_MAX;
 
 /// A summary of the voters' wall clock readings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VotersClocks {
+pub struct VoterClocks {
     /// Total number of voters.
     pub voters: usize,
     /// Number of voters that responded.
@@ -19,32 +19,32 @@ pub struct VotersClocks {
     pub read: Vec<(NodeId, Timestamp)>,
 }
 
-impl VotersClocks {
+impl VoterClocks {
     /// Returns the servers whose clocks are more than 5 s from the agreed time. Each comes with its offset in
     /// milliseconds, which is positive if the clock is ahead.
-    pub fn wrong(&self) -> impl Iterator<Item = (NodeId, i64)> + '_ {
+    pub fn skewed(&self) -> impl Iterator<Item = (NodeId, i64)> + '_ {
         let agreed = self.agreed.into_iter();
         let ahead =
-            agreed.flat_map(|agreed| self.read.iter().map(move |(node, clock)| (*node, ahead_of(*clock, agreed))));
-        ahead.filter(|(_, ahead)| u128::from(ahead.unsigned_abs()) > AGREEMENT.as_millis())
+            agreed.flat_map(|agreed| self.read.iter().map(move |(node, clock)| (*node, offset_ms(*clock, agreed))));
+        ahead.filter(|(_, ahead)| u128::from(ahead.unsigned_abs()) > CLOCK_SKEW_MAX.as_millis())
     }
 }
 
 /// Returns how far `clock` is ahead of `other`, in milliseconds.
-fn ahead_of(clock: Timestamp, other: Timestamp) -> i64 {
+fn offset_ms(clock: Timestamp, other: Timestamp) -> i64 {
     i64::try_from(clock.0).unwrap_or(i64::MAX).saturating_sub(i64::try_from(other.0).unwrap_or(i64::MAX))
 }
 
 /// The clock readings of the voters that responded, adjusted to the same instant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Readings {
+pub(crate) struct ClockReadings {
     /// Total number of voters, including those that did not respond.
     pub(super) voters: usize,
     /// The node ID and clock reading of each voter that responded.
     pub(super) answers: Vec<(u64, Timestamp)>,
 }
 
-impl Readings {
+impl ClockReadings {
     /// Returns the lower median, or `None` unless a majority responded. With three readings, a single wrong clock
     /// cannot determine the result. With two, the earlier one is used.
     pub(super) fn lower_median(&self) -> Option<Timestamp> {
@@ -58,13 +58,13 @@ impl Readings {
 
     /// Returns `true` if the clocks of a majority are within `distance` of `stamp`.
     pub(super) fn has_majority_near(&self, stamp: Timestamp, distance: Duration) -> bool {
-        let near = self.answers.iter().filter(|(_, clock)| distance_of(*clock, stamp) <= distance);
+        let near = self.answers.iter().filter(|(_, clock)| time_difference(*clock, stamp) <= distance);
         self.is_majority(near.count())
     }
 
     /// Returns the voters whose clocks are within `distance` of `stamp`.
     pub(super) fn near(&self, stamp: Timestamp, distance: Duration) -> impl Iterator<Item = u64> + '_ {
-        let near = self.answers.iter().filter(move |(_, clock)| distance_of(*clock, stamp) <= distance);
+        let near = self.answers.iter().filter(move |(_, clock)| time_difference(*clock, stamp) <= distance);
         near.map(|(node, _)| *node)
     }
 
@@ -74,11 +74,11 @@ impl Readings {
     }
 
     /// Summarizes the readings for operators, including whether a majority of all voters agrees on the time.
-    pub(crate) fn summary(&self) -> VotersClocks {
-        let agreed = self.lower_median().filter(|median| self.has_majority_near(*median, AGREEMENT));
+    pub(crate) fn summary(&self) -> VoterClocks {
+        let agreed = self.lower_median().filter(|median| self.has_majority_near(*median, CLOCK_SKEW_MAX));
         let mut read: Vec<_> = self.answers.iter().map(|(node, clock)| (NodeId(*node), *clock)).collect();
         read.sort();
-        VotersClocks { voters: self.voters, answered: self.answers.len(), agreed, read }
+        VoterClocks { voters: self.voters, answered: self.answers.len(), agreed, read }
     }
 
     fn is_majority(&self, count: usize) -> bool {
@@ -87,7 +87,7 @@ impl Readings {
 }
 
 /// Returns the absolute difference between two timestamps.
-pub(super) fn distance_of(one: Timestamp, other: Timestamp) -> Duration {
+pub(super) fn time_difference(one: Timestamp, other: Timestamp) -> Duration {
     one.since(other).max(other.since(one))
 }
 
@@ -95,8 +95,8 @@ pub(super) fn distance_of(one: Timestamp, other: Timestamp) -> Duration {
 mod tests {
     use super::*;
 
-    fn readings(voters: usize, clocks: &[u64]) -> Readings {
-        Readings { voters, answers: (1..).zip(clocks.iter().map(|clock| Timestamp(*clock))).collect() }
+    fn readings(voters: usize, clocks: &[u64]) -> ClockReadings {
+        ClockReadings { voters, answers: (1..).zip(clocks.iter().map(|clock| Timestamp(*clock))).collect() }
     }
 
     #[test]

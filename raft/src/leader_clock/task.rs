@@ -16,12 +16,12 @@ use tokio::{
 };
 
 use super::{
-    AGREEMENT, LeaderClock, Ticking,
-    median::{Readings, distance_of},
-    voters::Voters,
+    CLOCK_SKEW_MAX, LeaderClock, RunningClock,
+    median::{ClockReadings, time_difference},
+    voters::VoterClockPoller,
 };
 use crate::{
-    applied::Published,
+    applied::StatePublisher,
     replica::Raft,
     status::{Leadership, Role},
     type_config::{Commands, Completion, LeaderId, TypeConfig},
@@ -30,15 +30,15 @@ use crate::{
 /// Maximum time between log entries. An idle leader then commits an empty entry to advance cluster time.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// Delay before a new leader polls the voters' clocks again after a majority failed to respond.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The background task that drives the leader clock.
 pub(crate) struct ClockTask {
     pub(crate) me: NodeId,
     pub(crate) clock: Arc<LeaderClock>,
     pub(crate) raft: Raft,
-    pub(crate) voters: Voters,
-    pub(crate) published: Arc<Published>,
+    pub(crate) voters: VoterClockPoller,
+    pub(crate) published: Arc<StatePublisher>,
     pub(crate) leadership: watch::Receiver<Leadership>,
     /// Interval between polls of the voters' clocks.
     pub(crate) ask_every: Duration,
@@ -47,9 +47,9 @@ pub(crate) struct ClockTask {
 }
 
 /// The reason why the leader clock stopped running.
-enum Next {
+enum ClockStopReason {
     /// Another server is the leader, or a new term has begun.
-    Lost,
+    LeadershipLost,
     /// The clock must restart from a new median.
     Restart,
 }
@@ -83,13 +83,13 @@ impl ClockTask {
             let since = Instant::now();
             if !self.write(leader, first, news).await {
                 // The term is over, or openraft does not consider it started yet. Retry to find out which.
-                sleep(ASK_AGAIN).await;
+                sleep(POLL_RETRY_DELAY).await;
                 continue;
             }
-            self.clock.start(Ticking::begin(leader, self.goes_on_from(first, since), Instant::now()));
-            match self.keep(leader).await {
-                Next::Lost => return,
-                Next::Restart => self.clock.stop(),
+            self.clock.start(RunningClock::begin(leader, self.start_time(first, since), Instant::now()));
+            match self.maintain(leader).await {
+                ClockStopReason::LeadershipLost => return,
+                ClockStopReason::Restart => self.clock.stop(),
             }
         }
     }
@@ -98,28 +98,28 @@ impl ClockTask {
     /// the last applied entry.
     ///
     /// A new leader may have chosen `first` before it had applied its whole log. By now it has.
-    fn goes_on_from(&self, first: Timestamp, since: Instant) -> Timestamp {
-        first.plus(since.elapsed()).max(self.stamp_of_log())
+    fn start_time(&self, first: Timestamp, since: Instant) -> Timestamp {
+        first.plus(since.elapsed()).max(self.last_applied_stamp())
     }
 
     /// Returns a new leader's first timestamp: the lower median of a majority's clocks, but no earlier than the last
     /// applied entry. Also returns the proposal, if any, that records the resulting clock offset.
     async fn first_stamp(&self) -> Option<(Timestamp, Vec<Proposal>)> {
         loop {
-            if let Some(median) = self.ask().await.lower_median() {
-                let first = median.max(self.stamp_of_log());
-                return Some((first, self.news(first, median)));
+            if let Some(median) = self.poll_clocks().await.lower_median() {
+                let first = median.max(self.last_applied_stamp());
+                return Some((first, self.offset_proposals(first, median)));
             }
             if self.leadership.has_changed().is_err() {
                 return None;
             }
-            sleep(ASK_AGAIN).await;
+            sleep(POLL_RETRY_DELAY).await;
         }
     }
 
     /// Advances cluster time and keeps the leader clock close to the median, until leadership is lost or the clock must
     /// restart.
-    async fn keep(&self, leader: LeaderId) -> Next {
+    async fn maintain(&self, leader: LeaderId) -> ClockStopReason {
         let started = Instant::now();
         let mut ask_at = started + self.ask_every;
         loop {
@@ -127,18 +127,19 @@ impl ClockTask {
             sleep_until(idle_at.min(ask_at)).await;
             let is_idle = self.published.current().published_at + IDLE_MAX <= Instant::now();
             if is_idle && !self.write_stamp(leader, |_| Vec::new()).await {
-                return Next::Lost;
+                return ClockStopReason::LeadershipLost;
             }
             if ask_at <= Instant::now() {
-                let readings = self.ask().await;
+                let readings = self.poll_clocks().await;
                 ask_at = Instant::now() + self.ask_every;
-                if self.steer(&readings) && started.elapsed() >= self.lead_at_least {
-                    return self.hand_over(&readings).await;
+                if self.slew_and_check_skew(&readings) && started.elapsed() >= self.lead_at_least {
+                    return self.transfer_leadership(&readings).await;
                 }
                 let Some(median) = readings.lower_median() else { continue };
-                let has_news = self.clock.stamp().is_some_and(|(_, stamp)| !self.news(stamp, median).is_empty());
-                if has_news && !self.write_stamp(leader, |stamp| self.news(stamp, median)).await {
-                    return Next::Lost;
+                let has_news =
+                    self.clock.stamp().is_some_and(|(_, stamp)| !self.offset_proposals(stamp, median).is_empty());
+                if has_news && !self.write_stamp(leader, |stamp| self.offset_proposals(stamp, median)).await {
+                    return ClockStopReason::LeadershipLost;
                 }
             }
         }
@@ -154,38 +155,41 @@ impl ClockTask {
     /// Slews the clock toward the median. Returns `true` if leadership should be transferred, because no majority of
     /// clocks is close to the leader clock and a new leader would start closer. A transfer does not help if the log
     /// itself is ahead of every clock.
-    fn steer(&self, readings: &Readings) -> bool {
+    fn slew_and_check_skew(&self, readings: &ClockReadings) -> bool {
         let (Some(median), Some((_, stamp))) = (readings.lower_median(), self.clock.stamp()) else { return false };
-        let has_majority = readings.has_majority_near(stamp, AGREEMENT);
-        self.clock.steer(median, has_majority);
+        let has_majority = readings.has_majority_near(stamp, CLOCK_SKEW_MAX);
+        self.clock.slew_toward(median, has_majority);
         if has_majority {
             return false;
         }
         tracing::warn!(%stamp, %median, "no majority of the servers' clocks is within 5 s of cluster time");
         // A new leader would start no earlier than the log's last timestamp. That timestamp lags by up to `IDLE_MAX`,
         // which must not cause repeated leadership transfers.
-        median >= self.stamp_of_log() && distance_of(median, stamp) > AGREEMENT
+        median >= self.last_applied_stamp() && time_difference(median, stamp) > CLOCK_SKEW_MAX
     }
 
-    async fn hand_over(&self, readings: &Readings) -> Next {
-        let Some(median) = readings.lower_median() else { return Next::Restart };
-        let successor = readings.near(median, AGREEMENT).find(|node| *node != self.me.0);
-        let Some(successor) = successor else { return Next::Restart };
-        tracing::warn!(successor, "transferring leadership: this leader's timestamps disagree with the clocks of a majority");
+    async fn transfer_leadership(&self, readings: &ClockReadings) -> ClockStopReason {
+        let Some(median) = readings.lower_median() else { return ClockStopReason::Restart };
+        let successor = readings.near(median, CLOCK_SKEW_MAX).find(|node| *node != self.me.0);
+        let Some(successor) = successor else { return ClockStopReason::Restart };
+        tracing::warn!(
+            successor,
+            "transferring leadership: this leader's timestamps disagree with the clocks of a majority"
+        );
         match self.raft.trigger().transfer_leader(successor).await {
             Ok(()) => sleep(self.lead_at_least).await,
             Err(error) => tracing::warn!(%error, "openraft has stopped"),
         }
         // This task is still running, so no other server took over.
-        Next::Restart
+        ClockStopReason::Restart
     }
 
     /// Commits an entry that carries the timestamp `stamp` and any clock offset proposals. Returns `true` on success.
     async fn write(&self, leader: LeaderId, stamp: Timestamp, proposals: Vec<Proposal>) -> bool {
         let level = self.published.current().state.feature_level();
         let entry = Entry { stamp, proposals };
-        let bytes =
-            stored::encode(Kind::Commands, Schema::of(level), &entry).expect("an entry with at most one command is below the size limit");
+        let bytes = stored::encode(Kind::Commands, Schema::for_level(level), &entry)
+            .expect("an entry with at most one command is below the size limit");
         let (done, written) = oneshot::channel();
         let completion = Completion::new(move |result: ClientWriteResult<TypeConfig>| {
             // The receiving task may have been cancelled.
@@ -196,22 +200,22 @@ impl ClockTask {
     }
 
     /// Polls the voters' wall clocks and converts the readings to entry timestamps.
-    async fn ask(&self) -> Readings {
+    async fn poll_clocks(&self) -> ClockReadings {
         let readings = self.voters.read_clocks().await;
         let applied = self.published.current();
-        readings.map(|clock| applied.state.clock().stamp_of(clock))
+        readings.map(|clock| applied.state.clock().to_entry_stamp(clock))
     }
 
     /// Returns the cluster time of the applied state, converted to an entry timestamp.
-    fn stamp_of_log(&self) -> Timestamp {
+    fn last_applied_stamp(&self) -> Timestamp {
         let state = &self.published.current().state;
-        state.clock().stamp_of(state.now())
+        state.clock().to_entry_stamp(state.now())
     }
 
     /// Returns a proposal that records how far `stamp` is ahead of `median`, if the offset in the replicated state is
     /// out of date.
-    fn news(&self, stamp: Timestamp, median: Timestamp) -> Vec<Proposal> {
-        let news = self.published.current().state.news_of_clocks(stamp.since(median));
+    fn offset_proposals(&self, stamp: Timestamp, median: Timestamp) -> Vec<Proposal> {
+        let news = self.published.current().state.clock_skew_update(stamp.since(median));
         news.map(|command| Proposal { proposer: self.me, command }).into_iter().collect()
     }
 }

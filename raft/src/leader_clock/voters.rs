@@ -9,31 +9,31 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::median::Readings;
-use crate::{network::Links, ports::WallClock, status::Leadership};
+use super::median::ClockReadings;
+use crate::{network::PeerChannels, ports::WallClock, status::Leadership};
 
 /// Time to wait for the remaining voters once a majority has responded. The lower median of two readings is just the
 /// earlier one, so a slightly slower third reading is worth waiting for.
-const REST_WAIT: Duration = Duration::from_millis(300);
+const STRAGGLER_WAIT: Duration = Duration::from_millis(300);
 
 /// Polls the wall clocks of the current voters.
 #[derive(Clone)]
-pub(crate) struct Voters {
+pub(crate) struct VoterClockPoller {
     pub(crate) me: NodeId,
-    pub(crate) links: Arc<Links>,
+    pub(crate) links: Arc<PeerChannels>,
     pub(crate) wall_clock: Arc<dyn WallClock>,
     pub(crate) leadership: watch::Receiver<Leadership>,
 }
 
-impl Voters {
+impl VoterClockPoller {
     /// Reads the wall clock of every reachable voter.
-    pub(crate) async fn read_clocks(&self) -> Readings {
+    pub(crate) async fn read_clocks(&self) -> ClockReadings {
         let (voters, addresses) = {
             let leadership = self.leadership.borrow();
             (leadership.membership.voters.clone(), leadership.membership.addresses.clone())
         };
-        let mut readings = Readings { voters: voters.len(), answers: Vec::new() };
-        let mut asked = self.ask_others(&voters.iter().map(|node| node.0).collect::<Vec<_>>(), &addresses);
+        let mut readings = ClockReadings { voters: voters.len(), answers: Vec::new() };
+        let mut asked = self.poll_others(&voters.iter().map(|node| node.0).collect::<Vec<_>>(), &addresses);
         let mut answers: Vec<(u64, Timestamp, Instant)> = Vec::new();
         if voters.contains(&self.me) {
             answers.push((self.me.0, self.wall_clock.now(), Instant::now()));
@@ -41,7 +41,7 @@ impl Voters {
         let mut until = None;
         loop {
             if until.is_none() && answers.len() * 2 > readings.voters {
-                until = Some(Instant::now() + REST_WAIT);
+                until = Some(Instant::now() + STRAGGLER_WAIT);
             }
             let next = match until {
                 Some(until) => timeout_at(until, asked.next()).await.unwrap_or(None),
@@ -58,7 +58,7 @@ impl Voters {
         readings
     }
 
-    fn ask_others(
+    fn poll_others(
         &self,
         voters: &[u64],
         addresses: &BTreeMap<NodeId, String>,

@@ -10,7 +10,7 @@ use carrack_proto::stored::{
 };
 use serde::de::DeserializeOwned;
 
-use super::{OpenEngine, Owner, Window};
+use super::{LogOwner, OpenEngine, Window};
 use crate::{
     engine::{Engine, EngineError, Slot},
     high_water::{self, HighWaterError, HighWaterFile},
@@ -29,10 +29,7 @@ pub enum LogError {
     HighWater(#[from] HighWaterError),
     /// A stored entry is corrupt.
     #[error("entry {index} of the Raft log is damaged")]
-    Entry {
-        index: u64,
-        source: DecodeError,
-    },
+    Entry { index: u64, source: DecodeError },
     /// An entry's own index differs from the index that it is stored under.
     #[error("Raft log entry {found} is stored under the wrong index {index}")]
     Misplaced {
@@ -43,16 +40,10 @@ pub enum LogError {
     },
     /// An entry contains an invalid membership.
     #[error("the membership in Raft log entry {index} is invalid: {reason}")]
-    Membership {
-        index: u64,
-        reason: String,
-    },
+    Membership { index: u64, reason: String },
     /// A metadata record is corrupt.
     #[error("the Raft log's metadata record `{name}` is damaged")]
-    Record {
-        name: &'static str,
-        source: DecodeError,
-    },
+    Record { name: &'static str, source: DecodeError },
     /// An entry or a metadata record is too large to encode.
     #[error("a Raft log entry or metadata record cannot be encoded")]
     Encode(#[from] EncodeError),
@@ -68,11 +59,11 @@ impl LogError {
     /// Returns `true` if the log is permanently unreadable. I/O errors do not count because the disk may recover, and
     /// neither does data that a newer build can read. High-water errors are excluded because they include their own
     /// advice.
-    pub(crate) fn is_loss(&self) -> bool {
+    pub(crate) fn is_permanent_loss(&self) -> bool {
         match self {
             Self::Engine(EngineError::Database { source, .. }) => matches!(source, sled::Error::Corruption { .. }),
             Self::Engine(error) => {
-                matches!(error, EngineError::Unreadable { .. } | EngineError::Damaged { .. } | EngineError::Hole { .. })
+                matches!(error, EngineError::Unreadable { .. } | EngineError::Damaged { .. } | EngineError::Gap { .. })
             }
             Self::Entry { source, .. } | Self::Record { source, .. } => {
                 !matches!(source, DecodeError::UnknownSchema { .. })
@@ -83,9 +74,9 @@ impl LogError {
     }
 }
 
-type Opened = (Window, Box<dyn Engine>, HighWaterFile);
+type OpenedLog = (Window, Box<dyn Engine>, HighWaterFile);
 
-pub(super) async fn open(owner: Owner, engine: OpenEngine, files: Arc<dyn Files>) -> Result<Opened, LogError> {
+pub(super) async fn open(owner: LogOwner, engine: OpenEngine, files: Arc<dyn Files>) -> Result<OpenedLog, LogError> {
     let node = owner.node;
     let mut engine = engine()?;
     let file = HighWaterFile::read(&files, node)?;
@@ -105,7 +96,7 @@ pub(super) async fn open(owner: Owner, engine: OpenEngine, files: Arc<dyn Files>
         (None, None) if !owner.may_create => {
             return Err(HighWaterError::LogLost { node, expected: owner.store }.into());
         }
-        (identity, None) => return make(owner, identity, engine, window, files).await,
+        (identity, None) => return create_store(owner, identity, engine, window, files).await,
     };
     window.vote = content.vote.map(vote_from_stored);
     // After a kill or a disk error, the previous process may have left entries, a vote or directory entries only in the
@@ -118,13 +109,13 @@ pub(super) async fn open(owner: Owner, engine: OpenEngine, files: Arc<dyn Files>
 
 /// Creates a new store. The identity is written first, so a high-water file without a store identity always means that
 /// the log was lost.
-async fn make(
-    owner: Owner,
+async fn create_store(
+    owner: LogOwner,
     identity: Option<StoreIdentity>,
     mut engine: Box<dyn Engine>,
     window: Window,
     files: Arc<dyn Files>,
-) -> Result<Opened, LogError> {
+) -> Result<OpenedLog, LogError> {
     let identity = identity.unwrap_or(StoreIdentity { store: owner.store, node: owner.node.0 });
     owner.check(identity)?;
     engine.put(Slot::Identity, &stored::encode(Kind::StoreIdentity, Schema::FIRST, &identity)?)?;
@@ -135,14 +126,14 @@ async fn make(
     Ok((window, engine, high_water))
 }
 
-impl Owner {
+impl LogOwner {
     fn check(self, identity: StoreIdentity) -> Result<(), LogError> {
         let Self { node, store, .. } = self;
         if identity.node != node.0 {
-            return Err(HighWaterError::OtherNode { node, found: NodeId(identity.node) }.into());
+            return Err(HighWaterError::NodeMismatch { node, found: NodeId(identity.node) }.into());
         }
         if identity.store != store {
-            return Err(HighWaterError::OtherStore { node, expected: store, found: identity.store }.into());
+            return Err(HighWaterError::StoreMismatch { node, expected: store, found: identity.store }.into());
         }
         Ok(())
     }
@@ -154,7 +145,7 @@ fn read_window(engine: &mut dyn Engine) -> Result<Window, LogError> {
     let mut window = Window { purged: purged.map(log_id_from_stored), ..Window::default() };
     let entries = engine.recover(purged.map(|purged| purged.index))?;
     if let Some((found, _)) = entries.first().filter(|(first, _)| purged.is_none() && *first != 0) {
-        return Err(EngineError::Hole { missing: 0, found: *found }.into());
+        return Err(EngineError::Gap { missing: 0, found: *found }.into());
     }
     for (index, bytes) in entries {
         let entry: v1::LogEntry =
@@ -164,7 +155,7 @@ fn read_window(engine: &mut dyn Engine) -> Result<Window, LogError> {
         }
         window.insert(entry_from_stored(entry).map_err(|reason| LogError::Membership { index, reason })?);
     }
-    window.committed = committed.map(log_id_from_stored).and_then(|committed| window.known(committed));
+    window.committed = committed.map(log_id_from_stored).and_then(|committed| window.clamp_committed(committed));
     Ok(window)
 }
 
@@ -181,7 +172,7 @@ impl Window {
 
     /// Clamps the committed log ID to the end of the log. It can be ahead of the log because it is written without its
     /// own sync.
-    fn known(&self, committed: LogId) -> Option<LogId> {
+    fn clamp_committed(&self, committed: LogId) -> Option<LogId> {
         if Some(committed.index) <= self.last_index() {
             return Some(committed);
         }

@@ -15,7 +15,7 @@ const STEP_BYTES: usize = 1 << 20;
 /// Limits on the log entries retained after a snapshot covers them, so that lagging followers can catch up from the
 /// log.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Keep {
+pub(crate) struct LogRetention {
     /// Maximum number of retained entries.
     pub(crate) entries: u64,
     /// Maximum bytes of commands in the retained entries.
@@ -32,12 +32,12 @@ impl LogStore {
 
     /// Returns the last index to purge in the next step, or `None` if nothing should be purged. `snapshot` is the last
     /// index in the newest snapshot. A follower still needs the entries after `needed_after`.
-    pub(crate) fn next_to_purge(&self, snapshot: u64, needed_after: Option<u64>, keep: Keep) -> Option<u64> {
+    pub(crate) fn next_to_purge(&self, snapshot: u64, needed_after: Option<u64>, keep: LogRetention) -> Option<u64> {
         self.window().next_to_purge(snapshot, needed_after, keep)
     }
 
     /// Waits until every entry up to `last` is purged from disk. Returns `false` if that takes longer than `within`.
-    pub(crate) async fn is_purged(&self, last: u64, within: Duration) -> bool {
+    pub(crate) async fn wait_until_purged(&self, last: u64, within: Duration) -> bool {
         let mut purged: watch::Receiver<Option<u64>> = self.shared.purged.subscribe();
         let gone = purged.wait_for(|purged| purged.is_some_and(|purged| purged >= last));
         tokio::time::timeout(within, gone).await.is_ok_and(|gone| gone.is_ok())
@@ -50,7 +50,7 @@ impl Window {
         if first > last { 0 } else { self.entries.range(first..=last).map(|(_, entry)| entry_bytes(entry)).sum() }
     }
 
-    fn next_to_purge(&self, snapshot: u64, needed_after: Option<u64>, keep: Keep) -> Option<u64> {
+    fn next_to_purge(&self, snapshot: u64, needed_after: Option<u64>, keep: LogRetention) -> Option<u64> {
         let (first, _) = self.entries.first_key_value()?;
         let mut entries = (snapshot + 1).saturating_sub(*first);
         let mut bytes = self.bytes.saturating_sub(self.bytes_between(Some(snapshot), u64::MAX));
@@ -74,8 +74,8 @@ mod tests {
     use super::*;
     use crate::type_config::{Commands, Entry, LeaderId, LogId};
 
-    const ALL: Keep = Keep { entries: u64::MAX, bytes: usize::MAX, bytes_for_slow: 0 };
-    const NOTHING: Keep = Keep { entries: 0, bytes: 0, bytes_for_slow: 0 };
+    const ALL: LogRetention = LogRetention { entries: u64::MAX, bytes: usize::MAX, bytes_for_slow: 0 };
+    const NOTHING: LogRetention = LogRetention { entries: 0, bytes: 0, bytes_for_slow: 0 };
 
     fn window(sizes: impl IntoIterator<Item = usize>) -> Window {
         let mut window = Window::default();
@@ -98,8 +98,8 @@ mod tests {
     fn what_is_in_no_snapshot_stays_and_does_not_count() {
         let window = window([100; 50]);
         assert_eq!(window.next_to_purge(19, None, ALL), None);
-        assert_eq!(window.next_to_purge(19, None, Keep { entries: 4, ..ALL }), Some(15));
-        assert_eq!(window.next_to_purge(19, None, Keep { bytes: 250, ..ALL }), Some(17));
+        assert_eq!(window.next_to_purge(19, None, LogRetention { entries: 4, ..ALL }), Some(15));
+        assert_eq!(window.next_to_purge(19, None, LogRetention { bytes: 250, ..ALL }), Some(17));
         assert_eq!(window.next_to_purge(19, None, NOTHING), Some(19));
         assert_eq!(window.next_to_purge(9, None, NOTHING), None);
     }
@@ -107,9 +107,9 @@ mod tests {
     #[test]
     fn what_a_slow_follower_lacks_stays_within_its_bound() {
         let window = window([100; 50]);
-        assert_eq!(window.next_to_purge(39, Some(20), Keep { bytes_for_slow: 5000, ..NOTHING }), Some(20));
-        assert_eq!(window.next_to_purge(39, Some(20), Keep { bytes_for_slow: 500, ..NOTHING }), Some(34));
-        assert_eq!(window.next_to_purge(39, Some(70), Keep { bytes_for_slow: 5000, ..NOTHING }), Some(39));
+        assert_eq!(window.next_to_purge(39, Some(20), LogRetention { bytes_for_slow: 5000, ..NOTHING }), Some(20));
+        assert_eq!(window.next_to_purge(39, Some(20), LogRetention { bytes_for_slow: 500, ..NOTHING }), Some(34));
+        assert_eq!(window.next_to_purge(39, Some(70), LogRetention { bytes_for_slow: 5000, ..NOTHING }), Some(39));
     }
 
     #[test]

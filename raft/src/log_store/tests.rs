@@ -15,7 +15,7 @@ use crate::{
     type_config::{Commands, LeaderId},
 };
 
-const OWNER: Owner = Owner { node: NodeId(1), store: StoreId([5; 16]), may_create: true };
+const OWNER: LogOwner = LogOwner { node: NodeId(1), store: StoreId([5; 16]), may_create: true };
 
 fn log_id(index: u64) -> LogId {
     LogId { leader_id: LeaderId { term: 1, node_id: 1 }, index }
@@ -26,7 +26,7 @@ fn entry(index: u64) -> Entry {
 }
 
 fn ports(place: &Path, engine: OpenEngine) -> LogPorts {
-    let fatal: Fatal = Arc::new(|reason| panic!("{reason}"));
+    let fatal: FatalHook = Arc::new(|reason| panic!("{reason}"));
     LogPorts { engine, files: Arc::new(Directory::open(place).unwrap()), workers: Arc::new(NamedThreads), fatal }
 }
 
@@ -40,7 +40,7 @@ fn on_memory(disk: &MemoryDisk) -> OpenEngine {
     Box::new(move || Ok(engine))
 }
 
-async fn on_disk(place: &Path, disk: &MemoryDisk, owner: Owner) -> Result<LogStore, LogError> {
+async fn on_disk(place: &Path, disk: &MemoryDisk, owner: LogOwner) -> Result<LogStore, LogError> {
     LogStore::open(owner, ports(place, on_memory(disk))).await
 }
 
@@ -68,7 +68,7 @@ impl openraft::testing::log::StoreBuilder<TypeConfig, LogStore, StateMachine> fo
         let (snapshots, loaded) = crate::snapshot::Snapshots::open(files, workers).await.unwrap();
         self.places.lock().unwrap().push(place);
         let supports = carrack_authority::id::FeatureLevel::SUPPORTED;
-        let digests = Arc::new(crate::state_digests::Digests::new(OWNER.node, std::time::Duration::from_secs(60)));
+        let digests = Arc::new(crate::state_digests::StateDigests::new(OWNER.node, std::time::Duration::from_secs(60)));
         Ok(((), log, StateMachine::new(loaded, supports, snapshots, digests, None, fatal)))
     }
 }
@@ -145,7 +145,7 @@ async fn what_was_acknowledged_survives_a_crash_and_nothing_else_has_to() {
 async fn a_failed_sync_is_fatal_and_never_tried_again() {
     let (place, disk) = (tempfile::tempdir().unwrap(), MemoryDisk::default());
     let (told, mut reasons) = tokio::sync::mpsc::channel(4);
-    let fatal: Fatal = Arc::new(move |reason| told.try_send(reason.to_owned()).unwrap());
+    let fatal: FatalHook = Arc::new(move |reason| told.try_send(reason.to_owned()).unwrap());
     let mut log = LogStore::open(OWNER, LogPorts { fatal, ..ports(place.path(), on_memory(&disk)) }).await.unwrap();
     let before = disk.syncs();
     disk.fail();
@@ -164,7 +164,10 @@ async fn a_store_whose_end_is_lost_refuses_to_start_and_says_what_to_do() {
     log.stop().await;
     disk.cut(10);
     let error = on_disk(place.path(), &disk, OWNER).await.err().unwrap();
-    assert!(matches!(error, LogError::HighWater(HighWaterError::Behind { expected: 10, found: 9, .. })), "{error}");
+    assert!(
+        matches!(error, LogError::HighWater(HighWaterError::LogTruncated { expected: 10, found: 9, .. })),
+        "{error}"
+    );
     let text = error.to_string();
     for advice in ["members remove 1", "token join", "empty the data directory", "server --join"] {
         assert!(text.contains(advice), "{text}");
@@ -193,7 +196,10 @@ async fn a_vote_is_durable_when_it_is_saved_and_carries_the_last_index() {
     log.save_vote(&vote).await.unwrap();
     disk.cut(3);
     let error = on_disk(place.path(), &disk, OWNER).await.err().unwrap();
-    assert!(matches!(error, LogError::HighWater(HighWaterError::Behind { expected: 3, found: 2, .. })), "{error}");
+    assert!(
+        matches!(error, LogError::HighWater(HighWaterError::LogTruncated { expected: 3, found: 2, .. })),
+        "{error}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -214,19 +220,19 @@ async fn another_store_another_server_or_a_missing_half_is_refused() {
     let mut log = on_disk(place.path(), &disk, OWNER).await.unwrap();
     log.blocking_append([entry(0)]).await.unwrap();
     log.stop().await;
-    let refused = async |place: &Path, disk: &MemoryDisk, owner: Owner| match on_disk(place, disk, owner).await {
+    let refused = async |place: &Path, disk: &MemoryDisk, owner: LogOwner| match on_disk(place, disk, owner).await {
         Err(LogError::HighWater(error)) => error,
         Err(other) => panic!("{other}"),
         Ok(_) => panic!("it opened"),
     };
-    let other_store = Owner { store: StoreId([6; 16]), ..OWNER };
-    let other_node = Owner { node: NodeId(2), ..OWNER };
-    assert!(matches!(refused(place.path(), &disk, other_store).await, HighWaterError::OtherStore { .. }));
-    assert!(matches!(refused(place.path(), &disk, other_node).await, HighWaterError::OtherNode { .. }));
+    let other_store = LogOwner { store: StoreId([6; 16]), ..OWNER };
+    let other_node = LogOwner { node: NodeId(2), ..OWNER };
+    assert!(matches!(refused(place.path(), &disk, other_store).await, HighWaterError::StoreMismatch { .. }));
+    assert!(matches!(refused(place.path(), &disk, other_node).await, HighWaterError::NodeMismatch { .. }));
     assert!(matches!(refused(place.path(), &MemoryDisk::default(), OWNER).await, HighWaterError::LogLost { .. }));
     let empty = tempfile::tempdir().unwrap();
     assert!(matches!(refused(empty.path(), &disk, OWNER).await, HighWaterError::FileLost { .. }));
-    let known = Owner { may_create: false, ..OWNER };
+    let known = LogOwner { may_create: false, ..OWNER };
     assert!(matches!(refused(empty.path(), &MemoryDisk::default(), known).await, HighWaterError::LogLost { .. }));
 }
 

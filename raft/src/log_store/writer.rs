@@ -14,10 +14,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::open::LogError;
 use crate::{
-    engine::{Engine, Indexed, Slot},
-    error_chain::chain_of,
+    engine::{Engine, IndexedEntry, Slot},
+    error_chain::format_chain,
     high_water::HighWaterFile,
-    ports::Fatal,
+    ports::FatalHook,
     type_config::{Entry, LogId, TypeConfig, Vote, entry_to_stored, log_id_to_stored, vote_to_stored},
 };
 
@@ -46,7 +46,7 @@ pub(super) enum Job {
 pub(super) struct Writer {
     engine: Box<dyn Engine>,
     high_water: HighWaterFile,
-    fatal: Fatal,
+    fatal: FatalHook,
     size_on_disk: Arc<AtomicU64>,
     /// Index of the last durable entry.
     durable: Arc<AtomicU64>,
@@ -58,8 +58,8 @@ pub(super) struct Writer {
 
 /// The appends that the next sync makes durable.
 #[derive(Default)]
-struct Group {
-    entries: Vec<Indexed>,
+struct AppendBatch {
+    entries: Vec<IndexedEntry>,
     callbacks: Vec<IOFlushed<TypeConfig>>,
 }
 
@@ -67,7 +67,7 @@ impl Writer {
     pub(super) fn new(
         engine: Box<dyn Engine>,
         high_water: HighWaterFile,
-        fatal: Fatal,
+        fatal: FatalHook,
         size_on_disk: Arc<AtomicU64>,
         durable: Arc<AtomicU64>,
     ) -> Self {
@@ -77,9 +77,9 @@ impl Writer {
     /// Processes jobs until the queue is closed or a `Stop` job arrives.
     pub(super) async fn run(mut self, mut jobs: mpsc::Receiver<Job>) {
         let mut queue = Vec::new();
-        self.measure();
+        self.update_size_on_disk();
         while jobs.recv_many(&mut queue, JOBS_PER_COMMIT_MAX).await > 0 {
-            match self.work(&mut queue).await {
+            match self.process_jobs(&mut queue).await {
                 Ok(None) => {}
                 Ok(Some(stopped)) => {
                     drop(self);
@@ -87,21 +87,21 @@ impl Writer {
                     let _ = stopped.send(());
                     return;
                 }
-                Err(error) => return (self.fatal)(&chain_of(&error)),
+                Err(error) => return (self.fatal)(&format_chain(&error)),
             }
         }
     }
 
     /// Processes the queued jobs. If one of them is `Stop`, returns its completion sender.
-    async fn work(&mut self, queue: &mut Vec<Job>) -> Result<Option<oneshot::Sender<()>>, LogError> {
-        let mut group = Group::default();
+    async fn process_jobs(&mut self, queue: &mut Vec<Job>) -> Result<Option<oneshot::Sender<()>>, LogError> {
+        let mut group = AppendBatch::default();
         for job in queue.drain(..) {
             match job {
                 Job::Append { entries, callback } => group.add(&entries, callback)?,
                 Job::Committed(committed) => self.committed = Some(committed),
                 other => {
                     self.commit(std::mem::take(&mut group)).await?;
-                    if let Some(stopped) = self.single(other).await? {
+                    if let Some(stopped) = self.process_single_job(other).await? {
                         return Ok(Some(stopped));
                     }
                 }
@@ -111,7 +111,7 @@ impl Writer {
         Ok(None)
     }
 
-    async fn single(&mut self, job: Job) -> Result<Option<oneshot::Sender<()>>, LogError> {
+    async fn process_single_job(&mut self, job: Job) -> Result<Option<oneshot::Sender<()>>, LogError> {
         match job {
             Job::Vote { vote, done } => {
                 self.high_water.save_vote(vote_to_stored(&vote))?;
@@ -131,7 +131,7 @@ impl Writer {
             Job::Tick => {
                 self.write_committed()?;
                 self.high_water.raise(None)?;
-                self.measure();
+                self.update_size_on_disk();
             }
             Job::Stop { done } => {
                 self.write_committed()?;
@@ -144,13 +144,13 @@ impl Writer {
         Ok(None)
     }
 
-    async fn commit(&mut self, group: Group) -> Result<(), LogError> {
+    async fn commit(&mut self, group: AppendBatch) -> Result<(), LogError> {
         if group.is_empty() {
             return Ok(());
         }
         if let Err(error) = self.write(&group).await {
             for callback in group.callbacks {
-                callback.io_completed(Err(std::io::Error::other(chain_of(&error))));
+                callback.io_completed(Err(std::io::Error::other(format_chain(&error))));
             }
             return Err(error);
         }
@@ -165,7 +165,7 @@ impl Writer {
         Ok(())
     }
 
-    async fn write(&mut self, group: &Group) -> Result<(), LogError> {
+    async fn write(&mut self, group: &AppendBatch) -> Result<(), LogError> {
         self.engine.append(&group.entries)?;
         self.write_committed()?;
         if !group.callbacks.is_empty() {
@@ -191,17 +191,20 @@ impl Writer {
         Ok(())
     }
 
-    fn measure(&self) {
+    fn update_size_on_disk(&self) {
         match self.engine.size_on_disk() {
             Ok(bytes) => self.size_on_disk.store(bytes, Ordering::Relaxed),
             Err(error) => {
-                tracing::warn!(error = chain_of(&LogError::from(error)), "cannot determine the size of the Raft log on disk")
+                tracing::warn!(
+                    error = format_chain(&LogError::from(error)),
+                    "cannot determine the size of the Raft log on disk"
+                )
             }
         }
     }
 }
 
-impl Group {
+impl AppendBatch {
     fn add(&mut self, entries: &[Entry], callback: IOFlushed<TypeConfig>) -> Result<(), LogError> {
         for entry in entries {
             let bytes = stored::encode(Kind::LogEntry, Schema::FIRST, &entry_to_stored(entry))?;

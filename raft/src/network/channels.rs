@@ -11,7 +11,7 @@ use std::{
 use carrack_authority::id::NodeId;
 use carrack_proto::{
     raft::{AgentsHere, Introduction, ReadClockRequest, ReadIndexRequest, raft_client::RaftClient},
-    stored::v1::KnownStart,
+    stored::v1::KnownIncarnation,
 };
 use hyper_util::rt::TokioIo;
 use tonic::{
@@ -21,9 +21,9 @@ use tonic::{
     transport::{Channel, Endpoint, Uri},
 };
 
-use super::{CLUSTER_KEY, Identity, KNOWN_KEY, MESSAGE_BYTES_MAX, NODE_KEY, START_KEY, STORE_KEY};
+use super::{CLUSTER_KEY, INCARNATION_KEY, Identity, KNOWN_INCARNATION_KEY, MESSAGE_BYTES_MAX, NODE_KEY, STORE_KEY};
 use crate::{
-    incarnations::{Starts, known_from_text, known_to_text},
+    incarnations::{IncarnationTracker, known_from_text, known_to_text},
     ports::{Dialer, PeerDirectory},
 };
 
@@ -41,7 +41,7 @@ pub(crate) type Client = RaftClient<InterceptedService<Channel, Credentials>>;
 
 /// Timeouts for connections and RPCs to other servers.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LinkTimings {
+pub(crate) struct PeerTimeouts {
     /// Timeout for connecting, including the TLS handshake.
     pub(crate) connect: Duration,
     /// Interval between HTTP/2 keepalive pings, and the timeout of each ping.
@@ -53,24 +53,24 @@ pub(crate) struct LinkTimings {
 }
 
 /// Creates and caches gRPC channels to the other servers.
-pub(crate) struct Links {
+pub(crate) struct PeerChannels {
     me: Identity,
-    starts: Arc<Starts>,
+    starts: Arc<IncarnationTracker>,
     dialer: Arc<dyn Dialer>,
     directory: Arc<dyn PeerDirectory>,
-    timings: LinkTimings,
+    timings: PeerTimeouts,
     /// The channels for short RPCs, votes and heartbeats. Log entries and snapshots use separate channels, so they
     /// never delay these.
     control: Mutex<BTreeMap<u64, (String, Client)>>,
 }
 
-impl Links {
+impl PeerChannels {
     pub(crate) fn new(
         me: Identity,
-        starts: Arc<Starts>,
+        starts: Arc<IncarnationTracker>,
         dialer: Arc<dyn Dialer>,
         directory: Arc<dyn PeerDirectory>,
-        timings: LinkTimings,
+        timings: PeerTimeouts,
     ) -> Self {
         Self { me, starts, dialer, directory, timings, control: Mutex::default() }
     }
@@ -98,7 +98,7 @@ impl Links {
     }
 
     /// Returns the maximum time that a snapshot transfer may make no progress.
-    pub(crate) fn snapshot_silence(&self) -> Duration {
+    pub(crate) fn snapshot_stall_timeout(&self) -> Duration {
         self.timings.snapshot_silence
     }
 
@@ -153,7 +153,7 @@ impl Links {
     }
 
     /// Sends the list of agents connected to this server to a peer. Returns those that are also connected to the peer.
-    pub(crate) async fn meet_agents(
+    pub(crate) async fn exchange_agents(
         self: &Arc<Self>,
         node: u64,
         address: &str,
@@ -165,7 +165,7 @@ impl Links {
     }
 
     /// Sends this server's incarnation announcement to a peer and returns the peer's announcement.
-    pub(crate) async fn introduce(
+    pub(crate) async fn exchange_announcements(
         self: &Arc<Self>,
         node: u64,
         address: &str,
@@ -179,13 +179,13 @@ impl Links {
 
 /// Returns the incarnation that a peer has recorded for this server. It is present in `status` if the peer rejected
 /// this server as a stale copy.
-pub(crate) fn known_of(status: &Status) -> Option<KnownStart> {
-    known_from_text(status.metadata().get(KNOWN_KEY)?.to_str().ok()?)
+pub(crate) fn known_incarnation_from_status(status: &Status) -> Option<KnownIncarnation> {
+    known_from_text(status.metadata().get(KNOWN_INCARNATION_KEY)?.to_str().ok()?)
 }
 
 /// Returns `true` if the failed RPC certainly had no effect: it never reached the peer, or the peer rejected it before
 /// processing it.
-pub(crate) fn was_turned_away(status: &Status) -> bool {
+pub(crate) fn was_not_processed(status: &Status) -> bool {
     if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument) {
         return true;
     }
@@ -207,15 +207,15 @@ pub(crate) struct Credentials {
     cluster: MetadataValue<Ascii>,
     /// Node ID of the receiver.
     to: u64,
-    starts: Arc<Starts>,
+    starts: Arc<IncarnationTracker>,
 }
 
 impl Credentials {
-    fn new(me: &Identity, to: u64, starts: Arc<Starts>) -> Self {
+    fn new(me: &Identity, to: u64, starts: Arc<IncarnationTracker>) -> Self {
         Self {
-            node: value(me.node.to_string()),
-            store: value(me.store.to_string()),
-            cluster: value(me.cluster.to_string()),
+            node: metadata_value(me.node.to_string()),
+            store: metadata_value(me.store.to_string()),
+            cluster: metadata_value(me.cluster.to_string()),
             to,
             starts,
         }
@@ -223,20 +223,20 @@ impl Credentials {
 }
 
 /// Converts `text` to a gRPC metadata value. It must contain only decimal digits, hexadecimal digits and hyphens.
-pub(super) fn value(text: String) -> MetadataValue<Ascii> {
+pub(super) fn metadata_value(text: String) -> MetadataValue<Ascii> {
     text.parse().expect("digits, hexadecimal digits and hyphens are ASCII")
 }
 
 impl Interceptor for Credentials {
     fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
         let method = request.extensions().get::<GrpcMethod<'static>>().map(GrpcMethod::method);
-        if let Some(refusal) = self.starts.refusal().filter(|_| method != Some(INTRODUCE)) {
+        if let Some(refusal) = self.starts.exclusion_reason().filter(|_| method != Some(INTRODUCE)) {
             return Err(Status::failed_precondition(refusal));
         }
         let metadata = request.metadata_mut();
-        metadata.insert(START_KEY, value(self.starts.own().to_text()));
+        metadata.insert(INCARNATION_KEY, metadata_value(self.starts.local_claim().to_text()));
         if let Some(known) = self.starts.known(self.to) {
-            metadata.insert(KNOWN_KEY, value(known_to_text(&known)));
+            metadata.insert(KNOWN_INCARNATION_KEY, metadata_value(known_to_text(&known)));
         }
         metadata.insert(NODE_KEY, self.node.clone());
         metadata.insert(STORE_KEY, self.store.clone());

@@ -30,29 +30,29 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
 
 use super::{
-    START_KEY, Spoken,
-    channels::{Client, Links},
+    INCARNATION_KEY, WireEncoding,
+    channels::{Client, PeerChannels},
     decode,
-    transfers::{Moving, Transfers},
+    transfers::{TransferProgress, Transfers},
     wire::Wire,
 };
 use crate::{
-    applied::Published,
-    incarnations::{Shown, Starts},
+    applied::StatePublisher,
+    incarnations::{IncarnationClaim, IncarnationTracker},
     snapshot::{Snapshot, SnapshotData, SnapshotError, Snapshots, StoredSnapshot},
     type_config::{SnapshotMeta, TypeConfig, Vote},
 };
 
 /// The factory that creates openraft's clients for other servers.
 pub(crate) struct Network {
-    pub(crate) links: Arc<Links>,
+    pub(crate) links: Arc<PeerChannels>,
     pub(crate) snapshots: Snapshots,
-    pub(crate) published: Arc<Published>,
+    pub(crate) published: Arc<StatePublisher>,
     /// Outgoing snapshot transfers.
     pub(crate) sending: Arc<Transfers>,
     /// Index up to which the log is waiting to be purged, even though streaming followers may still lack those entries.
     pub(crate) purging: Arc<AtomicU64>,
-    pub(crate) starts: Arc<Starts>,
+    pub(crate) starts: Arc<IncarnationTracker>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -80,7 +80,7 @@ impl Network {
             client,
             control: self.links.control(target, &node.addr),
             connect_timeout: self.links.connect_timeout(),
-            silence_max: self.links.snapshot_silence(),
+            silence_max: self.links.snapshot_stall_timeout(),
             snapshots: self.snapshots.clone(),
             published: self.published.clone(),
             sending: self.sending.clone(),
@@ -99,32 +99,34 @@ pub(crate) struct Peer {
     connect_timeout: Duration,
     silence_max: Duration,
     snapshots: Snapshots,
-    published: Arc<Published>,
+    published: Arc<StatePublisher>,
     sending: Arc<Transfers>,
     purging: Arc<AtomicU64>,
-    starts: Arc<Starts>,
+    starts: Arc<IncarnationTracker>,
 }
 
 /// The reason why this server aborted a log stream or a snapshot transfer to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-enum GivenUp {
+enum ReplicationAbort {
     /// The follower cannot keep up with the log and needs a snapshot.
-    #[error("the follower needs a snapshot: it has entries up to {matched}, but the log is being purged up to entry {purging}")]
-    LeftBehind {
+    #[error(
+        "the follower needs a snapshot: it has entries up to {matched}, but the log is being purged up to entry {purging}"
+    )]
+    FollowerTooFarBehind {
         /// Index of the follower's last entry.
         matched: u64,
         /// Index up to which the log is being purged.
         purging: u64,
     },
     /// The snapshot transfer has stalled.
-    #[error("the snapshot transfer has made no progress for {}", carrack_authority::time::readable(*.silence_max))]
-    StoodStill {
+    #[error("the snapshot transfer has made no progress for {}", carrack_authority::time::format_short_duration(*.silence_max))]
+    SnapshotStalled {
         /// The stall timeout that was exceeded.
         silence_max: Duration,
     },
 }
 
-type Answer<T> = Result<T, RPCError<TypeConfig>>;
+type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
 fn unreachable<E: Error + 'static>(error: E) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&error))
@@ -134,19 +136,19 @@ fn unreachable<E: Error + 'static>(error: E) -> RPCError<TypeConfig> {
 async fn call<T: DeserializeOwned + Wire>(
     option: &RPCOption,
     answer: impl Future<Output = Result<Response<Message>, Status>>,
-) -> Answer<T> {
+) -> RpcResult<T> {
     let answer = timeout(option.hard_ttl(), answer).await.map_err(unreachable)?.map_err(unreachable)?;
     decode(answer.into_inner()).map_err(unreachable)
 }
 
 /// Returns the responder's incarnation from the response metadata. Releases at feature level 1 do not send it.
-fn start_of<T>(answers: &Response<T>) -> Option<Shown> {
-    Shown::from_text(answers.metadata().get(START_KEY)?.to_str().ok()?)
+fn responder_incarnation<T>(answers: &Response<T>) -> Option<IncarnationClaim> {
+    IncarnationClaim::from_text(answers.metadata().get(INCARNATION_KEY)?.to_str().ok()?)
 }
 
 /// Returns the message encoding that every server can read at the current feature level.
-fn spoken(published: &Published) -> Spoken {
-    Spoken::at(published.current().state.feature_level())
+fn current_encoding(published: &StatePublisher) -> WireEncoding {
+    WireEncoding::for_level(published.current().state.feature_level())
 }
 
 impl RaftNetworkV2<TypeConfig> for Peer {
@@ -156,7 +158,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Answer<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
         call(&option, self.client.append(self.message(&request)?)).await
     }
 
@@ -164,7 +166,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &'s mut self,
         mut input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Answer<BoxStream<'s, Answer<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -175,20 +177,20 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             let requests = stream::iter([first]).chain(input);
             // A request that cannot be encoded ends the stream, and openraft starts another.
             let published = self.published.clone();
-            let messages = requests.map(move |request| spoken(&published).encode(&request));
+            let messages = requests.map(move |request| current_encoding(&published).encode(&request));
             let messages = messages.take_while(is_ok).filter_map(ok);
             // Opening a replication stream includes the handshake. openraft applies its own, shorter timeout to a heartbeat.
             let answers = timeout(self.connect_timeout, self.client.stream_append(messages)).await;
             let answers = answers.map_err(unreachable)?.map_err(unreachable)?;
-            let shown = start_of(&answers);
-            self.starts.meet(self.node, shown, None).await.map_err(unreachable)?;
+            let shown = responder_incarnation(&answers);
+            self.starts.check_peer(self.node, shown, None).await.map_err(unreachable)?;
             let (node, starts, purging) = (self.node.0, self.starts.clone(), self.purging.clone());
             let answers = answers.into_inner().map(move |answer| {
                 // A leader that has been excluded from the cluster must not commit entries, so it ends the stream.
-                starts.check_own().map_err(unreachable)?;
+                starts.check_not_excluded().map_err(unreachable)?;
                 let answer: StreamAppendResult<TypeConfig> = answer.and_then(decode).map_err(unreachable)?;
                 if let (Ok(Some(last)), Some(shown)) = (&answer, shown) {
-                    starts.acknowledged(node, shown.start, last.index);
+                    starts.record_acknowledgement(node, shown.start, last.index);
                 }
                 check_not_left_behind(&answer, purging.load(Ordering::Relaxed)).map_err(unreachable)?;
                 Ok(answer)
@@ -197,7 +199,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         })
     }
 
-    async fn vote(&mut self, request: VoteRequest<TypeConfig>, option: RPCOption) -> Answer<VoteResponse<TypeConfig>> {
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
         call(&option, self.control.vote(self.message(&request)?)).await
     }
 
@@ -205,7 +211,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Answer<VoteResponse<TypeConfig>> {
+    ) -> RpcResult<VoteResponse<TypeConfig>> {
         call(&option, self.control.pre_vote(self.message(&request)?)).await
     }
 
@@ -216,25 +222,28 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let SnapshotData::Stored(stored) = snapshot.snapshot else { return Err(broken(SnapshotError::Empty)) };
+        let SnapshotData::Stored(stored) = snapshot.snapshot else {
+            return Err(to_streaming_error(SnapshotError::Empty));
+        };
         let (server, bytes) = (self.node, stored.bytes);
         let last = snapshot.meta.last_log_id.map_or(0, |last| last.index);
         let under_way = self.sending.begin(server, last, Some(bytes));
-        let messages = self.snapshot_messages(vote, snapshot.meta, stored, under_way.moving()).map_err(broken)?;
+        let messages =
+            self.snapshot_messages(vote, snapshot.meta, stored, under_way.progress()).map_err(to_streaming_error)?;
         tracing::info!(%server, last, bytes, "sending a snapshot to a server that is too far behind to catch up from the log");
         let silence_max = self.silence_max;
         let answer = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
             // The transfer has no overall deadline. It is aborted only if it stalls.
-            () = under_way.stands_still(silence_max) => Err(unreachable(GivenUp::StoodStill { silence_max })),
+            () = under_way.wait_for_stall(silence_max) => Err(unreachable(ReplicationAbort::SnapshotStalled { silence_max })),
             answer = self.client.install_snapshot(messages) => {
                 answer.map_err(unreachable).and_then(|answer| decode(answer.into_inner()).map_err(unreachable))
             }
         };
         match &answer {
             Ok(_) => {
-                under_way.arrived();
+                under_way.mark_completed();
                 tracing::info!(%server, last, bytes, "snapshot transfer completed");
             }
             Err(error) => tracing::warn!(%server, last, bytes, %error, "snapshot transfer failed and will be retried"),
@@ -249,14 +258,14 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Answer<TransferLeaderResponse<TypeConfig>> {
+    ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
         call(&option, self.control.transfer_leader(self.message(&request)?)).await
     }
 }
 
 impl Peer {
-    fn message<T: Serialize + Wire>(&self, value: &T) -> Answer<Message> {
-        spoken(&self.published).encode(value).map_err(unreachable)
+    fn message<T: Serialize + Wire>(&self, value: &T) -> RpcResult<Message> {
+        current_encoding(&self.published).encode(value).map_err(unreachable)
     }
 
     /// Returns the snapshot as a stream of messages: first the vote and the snapshot metadata, then the file in chunks.
@@ -265,14 +274,15 @@ impl Peer {
         vote: Vote,
         meta: SnapshotMeta,
         stored: StoredSnapshot,
-        moving: Arc<Moving>,
+        moving: Arc<TransferProgress>,
     ) -> Result<impl Stream<Item = Message> + Send + 'static, SnapshotError> {
-        let spoken = spoken(&self.published);
+        let spoken = current_encoding(&self.published);
         let head = spoken.encode(&(vote, meta))?;
-        let pieces = ReceiverStream::new(self.snapshots.pieces(stored)?);
+        let pieces = ReceiverStream::new(self.snapshots.stream_chunks(stored)?);
         // A read error ends the stream early. The receiver detects that the snapshot is truncated.
         let pieces = pieces.map(move |piece| {
-            let piece = piece.inspect_err(|error| tracing::error!(%error, "cannot read the snapshot file to send it")).ok()?;
+            let piece =
+                piece.inspect_err(|error| tracing::error!(%error, "cannot read the snapshot file to send it")).ok()?;
             moving.add(piece.len());
             spoken.encode(&bytes::Bytes::from(piece)).ok()
         });
@@ -281,9 +291,11 @@ impl Peer {
     }
 }
 
-fn check_not_left_behind(answer: &StreamAppendResult<TypeConfig>, purging: u64) -> Result<(), GivenUp> {
+fn check_not_left_behind(answer: &StreamAppendResult<TypeConfig>, purging: u64) -> Result<(), ReplicationAbort> {
     match answer {
-        Ok(Some(matched)) if matched.index < purging => Err(GivenUp::LeftBehind { matched: matched.index, purging }),
+        Ok(Some(matched)) if matched.index < purging => {
+            Err(ReplicationAbort::FollowerTooFarBehind { matched: matched.index, purging })
+        }
         _ => Ok(()),
     }
 }
@@ -299,6 +311,6 @@ fn ok(message: Result<Message, stored::EncodeError>) -> std::future::Ready<Optio
     std::future::ready(message.ok())
 }
 
-fn broken(error: SnapshotError) -> StreamingError<TypeConfig> {
+fn to_streaming_error(error: SnapshotError) -> StreamingError<TypeConfig> {
     StreamingError::Unreachable(Unreachable::new(&error))
 }

@@ -11,11 +11,11 @@ use tokio::time::Instant;
 
 /// The last leader that contacted this server, and the time of that contact.
 #[derive(Debug, Default)]
-pub(crate) struct Heard(Mutex<Option<(NodeId, Instant)>>);
+pub(crate) struct LeaderContact(Mutex<Option<(NodeId, Instant)>>);
 
-impl Heard {
+impl LeaderContact {
     /// Records that a message from `leader` has just arrived.
-    pub(crate) fn note(&self, leader: NodeId) {
+    pub(crate) fn record(&self, leader: NodeId) {
         *self.lock() = Some((leader, Instant::now()));
     }
 
@@ -38,12 +38,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_last_leader_counts_and_its_silence_grows() {
-        let heard = Heard::default();
+        let heard = LeaderContact::default();
         assert_eq!(heard.since(NodeId(1)), None);
-        heard.note(NodeId(1));
+        heard.record(NodeId(1));
         tokio::time::advance(Duration::from_secs(3)).await;
         assert_eq!(heard.since(NodeId(1)), Some(Duration::from_secs(3)));
-        heard.note(NodeId(2));
+        heard.record(NodeId(2));
         assert_eq!((heard.since(NodeId(1)), heard.since(NodeId(2))), (None, Some(Duration::ZERO)));
     }
 }

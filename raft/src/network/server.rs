@@ -33,15 +33,15 @@ use tonic::{Request, Response, Status, Streaming};
 use uuid::Uuid;
 
 use super::{
-    CLUSTER_KEY, FORWARD_COMMANDS_MAX, Forwarded, KNOWN_KEY, MESSAGE_BYTES_MAX, NODE_KEY, START_KEY, STORE_KEY, Spoken,
-    channels::value, decode, transfers::Moving, wire::Wire,
+    CLUSTER_KEY, FORWARD_COMMANDS_MAX, ForwardResult, INCARNATION_KEY, KNOWN_INCARNATION_KEY, MESSAGE_BYTES_MAX,
+    NODE_KEY, STORE_KEY, WireEncoding, channels::metadata_value, decode, transfers::TransferProgress, wire::Wire,
 };
 use crate::{
-    incarnations::{Shown, Unmet, known_from_text, known_to_text},
+    incarnations::{IncarnationCheckError, IncarnationClaim, known_from_text, known_to_text},
     ports::PeerDirectory,
-    proposer::{ProposeError, Proposed},
+    proposer::{ProposalResult, ProposeError},
     replica::Core,
-    snapshot::{Received, SnapshotData},
+    snapshot::{ReceivedSnapshot, SnapshotData},
     type_config::{SnapshotMeta, TypeConfig, Vote},
 };
 
@@ -61,8 +61,8 @@ pub struct RpcService {
     directory: Arc<dyn PeerDirectory>,
 }
 
-type Answer<T> = Result<Response<T>, Status>;
-type Answers = Pin<Box<dyn Stream<Item = Result<Message, Status>> + Send>>;
+type GrpcResult<T> = Result<Response<T>, Status>;
+type ResponseStream = Pin<Box<dyn Stream<Item = Result<Message, Status>> + Send>>;
 
 impl RpcService {
     pub(crate) fn server(core: Arc<Core>, directory: Arc<dyn PeerDirectory>) -> RaftServer<Self> {
@@ -75,11 +75,11 @@ impl RpcService {
     /// later.
     fn peer<'a, T>(&'a self, request: &Request<T>) -> impl Future<Output = Result<NodeId, Status>> + Send + use<'a, T> {
         let caller = self.caller(request);
-        let shown = text(request, START_KEY).and_then(Shown::from_text);
-        let knows = text(request, KNOWN_KEY).and_then(known_from_text);
+        let shown = metadata_text(request, INCARNATION_KEY).and_then(IncarnationClaim::from_text);
+        let knows = metadata_text(request, KNOWN_INCARNATION_KEY).and_then(known_from_text);
         async move {
             let peer = caller?;
-            self.core.starts.meet(peer, shown, knows).await.map_err(unmet)?;
+            self.core.starts.check_peer(peer, shown, knows).await.map_err(incarnation_error_to_status)?;
             Ok(peer)
         }
     }
@@ -88,13 +88,18 @@ impl RpcService {
     /// a member with the recorded store.
     fn caller<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let peer = request.extensions().get::<PeerServer>();
-        let peer = peer.ok_or_else(|| Status::unauthenticated("the connection was not authenticated with a server certificate"))?.node;
-        let node: u64 = field(request, NODE_KEY)?;
+        let peer = peer
+            .ok_or_else(|| Status::unauthenticated("the connection was not authenticated with a server certificate"))?
+            .node;
+        let node: u64 = parse_metadata(request, NODE_KEY)?;
         if NodeId(node) != peer {
-            let text = format!("the connection is authenticated as server {peer}, but the request claims to come from server {node}");
+            let text = format!(
+                "the connection is authenticated as server {peer}, but the request claims to come from server {node}"
+            );
             return Err(Status::permission_denied(text));
         }
-        let (store, cluster): (StoreId, Uuid) = (field(request, STORE_KEY)?, field(request, CLUSTER_KEY)?);
+        let (store, cluster): (StoreId, Uuid) =
+            (parse_metadata(request, STORE_KEY)?, parse_metadata(request, CLUSTER_KEY)?);
         self.directory.check(peer, store, cluster).map_err(|refusal| Status::permission_denied(refusal.to_string()))?;
         Ok(peer)
     }
@@ -103,12 +108,14 @@ impl RpcService {
         &self,
         meta: SnapshotMeta,
         mut messages: Streaming<Message>,
-        moving: &Moving,
-    ) -> Result<Received, Status> {
+        moving: &TransferProgress,
+    ) -> Result<ReceivedSnapshot, Status> {
         let place = self.core.receiving_places.try_acquire();
-        let _place = place.map_err(|_| Status::resource_exhausted("this server is already receiving the maximum number of snapshots"))?;
+        let _place = place.map_err(|_| {
+            Status::resource_exhausted("this server is already receiving the maximum number of snapshots")
+        })?;
         let (pieces, received) = self.core.snapshots.receive(meta).map_err(internal)?;
-        while let Some(message) = self.next_of_snapshot(&mut messages).await? {
+        while let Some(message) = self.next_snapshot_message(&mut messages).await? {
             let piece: Bytes = decode(message)?;
             moving.add(piece.len());
             if pieces.send(piece.into()).await.is_err() {
@@ -126,55 +133,55 @@ impl RpcService {
     }
 
     /// Receives the next message of a snapshot transfer. The transfer has no overall deadline, but fails if it stalls.
-    async fn next_of_snapshot(&self, messages: &mut Streaming<Message>) -> Result<Option<Message>, Status> {
+    async fn next_snapshot_message(&self, messages: &mut Streaming<Message>) -> Result<Option<Message>, Status> {
         let silence_max = self.core.snapshot_silence;
         timeout(silence_max, messages.message()).await.unwrap_or_else(|_| {
             Err(Status::deadline_exceeded(format!(
                 "no snapshot data has arrived for {}",
-                carrack_authority::time::readable(silence_max)
+                carrack_authority::time::format_short_duration(silence_max)
             )))
         })
     }
 
-    async fn forward_all(&self, peer: NodeId, commands: Vec<Command>, wait: Duration) -> Vec<Forwarded> {
+    async fn forward_all(&self, peer: NodeId, commands: Vec<Command>, wait: Duration) -> Vec<ForwardResult> {
         let deadline = Instant::now() + wait.min(FORWARD_WAIT_MAX);
         let proposed = commands.into_iter().map(|command| self.core.propose_forwarded(peer, command, deadline));
-        join_all(proposed).await.into_iter().map(answer_to).collect()
+        join_all(proposed).await.into_iter().map(to_forward_result).collect()
     }
 }
 
-fn answer_to(proposed: Result<Proposed, ProposeError>) -> Forwarded {
+fn to_forward_result(proposed: Result<ProposalResult, ProposeError>) -> ForwardResult {
     match proposed {
-        Ok(proposed) => Forwarded::Decided(proposed.index, proposed.outcome),
-        Err(ProposeError::OutcomeUnknown) => Forwarded::Unknown,
-        Err(_) => Forwarded::NotProposed,
+        Ok(proposed) => ForwardResult::Applied(proposed.index, proposed.outcome),
+        Err(ProposeError::OutcomeUnknown) => ForwardResult::Unknown,
+        Err(_) => ForwardResult::NotProposed,
     }
 }
 
-fn text<'a, T>(request: &'a Request<T>, key: &'static str) -> Option<&'a str> {
+fn metadata_text<'a, T>(request: &'a Request<T>, key: &'static str) -> Option<&'a str> {
     request.metadata().get(key).and_then(|value| value.to_str().ok())
 }
 
 /// Converts a failed incarnation check to a gRPC status. A caller that runs from a stale copy also receives the
 /// incarnation recorded for it.
-fn unmet(reason: Unmet) -> Status {
+fn incarnation_error_to_status(reason: IncarnationCheckError) -> Status {
     let text = reason.to_string();
     match reason {
-        Unmet::CopyHere(_) => Status::failed_precondition(text),
-        Unmet::CopyThere { known, .. } => {
+        IncarnationCheckError::LocalExcluded(_) => Status::failed_precondition(text),
+        IncarnationCheckError::PeerStale { known, .. } => {
             let mut status = Status::permission_denied(text);
-            status.metadata_mut().insert(KNOWN_KEY, value(known_to_text(&known)));
+            status.metadata_mut().insert(KNOWN_INCARNATION_KEY, metadata_value(known_to_text(&known)));
             status
         }
-        Unmet::NotNoted(error) => {
+        IncarnationCheckError::PersistFailed(error) => {
             tracing::warn!(error = &error as &dyn std::error::Error, "{text}");
             Status::unavailable(text)
         }
     }
 }
 
-fn field<T, V: std::str::FromStr>(request: &Request<T>, key: &'static str) -> Result<V, Status> {
-    let value = text(request, key).and_then(|text| text.parse().ok());
+fn parse_metadata<T, V: std::str::FromStr>(request: &Request<T>, key: &'static str) -> Result<V, Status> {
+    let value = metadata_text(request, key).and_then(|text| text.parse().ok());
     value.ok_or_else(|| Status::unauthenticated(format!("the gRPC metadata {key} is missing or malformed")))
 }
 
@@ -184,9 +191,9 @@ fn internal(error: impl std::fmt::Display) -> Status {
 
 impl Core {
     /// Decodes a Raft message. Also returns its encoding, which the response must use.
-    fn read<T: DeserializeOwned + Wire>(&self, message: Message) -> Result<(Spoken, T), Status> {
-        let spoken = Spoken::of(&message);
-        if spoken > Spoken::at(self.supports) {
+    fn read<T: DeserializeOwned + Wire>(&self, message: Message) -> Result<(WireEncoding, T), Status> {
+        let spoken = WireEncoding::from_message(&message);
+        if spoken > WireEncoding::for_level(self.supports) {
             return Err(Status::invalid_argument("the message uses the encoding of a newer release"));
         }
         Ok((spoken, decode(message)?))
@@ -197,15 +204,17 @@ impl Core {
     /// Rejects an append if the leader's log conflicts with a committed entry, or if this server is excluded from the
     /// cluster. It runs for every message, because a stream can outlive the check made when it opened.
     async fn check_history(&self, leader: NodeId, append: &AppendEntriesRequest<TypeConfig>) -> Result<(), Status> {
-        self.starts.check_own().map_err(unmet)?;
-        let Some(index) = self.contradicted(append) else { return Ok(()) };
-        self.starts.contradict(leader, index).await;
-        Err(Status::failed_precondition(format!("the leader's log entry {index} conflicts with the entry that the follower has committed")))
+        self.starts.check_not_excluded().map_err(incarnation_error_to_status)?;
+        let Some(index) = self.find_committed_conflict(append) else { return Ok(()) };
+        self.starts.exclude_for_log_conflict(leader, index).await;
+        Err(Status::failed_precondition(format!(
+            "the leader's log entry {index} conflicts with the entry that the follower has committed"
+        )))
     }
 }
 
 /// Returns `message` if `vote` names the authenticated peer. This prevents a peer from impersonating another server.
-fn own<T>(peer: NodeId, vote: &Vote, message: T) -> Result<T, Status> {
+fn check_sender<T>(peer: NodeId, vote: &Vote, message: T) -> Result<T, Status> {
     let speaker = NodeId(vote.leader_id.node_id);
     if speaker == peer {
         return Ok(message);
@@ -215,20 +224,20 @@ fn own<T>(peer: NodeId, vote: &Vote, message: T) -> Result<T, Status> {
 
 #[tonic::async_trait]
 impl Raft for RpcService {
-    type StreamAppendStream = Answers;
+    type StreamAppendStream = ResponseStream;
 
-    async fn append(&self, request: Request<Message>) -> Answer<Message> {
+    async fn append(&self, request: Request<Message>) -> GrpcResult<Message> {
         let peer = self.peer(&request).await?;
         let (spoken, append) = self.core.read::<AppendEntriesRequest<TypeConfig>>(request.into_inner())?;
         let vote = append.vote;
-        let append = own(peer, &vote, append)?;
+        let append = check_sender(peer, &vote, append)?;
         self.core.check_history(peer, &append).await?;
-        self.core.heard.note(peer);
+        self.core.heard.record(peer);
         let answer = self.core.raft.append_entries(append).await.map_err(internal)?;
         Ok(Response::new(spoken.encode(&answer).map_err(internal)?))
     }
 
-    async fn stream_append(&self, request: Request<Streaming<Message>>) -> Answer<Answers> {
+    async fn stream_append(&self, request: Request<Streaming<Message>>) -> GrpcResult<ResponseStream> {
         let peer = self.peer(&request).await?;
         let mut messages = request.into_inner();
         let refused = Arc::new(Mutex::new(None));
@@ -241,7 +250,7 @@ impl Raft for RpcService {
                 let append = message.and_then(|message| core.read::<AppendEntriesRequest<TypeConfig>>(message));
                 let append = append.and_then(|(spoken, append)| {
                     let vote = append.vote;
-                    Ok((spoken, own(peer, &vote, append)?))
+                    Ok((spoken, check_sender(peer, &vote, append)?))
                 });
                 let append = match append {
                     Ok((spoken, append)) => core.check_history(peer, &append).await.map(|()| (spoken, append)),
@@ -249,8 +258,8 @@ impl Raft for RpcService {
                 };
                 match append {
                     Ok((spoken, append)) => {
-                        is_new_form.store(spoken == Spoken::Messages, Ordering::Relaxed);
-                        core.heard.note(peer);
+                        is_new_form.store(spoken == WireEncoding::Protobuf, Ordering::Relaxed);
+                        core.heard.record(peer);
                         yield append;
                     }
                     Err(status) => {
@@ -267,7 +276,7 @@ impl Raft for RpcService {
         let answers = async_stream::stream! {
             let mut answers = std::pin::pin!(answers);
             while let Some(answer) = answers.next().await {
-                let spoken = if answers_new_form.load(Ordering::Relaxed) { Spoken::Messages } else { Spoken::Envelopes };
+                let spoken = if answers_new_form.load(Ordering::Relaxed) { WireEncoding::Protobuf } else { WireEncoding::Envelopes };
                 yield answer.map_err(internal).and_then(|answer| spoken.encode(&answer).map_err(internal));
             }
             let refused = refused.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -275,37 +284,37 @@ impl Raft for RpcService {
                 yield Err(status);
             }
         };
-        let mut response: Response<Answers> = Response::new(Box::pin(answers));
-        response.metadata_mut().insert(START_KEY, value(self.core.starts.own().to_text()));
+        let mut response: Response<ResponseStream> = Response::new(Box::pin(answers));
+        response.metadata_mut().insert(INCARNATION_KEY, metadata_value(self.core.starts.local_claim().to_text()));
         Ok(response)
     }
 
-    async fn vote(&self, request: Request<Message>) -> Answer<Message> {
+    async fn vote(&self, request: Request<Message>) -> GrpcResult<Message> {
         let peer = self.peer(&request).await?;
         let (spoken, vote) = self.core.read::<VoteRequest<TypeConfig>>(request.into_inner())?;
         let candidate = vote.vote;
-        let answer = self.core.raft.vote(own(peer, &candidate, vote)?).await.map_err(internal)?;
+        let answer = self.core.raft.vote(check_sender(peer, &candidate, vote)?).await.map_err(internal)?;
         Ok(Response::new(spoken.encode(&answer).map_err(internal)?))
     }
 
-    async fn pre_vote(&self, request: Request<Message>) -> Answer<Message> {
+    async fn pre_vote(&self, request: Request<Message>) -> GrpcResult<Message> {
         let peer = self.peer(&request).await?;
         let (spoken, vote) = self.core.read::<VoteRequest<TypeConfig>>(request.into_inner())?;
         let candidate = vote.vote;
-        let answer = self.core.raft.pre_vote(own(peer, &candidate, vote)?).await.map_err(internal)?;
+        let answer = self.core.raft.pre_vote(check_sender(peer, &candidate, vote)?).await.map_err(internal)?;
         Ok(Response::new(spoken.encode(&answer).map_err(internal)?))
     }
 
-    async fn install_snapshot(&self, request: Request<Streaming<Message>>) -> Answer<Message> {
+    async fn install_snapshot(&self, request: Request<Streaming<Message>>) -> GrpcResult<Message> {
         let peer = self.peer(&request).await?;
         let mut messages = request.into_inner();
-        let head = self.next_of_snapshot(&mut messages).await?;
+        let head = self.next_snapshot_message(&mut messages).await?;
         let head = head.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
         let (spoken, (vote, meta)) = self.core.read::<(Vote, SnapshotMeta)>(head)?;
-        own(peer, &vote, ())?;
+        check_sender(peer, &vote, ())?;
         let last = meta.last_log_id.map_or(0, |last| last.index);
         let under_way = self.core.receiving.begin(peer, last, None);
-        let received = self.receive(meta.clone(), messages, &under_way.moving()).await;
+        let received = self.receive(meta.clone(), messages, &under_way.progress()).await;
         let received = received.inspect_err(|status| {
             tracing::warn!(from = %peer, last, reason = status.message(), "received an incomplete snapshot; the leader will send it again");
         })?;
@@ -315,56 +324,63 @@ impl Raft for RpcService {
         Ok(Response::new(spoken.encode(&answer).map_err(internal)?))
     }
 
-    async fn transfer_leader(&self, request: Request<Message>) -> Answer<Message> {
+    async fn transfer_leader(&self, request: Request<Message>) -> GrpcResult<Message> {
         let peer = self.peer(&request).await?;
         let (spoken, transfer) = self.core.read::<TransferLeaderRequest<TypeConfig>>(request.into_inner())?;
         let from = *transfer.from_leader();
-        let transfer = own(peer, &from, transfer)?;
+        let transfer = check_sender(peer, &from, transfer)?;
         let answer = self.core.raft.handle_transfer_leader(transfer).await.map_err(internal)?;
         Ok(Response::new(spoken.encode(&answer).map_err(internal)?))
     }
 
-    async fn forward(&self, request: Request<ForwardRequest>) -> Answer<ForwardResponse> {
+    async fn forward(&self, request: Request<ForwardRequest>) -> GrpcResult<ForwardResponse> {
         let peer = self.peer(&request).await?;
         let ForwardRequest { commands, wait_ms, reads } = request.into_inner();
         let commands: Vec<Command> =
             stored::decode(Kind::Forward, &commands).map_err(|error| Status::invalid_argument(error.to_string()))?;
         if commands.len() > FORWARD_COMMANDS_MAX {
-            let text = format!("the request forwards {} commands, but the limit is {FORWARD_COMMANDS_MAX}", commands.len());
+            let text =
+                format!("the request forwards {} commands, but the limit is {FORWARD_COMMANDS_MAX}", commands.len());
             return Err(Status::invalid_argument(text));
         }
         if !commands.iter().all(Command::is_forwardable) {
-            return Err(Status::permission_denied("the request contains a command that only the leader may propose, and that cannot be forwarded"));
+            return Err(Status::permission_denied(
+                "the request contains a command that only the leader may propose, and that cannot be forwarded",
+            ));
         }
         let answers = self.forward_all(peer, commands, Duration::from_millis(wait_ms.into())).await;
         let level = self.core.level().max(FeatureLevel(reads));
-        let answers: Vec<Forwarded> = answers.into_iter().map(|answer| answer.readable_at(level)).collect();
+        let answers: Vec<ForwardResult> = answers.into_iter().map(|answer| answer.readable_at(level)).collect();
         let outcomes = stored::encode(Kind::Outcomes, Schema::FIRST, &answers).map_err(internal)?;
         Ok(Response::new(ForwardResponse { outcomes: outcomes.into() }))
     }
 
-    async fn read_index(&self, request: Request<ReadIndexRequest>) -> Answer<ReadIndexResponse> {
+    async fn read_index(&self, request: Request<ReadIndexRequest>) -> GrpcResult<ReadIndexResponse> {
         self.peer(&request).await?;
         let index = self.core.local_read_index().await;
         let index = index.ok_or_else(|| Status::failed_precondition("this server is not the leader"))?;
         Ok(Response::new(ReadIndexResponse { index }))
     }
 
-    async fn read_clock(&self, request: Request<ReadClockRequest>) -> Answer<ReadClockResponse> {
+    async fn read_clock(&self, request: Request<ReadClockRequest>) -> GrpcResult<ReadClockResponse> {
         self.peer(&request).await?;
         Ok(Response::new(ReadClockResponse { unix_ms: self.core.wall_clock.now().0 }))
     }
 
-    async fn meet_agents(&self, request: Request<AgentsHere>) -> Answer<AgentsHere> {
+    async fn meet_agents(&self, request: Request<AgentsHere>) -> GrpcResult<AgentsHere> {
         self.peer(&request).await?;
         let registry = self.core.agents.get();
         let registry = registry.ok_or_else(|| Status::unavailable("this server is still starting"))?;
-        Ok(Response::new(registry.meet(request.into_inner())))
+        Ok(Response::new(registry.find_cloned_agents(request.into_inner())))
     }
 
-    async fn introduce(&self, request: Request<Introduction>) -> Answer<Introduction> {
+    async fn introduce(&self, request: Request<Introduction>) -> GrpcResult<Introduction> {
         let peer = self.peer(&request).await?;
-        self.core.starts.introduced(peer, request.into_inner()).await.map_err(|error| unmet(error.into()))?;
-        Ok(Response::new(self.core.starts.introduction()))
+        self.core
+            .starts
+            .receive_announcement(peer, request.into_inner())
+            .await
+            .map_err(|error| incarnation_error_to_status(error.into()))?;
+        Ok(Response::new(self.core.starts.announcement()))
     }
 }

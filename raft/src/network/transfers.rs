@@ -13,7 +13,7 @@ use carrack_authority::id::NodeId;
 use tokio::time::{Instant, sleep};
 
 /// Interval between log messages about a transfer's progress.
-const TOLD_EVERY: Duration = Duration::from_secs(10);
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The progress of a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,14 +31,14 @@ pub struct Transfer {
 /// The active snapshot transfers in one direction, outgoing or incoming. There is at most one per peer.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
-    moving: Mutex<BTreeMap<NodeId, Arc<Moving>>>,
+    moving: Mutex<BTreeMap<NodeId, Arc<TransferProgress>>>,
     /// When each peer last finished receiving a snapshot.
     arrived: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 /// The progress counters of one snapshot transfer.
 #[derive(Debug)]
-pub(crate) struct Moving {
+pub(crate) struct TransferProgress {
     last: u64,
     bytes_in_all: Option<u64>,
     began_at: Instant,
@@ -49,19 +49,19 @@ pub(crate) struct Moving {
 
 /// A guard that keeps a snapshot transfer registered until it is dropped.
 #[derive(Debug)]
-pub(crate) struct UnderWay {
+pub(crate) struct TransferGuard {
     transfers: Arc<Transfers>,
     peer: NodeId,
-    moving: Arc<Moving>,
+    moving: Arc<TransferProgress>,
 }
 
 impl Transfers {
     /// Registers a new snapshot transfer to or from `peer`.
-    pub(crate) fn begin(self: &Arc<Self>, peer: NodeId, last: u64, bytes_in_all: Option<u64>) -> UnderWay {
+    pub(crate) fn begin(self: &Arc<Self>, peer: NodeId, last: u64, bytes_in_all: Option<u64>) -> TransferGuard {
         let (bytes, moved_ms) = (AtomicU64::new(0), AtomicU64::new(0));
-        let moving = Arc::new(Moving { last, bytes_in_all, began_at: Instant::now(), bytes, moved_ms });
+        let moving = Arc::new(TransferProgress { last, bytes_in_all, began_at: Instant::now(), bytes, moved_ms });
         self.lock().insert(peer, moving.clone());
-        UnderWay { transfers: self.clone(), peer, moving }
+        TransferGuard { transfers: self.clone(), peer, moving }
     }
 
     /// Returns the active transfers, by peer.
@@ -70,16 +70,16 @@ impl Transfers {
     }
 
     /// Returns the time since `peer` last finished receiving a snapshot, or `None` if it never has.
-    pub(crate) fn arrived(&self, peer: NodeId) -> Option<Duration> {
+    pub(crate) fn time_since_completed(&self, peer: NodeId) -> Option<Duration> {
         lock(&self.arrived).get(&peer).map(Instant::elapsed)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<Moving>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<TransferProgress>>> {
         lock(&self.moving)
     }
 }
 
-impl Moving {
+impl TransferProgress {
     /// Records that `bytes` more bytes were transferred.
     pub(crate) fn add(&self, bytes: usize) {
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
@@ -95,19 +95,19 @@ impl Moving {
         }
     }
 
-    fn silence(&self) -> Duration {
+    fn time_since_progress(&self) -> Duration {
         self.began_at.elapsed().saturating_sub(Duration::from_millis(self.moved_ms.load(Ordering::Relaxed)))
     }
 }
 
-impl UnderWay {
+impl TransferGuard {
     /// Returns the transfer's progress counters.
-    pub(crate) fn moving(&self) -> Arc<Moving> {
+    pub(crate) fn progress(&self) -> Arc<TransferProgress> {
         self.moving.clone()
     }
 
     /// Records that the peer has received the whole snapshot.
-    pub(crate) fn arrived(&self) {
+    pub(crate) fn mark_completed(&self) {
         lock(&self.transfers.arrived).insert(self.peer, Instant::now());
     }
 
@@ -115,12 +115,12 @@ impl UnderWay {
     ///
     /// After the last byte is sent, the receiver still has to read and store the snapshot. It is given as long as the
     /// transfer took, if that is longer than `silence_max`.
-    pub(crate) async fn stands_still(&self, silence_max: Duration) {
+    pub(crate) async fn wait_for_stall(&self, silence_max: Duration) {
         loop {
-            sleep(TOLD_EVERY.min(silence_max / 4)).await;
+            sleep(PROGRESS_LOG_INTERVAL.min(silence_max / 4)).await;
             let Transfer { last, bytes, bytes_in_all, since } = self.moving.transfer();
             let is_all_sent = bytes_in_all.is_some_and(|all| bytes >= all);
-            let silence = self.moving.silence();
+            let silence = self.moving.time_since_progress();
             if silence >= if is_all_sent { silence_max.max(since / 2) } else { silence_max } {
                 return;
             }
@@ -130,7 +130,7 @@ impl UnderWay {
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for TransferGuard {
     fn drop(&mut self) {
         let mut all = self.transfers.lock();
         if all.get(&self.peer).is_some_and(|moving| Arc::ptr_eq(moving, &self.moving)) {

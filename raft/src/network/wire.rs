@@ -35,7 +35,8 @@ pub(super) fn to_message<T: Wire>(value: &T) -> Message {
 
 /// Decodes a protobuf Raft message, or returns an `InvalidArgument` status.
 pub(super) fn from_form<T: Wire>(form: Form) -> Result<T, Status> {
-    T::from_form(form).ok_or_else(|| Status::invalid_argument("the Raft message has an unexpected type or lacks a required field"))
+    T::from_form(form)
+        .ok_or_else(|| Status::invalid_argument("the Raft message has an unexpected type or lacks a required field"))
 }
 
 fn id_to_wire(id: &LogId) -> wire::LogId {

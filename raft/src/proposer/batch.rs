@@ -4,21 +4,21 @@ use std::collections::VecDeque;
 
 use tokio::time::Instant;
 
-use super::{ENTRY_BYTES_MAX, ENTRY_PROPOSALS_MAX, Pending, ProposeError};
+use super::{ENTRY_BYTES_MAX, ENTRY_PROPOSALS_MAX, PendingProposal, ProposeError};
 
 /// Pending proposals in arrival order.
 #[derive(Default)]
-pub(super) struct Waiting {
-    queue: VecDeque<Pending>,
+pub(super) struct ProposalQueue {
+    queue: VecDeque<PendingProposal>,
 }
 
-impl Waiting {
-    pub(super) fn extend(&mut self, pending: impl Iterator<Item = Pending>) {
+impl ProposalQueue {
+    pub(super) fn extend(&mut self, pending: impl Iterator<Item = PendingProposal>) {
         self.queue.extend(pending);
     }
 
     /// Returns proposals to the front of the queue, so that they are retried first.
-    pub(super) fn put_back(&mut self, pending: Vec<Pending>) {
+    pub(super) fn requeue(&mut self, pending: Vec<PendingProposal>) {
         for pending in pending.into_iter().rev() {
             self.queue.push_front(pending);
         }
@@ -38,7 +38,7 @@ impl Waiting {
     }
 
     /// Removes and returns the next batch. It has at least one proposal unless the queue is empty.
-    pub(super) fn take(&mut self) -> Vec<Pending> {
+    pub(super) fn take_batch(&mut self) -> Vec<PendingProposal> {
         let mut bytes = 0;
         let mut count = 0;
         for pending in self.queue.iter().take(ENTRY_PROPOSALS_MAX) {
@@ -52,24 +52,24 @@ impl Waiting {
     }
 
     /// Removes and returns the first proposal that can be forwarded to probe whether a server is the leader.
-    pub(super) fn take_scout(&mut self) -> Option<Pending> {
-        let may_go = |pending: &Pending| !pending.is_forwarded && pending.command.is_forwardable();
+    pub(super) fn take_for_probe(&mut self) -> Option<PendingProposal> {
+        let may_go = |pending: &PendingProposal| !pending.is_forwarded && pending.command.is_forwardable();
         let position = self.queue.iter().position(may_go)?;
         self.queue.remove(position)
     }
 
     /// Fails the proposals whose deadline has passed.
     pub(super) fn expire(&mut self, now: Instant) {
-        self.take_if(|pending| pending.deadline <= now, ProposeError::NoLeader);
+        self.fail_if(|pending| pending.deadline <= now, ProposeError::NoLeader);
     }
 
     /// Removes the proposals that match `is_out` and fails them with `error`.
-    pub(super) fn take_if(&mut self, is_out: impl Fn(&Pending) -> bool, error: ProposeError) {
+    pub(super) fn fail_if(&mut self, is_out: impl Fn(&PendingProposal) -> bool, error: ProposeError) {
         if !self.queue.iter().any(&is_out) {
             return;
         }
         for pending in std::mem::take(&mut self.queue) {
-            if is_out(&pending) { pending.give_up(error.clone()) } else { self.queue.push_back(pending) }
+            if is_out(&pending) { pending.fail(error.clone()) } else { self.queue.push_back(pending) }
         }
     }
 }

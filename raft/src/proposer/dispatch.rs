@@ -22,15 +22,15 @@ use tokio::{
 };
 
 use super::{
-    InFlight, Pending, ProposeError, Proposed, QUEUE_MAX,
-    batch::Waiting,
-    in_flight::{Ended, Flight, Way},
-    leader_probe::Scout,
+    InFlightLimits, PendingProposal, ProposalResult, ProposeError, QUEUE_MAX,
+    batch::ProposalQueue,
+    in_flight::{BatchCompletion, BatchRoute, InFlightBatch},
+    leader_probe::LeaderProbe,
 };
 use crate::{
-    applied::{AppliedState, Published},
+    applied::{AppliedState, StatePublisher},
     leader_clock::LeaderClock,
-    network::{Forwarded, Links, encode_commands, was_turned_away},
+    network::{ForwardResult, PeerChannels, encode_commands, was_not_processed},
     replica::Raft,
     status::{Leadership, Role},
     type_config::{Commands, Completion, LeaderId, TypeConfig},
@@ -38,29 +38,29 @@ use crate::{
 
 /// Delay before retrying commands that a leader rejected. A leadership change ends the delay early. The delay is needed
 /// because servers learn of a new leader at different times.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// The task that dispatches queued commands.
 pub(crate) struct Dispatcher {
-    pub(crate) queue: mpsc::Receiver<Pending>,
+    pub(crate) queue: mpsc::Receiver<PendingProposal>,
     pub(crate) raft: Raft,
-    pub(crate) links: Arc<Links>,
+    pub(crate) links: Arc<PeerChannels>,
     pub(crate) clock: Arc<LeaderClock>,
-    pub(crate) published: Arc<Published>,
+    pub(crate) published: Arc<StatePublisher>,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) supports: FeatureLevel,
-    pub(crate) limits: InFlight,
+    pub(crate) limits: InFlightLimits,
 }
 
 /// The runtime state of the dispatcher's loop.
-struct Running {
+struct DispatchLoop {
     dispatcher: Dispatcher,
-    waiting: Waiting,
-    ended: mpsc::Sender<Ended>,
+    waiting: ProposalQueue,
+    ended: mpsc::Sender<BatchCompletion>,
     entries: usize,
     forwards: usize,
     paused_until: Option<Instant>,
-    scout: Scout,
+    scout: LeaderProbe,
 }
 
 impl Dispatcher {
@@ -68,14 +68,14 @@ impl Dispatcher {
     pub(crate) async fn run(self) {
         let places = self.limits.entries + self.limits.forwards;
         let (ended, mut ends) = mpsc::channel(places);
-        let mut running = Running {
+        let mut running = DispatchLoop {
             dispatcher: self,
-            waiting: Waiting::default(),
+            waiting: ProposalQueue::default(),
             ended,
             entries: 0,
             forwards: 0,
             paused_until: None,
-            scout: Scout::default(),
+            scout: LeaderProbe::default(),
         };
         let mut arrived = Vec::new();
         loop {
@@ -83,7 +83,7 @@ impl Dispatcher {
             let wake_at = running.wake_at();
             tokio::select! {
                 biased;
-                Some(end) = ends.recv() => running.land(end),
+                Some(end) = ends.recv() => running.complete_batch(end),
                 changed = running.dispatcher.leadership.changed() => {
                     if changed.is_err() {
                         return;
@@ -103,7 +103,7 @@ impl Dispatcher {
     }
 }
 
-impl Running {
+impl DispatchLoop {
     /// Returns the next time at which the loop must wake without an event: a deadline, a retry or a leader probe.
     fn wake_at(&self) -> Option<Instant> {
         let has_place = self.forwards < self.dispatcher.limits.forwards;
@@ -112,20 +112,20 @@ impl Running {
         self.waiting.next_deadline().into_iter().chain(resume_at).min()
     }
 
-    fn land(&mut self, end: Ended) {
+    fn complete_batch(&mut self, end: BatchCompletion) {
         match end.way {
-            Way::Entry => self.entries -= 1,
-            Way::Forward => self.forwards -= 1,
+            BatchRoute::Entry => self.entries -= 1,
+            BatchRoute::Forward => self.forwards -= 1,
         }
         let now = Instant::now();
         if end.again.is_empty() {
-            self.scout.unstuck();
+            self.scout.reset();
             return;
         }
-        self.waiting.put_back(end.again);
-        self.paused_until = Some(now + PAUSE);
-        if end.way == Way::Forward {
-            self.scout.stuck(self.dispatcher.leadership.borrow().leader, now);
+        self.waiting.requeue(end.again);
+        self.paused_until = Some(now + RETRY_DELAY);
+        if end.way == BatchRoute::Forward {
+            self.scout.mark_stuck(self.dispatcher.leadership.borrow().leader, now);
         }
     }
 
@@ -138,28 +138,28 @@ impl Running {
         self.paused_until = None;
         let leadership = self.dispatcher.leadership.borrow().clone();
         if leadership.role == Role::Leader {
-            self.scout.unstuck();
+            self.scout.reset();
             self.write_entries().await;
             return;
         }
-        self.scout(&leadership, now);
+        self.probe_for_leader(&leadership, now);
         if let Some((node, address)) = leadership.leader_and_address() {
-            self.waiting.take_if(|pending| pending.is_forwarded, ProposeError::NotLeader);
-            self.waiting.take_if(|pending| !pending.command.is_forwardable(), ProposeError::NotLeader);
+            self.waiting.fail_if(|pending| pending.is_forwarded, ProposeError::NotLeader);
+            self.waiting.fail_if(|pending| !pending.command.is_forwardable(), ProposeError::NotLeader);
             self.forward(node, &address);
         }
     }
 
     /// Forwards one command to a server that may be the leader, if commands have been stuck for too long.
-    fn scout(&mut self, leadership: &Leadership, now: Instant) {
+    fn probe_for_leader(&mut self, leadership: &Leadership, now: Instant) {
         if leadership.leader.is_none() && !self.waiting.is_empty() {
-            self.scout.stuck(None, now);
+            self.scout.mark_stuck(None, now);
         }
         if self.forwards >= self.dispatcher.limits.forwards {
             return;
         }
-        let Some((node, address)) = self.scout.next(leadership, now) else { return };
-        if let Some(pending) = self.waiting.take_scout() {
+        let Some((node, address)) = self.scout.next_target(leadership, now) else { return };
+        if let Some(pending) = self.waiting.take_for_probe() {
             tracing::debug!(node, "probing for the leader by forwarding a command to another server");
             self.send(node, &address, vec![pending]);
         }
@@ -170,11 +170,11 @@ impl Running {
             // The leader accepts no commands until it has committed its first timestamp.
             let Some((leader, stamp)) = self.dispatcher.clock.stamp() else { return };
             let applied = self.dispatcher.published.current();
-            let batch = refuse_above_level(&applied, self.waiting.take());
+            let batch = refuse_above_level(&applied, self.waiting.take_batch());
             if batch.is_empty() {
                 continue;
             }
-            let flight = Flight::new(Way::Entry, batch, self.ended.clone());
+            let flight = InFlightBatch::new(BatchRoute::Entry, batch, self.ended.clone());
             self.entries += 1;
             match encode_entry(stamp, flight.pending(), applied.state.feature_level()) {
                 Ok(bytes) => write(&self.dispatcher.raft, leader, bytes, flight).await,
@@ -190,13 +190,13 @@ impl Running {
 
     fn forward(&mut self, node: u64, address: &str) {
         while self.forwards < self.dispatcher.limits.forwards && !self.waiting.is_empty() {
-            let batch = self.waiting.take();
+            let batch = self.waiting.take_batch();
             self.send(node, address, batch);
         }
     }
 
-    fn send(&mut self, node: u64, address: &str, batch: Vec<Pending>) {
-        let flight = Flight::new(Way::Forward, batch, self.ended.clone());
+    fn send(&mut self, node: u64, address: &str, batch: Vec<PendingProposal>) {
+        let flight = InFlightBatch::new(BatchRoute::Forward, batch, self.ended.clone());
         self.forwards += 1;
         let links = self.dispatcher.links.clone();
         let address = address.to_owned();
@@ -207,13 +207,13 @@ impl Running {
 
 /// Rejects the commands that need a higher feature level than the datacenter's, because some server may be unable to
 /// decode them. Returns the rest. This is the first such check for forwarded commands.
-fn refuse_above_level(applied: &AppliedState, batch: Vec<Pending>) -> Vec<Pending> {
+fn refuse_above_level(applied: &AppliedState, batch: Vec<PendingProposal>) -> Vec<PendingProposal> {
     let mut writable = Vec::with_capacity(batch.len());
     for pending in batch {
         match applied.state.check_level(&pending.command) {
             Ok(()) => writable.push(pending),
             Err(refused) => {
-                pending.finish(Ok(Proposed { index: applied.index, outcome: Outcome::Rejected(refused) }));
+                pending.finish(Ok(ProposalResult { index: applied.index, outcome: Outcome::Rejected(refused) }));
             }
         }
     }
@@ -236,20 +236,20 @@ struct BorrowedProposal<'a> {
 
 pub(super) fn encode_entry(
     stamp: Timestamp,
-    pending: &[Pending],
+    pending: &[PendingProposal],
     level: FeatureLevel,
 ) -> Result<Bytes, stored::EncodeError> {
     let proposals =
         pending.iter().map(|pending| BorrowedProposal { proposer: pending.proposer, command: &pending.command });
     let entry = BorrowedEntry { stamp, proposals: proposals.collect() };
-    stored::encode(Kind::Commands, Schema::of(level), &entry).map(Bytes::from)
+    stored::encode(Kind::Commands, Schema::for_level(level), &entry).map(Bytes::from)
 }
 
 /// Submits an entry to openraft. `flight` completes when the entry is applied.
-async fn write(raft: &Raft, leader: LeaderId, bytes: Bytes, flight: Flight) {
+async fn write(raft: &Raft, leader: LeaderId, bytes: Bytes, flight: InFlightBatch) {
     let completion = Completion::new(move |result: ClientWriteResult<TypeConfig>| match result {
-        Ok(response) => flight.decided(response.log_id.index, response.data.outcomes),
-        Err(ClientWriteError::ForwardToLeader(_) | ClientWriteError::PreconditionFailed(_)) => flight.turned_away(),
+        Ok(response) => flight.complete_applied(response.log_id.index, response.data.outcomes),
+        Err(ClientWriteError::ForwardToLeader(_) | ClientWriteError::PreconditionFailed(_)) => flight.retry_all(),
         Err(ClientWriteError::LogEntryDiscarded(_) | ClientWriteError::ChangeMembershipError(_)) => drop(flight),
     });
     let written = raft.write(Commands(bytes)).with_leader(leader).responder(completion).await;
@@ -259,7 +259,14 @@ async fn write(raft: &Raft, leader: LeaderId, bytes: Bytes, flight: Flight) {
 }
 
 /// Forwards a batch to the leader and waits for the results.
-async fn forward(links: &Arc<Links>, node: u64, address: &str, longest: Duration, reads: FeatureLevel, flight: Flight) {
+async fn forward(
+    links: &Arc<PeerChannels>,
+    node: u64,
+    address: &str,
+    longest: Duration,
+    reads: FeatureLevel,
+    flight: InFlightBatch,
+) {
     let commands: Vec<&Command> = flight.pending().iter().map(|pending| &pending.command).collect();
     let commands = match encode_commands(&commands) {
         Ok(commands) => commands,
@@ -274,14 +281,16 @@ async fn forward(links: &Arc<Links>, node: u64, address: &str, longest: Duration
     let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
     let mut client = links.control(node, address);
     // The leader responds by its deadline at the latest, so wait only slightly longer than that.
-    match timeout(wait + PAUSE, client.forward(ForwardRequest { commands, wait_ms, reads: reads.0 })).await {
-        Ok(Ok(response)) => match stored::decode::<Vec<Forwarded>>(Kind::Outcomes, &response.get_ref().outcomes) {
-            Ok(answers) => flight.answered(answers),
-            Err(error) => tracing::error!(%error, leader = node, "cannot decode the leader's response to forwarded commands"),
+    match timeout(wait + RETRY_DELAY, client.forward(ForwardRequest { commands, wait_ms, reads: reads.0 })).await {
+        Ok(Ok(response)) => match stored::decode::<Vec<ForwardResult>>(Kind::Outcomes, &response.get_ref().outcomes) {
+            Ok(answers) => flight.complete_forwarded(answers),
+            Err(error) => {
+                tracing::error!(%error, leader = node, "cannot decode the leader's response to forwarded commands")
+            }
         },
-        Ok(Err(status)) if was_turned_away(&status) => {
+        Ok(Err(status)) if was_not_processed(&status) => {
             tracing::debug!(status = %crate::error_chain::describe(&status), leader = node, "forwarded commands were rejected or did not reach the leader");
-            flight.turned_away();
+            flight.retry_all();
         }
         Ok(Err(status)) => {
             tracing::debug!(status = %crate::error_chain::describe(&status), leader = node, "forwarding commands to the leader failed; their outcome is unknown")

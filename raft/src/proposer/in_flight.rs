@@ -3,12 +3,12 @@
 use carrack_authority::outcome::Outcome;
 use tokio::sync::mpsc;
 
-use super::{Pending, ProposeError, Proposed};
-use crate::network::Forwarded;
+use super::{PendingProposal, ProposalResult, ProposeError};
+use crate::network::ForwardResult;
 
 /// The way in which a batch was dispatched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum BatchRoute {
     /// Appended to the log by this server as the leader.
     Entry,
     /// Forwarded to the leader.
@@ -16,69 +16,69 @@ pub(super) enum Way {
 }
 
 /// The notification that a batch has completed, with the proposals to retry.
-pub(super) struct Ended {
-    pub(super) way: Way,
-    pub(super) again: Vec<Pending>,
+pub(super) struct BatchCompletion {
+    pub(super) way: BatchRoute,
+    pub(super) again: Vec<PendingProposal>,
 }
 
 /// A batch of proposals in flight. When it is dropped, the outcome of its remaining proposals counts as unknown.
-pub(super) struct Flight {
-    way: Way,
-    pending: Vec<Pending>,
-    again: Vec<Pending>,
+pub(super) struct InFlightBatch {
+    way: BatchRoute,
+    pending: Vec<PendingProposal>,
+    again: Vec<PendingProposal>,
     /// The completion channel. It has capacity for every batch that can be in flight.
-    ended: mpsc::Sender<Ended>,
+    ended: mpsc::Sender<BatchCompletion>,
 }
 
-impl Flight {
-    pub(super) fn new(way: Way, pending: Vec<Pending>, ended: mpsc::Sender<Ended>) -> Self {
+impl InFlightBatch {
+    pub(super) fn new(way: BatchRoute, pending: Vec<PendingProposal>, ended: mpsc::Sender<BatchCompletion>) -> Self {
         Self { way, pending, again: Vec::new(), ended }
     }
 
-    pub(super) fn pending(&self) -> &[Pending] {
+    pub(super) fn pending(&self) -> &[PendingProposal] {
         &self.pending
     }
 
     /// Completes every proposal with its outcome from log entry `index`.
-    pub(super) fn decided(mut self, index: u64, outcomes: Vec<Outcome>) {
+    pub(super) fn complete_applied(mut self, index: u64, outcomes: Vec<Outcome>) {
         assert_eq!(outcomes.len(), self.pending.len(), "apply returns one outcome per proposal");
         for (pending, outcome) in std::mem::take(&mut self.pending).into_iter().zip(outcomes) {
-            pending.finish(Ok(Proposed { index, outcome }));
+            pending.finish(Ok(ProposalResult { index, outcome }));
         }
     }
 
     /// Completes the proposals with the leader's results. A proposal without a result has an unknown outcome.
-    pub(super) fn answered(mut self, answers: Vec<Forwarded>) {
+    pub(super) fn complete_forwarded(mut self, answers: Vec<ForwardResult>) {
         let mut pending = std::mem::take(&mut self.pending).into_iter();
         for (answer, pending) in answers.into_iter().zip(&mut pending) {
             match answer {
-                Forwarded::Decided(index, outcome) => pending.finish(Ok(Proposed { index, outcome })),
-                Forwarded::NotProposed => self.again.push(pending),
-                Forwarded::Unknown => self.again.extend(after_unknown(pending)),
+                ForwardResult::Applied(index, outcome) => pending.finish(Ok(ProposalResult { index, outcome })),
+                ForwardResult::NotProposed => self.again.push(pending),
+                ForwardResult::Unknown => self.again.extend(retry_if_safe(pending)),
             }
         }
         self.pending.extend(pending);
     }
 
     /// Marks the whole batch for retry, because none of its commands was proposed.
-    pub(super) fn turned_away(mut self) {
+    pub(super) fn retry_all(mut self) {
         self.again = std::mem::take(&mut self.pending);
     }
 }
 
-impl Drop for Flight {
+impl Drop for InFlightBatch {
     fn drop(&mut self) {
-        self.again.extend(std::mem::take(&mut self.pending).into_iter().filter_map(after_unknown));
+        self.again.extend(std::mem::take(&mut self.pending).into_iter().filter_map(retry_if_safe));
         // The channel is never full. It is closed only if the dispatcher has exited, and callers then see their reply
         // channels close.
-        drop(self.ended.try_send(Ended { way: self.way, again: std::mem::take(&mut self.again) }));
+        drop(self.ended.try_send(BatchCompletion { way: self.way, again: std::mem::take(&mut self.again) }));
     }
 }
 
 /// Handles a proposal whose outcome is unknown. Returns it if it is safe to retry. Otherwise fails it with
 /// `OutcomeUnknown`.
-fn after_unknown(mut pending: Pending) -> Option<Pending> {
-    if pending.command.retry_is_safe() && !pending.is_forwarded {
+fn retry_if_safe(mut pending: PendingProposal) -> Option<PendingProposal> {
+    if pending.command.is_idempotent() && !pending.is_forwarded {
         pending.is_maybe_proposed = true;
         return Some(pending);
     }

@@ -11,40 +11,40 @@ use tokio::time::Instant;
 use crate::status::Leadership;
 
 /// How long commands must be rejected or lack a leader before probing starts. It is longer than an election.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PROBE_DELAY: Duration = Duration::from_secs(2);
 /// Interval between probes. Probing continues for as long as the datacenter has no leader.
-const PAUSE: Duration = Duration::from_millis(250);
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Searches for the leader by trying the members in turn.
 #[derive(Debug, Default)]
-pub(super) struct Scout {
+pub(super) struct LeaderProbe {
     /// When commands became stuck, and the leader known at that time.
     stuck: Option<(Instant, Option<NodeId>)>,
     next: usize,
     asked_at: Option<Instant>,
 }
 
-impl Scout {
+impl LeaderProbe {
     /// Records that commands make no progress under `leader`.
-    pub(super) fn stuck(&mut self, leader: Option<NodeId>, now: Instant) {
+    pub(super) fn mark_stuck(&mut self, leader: Option<NodeId>, now: Instant) {
         if self.stuck.is_none_or(|(_, before)| before != leader) {
             self.stuck = Some((now, leader));
         }
     }
 
     /// Records that a command made progress, which stops probing.
-    pub(super) fn unstuck(&mut self) {
+    pub(super) fn reset(&mut self) {
         self.stuck = None;
     }
 
     /// Returns the time of the next probe, or `None` if commands are not stuck.
     pub(super) fn wake_at(&self) -> Option<Instant> {
         let (since, _) = self.stuck?;
-        Some((since + PATIENCE).max(self.asked_at.map_or(since, |asked| asked + PAUSE)))
+        Some((since + PROBE_DELAY).max(self.asked_at.map_or(since, |asked| asked + PROBE_INTERVAL)))
     }
 
     /// Returns the node ID and address of the server to probe, if a probe is due.
-    pub(super) fn next(&mut self, leadership: &Leadership, now: Instant) -> Option<(u64, String)> {
+    pub(super) fn next_target(&mut self, leadership: &Leadership, now: Instant) -> Option<(u64, String)> {
         if self.wake_at().is_none_or(|at| at > now) {
             return None;
         }
@@ -85,38 +85,40 @@ mod tests {
     #[tokio::test]
     async fn the_others_are_asked_in_turn_after_an_election_would_have_ended() {
         let (start, leaderless) = (Instant::now(), follower(None));
-        let mut scout = Scout::default();
-        assert_eq!(scout.next(&leaderless, start + PATIENCE), None, "nothing is stuck");
-        scout.stuck(None, start);
-        scout.stuck(None, start + PAUSE);
-        assert_eq!(scout.next(&leaderless, start + PATIENCE - PAUSE), None);
+        let mut scout = LeaderProbe::default();
+        assert_eq!(scout.next_target(&leaderless, start + PROBE_DELAY), None, "nothing is stuck");
+        scout.mark_stuck(None, start);
+        scout.mark_stuck(None, start + PROBE_INTERVAL);
+        assert_eq!(scout.next_target(&leaderless, start + PROBE_DELAY - PROBE_INTERVAL), None);
         let mut asked = Vec::new();
         for step in 0..6 {
-            asked.extend(scout.next(&leaderless, start + PATIENCE + PAUSE / 2 * step).map(|(node, _)| node));
+            asked.extend(
+                scout.next_target(&leaderless, start + PROBE_DELAY + PROBE_INTERVAL / 2 * step).map(|(node, _)| node),
+            );
         }
         assert_eq!(asked, [1, 3, 1], "never this server itself, and not faster than the pause");
-        scout.unstuck();
-        assert_eq!(scout.next(&leaderless, start + PATIENCE * 2), None);
+        scout.reset();
+        assert_eq!(scout.next_target(&leaderless, start + PROBE_DELAY * 2), None);
     }
 
     #[tokio::test]
     async fn a_server_that_knows_no_other_looks_again_after_the_pause_and_not_at_once() {
         let (start, mut alone) = (Instant::now(), follower(None));
         alone.membership.addresses.clear();
-        let mut scout = Scout::default();
-        scout.stuck(None, start);
-        let now = start + PATIENCE;
-        assert_eq!(scout.next(&alone, now), None);
-        assert_eq!(scout.wake_at(), Some(now + PAUSE));
+        let mut scout = LeaderProbe::default();
+        scout.mark_stuck(None, start);
+        let now = start + PROBE_DELAY;
+        assert_eq!(scout.next_target(&alone, now), None);
+        assert_eq!(scout.wake_at(), Some(now + PROBE_INTERVAL));
     }
 
     #[tokio::test]
     async fn a_new_leader_gets_its_time_first() {
         let start = Instant::now();
-        let mut scout = Scout::default();
-        scout.stuck(Some(NodeId(1)), start);
-        scout.stuck(Some(NodeId(3)), start + PATIENCE);
-        assert_eq!(scout.next(&follower(Some(3)), start + PATIENCE + PAUSE), None);
-        assert!(scout.next(&follower(Some(3)), start + PATIENCE * 2).is_some());
+        let mut scout = LeaderProbe::default();
+        scout.mark_stuck(Some(NodeId(1)), start);
+        scout.mark_stuck(Some(NodeId(3)), start + PROBE_DELAY);
+        assert_eq!(scout.next_target(&follower(Some(3)), start + PROBE_DELAY + PROBE_INTERVAL), None);
+        assert!(scout.next_target(&follower(Some(3)), start + PROBE_DELAY * 2).is_some());
     }
 }

@@ -8,14 +8,14 @@ use carrack_authority::{
 };
 
 use super::{
-    batch::Waiting,
+    batch::ProposalQueue,
     dispatch::encode_entry,
-    in_flight::{Ended, Flight, Way},
+    in_flight::{BatchCompletion, BatchRoute, InFlightBatch},
     *,
 };
-use crate::network::Forwarded;
+use crate::network::ForwardResult;
 
-type Outcomes = Vec<oneshot::Receiver<Result<Proposed, ProposeError>>>;
+type Outcomes = Vec<oneshot::Receiver<Result<ProposalResult, ProposeError>>>;
 
 fn safe() -> Command {
     let addresses = Addresses { raft: "a:1".to_owned(), grpc: "a:2".to_owned(), wan: None };
@@ -26,36 +26,43 @@ fn unsafe_to_repeat() -> Command {
     Command::SetHalt { halted: true }
 }
 
-fn pending(command: Command, bytes: usize) -> (Pending, oneshot::Receiver<Result<Proposed, ProposeError>>) {
+fn pending(
+    command: Command,
+    bytes: usize,
+) -> (PendingProposal, oneshot::Receiver<Result<ProposalResult, ProposeError>>) {
     let (reply, outcome) = oneshot::channel();
     let deadline = Instant::now() + Duration::from_secs(5);
     let proposer = NodeId(2);
-    (Pending { command, bytes, proposer, is_forwarded: false, is_maybe_proposed: false, deadline, reply }, outcome)
+    (
+        PendingProposal { command, bytes, proposer, is_forwarded: false, is_maybe_proposed: false, deadline, reply },
+        outcome,
+    )
 }
 
-fn flight(commands: Vec<Command>) -> (Flight, Outcomes, mpsc::Receiver<Ended>) {
+fn flight(commands: Vec<Command>) -> (InFlightBatch, Outcomes, mpsc::Receiver<BatchCompletion>) {
     let (ended, ends) = mpsc::channel(1);
     let (pending, outcomes) = commands.into_iter().map(|command| pending(command, 1)).unzip();
-    (Flight::new(Way::Forward, pending, ended), outcomes, ends)
+    (InFlightBatch::new(BatchRoute::Forward, pending, ended), outcomes, ends)
 }
 
-fn again(ends: &mut mpsc::Receiver<Ended>) -> Vec<(Command, bool)> {
+fn again(ends: &mut mpsc::Receiver<BatchCompletion>) -> Vec<(Command, bool)> {
     let ended = ends.try_recv().unwrap();
     ended.again.into_iter().map(|pending| (pending.command, pending.is_maybe_proposed)).collect()
 }
 
 #[tokio::test]
 async fn a_batch_is_bounded_in_number_and_bytes_and_never_empty() {
-    let mut waiting = Waiting::default();
+    let mut waiting = ProposalQueue::default();
     let sizes = [ENTRY_BYTES_MAX + 1, ENTRY_BYTES_MAX, 1].into_iter().chain([0; ENTRY_PROPOSALS_MAX + 1]);
     waiting.extend(sizes.map(|bytes| pending(unsafe_to_repeat(), bytes).0));
-    let batches: Vec<usize> = std::iter::from_fn(|| Some(waiting.take().len()).filter(|count| *count > 0)).collect();
+    let batches: Vec<usize> =
+        std::iter::from_fn(|| Some(waiting.take_batch().len()).filter(|count| *count > 0)).collect();
     assert_eq!(batches, [1, 1, ENTRY_PROPOSALS_MAX, 2]);
 }
 
 #[tokio::test]
 async fn a_command_whose_deadline_passes_is_told_whether_it_may_have_happened() {
-    let mut waiting = Waiting::default();
+    let mut waiting = ProposalQueue::default();
     let (never, never_outcome) = pending(safe(), 1);
     let (mut maybe, maybe_outcome) = pending(safe(), 1);
     maybe.is_maybe_proposed = true;
@@ -80,7 +87,7 @@ async fn after_a_lost_leader_only_what_may_be_repeated_is() {
 #[tokio::test]
 async fn what_was_turned_away_is_proposed_again_whatever_it_is() {
     let (turned_away, _outcomes, mut ends) = flight(vec![safe(), unsafe_to_repeat()]);
-    turned_away.turned_away();
+    turned_away.retry_all();
     assert_eq!(again(&mut ends), [(safe(), false), (unsafe_to_repeat(), false)]);
 }
 
@@ -88,10 +95,14 @@ async fn what_was_turned_away_is_proposed_again_whatever_it_is() {
 async fn each_command_gets_its_own_answer_and_a_missing_one_is_unknown() {
     let commands = vec![unsafe_to_repeat(), unsafe_to_repeat(), unsafe_to_repeat(), unsafe_to_repeat()];
     let (answered, outcomes, mut ends) = flight(commands);
-    answered.answered(vec![Forwarded::Decided(7, Outcome::Done), Forwarded::NotProposed, Forwarded::Unknown]);
+    answered.complete_forwarded(vec![
+        ForwardResult::Applied(7, Outcome::Done),
+        ForwardResult::NotProposed,
+        ForwardResult::Unknown,
+    ]);
     assert_eq!(again(&mut ends), [(unsafe_to_repeat(), false)]);
     let results = futures::future::join_all(outcomes).await;
-    assert_eq!(results[0], Ok(Ok(Proposed { index: 7, outcome: Outcome::Done })));
+    assert_eq!(results[0], Ok(Ok(ProposalResult { index: 7, outcome: Outcome::Done })));
     assert!(results[1].is_err(), "it was not answered, the test dropped it");
     assert_eq!(results[2], Ok(Err(ProposeError::OutcomeUnknown)));
     assert_eq!(results[3], Ok(Err(ProposeError::OutcomeUnknown)));

@@ -17,20 +17,20 @@ use tokio::time::{Instant, sleep_until};
 use super::Raft;
 use crate::{
     high_water::INDEX_AGE_MAX,
-    log_store::{Keep, LogStore},
+    log_store::{LogRetention, LogStore},
     network::Transfers,
-    status::{Metrics, replication_of},
+    status::{Metrics, replication_from_metrics},
 };
 
 /// Interval between checks of the log. It is half the maximum age of the high-water index, so that a delayed check
 /// still updates that file in time.
-const LOOK_EVERY: Duration = INDEX_AGE_MAX.checked_div(2).expect("the divisor is not zero");
+const CHECK_INTERVAL: Duration = INDEX_AGE_MAX.checked_div(2).expect("the divisor is not zero");
 /// Minimum pause between two purge steps. Each pause lasts as long as the preceding step, which leaves half of the disk
 /// time for appends.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 
 /// The background task that triggers snapshots and purges the log.
-pub(super) struct House {
+pub(super) struct LogCompactor {
     pub(super) raft: Raft,
     pub(super) log: LogStore,
     /// Outgoing snapshot transfers.
@@ -41,12 +41,12 @@ pub(super) struct House {
     /// A snapshot is triggered when the commands applied since the last snapshot exceed this size.
     pub(super) snapshot_at_bytes: usize,
     /// Limits on the entries retained after a snapshot covers them.
-    pub(super) keep: Keep,
+    pub(super) keep: LogRetention,
     /// No entries are retained for a follower that has not responded within this time.
     pub(super) answers_within: Duration,
 }
 
-impl House {
+impl LogCompactor {
     /// Runs until openraft stops.
     pub(super) async fn run(self) {
         let mut look_at = Instant::now();
@@ -54,9 +54,9 @@ impl House {
             if Instant::now() >= look_at {
                 self.log.tick();
                 self.take_snapshot().await;
-                look_at = Instant::now() + LOOK_EVERY;
+                look_at = Instant::now() + CHECK_INTERVAL;
             }
-            let pause = self.purge_some().await;
+            let pause = self.purge_step().await;
             sleep_until(pause.map_or(look_at, |pause| look_at.min(Instant::now() + pause))).await;
         }
     }
@@ -77,7 +77,7 @@ impl House {
 
     /// Runs one purge step. Returns the pause before the next step, or `None` if there was nothing to purge or the
     /// purge is blocked.
-    async fn purge_some(&self) -> Option<Duration> {
+    async fn purge_step(&self) -> Option<Duration> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let snapshot = metrics.snapshot.as_ref()?.index;
         let Some(last) = self.log.next_to_purge(snapshot, self.needed_after(&metrics), self.keep) else {
@@ -89,7 +89,7 @@ impl House {
             tracing::debug!(%error, "skipping the log purge because the replica is stopping");
         }
         // openraft postpones purging entries that it is still sending to a follower.
-        let is_gone = self.log.is_purged(last, LOOK_EVERY).await;
+        let is_gone = self.log.wait_until_purged(last, CHECK_INTERVAL).await;
         self.purging.store(if is_gone { 0 } else { last }, Ordering::Relaxed);
         is_gone.then(|| began.elapsed().max(PAUSE_MIN))
     }
@@ -97,11 +97,11 @@ impl House {
     /// Returns, on the leader, the index after which the slowest responsive follower still needs the log.
     fn needed_after(&self, metrics: &Metrics) -> Option<u64> {
         let sending = self.sending.all();
-        let needed = replication_of(metrics).into_iter().filter_map(|(node, replication)| {
+        let needed = replication_from_metrics(metrics).into_iter().filter_map(|(node, replication)| {
             let after_snapshot = sending.get(&node).map(|transfer| transfer.last);
             // A server does not respond to other requests while it installs a snapshot, so a completed transfer also
             // counts as contact.
-            let answered = [replication.answered, self.sending.arrived(node)].into_iter().flatten().min();
+            let answered = [replication.answered, self.sending.time_since_completed(node)].into_iter().flatten().min();
             let is_there = answered.is_some_and(|ago| ago < self.answers_within);
             after_snapshot.or_else(|| is_there.then_some(replication.matched.unwrap_or_default()))
         });

@@ -16,32 +16,32 @@ use tokio::{
 use uuid::Uuid;
 
 use super::{
-    Core, Raft, Replica, SILENT_AFTER_MIN,
-    log_compactor::House,
-    survivor::{SurvivorError, go_on_alone},
+    Core, LEADER_CONTACT_TIMEOUT_MIN, Raft, Replica,
+    log_compactor::LogCompactor,
+    survivor::{SurvivorError, recover_as_single_server},
 };
 use crate::{
-    error_chain::chain_of,
+    error_chain::format_chain,
     heartbeat::send_heartbeats,
-    high_water::rejoin,
-    incarnations::{Starts, StartsError, introduce},
-    leader_clock::{ClockStatus, ClockTask, LeaderClock, Voters},
-    log_store::{LogError, LogPorts, LogStore, OpenEngine, Owner},
-    network::{Heard, Identity, Links, Network, Transfers},
-    ports::{Answers, ApplyObserver, Dialer, Entropy, Fatal, Files, PeerDirectory, WallClock, Workers},
+    high_water::rejoin_instructions,
+    incarnations::{IncarnationTracker, IncarnationsFileError, run_announcements},
+    leader_clock::{ClockStatus, ClockTask, LeaderClock, VoterClockPoller},
+    log_store::{LogError, LogOwner, LogPorts, LogStore, OpenEngine},
+    network::{Identity, LeaderContact, Network, PeerChannels, Transfers},
+    ports::{ApplyObserver, Dialer, Entropy, FatalHook, Files, ListenerProbe, PeerDirectory, WallClock, Workers},
     proposer::{Dispatcher, Proposer},
     reads::{ReadTask, Reader},
     runtime,
     snapshot::{SnapshotError, Snapshots},
-    state_digests::Digests,
+    state_digests::StateDigests,
     state_machine::StateMachine,
-    status::{Leadership, leadership_of},
+    status::{Leadership, leadership_from_metrics},
     tuning::Tuning,
 };
 
 /// Maximum number of concurrent incoming snapshots, each of which is held in memory. Two are allowed because a new
 /// transfer may begin before the previous sender is known to be gone.
-const RECEIVED_AT_ONCE_MAX: usize = 2;
+const INCOMING_SNAPSHOTS_MAX: usize = 2;
 
 /// The identity and configuration of the replica to open.
 #[derive(Clone, Debug)]
@@ -82,12 +82,12 @@ pub struct ReplicaPorts {
     /// Randomness for election timeouts and incarnation IDs.
     pub entropy: Arc<dyn Entropy>,
     /// Hook that is called after an unrecoverable error, such as a failed write.
-    pub fatal: Fatal,
+    pub fatal: FatalHook,
     /// Optional hook that observes applied entries.
     pub observer: Option<Arc<dyn ApplyObserver>>,
     /// Enables single-server recovery, for when all other servers are permanently lost. The function checks whether one
     /// of them is in fact still listening.
-    pub survivor: Option<Answers>,
+    pub survivor: Option<ListenerProbe>,
 }
 
 /// An error from opening a replica.
@@ -100,15 +100,15 @@ pub enum OpenError {
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     /// This server's log or snapshot is permanently corrupt or missing.
-    #[error("{}: {}", chain_of(&**lost), rejoin(*node))]
-    Lost {
+    #[error("{}: {}", format_chain(&**lost), rejoin_instructions(*node))]
+    DataLost {
         node: NodeId,
         /// The error that describes the lost data.
         lost: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The incarnations file cannot be read or written.
     #[error(transparent)]
-    Starts(#[from] StartsError),
+    Starts(#[from] IncarnationsFileError),
     /// Single-server recovery was refused or failed.
     #[error("cannot recover the datacenter from this server alone")]
     Survivor(#[from] SurvivorError),
@@ -124,9 +124,7 @@ pub enum OpenError {
     },
     /// The Raft timing settings are inconsistent.
     #[error("the Raft timing settings are inconsistent: {reason}")]
-    Tuning {
-        reason: String,
-    },
+    Tuning { reason: String },
     /// openraft failed to start.
     #[error("cannot start Raft: {reason}")]
     Start {
@@ -154,13 +152,13 @@ impl Replica {
         let (files, workers, fatal) = (ports.files, ports.workers, ports.fatal);
         let log_ports =
             LogPorts { engine: ports.engine, files: files.clone(), workers: workers.clone(), fatal: fatal.clone() };
-        let log = LogStore::open(Owner { node, store, may_create }, log_ports).await;
-        let mut log = log.map_err(|error| match error.is_loss() {
-            true => OpenError::Lost { node, lost: Box::new(error) },
+        let log = LogStore::open(LogOwner { node, store, may_create }, log_ports).await;
+        let mut log = log.map_err(|error| match error.is_permanent_loss() {
+            true => OpenError::DataLost { node, lost: Box::new(error) },
             false => OpenError::Log(error),
         })?;
-        let advise = |error: SnapshotError| match error.is_loss() {
-            true => OpenError::Lost { node, lost: Box::new(error) },
+        let advise = |error: SnapshotError| match error.is_permanent_loss() {
+            true => OpenError::DataLost { node, lost: Box::new(error) },
             false => OpenError::Snapshot(error),
         };
         let (snapshots, loaded) = Snapshots::open(files.clone(), workers.clone()).await.map_err(advise)?;
@@ -172,20 +170,22 @@ impl Replica {
         let is_alone = ports.survivor.is_some();
         if let Some(answers) = ports.survivor {
             let applied = loaded.as_ref().map(|(meta, _)| &meta.last_membership);
-            go_on_alone(node, &mut log, applied, answers).await?;
+            recover_as_single_server(node, &mut log, applied, answers).await?;
         }
-        let digests = Arc::new(Digests::new(node, tuning.told_every));
+        let digests = Arc::new(StateDigests::new(node, tuning.told_every));
         let (compared, observer) = (digests.clone(), ports.observer);
         let machine = StateMachine::new(loaded, supports, snapshots.clone(), compared, observer, fatal.clone());
         let published = machine.published();
         let identity = Identity { node, store, cluster };
         let (sending, purging) = (Arc::<Transfers>::default(), Arc::<AtomicU64>::default());
         let applied = (log.clone(), published.clone(), digests.clone());
-        let starts = Starts::open((node, is_restored), (files, workers.clone()), &*ports.entropy, applied).await?;
+        let starts =
+            IncarnationTracker::open((node, is_restored), (files, workers.clone()), &*ports.entropy, applied).await?;
         if is_alone {
-            starts.forget_refusal().await?;
+            starts.clear_exclusion().await?;
         }
-        let links = Links::new(identity, starts.clone(), ports.dialer, ports.directory.clone(), tuning.links());
+        let links =
+            PeerChannels::new(identity, starts.clone(), ports.dialer, ports.directory.clone(), tuning.peer_timeouts());
         let links = Arc::new(links);
         let network = Network {
             links: links.clone(),
@@ -199,20 +199,20 @@ impl Replica {
         let raft = raft.map_err(|error| OpenError::Start { reason: error.to_string() })?;
 
         let clock = Arc::new(LeaderClock::new());
-        let first = leadership_of(&raft.metrics().borrow_watched(), ClockStatus::default());
+        let first = leadership_from_metrics(&raft.metrics().borrow_watched(), ClockStatus::default());
         let (leadership, follow) = watch::channel(first);
         let (proposer, queue) = Proposer::new();
         let (reader, readings) = Reader::new();
         let mut tasks = JoinSet::new();
         tasks.spawn(watch_leadership(raft.clone(), clock.status(), leadership, fatal.clone()));
         tasks.spawn(send_heartbeats(raft.clone(), follow.clone(), tuning.heartbeat));
-        let house = House {
+        let house = LogCompactor {
             raft: raft.clone(),
             log: log.clone(),
             sending: sending.clone(),
             purging,
             snapshot_at_bytes: tuning.snapshot_at_bytes,
-            keep: tuning.keep(),
+            keep: tuning.log_retention(),
             answers_within: tuning.snapshot_silence,
         };
         tasks.spawn(house.run());
@@ -224,16 +224,20 @@ impl Replica {
             published: published.clone(),
             leadership: follow.clone(),
             supports,
-            limits: tuning.in_flight(),
+            limits: tuning.in_flight_limits(),
         };
         tasks.spawn(dispatcher.run());
         let read_task =
             ReadTask { queue: readings, raft: raft.clone(), links: links.clone(), leadership: follow.clone() };
         tasks.spawn(read_task.run());
-        tasks.spawn(introduce(starts.clone(), links.clone(), follow.clone(), tuning.told_every));
+        tasks.spawn(run_announcements(starts.clone(), links.clone(), follow.clone(), tuning.told_every));
         tasks.spawn(digests.run(workers, starts.clone()));
-        let voters =
-            Voters { me: node, links: links.clone(), wall_clock: ports.wall_clock.clone(), leadership: follow.clone() };
+        let voters = VoterClockPoller {
+            me: node,
+            links: links.clone(),
+            wall_clock: ports.wall_clock.clone(),
+            leadership: follow.clone(),
+        };
         let clock_task = ClockTask {
             me: node,
             clock: clock.clone(),
@@ -261,12 +265,12 @@ impl Replica {
             leadership: follow,
             directory: ports.directory,
             fatal,
-            receiving_places: Semaphore::new(RECEIVED_AT_ONCE_MAX),
+            receiving_places: Semaphore::new(INCOMING_SNAPSHOTS_MAX),
             receiving: Arc::default(),
             snapshot_silence: tuning.snapshot_silence,
             sending,
-            heard: Heard::default(),
-            silent_after: SILENT_AFTER_MIN.max(tuning.election_max * 2),
+            heard: LeaderContact::default(),
+            silent_after: LEADER_CONTACT_TIMEOUT_MIN.max(tuning.election_max * 2),
             tuning,
             agents: OnceLock::new(),
             tasks: Mutex::new(tasks),
@@ -285,14 +289,14 @@ fn check_snapshot(log: &LogStore, snapshot: Option<u64>) -> Result<(), SnapshotE
 }
 
 /// Delay between a fatal openraft error and exiting the process.
-const END_PAUSE: Duration = Duration::from_millis(100);
+const FATAL_EXIT_DELAY: Duration = Duration::from_millis(100);
 
 /// Publishes the leadership state whenever openraft's metrics or the leader clock's status change it.
 async fn watch_leadership(
     raft: Raft,
     mut clock: watch::Receiver<ClockStatus>,
     leadership: watch::Sender<Leadership>,
-    fatal: Fatal,
+    fatal: FatalHook,
 ) {
     let mut metrics = raft.metrics();
     // Caching the value is safe because this task is the only writer.
@@ -301,7 +305,7 @@ async fn watch_leadership(
         let clock_now = *clock.borrow_and_update();
         let (news, running_state) = {
             let seen = metrics.borrow_watched();
-            let news = (!last.is_of(&seen, clock_now)).then(|| leadership_of(&seen, clock_now));
+            let news = (!last.matches_metrics(&seen, clock_now)).then(|| leadership_from_metrics(&seen, clock_now));
             (news, seen.running_state.clone())
         };
         if let Some(news) = news {
@@ -314,7 +318,7 @@ async fn watch_leadership(
             // that shuts down cancels openraft's tasks one by one, which looks like a failure. In that case, this task
             // is cancelled during the delay.
             Err(failure) => {
-                sleep(END_PAUSE).await;
+                sleep(FATAL_EXIT_DELAY).await;
                 return fatal(&format!("Raft stopped after a fatal error: {failure}"));
             }
         }

@@ -17,12 +17,12 @@ use tokio::time::timeout;
 
 use crate::{
     log_store::LogStore,
-    ports::Answers,
+    ports::ListenerProbe,
     type_config::{Entry, LeaderId, LogId, Membership, StoredMembership, Vote},
 };
 
 /// Timeout for checking whether a supposedly lost server is still reachable.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+const PEER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An error from single-server recovery. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
@@ -31,14 +31,14 @@ pub enum SurvivorError {
     #[error(
         "server {node} is still reachable at {address}, so it is not lost: stop it permanently first, or delete the `go-on-alone` file in this server's data directory"
     )]
-    Answers {
+    PeerReachable {
         /// The reachable server.
         node: NodeId,
         address: String,
     },
     /// This server was not a voter, or its log and snapshot contain no membership.
     #[error("this server was not a voter: recover from the data directory of a server that was a voter")]
-    NoVoter,
+    NotVoter,
     /// The log could not be read or written.
     #[error("cannot write the new membership to the Raft log")]
     Log(#[from] io::Error),
@@ -49,20 +49,21 @@ pub enum SurvivorError {
 ///
 /// Entries that the other servers committed without this server are lost. Every entry in this server's log counts as
 /// committed afterwards.
-pub(super) async fn go_on_alone(
+pub(super) async fn recover_as_single_server(
     me: NodeId,
     log: &mut LogStore,
     applied: Option<&StoredMembership>,
-    answers: Answers,
+    answers: ListenerProbe,
 ) -> Result<(), SurvivorError> {
     let entries = log.try_get_log_entries(0..u64::MAX).await?;
     let logged = entries.into_iter().rev().find_map(|entry| match entry.payload {
         EntryPayload::Membership(membership) => Some(membership),
         EntryPayload::Normal(_) | EntryPayload::Blank => None,
     });
-    let current = logged.or_else(|| applied.map(|stored| stored.membership().clone())).ok_or(SurvivorError::NoVoter)?;
+    let current =
+        logged.or_else(|| applied.map(|stored| stored.membership().clone())).ok_or(SurvivorError::NotVoter)?;
     let own = current.get_node(&me.0).filter(|_| current.voter_ids().any(|voter| voter == me.0));
-    let own = own.ok_or(SurvivorError::NoVoter)?.clone();
+    let own = own.ok_or(SurvivorError::NotVoter)?.clone();
     let others: Vec<(NodeId, String)> =
         current.nodes().filter(|(node, _)| **node != me.0).map(|(node, at)| (NodeId(*node), at.addr.clone())).collect();
     if others.is_empty() {
@@ -70,8 +71,8 @@ pub(super) async fn go_on_alone(
     }
     let answers = &answers;
     let answering = others.iter().cloned().map(|(node, address)| async move {
-        let is_there = timeout(ANSWERS_WITHIN, answers(&address)).await == Ok(true);
-        is_there.then_some(SurvivorError::Answers { node, address })
+        let is_there = timeout(PEER_PROBE_TIMEOUT, answers(&address)).await == Ok(true);
+        is_there.then_some(SurvivorError::PeerReachable { node, address })
     });
     if let Some(found) = join_all(answering).await.into_iter().flatten().next() {
         return Err(found);

@@ -7,7 +7,7 @@ use std::io::Write;
 
 use carrack_authority::{
     id::FeatureLevel,
-    state::{BadRecords, State, StateRecord},
+    state::{InvalidSnapshot, State, StateRecord},
 };
 use carrack_proto::stored::{
     self, DecodeError, EncodeError, HEADER_BYTES, Kind, Schema,
@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Size of the chunks in which snapshots are read, sent and written.
-pub(crate) const PIECE_BYTES: usize = 64 << 10;
+pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 /// Maximum number of records in one envelope.
 const RECORDS_PER_ENVELOPE: usize = 128;
 /// Maximum bytes of records in one envelope, unless it has only one record. This keeps envelopes below their size
@@ -60,7 +60,7 @@ pub enum SnapshotError {
     Encode(#[from] EncodeError),
     /// The file ends before its trailer.
     #[error("the snapshot is truncated: it ends after {records} records, without a trailer")]
-    Cut {
+    Truncated {
         /// Number of records read.
         records: u64,
     },
@@ -72,7 +72,7 @@ pub enum SnapshotError {
     Trailing,
     /// The record count or the checksum differs from the trailer.
     #[error("the snapshot's trailer declares {} records and checksum {}, but its content has {} records and checksum {}", .expected.records, .expected.checksum, .found.records, .found.checksum)]
-    OtherEnd {
+    TrailerMismatch {
         /// The values in the trailer.
         expected: SnapshotEnd,
         /// The values computed from the content.
@@ -89,10 +89,10 @@ pub enum SnapshotError {
     Membership(String),
     /// The records do not form a valid state.
     #[error("the records in the snapshot do not form a valid state")]
-    Records(#[source] BadRecords),
+    Records(#[source] InvalidSnapshot),
     /// The file's metadata differs from the metadata that the leader sent.
     #[error("the received snapshot does not match the metadata that the leader sent")]
-    OtherMeta,
+    MetadataMismatch,
     /// The log was purged beyond the newest snapshot, which leaves a gap.
     #[error(
         "this server's Raft log was purged up to entry {purged}, {}: a snapshot is missing",
@@ -112,9 +112,9 @@ pub enum SnapshotError {
 impl SnapshotError {
     /// Returns `true` if the snapshot is permanently unreadable. I/O errors do not count because the disk may recover,
     /// and neither does data that a newer build can read.
-    pub(crate) fn is_loss(&self) -> bool {
+    pub(crate) fn is_permanent_loss(&self) -> bool {
         match self {
-            Self::File { source, .. } => source.is_loss(),
+            Self::File { source, .. } => source.is_permanent_loss(),
             Self::Io(_) | Self::WorkerGone => false,
             _ => !self.is_from_newer_build(),
         }
@@ -138,12 +138,12 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(file: Box<dyn NewFile>) -> Self {
-        Self { file, bytes: Vec::with_capacity(2 * PIECE_BYTES), checksum: 0, records: 0, written: 0 }
+        Self { file, bytes: Vec::with_capacity(2 * CHUNK_BYTES), checksum: 0, records: 0, written: 0 }
     }
 
     pub(super) fn write(&mut self, meta: &SnapshotMeta, state: &State) -> Result<(), SnapshotError> {
         let level = state.feature_level();
-        self.put(Kind::SnapshotHead, Schema::FIRST, &head_of(meta))?;
+        self.put(Kind::SnapshotHead, Schema::FIRST, &meta_to_head(meta))?;
         let (mut together, mut bytes) = (Vec::with_capacity(RECORDS_PER_ENVELOPE), 0);
         for record in state.to_records() {
             let length = stored::encoded_length(&record)?;
@@ -162,7 +162,7 @@ impl Writer {
 
     fn put_records(&mut self, records: &[StateRecord], level: FeatureLevel) -> Result<(), SnapshotError> {
         self.records += records.len() as u64;
-        self.put(Kind::SnapshotRecords, schema_of(records, level), records)
+        self.put(Kind::SnapshotRecords, schema_for_records(records, level), records)
     }
 
     /// Writes the trailer. Returns the uncommitted file and its size in bytes.
@@ -182,7 +182,7 @@ impl Writer {
         let start = self.bytes.len();
         stored::encode_with(&mut self.bytes, kind, schema, value)?;
         self.checksum = crc32c::crc32c_append(self.checksum, &self.bytes[start..]);
-        if self.bytes.len() >= PIECE_BYTES { self.flush() } else { Ok(()) }
+        if self.bytes.len() >= CHUNK_BYTES { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> Result<(), SnapshotError> {
@@ -194,7 +194,7 @@ impl Writer {
 }
 
 /// A fully verified snapshot: its metadata, its state, and the uncommitted file that it was copied to, if any.
-type Verified = (SnapshotMeta, State, Option<Box<dyn NewFile>>);
+type VerifiedSnapshot = (SnapshotMeta, State, Option<Box<dyn NewFile>>);
 
 /// Parses a snapshot chunk by chunk, and optionally copies it to a file.
 pub(super) struct Reader {
@@ -212,7 +212,7 @@ impl Reader {
         Self { file, pending: Vec::new(), good_bytes: 0, checksum: 0, head: None, records: Vec::new(), is_ended: false }
     }
 
-    pub(super) fn take(&mut self, piece: &[u8]) -> Result<(), SnapshotError> {
+    pub(super) fn push_chunk(&mut self, piece: &[u8]) -> Result<(), SnapshotError> {
         if self.is_ended && !piece.is_empty() {
             return Err(SnapshotError::Trailing);
         }
@@ -223,7 +223,7 @@ impl Reader {
         let mut start = 0;
         while let Some(length) = self.next_length(start)? {
             let envelope = start..start + length;
-            self.envelope(envelope.clone())?;
+            self.decode_envelope(envelope.clone())?;
             self.checksum = crc32c::crc32c_append(self.checksum, &self.pending[envelope]);
             self.good_bytes += length as u64;
             start += length;
@@ -244,12 +244,12 @@ impl Reader {
     }
 
     /// Checks that the snapshot is complete and returns it.
-    pub(super) fn finish(self) -> Result<Verified, SnapshotError> {
+    pub(super) fn finish(self) -> Result<VerifiedSnapshot, SnapshotError> {
         let Some(head) = self.head else { return Err(SnapshotError::Empty) };
         if !self.is_ended {
-            return Err(SnapshotError::Cut { records: self.records.len() as u64 });
+            return Err(SnapshotError::Truncated { records: self.records.len() as u64 });
         }
-        let meta = meta_of(head)?;
+        let meta = meta_from_head(head)?;
         let state = State::from_records(self.records).map_err(SnapshotError::Records)?;
         Ok((meta, state, self.file))
     }
@@ -264,7 +264,7 @@ impl Reader {
         Ok((bytes.len() >= length).then_some(length))
     }
 
-    fn envelope(&mut self, place: std::ops::Range<usize>) -> Result<(), SnapshotError> {
+    fn decode_envelope(&mut self, place: std::ops::Range<usize>) -> Result<(), SnapshotError> {
         let bytes = &self.pending[place];
         if self.head.is_none() {
             self.head = Some(stored::decode(Kind::SnapshotHead, bytes).map_err(|source| self.damaged(source))?);
@@ -274,17 +274,17 @@ impl Reader {
             Ok(records) => self.records.extend(records),
             Err(DecodeError::WrongKind { .. }) => {
                 let end = stored::decode(Kind::SnapshotEnd, bytes).map_err(|source| self.damaged(source))?;
-                self.end(end)?;
+                self.check_trailer(end)?;
             }
             Err(source) => return Err(self.damaged(source)),
         }
         if self.records.len() as u64 > RECORDS_MAX { Err(SnapshotError::TooManyRecords) } else { Ok(()) }
     }
 
-    fn end(&mut self, expected: SnapshotEnd) -> Result<(), SnapshotError> {
+    fn check_trailer(&mut self, expected: SnapshotEnd) -> Result<(), SnapshotError> {
         let found = SnapshotEnd { records: self.records.len() as u64, checksum: self.checksum };
         self.is_ended = true;
-        if expected == found { Ok(()) } else { Err(SnapshotError::OtherEnd { expected, found }) }
+        if expected == found { Ok(()) } else { Err(SnapshotError::TrailerMismatch { expected, found }) }
     }
 
     fn damaged(&self, source: DecodeError) -> SnapshotError {
@@ -296,15 +296,15 @@ impl Reader {
 ///
 /// `State::apply` never creates a record above that level. If it did, the higher schema version would give older
 /// servers a clear error, and newer servers could continue.
-fn schema_of(records: &[StateRecord], level: FeatureLevel) -> Schema {
+fn schema_for_records(records: &[StateRecord], level: FeatureLevel) -> Schema {
     let needs = records.iter().map(StateRecord::level).max().unwrap_or(level);
     if needs > level {
         tracing::error!(%needs, %level, "a snapshot contains a record above the datacenter's feature level: servers that run an older release cannot read it");
     }
-    Schema::of(level.max(needs))
+    Schema::for_level(level.max(needs))
 }
 
-fn head_of(meta: &SnapshotMeta) -> SnapshotHead {
+fn meta_to_head(meta: &SnapshotMeta) -> SnapshotHead {
     SnapshotHead {
         last: meta.last_log_id.as_ref().map(log_id_to_stored),
         membership_at: meta.last_membership.log_id().as_ref().map(log_id_to_stored),
@@ -312,7 +312,7 @@ fn head_of(meta: &SnapshotMeta) -> SnapshotHead {
     }
 }
 
-fn meta_of(head: SnapshotHead) -> Result<SnapshotMeta, SnapshotError> {
+fn meta_from_head(head: SnapshotHead) -> Result<SnapshotMeta, SnapshotError> {
     let membership = membership_from_stored(head.membership).map_err(SnapshotError::Membership)?;
     Ok(SnapshotMeta {
         last_log_id: head.last.map(log_id_from_stored),

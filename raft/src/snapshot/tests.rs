@@ -46,12 +46,16 @@ pub(super) async fn built_of(place: &Path, meta: SnapshotMeta, state: State) -> 
 }
 
 pub(super) fn file_of(place: &Path, index: u64) -> std::path::PathBuf {
-    place.join(name_of(&meta(index)))
+    place.join(snapshot_file_name(&meta(index)))
 }
 
-pub(super) async fn send(from: &Snapshots, to: &Snapshots, announced: SnapshotMeta) -> Result<Received, SnapshotError> {
+pub(super) async fn send(
+    from: &Snapshots,
+    to: &Snapshots,
+    announced: SnapshotMeta,
+) -> Result<ReceivedSnapshot, SnapshotError> {
     let Some(Snapshot { snapshot: SnapshotData::Stored(stored), .. }) = from.current() else { panic!("no file") };
-    let mut pieces = from.pieces(stored).unwrap();
+    let mut pieces = from.stream_chunks(stored).unwrap();
     let (sender, received) = to.receive(announced).unwrap();
     while let Some(piece) = pieces.recv().await {
         sender.send(piece.unwrap()).await.unwrap();
@@ -89,11 +93,11 @@ async fn every_cut_and_every_flipped_byte_is_a_named_error() {
     let files = Directory::open(place.path()).unwrap();
     for at in 0..good.len() {
         std::fs::write(&path, &good[..at]).unwrap();
-        assert!(load(&files, &name_of(&meta(7))).is_err(), "cut at {at}");
+        assert!(load(&files, &snapshot_file_name(&meta(7))).is_err(), "cut at {at}");
         let mut flipped = good.clone();
         flipped[at] ^= 0x10;
         std::fs::write(&path, &flipped).unwrap();
-        assert!(load(&files, &name_of(&meta(7))).is_err(), "flipped at {at}");
+        assert!(load(&files, &snapshot_file_name(&meta(7))).is_err(), "flipped at {at}");
     }
     assert!(matches!(open(place.path()).await, Err(SnapshotError::File { .. })));
 }
@@ -112,8 +116,8 @@ async fn an_envelope_left_out_or_doubled_is_an_error() {
     let trailing = [&good[..], &good[head..head + records]].concat();
     for bad in [without, doubled, trailing] {
         std::fs::write(&path, bad).unwrap();
-        let error = load(&files, &name_of(&meta(7))).unwrap_err();
-        assert!(matches!(error, SnapshotError::OtherEnd { .. } | SnapshotError::Trailing), "{error}");
+        let error = load(&files, &snapshot_file_name(&meta(7))).unwrap_err();
+        assert!(matches!(error, SnapshotError::TrailerMismatch { .. } | SnapshotError::Trailing), "{error}");
     }
 }
 
@@ -124,7 +128,7 @@ async fn a_received_snapshot_takes_effect_when_it_is_kept() {
     let (receiver, _) = open(to.path()).await.unwrap();
     let received = send(&sender, &receiver, meta(9)).await.unwrap();
     assert!(!file_of(to.path(), 9).exists() && receiver.current().is_none());
-    let (_, kept) = receiver.keep(received).await.unwrap();
+    let (_, kept) = receiver.commit_received(received).await.unwrap();
     assert_eq!(records(&kept), records(&state(9)));
     assert_eq!(std::fs::read(file_of(to.path(), 9)).unwrap(), std::fs::read(file_of(from.path(), 9)).unwrap());
 }
@@ -134,6 +138,6 @@ async fn another_snapshot_than_the_announced_one_leaves_nothing() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let sender = built(from.path(), 9).await;
     let (receiver, _) = open(to.path()).await.unwrap();
-    assert!(matches!(send(&sender, &receiver, meta(10)).await, Err(SnapshotError::OtherMeta)));
+    assert!(matches!(send(&sender, &receiver, meta(10)).await, Err(SnapshotError::MetadataMismatch)));
     assert_eq!(std::fs::read_dir(to.path()).unwrap().count(), 0);
 }

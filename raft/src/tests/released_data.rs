@@ -10,8 +10,8 @@ use openraft::{EntryPayload, RaftLogReader};
 use crate::{
     Directory,
     engine::SledEngine,
-    log_store::{LogPorts, LogStore, Owner},
-    ports::{Fatal, NamedThreads},
+    log_store::{LogOwner, LogPorts, LogStore},
+    ports::{FatalHook, NamedThreads},
     snapshot::Snapshots,
 };
 
@@ -33,14 +33,14 @@ fn unpacked(archive: &str) -> tempfile::TempDir {
 
 /// The state after the last entry, and the index of that.
 async fn replay(data: &Path) -> (State, u64) {
-    let fatal: Fatal = Arc::new(|reason| panic!("{reason}"));
+    let fatal: FatalHook = Arc::new(|reason| panic!("{reason}"));
     let (files, workers) = (Arc::new(Directory::open(data.join("snapshots")).unwrap()), Arc::new(NamedThreads));
     let (_, loaded) = Snapshots::open(files.clone(), workers.clone()).await.unwrap();
     let (meta, mut state) = loaded.unwrap_or_default();
     let path = data.join("log");
     let engine = Box::new(move || Ok(Box::new(SledEngine::open(&path)?) as _));
     let store = std::fs::read_to_string(data.join("store-id")).unwrap().trim().parse().unwrap();
-    let owner = Owner { node: NodeId(1), store, may_create: false };
+    let owner = LogOwner { node: NodeId(1), store, may_create: false };
     let mut log = LogStore::open(owner, LogPorts { engine, files, workers, fatal }).await.unwrap();
     let from = meta.last_log_id.map_or(0, |last| last.index + 1);
     let mut last = from;
@@ -71,7 +71,7 @@ async fn a_directory_of_format_2_opens_whole() {
         state.issuances().head().to_string(),
         "3fd5fb80d95fe5f198f9957fb6efe4215bddd0da7de10fed1ad22777dc2a773a"
     );
-    assert_eq!(state.content_of_namespace(state.namespace("team-a").unwrap()).map(|(_, count)| count), [1; 4]);
+    assert_eq!(state.count_namespace_contents(state.namespace("team-a").unwrap()).map(|(_, count)| count), [1; 4]);
     assert_eq!(state.deleted_namespaces().collect::<Vec<_>>(), ["team-b"]);
     let bound: Vec<&str> = state.logins().rules().map(|rule| rule.name.as_str()).collect();
     assert_eq!(bound, ["team-a/web", "team-b/web"], "replaying level 2 must not apply the cleanup of level 3");

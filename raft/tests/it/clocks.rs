@@ -18,7 +18,7 @@ async fn check_time(cluster: &Cluster) {
     let proposed = cluster.halt(leader, true).await;
     cluster.all_apply(proposed.index).await;
     for (node, server) in &cluster.servers {
-        let (log, right) = (server.replica.log_time(), cluster.clocks[&1].right());
+        let (log, right) = (server.replica.cluster_time(), cluster.clocks[&1].right());
         assert!(distance(log, right) < Duration::from_secs(4), "server {node}: {log} instead of {right}");
     }
 }
@@ -87,7 +87,7 @@ async fn a_leader_whose_stamps_are_not_those_of_a_majority_hands_over() {
     tokio::time::timeout(20 * second, other).await.unwrap().unwrap();
     let next = cluster.leader().await;
     cluster.halt(next, true).await;
-    let ahead = cluster.replica(next).log_time().since(cluster.clocks[&leader].right());
+    let ahead = cluster.replica(next).cluster_time().since(cluster.clocks[&leader].right());
     assert!(ahead > Duration::from_secs(3590), "{ahead:?}");
 }
 
@@ -117,7 +117,7 @@ async fn a_lone_server_whose_clock_was_set_begins_anew() {
     cluster.clocks[&1].skew(HOUR_MS);
     let replica = cluster.replica(1);
     let moved = async {
-        while replica.log_time().since(cluster.clocks[&1].right()) < Duration::from_secs(3590) {
+        while replica.cluster_time().since(cluster.clocks[&1].right()) < Duration::from_secs(3590) {
             cluster.halt(1, true).await;
         }
     };

@@ -25,10 +25,12 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_raft::{
-    Directory, Leadership, OpenError, PeerServer, ProposeError, Proposed, Replica, ReplicaOptions, ReplicaPorts,
+    Directory, Leadership, OpenError, PeerServer, ProposalResult, ProposeError, Replica, ReplicaOptions, ReplicaPorts,
     Tuning,
     engine::SledEngine,
-    ports::{Answers, BoxedStream, Dialer, Entropy, NamedThreads, PeerDirectory, Refusal, WallClock, Workers},
+    ports::{
+        BoxedStream, Dialer, Entropy, ListenerProbe, NamedThreads, PeerDirectory, PeerRejection, WallClock, Workers,
+    },
 };
 use futures::future::BoxFuture;
 use tokio::{
@@ -73,12 +75,12 @@ pub(crate) struct World {
 struct View(Arc<World>);
 
 impl PeerDirectory for View {
-    fn check(&self, node: NodeId, found: StoreId, cluster: Uuid) -> Result<(), Refusal> {
+    fn check(&self, node: NodeId, found: StoreId, cluster: Uuid) -> Result<(), PeerRejection> {
         let expected = self.0.stores.lock().unwrap().get(&node.0).copied().unwrap_or(store(node.0));
         if cluster != CLUSTER {
-            return Err(Refusal::OtherCluster { found: cluster, expected: CLUSTER });
+            return Err(PeerRejection::OtherCluster { found: cluster, expected: CLUSTER });
         }
-        if found == expected { Ok(()) } else { Err(Refusal::OtherStore { node, found, expected }) }
+        if found == expected { Ok(()) } else { Err(PeerRejection::OtherStore { node, found, expected }) }
     }
 
     fn address(&self, node: NodeId) -> Option<String> {
@@ -394,7 +396,7 @@ impl Cluster {
             entropy: Arc::new(Numbers),
             fatal: Arc::new(|reason| panic!("{reason}")),
             observer: None,
-            survivor: self.is_survivor.then(|| Arc::new(answers) as Answers),
+            survivor: self.is_survivor.then(|| Arc::new(answers) as ListenerProbe),
         }
     }
 
@@ -435,7 +437,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) async fn halt(&self, node: u64, halted: bool) -> Proposed {
+    pub(crate) async fn halt(&self, node: u64, halted: bool) -> ProposalResult {
         let deadline = soon();
         loop {
             match self.replica(node).propose(Command::SetHalt { halted }, deadline).await {

@@ -5,7 +5,7 @@ use std::{fs, path::Path, time::Duration};
 use carrack_authority::id::NodeId;
 use carrack_proto::stored::{
     self, Kind, Schema,
-    v1::{KnownStart, ServerStart, Starts},
+    v1::{Incarnation, KnownIncarnation, StoredIncarnations},
 };
 
 use crate::cluster::{Cluster, quick, without_elections};
@@ -27,8 +27,8 @@ fn restore(from: &Path, to: &Path) {
     copy(from, to);
 }
 
-fn starts(cluster: &Cluster, node: u64) -> Starts {
-    stored::decode(Kind::Starts, &fs::read(cluster.directory(node).join("starts")).unwrap()).unwrap()
+fn starts(cluster: &Cluster, node: u64) -> StoredIncarnations {
+    stored::decode(Kind::Incarnations, &fs::read(cluster.directory(node).join("starts")).unwrap()).unwrap()
 }
 
 /// Waits until something that no call waits for has come.
@@ -52,10 +52,10 @@ async fn known_to_all(cluster: &Cluster, node: u64) {
 }
 
 async fn refused_by_all(cluster: &Cluster, node: u64) {
-    let refusal = || cluster.replica(node).refusal().is_some();
+    let refusal = || cluster.replica(node).exclusion_reason().is_some();
     until("the refusal on the copy itself", refusal).await;
     for other in cluster.servers.keys().filter(|other| **other != node) {
-        let refused = || cluster.replica(*other).refused().contains_key(&NodeId(node));
+        let refused = || cluster.replica(*other).excluded_peers().contains_key(&NodeId(node));
         until("the refusal on the others", refused).await;
     }
 }
@@ -119,8 +119,8 @@ async fn a_log_that_is_shorter_than_what_was_acknowledged_is_refused_by_the_lead
     restore(kept.path(), &cluster.directory(copied));
     fs::write(cluster.directory(copied).join("starts"), last).unwrap();
     cluster.start(copied).await;
-    until("the follower's refusal", || cluster.replica(copied).refusal().is_some()).await;
-    until("the leader's refusal", || cluster.replica(leader).refused().contains_key(&NodeId(copied))).await;
+    until("the follower's refusal", || cluster.replica(copied).exclusion_reason().is_some()).await;
+    until("the leader's refusal", || cluster.replica(leader).excluded_peers().contains_key(&NodeId(copied))).await;
     cluster.start(third).await;
     cluster.halt(leader, true).await;
 }
@@ -144,7 +144,7 @@ async fn a_server_that_acknowledges_before_it_has_called_anybody_is_no_copy() {
     cluster.world.silent.lock().unwrap().clear();
     known_to_all(&cluster, started).await;
     for node in 1..=3 {
-        assert_eq!((cluster.replica(node).refusal(), cluster.replica(node).refused().len()), (None, 0));
+        assert_eq!((cluster.replica(node).exclusion_reason(), cluster.replica(node).excluded_peers().len()), (None, 0));
     }
 }
 
@@ -185,7 +185,7 @@ async fn servers_that_were_all_restored_begin_where_the_copies_end() {
     let decided = cluster.halt(leader, true).await;
     cluster.all_apply(decided.index).await;
     for node in 1..=3 {
-        assert_eq!((cluster.replica(node).refusal(), cluster.replica(node).refused().len()), (None, 0));
+        assert_eq!((cluster.replica(node).exclusion_reason(), cluster.replica(node).excluded_peers().len()), (None, 0));
     }
 }
 
@@ -209,7 +209,7 @@ async fn copies_of_different_moments_agree_when_every_server_is_told_that_all_we
         cluster.start(node).await;
     }
     for older in [1, 2] {
-        until("a refusal", || cluster.replica(3).refused().contains_key(&NodeId(older))).await;
+        until("a refusal", || cluster.replica(3).excluded_peers().contains_key(&NodeId(older))).await;
     }
     for node in 1..=3 {
         cluster.kill(node);
@@ -233,8 +233,8 @@ async fn a_server_that_does_not_know_its_membership_yet_forgets_no_start() {
     cluster.start(2).await;
     cluster.stop(2).await;
     let mut file = starts(&cluster, 2);
-    file.others.insert(1, KnownStart { start: ServerStart { number: 9, id: 9 }, has: 0 });
-    fs::write(cluster.directory(2).join("starts"), stored::encode(Kind::Starts, Schema::FIRST, &file).unwrap())
+    file.others.insert(1, KnownIncarnation { start: Incarnation { number: 9, id: 9 }, has: 0 });
+    fs::write(cluster.directory(2).join("starts"), stored::encode(Kind::Incarnations, Schema::FIRST, &file).unwrap())
         .unwrap();
     cluster.start(2).await;
     let (first, address) = (cluster.replica(1), cluster.address(2));

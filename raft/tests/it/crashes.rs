@@ -7,8 +7,8 @@ use carrack_proto::stored::{self, Kind, Schema};
 use carrack_raft::{
     HighWaterError, LogError, MembershipError, OpenError,
     engine::{Engine, SledEngine, Slot},
-    error_chain::chain_of,
-    rejoin,
+    error_chain::format_chain,
+    rejoin_instructions,
 };
 use tokio::time::Instant;
 
@@ -164,7 +164,7 @@ async fn refusal_of(kind: Kind, bytes: Vec<u8>) -> String {
     let directory = cluster.directory(1);
     match kind {
         Kind::HighWater => std::fs::write(directory.join("high-water"), bytes).unwrap(),
-        Kind::Starts => std::fs::write(directory.join("starts"), bytes).unwrap(),
+        Kind::Incarnations => std::fs::write(directory.join("starts"), bytes).unwrap(),
         _ => {
             let mut engine = SledEngine::open(&directory.join("log")).unwrap();
             let next = engine.recover(None).unwrap().last().unwrap().0 + 1;
@@ -175,14 +175,14 @@ async fn refusal_of(kind: Kind, bytes: Vec<u8>) -> String {
             engine.sync().await.unwrap();
         }
     }
-    chain_of(&cluster.try_start(1).await.unwrap_err())
+    format_chain(&cluster.try_start(1).await.unwrap_err())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_with_a_damaged_store_is_told_to_rejoin() {
-    for kind in [Kind::LogEntry, Kind::Committed, Kind::HighWater, Kind::Starts] {
+    for kind in [Kind::LogEntry, Kind::Committed, Kind::HighWater, Kind::Incarnations] {
         let text = refusal_of(kind, b"no envelope".to_vec()).await;
-        assert_eq!(text.matches(&rejoin(NodeId(1))).count(), 1, "{text}");
+        assert_eq!(text.matches(&rejoin_instructions(NodeId(1))).count(), 1, "{text}");
     }
 }
 
@@ -191,14 +191,14 @@ async fn a_server_whose_database_is_too_damaged_to_open_is_told_to_rejoin() {
     let mut cluster = Cluster::formed(1, quick()).await;
     cluster.stop(1).await;
     std::fs::write(cluster.directory(1).join("log/conf"), "not what sled wrote").unwrap();
-    let text = chain_of(&cluster.try_start(1).await.unwrap_err());
-    assert!(text.contains("is damaged") && text.contains(&rejoin(NodeId(1))), "{text}");
+    let text = format_chain(&cluster.try_start(1).await.unwrap_err());
+    assert!(text.contains("is damaged") && text.contains(&rejoin_instructions(NodeId(1))), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_is_told_to_give_up_what_a_newer_build_wrote() {
-    for kind in [Kind::LogEntry, Kind::Committed, Kind::HighWater, Kind::Starts] {
+    for kind in [Kind::LogEntry, Kind::Committed, Kind::HighWater, Kind::Incarnations] {
         let text = refusal_of(kind, of_a_newer_build(kind)).await;
-        assert!(text.contains("start a newer carrack") && !text.contains(&rejoin(NodeId(1))), "{text}");
+        assert!(text.contains("start a newer carrack") && !text.contains(&rejoin_instructions(NodeId(1))), "{text}");
     }
 }

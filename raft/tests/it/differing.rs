@@ -56,23 +56,25 @@ async fn a_server_with_another_state_than_a_majority_is_named_and_takes_no_part(
     start_with_another_state(&mut cluster, leader, odd).await;
     let mut is_halted = false;
     for _ in 0..600 {
-        if cluster.replica(odd).refusal().is_some() {
+        if cluster.replica(odd).exclusion_reason().is_some() {
             break;
         }
         is_halted = !is_halted;
         cluster.halt(leader, is_halted).await;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let refusal = cluster.replica(odd).refusal().expect("the odd server says so within 30 s");
+    let refusal = cluster.replica(odd).exclusion_reason().expect("the odd server says so within 30 s");
     assert!(refusal.contains("differ at entry") && refusal.contains("carrack members remove"), "{refusal}");
     // It may be the only one that has a deletion.
     let (keep, compare) =
         ("Keep its data directory: it may have what the others have forgotten", "`carrack acl token list --stale`");
     assert!(refusal.contains(keep) && refusal.contains(compare), "{refusal}");
     for other in (1..=3).filter(|node| *node != odd) {
-        assert_eq!(cluster.replica(other).refusal(), None);
-        crate::copies::until("the others to name it", || cluster.replica(other).refused().contains_key(&NodeId(odd)))
-            .await;
+        assert_eq!(cluster.replica(other).exclusion_reason(), None);
+        crate::copies::until("the others to name it", || {
+            cluster.replica(other).excluded_peers().contains_key(&NodeId(odd))
+        })
+        .await;
     }
     let first = cluster.halt(leader, !is_halted).await;
     for _ in 0..10 {
@@ -116,8 +118,8 @@ async fn a_leader_with_another_state_than_a_majority_decides_nothing_more_althou
     let (cluster, odd) = led_by_an_odd_server().await;
     let other = odd.node().0 % 3 + 1;
     let sound = cluster.replica(other);
-    write_until(&odd, "its refusal", || odd.refusal().is_some()).await;
-    write_until(&odd, "another leader", || sound.heard_leader().is_some_and(|leader| leader != odd.node())).await;
+    write_until(&odd, "its refusal", || odd.exclusion_reason().is_some()).await;
+    write_until(&odd, "another leader", || sound.reachable_leader().is_some_and(|leader| leader != odd.node())).await;
     assert_eq!(odd.propose(Command::SetHalt { halted: true }, soon()).await, Err(ProposeError::NoLeader));
     cluster.halt(other, true).await;
 }
@@ -128,12 +130,12 @@ async fn two_servers_with_two_states_say_so_and_nobody_is_told_to_give_one_up() 
     let leader = cluster.leader().await;
     start_with_another_state(&mut cluster, leader, 3 - leader).await;
     let replica = cluster.replica(leader);
-    write_until(&replica, "the difference", || replica.differing().is_some()).await;
-    let text = replica.differing().unwrap();
+    write_until(&replica, "the difference", || replica.unresolved_divergence().is_some()).await;
+    let text = replica.unresolved_divergence().unwrap();
     for advice in
         ["Keep every data directory", "Issuing goes on", "`carrack ca halt`", "Start the servers that are off"]
     {
         assert!(text.contains(advice), "{text}");
     }
-    assert_eq!([1, 2].map(|node| cluster.replica(node).refusal()), [None, None]);
+    assert_eq!([1, 2].map(|node| cluster.replica(node).exclusion_reason()), [None, None]);
 }

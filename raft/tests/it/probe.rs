@@ -7,7 +7,7 @@ use std::{
 
 use carrack_raft::{
     Directory,
-    engine::{Engine, EngineError, Indexed, SledEngine, Slot},
+    engine::{Engine, EngineError, IndexedEntry, SledEngine, Slot},
     ports::{Files, NewFile, Workers},
 };
 use futures::future::BoxFuture;
@@ -118,7 +118,7 @@ impl NewFile for Probed<Box<dyn NewFile>> {
 }
 
 impl Engine for Probed<SledEngine> {
-    fn append(&mut self, entries: &[Indexed]) -> Result<(), EngineError> {
+    fn append(&mut self, entries: &[IndexedEntry]) -> Result<(), EngineError> {
         self.0.append(entries)
     }
 
@@ -130,7 +130,7 @@ impl Engine for Probed<SledEngine> {
         self.0.purge(last, record)
     }
 
-    fn recover(&mut self, purged: Option<u64>) -> Result<Vec<Indexed>, EngineError> {
+    fn recover(&mut self, purged: Option<u64>) -> Result<Vec<IndexedEntry>, EngineError> {
         self.0.recover(purged)
     }
 
@@ -151,7 +151,7 @@ impl Engine for Probed<SledEngine> {
         self.0.size_on_disk()
     }
 
-    fn weakness(&self) -> Option<String> {
-        self.0.weakness()
+    fn durability_warning(&self) -> Option<String> {
+        self.0.durability_warning()
     }
 }

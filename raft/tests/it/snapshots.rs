@@ -86,13 +86,16 @@ async fn a_missing_or_damaged_snapshot_is_a_named_error_at_start() {
     bad[good.len() / 2] ^= 1;
     std::fs::write(&newest, bad).unwrap();
     let error = cluster.try_start(1).await.unwrap_err();
-    assert!(matches!(&error, OpenError::Lost { .. } if error.to_string().contains("is damaged")), "{error}");
+    assert!(matches!(&error, OpenError::DataLost { .. } if error.to_string().contains("is damaged")), "{error}");
     assert!(error.to_string().contains("Keep its data directory until"), "{error}");
     for file in snapshot_files(&cluster, 1) {
         std::fs::remove_file(file).unwrap();
     }
     let error = cluster.try_start(1).await.unwrap_err();
-    assert!(matches!(&error, OpenError::Lost { .. } if error.to_string().contains("snapshot is missing")), "{error}");
+    assert!(
+        matches!(&error, OpenError::DataLost { .. } if error.to_string().contains("snapshot is missing")),
+        "{error}"
+    );
     std::fs::write(&newest, good).unwrap();
     cluster.start(1).await;
     cluster.leader().await;

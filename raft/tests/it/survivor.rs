@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs};
 
 use carrack_authority::id::NodeId;
-use carrack_proto::stored::{self, Kind, Schema, v1::Starts};
+use carrack_proto::stored::{self, Kind, Schema, v1::StoredIncarnations};
 use carrack_raft::OpenError;
 
 use crate::cluster::{Cluster, announce, quick, soon};
@@ -60,15 +60,15 @@ async fn a_server_that_was_refused_goes_on_alone_once_the_others_are_gone() {
     cluster.all_apply(decided.index).await;
     cluster.stop(2).await;
     let path = cluster.directory(2).join("starts");
-    let read = || stored::decode::<Starts>(Kind::Starts, &fs::read(&path).unwrap()).unwrap();
-    let refused = Starts { refusal: Some("an old copy".to_owned()), ..read() };
-    fs::write(&path, stored::encode(Kind::Starts, Schema::FIRST, &refused).unwrap()).unwrap();
+    let read = || stored::decode::<StoredIncarnations>(Kind::Incarnations, &fs::read(&path).unwrap()).unwrap();
+    let refused = StoredIncarnations { refusal: Some("an old copy".to_owned()), ..read() };
+    fs::write(&path, stored::encode(Kind::Incarnations, Schema::FIRST, &refused).unwrap()).unwrap();
     cluster.is_survivor = true;
     cluster.try_start(2).await.unwrap_err();
     assert_eq!(read().refusal, refused.refusal, "it stays refused while the other one answers");
     cluster.stop(1).await;
     cluster.start(2).await;
-    assert_eq!((cluster.replica(2).refusal(), read().refusal), (None, None));
+    assert_eq!((cluster.replica(2).exclusion_reason(), read().refusal), (None, None));
     assert_eq!(cluster.leader().await, 2);
     cluster.halt(2, false).await;
 }

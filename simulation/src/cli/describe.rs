@@ -1,6 +1,6 @@
 //! Formats the result of a simulation run for the terminal.
 
-use super::one::One;
+use super::one::RunSpec;
 use crate::world::Report;
 
 /// A run in which everything held.
@@ -15,7 +15,7 @@ pub(super) fn success(report: &Report) -> String {
 }
 
 /// A run in which something does not hold: all that is needed to see it again.
-pub(super) fn failure(one: &One, report: &Report) -> String {
+pub(super) fn failure(one: &RunSpec, report: &Report) -> String {
     let mut lines = vec![format!(
         "seed {} FAILED after {:.1} simulated seconds (commit {})",
         report.seed,
@@ -33,7 +33,7 @@ pub(super) fn failure(one: &One, report: &Report) -> String {
 }
 
 /// The same in a line.
-pub(super) fn failure_in_short(one: &One, report: &Report) -> String {
+pub(super) fn failure_in_short(one: &RunSpec, report: &Report) -> String {
     let what: Vec<String> =
         report.violations.iter().map(|violation| format!("{}: {}", violation.invariant, violation.text)).collect();
     format!("{} FAILED after {:.1} simulated seconds: {}", one.arguments().join(" "), seconds(report), what.join("; "))

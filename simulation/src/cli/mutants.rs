@@ -13,13 +13,13 @@ use futures::StreamExt;
 pub(super) use self::build::MutatedBuild;
 use self::catalog::Mutant;
 use super::{
-    one::One,
+    one::RunSpec,
     progress::{bar, say},
     runner,
 };
 
 #[derive(Debug, Args)]
-pub(super) struct Mutants {
+pub(super) struct MutantsArgs {
     /// Run only this mutant; can be repeated
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
@@ -37,7 +37,7 @@ pub(super) struct Mutants {
     update: bool,
 }
 
-impl Mutants {
+impl MutantsArgs {
     pub(super) fn run(&self) -> anyhow::Result<bool> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("the simulator is not in a workspace")?;
         let mutants = catalog::load(root)?;
@@ -73,20 +73,20 @@ impl Mutants {
     }
 
     /// The first seed that fails with the mutant and passes without it. The recorded seed is tried first.
-    async fn find_seed(&self, build: &MutatedBuild, mutant: &Mutant) -> anyhow::Result<Option<Catch>> {
+    async fn find_seed(&self, build: &MutatedBuild, mutant: &Mutant) -> anyhow::Result<Option<MutantDetection>> {
         let jobs = self.jobs.map_or_else(|| available_parallelism().map_or(1, NonZeroUsize::get), NonZeroUsize::get);
         let others = (self.from..self.from.saturating_add(self.seeds)).filter(|seed| *seed != mutant.seed);
         let seeds = iter::once(mutant.seed).chain(others);
-        let worlds = seeds.map(|seed| One { build: Some(build.with_active(mutant)), ..One::of(seed) });
+        let worlds = seeds.map(|seed| RunSpec { build: Some(build.with_active(mutant)), ..RunSpec::from_seed(seed) });
         let mut results = pin!(runner::run_in_order(worlds, jobs));
         let found = loop {
             let Some(ran) = results.next().await.transpose()? else { return Ok(None) };
             // A process that exited without a report names no invariant.
             if let Some(violation) = ran.violation().filter(|violation| violation.invariant != runner::PROCESS) {
-                break Catch { seed: ran.one.seed, invariant: violation.invariant.clone() };
+                break MutantDetection { seed: ran.one.seed, invariant: violation.invariant.clone() };
             }
         };
-        let control = runner::run_one(One { build: Some(build.clone()), ..One::of(found.seed) }).await?;
+        let control = runner::run_one(RunSpec { build: Some(build.clone()), ..RunSpec::from_seed(found.seed) }).await?;
         ensure!(
             control.report.is_some_and(|report| report.violations.is_empty()),
             "seed {} does not pass with all mutants inactive. If it passes in `cargo simulate replay`, an edit changes behavior \
@@ -98,13 +98,13 @@ impl Mutants {
 }
 
 /// A seed that detects a mutant, and the invariant that it violates.
-struct Catch {
+struct MutantDetection {
     seed: u64,
     invariant: String,
 }
 
-fn describe(mutant: &Mutant, found: Option<&Catch>) -> String {
-    let Some(Catch { seed, invariant }) = found else { return format!("{}: NOT CAUGHT", mutant.name) };
+fn describe(mutant: &Mutant, found: Option<&MutantDetection>) -> String {
+    let Some(MutantDetection { seed, invariant }) = found else { return format!("{}: NOT CAUGHT", mutant.name) };
     let line = format!("{}: caught by {invariant} with seed {seed}", mutant.name);
     if (*seed, invariant) == (mutant.seed, &mutant.invariant) {
         line
@@ -114,7 +114,7 @@ fn describe(mutant: &Mutant, found: Option<&Catch>) -> String {
 }
 
 /// Replaces the two lines in the mutant's file, and keeps its comments and layout.
-fn record(root: &Path, mutant: &Mutant, found: &Catch) -> anyhow::Result<()> {
+fn record(root: &Path, mutant: &Mutant, found: &MutantDetection) -> anyhow::Result<()> {
     let path = root.join(catalog::DIRECTORY).join(format!("{}.toml", mutant.name));
     let mut lines: Vec<String> = fs::read_to_string(&path)?.lines().map(str::to_owned).collect();
     for (key, value) in [("invariant", format!("{:?}", found.invariant)), ("seed", found.seed.to_string())] {

@@ -10,43 +10,43 @@ use carrack_base::{
 };
 use clap::{Args, builder::ArgPredicate};
 
-use super::{Numbers, describe, mutants::MutatedBuild, progress::say, saved::SavedWorld};
+use super::{FaultNumbers, describe, mutants::MutatedBuild, progress::say, saved::SavedScenario};
 use crate::{
     scenario::Scenario,
-    trace::Keep,
-    world::{Report, World},
+    trace::TraceRetention,
+    world::{Report, SimulationRun},
 };
 
 /// Arguments that select one simulation run.
 #[derive(Clone, Debug, Args)]
-pub(super) struct One {
+pub(super) struct RunSpec {
     /// The seed, which determines the whole simulation run
     #[arg(required = false, required_unless_present = "file", default_value_if("file", ArgPredicate::IsPresent, "0"))]
     pub(super) seed: u64,
     /// Load the scenario from this file instead of generating it from a seed
     #[arg(long, value_name = "FILE", conflicts_with = "seed")]
-    pub(super) file: Option<SavedWorld>,
+    pub(super) file: Option<SavedScenario>,
     /// Run the one-year scenario (three datacenters of five servers, root rotations, 400 generations of certificates),
     /// or this percentage of it
     #[arg(long, value_name = "HUNDREDTHS", num_args = 0..=1, default_missing_value = "100", conflicts_with = "file")]
     pub(super) year: Option<u32>,
     /// Inject only the faults with these comma-separated numbers; an empty list injects none
     #[arg(long, value_name = "NUMBERS")]
-    pub(super) only: Option<Numbers>,
+    pub(super) only: Option<FaultNumbers>,
     /// The build that runs the world in a child process; `None` is this program.
     #[arg(skip)]
     pub(super) build: Option<MutatedBuild>,
 }
 
-impl One {
+impl RunSpec {
     /// The world of a seed, whole.
-    pub(super) fn of(seed: u64) -> Self {
+    pub(super) fn from_seed(seed: u64) -> Self {
         Self { seed, file: None, year: None, only: None, build: None }
     }
 
     /// The world of a file.
-    pub(super) fn saved(file: SavedWorld) -> Self {
-        Self { file: Some(file), ..Self::of(0) }
+    pub(super) fn saved(file: SavedScenario) -> Self {
+        Self { file: Some(file), ..Self::from_seed(0) }
     }
 
     pub(super) fn scenario(&self) -> Scenario {
@@ -74,7 +74,7 @@ impl One {
 }
 
 /// Runs it and prints its report.
-pub(super) fn report(one: &One, until_input_ends: bool) -> anyhow::Result<bool> {
+pub(super) fn report(one: &RunSpec, until_input_ends: bool) -> anyhow::Result<bool> {
     if until_input_ends {
         std::thread::spawn(|| {
             // Whether the end is an error or not: nobody waits for the report any more.
@@ -82,18 +82,23 @@ pub(super) fn report(one: &One, until_input_ends: bool) -> anyhow::Result<bool> 
             std::process::exit(3);
         });
     }
-    let report = quietly(|| World::build(one.scenario(), Keep::Last).run());
+    let report = quietly(|| SimulationRun::build(one.scenario(), TraceRetention::Last).run());
     println(&serde_json::to_string(&report)?);
     Ok(report.violations.is_empty())
 }
 
 /// Runs it and shows what happened.
-pub(super) fn replay(one: &One, is_traced: bool, html: Option<&Path>, filter: Option<&str>) -> anyhow::Result<bool> {
+pub(super) fn replay(
+    one: &RunSpec,
+    is_traced: bool,
+    html: Option<&Path>,
+    filter: Option<&str>,
+) -> anyhow::Result<bool> {
     if let Some(filter) = filter {
         logs::init(&LogSettings { format: LogFormat::Pretty, level: filter.to_owned() }, None)?;
     }
-    let keep = if is_traced || html.is_some() { Keep::All } else { Keep::Last };
-    let world = World::build(one.scenario(), keep);
+    let keep = if is_traced || html.is_some() { TraceRetention::All } else { TraceRetention::Last };
+    let world = SimulationRun::build(one.scenario(), keep);
     let shared = world.shared();
     let report = quietly(|| world.run());
     if is_traced {

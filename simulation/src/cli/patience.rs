@@ -10,7 +10,7 @@ const GIVEN_UP_AFTER: Duration = Duration::from_secs(3600);
 
 /// The result of checking a seed's running process against its timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Opinion {
+pub(super) enum TimeoutVerdict {
     /// Look again after this time.
     Wait(Duration),
     /// It does not end: a host never yields, or everything waits for something that does not come.
@@ -20,12 +20,12 @@ pub(super) enum Opinion {
 }
 
 /// What to think of a process that began so long ago, and was kept waiting for a processor for so long of that.
-pub(super) fn opinion(passed: Duration, kept_waiting: Duration) -> Opinion {
+pub(super) fn opinion(passed: Duration, kept_waiting: Duration) -> TimeoutVerdict {
     let counts = passed.saturating_sub(kept_waiting);
     match SEED_WITHIN.checked_sub(counts).filter(|left| !left.is_zero()) {
-        None => Opinion::Stuck,
-        Some(_) if passed >= GIVEN_UP_AFTER => Opinion::Slow,
-        Some(left) => Opinion::Wait(left.min(GIVEN_UP_AFTER - passed)),
+        None => TimeoutVerdict::Stuck,
+        Some(_) if passed >= GIVEN_UP_AFTER => TimeoutVerdict::Slow,
+        Some(left) => TimeoutVerdict::Wait(left.min(GIVEN_UP_AFTER - passed)),
     }
 }
 
@@ -51,12 +51,12 @@ mod tests {
 
     #[test]
     fn a_seed_that_had_its_time_is_stuck_and_one_that_was_kept_waiting_is_not() {
-        assert_eq!(opinion(seconds(0), seconds(0)), Opinion::Wait(seconds(90)));
-        assert_eq!(opinion(seconds(90), seconds(0)), Opinion::Stuck);
-        assert_eq!(opinion(seconds(90), seconds(60)), Opinion::Wait(seconds(60)));
-        assert_eq!(opinion(seconds(3580), seconds(3550)), Opinion::Wait(seconds(20)));
-        assert_eq!(opinion(seconds(3600), seconds(3550)), Opinion::Slow);
-        assert_eq!(opinion(seconds(3600), seconds(3500)), Opinion::Stuck);
+        assert_eq!(opinion(seconds(0), seconds(0)), TimeoutVerdict::Wait(seconds(90)));
+        assert_eq!(opinion(seconds(90), seconds(0)), TimeoutVerdict::Stuck);
+        assert_eq!(opinion(seconds(90), seconds(60)), TimeoutVerdict::Wait(seconds(60)));
+        assert_eq!(opinion(seconds(3580), seconds(3550)), TimeoutVerdict::Wait(seconds(20)));
+        assert_eq!(opinion(seconds(3600), seconds(3550)), TimeoutVerdict::Slow);
+        assert_eq!(opinion(seconds(3600), seconds(3500)), TimeoutVerdict::Stuck);
     }
 
     #[test]

@@ -10,19 +10,19 @@ use tokio::time::Instant;
 
 use super::{
     describe,
-    one::One,
+    one::RunSpec,
     progress::{bar, say},
-    runner::{self, Ran},
-    saved::{FOLDER, SavedWorld},
+    runner::{self, RunResult},
+    saved::{FOLDER, SavedScenario},
     summary::Summary,
 };
 use crate::world::{Report, shared::Violation};
 
 /// Trace digests by seed, used to check that two runs of a seed are identical.
 #[derive(Default)]
-struct Traces(BTreeMap<u64, String>);
+struct TraceDigests(BTreeMap<u64, String>);
 
-impl Traces {
+impl TraceDigests {
     /// Whether this is a seed's second run; one that differs from the first is a violation.
     fn is_second(&mut self, report: &mut Report) -> bool {
         let Some(first) = self.0.insert(report.seed, report.digest.clone()) else { return false };
@@ -42,7 +42,7 @@ const SEEDS: u64 = 200;
 
 /// Arguments of the `run` command.
 #[derive(Debug, Args)]
-pub(super) struct Run {
+pub(super) struct RunArgs {
     /// The number of seeds to run; by default 200, or unlimited with `--minutes`
     #[arg(long)]
     seeds: Option<u64>,
@@ -69,15 +69,15 @@ pub(super) struct Run {
     marks: bool,
 }
 
-impl Run {
+impl RunArgs {
     pub(super) fn run(self) -> anyhow::Result<bool> {
         let jobs = self.jobs.map_or_else(|| available_parallelism().map_or(1, NonZeroUsize::get), NonZeroUsize::get);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         if self.regressions {
-            let worlds = SavedWorld::read_all(Path::new(FOLDER))?;
+            let worlds = SavedScenario::read_all(Path::new(FOLDER))?;
             say(&format!("{} worlds, {jobs} at once", worlds.len()));
             let bar = bar(Some(worlds.len() as u64));
-            return runtime.block_on(self.run_worlds(worlds.into_iter().map(One::saved), jobs, &bar));
+            return runtime.block_on(self.run_worlds(worlds.into_iter().map(RunSpec::saved), jobs, &bar));
         }
         let first = match self.from {
             Some(first) => first,
@@ -93,7 +93,7 @@ impl Run {
         say(&format!("{seeds}{limit}, {jobs} at once"));
         let end = self.minutes.map(|minutes| Instant::now() + Duration::from_secs(minutes.saturating_mul(60)));
         let times = |seed: u64| if seed - first < self.twice { 2 } else { 1 };
-        let worlds = (first..last).flat_map(|seed| std::iter::repeat_n(One::of(seed), times(seed)));
+        let worlds = (first..last).flat_map(|seed| std::iter::repeat_n(RunSpec::from_seed(seed), times(seed)));
         let worlds = worlds.take_while(|_| end.is_none_or(|end| Instant::now() < end));
         let bar = bar(count.map(|count| count.saturating_add(self.twice.min(count))));
         runtime.block_on(self.run_worlds(worlds, jobs, &bar))
@@ -101,17 +101,17 @@ impl Run {
 
     async fn run_worlds(
         &self,
-        worlds: impl Iterator<Item = One>,
+        worlds: impl Iterator<Item = RunSpec>,
         jobs: usize,
         bar: &ProgressBar,
     ) -> anyhow::Result<bool> {
         bar.enable_steady_tick(Duration::from_millis(250));
         let mut summary = Summary::new();
-        let mut traces = Traces::default();
+        let mut traces = TraceDigests::default();
         let mut last = None;
         let mut results = std::pin::pin!(runner::run(worlds, jobs));
         while let Some(ran) = results.next().await {
-            let Ran { one, report } = ran?;
+            let RunResult { one, report } = ran?;
             bar.inc(1);
             last = last.max(Some(one.seed));
             let Some(mut report) = report else {

@@ -9,8 +9,8 @@ use tokio::{
 };
 
 use super::{
-    one::One,
-    patience::{Opinion, SEED_WITHIN, kept_waiting, opinion},
+    one::RunSpec,
+    patience::{SEED_WITHIN, TimeoutVerdict, kept_waiting, opinion},
 };
 use crate::world::{Report, shared::Violation};
 
@@ -18,13 +18,13 @@ use crate::world::{Report, shared::Violation};
 pub(super) const PROCESS: &str = "process";
 
 /// The result of running one seed in a child process.
-pub(super) struct Ran {
-    pub(super) one: One,
+pub(super) struct RunResult {
+    pub(super) one: RunSpec,
     /// None: the machine was too busy, and nothing is known of the seed.
     pub(super) report: Option<Report>,
 }
 
-impl Ran {
+impl RunResult {
     /// The first thing that does not hold.
     pub(super) fn violation(&self) -> Option<&Violation> {
         self.report.as_ref()?.violations.first()
@@ -32,17 +32,20 @@ impl Ran {
 }
 
 /// Runs worlds, `jobs` at once; each as it ends.
-pub(super) fn run(worlds: impl Iterator<Item = One>, jobs: usize) -> impl Stream<Item = anyhow::Result<Ran>> {
+pub(super) fn run(worlds: impl Iterator<Item = RunSpec>, jobs: usize) -> impl Stream<Item = anyhow::Result<RunResult>> {
     stream::iter(worlds).map(run_one).buffer_unordered(jobs.max(1))
 }
 
 /// The same, each in its turn: the first that fails is the first of all.
-pub(super) fn run_in_order(worlds: impl Iterator<Item = One>, jobs: usize) -> impl Stream<Item = anyhow::Result<Ran>> {
+pub(super) fn run_in_order(
+    worlds: impl Iterator<Item = RunSpec>,
+    jobs: usize,
+) -> impl Stream<Item = anyhow::Result<RunResult>> {
     stream::iter(worlds).map(run_one).buffered(jobs.max(1))
 }
 
 /// Runs one world in a process of its own, which ends when this one does: it reads the other end of its standard input.
-pub(super) async fn run_one(one: One) -> anyhow::Result<Ran> {
+pub(super) async fn run_one(one: RunSpec) -> anyhow::Result<RunResult> {
     let mut command = match &one.build {
         Some(build) => build.command(),
         None => Command::new(own_program()?),
@@ -59,16 +62,16 @@ pub(super) async fn run_one(one: One) -> anyhow::Result<Ran> {
             break output?;
         }
         match opinion(began.elapsed(), kept_waiting(id)) {
-            Opinion::Wait(longer) => patience = longer,
-            Opinion::Slow => return Ok(Ran { one, report: None }),
-            Opinion::Stuck => {
+            TimeoutVerdict::Wait(longer) => patience = longer,
+            TimeoutVerdict::Slow => return Ok(RunResult { one, report: None }),
+            TimeoutVerdict::Stuck => {
                 let text = format!("the process of this seed did not end within {} s", SEED_WITHIN.as_secs());
                 return Ok(failed(one, text));
             }
         }
     };
     match serde_json::from_slice(&output.stdout) {
-        Ok(report) => Ok(Ran { one, report: Some(report) }),
+        Ok(report) => Ok(RunResult { one, report: Some(report) }),
         Err(_) => {
             let said = String::from_utf8_lossy(&output.stderr);
             let last: String = said.lines().rev().take(5).collect::<Vec<_>>().join(" | ");
@@ -82,8 +85,8 @@ fn own_program() -> io::Result<PathBuf> {
     if cfg!(target_os = "linux") { Ok("/proc/self/exe".into()) } else { std::env::current_exe() }
 }
 
-fn failed(one: One, text: String) -> Ran {
+fn failed(one: RunSpec, text: String) -> RunResult {
     let mut report = Report::none(one.seed);
     report.violations.push(Violation { invariant: PROCESS.into(), text });
-    Ran { one, report: Some(report) }
+    RunResult { one, report: Some(report) }
 }

@@ -12,7 +12,7 @@ use anyhow::Context;
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
-use super::{one::One, progress::say};
+use super::{one::RunSpec, progress::say};
 use crate::scenario::Scenario;
 
 /// Where worlds are kept that have found something, seen from the root of the repository.
@@ -21,7 +21,7 @@ pub(super) const FOLDER: &str = "simulation/seeds";
 /// The contents of a saved scenario file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Saved {
+pub(super) struct ScenarioFile {
     /// What it has found.
     found: String,
     /// The commit that has put it right, or in which it was found.
@@ -32,12 +32,12 @@ pub(super) struct Saved {
 
 /// A saved scenario and its path, parsed from a command-line argument.
 #[derive(Clone, Debug)]
-pub(super) struct SavedWorld {
+pub(super) struct SavedScenario {
     path: PathBuf,
-    saved: Arc<Saved>,
+    saved: Arc<ScenarioFile>,
 }
 
-impl SavedWorld {
+impl SavedScenario {
     /// Reads a file.
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
         let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
@@ -63,7 +63,7 @@ impl SavedWorld {
     }
 }
 
-impl FromStr for SavedWorld {
+impl FromStr for SavedScenario {
     type Err = String;
 
     fn from_str(path: &str) -> Result<Self, String> {
@@ -73,9 +73,9 @@ impl FromStr for SavedWorld {
 
 /// Arguments of the `save` command.
 #[derive(Debug, Args)]
-pub(super) struct Save {
+pub(super) struct SaveArgs {
     #[command(flatten)]
-    one: One,
+    one: RunSpec,
     /// The file to write the scenario to
     #[arg(long, value_name = "FILE")]
     to: PathBuf,
@@ -87,7 +87,7 @@ pub(super) struct Save {
     commit: String,
 }
 
-impl Save {
+impl SaveArgs {
     pub(super) fn run(&self) -> anyhow::Result<bool> {
         write(&self.to, &self.one, &self.found, &self.commit)?;
         Ok(true)
@@ -95,8 +95,8 @@ impl Save {
 }
 
 /// Writes a world to a file.
-pub(super) fn write(path: &Path, one: &One, found: &str, commit: &str) -> anyhow::Result<()> {
-    let saved = Saved { found: found.into(), commit: commit.into(), scenario: one.scenario() };
+pub(super) fn write(path: &Path, one: &RunSpec, found: &str, commit: &str) -> anyhow::Result<()> {
+    let saved = ScenarioFile { found: found.into(), commit: commit.into(), scenario: one.scenario() };
     let text = format!("{}\n", serde_json::to_string_pretty(&saved)?);
     std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
     say(&format!("the world is in {}", path.display()));
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn every_world_of_the_folder_can_be_read_and_says_what_it_has_found() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("seeds");
-        let all = SavedWorld::read_all(&folder).unwrap();
+        let all = SavedScenario::read_all(&folder).unwrap();
         assert!(!all.is_empty());
         for world in &all {
             assert!(!world.saved.found.is_empty() && !world.saved.commit.is_empty(), "{}", world.path.display());
@@ -121,9 +121,9 @@ mod tests {
     #[test]
     fn a_saved_world_is_read_as_it_was_and_a_misspelt_field_is_refused() {
         let scenario = Scenario::derive(7);
-        let saved = Saved { found: "something".into(), commit: "0123456".into(), scenario };
+        let saved = ScenarioFile { found: "something".into(), commit: "0123456".into(), scenario };
         let text = serde_json::to_string_pretty(&saved).unwrap();
-        assert_eq!(serde_json::from_str::<Saved>(&text).unwrap(), saved);
-        assert!(serde_json::from_str::<Saved>(&text.replace("\"think\"", "\"thinks\"")).is_err());
+        assert_eq!(serde_json::from_str::<ScenarioFile>(&text).unwrap(), saved);
+        assert!(serde_json::from_str::<ScenarioFile>(&text.replace("\"think\"", "\"thinks\"")).is_err());
     }
 }

@@ -10,29 +10,29 @@ use anyhow::Context;
 use clap::Args;
 use futures::StreamExt;
 
-use super::{Numbers, describe, one::One, progress::say, runner, saved};
+use super::{FaultNumbers, describe, one::RunSpec, progress::say, runner, saved};
 
 /// The most worlds that are run for it.
 const TRIES_MAX: usize = 400;
 
 /// Arguments of the `shrink` command.
 #[derive(Debug, Args)]
-pub(super) struct Shrink {
+pub(super) struct ShrinkArgs {
     #[command(flatten)]
-    one: One,
+    one: RunSpec,
     /// Save the minimized scenario to this file
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
 }
 
-impl Shrink {
+impl ShrinkArgs {
     pub(super) fn run(&self) -> anyhow::Result<bool> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(shrink(&self.one, self.save.as_deref()))
     }
 }
 
-async fn shrink(one: &One, save: Option<&Path>) -> anyhow::Result<bool> {
+async fn shrink(one: &RunSpec, save: Option<&Path>) -> anyhow::Result<bool> {
     let whole = runner::run_one(one.clone()).await?;
     anyhow::ensure!(whole.report.is_some(), "the machine is too busy to tell whether seed {} fails", one.seed);
     let Some(violation) = whole.violation() else {
@@ -56,7 +56,7 @@ async fn shrink(one: &One, save: Option<&Path>) -> anyhow::Result<bool> {
             None => parts = (parts * 2).min(numbers.len()),
         }
     }
-    let least = One { only: Some(Numbers(numbers.into_iter().collect())), ..one.clone() };
+    let least = RunSpec { only: Some(FaultNumbers(numbers.into_iter().collect())), ..one.clone() };
     let report = runner::run_one(least.clone()).await?.report;
     let report = report.with_context(|| format!("the machine is too busy to show {}", least.arguments().join(" ")))?;
     say(&describe::failure(&least, &report));
@@ -87,11 +87,12 @@ fn candidates(numbers: &[usize], parts: usize) -> Vec<Vec<usize>> {
 }
 
 /// The first of the candidates, in their order, that fails in the same way.
-async fn first_failing(one: &One, wanted: &str, candidates: Vec<Vec<usize>>) -> anyhow::Result<Option<Vec<usize>>> {
+async fn first_failing(one: &RunSpec, wanted: &str, candidates: Vec<Vec<usize>>) -> anyhow::Result<Option<Vec<usize>>> {
     let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let worlds = candidates
-        .into_iter()
-        .map(|numbers| One { only: Some(Numbers(numbers.into_iter().collect::<BTreeSet<_>>())), ..one.clone() });
+    let worlds = candidates.into_iter().map(|numbers| RunSpec {
+        only: Some(FaultNumbers(numbers.into_iter().collect::<BTreeSet<_>>())),
+        ..one.clone()
+    });
     let mut results = std::pin::pin!(runner::run(worlds, jobs));
     while let Some(ran) = results.next().await {
         let ran = ran?;

@@ -9,7 +9,7 @@ use comfy_table::{Table, presets::UTF8_FULL_CONDENSED};
 use tokio::time::Instant;
 
 use crate::{
-    coverage::Mark,
+    coverage::CoveragePoint,
     world::{Report, shared::Counts},
 };
 
@@ -23,7 +23,7 @@ pub(super) struct Summary {
     simulated: Duration,
     events: u64,
     counts: Counts,
-    marks: BTreeMap<Mark, u64>,
+    marks: BTreeMap<CoveragePoint, u64>,
     violations: BTreeMap<String, BTreeSet<u64>>,
 }
 
@@ -72,7 +72,7 @@ impl Summary {
 
     /// The situations that no seed hit.
     pub(super) fn missed_marks(&self) -> Vec<&'static str> {
-        Mark::ALL.iter().filter(|mark| !self.marks.contains_key(mark)).map(|mark| mark.name()).collect()
+        CoveragePoint::ALL.iter().filter(|mark| !self.marks.contains_key(mark)).map(|mark| mark.name()).collect()
     }
 
     fn speed(&self) -> f64 {
@@ -104,7 +104,7 @@ impl Summary {
                 self.counts.faults.iter().map(|(class, times)| [class.clone(), times.to_string()])
             )
         );
-        let marks = Mark::ALL
+        let marks = CoveragePoint::ALL
             .iter()
             .map(|mark| [mark.name().to_owned(), self.marks.get(mark).copied().unwrap_or(0).to_string()]);
         println!("{}", table(["situation", "seeds"], marks));

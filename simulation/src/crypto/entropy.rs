@@ -13,21 +13,21 @@ use crate::random::{Seed, Stream};
 
 /// One incarnation of a host's process, identified by the host name and the number of the start.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ProcessStart {
+pub struct ProcessIncarnation {
     /// The host, such as `dc1/a`.
     pub host: String,
     /// Which start it is, counted by whoever starts hosts.
     pub number: u64,
 }
 
-impl ProcessStart {
+impl ProcessIncarnation {
     /// Start `number` of `host`.
     pub fn new(host: impl Into<String>, number: u64) -> Self {
         Self { host: host.into(), number }
     }
 }
 
-impl fmt::Display for ProcessStart {
+impl fmt::Display for ProcessIncarnation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}, start {}", self.host, self.number)
     }
@@ -38,13 +38,13 @@ pub struct SeededEntropy(Mutex<Stream>);
 
 impl SeededEntropy {
     /// The stream `entropy of {process}`.
-    pub fn new(seed: Seed, process: &ProcessStart) -> Self {
+    pub fn new(seed: Seed, process: &ProcessIncarnation) -> Self {
         Self::for_purpose(seed, "entropy", process)
     }
 
     /// The stream `{purpose} of {process}`: keys and sealing draw from their own, so that one more random number of the
     /// servers changes no key.
-    pub(super) fn for_purpose(seed: Seed, purpose: &str, process: &ProcessStart) -> Self {
+    pub(super) fn for_purpose(seed: Seed, purpose: &str, process: &ProcessIncarnation) -> Self {
         Self(Mutex::new(seed.stream(&format!("{purpose} of {process}"))))
     }
 
@@ -76,7 +76,7 @@ mod tests {
     #[test]
     fn a_host_draws_the_same_bytes_again_and_others_or_after_a_restart_different_ones() {
         let first = |seed, host: &str, number| {
-            let entropy = SeededEntropy::new(Seed(seed), &ProcessStart::new(host, number));
+            let entropy = SeededEntropy::new(Seed(seed), &ProcessIncarnation::new(host, number));
             entropy.bytes::<16>()
         };
         assert_eq!(first(1, "a", 1), first(1, "a", 1));
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn a_stream_does_not_repeat_itself() {
-        let entropy = SeededEntropy::new(Seed(1), &ProcessStart::new("a", 1));
+        let entropy = SeededEntropy::new(Seed(1), &ProcessIncarnation::new("a", 1));
         assert_ne!(entropy.bytes::<16>(), entropy.bytes::<16>());
     }
 }

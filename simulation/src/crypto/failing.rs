@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use carrack_authority::key::{KeyKind, PublicKey, Signer, SignerError};
-use carrack_base::keys::secret::{KeyError, KeyMaker, SecretKey};
+use carrack_base::keys::secret::{KeyError, KeyFactory, SecretKey};
 
 /// A switch that makes a server's signing operations fail. Clones share the same switch.
 #[derive(Clone, Debug, Default)]
@@ -24,21 +24,21 @@ impl FailingSwitch {
 }
 
 /// A key factory whose signers fail while a [`FailingSwitch`] is on.
-pub struct FailingKeyMaker<M> {
+pub struct FailingKeyFactory<M> {
     maker: M,
     switch: FailingSwitch,
 }
 
-impl<M> FailingKeyMaker<M> {
+impl<M> FailingKeyFactory<M> {
     /// The keys of `maker`, which fail while the switch is on.
     pub fn new(maker: M, switch: FailingSwitch) -> Self {
         Self { maker, switch }
     }
 }
 
-impl<M: KeyMaker> KeyMaker for FailingKeyMaker<M> {
-    fn make(&self, kind: KeyKind) -> Result<SecretKey, KeyError> {
-        self.maker.make(kind)
+impl<M: KeyFactory> KeyFactory for FailingKeyFactory<M> {
+    fn generate(&self, kind: KeyKind) -> Result<SecretKey, KeyError> {
+        self.maker.generate(kind)
     }
 
     fn import(&self, pem: &str) -> Result<SecretKey, KeyError> {
@@ -74,16 +74,16 @@ impl Signer for FailingSigner {
 mod tests {
     use super::*;
     use crate::{
-        crypto::{entropy::ProcessStart, keys::SeededKeyMaker, registry::KeyRegistry},
+        crypto::{entropy::ProcessIncarnation, keys::SeededKeyFactory, registry::KeyRegistry},
         random::Seed,
     };
 
     #[test]
     fn a_key_fails_while_the_switch_is_on_and_signs_again_after() {
         let switch = FailingSwitch::default();
-        let maker = SeededKeyMaker::new(Seed(1), &ProcessStart::new("a", 1), KeyRegistry::default());
-        let maker = FailingKeyMaker::new(maker, switch.clone());
-        let signer = maker.signer(&maker.make(KeyKind::EcP256).unwrap()).unwrap();
+        let maker = SeededKeyFactory::new(Seed(1), &ProcessIncarnation::new("a", 1), KeyRegistry::default());
+        let maker = FailingKeyFactory::new(maker, switch.clone());
+        let signer = maker.signer(&maker.generate(KeyKind::EcP256).unwrap()).unwrap();
         let before = signer.sign(b"x").unwrap();
         switch.fail(true);
         assert!(signer.sign(b"x").unwrap_err().to_string().contains("does not answer"));

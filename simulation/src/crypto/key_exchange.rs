@@ -12,9 +12,9 @@ const SHARE: [u8; 32] = [9; 32];
 
 /// A TLS key exchange that always produces the same shared secret.
 #[derive(Debug)]
-pub(super) struct KnownSecret;
+pub(super) struct FixedSecretKeyExchange;
 
-impl SupportedKxGroup for KnownSecret {
+impl SupportedKxGroup for FixedSecretKeyExchange {
     fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
         Ok(Box::new(Self))
     }
@@ -24,7 +24,7 @@ impl SupportedKxGroup for KnownSecret {
     }
 }
 
-impl ActiveKeyExchange for KnownSecret {
+impl ActiveKeyExchange for FixedSecretKeyExchange {
     fn complete(self: Box<Self>, peers_share: &[u8]) -> Result<SharedSecret, Error> {
         Ok(SharedSecret::from(peers_share))
     }

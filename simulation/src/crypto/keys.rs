@@ -13,8 +13,8 @@ use aws_lc_rs::{
 };
 use carrack_authority::key::{KeyKind, Signer};
 use carrack_base::keys::{
-    aws_lc::AwsLcKeyMaker,
-    secret::{KeyError, KeyMaker, SecretKey},
+    aws_lc::AwsLcKeyFactory,
+    secret::{KeyError, KeyFactory, SecretKey},
     signer::SoftwareSigner,
 };
 use carrack_raft::ports::Entropy as _;
@@ -22,8 +22,8 @@ use zeroize::Zeroizing;
 
 use super::{
     curves::{CurveSigner, SCALAR_BYTES_MAX, key_of_scalar, scalar_bytes},
-    entropy::{ProcessStart, SeededEntropy},
-    registry::{Home, KeyRegistry, Secret},
+    entropy::{ProcessIncarnation, SeededEntropy},
+    registry::{KeyRegistry, Secret, SecretOwner},
     rsa_pool,
 };
 use crate::random::Seed;
@@ -35,19 +35,19 @@ const SIGNERS_MAX: usize = 8;
 type Kept = (Zeroizing<Vec<u8>>, Arc<dyn Signer>);
 
 /// The seeded key factory of one process.
-pub struct SeededKeyMaker {
+pub struct SeededKeyFactory {
     entropy: SeededEntropy,
-    owner: Home,
+    owner: SecretOwner,
     registry: KeyRegistry,
     /// The last ones, with the keys in PKCS#8: a server makes a signer of its key again and again, with multiplications on the curve.
     signers: Mutex<VecDeque<Kept>>,
 }
 
-impl SeededKeyMaker {
+impl SeededKeyFactory {
     /// The key maker of `process`; its keys are noted in `registry` as its host's.
-    pub fn new(seed: Seed, process: &ProcessStart, registry: KeyRegistry) -> Self {
+    pub fn new(seed: Seed, process: &ProcessIncarnation, registry: KeyRegistry) -> Self {
         let entropy = SeededEntropy::for_purpose(seed, "keys", process);
-        Self { entropy, owner: Home::Host(process.host.as_str().into()), registry, signers: Mutex::default() }
+        Self { entropy, owner: SecretOwner::Host(process.host.as_str().into()), registry, signers: Mutex::default() }
     }
 
     fn make_on_curve(&self, kind: KeyKind) -> SecretKey {
@@ -75,22 +75,22 @@ impl SeededKeyMaker {
         let [drawn] = self.entropy.bytes();
         let key = rsa_pool::choose(kind, drawn)?;
         let secrets = rsa_pool::secrets(&key).ok_or(KeyError::Damaged { kind })?;
-        self.registry.note(&Home::Pool, kind, secrets.map(|(what, bytes)| Secret::new(what, &bytes)));
+        self.registry.note(&SecretOwner::Pool, kind, secrets.map(|(what, bytes)| Secret::new(what, &bytes)));
         Ok(key)
     }
 }
 
-impl KeyMaker for SeededKeyMaker {
-    fn make(&self, kind: KeyKind) -> Result<SecretKey, KeyError> {
+impl KeyFactory for SeededKeyFactory {
+    fn generate(&self, kind: KeyKind) -> Result<SecretKey, KeyError> {
         match kind {
             KeyKind::EcP256 | KeyKind::EcP384 => Ok(self.make_on_curve(kind)),
-            KeyKind::Ed25519 => self.make_ed25519().ok_or(KeyError::NotMade { kind }),
+            KeyKind::Ed25519 => self.make_ed25519().ok_or(KeyError::GenerationFailed { kind }),
             KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => self.choose_rsa(kind),
         }
     }
 
     fn import(&self, pem: &str) -> Result<SecretKey, KeyError> {
-        AwsLcKeyMaker.import(pem)
+        AwsLcKeyFactory.import(pem)
     }
 
     fn signer(&self, key: &SecretKey) -> Result<Arc<dyn Signer>, KeyError> {
@@ -115,7 +115,7 @@ fn new_signer(key: &SecretKey) -> Result<Arc<dyn Signer>, KeyError> {
     Ok(Arc::new(CurveSigner::new(key, real.public_key().clone())?))
 }
 
-impl fmt::Debug for SeededKeyMaker {
+impl fmt::Debug for SeededKeyFactory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "SeededKeyMaker(of {}, ...)", self.owner)
     }

@@ -10,23 +10,25 @@ use std::{
 use carrack_authority::{
     id::{KeyId, Serial},
     key::Signer,
-    root::{Bridge, NewRoot, Root},
+    root::{CrossCert, NewRoot, Root},
     x509::{
         authority::{CertificateAuthority, SignedCertificate},
-        certificate::{BridgeProfile, IssuerProfile, RootProfile, make_root, sign_bridge, sign_issuer_as},
+        certificate::{
+            CrossCertProfile, IssuerProfile, RootProfile, create_root, sign_cross_cert, sign_issuer_with_key_id,
+        },
         facts::CertificateFacts,
     },
 };
-use carrack_base::keys::secret::{KeyMaker, SecretKey};
-use carrack_integrations::provider::{BridgeToSign, CaProvider, IssuerToSign, ProviderError, RootRequest};
+use carrack_base::keys::secret::{KeyFactory, SecretKey};
+use carrack_integrations::provider::{CaProvider, CrossCertToSign, IssuerToSign, ProviderError, RootRequest};
 use futures::future::{BoxFuture, FutureExt};
 use rand::RngExt;
 use tokio::time::sleep;
 
-use super::{entropy::ProcessStart, keys::SeededKeyMaker, registry::KeyRegistry};
+use super::{entropy::ProcessIncarnation, keys::SeededKeyFactory, registry::KeyRegistry};
 use crate::{
     random::{Seed, Stream},
-    world::shared::Shared,
+    world::shared::RunContext,
 };
 
 /// Its name in root records.
@@ -39,31 +41,34 @@ const FAILS_ONE_IN: u32 = 6;
 const HANGS_ONE_IN: u32 = 40;
 
 /// A simulated external CA provider.
-pub struct OutsideProvider {
-    maker: SeededKeyMaker,
-    inside: Mutex<Inside>,
-    shared: Arc<Shared>,
+pub struct SimulatedExternalProvider {
+    maker: SeededKeyFactory,
+    inside: Mutex<ExternalProviderState>,
+    shared: Arc<RunContext>,
 }
 
-struct Inside {
+struct ExternalProviderState {
     keys: BTreeMap<KeyId, SecretKey>,
     roots: BTreeMap<KeyId, NewRoot>,
     random: Stream,
 }
 
-impl OutsideProvider {
+impl SimulatedExternalProvider {
     /// The one of a world. Its keys are noted: none of them is found anywhere.
-    pub fn new(seed: Seed, registry: KeyRegistry, shared: Arc<Shared>) -> Self {
-        let inside =
-            Inside { keys: BTreeMap::new(), roots: BTreeMap::new(), random: seed.stream("the outside provider") };
+    pub fn new(seed: Seed, registry: KeyRegistry, shared: Arc<RunContext>) -> Self {
+        let inside = ExternalProviderState {
+            keys: BTreeMap::new(),
+            roots: BTreeMap::new(),
+            random: seed.stream("the outside provider"),
+        };
         Self {
-            maker: SeededKeyMaker::new(seed, &ProcessStart::new(OUTSIDE, 0), registry),
+            maker: SeededKeyFactory::new(seed, &ProcessIncarnation::new(OUTSIDE, 0), registry),
             inside: Mutex::new(inside),
             shared,
         }
     }
 
-    fn inside(&self) -> MutexGuard<'_, Inside> {
+    fn inside(&self) -> MutexGuard<'_, ExternalProviderState> {
         self.inside.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -92,12 +97,12 @@ impl OutsideProvider {
     }
 }
 
-impl CaProvider for OutsideProvider {
+impl CaProvider for SimulatedExternalProvider {
     fn name(&self) -> &str {
         OUTSIDE
     }
 
-    fn make_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
+    fn create_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
         async move {
             self.answer().await?;
             // Like a Vault mount that still has the root, it offers a revoked root once more.
@@ -105,13 +110,13 @@ impl CaProvider for OutsideProvider {
             if let Some(root) = revoked.iter().find_map(|id| self.inside().roots.get(id).cloned()) {
                 return Ok(root);
             }
-            let key = self.maker.make(request.key_kind)?;
+            let key = self.maker.generate(request.key_kind)?;
             let signer: Arc<dyn Signer> = self.maker.signer(&key)?;
             let mut serial = [0; 20];
             self.inside().random.fill(&mut serial);
-            let (trust_domain, (now, ttl)) = (&request.trust_domain, request.life());
+            let (trust_domain, (now, ttl)) = (&request.trust_domain, request.validity());
             let profile = RootProfile { trust_domain, serial: Serial::from_random(serial), now, ttl };
-            let signed = make_root(&*signer, &profile).map_err(certificate_error)?;
+            let signed = create_root(&*signer, &profile).map_err(certificate_error)?;
             let id = signer.public_key().id;
             self.inside().keys.insert(id, key);
             let root = NewRoot {
@@ -150,7 +155,7 @@ impl CaProvider for OutsideProvider {
             // Others compute it in a way of their own: nothing may take it for the name of the key.
             let mut key_id = wanted.csr.public_key().id;
             key_id.0.reverse();
-            sign_issuer_as(&authority, &profile, key_id).map_err(certificate_error)
+            sign_issuer_with_key_id(&authority, &profile, key_id).map_err(certificate_error)
         }
         .boxed()
     }
@@ -159,16 +164,20 @@ impl CaProvider for OutsideProvider {
         true
     }
 
-    fn cross_sign<'a>(&'a self, root: &'a Root, wanted: BridgeToSign) -> BoxFuture<'a, Result<Bridge, ProviderError>> {
+    fn cross_sign<'a>(
+        &'a self,
+        root: &'a Root,
+        wanted: CrossCertToSign,
+    ) -> BoxFuture<'a, Result<CrossCert, ProviderError>> {
         async move {
             self.answer().await?;
             let new_root = CertificateFacts::read(wanted.next_root.as_bytes()).map_err(certificate_error)?;
             let authority = self.open(root)?;
-            let BridgeToSign { trust_domain, now, serial, .. } = &wanted;
-            let profile = BridgeProfile { new_root: &new_root, trust_domain, serial: *serial, now: *now };
-            let signed = sign_bridge(&authority, &profile).map_err(certificate_error)?;
+            let CrossCertToSign { trust_domain, now, serial, .. } = &wanted;
+            let profile = CrossCertProfile { new_root: &new_root, trust_domain, serial: *serial, now: *now };
+            let signed = sign_cross_cert(&authority, &profile).map_err(certificate_error)?;
             let SignedCertificate { der: certificate, facts: CertificateFacts { not_before, not_after, .. } } = signed;
-            Ok(Bridge { certificate, signed_by: root.made.id, not_before, not_after })
+            Ok(CrossCert { certificate, signed_by: root.made.id, not_before, not_after })
         }
         .boxed()
     }

@@ -7,8 +7,8 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-pub use super::search::Form;
-use super::search::{Index, Searched};
+pub use super::search::SecretEncoding;
+use super::search::{SearchTarget, SecretIndex};
 
 /// The most secrets of one run: the virtual year's fifteen servers and its leaves make some ten thousand keys, and 100 MB
 /// of index are affordable.
@@ -16,14 +16,14 @@ const SECRETS_MAX: usize = 100_000;
 
 /// The owner of a secret, which determines where the secret is allowed to appear.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Home {
+pub enum SecretOwner {
     /// With one host: in its memory, and in those of its files that are for keys.
     Host(Arc<str>),
     /// With every host that has drawn it from the pool of RSA keys; still in no packet and no log line.
     Pool,
 }
 
-impl Home {
+impl SecretOwner {
     /// Whether the secret may be with `host`.
     pub fn admits(&self, host: &str) -> bool {
         match self {
@@ -33,7 +33,7 @@ impl Home {
     }
 }
 
-impl fmt::Display for Home {
+impl fmt::Display for SecretOwner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Host(host) => f.write_str(host),
@@ -45,34 +45,34 @@ impl fmt::Display for Home {
 /// A labeled secret to add to the registry.
 pub struct Secret {
     what: &'static str,
-    searched: Searched,
+    searched: SearchTarget,
 }
 
 impl Secret {
     /// A secret number or seed, named by what it is.
     pub fn new(what: &'static str, bytes: &[u8]) -> Self {
-        Self { what, searched: Searched { bytes: bytes.to_vec(), text: None } }
+        Self { what, searched: SearchTarget { bytes: bytes.to_vec(), text: None } }
     }
 
     /// Adds the secret's own text form, which is searched in upper and in lower case.
     pub fn with_text(self, text: &str) -> Self {
-        let searched = Searched { text: Some(text.to_owned()), ..self.searched };
+        let searched = SearchTarget { text: Some(text.to_owned()), ..self.searched };
         Self { searched, ..self }
     }
 }
 
 /// A secret in the registry, with its owner.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Needle {
+pub struct RegisteredSecret {
     /// Whose it is.
-    pub owner: Home,
+    pub owner: SecretOwner,
     /// Its bytes.
     pub bytes: Vec<u8>,
     /// What it is, such as `scalar of ec-p256`.
     pub what: Arc<str>,
 }
 
-impl fmt::Debug for Needle {
+impl fmt::Debug for RegisteredSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Needle({} of {}, ...)", self.what, self.owner)
     }
@@ -80,18 +80,18 @@ impl fmt::Debug for Needle {
 
 /// An occurrence of a registered secret in the searched bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct SecretOccurrence {
     /// Whose it is.
-    pub owner: Home,
+    pub owner: SecretOwner,
     /// What it is, such as `scalar of ec-p256`.
     pub what: Arc<str>,
     /// How it is written there.
-    pub form: Form,
+    pub form: SecretEncoding,
     /// Where, from the beginning of what was searched.
     pub offset: usize,
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for SecretOccurrence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the {} of {}, as {:?} at byte {}", self.what, self.owner, self.form, self.offset)
     }
@@ -99,18 +99,18 @@ impl fmt::Display for Finding {
 
 /// The registry of all private keys in a simulation run, shared by the key factories and the invariants.
 #[derive(Clone, Default)]
-pub struct KeyRegistry(Arc<Mutex<Notes>>);
+pub struct KeyRegistry(Arc<Mutex<RegistryState>>);
 
 #[derive(Default)]
-struct Notes {
-    index: Index,
-    labels: Vec<(Home, Arc<str>)>,
+struct RegistryState {
+    index: SecretIndex,
+    labels: Vec<(SecretOwner, Arc<str>)>,
     known: BTreeSet<Vec<u8>>,
 }
 
 impl KeyRegistry {
     /// Notes the secrets of a key of `owner`. What is known already, as a key of the pool may be, keeps its owner.
-    pub fn note(&self, owner: &Home, key: impl fmt::Display, secrets: impl IntoIterator<Item = Secret>) {
+    pub fn note(&self, owner: &SecretOwner, key: impl fmt::Display, secrets: impl IntoIterator<Item = Secret>) {
         let mut notes = self.lock();
         for secret in secrets {
             if notes.known.insert(secret.searched.bytes.clone()) {
@@ -127,11 +127,11 @@ impl KeyRegistry {
     }
 
     /// Every secret.
-    pub fn needles(&self) -> Vec<Needle> {
+    pub fn needles(&self) -> Vec<RegisteredSecret> {
         let notes = self.lock();
         let labels = notes.labels.iter().enumerate();
         labels
-            .map(|(secret, (owner, what))| Needle {
+            .map(|(secret, (owner, what))| RegisteredSecret {
                 owner: owner.clone(),
                 bytes: notes.index.bytes(secret).to_vec(),
                 what: what.clone(),
@@ -140,12 +140,12 @@ impl KeyRegistry {
     }
 
     /// The secrets in `haystack`, each once, a bounded number: what a packet, a snapshot or a log line must not have.
-    pub fn search(&self, haystack: &[u8]) -> Vec<Finding> {
+    pub fn search(&self, haystack: &[u8]) -> Vec<SecretOccurrence> {
         let notes = self.lock();
         let hits = notes.index.search(haystack).into_iter();
         hits.map(|hit| {
             let (owner, what) = notes.labels[hit.secret].clone();
-            Finding { owner, what, form: hit.form, offset: hit.offset }
+            SecretOccurrence { owner, what, form: hit.form, offset: hit.offset }
         })
         .collect()
     }
@@ -156,13 +156,13 @@ impl KeyRegistry {
     }
 
     /// The secrets in `haystack` that may not be with `host`: what no file of `host` may have.
-    pub fn search_strangers(&self, haystack: &[u8], host: &str) -> Vec<Finding> {
+    pub fn search_strangers(&self, haystack: &[u8], host: &str) -> Vec<SecretOccurrence> {
         let mut found = self.search(haystack);
         found.retain(|finding| !finding.owner.admits(host));
         found
     }
 
-    fn lock(&self) -> MutexGuard<'_, Notes> {
+    fn lock(&self) -> MutexGuard<'_, RegistryState> {
         // A server that panics in the simulation must not blind the search for what it has let out.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

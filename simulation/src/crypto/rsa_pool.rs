@@ -3,8 +3,8 @@
 
 use carrack_authority::key::KeyKind;
 use carrack_base::keys::{
-    aws_lc::AwsLcKeyMaker,
-    secret::{KeyError, KeyMaker as _, SecretKey},
+    aws_lc::AwsLcKeyFactory,
+    secret::{KeyError, KeyFactory as _, SecretKey},
 };
 use p256::pkcs8::{
     PrivateKeyInfo,
@@ -24,8 +24,8 @@ fn files(kind: KeyKind) -> &'static [&'static str] {
 /// A key of the pool, chosen by a drawn number.
 pub(super) fn choose(kind: KeyKind, drawn: u8) -> Result<SecretKey, KeyError> {
     let files = files(kind);
-    let chosen = usize::from(drawn).checked_rem(files.len()).ok_or(KeyError::NotMade { kind })?;
-    AwsLcKeyMaker.import(files[chosen])
+    let chosen = usize::from(drawn).checked_rem(files.len()).ok_or(KeyError::GenerationFailed { kind })?;
+    AwsLcKeyFactory.import(files[chosen])
 }
 
 /// The secret numbers of an RSA key in PKCS#8: the private exponent and the two primes (RFC 8017 appendix A.1.2).
@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn the_pool_has_nothing_else() {
         for kind in [KeyKind::EcP256, KeyKind::EcP384, KeyKind::Ed25519] {
-            assert_eq!(choose(kind, 0).unwrap_err(), KeyError::NotMade { kind });
+            assert_eq!(choose(kind, 0).unwrap_err(), KeyError::GenerationFailed { kind });
         }
     }
 }

@@ -10,8 +10,8 @@ use zeroize::Zeroizing;
 
 use super::{
     age_file::{self, CHUNK_BYTES},
-    entropy::{ProcessStart, SeededEntropy},
-    registry::{Home, KeyRegistry, Secret},
+    entropy::{ProcessIncarnation, SeededEntropy},
+    registry::{KeyRegistry, Secret, SecretOwner},
 };
 use crate::random::Seed;
 
@@ -20,15 +20,15 @@ const _: () = assert!(SEALED_BYTES_MAX <= CHUNK_BYTES, "one chunk of the age for
 /// The seeded sealer of one process.
 pub struct SeededSealer {
     entropy: SeededEntropy,
-    owner: Home,
+    owner: SecretOwner,
     registry: KeyRegistry,
 }
 
 impl SeededSealer {
     /// The sealer of `process`; its identities are noted in `registry` as its host's.
-    pub fn new(seed: Seed, process: &ProcessStart, registry: KeyRegistry) -> Self {
+    pub fn new(seed: Seed, process: &ProcessIncarnation, registry: KeyRegistry) -> Self {
         let entropy = SeededEntropy::for_purpose(seed, "sealing", process);
-        Self { entropy, owner: Home::Host(process.host.as_str().into()), registry }
+        Self { entropy, owner: SecretOwner::Host(process.host.as_str().into()), registry }
     }
 }
 
@@ -47,8 +47,8 @@ impl Sealer for SeededSealer {
     fn seal(&self, plaintext: &[u8], recipients: &[Recipient]) -> Result<Vec<u8>, SealError> {
         check_sealable(plaintext, recipients)?;
         let points = recipients.iter().map(|recipient| age_file::recipient_point(recipient.as_str()));
-        let points: Vec<[u8; 32]> = points.collect::<Result<_, _>>().map_err(|_| SealError::NotSealed)?;
-        age_file::encrypt(plaintext, &points, &self.entropy).map_err(|_| SealError::NotSealed)
+        let points: Vec<[u8; 32]> = points.collect::<Result<_, _>>().map_err(|_| SealError::EncryptionFailed)?;
+        age_file::encrypt(plaintext, &points, &self.entropy).map_err(|_| SealError::EncryptionFailed)
     }
 
     fn unseal(&self, sealed: &[u8], identity: &SealingIdentity) -> Result<Zeroizing<Vec<u8>>, SealError> {
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     fn sealer(seed: u64, host: &str) -> SeededSealer {
-        SeededSealer::new(Seed(seed), &ProcessStart::new(host, 1), KeyRegistry::default())
+        SeededSealer::new(Seed(seed), &ProcessIncarnation::new(host, 1), KeyRegistry::default())
     }
 
     #[test]
@@ -94,7 +94,7 @@ mod tests {
             assert_eq!(sealer(1, "e").unseal(&sealed, identity).unwrap().as_slice(), b"root key");
         }
         let refused = sealer(1, "c").unseal(&sealed, &third).unwrap_err();
-        assert_eq!(refused, SealError::NotForUs(third.recipient().clone()));
+        assert_eq!(refused, SealError::NotARecipient(third.recipient().clone()));
     }
 
     #[test]
@@ -130,7 +130,7 @@ mod tests {
     #[test]
     fn an_identity_is_noted_and_found_in_its_text_but_not_in_what_was_sealed_to_it() {
         let registry = KeyRegistry::default();
-        let sealer = SeededSealer::new(Seed(1), &ProcessStart::new("a", 1), registry.clone());
+        let sealer = SeededSealer::new(Seed(1), &ProcessIncarnation::new("a", 1), registry.clone());
         let identity = sealer.generate().unwrap();
         for text in [identity.expose_text().to_owned(), identity.expose_text().to_lowercase()] {
             assert_eq!(registry.search(text.as_bytes()).len(), 1);

@@ -19,7 +19,7 @@ const FINDINGS_MAX: usize = 16;
 
 /// An encoding in which a secret could leak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Form {
+pub enum SecretEncoding {
     /// The bytes themselves, also within DER.
     Raw,
     /// Base64 after so many bytes, modulo three, of something else.
@@ -38,7 +38,7 @@ pub enum Form {
     TextLower,
 }
 
-impl Form {
+impl SecretEncoding {
     const ALL: [Self; 12] = [
         Self::Raw,
         Self::Base64(0),
@@ -55,7 +55,7 @@ impl Form {
     ];
 
     /// The secret in this form, without what depends on its surroundings. `None` if it has no such form.
-    fn of(self, secret: &Searched) -> Option<Vec<u8>> {
+    fn encode(self, secret: &SearchTarget) -> Option<Vec<u8>> {
         let bytes = &secret.bytes;
         let hex = || bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let text = match self {
@@ -85,7 +85,7 @@ fn within_base64(engine: &impl base64::Engine, bytes: &[u8], before: u8) -> Stri
 }
 
 /// A secret to search for.
-pub(super) struct Searched {
+pub(super) struct SearchTarget {
     /// Its bytes, at least [`SECRET_BYTES_MIN`].
     pub(super) bytes: Vec<u8>,
     /// Its own text form, if it has one.
@@ -94,37 +94,37 @@ pub(super) struct Searched {
 
 /// A match of one encoding of a secret, with its offset in the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Hit {
+pub(super) struct SecretMatch {
     /// The secret's number, in the order of insertion.
     pub(super) secret: usize,
     /// Its form.
-    pub(super) form: Form,
+    pub(super) form: SecretEncoding,
     /// Where what was compared begins.
     pub(super) offset: usize,
 }
 
 /// An index entry: an eight-byte fragment of an encoded secret, and the position that it came from.
-type Anchor = (u64, usize, Form, usize);
+type Anchor = (u64, usize, SecretEncoding, usize);
 
 /// A search index over all encodings of a set of secrets.
-pub(super) struct Index {
-    secrets: Vec<Searched>,
+pub(super) struct SecretIndex {
+    secrets: Vec<SearchTarget>,
     anchors: BTreeSet<Anchor>,
     filter: Vec<u64>,
 }
 
-impl Default for Index {
+impl Default for SecretIndex {
     fn default() -> Self {
         Self { secrets: Vec::new(), anchors: BTreeSet::new(), filter: vec![0; 1 << (FILTER_BITS_LOG2 - 6)] }
     }
 }
 
-impl Index {
+impl SecretIndex {
     /// Adds a secret.
-    pub(super) fn insert(&mut self, secret: Searched) {
+    pub(super) fn insert(&mut self, secret: SearchTarget) {
         assert!(secret.bytes.len() >= SECRET_BYTES_MIN, "a secret of {} bytes is found by chance", secret.bytes.len());
-        for form in Form::ALL {
-            let Some(written) = form.of(&secret) else { continue };
+        for form in SecretEncoding::ALL {
+            let Some(written) = form.encode(&secret) else { continue };
             for &at in form.anchors() {
                 let word = word_at(&written[at..]).expect("the forms of 16 bytes have two anchors");
                 self.anchors.insert((word, self.secrets.len(), form, at));
@@ -146,7 +146,7 @@ impl Index {
     }
 
     /// The secrets in `haystack`, each once, in their order; at most [`FINDINGS_MAX`].
-    pub(super) fn search(&self, haystack: &[u8]) -> Vec<Hit> {
+    pub(super) fn search(&self, haystack: &[u8]) -> Vec<SecretMatch> {
         let mut found = BTreeMap::new();
         for (offset, window) in haystack.windows(ANCHOR_BYTES).enumerate() {
             let Some(word) = word_at(window).filter(|word| self.may_have(*word)) else { continue };
@@ -167,7 +167,7 @@ impl Index {
     }
 
     fn anchors_of(&self, word: u64) -> impl Iterator<Item = &Anchor> {
-        self.anchors.range((word, 0, Form::Raw, 0)..).take_while(move |anchor| anchor.0 == word)
+        self.anchors.range((word, 0, SecretEncoding::Raw, 0)..).take_while(move |anchor| anchor.0 == word)
     }
 
     #[inline]
@@ -176,12 +176,13 @@ impl Index {
         self.filter[bit / 64] >> (bit % 64) & 1 == 1
     }
 
-    fn compare(&self, word: u64, haystack: &[u8], offset: usize) -> impl Iterator<Item = Hit> {
+    fn compare(&self, word: u64, haystack: &[u8], offset: usize) -> impl Iterator<Item = SecretMatch> {
         self.anchors_of(word).filter_map(move |&(_, secret, form, at)| {
-            let written = form.of(&self.secrets[secret])?;
+            let written = form.encode(&self.secrets[secret])?;
             let rest = &haystack[offset..];
-            let is_same = if form == Form::Raw { rest.starts_with(&written) } else { is_wrapped(rest, &written[at..]) };
-            is_same.then_some(Hit { secret, form, offset })
+            let is_same =
+                if form == SecretEncoding::Raw { rest.starts_with(&written) } else { is_wrapped(rest, &written[at..]) };
+            is_same.then_some(SecretMatch { secret, form, offset })
         })
     }
 }
@@ -219,10 +220,10 @@ mod tests {
     use super::*;
     use crate::random::Seed;
 
-    fn index_of(secrets: &[&[u8]]) -> Index {
-        let mut index = Index::default();
+    fn index_of(secrets: &[&[u8]]) -> SecretIndex {
+        let mut index = SecretIndex::default();
         for secret in secrets {
-            index.insert(Searched { bytes: secret.to_vec(), text: None });
+            index.insert(SearchTarget { bytes: secret.to_vec(), text: None });
         }
         index
     }

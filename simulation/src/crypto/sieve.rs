@@ -9,12 +9,12 @@ use super::{registry::KeyRegistry, search::ANCHOR_BYTES};
 const SPLIT_BYTES_MAX: usize = 1024;
 
 /// A filter that selects the writes on one connection that may contain a secret.
-pub struct Sieve {
+pub struct SecretPrefilter {
     keys: KeyRegistry,
     kept: Vec<u8>,
 }
 
-impl Sieve {
+impl SecretPrefilter {
     /// A sieve for the secrets of a registry.
     pub fn new(keys: KeyRegistry) -> Self {
         Self { keys, kept: Vec::new() }
@@ -33,16 +33,16 @@ impl Sieve {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::crypto::registry::{Home, Secret};
+    use crate::crypto::registry::{Secret, SecretOwner};
 
     #[test]
     fn a_secret_is_found_however_writes_split_it() {
         let (keys, secret) = (KeyRegistry::default(), b"the private key of server number 1");
-        keys.note(&Home::Pool, "a key", [Secret::new("scalar", secret)]);
+        keys.note(&SecretOwner::Pool, "a key", [Secret::new("scalar", secret)]);
         for form in [secret.to_vec(), format!("{secret:?}").into_bytes()] {
             let stream = [b"what comes before ", &form[..], b" and behind"].concat();
             for size in 1..=stream.len() {
-                let mut sieve = Sieve::new(keys.clone());
+                let mut sieve = SecretPrefilter::new(keys.clone());
                 assert_eq!(sieve.take(b"nothing secret"), None);
                 let mut suspects = stream.chunks(size).filter_map(|written| sieve.take(written));
                 assert!(suspects.any(|bytes| keys.search(&bytes).len() == 1), "writes of {size} bytes");

@@ -18,7 +18,7 @@ use rustls::{
 };
 use sha2::{Digest as _, Sha256};
 
-use super::key_exchange::KnownSecret;
+use super::key_exchange::FixedSecretKeyExchange;
 
 /// When so many signatures are known, all are forgotten.
 const GOOD_MAX: usize = 10_000;
@@ -46,7 +46,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
         let WebPkiSupportedAlgorithms { all, mapping } = usual.signature_verification_algorithms;
         let mapping: Vec<_> = mapping.iter().map(|(scheme, verifiers)| (*scheme, remembering(verifiers))).collect();
         Arc::new(CryptoProvider {
-            kx_groups: vec![&KnownSecret],
+            kx_groups: vec![&FixedSecretKeyExchange],
             cipher_suites: vec![aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256],
             signature_verification_algorithms: WebPkiSupportedAlgorithms {
                 all: remembering(all),
@@ -98,15 +98,16 @@ fn digest_of(parts: &[&[u8]]) -> [u8; 32] {
 
 /// rustls takes only verifiers that live as long as the process.
 fn remembering(verifiers: Verifiers) -> Verifiers {
-    let each =
-        verifiers.iter().map(|real| &*Box::leak(Box::new(Remembering(*real))) as &dyn SignatureVerificationAlgorithm);
+    let each = verifiers
+        .iter()
+        .map(|real| &*Box::leak(Box::new(CachingVerifier(*real))) as &dyn SignatureVerificationAlgorithm);
     each.collect::<Vec<_>>().leak()
 }
 
 #[derive(Debug)]
-struct Remembering(&'static dyn SignatureVerificationAlgorithm);
+struct CachingVerifier(&'static dyn SignatureVerificationAlgorithm);
 
-impl SignatureVerificationAlgorithm for Remembering {
+impl SignatureVerificationAlgorithm for CachingVerifier {
     fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
         let (kind, algorithm) = (self.public_key_alg_id(), self.signature_alg_id());
         once(&[&kind, &algorithm, key, message, signature], || self.0.verify_signature(key, message, signature))
@@ -123,19 +124,19 @@ impl SignatureVerificationAlgorithm for Remembering {
 
 #[cfg(test)]
 mod tests {
-    use carrack_base::keys::secret::KeyMaker as _;
+    use carrack_base::keys::secret::KeyFactory as _;
 
     use super::*;
     use crate::{
-        crypto::{entropy::ProcessStart, keys::SeededKeyMaker, registry::KeyRegistry},
+        crypto::{entropy::ProcessIncarnation, keys::SeededKeyFactory, registry::KeyRegistry},
         random::Seed,
     };
 
     #[test]
     fn remembered_results_are_those_of_the_real_verifiers() {
-        let maker = SeededKeyMaker::new(Seed(1), &ProcessStart::new("a", 1), KeyRegistry::default());
+        let maker = SeededKeyFactory::new(Seed(1), &ProcessIncarnation::new("a", 1), KeyRegistry::default());
         for kind in [KeyKind::EcP256, KeyKind::EcP384, KeyKind::Ed25519] {
-            let [signer, other] = [(); 2].map(|()| maker.signer(&maker.make(kind).unwrap()).unwrap());
+            let [signer, other] = [(); 2].map(|()| maker.signer(&maker.generate(kind).unwrap()).unwrap());
             let [key, other_key] = [&signer, &other].map(|it| it.public_key().subject_public_key());
             let [signed, other_signed] = [&signer, &other].map(|it| it.sign(b"yes").unwrap());
             let cases = [

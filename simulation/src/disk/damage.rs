@@ -5,7 +5,7 @@ use std::sync::Arc;
 use carrack_raft::engine::Slot;
 use rand::{RngExt, seq::IndexedRandom};
 
-use super::{DiskEvent, DiskFault, file_table::Content, log::Place, state::State};
+use super::{DiskEvent, DiskFault, file_table::Content, log::PageLocation, state::DiskState};
 
 /// The directory of the snapshots and of the high-water file.
 const SNAPSHOTS: &str = "snapshots";
@@ -14,7 +14,7 @@ const SNAPSHOT: &str = "snapshot-";
 /// The file with the vote and the last durable index.
 const HIGH_WATER: &str = "high-water";
 
-impl State {
+impl DiskState {
     /// Orders a fault for the next operation, or does the damage now.
     pub(super) fn order(&mut self, fault: DiskFault) -> bool {
         if let DiskFault::SlowSyncs(syncs) = fault {
@@ -65,14 +65,14 @@ impl State {
     fn flip_bit(&mut self) -> bool {
         let Some(index) = self.durable_entry(0) else { return false };
         let page = self.log.durable.entries[&index].with_flipped_bit(&mut self.random);
-        self.log.damage(Place::Entry(index), Some(page));
+        self.log.damage(PageLocation::Entry(index), Some(page));
         true
     }
 
     fn flip_bit_in_slot(&mut self, slot: Slot) -> bool {
         let Some(page) = self.log.durable.slots.get(&slot) else { return false };
         let page = page.with_flipped_bit(&mut self.random);
-        self.log.damage(Place::Slot(slot), Some(page));
+        self.log.damage(PageLocation::Slot(slot), Some(page));
         true
     }
 
@@ -81,13 +81,13 @@ impl State {
         let others: Vec<u64> = self.log.durable.entries.keys().copied().filter(|index| *index != from).collect();
         let Some(to) = others.choose(&mut self.random).copied() else { return false };
         let page = self.log.durable.entries[&from].clone();
-        self.log.damage(Place::Entry(to), Some(page));
+        self.log.damage(PageLocation::Entry(to), Some(page));
         true
     }
 
     fn lose_write(&mut self) -> bool {
         let Some(index) = self.durable_entry(1) else { return false };
-        self.log.damage(Place::Entry(index), None);
+        self.log.damage(PageLocation::Entry(index), None);
         true
     }
 

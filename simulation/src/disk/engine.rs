@@ -8,15 +8,15 @@ use std::{
 
 use carrack_raft::{
     OpenEngine,
-    engine::{Engine, EngineError, Indexed, Slot},
+    engine::{Engine, EngineError, IndexedEntry, Slot},
 };
 use futures::{FutureExt, future::BoxFuture};
 use rand::RngExt;
 
 use super::{
     Disk, DiskEvent, DiskFault,
-    log::{Log, Page, Place},
-    state::State,
+    log::{Log, Page, PageLocation},
+    state::DiskState,
 };
 
 /// One process's handle to the Raft log on a simulated disk.
@@ -36,14 +36,14 @@ impl DiskEngine {
         })
     }
 
-    fn state(&self, operation: &'static str) -> Result<MutexGuard<'_, State>, EngineError> {
+    fn state(&self, operation: &'static str) -> Result<MutexGuard<'_, DiskState>, EngineError> {
         state_of(&self.disk, self.process, operation)
     }
 
     fn change(
         &mut self,
         operation: &'static str,
-        change: impl FnOnce(&mut State) -> Result<(), Error>,
+        change: impl FnOnce(&mut DiskState) -> Result<(), Error>,
     ) -> Result<(), EngineError> {
         let failed = |source| EngineError::Io { operation, source };
         if self.has_failed {
@@ -55,12 +55,12 @@ impl DiskEngine {
     }
 
     fn end_sync(&mut self) -> Result<(), EngineError> {
-        self.change("flush", State::sync)
+        self.change("flush", DiskState::sync)
     }
 }
 
 impl Engine for DiskEngine {
-    fn append(&mut self, entries: &[Indexed]) -> Result<(), EngineError> {
+    fn append(&mut self, entries: &[IndexedEntry]) -> Result<(), EngineError> {
         self.change("write the log", |state| state.append(entries))
     }
 
@@ -83,7 +83,7 @@ impl Engine for DiskEngine {
         })
     }
 
-    fn recover(&mut self, purged: Option<u64>) -> Result<Vec<Indexed>, EngineError> {
+    fn recover(&mut self, purged: Option<u64>) -> Result<Vec<IndexedEntry>, EngineError> {
         let mut state = self.state("read the log")?;
         state.check_read().map_err(|source| EngineError::Io { operation: "read the log", source })?;
         state.log.recover(purged)
@@ -92,7 +92,7 @@ impl Engine for DiskEngine {
     fn put(&mut self, slot: Slot, record: &[u8]) -> Result<(), EngineError> {
         self.change("write a record", |state| {
             state.check_write(Log::size_of(record))?;
-            let (place, bytes): (Place, Arc<[u8]>) = (Place::Slot(slot), record.into());
+            let (place, bytes): (PageLocation, Arc<[u8]>) = (PageLocation::Slot(slot), record.into());
             state.log.write(place, Some(Page::new(place, bytes.clone())));
             state.journal.note(DiskEvent::Put { slot, bytes });
             Ok(())
@@ -142,17 +142,21 @@ fn open(disk: &Disk, process: u64) -> Result<(), EngineError> {
     Ok(())
 }
 
-fn state_of<'a>(disk: &'a Disk, process: u64, operation: &'static str) -> Result<MutexGuard<'a, State>, EngineError> {
-    disk.of_process(process).map_err(|source| EngineError::Io { operation, source })
+fn state_of<'a>(
+    disk: &'a Disk,
+    process: u64,
+    operation: &'static str,
+) -> Result<MutexGuard<'a, DiskState>, EngineError> {
+    disk.lock_for_process(process).map_err(|source| EngineError::Io { operation, source })
 }
 
-impl State {
-    fn append(&mut self, entries: &[Indexed]) -> Result<(), Error> {
+impl DiskState {
+    fn append(&mut self, entries: &[IndexedEntry]) -> Result<(), Error> {
         let fails = self.strikes(DiskFault::WriteError, self.faults.write_error);
         let written = if fails { self.random.random_range(0..=entries.len()) } else { entries.len() };
         for (index, bytes) in &entries[..written] {
             self.check_room(Log::size_of(bytes))?;
-            let (place, bytes): (Place, Arc<[u8]>) = (Place::Entry(*index), bytes.as_slice().into());
+            let (place, bytes): (PageLocation, Arc<[u8]>) = (PageLocation::Entry(*index), bytes.as_slice().into());
             self.log.write(place, Some(Page::new(place, bytes.clone())));
             self.journal.note(DiskEvent::Appended { index: *index, bytes });
         }

@@ -16,7 +16,7 @@ pub(super) type Content = Arc<[u8]>;
 
 /// The files in one directory.
 #[derive(Clone, Default)]
-pub(super) struct Area {
+pub(super) struct DirectoryFiles {
     pub(super) written: BTreeMap<String, Content>,
     /// What the disk has of a file that differs from `written`.
     unsynced: BTreeMap<String, Option<Content>>,
@@ -24,7 +24,7 @@ pub(super) struct Area {
     pub(super) deleted_last: Option<(String, Content)>,
 }
 
-impl Area {
+impl DirectoryFiles {
     /// What is on the disk.
     pub(super) fn durable(&self) -> BTreeMap<String, Content> {
         let mut files = self.written.clone();
@@ -57,7 +57,7 @@ impl Area {
 /// The files in all directories of a disk.
 #[derive(Clone, Default)]
 pub(super) struct FileTable {
-    pub(super) areas: BTreeMap<String, Area>,
+    pub(super) areas: BTreeMap<String, DirectoryFiles>,
     bytes: u64,
 }
 

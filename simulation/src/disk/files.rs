@@ -8,7 +8,7 @@ use std::{
 use carrack_raft::ports::{Files, NewFile};
 use rand::RngExt;
 
-use super::{Disk, DiskEvent, DiskFault, file_table::Content, state::State};
+use super::{Disk, DiskEvent, DiskFault, file_table::Content, state::DiskState};
 
 /// One process's handle to a directory on a simulated disk.
 #[derive(Clone)]
@@ -24,8 +24,8 @@ impl DiskFiles {
         Self { disk, process, area: area.into() }
     }
 
-    fn state(&self) -> Result<MutexGuard<'_, State>> {
-        self.disk.of_process(self.process)
+    fn state(&self) -> Result<MutexGuard<'_, DiskState>> {
+        self.disk.lock_for_process(self.process)
     }
 }
 
@@ -42,7 +42,7 @@ impl Files for DiskFiles {
 
     fn create(&self, name: &str) -> Result<Box<dyn NewFile>> {
         drop(self.state()?);
-        Ok(Box::new(Unfinished { files: self.clone(), name: name.to_owned(), bytes: Vec::new() }))
+        Ok(Box::new(UnfinishedFile { files: self.clone(), name: name.to_owned(), bytes: Vec::new() }))
     }
 
     fn open(&self, name: &str) -> Result<Box<dyn Read + Send>> {
@@ -72,13 +72,13 @@ impl Files for DiskFiles {
 }
 
 /// A file that is still being written and is not yet visible in its directory. It is lost if the process exits.
-struct Unfinished {
+struct UnfinishedFile {
     files: DiskFiles,
     name: String,
     bytes: Vec<u8>,
 }
 
-impl Write for Unfinished {
+impl Write for UnfinishedFile {
     fn write(&mut self, bytes: &[u8]) -> Result<usize> {
         self.files.state()?.check_file_write(self.bytes.len() + bytes.len())?;
         self.bytes.extend_from_slice(bytes);
@@ -90,7 +90,7 @@ impl Write for Unfinished {
     }
 }
 
-impl NewFile for Unfinished {
+impl NewFile for UnfinishedFile {
     fn commit(self: Box<Self>) -> Result<()> {
         let Self { files, name, bytes } = *self;
         files.state()?.put_file(&files.area, &name, bytes.into())
@@ -113,7 +113,7 @@ impl Read for OpenFile {
     }
 }
 
-impl State {
+impl DiskState {
     pub(super) fn check_file_read(&mut self) -> Result<()> {
         match self.strikes(DiskFault::FileReadError, self.faults.file_read_error) {
             true => Err(Error::other("the disk fails to read")),

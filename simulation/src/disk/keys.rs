@@ -11,7 +11,7 @@ use carrack_base::keys::store::{KEY_FILE_BYTES_MAX, KeySlot, KeyStore, KeyStoreE
 use rand::RngExt;
 use zeroize::Zeroizing;
 
-use super::{Disk, DiskEvent, state::State};
+use super::{Disk, DiskEvent, state::DiskState};
 
 /// One process's handle to the key store on a simulated disk.
 pub(super) struct DiskKeys {
@@ -25,8 +25,8 @@ impl DiskKeys {
         Self { disk, process }
     }
 
-    fn state(&self) -> Result<MutexGuard<'_, State>> {
-        self.disk.of_process(self.process)
+    fn state(&self) -> Result<MutexGuard<'_, DiskState>> {
+        self.disk.lock_for_process(self.process)
     }
 
     fn path(&self, slot: &str) -> PathBuf {
@@ -38,7 +38,7 @@ impl DiskKeys {
     }
 
     /// Does a change that is durable when it returns; one that fails may have happened all the same.
-    fn change(&self, bytes: usize, change: impl FnOnce(&mut State)) -> Result<()> {
+    fn change(&self, bytes: usize, change: impl FnOnce(&mut DiskState)) -> Result<()> {
         let mut state = self.state()?;
         let checked = state.check_file_write(bytes);
         let is_full = checked.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::StorageFull);

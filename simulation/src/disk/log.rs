@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use carrack_raft::engine::{EngineError, Indexed, Slot};
+use carrack_raft::engine::{EngineError, IndexedEntry, Slot};
 use rand::RngExt;
 
 use crate::random::Stream;
@@ -26,7 +26,7 @@ pub(super) struct Page {
 }
 
 impl Page {
-    pub(super) fn new(place: Place, bytes: Arc<[u8]>) -> Self {
+    pub(super) fn new(place: PageLocation, bytes: Arc<[u8]>) -> Self {
         Self { checksum: checksum(place, &bytes), bytes, is_whole: true }
     }
 
@@ -47,7 +47,7 @@ impl Page {
         Self { checksum, bytes: bytes.into(), is_whole: self.is_whole }
     }
 
-    fn verify(&self, place: Place) -> Result<(), EngineError> {
+    fn verify(&self, place: PageLocation) -> Result<(), EngineError> {
         let (found, computed) = (self.checksum, checksum(place, &self.bytes));
         if found == computed {
             return Ok(());
@@ -67,12 +67,12 @@ impl Page {
 
 /// The location of a value in the log store: a log index or a metadata slot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Place {
+pub(super) enum PageLocation {
     Entry(u64),
     Slot(Slot),
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for PageLocation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Entry(index) => write!(f, "entry {index}"),
@@ -81,40 +81,40 @@ impl std::fmt::Display for Place {
     }
 }
 
-fn checksum(place: Place, bytes: &[u8]) -> u32 {
+fn checksum(place: PageLocation, bytes: &[u8]) -> u32 {
     let sum = match place {
-        Place::Entry(index) => crc32c::crc32c(&index.to_be_bytes()),
-        Place::Slot(slot) => crc32c::crc32c(slot.name().as_bytes()),
+        PageLocation::Entry(index) => crc32c::crc32c(&index.to_be_bytes()),
+        PageLocation::Slot(slot) => crc32c::crc32c(slot.name().as_bytes()),
     };
     crc32c::crc32c_append(sum, bytes)
 }
 
 /// A write to a location, or a deletion if the value is `None`.
-type Change = (Place, Option<Page>);
+type Change = (PageLocation, Option<Page>);
 
 /// One version of the log store's contents, either as written or as durable.
 #[derive(Clone, Default)]
-pub(super) struct Layer {
+pub(super) struct LogContents {
     pub(super) entries: BTreeMap<u64, Page>,
     pub(super) slots: BTreeMap<Slot, Page>,
     bytes: u64,
 }
 
-impl Layer {
-    fn get(&self, place: Place) -> Option<&Page> {
+impl LogContents {
+    fn get(&self, place: PageLocation) -> Option<&Page> {
         match place {
-            Place::Entry(index) => self.entries.get(&index),
-            Place::Slot(slot) => self.slots.get(&slot),
+            PageLocation::Entry(index) => self.entries.get(&index),
+            PageLocation::Slot(slot) => self.slots.get(&slot),
         }
     }
 
-    fn set(&mut self, place: Place, page: Option<Page>) {
+    fn set(&mut self, place: PageLocation, page: Option<Page>) {
         self.bytes += page.as_ref().map_or(0, Page::size);
         let old = match (place, page) {
-            (Place::Entry(index), Some(page)) => self.entries.insert(index, page),
-            (Place::Entry(index), None) => self.entries.remove(&index),
-            (Place::Slot(slot), Some(page)) => self.slots.insert(slot, page),
-            (Place::Slot(slot), None) => self.slots.remove(&slot),
+            (PageLocation::Entry(index), Some(page)) => self.entries.insert(index, page),
+            (PageLocation::Entry(index), None) => self.entries.remove(&index),
+            (PageLocation::Slot(slot), Some(page)) => self.slots.insert(slot, page),
+            (PageLocation::Slot(slot), None) => self.slots.remove(&slot),
         };
         self.bytes -= old.as_ref().map_or(0, Page::size);
     }
@@ -122,7 +122,7 @@ impl Layer {
 
 /// The indexes of the log entries that a crash lost or brought back.
 #[derive(Default)]
-pub(super) struct Settled {
+pub(super) struct CrashChanges {
     pub(super) lost: Vec<u64>,
     pub(super) returned: Vec<u64>,
 }
@@ -130,14 +130,14 @@ pub(super) struct Settled {
 /// The Raft log entries and metadata slots on a simulated disk.
 #[derive(Default)]
 pub(super) struct Log {
-    pub(super) written: Layer,
-    pub(super) durable: Layer,
+    pub(super) written: LogContents,
+    pub(super) durable: LogContents,
     pending: VecDeque<Change>,
 }
 
 impl Log {
     /// A log of which everything is durable.
-    pub(super) fn of(layer: Layer) -> Self {
+    pub(super) fn from_contents(layer: LogContents) -> Self {
         Self { written: layer.clone(), durable: layer, pending: VecDeque::new() }
     }
 
@@ -155,7 +155,7 @@ impl Log {
         self.written.entries.is_empty() && self.written.slots.is_empty()
     }
 
-    pub(super) fn write(&mut self, place: Place, page: Option<Page>) {
+    pub(super) fn write(&mut self, place: PageLocation, page: Option<Page>) {
         self.written.set(place, page.clone());
         self.pending.push_back((place, page));
         if self.pending.len() > PENDING_MAX
@@ -168,30 +168,30 @@ impl Log {
     /// Deletes from the end: whatever a crash leaves of it has no hole.
     pub(super) fn truncate_after(&mut self, last: Option<u64>) {
         while let Some(index) = self.written.entries.keys().next_back().copied().filter(|index| Some(*index) > last) {
-            self.write(Place::Entry(index), None);
+            self.write(PageLocation::Entry(index), None);
         }
     }
 
     /// Deletes from the front.
     pub(super) fn purge(&mut self, last: u64) {
         while let Some(index) = self.written.entries.keys().next().copied().filter(|index| *index <= last) {
-            self.write(Place::Entry(index), None);
+            self.write(PageLocation::Entry(index), None);
         }
     }
 
     /// Reads a record, verified.
     pub(super) fn record(&self, slot: Slot) -> Result<Option<Vec<u8>>, EngineError> {
         let Some(page) = self.written.slots.get(&slot) else { return Ok(None) };
-        page.verify(Place::Slot(slot))?;
+        page.verify(PageLocation::Slot(slot))?;
         Ok(Some(page.bytes.to_vec()))
     }
 
     /// Everything after `purged`, verified; deletes what a crash left half written or half deleted at both ends.
-    pub(super) fn recover(&mut self, purged: Option<u64>) -> Result<Vec<Indexed>, EngineError> {
+    pub(super) fn recover(&mut self, purged: Option<u64>) -> Result<Vec<IndexedEntry>, EngineError> {
         if let Some(purged) = purged {
             self.purge(purged);
         }
-        let mut entries: Vec<Indexed> = Vec::with_capacity(self.written.entries.len());
+        let mut entries: Vec<IndexedEntry> = Vec::with_capacity(self.written.entries.len());
         let mut torn = Vec::new();
         for (index, page) in &self.written.entries {
             if !page.is_whole {
@@ -201,13 +201,13 @@ impl Log {
             let next = entries.last().map(|(last, _)| last + 1).or(purged.map(|purged| purged + 1)).unwrap_or(*index);
             let missing = torn.first().copied().unwrap_or(next);
             if missing != *index {
-                return Err(EngineError::Hole { missing, found: *index });
+                return Err(EngineError::Gap { missing, found: *index });
             }
-            page.verify(Place::Entry(*index))?;
+            page.verify(PageLocation::Entry(*index))?;
             entries.push((*index, page.bytes.to_vec()));
         }
         for index in torn {
-            self.write(Place::Entry(index), None);
+            self.write(PageLocation::Entry(index), None);
         }
         Ok(entries)
     }
@@ -220,7 +220,7 @@ impl Log {
     }
 
     /// The process ends: of what is not durable a prefix reached the operating system, its last change perhaps in part.
-    pub(super) fn kill(&mut self, random: &mut Stream) -> Settled {
+    pub(super) fn kill(&mut self, random: &mut Stream) -> CrashChanges {
         let length = self.pending.len();
         let kept = match random.random_range(0..4u32) {
             0 => 0,
@@ -228,10 +228,11 @@ impl Log {
             _ => random.random_range(0..=length),
         };
         let dropped = self.pending.split_off(kept);
-        let places: BTreeSet<Place> = dropped.iter().map(|(place, _)| *place).collect();
-        let before: Vec<(Place, Option<Page>)> =
+        let places: BTreeSet<PageLocation> = dropped.iter().map(|(place, _)| *place).collect();
+        let before: Vec<(PageLocation, Option<Page>)> =
             places.into_iter().map(|place| (place, self.written.get(place).cloned())).collect();
-        let reached: BTreeMap<Place, &Option<Page>> = self.pending.iter().map(|(place, page)| (*place, page)).collect();
+        let reached: BTreeMap<PageLocation, &Option<Page>> =
+            self.pending.iter().map(|(place, page)| (*place, page)).collect();
         for (place, _) in &before {
             let page = reached.get(place).map_or_else(|| self.durable.get(*place).cloned(), |page| (*page).clone());
             self.written.set(*place, page);
@@ -243,7 +244,7 @@ impl Log {
     }
 
     /// The power goes away: what reached the operating system is what reached the disk.
-    pub(super) fn crash(&mut self, random: &mut Stream) -> Settled {
+    pub(super) fn crash(&mut self, random: &mut Stream) -> CrashChanges {
         let settled = self.kill(random);
         self.sync();
         settled
@@ -251,23 +252,23 @@ impl Log {
 
     /// Does half of a change of an entry.
     fn tear(&mut self, change: &Change, random: &mut Stream) {
-        let &(Place::Entry(index), ref page) = change else { return };
+        let &(PageLocation::Entry(index), ref page) = change else { return };
         let half = match (page, self.written.entries.get(&index)) {
             (Some(page), None) if self.is_after_the_last(index) => page.torn(random),
             (None, Some(old)) if old.is_whole => old.torn(random),
             _ => return,
         };
-        self.write(Place::Entry(index), Some(half));
+        self.write(PageLocation::Entry(index), Some(half));
     }
 
     fn is_after_the_last(&self, index: u64) -> bool {
         self.written.entries.keys().next_back().is_none_or(|last| *last < index)
     }
 
-    fn compare(&self, before: Vec<(Place, Option<Page>)>) -> Settled {
-        let mut settled = Settled::default();
+    fn compare(&self, before: Vec<(PageLocation, Option<Page>)>) -> CrashChanges {
+        let mut settled = CrashChanges::default();
         for (place, old) in before {
-            let Place::Entry(index) = place else { continue };
+            let PageLocation::Entry(index) = place else { continue };
             let (old, new) = (old.filter(|page| page.is_whole), self.written.get(place).filter(|page| page.is_whole));
             if let (Some(old), Some(new)) = (&old, new)
                 && old.is_same(new)
@@ -285,7 +286,7 @@ impl Log {
     }
 
     /// Changes what is on the disk behind everybody's back.
-    pub(super) fn damage(&mut self, place: Place, page: Option<Page>) {
+    pub(super) fn damage(&mut self, place: PageLocation, page: Option<Page>) {
         let shows = match (self.written.get(place), self.durable.get(place)) {
             (Some(written), Some(durable)) => written.is_same(durable),
             (None, None) => true,
@@ -302,7 +303,7 @@ impl Log {
         self.sync();
         for _ in 0..entries {
             let Some(last) = self.durable.entries.keys().next_back().copied() else { return };
-            self.damage(Place::Entry(last), None);
+            self.damage(PageLocation::Entry(last), None);
         }
     }
 }

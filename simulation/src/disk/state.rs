@@ -17,7 +17,7 @@ use crate::random::Stream;
 pub(super) type Keys = BTreeMap<KeySlot, Zeroizing<Vec<u8>>>;
 
 /// The contents and fault settings of a simulated disk.
-pub(super) struct State {
+pub(super) struct DiskState {
     pub(super) name: String,
     pub(super) random: Stream,
     /// Which process the disk belongs to. Handles of another one are dead.
@@ -36,7 +36,7 @@ pub(super) struct State {
     pub(super) journal: Journal,
 }
 
-impl State {
+impl DiskState {
     pub(super) fn new(name: &str, random: Stream) -> Self {
         Self {
             name: name.to_owned(),

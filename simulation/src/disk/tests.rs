@@ -6,7 +6,7 @@ mod faults;
 mod files;
 mod replica;
 
-use carrack_raft::engine::{Engine, Indexed};
+use carrack_raft::engine::{Engine, IndexedEntry};
 use futures::FutureExt;
 
 use super::*;
@@ -19,11 +19,11 @@ fn opened(disk: &Disk) -> Box<dyn Engine> {
     disk.engine()().unwrap()
 }
 
-fn entry(index: u64, length: usize) -> Indexed {
+fn entry(index: u64, length: usize) -> IndexedEntry {
     (index, (0..length).map(|byte| u8::try_from((byte as u64 + index) % 251).unwrap()).collect())
 }
 
-fn entries(indexes: std::ops::RangeInclusive<u64>) -> Vec<Indexed> {
+fn entries(indexes: std::ops::RangeInclusive<u64>) -> Vec<IndexedEntry> {
     indexes.map(|index| entry(index, 300)).collect()
 }
 

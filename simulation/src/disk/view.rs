@@ -6,14 +6,14 @@ use std::{collections::BTreeMap, sync::Arc};
 use carrack_base::keys::store::KeySlot;
 use carrack_proto::stored::{
     self, Kind,
-    v1::{LogId, Starts},
+    v1::{LogId, StoredIncarnations},
 };
 use carrack_raft::engine::Slot;
 
 use super::{
     file_table::FileTable,
-    log::{Layer, Page},
-    state::{Keys, State},
+    log::{LogContents, Page},
+    state::{DiskState, Keys},
 };
 
 /// The written contents of a disk, and the durable contents that survive a crash.
@@ -41,7 +41,7 @@ pub struct DiskContent {
 }
 
 impl DiskView {
-    pub(super) fn of(state: &State) -> Self {
+    pub(super) fn from_state(state: &DiskState) -> Self {
         let areas = &state.files.areas;
         let keys: Vec<KeySlot> = state.keys.keys().copied().collect();
         let written = areas.iter().map(|(name, area)| (name.clone(), area.written.clone())).collect();
@@ -62,7 +62,11 @@ impl DiskContent {
     }
 }
 
-fn content_of(log: &Layer, files: BTreeMap<String, BTreeMap<String, Arc<[u8]>>>, keys: Vec<KeySlot>) -> DiskContent {
+fn content_of(
+    log: &LogContents,
+    files: BTreeMap<String, BTreeMap<String, Arc<[u8]>>>,
+    keys: Vec<KeySlot>,
+) -> DiskContent {
     let entries = |is_whole: bool| {
         let pages = log.entries.iter().filter(move |(_, page)| page.is_whole == is_whole);
         pages.map(|(index, page): (&u64, &Page)| (*index, page.bytes.clone())).collect()
@@ -74,15 +78,15 @@ fn content_of(log: &Layer, files: BTreeMap<String, BTreeMap<String, Arc<[u8]>>>,
 /// A copy of everything that a reader sees on a disk. It contains private keys, so its contents are never printed.
 #[derive(Clone)]
 pub struct DiskImage {
-    pub(super) log: Layer,
+    pub(super) log: LogContents,
     pub(super) files: FileTable,
     pub(super) keys: Keys,
 }
 
 impl DiskImage {
     /// What the server had written down of starts.
-    pub fn starts(&self) -> Option<Starts> {
-        stored::decode(Kind::Starts, self.files.get("snapshots", "starts")?).ok()
+    pub fn starts(&self) -> Option<StoredIncarnations> {
+        stored::decode(Kind::Incarnations, self.files.get("snapshots", "starts")?).ok()
     }
 
     /// The last entry of its log, or the last one that was purged.

@@ -7,9 +7,9 @@ use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Fault, Planned,
+    Fault, PlannedFault,
     draw::{gap, seconds},
-    inject::{Cure, Injector, Sim, both_ways, healthy},
+    inject::{FaultInjector, FaultRecovery, Sim, both_ways, healthy},
 };
 use crate::{disk::DiskFaults, random::Stream, scenario::Scenario};
 
@@ -71,7 +71,7 @@ fn step(random: &mut Stream) -> i64 {
 }
 
 /// Draws the faults of the agents of a world.
-pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<Planned> {
+pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let mut plan = Vec::new();
     let agents = scenario.mesh.agents.len();
     if agents == 0 {
@@ -79,7 +79,7 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<Planned> {
     }
     let mut add = |at, lasts, agent: usize, fault| {
         let (datacenter, fault) = (scenario.mesh.agents[agent], Fault::Agent(agent, fault));
-        plan.push(Planned { number: 0, at, lasts, datacenter, fault });
+        plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
     };
     for (each_minute, draw) in CLASSES {
         if random.random_ratio(1, 2) {
@@ -100,20 +100,20 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<Planned> {
     plan
 }
 
-impl Injector {
+impl FaultInjector {
     /// Begins a fault of an agent; `None` if it has no token yet or is away.
     pub(super) fn inflict_on_agent(
         &mut self,
         sim: &mut Sim,
         agent: usize,
         fault: AgentFault,
-    ) -> Option<(String, Option<Cure>)> {
+    ) -> Option<(String, Option<FaultRecovery>)> {
         let agent = self.shared.agents.values().nth(agent).filter(|agent| agent.belongs())?.clone();
         let (class, host, now) = (fault.class(), agent.host.clone(), self.shared.clock.micros());
         match fault {
             AgentFault::Kill => {
                 self.kill(sim, &host);
-                Some((format!("{class}: {host}"), Some(Cure::StartServers(vec![host]))))
+                Some((format!("{class}: {host}"), Some(FaultRecovery::StartServers(vec![host]))))
             }
             AgentFault::Cut => {
                 let pairs = both_ways(&self.to_servers(&host));
@@ -122,7 +122,7 @@ impl Injector {
             AgentFault::Stall => {
                 let others = self.others(&host);
                 let is_stalled = self.links.stall(sim, &host, &others);
-                is_stalled.then(|| (format!("{class} of {host}"), Some(Cure::ResumeConnections(host))))
+                is_stalled.then(|| (format!("{class} of {host}"), Some(FaultRecovery::ResumeConnections(host))))
             }
             AgentFault::Sleep(longer) => {
                 if !agent.is_up() || agent.is_asleep() {
@@ -133,20 +133,20 @@ impl Injector {
                 agent.fall_asleep();
                 agent.step_clock(-longer, now);
                 let text = format!("{class}: {host}, {longer} ms longer by its clock");
-                Some((text, Some(Cure::WakeAgent(host, longer, directions))))
+                Some((text, Some(FaultRecovery::WakeAgent(host, longer, directions))))
             }
             AgentFault::ClockStep(milliseconds) => {
                 agent.step_clock(milliseconds, now);
                 let text = format!("{class} of {host} by {milliseconds} ms");
-                Some((text, Some(Cure::StepClockBack(host, milliseconds))))
+                Some((text, Some(FaultRecovery::StepClockBack(host, milliseconds))))
             }
             AgentFault::ClockDrift(rate) => {
                 agent.clock.set_drift(rate);
-                Some((format!("{class} of {host} by {rate} ppm"), Some(Cure::StopDrift(host))))
+                Some((format!("{class} of {host} by {rate} ppm"), Some(FaultRecovery::StopDrift(host))))
             }
             AgentFault::FullDisk => {
                 agent.disk.set_faults(DiskFaults { capacity_bytes: Some(0), ..healthy() });
-                Some((format!("{class}: {host}"), Some(Cure::HealDisk(host))))
+                Some((format!("{class}: {host}"), Some(FaultRecovery::HealDisk(host))))
             }
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use super::{
-    Fault, Planned, Target,
+    Fault, FaultTarget, PlannedFault,
     draw::{gap, seconds},
 };
 use crate::{random::Stream, scenario::Scenario};
@@ -17,17 +17,17 @@ const MINUTE_MS: i64 = 60_000;
 const DAY_MS: i64 = 86_400_000;
 
 /// One world in four has some.
-pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<Planned> {
+pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let mut plan = Vec::new();
     if !random.random_ratio(1, 4) {
         return plan;
     }
     let mut at = gap(random, EACH_MINUTE / 60.0);
     while at < scenario.chaos {
-        let fault = Fault::WrongStart(Target::Any(random.random_range(0..7)), error(random));
+        let fault = Fault::WrongStart(FaultTarget::Any(random.random_range(0..7)), error(random));
         let lasts = Duration::from_secs(2) + seconds(random, 1.0, 15.0);
         let datacenter = random.random_range(0..scenario.datacenters());
-        plan.push(Planned { number: 0, at, lasts, datacenter, fault });
+        plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
         at += gap(random, EACH_MINUTE / 60.0);
     }
     plan
@@ -35,7 +35,7 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<Planned> {
 
 /// In one world in eight, every server of a datacenter starts with the same wrong clock, once: a site that came back without its NTP server.
 /// Not where an upgrade is under way: until it is finished, the datacenter decides as the release did whose roots end by such a clock.
-pub(super) fn plan_of_all(scenario: &Scenario, random: &mut Stream) -> Vec<Planned> {
+pub(super) fn plan_of_all(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     if !random.random_ratio(1, 8) || scenario.is_upgraded() {
         return Vec::new();
     }
@@ -43,7 +43,7 @@ pub(super) fn plan_of_all(scenario: &Scenario, random: &mut Stream) -> Vec<Plann
     // The leader has seen that they are right again before anything ends by the time that they showed.
     let lasts = seconds(random, 2.0, 8.0);
     let datacenter = random.random_range(0..scenario.datacenters());
-    vec![Planned { number: 0, at, lasts, datacenter, fault: Fault::AllStartWrong(error(random)) }]
+    vec![PlannedFault { number: 0, at, lasts, datacenter, fault: Fault::AllStartWrong(error(random)) }]
 }
 
 fn error(random: &mut Stream) -> i64 {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use super::{
-    Fault, Planned, Target,
+    Fault, FaultTarget, PlannedFault,
     draw::{gap, seconds},
 };
 use crate::{random::Stream, scenario::Scenario};
@@ -14,17 +14,17 @@ use crate::{random::Stream, scenario::Scenario};
 /// Copies in a minute, in the worlds that have any.
 const EACH_MINUTE: f64 = 1.0;
 
-pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<Planned> {
+pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let mut plan = Vec::new();
     if random.random_ratio(2, 3) {
         return plan;
     }
     let mut at = gap(random, EACH_MINUTE / 60.0);
     while at < scenario.chaos {
-        let fault = Fault::OldCopy(Target::Any(random.random_range(0..7)));
+        let fault = Fault::OldCopy(FaultTarget::Any(random.random_range(0..7)));
         let lasts = Duration::from_secs(1) + seconds(random, 1.0, 12.0);
         let datacenter = random.random_range(0..scenario.datacenters());
-        plan.push(Planned { number: 0, at, lasts, datacenter, fault });
+        plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
         at += gap(random, EACH_MINUTE / 60.0);
     }
     plan

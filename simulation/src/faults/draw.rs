@@ -6,7 +6,8 @@ use std::{ops::RangeInclusive, time::Duration};
 use rand::{RngExt, seq::IndexedRandom};
 
 use super::{
-    Action, Damage, DiskTrouble, Fault, Planned, Step, Target, Way, agents, clocks, copies, halts, partial, rotations,
+    BlockedDirection, DiskDamageKind, DiskErrorKind, Fault, FaultTarget, LeaderStep, OperatorAction, PlannedFault,
+    agents, clocks, copies, halts, partial, rotations,
 };
 use crate::{
     random::{Seed, Stream},
@@ -33,7 +34,9 @@ const CLASSES: &[(f64, Draw)] = &[
     (3.0, |random, _| (Fault::Kill(target(random)), seconds(random, 0.0, 6.0))),
     (0.4, |random, _| (Fault::Kill(target(random)), seconds(random, 6.0, 40.0))),
     (0.4, |random, _| (Fault::CrashLoop(target(random)), seconds(random, 2.0, 10.0))),
-    (2.0, |random, _| (Fault::Trap(*Step::ALL.choose(random).expect("there are steps")), seconds(random, 0.0, 4.0))),
+    (2.0, |random, _| {
+        (Fault::Trap(*LeaderStep::ALL.choose(random).expect("there are steps")), seconds(random, 0.0, 4.0))
+    }),
     (0.4, |random, _| (Fault::KillAll, seconds(random, 0.0, 4.0))),
     (1.0, |random, _| (Fault::Stop(target(random)), seconds(random, 0.0, 4.0))),
     (1.0, sleep),
@@ -46,23 +49,27 @@ const CLASSES: &[(f64, Draw)] = &[
     }),
     (0.5, |random, _| (Fault::SignerFails(target(random)), seconds(random, 1.0, 10.0))),
     (0.8, membership),
-    (1.0, |random, _| (Fault::Operator(Action::Transfer(random.random_range(0..5))), Duration::ZERO)),
-    (1.0, |_, _| (Fault::Operator(Action::Snapshot), Duration::ZERO)),
-    (0.5, |random, _| (Fault::Operator(Action::Halt), seconds(random, 0.5, 5.0))),
-    (0.3, |random, _| (Fault::Operator(Action::LeafHours(random.random_range(1..=3))), seconds(random, 3.0, 20.0))),
-    (0.5, |random, _| (Fault::Operator(Action::Herd(random.random_range(10..=150))), Duration::ZERO)),
-    (0.5, |random, _| (Fault::Operator(Action::LimitRate(random.random_range(1..=20))), seconds(random, 1.0, 8.0))),
+    (1.0, |random, _| (Fault::Operator(OperatorAction::Transfer(random.random_range(0..5))), Duration::ZERO)),
+    (1.0, |_, _| (Fault::Operator(OperatorAction::Snapshot), Duration::ZERO)),
+    (0.5, |random, _| (Fault::Operator(OperatorAction::Halt), seconds(random, 0.5, 5.0))),
+    (0.3, |random, _| {
+        (Fault::Operator(OperatorAction::LeafHours(random.random_range(1..=3))), seconds(random, 3.0, 20.0))
+    }),
+    (0.5, |random, _| (Fault::Operator(OperatorAction::Herd(random.random_range(10..=150))), Duration::ZERO)),
+    (0.5, |random, _| {
+        (Fault::Operator(OperatorAction::LimitRate(random.random_range(1..=20))), seconds(random, 1.0, 8.0))
+    }),
 ];
 
 /// The classes of worlds with several datacenters.
 const WAN_CLASSES: &[(f64, Draw)] = &[
     (2.0, |random, _| (Fault::Wan(way(random)), seconds(random, 0.5, 12.0))),
-    (0.5, |random, _| (Fault::Wan(Way::Both), seconds(random, 15.0, 60.0))),
+    (0.5, |random, _| (Fault::Wan(BlockedDirection::Both), seconds(random, 15.0, 60.0))),
 ];
 
 /// The plan of a seed.
-pub fn plan(scenario: &Scenario, seed: Seed) -> Vec<Planned> {
-    let mut plan = of_servers(scenario, &mut seed.stream("faults"));
+pub fn plan(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
+    let mut plan = plan_server_faults(scenario, &mut seed.stream("faults"));
     plan.extend(agents::plan(scenario, &mut seed.stream("faults of agents")));
     plan.extend(halts::plan(scenario, &mut seed.stream("halts of the primary")));
     plan.extend(rotations::plan(scenario, &mut seed.stream("rotations")));
@@ -70,7 +77,7 @@ pub fn plan(scenario: &Scenario, seed: Seed) -> Vec<Planned> {
     plan.extend(partial::plan(scenario, &mut seed.stream("partial partitions")));
     plan.extend(clocks::plan(scenario, &mut seed.stream("wrong clocks")));
     plan.extend(clocks::plan_of_all(scenario, &mut seed.stream("every clock wrong")));
-    plan.extend(rotations::of_server_cas(scenario, &mut seed.stream("rotations of server CAs")));
+    plan.extend(rotations::plan_server_ca_rotations(scenario, &mut seed.stream("rotations of server CAs")));
     plan.extend(rotations::after_theft(scenario, &mut seed.stream("stolen servers")));
     rotations::take_back_twice(&mut plan, &mut seed.stream("roll backs said twice"));
     partial::hold_a_vote(&mut plan, scenario, &mut seed.stream("held votes"));
@@ -79,7 +86,7 @@ pub fn plan(scenario: &Scenario, seed: Seed) -> Vec<Planned> {
 }
 
 /// By their beginnings, and numbered.
-pub(super) fn in_order(mut plan: Vec<Planned>) -> Vec<Planned> {
+pub(super) fn in_order(mut plan: Vec<PlannedFault>) -> Vec<PlannedFault> {
     plan.sort_by_key(|planned| planned.at);
     for (number, planned) in plan.iter_mut().enumerate() {
         planned.number = number;
@@ -87,8 +94,8 @@ pub(super) fn in_order(mut plan: Vec<Planned>) -> Vec<Planned> {
     plan
 }
 
-pub(super) fn of_servers(scenario: &Scenario, random: &mut Stream) -> Vec<Planned> {
-    let mut plan: Vec<Planned> = Vec::new();
+pub(super) fn plan_server_faults(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
+    let mut plan: Vec<PlannedFault> = Vec::new();
     let wan = if scenario.datacenters() > 1 { WAN_CLASSES } else { &[] };
     for (each_minute, draw) in CLASSES.iter().chain(wan) {
         if random.random_ratio(1, 2) {
@@ -98,7 +105,7 @@ pub(super) fn of_servers(scenario: &Scenario, random: &mut Stream) -> Vec<Planne
         let mut at = gap(random, rate);
         while at < scenario.chaos {
             let (fault, lasts) = draw(random, scenario);
-            plan.push(Planned { number: 0, at, lasts, datacenter: datacenter(random, scenario), fault });
+            plan.push(PlannedFault { number: 0, at, lasts, datacenter: datacenter(random, scenario), fault });
             at += gap(random, rate);
         }
     }
@@ -129,19 +136,19 @@ fn datacenter(random: &mut Stream, scenario: &Scenario) -> usize {
     }
 }
 
-fn way(random: &mut Stream) -> Way {
+fn way(random: &mut Stream) -> BlockedDirection {
     match random.random_range(0..4) {
-        0 => Way::In,
-        1 => Way::Out,
-        _ => Way::Both,
+        0 => BlockedDirection::In,
+        1 => BlockedDirection::Out,
+        _ => BlockedDirection::Both,
     }
 }
 
-fn target(random: &mut Stream) -> Target {
+fn target(random: &mut Stream) -> FaultTarget {
     match random.random_range(0..3) {
-        0 => Target::Leader,
-        1 => Target::Follower(random.random_range(0..4)),
-        _ => Target::Any(random.random_range(0..7)),
+        0 => FaultTarget::Leader,
+        1 => FaultTarget::Follower(random.random_range(0..4)),
+        _ => FaultTarget::Any(random.random_range(0..7)),
     }
 }
 
@@ -156,7 +163,7 @@ fn one_way(random: &mut Stream, _: &Scenario) -> (Fault, Duration) {
 }
 
 fn leader_in_minority(random: &mut Stream, _: &Scenario) -> (Fault, Duration) {
-    (Fault::LeaderInMinority(Target::Follower(random.random_range(0..4))), seconds(random, 0.5, 12.0))
+    (Fault::LeaderInMinority(FaultTarget::Follower(random.random_range(0..4))), seconds(random, 0.5, 12.0))
 }
 
 /// A datacenter that was off: for a minute, until its issuers are about to end, or past the end of every certificate but the roots.
@@ -171,21 +178,21 @@ fn sleep(random: &mut Stream, scenario: &Scenario) -> (Fault, Duration) {
 }
 
 /// After half of the sleeps the keys of whoever leads first sign nothing for a while: old issuers are all that there is.
-fn wake_without_keys(plan: &mut Vec<Planned>, scenario: &Scenario, random: &mut Stream) {
+fn wake_without_keys(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     let wakes = plan.iter().filter(|planned| matches!(planned.fault, Fault::Sleep(_)));
     let wakes: Vec<Duration> = wakes.map(|planned| planned.at + planned.lasts).collect();
     for wakes_at in wakes {
         if random.random_ratio(1, 2) {
             let at = wakes_at + scenario.raft.election_timeout_max.mul_f64(random.random_range(0.5..2.0));
-            let fault = Fault::SignerFails(Target::Leader);
+            let fault = Fault::SignerFails(FaultTarget::Leader);
             let lasts = seconds(random, 2.0, 8.0);
-            plan.push(Planned { number: 0, at, lasts, datacenter: datacenter(random, scenario), fault });
+            plan.push(PlannedFault { number: 0, at, lasts, datacenter: datacenter(random, scenario), fault });
         }
     }
 }
 
 /// After half of the sleeps a datacenter does not reach the others: it wakes with what it has.
-fn wake_cut_off(plan: &mut Vec<Planned>, scenario: &Scenario, random: &mut Stream) {
+fn wake_cut_off(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     if scenario.datacenters() == 1 {
         return;
     }
@@ -194,14 +201,14 @@ fn wake_cut_off(plan: &mut Vec<Planned>, scenario: &Scenario, random: &mut Strea
     for (at, asleep) in sleeps {
         if random.random_ratio(1, 2) {
             let lasts = asleep + seconds(random, 3.0, 25.0);
-            let (datacenter, fault) = (datacenter(random, scenario), Fault::Wan(Way::Both));
-            plan.push(Planned { number: 0, at, lasts, datacenter, fault });
+            let (datacenter, fault) = (datacenter(random, scenario), Fault::Wan(BlockedDirection::Both));
+            plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
         }
     }
 }
 
 /// Leaves out sleeps that would take the world past its root's end, which nothing replaces yet.
-fn keep_the_root_alive(plan: &mut Vec<Planned>, scenario: &Scenario) {
+fn keep_the_root_alive(plan: &mut Vec<PlannedFault>, scenario: &Scenario) {
     let left = scenario.ca.root_ttl - scenario.ca.intermediate_ttl * 2;
     let mut left = left - scenario.federation.left_alone.unwrap_or_default();
     plan.retain(|planned| match planned.fault {
@@ -216,7 +223,7 @@ fn keep_the_root_alive(plan: &mut Vec<Planned>, scenario: &Scenario) {
 
 /// After half of the sleeps, when many issuers are renewed, the primary's leader falls as soon as it has recorded one of another
 /// datacenter.
-fn fall_while_signing(plan: &mut Vec<Planned>, scenario: &Scenario, random: &mut Stream) {
+fn fall_while_signing(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     if scenario.datacenters() == 1 {
         return;
     }
@@ -224,49 +231,49 @@ fn fall_while_signing(plan: &mut Vec<Planned>, scenario: &Scenario, random: &mut
     let wakes: Vec<Duration> = wakes.map(|planned| planned.at + planned.lasts).collect();
     for at in wakes {
         if random.random_ratio(1, 2) {
-            let (lasts, fault) = (Duration::ZERO, Fault::Trap(Step::RemoteIssuerRecorded));
-            plan.push(Planned { number: 0, at, lasts, datacenter: PRIMARY, fault });
+            let (lasts, fault) = (Duration::ZERO, Fault::Trap(LeaderStep::RemoteIssuerRecorded));
+            plan.push(PlannedFault { number: 0, at, lasts, datacenter: PRIMARY, fault });
         }
     }
 }
 
 /// While a clock is behind, the leader falls: of three servers two are left, and the earlier of their clocks counts.
-fn fall_while_a_clock_is_behind(plan: &mut Vec<Planned>, scenario: &Scenario, random: &mut Stream) {
+fn fall_while_a_clock_is_behind(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     let behind = plan.iter().filter(|planned| matches!(planned.fault, Fault::ClockStep(_, step) if step < 0));
     let behind: Vec<(Duration, usize)> = behind.map(|planned| (planned.at, planned.datacenter)).collect();
     for (since, datacenter) in behind {
         let at = since + seconds(random, 0.1, 1.5);
-        let (lasts, fault) = (seconds(random, 1.0, 6.0), Fault::Kill(Target::Leader));
-        plan.push(Planned { number: 0, at, lasts, datacenter, fault });
+        let (lasts, fault) = (seconds(random, 1.0, 6.0), Fault::Kill(FaultTarget::Leader));
+        plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
         // What the log's end says is known late: entries wait for disks, clocks do not.
         let (at, lasts) = (since, Duration::from_secs(6));
-        let slow = (0..scenario.servers_of(datacenter)).map(|number| Fault::SlowDisk(Target::Any(number)));
-        plan.extend(slow.map(|fault| Planned { number: 0, at, lasts, datacenter, fault }));
+        let slow = (0..scenario.servers_of(datacenter)).map(|number| Fault::SlowDisk(FaultTarget::Any(number)));
+        plan.extend(slow.map(|fault| PlannedFault { number: 0, at, lasts, datacenter, fault }));
     }
 }
 
 fn disk_error(random: &mut Stream, _: &Scenario) -> (Fault, Duration) {
     let trouble = match random.random_range(0..5) {
-        0 => DiskTrouble::Write,
-        1 => DiskTrouble::Full,
-        2 => DiskTrouble::File,
-        3 => DiskTrouble::Read,
-        _ => DiskTrouble::Sync,
+        0 => DiskErrorKind::Write,
+        1 => DiskErrorKind::Full,
+        2 => DiskErrorKind::File,
+        3 => DiskErrorKind::Read,
+        _ => DiskErrorKind::Sync,
     };
     (Fault::DiskError(target(random), trouble), seconds(random, 0.5, 5.0))
 }
 
 fn disk_damage(random: &mut Stream, _: &Scenario) -> (Fault, Duration) {
     let damage = match random.random_range(0..10) {
-        0 => Damage::FlippedBit,
-        1 => Damage::MisdirectedWrite,
-        2 => Damage::LostWrite,
-        3 => Damage::CutTail(random.random_range(1..=30)),
-        4 => Damage::HighWater,
-        5 => Damage::HighWaterBit,
-        6 => Damage::SnapshotBit,
-        7 => Damage::OldSnapshot,
-        _ => Damage::All,
+        0 => DiskDamageKind::FlippedBit,
+        1 => DiskDamageKind::MisdirectedWrite,
+        2 => DiskDamageKind::LostWrite,
+        3 => DiskDamageKind::CutTail(random.random_range(1..=30)),
+        4 => DiskDamageKind::HighWater,
+        5 => DiskDamageKind::HighWaterBit,
+        6 => DiskDamageKind::SnapshotBit,
+        7 => DiskDamageKind::OldSnapshot,
+        _ => DiskDamageKind::All,
     };
     (Fault::DiskDamage(target(random), damage), seconds(random, 0.0, 4.0))
 }
@@ -282,6 +289,10 @@ fn clock_step(random: &mut Stream, _: &Scenario) -> (Fault, Duration) {
 }
 
 fn membership(random: &mut Stream, _: &Scenario) -> (Fault, Duration) {
-    let action = if random.random_ratio(3, 5) { Action::AddServer } else { Action::RemoveServer(target(random)) };
+    let action = if random.random_ratio(3, 5) {
+        OperatorAction::AddServer
+    } else {
+        OperatorAction::RemoveServer(target(random))
+    };
     (Fault::Operator(action), Duration::ZERO)
 }

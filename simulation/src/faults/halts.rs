@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use super::{Action, Fault, Planned, Way, draw::seconds};
+use super::{BlockedDirection, Fault, OperatorAction, PlannedFault, draw::seconds};
 use crate::{random::Stream, scenario::Scenario, world::PRIMARY};
 
 /// The most halts of the primary in one world.
 const HALTS_MAX: u32 = 2;
 
 /// The halts of a seed: half of the worlds with several datacenters have some. Each ends while the primary is still there.
-pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<Planned> {
+pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let mut plan = Vec::new();
     if scenario.datacenters() == 1 || random.random_ratio(1, 2) {
         return plan;
@@ -21,13 +21,13 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<Planned> {
         let at = scenario.chaos.mul_f64(random.random_range(0.0..0.6));
         let lasts = seconds(random, 1.0, 8.0).min(scenario.chaos.mul_f64(0.2));
         let mut put = |at: Duration, lasts: Duration, fault: Fault| {
-            plan.push(Planned { number: 0, at, lasts, datacenter: PRIMARY, fault });
+            plan.push(PlannedFault { number: 0, at, lasts, datacenter: PRIMARY, fault });
         };
-        put(at, lasts, Fault::Operator(Action::Halt));
+        put(at, lasts, Fault::Operator(OperatorAction::Halt));
         if random.random_ratio(1, 2) {
             // Nobody hears of it before it is over, or long after.
             let (before, after) = (seconds(random, 0.0, 0.5), seconds(random, 0.0, 12.0));
-            put(at.saturating_sub(before), lasts + after, Fault::Wan(Way::Both));
+            put(at.saturating_sub(before), lasts + after, Fault::Wan(BlockedDirection::Both));
         }
     }
     plan
@@ -45,10 +45,10 @@ mod tests {
             let scenario = Scenario::derive(seed);
             let plan = plan(&scenario, &mut Seed(seed).stream("halts of the primary"));
             assert!(plan.is_empty() || scenario.datacenters() > 1);
-            for Planned { at, lasts, datacenter, fault, .. } in plan {
+            for PlannedFault { at, lasts, datacenter, fault, .. } in plan {
                 assert_eq!(datacenter, PRIMARY);
                 match fault {
-                    Fault::Operator(Action::Halt) => {
+                    Fault::Operator(OperatorAction::Halt) => {
                         assert!(at + lasts < scenario.chaos);
                         halts += 1;
                     }

@@ -15,17 +15,17 @@ use rand::RngExt;
 
 pub(super) use self::disks::healthy;
 use super::{
-    Action, Fault, Planned, Target, Way,
-    links::{Direction, Links},
+    BlockedDirection, Fault, FaultTarget, OperatorAction, PlannedFault,
+    links::{Direction, LinkFaults},
 };
 use crate::{
     disk::{DiskFaults, DiskImage},
     random::Stream,
-    trace::{Detail, Kind},
+    trace::{EventDetail, Kind},
     world::{
-        self, Power,
+        self, HostPower,
         server::Phase,
-        shared::{Job, Shared},
+        shared::{OperatorJob, RunContext},
     },
 };
 
@@ -35,12 +35,12 @@ const RIGHT_WITHIN_MS: i64 = 1000;
 pub(super) type Sim = turmoil::Sim<'static>;
 
 /// The executor of a simulation run's fault plan.
-pub struct Injector {
-    pub(super) shared: Arc<Shared>,
+pub struct FaultInjector {
+    pub(super) shared: Arc<RunContext>,
     began: Duration,
     next: usize,
-    active: Vec<Active>,
-    pub(super) links: Links,
+    active: Vec<ActiveFault>,
+    pub(super) links: LinkFaults,
     pub(super) random: Stream,
     /// Servers that faults keep off, with the number of these faults.
     away: BTreeMap<String, usize>,
@@ -50,21 +50,21 @@ pub struct Injector {
     core_only: BTreeSet<usize>,
     /// Whether every server of the primary stays off.
     is_primary_lost: bool,
-    flaps: Vec<Flap>,
+    flaps: Vec<FlappingHost>,
     /// Servers in a crash loop: each is killed as soon as it runs.
     looping: BTreeSet<String>,
 }
 
 /// A fault that has started and has not ended yet.
-struct Active {
+struct ActiveFault {
     ends_at: Duration,
     /// Its number in the plan; `None`: it is part of another fault.
     number: Option<usize>,
-    cure: Cure,
+    cure: FaultRecovery,
 }
 
 /// The action that ends an active fault.
-pub(super) enum Cure {
+pub(super) enum FaultRecovery {
     MendLinks(Vec<Direction>),
     ResumeConnections(String),
     StopLoss,
@@ -76,7 +76,7 @@ pub(super) enum Cure {
     /// The clocks of every server of a datacenter.
     CorrectClocks(usize, Vec<String>, i64),
     StopDrift(String),
-    UndoOperator(usize, Action),
+    UndoOperator(usize, OperatorAction),
     EndCrashLoop(String),
     LetSign(String),
     /// The agent, how far its clock is behind, and which of its links are cut.
@@ -84,14 +84,14 @@ pub(super) enum Cure {
 }
 
 /// A host whose network links repeatedly fail and recover.
-struct Flap {
+struct FlappingHost {
     host: String,
     left: u32,
     next: Duration,
     cut: Vec<Direction>,
 }
 
-impl Cure {
+impl FaultRecovery {
     /// The hosts and links that the fault affects.
     fn reach(&self) -> (Vec<String>, Vec<Direction>) {
         match self {
@@ -110,7 +110,7 @@ impl Cure {
     }
 
     /// Whether the fault affects servers in another way than by cut links.
-    fn is_of_servers(&self, shared: &Shared) -> bool {
+    fn is_of_servers(&self, shared: &RunContext) -> bool {
         match self {
             Self::MendLinks(_) | Self::UndoOperator(..) => false,
             Self::StopLoss | Self::NormalLatency => true,
@@ -119,10 +119,10 @@ impl Cure {
     }
 }
 
-impl Injector {
-    pub fn new(shared: Arc<Shared>) -> Self {
+impl FaultInjector {
+    pub fn new(shared: Arc<RunContext>) -> Self {
         let random = shared.seed.stream("injector");
-        let links = Links::new(shared.clone());
+        let links = LinkFaults::new(shared.clone());
         Self {
             shared,
             began: Duration::ZERO,
@@ -162,7 +162,7 @@ impl Injector {
         self.flap(sim, now);
         self.kill_crash_loops(sim, now);
         self.supervise(sim, now);
-        let is_upset = |active: &Active| active.cure.is_of_servers(&self.shared);
+        let is_upset = |active: &ActiveFault| active.cure.is_of_servers(&self.shared);
         if !self.flaps.is_empty() || !self.looping.is_empty() || self.active.iter().any(is_upset) {
             self.shared.upset();
         }
@@ -193,7 +193,11 @@ impl Injector {
         for host in looping.into_iter().chain(self.shared.take_trapped()) {
             self.kill(sim, &host);
             let back = now + Duration::from_millis(self.random.random_range(50..=1500));
-            self.active.push(Active { ends_at: back, number: None, cure: Cure::StartServers(vec![host]) });
+            self.active.push(ActiveFault {
+                ends_at: back,
+                number: None,
+                cure: FaultRecovery::StartServers(vec![host]),
+            });
         }
     }
 
@@ -201,29 +205,29 @@ impl Injector {
         let (due, later): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.active).into_iter().partition(|active| active.ends_at <= now);
         self.active = later;
-        for Active { number, cure, .. } in due {
+        for ActiveFault { number, cure, .. } in due {
             if let Some(number) = number {
-                self.shared.note_detail("world", Kind::Heal, Detail::Ended(number), format!("{number}: ends"));
+                self.shared.note_detail("world", Kind::Heal, EventDetail::Ended(number), format!("{number}: ends"));
             }
             self.cure(sim, cure);
         }
     }
 
-    fn start(&mut self, sim: &mut Sim, now: Duration, planned: &Planned) {
+    fn start(&mut self, sim: &mut Sim, now: Duration, planned: &PlannedFault) {
         let Some((text, cure)) = self.inflict(sim, planned.datacenter, &planned.fault) else { return };
         let number = planned.number;
-        let (hosts, links) = cure.as_ref().map(Cure::reach).unwrap_or_default();
-        let detail = Detail::Began { number, class: planned.fault.class(), hosts, links, lasts: cure.is_some() };
+        let (hosts, links) = cure.as_ref().map(FaultRecovery::reach).unwrap_or_default();
+        let detail = EventDetail::Began { number, class: planned.fault.class(), hosts, links, lasts: cure.is_some() };
         let text = format!("{number}: {text}, for {:.1} s", planned.lasts.as_secs_f64());
         self.shared.note_detail("world", Kind::Fault, detail, text);
         *self.shared.counts().faults.entry(planned.fault.class().to_owned()).or_default() += 1;
         if let Some(cure) = cure {
-            self.active.push(Active { ends_at: now + planned.lasts, number: Some(number), cure });
+            self.active.push(ActiveFault { ends_at: now + planned.lasts, number: Some(number), cure });
         }
     }
 
     /// Begins a fault, and returns its description and its end; `None`: it finds no target.
-    fn inflict(&mut self, sim: &mut Sim, datacenter: usize, fault: &Fault) -> Option<(String, Option<Cure>)> {
+    fn inflict(&mut self, sim: &mut Sim, datacenter: usize, fault: &Fault) -> Option<(String, Option<FaultRecovery>)> {
         let class = fault.class();
         match fault {
             Fault::Partition(group) => {
@@ -239,15 +243,20 @@ impl Injector {
                     from.iter().flat_map(|from| to.iter().map(move |to| (from.clone(), to.clone()))).collect()
                 };
                 let directions = match way {
-                    Way::In => pairs(&outside, &inside),
-                    Way::Out => pairs(&inside, &outside),
-                    Way::Both => [pairs(&outside, &inside), pairs(&inside, &outside)].concat(),
+                    BlockedDirection::In => pairs(&outside, &inside),
+                    BlockedDirection::Out => pairs(&inside, &outside),
+                    BlockedDirection::Both => [pairs(&outside, &inside), pairs(&inside, &outside)].concat(),
                 };
                 self.cut(sim, class, directions)
             }
             Fault::Flap(target, times) => {
                 let host = self.host(datacenter, *target)?;
-                self.flaps.push(Flap { host: host.clone(), left: times * 2, next: sim.elapsed(), cut: Vec::new() });
+                self.flaps.push(FlappingHost {
+                    host: host.clone(),
+                    left: times * 2,
+                    next: sim.elapsed(),
+                    cut: Vec::new(),
+                });
                 Some((format!("{class} of {host}, {times} times"), None))
             }
             Fault::OneWay(from, to) => {
@@ -256,14 +265,15 @@ impl Injector {
                 self.cut(sim, class, directions)
             }
             Fault::Links(pairs) => {
-                let ends =
-                    |(from, to): &(Target, Target)| Some((self.host(datacenter, *from)?, self.host(datacenter, *to)?));
+                let ends = |(from, to): &(FaultTarget, FaultTarget)| {
+                    Some((self.host(datacenter, *from)?, self.host(datacenter, *to)?))
+                };
                 let directions: BTreeSet<Direction> =
                     pairs.iter().filter_map(ends).filter(|(from, to)| from != to).collect();
                 self.cut(sim, class, directions.into_iter().collect())
             }
             Fault::LeaderInMinority(friend) => {
-                let (leader, friend) = (self.host(datacenter, Target::Leader)?, self.host(datacenter, *friend)?);
+                let (leader, friend) = (self.host(datacenter, FaultTarget::Leader)?, self.host(datacenter, *friend)?);
                 let group = [leader, friend];
                 let others = self.members(datacenter).into_iter().filter(|host| !group.contains(host));
                 let pairs: Vec<(String, String)> =
@@ -274,27 +284,27 @@ impl Injector {
             Fault::Loss(rate) => {
                 sim.set_fail_rate(f64::from(*rate) / 10_000.0);
                 self.shared.set_lossy(true);
-                Some((format!("{class} of {rate} in 10,000"), Some(Cure::StopLoss)))
+                Some((format!("{class} of {rate} in 10,000"), Some(FaultRecovery::StopLoss)))
             }
             Fault::Delay(factor) => {
                 sim.set_max_message_latency(self.shared.scenario.latency_max * *factor);
-                Some((format!("{class} of {factor} times"), Some(Cure::NormalLatency)))
+                Some((format!("{class} of {factor} times"), Some(FaultRecovery::NormalLatency)))
             }
             Fault::Stall(target) => {
                 let host = self.host(datacenter, *target)?;
                 let others = self.others(&host);
                 let is_stalled = self.links.stall(sim, &host, &others);
-                is_stalled.then(|| (format!("{class} of {host}"), Some(Cure::ResumeConnections(host))))
+                is_stalled.then(|| (format!("{class} of {host}"), Some(FaultRecovery::ResumeConnections(host))))
             }
             Fault::Kill(target) => {
                 let host = self.host(datacenter, *target)?;
                 self.kill(sim, &host);
-                Some((format!("{class} {host}"), Some(Cure::StartServers(vec![host]))))
+                Some((format!("{class} {host}"), Some(FaultRecovery::StartServers(vec![host]))))
             }
             Fault::CrashLoop(target) => {
                 let host = self.host(datacenter, *target)?;
                 self.looping.insert(host.clone());
-                Some((format!("{class} of {host}"), Some(Cure::EndCrashLoop(host))))
+                Some((format!("{class} of {host}"), Some(FaultRecovery::EndCrashLoop(host))))
             }
             Fault::Trap(step) => {
                 self.shared.set_trap(Some((datacenter, *step)));
@@ -303,7 +313,7 @@ impl Injector {
             Fault::KillAll => {
                 let members = self.members(datacenter);
                 members.iter().for_each(|host| self.kill(sim, host));
-                Some((class.to_owned(), Some(Cure::StartServers(members))))
+                Some((class.to_owned(), Some(FaultRecovery::StartServers(members))))
             }
             Fault::Stop(target) => {
                 let host = self.host(datacenter, *target)?;
@@ -311,7 +321,7 @@ impl Injector {
                 self.leave(&host);
                 Some((
                     format!("{class} {host}{}", if is_told { "" } else { ", which is away" }),
-                    Some(Cure::StartServers(vec![host])),
+                    Some(FaultRecovery::StartServers(vec![host])),
                 ))
             }
             Fault::Sleep(by) => {
@@ -319,7 +329,7 @@ impl Injector {
                 members.iter().for_each(|host| self.kill(sim, host));
                 members.extend(self.let_agents_sleep(sim));
                 self.shared.clock.skip(*by);
-                Some((format!("{class} for {} s", by.as_secs()), Some(Cure::StartServers(members))))
+                Some((format!("{class} for {} s", by.as_secs()), Some(FaultRecovery::StartServers(members))))
             }
             Fault::DiskError(target, trouble) => self.trouble(datacenter, *target, *trouble),
             Fault::DiskDamage(target, damage) => self.damage(sim, datacenter, *target, *damage),
@@ -327,21 +337,25 @@ impl Injector {
                 let host = self.host(datacenter, *target)?;
                 let image = self.copy_disk(sim, &host)?;
                 let back = sim.elapsed() + Duration::from_millis(self.random.random_range(50..=900));
-                self.active.push(Active { ends_at: back, number: None, cure: Cure::StartServers(vec![host.clone()]) });
-                Some((format!("{class} of {host}"), Some(Cure::PutDiskBack(host, Box::new(image)))))
+                self.active.push(ActiveFault {
+                    ends_at: back,
+                    number: None,
+                    cure: FaultRecovery::StartServers(vec![host.clone()]),
+                });
+                Some((format!("{class} of {host}"), Some(FaultRecovery::PutDiskBack(host, Box::new(image)))))
             }
             Fault::SlowDisk(target) => {
                 let host = self.host(datacenter, *target)?;
                 let slow = DiskFaults { sync_time_max: Duration::from_millis(400), ..healthy() };
                 self.shared.servers[&host].disk.set_faults(slow);
-                Some((format!("{class} of {host}"), Some(Cure::HealDisk(host))))
+                Some((format!("{class} of {host}"), Some(FaultRecovery::HealDisk(host))))
             }
             Fault::ClockStep(target, milliseconds) => {
                 let host = self.host(datacenter, *target).filter(|host| self.leaves_right_clocks(host))?;
                 self.shared.servers[&host].clock.step(*milliseconds);
                 Some((
                     format!("{class} of {host} by {milliseconds} ms"),
-                    Some(Cure::StepClockBack(host, *milliseconds)),
+                    Some(FaultRecovery::StepClockBack(host, *milliseconds)),
                 ))
             }
             Fault::WrongStart(target, milliseconds) => {
@@ -351,29 +365,40 @@ impl Injector {
             Fault::ClockDrift(target, rate) => {
                 let host = self.host(datacenter, *target).filter(|host| self.leaves_right_clocks(host))?;
                 self.shared.servers[&host].clock.set_drift(*rate);
-                Some((format!("{class} of {host} by {rate} ppm"), Some(Cure::StopDrift(host))))
+                Some((format!("{class} of {host} by {rate} ppm"), Some(FaultRecovery::StopDrift(host))))
             }
             Fault::SignerFails(target) => {
                 let host = self.host(datacenter, *target)?;
                 self.shared.servers[&host].signing.fail(true);
-                Some((format!("{class} on {host}"), Some(Cure::LetSign(host))))
+                Some((format!("{class} on {host}"), Some(FaultRecovery::LetSign(host))))
             }
             Fault::Operator(action) => {
-                self.shared.ask_operator(Job::Do(datacenter, *action));
-                let lasts = matches!(action, Action::Halt | Action::LimitRate(_) | Action::LeafHours(_));
-                Some((format!("{class}: {action:?}"), lasts.then_some(Cure::UndoOperator(datacenter, *action))))
+                self.shared.ask_operator(OperatorJob::Do(datacenter, *action));
+                let lasts = matches!(
+                    action,
+                    OperatorAction::Halt | OperatorAction::LimitRate(_) | OperatorAction::LeafHours(_)
+                );
+                Some((
+                    format!("{class}: {action:?}"),
+                    lasts.then_some(FaultRecovery::UndoOperator(datacenter, *action)),
+                ))
             }
             Fault::Agent(agent, fault) => self.inflict_on_agent(sim, *agent, *fault),
         }
     }
 
-    pub(super) fn cut(&mut self, sim: &Sim, class: &str, directions: Vec<Direction>) -> Option<(String, Option<Cure>)> {
+    pub(super) fn cut(
+        &mut self,
+        sim: &Sim,
+        class: &str,
+        directions: Vec<Direction>,
+    ) -> Option<(String, Option<FaultRecovery>)> {
         let directions = self.links.cut(sim, &directions);
         if directions.is_empty() {
             return None;
         }
         let text: Vec<String> = directions.iter().map(|(from, to)| format!("{from}>{to}")).collect();
-        Some((format!("{class}: {}", text.join(" ")), Some(Cure::MendLinks(directions))))
+        Some((format!("{class}: {}", text.join(" ")), Some(FaultRecovery::MendLinks(directions))))
     }
 
     /// Whether all other clocks of the datacenter are right. A leader takes the median of a majority: two wrong clocks of three would set the
@@ -386,7 +411,7 @@ impl Injector {
     }
 
     pub(super) fn kill(&mut self, sim: &mut Sim, host: &str) {
-        let power = if self.random.random_ratio(1, 2) { Power::Goes } else { Power::Stays };
+        let power = if self.random.random_ratio(1, 2) { HostPower::Goes } else { HostPower::Stays };
         world::kill(sim, &self.shared, host, power);
         self.leave(host);
     }
@@ -395,31 +420,33 @@ impl Injector {
         *self.away.entry(host.to_owned()).or_default() += 1;
     }
 
-    fn cure(&mut self, sim: &mut Sim, cure: Cure) {
+    fn cure(&mut self, sim: &mut Sim, cure: FaultRecovery) {
         match cure {
-            Cure::MendLinks(directions) => {
+            FaultRecovery::MendLinks(directions) => {
                 self.links.mend(sim, &directions);
                 self.shared.note("world", Kind::Heal, "links are mended");
             }
-            Cure::ResumeConnections(host) => {
+            FaultRecovery::ResumeConnections(host) => {
                 let others = self.others(&host);
                 self.links.release(sim, &host, &others);
                 self.shared.note(&host, Kind::Heal, "goes on");
             }
-            Cure::StopLoss => self.quiet(sim),
-            Cure::NormalLatency => sim.set_max_message_latency(self.shared.scenario.latency_max),
-            Cure::StartServers(hosts) => hosts.iter().for_each(|host| self.come_back(sim, host)),
-            Cure::PutDiskBack(host, image) => self.put_back(sim, &host, &image),
-            Cure::HealDisk(host) => self.shared.disk(&host).set_faults(healthy()),
-            Cure::StepClockBack(host, milliseconds) => self.shared.step_clock(&host, -milliseconds),
-            Cure::CorrectClocks(datacenter, hosts, milliseconds) => {
+            FaultRecovery::StopLoss => self.quiet(sim),
+            FaultRecovery::NormalLatency => sim.set_max_message_latency(self.shared.scenario.latency_max),
+            FaultRecovery::StartServers(hosts) => hosts.iter().for_each(|host| self.come_back(sim, host)),
+            FaultRecovery::PutDiskBack(host, image) => self.put_back(sim, &host, &image),
+            FaultRecovery::HealDisk(host) => self.shared.disk(&host).set_faults(healthy()),
+            FaultRecovery::StepClockBack(host, milliseconds) => self.shared.step_clock(&host, -milliseconds),
+            FaultRecovery::CorrectClocks(datacenter, hosts, milliseconds) => {
                 self.set_clocks_right(datacenter, &hosts, milliseconds);
             }
-            Cure::StopDrift(host) => self.shared.host_clock(&host).set_drift(0),
-            Cure::WakeAgent(host, longer, directions) => self.wake(sim, &host, longer, &directions),
-            Cure::EndCrashLoop(host) => drop(self.looping.remove(&host)),
-            Cure::LetSign(host) => self.shared.servers[&host].signing.fail(false),
-            Cure::UndoOperator(datacenter, action) => self.shared.ask_operator(Job::Undo(datacenter, action)),
+            FaultRecovery::StopDrift(host) => self.shared.host_clock(&host).set_drift(0),
+            FaultRecovery::WakeAgent(host, longer, directions) => self.wake(sim, &host, longer, &directions),
+            FaultRecovery::EndCrashLoop(host) => drop(self.looping.remove(&host)),
+            FaultRecovery::LetSign(host) => self.shared.servers[&host].signing.fail(false),
+            FaultRecovery::UndoOperator(datacenter, action) => {
+                self.shared.ask_operator(OperatorJob::Undo(datacenter, action))
+            }
         }
     }
 
@@ -448,16 +475,16 @@ impl Injector {
         others.chain(crate::workloads::client_hosts(&self.shared)).collect()
     }
 
-    fn host(&self, datacenter: usize, target: Target) -> Option<String> {
+    fn host(&self, datacenter: usize, target: FaultTarget) -> Option<String> {
         let members = self.members(datacenter);
         let leader = self.shared.oldest_leader(datacenter);
         match target {
-            Target::Leader => leader.or_else(|| members.first().cloned()),
-            Target::Follower(number) => {
+            FaultTarget::Leader => leader.or_else(|| members.first().cloned()),
+            FaultTarget::Follower(number) => {
                 let followers: Vec<&String> = members.iter().filter(|host| Some(*host) != leader.as_ref()).collect();
                 followers.get(number % followers.len().max(1)).map(|host| (*host).clone())
             }
-            Target::Any(number) => members.get(number % members.len().max(1)).cloned(),
+            FaultTarget::Any(number) => members.get(number % members.len().max(1)).cloned(),
         }
     }
 }

@@ -6,21 +6,21 @@ use std::{
     sync::Arc,
 };
 
-use crate::world::shared::Shared;
+use crate::world::shared::RunContext;
 
 /// One direction of a network link: the sending host and the receiving host.
 pub(super) type Direction = (String, String);
 
 /// The network links that are currently cut or stalled by faults.
-pub(super) struct Links {
-    shared: Arc<Shared>,
+pub(super) struct LinkFaults {
+    shared: Arc<RunContext>,
     cut: BTreeMap<Direction, usize>,
     stalled: BTreeSet<String>,
 }
 
-impl Links {
+impl LinkFaults {
     /// Every link is open.
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
+    pub(super) fn new(shared: Arc<RunContext>) -> Self {
         Self { shared, cut: BTreeMap::new(), stalled: BTreeSet::new() }
     }
 

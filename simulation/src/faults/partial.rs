@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::RngExt;
 
 use super::{
-    Action, Fault, Planned, Target,
+    Fault, FaultTarget, OperatorAction, PlannedFault,
     draw::{gap, seconds},
 };
 use crate::{random::Stream, scenario::Scenario, world::PRIMARY};
@@ -20,7 +20,7 @@ const SERVERS_OF_HELD_VOTE: usize = 5;
 const HELD_ELECTIONS: std::ops::Range<f64> = 6.0..20.0;
 
 /// The partial partitions of a seed: half of the worlds have none.
-pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<Planned> {
+pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let mut plan = Vec::new();
     if random.random_ratio(1, 2) {
         return plan;
@@ -30,7 +30,7 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<Planned> {
     while at < scenario.chaos {
         let datacenter = random.random_range(0..scenario.datacenters());
         let (fault, lasts) = (some_links(random, scenario.servers_of(datacenter)), seconds(random, 0.5, 12.0));
-        plan.push(Planned { number: 0, at, lasts, datacenter, fault });
+        plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
         at += gap(random, rate);
     }
     plan
@@ -41,12 +41,12 @@ fn some_links(random: &mut Stream, servers: usize) -> Fault {
     let rate = random.random_range(0.1..0.6);
     let pairs = (0..servers).flat_map(|from| (0..servers).map(move |to| (from, to))).filter(|(from, to)| from != to);
     let cut = pairs.filter(|_| random.random_bool(rate));
-    Fault::Links(cut.map(|(from, to)| (Target::Any(from), Target::Any(to))).collect())
+    Fault::Links(cut.map(|(from, to)| (FaultTarget::Any(from), FaultTarget::Any(to))).collect())
 }
 
 /// In half of the worlds that are large and long enough, the leader reaches one follower alone, another one is cut off, and the three
 /// that reach each other need the vote of the one that still hears the leader. Nothing else befalls the servers meanwhile.
-pub(super) fn hold_a_vote(plan: &mut Vec<Planned>, scenario: &Scenario, random: &mut Stream) {
+pub(super) fn hold_a_vote(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     if scenario.servers != SERVERS_OF_HELD_VOTE || random.random_ratio(1, 2) {
         return;
     }
@@ -55,12 +55,12 @@ pub(super) fn hold_a_vote(plan: &mut Vec<Planned>, scenario: &Scenario, random: 
     let at = room.mul_f64(random.random_range(0.0..1.0));
     plan.retain(|planned| !(befalls_servers(planned) && overlaps(planned, at, lasts)));
     let (datacenter, fault) = (PRIMARY, held_vote());
-    plan.push(Planned { number: 0, at, lasts, datacenter, fault });
+    plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
 }
 
 /// Five servers: the leader and its follower 0 hear each other, so do the followers 0, 1 and 2; nobody hears the follower 3.
 fn held_vote() -> Fault {
-    let (leader, follower) = (Target::Leader, Target::Follower);
+    let (leader, follower) = (FaultTarget::Leader, FaultTarget::Follower);
     let cut = [
         (leader, follower(1)),
         (leader, follower(2)),
@@ -72,18 +72,24 @@ fn held_vote() -> Fault {
     Fault::Links(cut.into_iter().flat_map(|(one, other)| [(one, other), (other, one)]).collect())
 }
 
-fn befalls_servers(planned: &Planned) -> bool {
+fn befalls_servers(planned: &PlannedFault) -> bool {
     match planned.fault {
         Fault::Agent(..) | Fault::Wan(_) => false,
         Fault::Operator(action) => {
-            matches!(action, Action::AddServer | Action::RemoveServer(_) | Action::RevokeServer | Action::Transfer(_))
+            matches!(
+                action,
+                OperatorAction::AddServer
+                    | OperatorAction::RemoveServer(_)
+                    | OperatorAction::RevokeServer
+                    | OperatorAction::Transfer(_)
+            )
         }
         // Of the datacenter, or of all.
         _ => true,
     }
 }
 
-fn overlaps(planned: &Planned, at: Duration, lasts: Duration) -> bool {
+fn overlaps(planned: &PlannedFault, at: Duration, lasts: Duration) -> bool {
     planned.at < at + lasts && at < planned.at + planned.lasts
 }
 

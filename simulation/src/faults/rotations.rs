@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::{RngExt, seq::IndexedRandom};
 
 use super::{
-    Action, Fault, Planned, RotatedKey, Step, Target,
+    Fault, FaultTarget, LeaderStep, OperatorAction, PlannedFault, RotationKeyType,
     draw::{gap, seconds},
 };
 use crate::{random::Stream, scenario::Scenario, world::PRIMARY};
@@ -19,7 +19,7 @@ const EACH_MINUTE: f64 = 3.0;
 const ROLLBACK_RACE: Duration = Duration::from_secs(40);
 
 /// The rotations of a seed: half of the worlds have none.
-pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<Planned> {
+pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let mut plan = Vec::new();
     if random.random_ratio(1, 2) {
         return plan;
@@ -34,31 +34,38 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<Planned> {
 }
 
 /// The server CA's root is replaced, in half of the worlds once or twice: drawn from a stream of their own, as below.
-pub(super) fn of_server_cas(scenario: &Scenario, random: &mut Stream) -> Vec<Planned> {
+pub(super) fn plan_server_ca_rotations(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let times = if random.random_ratio(1, 2) { random.random_range(1..=2) } else { 0 };
     let rotation = |_| {
         let (at, datacenter) =
             (scenario.chaos.mul_f64(random.random_range(0.0..0.7)), random.random_range(0..scenario.datacenters()));
-        let fault = Fault::Operator(Action::RotateServerCa);
-        Planned { number: 0, at, lasts: Duration::ZERO, datacenter, fault }
+        let fault = Fault::Operator(OperatorAction::RotateServerCa);
+        PlannedFault { number: 0, at, lasts: Duration::ZERO, datacenter, fault }
     };
     (0..times).map(rotation).collect()
 }
 
 /// A server is revoked in one world of eight: drawn from a stream of its own, as below.
-pub(super) fn after_theft(scenario: &Scenario, random: &mut Stream) -> Option<Planned> {
-    let (at, fault) = (scenario.chaos.mul_f64(random.random_range(0.1..0.8)), Fault::Operator(Action::RevokeServer));
-    random.random_ratio(1, 8).then_some(Planned { number: 0, at, lasts: Duration::ZERO, datacenter: PRIMARY, fault })
+pub(super) fn after_theft(scenario: &Scenario, random: &mut Stream) -> Option<PlannedFault> {
+    let (at, fault) =
+        (scenario.chaos.mul_f64(random.random_range(0.1..0.8)), Fault::Operator(OperatorAction::RevokeServer));
+    random.random_ratio(1, 8).then_some(PlannedFault {
+        number: 0,
+        at,
+        lasts: Duration::ZERO,
+        datacenter: PRIMARY,
+        fault,
+    })
 }
 
 /// Operators who say the same within a moment, or give a roll back up: drawn from a stream of their own, so that the other faults of a seed
 /// stay as they are.
-pub(super) fn take_back_twice(plan: &mut Vec<Planned>, random: &mut Stream) {
-    let is_back = |planned: &&Planned| planned.fault == Fault::Operator(Action::RollBack);
+pub(super) fn take_back_twice(plan: &mut Vec<PlannedFault>, random: &mut Stream) {
+    let is_back = |planned: &&PlannedFault| planned.fault == Fault::Operator(OperatorAction::RollBack);
     let mut again = Vec::new();
     for planned in plan.iter().filter(is_back) {
         if random.random_ratio(1, 2) {
-            again.push(Planned { at: planned.at + seconds(random, 0.01, 1.0), ..planned.clone() });
+            again.push(PlannedFault { at: planned.at + seconds(random, 0.01, 1.0), ..planned.clone() });
         }
     }
     plan.extend(again);
@@ -68,22 +75,22 @@ pub(super) fn take_back_twice(plan: &mut Vec<Planned>, random: &mut Stream) {
 ///
 /// One server of the secondary cannot create its issuer, which delays the activation there. A new server of the primary cannot create an
 /// issuer under the previous root, so that root stays prepared while the secondary retires it.
-pub(super) fn add_rollback_race(plan: &mut Vec<Planned>, scenario: &Scenario, random: &mut Stream) {
+pub(super) fn add_rollback_race(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     if scenario.datacenters() == 1 || scenario.chaos < ROLLBACK_RACE || !random.random_ratio(1, 16) {
         return;
     }
     let secondary = random.random_range(1..scenario.datacenters());
-    let key = *RotatedKey::ALL.choose(random).expect("there are kinds");
+    let key = *RotationKeyType::ALL.choose(random).expect("there are kinds");
     let steps = [
-        (0, 9, secondary, Fault::SignerFails(Target::Follower(0))),
-        (1, 0, PRIMARY, Fault::Operator(Action::Rotate(key))),
-        (3, 0, PRIMARY, Fault::Operator(Action::ForceRotation)),
-        (4, 0, PRIMARY, Fault::Operator(Action::AddServer)),
-        (7, 33, PRIMARY, Fault::SignerFails(Target::Any(scenario.servers))),
-        (8, 0, PRIMARY, Fault::Operator(Action::RollBack)),
+        (0, 9, secondary, Fault::SignerFails(FaultTarget::Follower(0))),
+        (1, 0, PRIMARY, Fault::Operator(OperatorAction::Rotate(key))),
+        (3, 0, PRIMARY, Fault::Operator(OperatorAction::ForceRotation)),
+        (4, 0, PRIMARY, Fault::Operator(OperatorAction::AddServer)),
+        (7, 33, PRIMARY, Fault::SignerFails(FaultTarget::Any(scenario.servers))),
+        (8, 0, PRIMARY, Fault::Operator(OperatorAction::RollBack)),
     ];
     plan.retain(|planned| planned.at >= ROLLBACK_RACE);
-    plan.extend(steps.map(|(at, lasts, datacenter, fault)| Planned {
+    plan.extend(steps.map(|(at, lasts, datacenter, fault)| PlannedFault {
         number: 0,
         at: Duration::from_secs(at),
         lasts: Duration::from_secs(lasts),
@@ -93,25 +100,25 @@ pub(super) fn add_rollback_race(plan: &mut Vec<Planned>, scenario: &Scenario, ra
 }
 
 /// Adds a rotation, and what befalls it.
-pub(super) fn add(plan: &mut Vec<Planned>, at: Duration, scenario: &Scenario, random: &mut Stream) {
-    let key = *RotatedKey::ALL.choose(random).expect("there are kinds");
+pub(super) fn add(plan: &mut Vec<PlannedFault>, at: Duration, scenario: &Scenario, random: &mut Stream) {
+    let key = *RotationKeyType::ALL.choose(random).expect("there are kinds");
     let mut put = |at: Duration, lasts: Duration, datacenter: usize, fault: Fault| {
-        plan.push(Planned { number: 0, at, lasts, datacenter, fault });
+        plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
     };
     if random.random_ratio(1, 2) {
-        let step = *Step::OF_ROTATIONS.choose(random).expect("there are steps");
+        let step = *LeaderStep::OF_ROTATIONS.choose(random).expect("there are steps");
         let (datacenter, lasts) = (random.random_range(0..scenario.datacenters()), seconds(random, 0.0, 4.0));
-        let datacenter = if step == Step::ActivationFollowed { datacenter } else { PRIMARY };
+        let datacenter = if step == LeaderStep::ActivationFollowed { datacenter } else { PRIMARY };
         put(at, lasts, datacenter, Fault::Trap(step));
     }
     let rotate = match random.random_range(0..6) {
-        0 => Action::RotateWithoutBridge,
-        1 | 2 => Action::RotateToOtherProvider,
-        _ => Action::Rotate,
+        0 => OperatorAction::RotateWithoutBridge,
+        1 | 2 => OperatorAction::RotateToOtherProvider,
+        _ => OperatorAction::Rotate,
     };
     put(at, Duration::ZERO, PRIMARY, Fault::Operator(rotate(key)));
     if random.random_ratio(1, 3) {
         let back = at + seconds(random, 0.1, 8.0);
-        put(back, Duration::ZERO, PRIMARY, Fault::Operator(Action::RollBack));
+        put(back, Duration::ZERO, PRIMARY, Fault::Operator(OperatorAction::RollBack));
     }
 }

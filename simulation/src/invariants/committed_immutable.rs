@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Invariant, Scene,
-    stores::{Reign, Store},
-    view::View,
+    Invariant, InvariantContext,
+    stores::{LeaderTerm, LogModel},
+    view::ServerView,
 };
 use crate::disk::DiskEvent;
 
@@ -17,7 +17,7 @@ const NAME: &str = "committed_immutable";
 #[derive(Default)]
 pub(super) struct CommittedImmutable {
     /// What was committed, by index.
-    committed: BTreeMap<u64, (Reign, String)>,
+    committed: BTreeMap<u64, (LeaderTerm, String)>,
     /// How far each process of a server was compared.
     compared: BTreeMap<(String, u32), u64>,
     /// What each log holds of what is committed: the last index that was compared and is still there.
@@ -25,11 +25,11 @@ pub(super) struct CommittedImmutable {
 }
 
 impl Invariant for CommittedImmutable {
-    fn disk(&mut self, scene: &Scene<'_>, host: &str, event: &DiskEvent) {
+    fn disk(&mut self, scene: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
         match event {
             DiskEvent::TruncatedAfter { last } => {
                 let held = self.held.get(host).copied();
-                if held > *last && scene.stores.of(host).is_some_and(|store| !store.is_damaged) {
+                if held > *last && scene.stores.for_host(host).is_some_and(|store| !store.is_damaged) {
                     let text = format!("{host} deletes its log after {last:?}, entry {held:?} in it was committed");
                     scene.shared.violate(NAME, text);
                 }
@@ -39,8 +39,8 @@ impl Invariant for CommittedImmutable {
         }
     }
 
-    fn looked(&mut self, scene: &Scene<'_>, host: &str, view: &View) {
-        let Some(store) = scene.stores.of(host).filter(|store| !store.is_damaged) else { return };
+    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
+        let Some(store) = scene.stores.for_host(host).filter(|store| !store.is_damaged) else { return };
         let compared = self.compared.entry((host.to_owned(), view.start)).or_default();
         let Some(end) = view.committed.min(store.entries.keys().next_back().copied()) else { return };
         let begin = (*compared).max(first_of(store));
@@ -62,17 +62,17 @@ impl Invariant for CommittedImmutable {
     }
 }
 
-fn first_of(store: &Store) -> u64 {
+fn first_of(store: &LogModel) -> u64 {
     store.entries.keys().next().copied().unwrap_or(0)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{Trial, append, follower, reign};
+    use crate::invariants::testing::{InvariantFixture, append, follower, reign};
 
-    fn committed() -> (Trial, CommittedImmutable) {
-        let (mut trial, mut invariant) = (Trial::new(), CommittedImmutable::default());
+    fn committed() -> (InvariantFixture, CommittedImmutable) {
+        let (mut trial, mut invariant) = (InvariantFixture::new(), CommittedImmutable::default());
         for index in 0..3 {
             trial.disk(&mut invariant, "a", &append(index, reign(1, 1), index));
         }

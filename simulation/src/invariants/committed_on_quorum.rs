@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Invariant, Scene,
-    stores::{Reign, Stores, Voters},
-    view::View,
+    Invariant, InvariantContext,
+    stores::{LeaderTerm, LogModels, Voters},
+    view::ServerView,
 };
 
 /// The invariant's name.
@@ -16,16 +16,16 @@ const NAME: &str = "committed_on_quorum";
 #[derive(Default)]
 pub(super) struct CommittedOnQuorum {
     /// How far the commits of each reign were checked.
-    checked: BTreeMap<Reign, u64>,
+    checked: BTreeMap<LeaderTerm, u64>,
 }
 
 impl Invariant for CommittedOnQuorum {
-    fn looked(&mut self, scene: &Scene<'_>, host: &str, view: &View) {
+    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
         if !view.leads() {
             return;
         }
-        let Some(store) = scene.stores.of(host) else { return };
-        let reign = Reign { term: view.term, leader: view.node };
+        let Some(store) = scene.stores.for_host(host) else { return };
+        let reign = LeaderTerm { term: view.term, leader: view.node };
         let Some(committed) = view.committed.min(store.entries.keys().next_back().copied()) else { return };
         let Some(of) = store.reign(committed) else { return };
         if self.checked.insert(reign, committed) >= Some(committed) {
@@ -39,7 +39,7 @@ impl Invariant for CommittedOnQuorum {
     }
 }
 
-fn is_durable(stores: &Stores, voters: &Voters, index: u64, reign: Reign) -> bool {
+fn is_durable(stores: &LogModels, voters: &Voters, index: u64, reign: LeaderTerm) -> bool {
     let holds = |node: &u64| stores.promise(*node).is_some_and(|promise| promise.holds(index, reign));
     voters.iter().all(|set| set.iter().filter(|node| holds(node)).count() > set.len() / 2)
 }
@@ -49,11 +49,11 @@ mod tests {
     use super::*;
     use crate::{
         disk::DiskEvent,
-        invariants::testing::{Trial, append, identity, leader, reign, set_voters},
+        invariants::testing::{InvariantFixture, append, identity, leader, reign, set_voters},
     };
 
-    fn logs(voters: &[&[u64]], synced: &[(u64, &str)]) -> (Trial, CommittedOnQuorum) {
-        let (mut trial, mut invariant) = (Trial::new(), CommittedOnQuorum::default());
+    fn logs(voters: &[&[u64]], synced: &[(u64, &str)]) -> (InvariantFixture, CommittedOnQuorum) {
+        let (mut trial, mut invariant) = (InvariantFixture::new(), CommittedOnQuorum::default());
         for (node, host) in [(1, "a"), (2, "b"), (3, "c"), (4, "d")] {
             trial.disk(&mut invariant, host, &identity(node));
             trial.disk(&mut invariant, host, &set_voters(0, reign(1, 1), voters));
@@ -83,14 +83,14 @@ mod tests {
     fn a_joint_membership_needs_both_quorums() {
         let (mut trial, mut invariant) = logs(&[&[1, 2, 3], &[3, 4]], &[(1, "a"), (2, "b"), (3, "c")]);
         let voters = [1, 2, 3, 4].into();
-        trial.look(&mut invariant, "a", View { is_joint: true, voters, ..leader(1, 1, 1) });
+        trial.look(&mut invariant, "a", ServerView { is_joint: true, voters, ..leader(1, 1, 1) });
         trial.expect_broken(NAME);
     }
 
     #[test]
     fn a_membership_counts_before_the_leader_has_written_it() {
         let (mut trial, mut invariant) = logs(&[&[1, 2]], &[(2, "b"), (3, "c")]);
-        trial.look(&mut invariant, "a", View { voters: [1, 2, 3].into(), ..leader(1, 1, 1) });
+        trial.look(&mut invariant, "a", ServerView { voters: [1, 2, 3].into(), ..leader(1, 1, 1) });
         trial.expect_good();
     }
 }

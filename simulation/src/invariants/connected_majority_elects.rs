@@ -5,8 +5,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{Invariant, Scene, view::View};
-use crate::coverage::Mark;
+use super::{Invariant, InvariantContext, view::ServerView};
+use crate::coverage::CoveragePoint;
 
 /// The invariant's name.
 const NAME: &str = "connected_majority_elects";
@@ -30,7 +30,7 @@ pub(super) struct ConnectedMajorityElects {
 }
 
 impl Invariant for ConnectedMajorityElects {
-    fn stepped(&mut self, scene: &Scene<'_>) {
+    fn stepped(&mut self, scene: &InvariantContext<'_>) {
         self.steps += 1;
         if self.steps.is_multiple_of(ASKED_EVERY) {
             self.ask(scene);
@@ -39,18 +39,18 @@ impl Invariant for ConnectedMajorityElects {
 }
 
 impl ConnectedMajorityElects {
-    fn ask(&mut self, scene: &Scene<'_>) {
+    fn ask(&mut self, scene: &InvariantContext<'_>) {
         let now = scene.shared.clock.micros();
         let running = scene.views.iter().map(|(host, view)| (host.clone(), view.start)).collect();
         if self.running != running {
             (self.running, self.unchanged_since) = (running, now);
         }
         let calm_since = self.unchanged_since.max(scene.shared.upset_at());
-        let voters = Voters::of(scene);
+        let voters = VoterConnectivity::from_context(scene);
         if voters.are_led() {
             let has_waited = self.waits_since.take().is_some_and(|since| since >= calm_since);
             if std::mem::take(&mut self.needs_held_vote) && has_waited {
-                scene.shared.mark(Mark::HeldVoteWon);
+                scene.shared.mark(CoveragePoint::HeldVoteWon);
             }
             return;
         }
@@ -75,8 +75,8 @@ impl ConnectedMajorityElects {
 type Group = u32;
 
 /// The running voters and the network connectivity between them.
-struct Voters<'a> {
-    all: Vec<(&'a String, &'a View)>,
+struct VoterConnectivity<'a> {
+    all: Vec<(&'a String, &'a ServerView)>,
     /// Whom each reaches and is reached by, itself too.
     reached: Vec<Group>,
     /// Whom each speaks to, whether it hears an answer or not.
@@ -84,12 +84,12 @@ struct Voters<'a> {
     majority: u32,
 }
 
-impl<'a> Voters<'a> {
-    fn of(scene: &Scene<'a>) -> Self {
+impl<'a> VoterConnectivity<'a> {
+    fn from_context(scene: &InvariantContext<'a>) -> Self {
         let newest = scene.views.values().max_by_key(|view| (view.membership, view.applied));
         // While two configurations are in force, a majority of one is not enough.
         let voters = newest.filter(|newest| !newest.is_joint).map(|newest| &newest.voters);
-        let is_voter = |view: &View| voters.is_some_and(|voters| voters.contains(&view.node));
+        let is_voter = |view: &ServerView| voters.is_some_and(|voters| voters.contains(&view.node));
         let all: Vec<_> = scene.views.iter().filter(|(_, view)| is_voter(view)).collect();
         let group = |reaches: &dyn Fn(&String, &String) -> bool, one: &String| -> Group {
             let reached = all.iter().enumerate().filter(|(_, (other, _))| reaches(one, other));
@@ -138,16 +138,16 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::invariants::testing::{Trial, follower, leader};
+    use crate::invariants::testing::{InvariantFixture, follower, leader};
 
     const HOSTS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
     /// `a` leads five servers and reaches `b` alone; nobody reaches `e`.
-    fn partial_partition() -> Trial {
-        let mut trial = Trial::new();
+    fn partial_partition() -> InvariantFixture {
+        let mut trial = InvariantFixture::new();
         for (node, host) in (1..).zip(HOSTS) {
             let view = if node == 1 { leader(node, 4, 9) } else { follower(node, 4, 9) };
-            trial.views.insert(host.into(), View { voters: BTreeSet::from([1, 2, 3, 4, 5]), ..view });
+            trial.views.insert(host.into(), ServerView { voters: BTreeSet::from([1, 2, 3, 4, 5]), ..view });
         }
         for (one, other) in [("a", "c"), ("a", "d"), ("a", "e"), ("b", "e"), ("c", "e"), ("d", "e")] {
             trial.shared.set_open(one, other, false);
@@ -156,7 +156,7 @@ mod tests {
         trial
     }
 
-    fn pass(trial: &Trial, invariant: &mut ConnectedMajorityElects, elections: u32) {
+    fn pass(trial: &InvariantFixture, invariant: &mut ConnectedMajorityElects, elections: u32) {
         let timeout = trial.shared.scenario.raft.election_timeout_max;
         for _ in 0..elections {
             trial.shared.clock.set(Duration::from_micros(trial.shared.clock.micros()) + timeout);
@@ -180,7 +180,7 @@ mod tests {
         trial.views.get_mut("c").unwrap().role = carrack_raft::Role::Leader;
         pass(&trial, &mut invariant, ELECTIONS * 2);
         trial.expect_good();
-        assert!(trial.shared.marks.all().contains(&Mark::HeldVoteWon));
+        assert!(trial.shared.marks.all().contains(&CoveragePoint::HeldVoteWon));
     }
 
     #[test]

@@ -14,12 +14,12 @@ use carrack_authority::{
     time::Timestamp,
     x509::{
         CertificateFacts,
-        certificate::{BRIDGE_PATH_LENGTH, ISSUER_PATH_LENGTH},
+        certificate::{CROSS_CERT_PATH_LENGTH, ISSUER_PATH_LENGTH},
         extension::{KeyUsages, Purpose},
     },
 };
 
-use super::{Invariant, Scene, observations::Applied};
+use super::{Invariant, InvariantContext, observations::AppliedEntry};
 
 /// The invariant's name.
 const NAME: &str = "constraints_hold";
@@ -37,7 +37,7 @@ pub(super) struct ConstraintsHold {
 }
 
 impl Invariant for ConstraintsHold {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             if *outcome == Outcome::Done
                 && let Err((name, text)) = self.judge(&proposal.command, &applied.before, &applied.after)
@@ -58,7 +58,7 @@ impl ConstraintsHold {
             }
             Command::PublishRoot { root, .. } => self.root(&root.certificate),
             Command::PublishRotationRoot { root, .. } => self.root(&root.certificate),
-            Command::BridgeRoot { root, bridge, .. } => {
+            Command::CrossSignRoot { root, bridge, .. } => {
                 let roots = before.roots(Ca::Mesh);
                 let (Some(root), Some(former)) = (roots.find(root), roots.find(&bridge.signed_by)) else {
                     return broken(format!("the bridge to {root} is between roots that are not there"));
@@ -152,7 +152,7 @@ impl ConstraintsHold {
 fn is_bridge(certificate: &Der, root: &Root, former: &Root) -> Judged {
     let (facts, new) = (read(certificate)?, read(&root.made.certificate)?);
     let is_the_root = facts.subject == new.subject && facts.public_key == new.public_key && facts.key_id == new.key_id;
-    if !is_the_root || !facts.is_ca || facts.path_length != Some(BRIDGE_PATH_LENGTH) {
+    if !is_the_root || !facts.is_ca || facts.path_length != Some(CROSS_CERT_PATH_LENGTH) {
         return broken(format!("{facts:?} is no bridge to root {}", root.made.id));
     }
     signed_by(certificate, &facts, former)
@@ -198,15 +198,15 @@ mod tests {
     use std::{ops::Range, sync::Arc};
 
     use carrack_authority::{key::KeyKind, root::RootPhase, state::StateRecord};
-    use carrack_base::keys::secret::KeyMaker;
+    use carrack_base::keys::secret::KeyFactory;
     use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, SanType};
 
     use super::*;
     use crate::{
-        crypto::{entropy::ProcessStart, keys::SeededKeyMaker, registry::KeyRegistry},
+        crypto::{entropy::ProcessIncarnation, keys::SeededKeyFactory, registry::KeyRegistry},
         invariants::{
             received::nests,
-            testing::{Trial, roots},
+            testing::{InvariantFixture, roots},
         },
         random::Seed,
         workloads::{Leaf, LeafKey},
@@ -278,10 +278,10 @@ mod tests {
             }
             record
         });
-        let (trial, state) = (Trial::new(), roots::state(both, Vec::new()));
+        let (trial, state) = (InvariantFixture::new(), roots::state(both, Vec::new()));
         trial.shared.book().generations.note(PRIMARY, &state, &state);
-        let maker = SeededKeyMaker::new(Seed(1), &ProcessStart::new("test", 1), KeyRegistry::default());
-        let key = LeafKey(maker.signer(&maker.make(KeyKind::EcP256).unwrap()).unwrap());
+        let maker = SeededKeyFactory::new(Seed(1), &ProcessIncarnation::new("test", 1), KeyRegistry::default());
+        let key = LeafKey(maker.signer(&maker.generate(KeyKind::EcP256).unwrap()).unwrap());
         let certificate = dated(LEAF, ISSUER, years);
         let facts = read(&certificate).unwrap();
         let (identity, holder, not_after) = (String::new(), String::new(), facts.not_after);

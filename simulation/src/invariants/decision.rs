@@ -11,13 +11,13 @@ use carrack_authority::{
 
 /// The allow or deny action of every intention, keyed by destination and source. `*` matches every service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Decisions(BTreeMap<(String, String), bool>);
+pub struct IntentionModel(BTreeMap<(String, String), bool>);
 
 const ANY: &str = "*";
 
-impl Decisions {
+impl IntentionModel {
     /// Those of a state. The workloads write none about requests.
-    pub fn of(state: &State) -> Self {
+    pub fn from_state(state: &State) -> Self {
         let rows = state.intentions().all().map(|row| {
             let is_allowed = matches!(&row.effect, Effect::Action(action) if action.is_allow());
             ((name(&row.destination), name(&row.source)), is_allowed)
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn the_most_exact_row_decides_and_without_one_the_default() {
         let rows = [(("db", "web"), true), (("db", ANY), false), ((ANY, "web"), false), ((ANY, ANY), true)];
-        let mut decisions = Decisions(rows.map(|((to, from), is)| ((to.to_owned(), from.to_owned()), is)).into());
+        let mut decisions = IntentionModel(rows.map(|((to, from), is)| ((to.to_owned(), from.to_owned()), is)).into());
         assert!(decisions.allows("web", "db", false));
         assert!(!decisions.allows("api", "db", true));
         assert!(!decisions.allows("web", "api", true));

@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use carrack_authority::{Command, State, acl::AccessorId, id::Serial, time::Timestamp};
 
 use super::{
-    Invariant, Scene,
-    decision::Decisions,
-    observations::{Applied, Installed, Question, Told},
+    Invariant, InvariantContext,
+    decision::IntentionModel,
+    observations::{AppliedEntry, ClientEvent, ConnectionQuery, InstalledSnapshot},
 };
 use crate::world::agent::AgentHost;
 
@@ -31,8 +31,8 @@ const REMEMBERED_MICROS: u64 = 60_000_000;
 const NEARLY_ENDED: std::time::Duration = std::time::Duration::from_secs(7200);
 
 /// The part of a server's applied state that determines which connections and tokens are allowed.
-struct Known {
-    decisions: Decisions,
+struct AuthorizationState {
+    decisions: IntentionModel,
     revoked: BTreeMap<Serial, Timestamp>,
     /// Then a question without the client's certificate may be denied, and the workloads send none.
     has_revoked_issuers: bool,
@@ -42,27 +42,29 @@ struct Known {
 #[derive(Default)]
 pub(super) struct DenyTakesEffect {
     /// Of each server, since when it knows what.
-    servers: BTreeMap<String, VecDeque<(u64, Known)>>,
+    servers: BTreeMap<String, VecDeque<(u64, AuthorizationState)>>,
 }
 
 impl Invariant for DenyTakesEffect {
-    fn applied(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn applied(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         if applied.commands.proposals.iter().any(|proposal| is_about_decisions(&proposal.command)) {
             self.remember(scene, &applied.host, &applied.after);
         }
     }
 
-    fn installed(&mut self, scene: &Scene<'_>, installed: &Installed) {
+    fn installed(&mut self, scene: &InvariantContext<'_>, installed: &InstalledSnapshot) {
         self.remember(scene, &installed.host, &installed.state);
     }
 
-    fn told(&mut self, scene: &Scene<'_>, told: &Told) {
+    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
         match told {
-            Told::Authorized { host, question, is_allowed, reason, asked_at, .. } => {
+            ClientEvent::Authorized { host, question, is_allowed, reason, asked_at, .. } => {
                 self.judge_decision(scene, host, question, (*is_allowed, reason), *asked_at);
             }
-            Told::UpstreamReached { host, serial, sent_at, .. } => self.judge_upstream(scene, host, serial, *sent_at),
-            Told::Served { agent, what, token, asked_at, .. } => {
+            ClientEvent::UpstreamReached { host, serial, sent_at, .. } => {
+                self.judge_upstream(scene, host, serial, *sent_at)
+            }
+            ClientEvent::Served { agent, what, token, asked_at, .. } => {
                 let agent = &scene.shared.agents[agent];
                 if *asked_at >= agent.woke_at() && !agent.has_heard_since_it_woke() {
                     let text = format!("{} answered {what} from before it started or slept", agent.host);
@@ -78,10 +80,10 @@ impl Invariant for DenyTakesEffect {
 }
 
 impl DenyTakesEffect {
-    fn remember(&mut self, scene: &Scene<'_>, host: &str, state: &State) {
+    fn remember(&mut self, scene: &InvariantContext<'_>, host: &str, state: &State) {
         let now = scene.shared.clock.micros();
         let known = self.servers.entry(host.to_owned()).or_default();
-        known.push_back((now, Known::of(state)));
+        known.push_back((now, AuthorizationState::from_state(state)));
         // Of what is older the newest still holds at the beginning of what is remembered.
         while known.get(1).is_some_and(|(at, _)| at + REMEMBERED_MICROS < now) {
             known.pop_front();
@@ -90,15 +92,15 @@ impl DenyTakesEffect {
 
     fn judge_decision(
         &self,
-        scene: &Scene<'_>,
+        scene: &InvariantContext<'_>,
         host: &str,
-        question: &Question,
+        question: &ConnectionQuery,
         (is_allowed, reason): (bool, &str),
         asked_at: u64,
     ) {
         let Some((server, from)) = basis(scene, host, asked_at) else { return };
         let (by_default, now) = (scene.shared.scenario.mesh.allows_by_default, scene.shared.clock.now());
-        let may_be = |known: &Known| known.may_answer(question, by_default, now).contains(&is_allowed);
+        let may_be = |known: &AuthorizationState| known.may_answer(question, by_default, now).contains(&is_allowed);
         if self.is_possible(&server, from, may_be) {
             return;
         }
@@ -109,7 +111,7 @@ impl DenyTakesEffect {
         scene.shared.violate(name, text);
     }
 
-    fn judge_upstream(&self, scene: &Scene<'_>, host: &str, serial: &Serial, sent_at: u64) {
+    fn judge_upstream(&self, scene: &InvariantContext<'_>, host: &str, serial: &Serial, sent_at: u64) {
         // Unlike its agent, a proxy keeps working with its last revocations until the agent has reached a server again.
         if scene.shared.agents[host].connection().is_none_or(|connection| sent_at < connection.since) {
             return;
@@ -124,7 +126,14 @@ impl DenyTakesEffect {
         }
     }
 
-    fn judge_token(&self, scene: &Scene<'_>, agent: &AgentHost, what: &str, token: &AccessorId, asked_at: u64) {
+    fn judge_token(
+        &self,
+        scene: &InvariantContext<'_>,
+        agent: &AgentHost,
+        what: &str,
+        token: &AccessorId,
+        asked_at: u64,
+    ) {
         let Some((server, from)) = basis(scene, &agent.host, asked_at) else { return };
         if !self.is_possible(&server, from, |known| known.tokens.contains(token)) {
             let text = format!(
@@ -136,7 +145,7 @@ impl DenyTakesEffect {
     }
 
     /// Whether something held on a server at any moment since `from`; also if nobody knows what did then.
-    fn is_possible(&self, server: &str, from: u64, holds: impl Fn(&Known) -> bool) -> bool {
+    fn is_possible(&self, server: &str, from: u64, holds: impl Fn(&AuthorizationState) -> bool) -> bool {
         let Some(known) = self.servers.get(server) else { return true };
         let before = known.iter().rev().find(|(at, _)| *at <= from);
         before.is_none_or(|(_, known)| holds(known))
@@ -145,7 +154,7 @@ impl DenyTakesEffect {
 }
 
 /// By which server's knowledge of which time on an answer must be; `None`: by none that can be named.
-fn basis(scene: &Scene<'_>, host: &str, asked_at: u64) -> Option<(String, u64)> {
+fn basis(scene: &InvariantContext<'_>, host: &str, asked_at: u64) -> Option<(String, u64)> {
     let shared = scene.shared;
     let Some(agent) = shared.agents.get(host) else {
         let step = STEP_MICROS * u64::from(shared.scenario.slowness());
@@ -177,14 +186,14 @@ const fn is_about_decisions(command: &Command) -> bool {
             | Command::PutToken { .. }
             | Command::BootstrapAcl { .. }
             | Command::DeleteToken { .. }
-            | Command::FollowPrimary(_)
+            | Command::ReplicateFromPrimary(_)
     )
 }
 
-impl Known {
-    fn of(state: &State) -> Self {
+impl AuthorizationState {
+    fn from_state(state: &State) -> Self {
         Self {
-            decisions: Decisions::of(state),
+            decisions: IntentionModel::from_state(state),
             revoked: state.revocations().all().map(|revoked| (revoked.serial, revoked.until)).collect(),
             has_revoked_issuers: state.revoked_issuers().count() > 0,
             tokens: state.acl().tokens().map(|token| token.accessor).collect(),
@@ -192,7 +201,7 @@ impl Known {
     }
 
     /// The answers that may be given.
-    fn may_answer(&self, question: &Question, by_default: bool, now: Timestamp) -> BTreeSet<bool> {
+    fn may_answer(&self, question: &ConnectionQuery, by_default: bool, now: Timestamp) -> BTreeSet<bool> {
         let by_intentions = self.decisions.allows(&question.source, &question.destination, by_default);
         match question.serial.and_then(|serial| self.revoked.get(&serial)) {
             None if self.has_revoked_issuers => BTreeSet::from([false, by_intentions]),
@@ -206,12 +215,12 @@ impl Known {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::Trial;
+    use crate::invariants::testing::InvariantFixture;
 
     /// A server that allowed it from the first second on and denies it from the second one on.
     fn invariant() -> DenyTakesEffect {
-        let known = |is_allowed| Known {
-            decisions: Decisions::one("web", "db", is_allowed),
+        let known = |is_allowed| AuthorizationState {
+            decisions: IntentionModel::one("web", "db", is_allowed),
             revoked: BTreeMap::new(),
             has_revoked_issuers: false,
             tokens: BTreeSet::new(),
@@ -220,11 +229,11 @@ mod tests {
         DenyTakesEffect { servers: BTreeMap::from([("a".to_owned(), known)]) }
     }
 
-    fn judge(is_allowed: bool, asked_at: u64) -> Trial {
-        let trial = Trial::new();
-        let question = Question { source: "web".into(), destination: "db".into(), serial: None };
+    fn judge(is_allowed: bool, asked_at: u64) -> InvariantFixture {
+        let trial = InvariantFixture::new();
+        let question = ConnectionQuery { source: "web".into(), destination: "db".into(), serial: None };
         let (host, reason) = ("a".into(), String::new());
-        let told = Told::Authorized { datacenter: 0, host, question, is_allowed, reason, asked_at };
+        let told = ClientEvent::Authorized { datacenter: 0, host, question, is_allowed, reason, asked_at };
         invariant().told(&trial.scene(), &told);
         trial
     }
@@ -240,13 +249,13 @@ mod tests {
     #[test]
     fn a_revoked_leaf_is_denied_whatever_intentions_say() {
         let serial = Serial([1; 20]);
-        let known = Known {
-            decisions: Decisions::one("web", "db", true),
+        let known = AuthorizationState {
+            decisions: IntentionModel::one("web", "db", true),
             revoked: BTreeMap::from([(serial, Timestamp(u64::MAX))]),
             has_revoked_issuers: false,
             tokens: BTreeSet::new(),
         };
-        let mut question = Question { source: "web".into(), destination: "db".into(), serial: Some(serial) };
+        let mut question = ConnectionQuery { source: "web".into(), destination: "db".into(), serial: Some(serial) };
         assert_eq!(known.may_answer(&question, false, Timestamp(0)), BTreeSet::from([false]));
         question.serial = Some(Serial([2; 20]));
         assert_eq!(known.may_answer(&question, false, Timestamp(0)), BTreeSet::from([true]));

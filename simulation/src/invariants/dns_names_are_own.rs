@@ -15,10 +15,10 @@ use carrack_authority::{
 };
 
 use super::{
-    Invariant, Scene,
-    observations::{Applied, Told},
+    Invariant, InvariantContext,
+    observations::{AppliedEntry, ClientEvent},
 };
-use crate::coverage::Mark;
+use crate::coverage::CoveragePoint;
 
 /// The invariant's name.
 const NAME: &str = "dns_names_are_own";
@@ -30,7 +30,7 @@ pub(super) struct DnsNamesAreOwn {
 }
 
 impl Invariant for DnsNamesAreOwn {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         let now = scene.shared.clock.now().max(applied.after.now());
         let mut is_changed = false;
         // Whoever asks a second time for a name that was taken over in the same entry has it.
@@ -47,7 +47,7 @@ impl Invariant for DnsNamesAreOwn {
                     if self.recorded.insert(issuance.certificate, names.clone()).is_some() {
                         continue;
                     }
-                    scene.shared.mark(Mark::NamedLeafIssued);
+                    scene.shared.mark(CoveragePoint::NamedLeafIssued);
                     is_own(&[&applied.before, &applied.after], &given, issuance, names)
                 }
                 (Command::PutServiceNames { service, names, takes_over: false, .. }, Outcome::Done) => {
@@ -59,7 +59,7 @@ impl Invariant for DnsNamesAreOwn {
                     taken_over.extend(names.iter().cloned());
                     Ok(())
                 }
-                (Command::FollowPrimary(_), Outcome::Done) => {
+                (Command::ReplicateFromPrimary(_), Outcome::Done) => {
                     is_changed = true;
                     Ok(())
                 }
@@ -77,8 +77,11 @@ impl Invariant for DnsNamesAreOwn {
         }
     }
 
-    fn told(&mut self, scene: &Scene<'_>, told: &Told) {
-        let (Told::LeafReceived { certificate, .. } | Told::LeafOfAgent { certificate, .. }) = told else { return };
+    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
+        let (ClientEvent::LeafReceived { certificate, .. } | ClientEvent::LeafOfAgent { certificate, .. }) = told
+        else {
+            return;
+        };
         let Ok(facts) = CertificateFacts::read(certificate.as_bytes()) else { return };
         let recorded = self.recorded.get(&certificate.digest()).into_iter().flatten().map(DnsName::as_str);
         if facts.uris.is_empty() || recorded.clone().eq(facts.dns_names.iter().map(String::as_str)) {
@@ -105,7 +108,7 @@ fn is_own(
     names: &BTreeSet<DnsName>,
 ) -> Result<(), String> {
     let service = service_of(issuance).ok_or("a leaf of no service has DNS names")?;
-    let records: Vec<_> = states.iter().filter_map(|state| state.named_services().of(service)).collect();
+    let records: Vec<_> = states.iter().filter_map(|state| state.named_services().for_service(service)).collect();
     let has =
         |name: &DnsName| records.iter().any(|record| record.names.contains(name)) || given.contains(&(service, name));
     match names.iter().find(|name| !has(name)) {
@@ -116,13 +119,13 @@ fn is_own(
 
 /// Whether no leaf of another service lives with one of these names that the service did not have.
 fn is_free(before: &State, service: &Name, names: &BTreeSet<DnsName>, now: Timestamp) -> Result<(), String> {
-    let had = before.named_services().of(service).map(|record| record.names.clone()).unwrap_or_default();
+    let had = before.named_services().for_service(service).map(|record| record.names.clone()).unwrap_or_default();
     let names: BTreeSet<DnsName> = names.difference(&had).cloned().collect();
     for (sequence, others) in before.issuances().named() {
         let Some(name) = names.intersection(others).next() else { continue };
         let Some(record) = before.issuances().after(sequence - 1).next() else { continue };
         let issuance = &record.issuance;
-        let is_used = issuance.not_after > now && before.revocations().of_serial(&issuance.serial).is_none();
+        let is_used = issuance.not_after > now && before.revocations().find_by_serial(&issuance.serial).is_none();
         if let Some(other) = service_of(issuance).filter(|other| *other != service && is_used) {
             return Err(format!("{service} gets {name}, which a leaf of {other} has until {}", issuance.not_after));
         }

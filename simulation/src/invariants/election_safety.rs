@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Invariant, Scene,
-    stores::{Reign, Stores, Voters},
-    view::View,
+    Invariant, InvariantContext,
+    stores::{LeaderTerm, LogModels, Voters},
+    view::ServerView,
 };
 
 /// The invariant's name.
@@ -17,15 +17,15 @@ const NAME: &str = "election_safety";
 #[derive(Default)]
 pub(super) struct ElectionSafety {
     /// Every reign that was seen, with the host that had it.
-    reigns: BTreeMap<Reign, String>,
+    reigns: BTreeMap<LeaderTerm, String>,
 }
 
 impl Invariant for ElectionSafety {
-    fn looked(&mut self, scene: &Scene<'_>, host: &str, view: &View) {
+    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
         if !view.leads() {
             return;
         }
-        let reign = Reign { term: view.term, leader: view.node };
+        let reign = LeaderTerm { term: view.term, leader: view.node };
         match self.reigns.get(&reign) {
             Some(other) if other != host => {
                 let text = format!("{other} and {host} both lead as server {} of term {}", view.node, view.term);
@@ -40,7 +40,7 @@ impl Invariant for ElectionSafety {
     }
 }
 
-fn check_votes(scene: &Scene<'_>, host: &str, view: &View, reign: Reign) {
+fn check_votes(scene: &InvariantContext<'_>, host: &str, view: &ServerView, reign: LeaderTerm) {
     // The election may have been under the membership before the newest, which the leader appended since.
     let memberships = view.memberships(host, scene.stores);
     if !memberships.iter().any(|voters| is_elected(scene.stores, voters, reign)) {
@@ -49,10 +49,10 @@ fn check_votes(scene: &Scene<'_>, host: &str, view: &View, reign: Reign) {
     }
 }
 
-fn is_elected(stores: &Stores, voters: &Voters, reign: Reign) -> bool {
+fn is_elected(stores: &LogModels, voters: &Voters, reign: LeaderTerm) -> bool {
     let has_voted = |node: &u64| {
         let vote = stores.promise(*node).and_then(|promise| promise.vote);
-        vote.is_some_and(|vote| Reign { term: vote.term, leader: vote.candidate } >= reign)
+        vote.is_some_and(|vote| LeaderTerm { term: vote.term, leader: vote.candidate } >= reign)
     };
     voters.iter().all(|set| set.iter().filter(|node| has_voted(node)).count() > set.len() / 2)
 }
@@ -60,10 +60,10 @@ fn is_elected(stores: &Stores, voters: &Voters, reign: Reign) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{Trial, identity, leader, reign, set_voters, vote};
+    use crate::invariants::testing::{InvariantFixture, identity, leader, reign, set_voters, vote};
 
-    fn votes(votes: &[(u64, &str)]) -> (Trial, ElectionSafety) {
-        let (mut trial, mut invariant) = (Trial::new(), ElectionSafety::default());
+    fn votes(votes: &[(u64, &str)]) -> (InvariantFixture, ElectionSafety) {
+        let (mut trial, mut invariant) = (InvariantFixture::new(), ElectionSafety::default());
         for (node, host) in votes {
             trial.disk(&mut invariant, host, &identity(*node));
             trial.disk(&mut invariant, host, &vote(4, 1, false));

@@ -15,7 +15,7 @@ use carrack_authority::{
     },
 };
 
-use super::{Invariant, Scene, path, view::View};
+use super::{Invariant, InvariantContext, path, view::ServerView};
 use crate::workloads::Leaf;
 
 /// The invariant's name.
@@ -32,7 +32,7 @@ pub(super) struct EveryLiveLeafVerifies {
 }
 
 impl Invariant for EveryLiveLeafVerifies {
-    fn stepped(&mut self, scene: &Scene<'_>) {
+    fn stepped(&mut self, scene: &InvariantContext<'_>) {
         let now = scene.shared.clock.micros();
         if now < self.next_at {
             return;
@@ -49,7 +49,7 @@ impl Invariant for EveryLiveLeafVerifies {
         check(scene, &leaf);
     }
 
-    fn finished(&mut self, scene: &Scene<'_>) {
+    fn finished(&mut self, scene: &InvariantContext<'_>) {
         let now = scene.shared.clock.now();
         let live = |leaf: &&Leaf| leaf.not_after >= now;
         let leaves: Vec<Leaf> = scene.shared.book().leaves.values().filter(live).take(LAST_MAX).cloned().collect();
@@ -57,7 +57,7 @@ impl Invariant for EveryLiveLeafVerifies {
     }
 }
 
-fn check(scene: &Scene<'_>, leaf: &Leaf) {
+fn check(scene: &InvariantContext<'_>, leaf: &Leaf) {
     let now = scene.shared.clock.now();
     let begins = CertificateFacts::read(leaf.certificate.as_bytes()).map(|facts| facts.not_before);
     // A leaf that was signed by a clock that is ahead begins later.
@@ -65,7 +65,7 @@ fn check(scene: &Scene<'_>, leaf: &Leaf) {
         return;
     }
     // A server that is cut off or refused does not have a root that came without a bridge, or two rotations later. Agents leave it.
-    let has_heard = |host: &str, view: &View| {
+    let has_heard = |host: &str, view: &ServerView| {
         let (at, revision) = (scene.shared.servers[host].datacenter, Revision(view.applied));
         !scene.shared.book().generations.is_too_old_for(at, revision, &leaf.chain)
     };
@@ -96,11 +96,11 @@ pub fn verify_twice(leaf: &[u8], intermediates: &[&[u8]], anchors: &[&[u8]], now
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::{observations::Told, testing::received};
+    use crate::invariants::{observations::ClientEvent, testing::received};
 
     #[test]
     fn a_leaf_without_a_path_to_an_anchor_does_not_verify() {
-        let Told::LeafReceived { certificate, .. } = received(0) else { panic!("it is a leaf") };
+        let ClientEvent::LeafReceived { certificate, .. } = received(0) else { panic!("it is a leaf") };
         verify_twice(certificate.as_bytes(), &[], &[certificate.as_bytes()], Timestamp(0)).unwrap_err();
     }
 }

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use carrack_authority::{
     WatchKey,
     id::NodeId,
-    plan::seal::sealed,
+    plan::seal::sealed_records,
     root::{Ca, SealedKey},
 };
 
-use super::{Invariant, Scene, view::View};
+use super::{Invariant, InvariantContext, view::ServerView};
 
 /// The invariant's name.
 const NAME: &str = "every_voter_can_unseal";
@@ -23,7 +23,7 @@ pub(super) struct EveryVoterCanUnseal {
 }
 
 impl Invariant for EveryVoterCanUnseal {
-    fn looked(&mut self, scene: &Scene<'_>, host: &str, view: &View) {
+    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
         // A server follows the membership of its log at once, and its state comes to it later: a new leader catches up first.
         let is_behind = view.membership.and_then(|id| id.index()).is_some_and(|set| view.applied < set);
         if !view.leads() || is_behind {
@@ -34,7 +34,7 @@ impl Invariant for EveryVoterCanUnseal {
         if self.checked.get(host) == Some(&now) {
             return;
         }
-        for sealed in sealed(&view.state) {
+        for sealed in sealed_records(&view.state) {
             let lacking = sealed.key().map(|key| lacking(&view.voters, key)).unwrap_or_default();
             if !lacking.is_empty() {
                 scene.shared.violate(NAME, format!("{sealed} is not sealed to the voters {lacking:?} of {host}"));

@@ -9,7 +9,7 @@ use carrack_authority::{
     root::{Ca, Root, RootPhase},
 };
 
-use super::{Invariant, Scene, observations::Applied};
+use super::{Invariant, InvariantContext, observations::AppliedEntry};
 
 /// The invariant's name.
 const NAME: &str = "exactly_one_active_root";
@@ -17,7 +17,7 @@ const NAME: &str = "exactly_one_active_root";
 pub(super) struct ExactlyOneActiveRoot;
 
 impl Invariant for ExactlyOneActiveRoot {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         for ca in [Ca::Mesh, Ca::Server] {
             if applied.after.modified(&WatchKey::Roots(ca)).0 != applied.index {
                 continue;
@@ -38,7 +38,7 @@ fn active<'a>(roots: impl Iterator<Item = &'a Root>) -> Vec<KeyId> {
 
 /// The root that an activation command expects to replace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Former {
+enum ExpectedActiveRoot {
     /// As the command names it.
     Named(Option<KeyId>),
     /// Whichever it was.
@@ -46,41 +46,44 @@ enum Former {
 }
 
 /// The roots that this entry's accepted commands made active.
-fn activations(applied: &Applied, ca: Ca) -> Vec<(KeyId, Former)> {
+fn activations(applied: &AppliedEntry, ca: Ca) -> Vec<(KeyId, ExpectedActiveRoot)> {
     let after = applied.after.roots(ca).active().map(|root| root.made.id);
     let accepted = applied.commands.proposals.iter().zip(&*applied.outcomes);
     let accepted = accepted.filter(|(_, outcome)| **outcome == Outcome::Done);
     let made = accepted.filter_map(|(proposal, _)| match &proposal.command {
         Command::ActivateRoot { ca: of, root, expected_active, .. } if *of == ca => {
-            Some((*root, Former::Named(*expected_active)))
+            Some((*root, ExpectedActiveRoot::Named(*expected_active)))
         }
         Command::Bootstrap(bootstrap) | Command::BootstrapSecondary { bootstrap, .. } if ca == Ca::Server => {
-            Some((bootstrap.server_root.id, Former::Named(None)))
+            Some((bootstrap.server_root.id, ExpectedActiveRoot::Named(None)))
         }
         Command::ReplaceServerRoot { expected_active, root } if ca == Ca::Server => {
-            Some((root.id, Former::Named(Some(*expected_active))))
+            Some((root.id, ExpectedActiveRoot::Named(Some(*expected_active))))
         }
-        Command::FollowPrimary(followed) if ca == Ca::Mesh => match &followed.change {
+        Command::ReplicateFromPrimary(followed) if ca == Ca::Mesh => match &followed.change {
             Change::Ca(table) | Change::CaAndSwitches(table, _) => {
                 // It may have heard of an activation that it follows later, by a command of its own.
-                active(table.roots.iter()).first().filter(|root| after == Some(**root)).map(|root| (*root, Former::Any))
+                active(table.roots.iter())
+                    .first()
+                    .filter(|root| after == Some(**root))
+                    .map(|root| (*root, ExpectedActiveRoot::Any))
             }
             _ => None,
         },
-        Command::FollowActivation { .. } if ca == Ca::Mesh => after.map(|root| (root, Former::Any)),
+        Command::FollowActivation { .. } if ca == Ca::Mesh => after.map(|root| (root, ExpectedActiveRoot::Any)),
         _ => None,
     });
     made.collect()
 }
 
-fn judge(before: Option<KeyId>, after: &[KeyId], made: &[(KeyId, Former)]) -> Result<(), String> {
+fn judge(before: Option<KeyId>, after: &[KeyId], made: &[(KeyId, ExpectedActiveRoot)]) -> Result<(), String> {
     if after.len() > 1 {
         return Err(format!("the roots {after:?} are active together"));
     }
     let now = after.first().copied();
     let mut expected = before;
     for (root, former) in made {
-        if let Former::Named(former) = former
+        if let ExpectedActiveRoot::Named(former) = former
             && expected != *former
             && expected != Some(*root)
         {
@@ -100,16 +103,16 @@ mod tests {
 
     #[test]
     fn a_command_that_names_the_former_root_may_change_the_active_one() {
-        judge(None, &[ONE], &[(ONE, Former::Named(None))]).unwrap();
-        judge(Some(ONE), &[TWO], &[(TWO, Former::Named(Some(ONE)))]).unwrap();
-        judge(Some(ONE), &[TWO], &[(TWO, Former::Any)]).unwrap();
+        judge(None, &[ONE], &[(ONE, ExpectedActiveRoot::Named(None))]).unwrap();
+        judge(Some(ONE), &[TWO], &[(TWO, ExpectedActiveRoot::Named(Some(ONE)))]).unwrap();
+        judge(Some(ONE), &[TWO], &[(TWO, ExpectedActiveRoot::Any)]).unwrap();
         judge(Some(ONE), &[ONE], &[]).unwrap();
     }
 
     #[test]
     fn two_active_roots_a_wrong_former_one_and_a_change_without_a_command_are_found() {
-        judge(Some(ONE), &[ONE, TWO], &[(TWO, Former::Named(Some(ONE)))]).unwrap_err();
-        judge(Some(ONE), &[TWO], &[(TWO, Former::Named(None))]).unwrap_err();
+        judge(Some(ONE), &[ONE, TWO], &[(TWO, ExpectedActiveRoot::Named(Some(ONE)))]).unwrap_err();
+        judge(Some(ONE), &[TWO], &[(TWO, ExpectedActiveRoot::Named(None))]).unwrap_err();
         judge(Some(ONE), &[TWO], &[]).unwrap_err();
         judge(Some(ONE), &[], &[]).unwrap_err();
     }

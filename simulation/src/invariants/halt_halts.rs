@@ -8,19 +8,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
     Command, Outcome,
-    federation::{Change, Followed, Table},
+    federation::{Change, ReplicationUpdate, Table},
     id::{Revision, Serial},
     issuance::Issuance,
     time::Timestamp,
 };
-use carrack_daemon::server::issuance::service::ISSUE_WITHIN;
+use carrack_daemon::server::issuance::service::ISSUE_TIMEOUT;
 
 use super::{
-    Invariant, Scene,
-    observations::{Applied, Told},
+    Invariant, InvariantContext,
+    observations::{AppliedEntry, ClientEvent},
 };
 use crate::{
-    coverage::Mark,
+    coverage::CoveragePoint,
     world::{PRIMARY, datacenter_name},
 };
 
@@ -34,15 +34,15 @@ const CUT_OFF_MICROS: u64 = 5_000_000;
 
 #[derive(Default)]
 pub(super) struct HaltHalts {
-    datacenters: BTreeMap<usize, Datacenter>,
+    datacenters: BTreeMap<usize, DatacenterHaltState>,
     /// The halts of the primary: at which revision, and when.
-    halts: BTreeMap<Revision, Moment>,
+    halts: BTreeMap<Revision, HaltTime>,
     recorded: BTreeSet<Serial>,
 }
 
 /// The halt state that one datacenter has committed or replicated from the primary.
 #[derive(Default)]
-struct Datacenter {
+struct DatacenterHaltState {
     is_halted: bool,
     /// In a secondary: whether it was told that the primary has halted it.
     is_primary_halted: bool,
@@ -56,13 +56,13 @@ struct Datacenter {
 
 /// A point in time, as both elapsed simulation time and true wall-clock time.
 #[derive(Clone, Copy)]
-struct Moment {
+struct HaltTime {
     micros: u64,
     time: Timestamp,
 }
 
 impl Invariant for HaltHalts {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             if let Err(text) = self.judge(scene, applied, &proposal.command, outcome) {
                 let name = datacenter_name(scene.datacenter);
@@ -78,14 +78,14 @@ impl Invariant for HaltHalts {
         }
     }
 
-    fn told(&mut self, scene: &Scene<'_>, told: &Told) {
+    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
         let datacenter = self.datacenters.entry(scene.datacenter).or_default();
         match told {
-            Told::HaltAcknowledged { is_halted, .. } => {
+            ClientEvent::HaltAcknowledged { is_halted, .. } => {
                 datacenter.acknowledged_at = is_halted.then(|| scene.shared.clock.micros());
             }
-            Told::ResumeAsked { .. } => datacenter.acknowledged_at = None,
-            Told::LeafReceived { identity, asked_at, .. }
+            ClientEvent::ResumeAsked { .. } => datacenter.acknowledged_at = None,
+            ClientEvent::LeafReceived { identity, asked_at, .. }
                 if datacenter.acknowledged_at.is_some_and(|at| at < *asked_at) =>
             {
                 let text = format!("a leaf of {identity} was received that was asked for during a halt");
@@ -99,8 +99,8 @@ impl Invariant for HaltHalts {
 impl HaltHalts {
     fn judge(
         &mut self,
-        scene: &Scene<'_>,
-        applied: &Applied,
+        scene: &InvariantContext<'_>,
+        applied: &AppliedEntry,
         command: &Command,
         outcome: &Outcome,
     ) -> Result<(), String> {
@@ -109,13 +109,13 @@ impl HaltHalts {
         match (command, outcome) {
             (Command::SetHalt { halted }, Outcome::Done) => {
                 if scene.datacenter == PRIMARY && *halted && !decided.is_halted {
-                    let moment = Moment { micros: scene.shared.clock.micros(), time: scene.shared.clock.now() };
+                    let moment = HaltTime { micros: scene.shared.clock.micros(), time: scene.shared.clock.now() };
                     self.halts.insert(Revision(applied.index), moment);
                 }
                 decided.is_halted = *halted;
                 Ok(())
             }
-            (Command::FollowPrimary(followed), Outcome::Done) if followed.table == Table::Ca => {
+            (Command::ReplicateFromPrimary(followed), Outcome::Done) if followed.table == Table::Ca => {
                 self.follow(scene, applied, followed)
             }
             (
@@ -141,14 +141,19 @@ impl HaltHalts {
 
     /// Takes over what was heard of the primary, which is judged by both clocks: an entry may be committed long after it was stamped, and
     /// stamps may be ahead of the time.
-    fn follow(&mut self, scene: &Scene<'_>, applied: &Applied, followed: &Followed) -> Result<(), String> {
+    fn follow(
+        &mut self,
+        scene: &InvariantContext<'_>,
+        applied: &AppliedEntry,
+        followed: &ReplicationUpdate,
+    ) -> Result<(), String> {
         let (micros, heard_at) = (scene.shared.clock.micros(), applied.after.now());
         let decided = self.datacenters.entry(scene.datacenter).or_default();
         if let Change::CaAndSwitches(_, switches) = &followed.change {
             decided.is_primary_halted = switches.is_halted;
             let mut heard = self.halts.range(..=followed.to.revision).filter(|(at, _)| **at > decided.told);
             if heard.any(|(_, halt)| halt.micros + CUT_OFF_MICROS < micros) {
-                scene.shared.mark(Mark::HaltHeardLate);
+                scene.shared.mark(CoveragePoint::HaltHeardLate);
             }
         }
         decided.told = followed.to.revision;
@@ -156,7 +161,7 @@ impl HaltHalts {
             return Ok(());
         }
         decided.heard_at = heard_at;
-        let late = |halt: &Moment| {
+        let late = |halt: &HaltTime| {
             let by = std::time::Duration::from_micros(LATE_MICROS);
             halt.micros + LATE_MICROS < micros && halt.time.plus(by) < heard_at
         };
@@ -172,10 +177,15 @@ impl HaltHalts {
 }
 
 /// Whether a secondary has heard the primary recently enough to record a leaf that it may have forbidden.
-fn may_record(scene: &Scene<'_>, applied: &Applied, decided: &Datacenter, issuance: &Issuance) -> Result<(), String> {
+fn may_record(
+    scene: &InvariantContext<'_>,
+    applied: &AppliedEntry,
+    decided: &DatacenterHaltState,
+    issuance: &Issuance,
+) -> Result<(), String> {
     let Some(most) = scene.shared.scenario.federation.halt_staleness_max else { return Ok(()) };
     let (now, heard_at) = (applied.after.now(), decided.heard_at);
-    if scene.datacenter == PRIMARY || now <= heard_at.plus(most).plus(ISSUE_WITHIN) {
+    if scene.datacenter == PRIMARY || now <= heard_at.plus(most).plus(ISSUE_TIMEOUT) {
         return Ok(());
     }
     Err(format!(

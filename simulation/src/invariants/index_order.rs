@@ -2,7 +2,7 @@
 //! therefore never applied before it is committed, and never purged before it is in a snapshot. Sources: openraft's own
 //! state invariant; Raft thesis, sections 3.5 and 5.1.
 
-use super::{Invariant, Scene, view::View};
+use super::{Invariant, InvariantContext, view::ServerView};
 
 /// The invariant's name.
 const NAME: &str = "index_order";
@@ -10,8 +10,8 @@ const NAME: &str = "index_order";
 pub(super) struct IndexOrder;
 
 impl Invariant for IndexOrder {
-    fn looked(&mut self, scene: &Scene<'_>, host: &str, view: &View) {
-        let View { purged, snapshot, committed, last_log, .. } = view;
+    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
+        let ServerView { purged, snapshot, committed, last_log, .. } = view;
         let applied = Some(view.applied).filter(|applied| *applied > 0);
         let is_ordered = purged <= snapshot && *snapshot <= applied && applied <= *committed && committed <= last_log;
         if !is_ordered {
@@ -26,11 +26,12 @@ impl Invariant for IndexOrder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{Trial, follower};
+    use crate::invariants::testing::{InvariantFixture, follower};
 
-    fn look(change: impl FnOnce(&mut View)) -> Trial {
-        let mut trial = Trial::new();
-        let mut view = View { purged: Some(2), snapshot: Some(3), applied: 4, committed: Some(5), ..follower(1, 1, 6) };
+    fn look(change: impl FnOnce(&mut ServerView)) -> InvariantFixture {
+        let mut trial = InvariantFixture::new();
+        let mut view =
+            ServerView { purged: Some(2), snapshot: Some(3), applied: 4, committed: Some(5), ..follower(1, 1, 6) };
         change(&mut view);
         trial.look(&mut IndexOrder, "a", view);
         trial

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use carrack_authority::{Command, WatchKey, id::KeyId, spiffe::Name};
 
 use super::{
-    Invariant, Scene,
-    observations::{Applied, Told},
+    Invariant, InvariantContext,
+    observations::{AppliedEntry, ClientEvent},
 };
-use crate::coverage::Mark;
+use crate::coverage::CoveragePoint;
 
 /// The invariant's name.
 const NAME: &str = "jwt_key_is_published";
@@ -24,7 +24,7 @@ pub(super) struct JwtKeyIsPublished {
 }
 
 impl Invariant for JwtKeyIsPublished {
-    fn decided(&mut self, _scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, _scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         let after = &applied.after;
         let Some(own) = after.cluster().map(|cluster| &cluster.datacenter) else { return };
         if after.modified(&WatchKey::JwtKeys).0 != applied.index {
@@ -43,9 +43,9 @@ impl Invariant for JwtKeyIsPublished {
         }
     }
 
-    fn told(&mut self, scene: &Scene<'_>, told: &Told) {
-        let Told::JwtSigned { key } = told else { return };
-        scene.shared.mark(Mark::JwtSigned);
+    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
+        let ClientEvent::JwtSigned { key } = told else { return };
+        scene.shared.mark(CoveragePoint::JwtSigned);
         let (wanted, known) = (self.wanted.get(key), self.known.get(key).cloned().unwrap_or_default());
         let missing = wanted.map(|wanted| wanted.difference(&known).map(Name::to_string).collect::<Vec<_>>());
         let text = match missing {
@@ -67,14 +67,14 @@ mod tests {
     };
 
     use super::*;
-    use crate::invariants::testing::{Trial, applied};
+    use crate::invariants::testing::{InvariantFixture, applied};
 
     const KEY: KeyId = KeyId([1; 20]);
 
     #[test]
     fn a_key_that_nobody_has_published_is_found() {
-        let trial = Trial::new();
-        JwtKeyIsPublished::default().told(&trial.scene(), &Told::JwtSigned { key: KEY });
+        let trial = InvariantFixture::new();
+        JwtKeyIsPublished::default().told(&trial.scene(), &ClientEvent::JwtSigned { key: KEY });
         trial.expect_broken(NAME);
     }
 
@@ -85,16 +85,16 @@ mod tests {
         for (in_second, is_good) in [(true, true), (false, false)] {
             let all: &[&str] = if in_second { &["dc1", "dc2"] } else { &["dc1"] };
             let mut invariant = JwtKeyIsPublished { wanted: known(&["dc1", "dc2"]), known: known(all) };
-            let trial = Trial::new();
-            invariant.told(&trial.scene(), &Told::JwtSigned { key: KEY });
+            let trial = InvariantFixture::new();
+            invariant.told(&trial.scene(), &ClientEvent::JwtSigned { key: KEY });
             if is_good { trial.expect_good() } else { trial.expect_broken(NAME) }
         }
         // An entry of a datacenter that has not begun says nothing.
         let public_key = PublicKey { kind: KeyKind::EcP256, spki: Der::from(&b"key"[..]), id: KEY };
         let command = Command::PublishJwtKey(Box::new(JwtKey::new(name("dc1"), NodeId(1), public_key)));
         let mut invariant = JwtKeyIsPublished::default();
-        let entry = Applied { after: State::default(), ..applied("a", 1, &[command], &[Outcome::Done]) };
-        invariant.decided(&Trial::new().scene(), &entry);
+        let entry = AppliedEntry { after: State::default(), ..applied("a", 1, &[command], &[Outcome::Done]) };
+        invariant.decided(&InvariantFixture::new().scene(), &entry);
         assert!(invariant.wanted.is_empty());
     }
 }

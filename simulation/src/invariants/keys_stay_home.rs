@@ -6,11 +6,11 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
-    Invariant, Scene,
-    observations::{Said, Told},
-    written::{Written, written},
+    Invariant, InvariantContext,
+    observations::{ClientEvent, PeerTraffic},
+    written::{WrittenBytes, written},
 };
-use crate::{crypto::registry::KeyRegistry, disk::DiskEvent, world::shared::Shared};
+use crate::{crypto::registry::KeyRegistry, disk::DiskEvent, world::shared::RunContext};
 
 /// The invariant's name.
 const NAME: &str = "keys_stay_home";
@@ -27,7 +27,7 @@ impl KeysStayHome {
         Self { keys, searched: BTreeSet::new() }
     }
 
-    fn search(&mut self, shared: &Shared, what: &str, bytes: &[u8]) {
+    fn search(&mut self, shared: &RunContext, what: &str, bytes: &[u8]) {
         if !self.searched.insert((crc32c::crc32c(bytes), bytes.len())) {
             return;
         }
@@ -38,27 +38,27 @@ impl KeysStayHome {
 }
 
 impl Invariant for KeysStayHome {
-    fn disk(&mut self, scene: &Scene<'_>, host: &str, event: &DiskEvent) {
-        if let Some(Written { what, bytes }) = written(host, event) {
+    fn disk(&mut self, scene: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
+        if let Some(WrittenBytes { what, bytes }) = written(host, event) {
             let bytes: Arc<[u8]> = bytes;
             self.search(scene.shared, &what, &bytes);
         }
     }
 
-    fn told(&mut self, scene: &Scene<'_>, told: &Told) {
-        if let Told::Answered { what, body } = told {
+    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
+        if let ClientEvent::Answered { what, body } = told {
             self.search(scene.shared, what, body);
         }
     }
 
-    fn said(&mut self, scene: &Scene<'_>, said: &Said) {
+    fn said(&mut self, scene: &InvariantContext<'_>, said: &PeerTraffic) {
         for finding in self.keys.search(&said.bytes) {
             let text = format!("what {} says on the port {} has {finding}", said.host, said.port);
             scene.shared.violate(NAME, text);
         }
     }
 
-    fn finished(&mut self, scene: &Scene<'_>) {
+    fn finished(&mut self, scene: &InvariantContext<'_>) {
         // Keys that were made after something was written: everything that still lies on a disk is searched again.
         self.searched.clear();
         let servers = scene.shared.servers.values().map(|server| (&server.host, &server.disk));
@@ -81,15 +81,15 @@ mod tests {
 
     use super::*;
     use crate::{
-        crypto::registry::{Home, Secret},
-        invariants::testing::Trial,
+        crypto::registry::{Secret, SecretOwner},
+        invariants::testing::InvariantFixture,
     };
 
     const KEY: &[u8] = b"the private key of server number 1";
 
     fn invariant() -> KeysStayHome {
         let keys = KeyRegistry::default();
-        keys.note(&Home::Host("a".into()), "a key", [Secret::new("scalar", KEY)]);
+        keys.note(&SecretOwner::Host("a".into()), "a key", [Secret::new("scalar", KEY)]);
         KeysStayHome::new(keys)
     }
 
@@ -104,22 +104,23 @@ mod tests {
 
     #[test]
     fn files_and_answers_without_keys_are_good() {
-        let (mut trial, mut invariant) = (Trial::new(), invariant());
+        let (mut trial, mut invariant) = (InvariantFixture::new(), invariant());
         trial.disk(&mut invariant, "a", &file(b"no key is in here, as far as anybody can see"));
         trial.expect_good();
     }
 
     #[test]
     fn a_key_in_a_file_or_in_an_answer_is_found() {
-        let (mut trial, mut one) = (Trial::new(), invariant());
+        let (mut trial, mut one) = (InvariantFixture::new(), invariant());
         trial.disk(&mut one, "a", &file(&[b"before ", KEY, b" behind"].concat()));
         trial.expect_broken(NAME);
-        let (trial, mut other) = (Trial::new(), invariant());
-        let told = Told::Answered { what: "an answer".into(), body: Bytes::from(KEY) };
+        let (trial, mut other) = (InvariantFixture::new(), invariant());
+        let told = ClientEvent::Answered { what: "an answer".into(), body: Bytes::from(KEY) };
         other.told(&trial.scene(), &told);
         trial.expect_broken(NAME);
-        let (trial, mut third) = (Trial::new(), invariant());
-        let said = |bytes: &[u8]| Said { host: "a".into(), port: Port::Wan, bytes: Bytes::copy_from_slice(bytes) };
+        let (trial, mut third) = (InvariantFixture::new(), invariant());
+        let said =
+            |bytes: &[u8]| PeerTraffic { host: "a".into(), port: Port::Wan, bytes: Bytes::copy_from_slice(bytes) };
         third.said(&trial.scene(), &said(b"what is no key"));
         trial.expect_good();
         third.said(&trial.scene(), &said(KEY));

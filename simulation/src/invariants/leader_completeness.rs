@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Invariant, Scene, stores::Reign, view::View};
+use super::{Invariant, InvariantContext, stores::LeaderTerm, view::ServerView};
 
 /// The invariant's name.
 const NAME: &str = "leader_completeness";
@@ -11,14 +11,14 @@ const NAME: &str = "leader_completeness";
 #[derive(Default)]
 pub(super) struct LeaderCompleteness {
     /// The last entry that is known to be committed of each reign.
-    committed: BTreeMap<Reign, u64>,
-    seen: BTreeSet<(Reign, u32)>,
+    committed: BTreeMap<LeaderTerm, u64>,
+    seen: BTreeSet<(LeaderTerm, u32)>,
 }
 
 impl Invariant for LeaderCompleteness {
-    fn looked(&mut self, scene: &Scene<'_>, host: &str, view: &View) {
-        let Some(store) = scene.stores.of(host) else { return };
-        let reign = Reign { term: view.term, leader: view.node };
+    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
+        let Some(store) = scene.stores.for_host(host) else { return };
+        let reign = LeaderTerm { term: view.term, leader: view.node };
         if view.leads() && self.seen.insert((reign, view.start)) && !store.is_damaged {
             for (of, index) in self.committed.range(..reign) {
                 let has = store.reign(*index) == Some(*of)
@@ -42,10 +42,10 @@ impl Invariant for LeaderCompleteness {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{Trial, append, follower, leader, reign};
+    use crate::invariants::testing::{InvariantFixture, append, follower, leader, reign};
 
-    fn after_a_commit(own: &[u64]) -> (Trial, LeaderCompleteness) {
-        let (mut trial, mut invariant) = (Trial::new(), LeaderCompleteness::default());
+    fn after_a_commit(own: &[u64]) -> (InvariantFixture, LeaderCompleteness) {
+        let (mut trial, mut invariant) = (InvariantFixture::new(), LeaderCompleteness::default());
         for index in 0..3 {
             trial.disk(&mut invariant, "a", &append(index, reign(1, 1), index));
         }

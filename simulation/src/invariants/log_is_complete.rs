@@ -14,8 +14,8 @@ use carrack_authority::{
 };
 
 use super::{
-    Invariant, Scene,
-    observations::{Applied, Installed, Told},
+    Invariant, InvariantContext,
+    observations::{AppliedEntry, ClientEvent, InstalledSnapshot},
 };
 
 /// The invariant's name.
@@ -48,8 +48,8 @@ impl Default for LogIsComplete {
 }
 
 impl Invariant for LogIsComplete {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
-        let mut now = applied.before.clock().time_of(applied.commands.stamp).max(applied.before.now());
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+        let mut now = applied.before.clock().to_cluster_time(applied.commands.stamp).max(applied.before.now());
         self.latest = self.latest.max(now);
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             if let (Command::SetTimeBack { .. }, Outcome::Done) = (&proposal.command, outcome) {
@@ -64,18 +64,21 @@ impl Invariant for LogIsComplete {
         self.heads.insert(applied.index, (self.head, self.length));
     }
 
-    fn applied(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn applied(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         let log = applied.after.issuances();
         self.compare(scene, applied.index, &applied.host, (log.head(), log.length()));
     }
 
-    fn installed(&mut self, scene: &Scene<'_>, installed: &Installed) {
+    fn installed(&mut self, scene: &InvariantContext<'_>, installed: &InstalledSnapshot) {
         let log = installed.state.issuances();
         self.compare(scene, installed.index, &installed.host, (log.head(), log.length()));
     }
 
-    fn told(&mut self, scene: &Scene<'_>, told: &Told) {
-        let (Told::LeafReceived { certificate, .. } | Told::LeafOfAgent { certificate, .. }) = told else { return };
+    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
+        let (ClientEvent::LeafReceived { certificate, .. } | ClientEvent::LeafOfAgent { certificate, .. }) = told
+        else {
+            return;
+        };
         let Ok(facts) = CertificateFacts::read(certificate.as_bytes()) else { return };
         if self.received.insert(facts.serial, certificate.digest()).is_some() {
             scene.shared.violate(NAME, format!("two leaves with the serial {} were received", facts.serial));
@@ -83,7 +86,7 @@ impl Invariant for LogIsComplete {
         self.find(scene, &facts.serial, certificate.digest());
     }
 
-    fn finished(&mut self, scene: &Scene<'_>) {
+    fn finished(&mut self, scene: &InvariantContext<'_>) {
         for (host, view) in scene.views {
             let is_core = scene.shared.servers.get(host).is_some_and(|server| server.is_core());
             let is_behind = self.heads.keys().next_back() > Some(&view.applied);
@@ -129,7 +132,7 @@ impl LogIsComplete {
         Ok(())
     }
 
-    fn compare(&self, scene: &Scene<'_>, index: u64, host: &str, found: (Digest, u64)) {
+    fn compare(&self, scene: &InvariantContext<'_>, index: u64, host: &str, found: (Digest, u64)) {
         let expected = self.heads.range(..=index).next_back().map_or((EMPTY_HEAD, 0), |(_, head)| *head);
         if found != expected {
             let text = format!("after entry {index} {host} has the head {found:?}, the commands give {expected:?}");
@@ -138,7 +141,7 @@ impl LogIsComplete {
     }
 
     /// A leaf is released after its record is committed, so that its record is known before.
-    fn find(&self, scene: &Scene<'_>, serial: &Serial, certificate: Digest) {
+    fn find(&self, scene: &InvariantContext<'_>, serial: &Serial, certificate: Digest) {
         match self.records.get(serial) {
             Some(record) if record.certificate == certificate => {}
             Some(_) => scene.shared.violate(NAME, format!("the record of {serial} is of another certificate")),
@@ -152,10 +155,10 @@ mod tests {
     use carrack_authority::Command;
 
     use super::*;
-    use crate::invariants::testing::{Trial, applied, issuance, received};
+    use crate::invariants::testing::{InvariantFixture, applied, issuance, received};
 
-    fn record(records: &[(u8, u64)]) -> Trial {
-        let (trial, mut invariant) = (Trial::new(), LogIsComplete::default());
+    fn record(records: &[(u8, u64)]) -> InvariantFixture {
+        let (trial, mut invariant) = (InvariantFixture::new(), LogIsComplete::default());
         for (index, (serial, sequence)) in records.iter().enumerate() {
             let command = Command::RecordIssuance(issuance(*serial));
             let outcome = Outcome::Recorded { sequence: *sequence };
@@ -177,7 +180,7 @@ mod tests {
 
     #[test]
     fn a_head_that_the_commands_do_not_give_is_found() {
-        let (trial, mut invariant) = (Trial::new(), LogIsComplete::default());
+        let (trial, mut invariant) = (InvariantFixture::new(), LogIsComplete::default());
         let command = Command::RecordIssuance(issuance(1));
         let entry = applied("a", 1, &[command], &[Outcome::Recorded { sequence: 1 }]);
         invariant.applied(&trial.scene(), &entry);
@@ -189,7 +192,7 @@ mod tests {
 
     #[test]
     fn a_leaf_without_a_record_is_found() {
-        let (trial, mut invariant) = (Trial::new(), LogIsComplete::default());
+        let (trial, mut invariant) = (InvariantFixture::new(), LogIsComplete::default());
         invariant.told(&trial.scene(), &received(0));
         trial.expect_broken(NAME);
     }

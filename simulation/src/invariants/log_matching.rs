@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Invariant, Scene, stores::Reign};
+use super::{Invariant, InvariantContext, stores::LeaderTerm};
 use crate::disk::DiskEvent;
 
 /// The invariant's name.
@@ -12,24 +12,24 @@ const NAME: &str = "log_matching";
 
 #[derive(Default)]
 pub(super) struct LogMatching {
-    entries: BTreeMap<(u64, Reign), First>,
+    entries: BTreeMap<(u64, LeaderTerm), FirstSeenEntry>,
 }
 
 /// The first observed copy of a log entry, which later copies are compared with.
-struct First {
+struct FirstSeenEntry {
     host: String,
     checksum: u32,
-    former: Option<Reign>,
+    former: Option<LeaderTerm>,
 }
 
 impl Invariant for LogMatching {
-    fn disk(&mut self, scene: &Scene<'_>, host: &str, event: &DiskEvent) {
+    fn disk(&mut self, scene: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
         let DiskEvent::Appended { index, .. } = event else { return };
-        let Some(store) = scene.stores.of(host) else { return };
+        let Some(store) = scene.stores.for_host(host) else { return };
         let Some(entry) = store.entries.get(index) else { return };
         let former = index.checked_sub(1).and_then(|former| store.reign(former));
         let Some(first) = self.entries.get_mut(&(*index, entry.reign)) else {
-            let first = First { host: host.to_owned(), checksum: entry.checksum, former };
+            let first = FirstSeenEntry { host: host.to_owned(), checksum: entry.checksum, former };
             self.entries.insert((*index, entry.reign), first);
             return;
         };
@@ -54,12 +54,12 @@ impl Invariant for LogMatching {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{Trial, append, reign};
+    use crate::invariants::testing::{InvariantFixture, append, reign};
 
-    type Content = (u64, Reign, u64);
+    type Content = (u64, LeaderTerm, u64);
 
-    fn logs(logs: &[(&str, &[Content])]) -> Trial {
-        let (mut trial, mut invariant) = (Trial::new(), LogMatching::default());
+    fn logs(logs: &[(&str, &[Content])]) -> InvariantFixture {
+        let (mut trial, mut invariant) = (InvariantFixture::new(), LogMatching::default());
         for (host, entries) in logs {
             for (index, reign, content) in *entries {
                 trial.disk(&mut invariant, host, &append(*index, *reign, *content));

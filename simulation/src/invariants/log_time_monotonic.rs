@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use carrack_authority::Command;
 
-use super::{Invariant, Scene, observations::Applied};
-use crate::world::clock::WorldClock;
+use super::{Invariant, InvariantContext, observations::AppliedEntry};
+use crate::world::clock::SimulationClock;
 
 /// The invariant's name.
 const NAME: &str = "log_time_monotonic";
@@ -40,10 +40,10 @@ pub(super) struct LogTimeMonotonic {
 }
 
 impl Invariant for LogTimeMonotonic {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         let (before, after) = (applied.before.now(), applied.after.now());
-        let stamp = applied.before.clock().time_of(applied.commands.stamp);
-        let clock: &WorldClock = &scene.shared.clock;
+        let stamp = applied.before.clock().to_cluster_time(applied.commands.stamp);
+        let clock: &SimulationClock = &scene.shared.clock;
         // The leader's first entry has what is to be recorded of clocks, and no other command.
         let has_commands =
             applied.commands.proposals.iter().any(|proposal| !matches!(proposal.command, Command::RecordClocks { .. }));
@@ -66,7 +66,7 @@ impl Invariant for LogTimeMonotonic {
         self.left_ms = if was_wrong { left_of(ahead) } else { self.left_ms.min(left_of(ahead)) };
     }
 
-    fn stepped(&mut self, scene: &Scene<'_>) {
+    fn stepped(&mut self, scene: &InvariantContext<'_>) {
         let members = scene.shared.members(scene.datacenter);
         let ahead = members.iter().filter(|server| server.clock.ahead() > RIGHT_MS).count();
         // As few as a majority may answer a new leader. The lower median is right while it is among those that are not ahead.
@@ -83,16 +83,16 @@ mod tests {
 
     use super::*;
     use crate::{
-        invariants::testing::{Trial, applied, stamped},
+        invariants::testing::{InvariantFixture, applied, stamped},
         world::clock::BEGIN,
     };
 
-    fn decide(before: u64, stamp: u64, after: u64) -> Trial {
+    fn decide(before: u64, stamp: u64, after: u64) -> InvariantFixture {
         decide_of(&[Command::SetHalt { halted: true }], before, stamp, after)
     }
 
-    fn decide_of(commands: &[Command], before: u64, stamp: u64, after: u64) -> Trial {
-        let (trial, mut invariant) = (Trial::new(), LogTimeMonotonic::default());
+    fn decide_of(commands: &[Command], before: u64, stamp: u64, after: u64) -> InvariantFixture {
+        let (trial, mut invariant) = (InvariantFixture::new(), LogTimeMonotonic::default());
         let mut entry = applied("a", 7, commands, &[Outcome::Done]);
         (entry.before, entry.after) = (stamped(6, before), stamped(7, after));
         std::sync::Arc::make_mut(&mut entry.commands).stamp = Timestamp(stamp);

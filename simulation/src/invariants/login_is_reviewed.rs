@@ -4,8 +4,8 @@
 //! accounts could still log in.
 
 use super::{
-    Invariant, Scene,
-    observations::{Login, Told},
+    Invariant, InvariantContext,
+    observations::{ClientEvent, Login},
 };
 use crate::world::kubernetes::AUDIENCE;
 
@@ -15,8 +15,8 @@ const NAME: &str = "login_is_reviewed";
 pub(super) struct LoginIsReviewed;
 
 impl Invariant for LoginIsReviewed {
-    fn told(&mut self, scene: &Scene<'_>, told: &Told) {
-        if let Told::LoggedIn { login, .. } = told
+    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
+        if let ClientEvent::LoggedIn { login, .. } = told
             && let Err(why) = judge(login)
         {
             scene.shared.violate(NAME, format!("the service account {} has logged in, {why}", login.service));
@@ -45,16 +45,20 @@ fn judge(login: &Login) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{invariants::testing::Trial, world::kubernetes::Truth};
+    use crate::{invariants::testing::InvariantFixture, world::kubernetes::TokenGroundTruth};
 
-    fn told(change: impl FnOnce(&mut Login, &mut Truth)) -> Trial {
-        let mut truth =
-            Truth { uid: "web.0".into(), audience: AUDIENCE.into(), deleted_at: None, reviewed_at: Some(20) };
+    fn told(change: impl FnOnce(&mut Login, &mut TokenGroundTruth)) -> InvariantFixture {
+        let mut truth = TokenGroundTruth {
+            uid: "web.0".into(),
+            audience: AUDIENCE.into(),
+            deleted_at: None,
+            reviewed_at: Some(20),
+        };
         let mut login = Login { service: "web".into(), granted: vec!["web".into()], truth: None, asked_at: 10 };
         change(&mut login, &mut truth);
         login.truth = Some(truth);
-        let trial = Trial::new();
-        LoginIsReviewed.told(&trial.scene(), &Told::LoggedIn { datacenter: 0, login: Box::new(login) });
+        let trial = InvariantFixture::new();
+        LoginIsReviewed.told(&trial.scene(), &ClientEvent::LoggedIn { datacenter: 0, login: Box::new(login) });
         trial
     }
 

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Invariant, Scene, view::View};
+use super::{Invariant, InvariantContext, view::ServerView};
 use crate::disk::{DiskEvent, DiskFault};
 
 /// The invariant's name.
@@ -12,11 +12,11 @@ const NAME: &str = "monotonic";
 
 #[derive(Default)]
 pub(super) struct Monotonic {
-    last: BTreeMap<String, View>,
+    last: BTreeMap<String, ServerView>,
 }
 
 impl Invariant for Monotonic {
-    fn disk(&mut self, _scene: &Scene<'_>, host: &str, event: &DiskEvent) {
+    fn disk(&mut self, _scene: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
         match event {
             DiskEvent::Wiped { .. } | DiskEvent::Restored => drop(self.last.remove(host)),
             // A fault has taken the newest one: an older one will do, if the log has everything since.
@@ -29,7 +29,7 @@ impl Invariant for Monotonic {
         }
     }
 
-    fn looked(&mut self, scene: &Scene<'_>, host: &str, view: &View) {
+    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
         let Some(former) = self.last.insert(host.to_owned(), view.clone()) else { return };
         if former.node != view.node {
             return;
@@ -53,10 +53,10 @@ impl Invariant for Monotonic {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{Trial, follower};
+    use crate::invariants::testing::{InvariantFixture, follower};
 
-    fn look_twice(first: View, second: View) -> Trial {
-        let (mut trial, mut invariant) = (Trial::new(), Monotonic::default());
+    fn look_twice(first: ServerView, second: ServerView) -> InvariantFixture {
+        let (mut trial, mut invariant) = (InvariantFixture::new(), Monotonic::default());
         trial.look(&mut invariant, "a", first);
         trial.look(&mut invariant, "a", second);
         trial
@@ -65,16 +65,16 @@ mod tests {
     #[test]
     fn what_grows_is_good_and_what_is_not_durable_may_begin_again() {
         look_twice(follower(1, 1, 5), follower(1, 2, 6)).expect_good();
-        look_twice(follower(1, 1, 5), View { start: 2, ..follower(1, 1, 3) }).expect_good();
+        look_twice(follower(1, 1, 5), ServerView { start: 2, ..follower(1, 1, 3) }).expect_good();
     }
 
     #[test]
     fn what_shrinks_is_found() {
         look_twice(follower(1, 1, 5), follower(1, 1, 4)).expect_broken(NAME);
-        look_twice(follower(1, 2, 5), View { start: 2, ..follower(1, 1, 5) }).expect_broken(NAME);
-        let purged = View { purged: Some(3), snapshot: Some(3), ..follower(1, 1, 5) };
-        look_twice(purged.clone(), View { purged: None, ..purged.clone() }).expect_broken(NAME);
-        look_twice(purged.clone(), View { start: 2, purged: None, ..purged.clone() }).expect_good();
-        look_twice(purged, View { start: 2, ..follower(1, 1, 5) }).expect_broken(NAME);
+        look_twice(follower(1, 2, 5), ServerView { start: 2, ..follower(1, 1, 5) }).expect_broken(NAME);
+        let purged = ServerView { purged: Some(3), snapshot: Some(3), ..follower(1, 1, 5) };
+        look_twice(purged.clone(), ServerView { purged: None, ..purged.clone() }).expect_broken(NAME);
+        look_twice(purged.clone(), ServerView { start: 2, purged: None, ..purged.clone() }).expect_good();
+        look_twice(purged, ServerView { start: 2, ..follower(1, 1, 5) }).expect_broken(NAME);
     }
 }

@@ -3,7 +3,7 @@
 
 use carrack_authority::{Command, Outcome};
 
-use super::{Invariant, Scene, observations::Applied};
+use super::{Invariant, InvariantContext, observations::AppliedEntry};
 
 const NAME: &str = "namespace_is_contained";
 
@@ -13,7 +13,7 @@ pub const WRITTEN_BY: &str = "written by the administrator of ";
 pub(super) struct NamespaceIsContained;
 
 impl Invariant for NamespaceIsContained {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             let (Command::PutToken { token, .. }, Outcome::Done) = (&proposal.command, outcome) else { continue };
             let Some(author) = token.description.strip_prefix(WRITTEN_BY) else { continue };
@@ -32,12 +32,12 @@ mod tests {
     use carrack_authority::{acl::Token, id::Revision};
 
     use super::*;
-    use crate::invariants::testing::{Trial, applied};
+    use crate::invariants::testing::{InvariantFixture, applied};
 
-    fn write_anonymous_token(author: &str) -> Trial {
+    fn write_anonymous_token(author: &str) -> InvariantFixture {
         let token = Token { description: format!("{WRITTEN_BY}{author}"), ..Token::anonymous() };
         let command = Command::PutToken { expected: Revision::default(), token };
-        let trial = Trial::new();
+        let trial = InvariantFixture::new();
         NamespaceIsContained.decided(&trial.scene(), &applied("a", 1, &[command], &[Outcome::Done]));
         trial
     }

@@ -16,11 +16,11 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffePath},
     time::Timestamp,
 };
-use carrack_daemon::server::issuance::service::ISSUE_WITHIN;
+use carrack_daemon::server::issuance::service::ISSUE_TIMEOUT;
 
-use super::{Invariant, Scene, observations::Applied};
+use super::{Invariant, InvariantContext, observations::AppliedEntry};
 use crate::{
-    coverage::Mark,
+    coverage::CoveragePoint,
     world::{PRIMARY, datacenter_name},
 };
 
@@ -32,7 +32,7 @@ const LATE_MICROS: u64 = 5_000_000;
 #[derive(Default)]
 pub(super) struct NoIssueAfterDelete {
     /// The tokens of each datacenter.
-    tokens: BTreeMap<usize, Tokens>,
+    tokens: BTreeMap<usize, DatacenterTokens>,
     recorded: BTreeSet<Serial>,
     /// When the primary deleted a token.
     deleted: BTreeMap<AccessorId, u64>,
@@ -41,7 +41,7 @@ pub(super) struct NoIssueAfterDelete {
 /// The tokens that one datacenter knows: its own and, in a secondary, those replicated from the primary. A datacenter's
 /// own token shadows a replicated token with the same accessor ID or secret.
 #[derive(Default)]
-struct Tokens {
+struct DatacenterTokens {
     /// The agents that may have certificates of their own.
     agents: BTreeSet<Name>,
     own: BTreeMap<AccessorId, Token>,
@@ -49,7 +49,7 @@ struct Tokens {
     roles: BTreeMap<RoleId, Role>,
 }
 
-impl Tokens {
+impl DatacenterTokens {
     /// The token of this public id, if it is honoured.
     fn honoured(&self, accessor: &AccessorId) -> Result<&Token, String> {
         if let Some(own) = self.own.get(accessor) {
@@ -69,7 +69,7 @@ impl Tokens {
 }
 
 impl Invariant for NoIssueAfterDelete {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         let tokens = self.tokens.entry(scene.datacenter).or_default();
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             match (&proposal.command, outcome) {
@@ -94,7 +94,7 @@ impl Invariant for NoIssueAfterDelete {
                 (Command::DeleteRole { role }, Outcome::Done) => drop(tokens.roles.remove(role)),
                 (Command::AdmitAgent { node, .. }, Outcome::Done) => drop(tokens.agents.insert(node.clone())),
                 (Command::RemoveAgent { node, .. }, Outcome::Done) => drop(tokens.agents.remove(node)),
-                (Command::FollowPrimary(followed), Outcome::Done) => {
+                (Command::ReplicateFromPrimary(followed), Outcome::Done) => {
                     match &followed.change {
                         Change::Policies { page, deleted, .. } => {
                             follow_roles(&mut tokens.roles, page.as_ref(), &[], deleted);
@@ -107,15 +107,15 @@ impl Invariant for NoIssueAfterDelete {
                     if let Change::Tokens { page, put, deleted } = &followed.change {
                         follow(&mut tokens.followed, page.as_ref(), put, deleted);
                         if put.iter().any(|token| tokens.is_hidden(token)) {
-                            scene.shared.mark(Mark::TokenHidden);
+                            scene.shared.mark(CoveragePoint::TokenHidden);
                         }
                         let now = scene.shared.clock.micros();
                         let is_late = |accessor| self.deleted.get(accessor).is_some_and(|at| at + LATE_MICROS < now);
                         if deleted.iter().any(is_late) {
-                            scene.shared.mark(Mark::DeletionHeardLate);
+                            scene.shared.mark(CoveragePoint::DeletionHeardLate);
                         }
                         if followed.from.revision > Revision(0) && page.is_some_and(|page| page.after.is_none()) {
-                            scene.shared.mark(Mark::ReadAnew);
+                            scene.shared.mark(CoveragePoint::ReadAnew);
                         }
                     }
                 }
@@ -155,7 +155,7 @@ fn follow_roles(roles: &mut BTreeMap<RoleId, Role>, page: Option<&Page>, put: &[
 }
 
 /// An agent may have a certificate of its own name alone, while it is one.
-fn judge_agent(tokens: &Tokens, issuance: &Issuance, node: &Name) -> Result<(), String> {
+fn judge_agent(tokens: &DatacenterTokens, issuance: &Issuance, node: &Name) -> Result<(), String> {
     let is_own = matches!(
         &*issuance.identity,
         Identity::Spiffe(id) if matches!(&id.path, SpiffePath::Agent { node: named, .. } if named == node)
@@ -166,7 +166,7 @@ fn judge_agent(tokens: &Tokens, issuance: &Issuance, node: &Name) -> Result<(), 
     }
 }
 
-fn judge<'a>(tokens: &'a Tokens, issuance: &Issuance, now: Timestamp) -> Result<&'a Token, String> {
+fn judge<'a>(tokens: &'a DatacenterTokens, issuance: &Issuance, now: Timestamp) -> Result<&'a Token, String> {
     let Grant::Token(accessor) = &*issuance.grant else {
         return Err(format!("the leaf {} is recorded for {}", issuance.serial, issuance.grant));
     };
@@ -202,13 +202,13 @@ fn judge<'a>(tokens: &'a Tokens, issuance: &Issuance, now: Timestamp) -> Result<
 }
 
 /// Whether a secondary has heard of the primary recently enough to honour one of its tokens.
-fn is_fresh(scene: &Scene<'_>, applied: &Applied, token: &Token, now: Timestamp) -> Result<(), String> {
+fn is_fresh(scene: &InvariantContext<'_>, applied: &AppliedEntry, token: &Token, now: Timestamp) -> Result<(), String> {
     let Some(most) = scene.shared.scenario.federation.token_staleness_max else { return Ok(()) };
     if scene.datacenter == PRIMARY || token.is_local {
         return Ok(());
     }
-    let heard_at = applied.before.progress(Table::Tokens).heard_at;
-    if now <= heard_at.plus(most).plus(ISSUE_WITHIN) {
+    let heard_at = applied.before.replication_progress(Table::Tokens).heard_at;
+    if now <= heard_at.plus(most).plus(ISSUE_TIMEOUT) {
         return Ok(());
     }
     Err(format!("a leaf is recorded at {now} for the token {}, of which {heard_at} was heard last", token.accessor))
@@ -216,13 +216,13 @@ fn is_fresh(scene: &Scene<'_>, applied: &Applied, token: &Token, now: Timestamp)
 
 #[cfg(test)]
 mod tests {
-    use carrack_authority::federation::Followed;
+    use carrack_authority::federation::ReplicationUpdate;
 
     use super::*;
-    use crate::invariants::testing::{Trial, applied, issuance, issuance_of, token_for};
+    use crate::invariants::testing::{InvariantFixture, applied, issuance, issuance_of, token_for};
 
-    fn decide(commands: &[Command]) -> Trial {
-        let (trial, mut invariant) = (Trial::new(), NoIssueAfterDelete::default());
+    fn decide(commands: &[Command]) -> InvariantFixture {
+        let (trial, mut invariant) = (InvariantFixture::new(), NoIssueAfterDelete::default());
         for (index, command) in commands.iter().enumerate() {
             let outcome = match command {
                 Command::RecordIssuance(_) => Outcome::Recorded { sequence: 1 },
@@ -280,7 +280,14 @@ mod tests {
             Change::Tokens { page, put: put.iter().map(|it| token_for(it)).collect(), deleted: deleted.to_vec() };
         let (from, to) = Default::default();
         let primary = uuid::Uuid::nil();
-        Command::FollowPrimary(Box::new(Followed { primary, table: Table::Tokens, from, to, change, is_all: true }))
+        Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
+            primary,
+            table: Table::Tokens,
+            from,
+            to,
+            change,
+            is_all: true,
+        }))
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Invariant: nothing has accumulated once the system is idle at the end of a run. The only remaining watchers belong
 //! to queries that clients left open, and the in-memory log is within the size that the snapshot settings allow.
 
-use super::{Invariant, Scene, view::View};
+use super::{Invariant, InvariantContext, view::ServerView};
 use crate::scenario::Scenario;
 
 /// The invariant's name.
@@ -15,7 +15,7 @@ const SLACK_ENTRIES: u64 = 2000;
 pub(super) struct NoQueueGrows;
 
 impl Invariant for NoQueueGrows {
-    fn finished(&mut self, scene: &Scene<'_>) {
+    fn finished(&mut self, scene: &InvariantContext<'_>) {
         for (host, view) in scene.views {
             if let Some(text) = piled_up(view, &scene.shared.scenario) {
                 scene.shared.violate(NAME, format!("{host} has {text}"));
@@ -24,7 +24,7 @@ impl Invariant for NoQueueGrows {
     }
 }
 
-fn piled_up(view: &View, scenario: &Scenario) -> Option<String> {
+fn piled_up(view: &ServerView, scenario: &Scenario) -> Option<String> {
     if view.watchers > WATCHERS_MAX {
         return Some(format!("{} readers that wait", view.watchers));
     }
@@ -43,6 +43,6 @@ mod tests {
         let scenario = Scenario::derive(1);
         assert_eq!(piled_up(&follower(1, 1, 100), &scenario), None);
         assert!(piled_up(&follower(1, 1, 10_000), &scenario).is_some());
-        assert!(piled_up(&View { watchers: 1000, ..follower(1, 1, 1) }, &scenario).is_some());
+        assert!(piled_up(&ServerView { watchers: 1000, ..follower(1, 1, 1) }, &scenario).is_some());
     }
 }

@@ -17,9 +17,9 @@ use carrack_authority::{
 use carrack_raft::ports::WallClock;
 
 use super::{
-    Invariant, Scene,
+    Invariant, InvariantContext,
     dns_names_are_own::service_of,
-    observations::{Applied, Told},
+    observations::{AppliedEntry, ClientEvent},
 };
 
 /// The invariant's name.
@@ -51,7 +51,7 @@ pub(super) struct NoReissueStorm {
 }
 
 impl Invariant for NoReissueStorm {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         let now = applied.after.now();
         let latest = applied.after.named_services().latest();
         for record in latest.take_while(|record| record.modified.0 == applied.index) {
@@ -78,15 +78,15 @@ impl Invariant for NoReissueStorm {
         }
     }
 
-    fn told(&mut self, _scene: &Scene<'_>, told: &Told) {
-        if let Told::LeafAsked { identity } = told {
+    fn told(&mut self, _scene: &InvariantContext<'_>, told: &ClientEvent) {
+        if let ClientEvent::LeafAsked { identity } = told {
             *self.asked.entry(identity.clone()).or_default() += 1;
         }
     }
 }
 
 impl NoReissueStorm {
-    fn count(&mut self, scene: &Scene<'_>, issuance: &Issuance, after: &State) -> Result<(), String> {
+    fn count(&mut self, scene: &InvariantContext<'_>, issuance: &Issuance, after: &State) -> Result<(), String> {
         if !self.serials.insert(issuance.serial) {
             return Ok(());
         }
@@ -105,7 +105,7 @@ impl NoReissueStorm {
 
     fn count_of_agent(
         &mut self,
-        scene: &Scene<'_>,
+        scene: &InvariantContext<'_>,
         node: &Name,
         issuance: &Issuance,
         after: &State,
@@ -159,11 +159,11 @@ impl NoReissueStorm {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{Trial, applied, issuance};
+    use crate::invariants::testing::{InvariantFixture, applied, issuance};
 
     #[test]
     fn a_leaf_that_was_asked_for_and_its_retry_are_good_and_another_one_is_not() {
-        let (trial, mut invariant) = (Trial::new(), NoReissueStorm::default());
+        let (trial, mut invariant) = (InvariantFixture::new(), NoReissueStorm::default());
         let mut record = |serial: u8| {
             let entry =
                 applied("a", 1, &[Command::RecordIssuance(issuance(serial))], &[Outcome::Recorded { sequence: 1 }]);
@@ -171,9 +171,9 @@ mod tests {
         };
         record(1);
         trial.expect_broken(NAME);
-        let (trial, mut invariant) = (Trial::new(), NoReissueStorm::default());
+        let (trial, mut invariant) = (InvariantFixture::new(), NoReissueStorm::default());
         let identity = issuance(1).identity.to_string();
-        invariant.told(&trial.scene(), &Told::LeafAsked { identity });
+        invariant.told(&trial.scene(), &ClientEvent::LeafAsked { identity });
         for serial in [1, 1] {
             let entry =
                 applied("a", 1, &[Command::RecordIssuance(issuance(serial))], &[Outcome::Recorded { sequence: 1 }]);

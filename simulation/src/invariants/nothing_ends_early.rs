@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use carrack_authority::{Command, State, levels::CLOCKS};
 
-use super::{Invariant, Scene, observations::Applied};
+use super::{Invariant, InvariantContext, observations::AppliedEntry};
 
 /// The invariant's name.
 const NAME: &str = "nothing_ends_early";
@@ -16,7 +16,7 @@ const WRONG_MIN: Duration = Duration::from_secs(86_400 + 60);
 pub(super) struct NothingEndsEarly;
 
 impl Invariant for NothingEndsEarly {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         let ahead = applied.after.now().since(scene.shared.clock.now());
         // With an auth method go its logins, and with a namespace its tokens.
         let deletes = |command: &Command| {
@@ -25,7 +25,7 @@ impl Invariant for NothingEndsEarly {
                 Command::DeleteToken { .. }
                     | Command::DeleteAuthMethod { .. }
                     | Command::PutRole { .. }
-                    | Command::FollowPrimary(_)
+                    | Command::ReplicateFromPrimary(_)
             )
         };
         if !applied.before.supports(CLOCKS)
@@ -57,15 +57,15 @@ mod tests {
     use super::*;
     use crate::{
         invariants::testing::{
-            Trial, applied,
+            InvariantFixture, applied,
             roots::{root, state},
             token_for,
         },
         world::clock::BEGIN,
     };
 
-    fn decide(ahead: Duration, is_deleted: bool) -> Trial {
-        let trial = Trial::new();
+    fn decide(ahead: Duration, is_deleted: bool) -> InvariantFixture {
+        let trial = InvariantFixture::new();
         let mut entry = applied("a", 7, &[Command::SetHalt { halted: true }], &[Outcome::Done]);
         let now = BEGIN.plus(ahead).0;
         let token = StateRecord::Token(Arc::new(token_for("web")));

@@ -22,8 +22,8 @@ use carrack_raft::ports::ApplyObserver;
 use sha2::{Digest, Sha256};
 
 use crate::{
-    trace::{Detail, Kind as Event},
-    world::{kubernetes::Truth, shared::Shared},
+    trace::{EventDetail, Kind as Event},
+    world::{kubernetes::TokenGroundTruth, shared::RunContext},
 };
 
 /// The bytes of a digest of an entry that are kept: two different entries have the same by chance in no run.
@@ -31,7 +31,7 @@ pub const DIGEST_BYTES: usize = 16;
 
 /// A log entry that a server applied, with the state before and after it.
 #[derive(Clone, Debug)]
-pub struct Applied {
+pub struct AppliedEntry {
     /// The server's host.
     pub host: Arc<str>,
     /// The entry's index.
@@ -50,7 +50,7 @@ pub struct Applied {
 
 /// A state that a server loaded from a snapshot.
 #[derive(Clone, Debug)]
-pub struct Installed {
+pub struct InstalledSnapshot {
     /// The server's host.
     pub host: Arc<str>,
     /// The last entry in it.
@@ -63,7 +63,7 @@ pub struct Installed {
 
 /// A query about whether one service may connect to another.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Question {
+pub struct ConnectionQuery {
     /// Who reaches.
     pub source: String,
     /// Who is reached.
@@ -80,14 +80,14 @@ pub struct Login {
     /// The services that the token is for.
     pub granted: Vec<String>,
     /// What the cluster knows of the token that was shown; `None`: it has not signed it.
-    pub truth: Option<Truth>,
+    pub truth: Option<TokenGroundTruth>,
     /// When it was asked for.
     pub asked_at: u64,
 }
 
 /// An action that a client performed, or a result that it received.
 #[derive(Clone, Debug)]
-pub enum Told {
+pub enum ClientEvent {
     /// It got an answer.
     Answered {
         /// Who asked.
@@ -140,7 +140,7 @@ pub enum Told {
         /// Its host.
         host: String,
         /// What was asked.
-        question: Question,
+        question: ConnectionQuery,
         /// The answer.
         is_allowed: bool,
         /// Why, in its words.
@@ -207,7 +207,7 @@ pub enum Told {
     },
 }
 
-impl Told {
+impl ClientEvent {
     /// The datacenter that it is about; `None`: all of them.
     pub const fn datacenter(&self) -> Option<usize> {
         match self {
@@ -235,7 +235,7 @@ impl Told {
 
 /// Plaintext that one server sent to another over TLS and that may contain a private key.
 #[derive(Clone, Debug)]
-pub struct Said {
+pub struct PeerTraffic {
     /// The server's host.
     pub host: Arc<str>,
     /// The port that it is said on, whoever opened the connection.
@@ -246,15 +246,15 @@ pub struct Said {
 
 /// Any event that is reported to the invariants.
 #[derive(Clone, Debug)]
-pub enum Seen {
-    /// See [`Applied`].
-    Applied(Box<Applied>),
-    /// See [`Installed`].
-    Installed(Box<Installed>),
-    /// See [`Told`].
-    Told(Told),
-    /// See [`Said`].
-    Said(Said),
+pub enum Observation {
+    /// See [`AppliedEntry`].
+    Applied(Box<AppliedEntry>),
+    /// See [`InstalledSnapshot`].
+    Installed(Box<InstalledSnapshot>),
+    /// See [`ClientEvent`].
+    Told(ClientEvent),
+    /// See [`PeerTraffic`].
+    Said(PeerTraffic),
 }
 
 /// The digest of an entry and of what it led to.
@@ -267,14 +267,14 @@ pub fn digest_of(commands: &Entry, outcomes: &[Outcome]) -> [u8; DIGEST_BYTES] {
 /// An observer that reports the entries and snapshots that one server process applies.
 pub struct Observer {
     host: Arc<str>,
-    shared: Arc<Shared>,
+    shared: Arc<RunContext>,
     last: Mutex<State>,
     has_begun: AtomicBool,
 }
 
 impl Observer {
     /// The observer of one process of a server.
-    pub fn new(host: &str, shared: Arc<Shared>) -> Self {
+    pub fn new(host: &str, shared: Arc<RunContext>) -> Self {
         Self { host: host.into(), shared, last: Mutex::default(), has_begun: AtomicBool::new(false) }
     }
 
@@ -290,8 +290,8 @@ impl ApplyObserver for Observer {
         let digest = digest_of(commands, outcomes);
         let short: String = digest[..4].iter().map(|byte| format!("{byte:02x}")).collect();
         let text = format!("{index}: {} outcomes, {short}", outcomes.len());
-        self.shared.note_detail(&self.host, Event::Applied, Detail::Index(index), text);
-        self.shared.saw(Seen::Applied(Box::new(Applied {
+        self.shared.note_detail(&self.host, Event::Applied, EventDetail::Index(index), text);
+        self.shared.saw(Observation::Applied(Box::new(AppliedEntry {
             host: self.host.clone(),
             index,
             commands: Arc::new(commands.clone()),
@@ -308,6 +308,6 @@ impl ApplyObserver for Observer {
         self.shared.note(&self.host, Event::Applied, format!("{how} at {index}"));
         self.moves_to(state);
         let (host, state) = (self.host.clone(), state.clone());
-        self.shared.saw(Seen::Installed(Box::new(Installed { host, index, state, is_start })));
+        self.shared.saw(Observation::Installed(Box::new(InstalledSnapshot { host, index, state, is_start })));
     }
 }

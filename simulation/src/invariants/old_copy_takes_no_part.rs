@@ -1,7 +1,7 @@
 //! Invariant: a server that starts from an old copy of its disk never becomes leader or accepts new log entries.
 //! Otherwise, its votes and acknowledgements would be counted although it has lost entries that it acknowledged before.
 
-use super::{Invariant, Scene, view::View};
+use super::{Invariant, InvariantContext, view::ServerView};
 
 /// The invariant's name.
 const NAME: &str = "old_copy_takes_no_part";
@@ -9,7 +9,7 @@ const NAME: &str = "old_copy_takes_no_part";
 pub(super) struct OldCopyTakesNoPart;
 
 impl Invariant for OldCopyTakesNoPart {
-    fn looked(&mut self, scene: &Scene<'_>, host: &str, view: &View) {
+    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
         let Some(server) = scene.shared.servers.get(host) else { return };
         let Some(end) = server.copy_ends_at() else { return };
         if let Some(text) = part_taken(view, end) {
@@ -19,7 +19,7 @@ impl Invariant for OldCopyTakesNoPart {
 }
 
 /// What a server does that its old copy must not, if that ends at entry `end`.
-fn part_taken(view: &View, end: u64) -> Option<String> {
+fn part_taken(view: &ServerView, end: u64) -> Option<String> {
     if view.leads() {
         return Some(format!("leads in term {}", view.term));
     }
@@ -33,9 +33,9 @@ mod tests {
 
     #[test]
     fn a_copy_that_leads_or_follows_is_found() {
-        let waits = View { last_log: Some(5), ..follower(1, 2, 4) };
+        let waits = ServerView { last_log: Some(5), ..follower(1, 2, 4) };
         assert_eq!(part_taken(&waits, 5), None);
-        assert!(part_taken(&View { last_log: Some(6), ..waits }, 5).is_some());
-        assert!(part_taken(&View { last_log: Some(5), ..leader(1, 2, 4) }, 5).is_some());
+        assert!(part_taken(&ServerView { last_log: Some(6), ..waits }, 5).is_some());
+        assert!(part_taken(&ServerView { last_log: Some(5), ..leader(1, 2, 4) }, 5).is_some());
     }
 }

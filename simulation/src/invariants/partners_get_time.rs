@@ -12,8 +12,8 @@ use carrack_authority::{
     time::Timestamp,
 };
 
-use super::{Invariant, Scene, observations::Applied};
-use crate::{coverage::Mark, world::PRIMARY};
+use super::{Invariant, InvariantContext, observations::AppliedEntry};
+use crate::{coverage::CoveragePoint, world::PRIMARY};
 
 const NAME: &str = "partners_get_time";
 /// The leader estimates cluster time between entries, so its estimate can be slightly ahead of the next timestamp.
@@ -31,7 +31,7 @@ struct Publication {
 }
 
 impl Invariant for PartnersGetTime {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         let scenario = &scene.shared.scenario;
         let hint = scenario.polled_refresh_hint(scenario.datacenters() - 1);
         let Some(hint) = hint.filter(|_| scene.datacenter == PRIMARY) else { return };
@@ -45,7 +45,7 @@ impl Invariant for PartnersGetTime {
                 let (index, root, elapsed) = (applied.index, activated.root, published_for.as_millis());
                 scene.shared.violate(NAME, format!("entry {index} activates root {root} after only {elapsed} ms"));
             } else {
-                scene.shared.mark(Mark::PartnerWaitElapsed);
+                scene.shared.mark(CoveragePoint::PartnerWaitElapsed);
             }
             return;
         };
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
     use crate::{
         invariants::testing::{
-            Trial, applied,
+            InvariantFixture, applied,
             roots::{root, state},
         },
         scenario::Scenario,
@@ -87,7 +87,7 @@ mod tests {
     const FORMER: KeyId = KeyId([1; 20]);
     const NEW: KeyId = KeyId([2; 20]);
 
-    fn activate_after(cause: RotationCause, delay: Duration) -> Trial {
+    fn activate_after(cause: RotationCause, delay: Duration) -> InvariantFixture {
         let rotation = StateRecord::Rotation(Arc::new(Rotation {
             id: Revision(2),
             cause,
@@ -108,9 +108,9 @@ mod tests {
             state([root(FORMER, RootPhase::Retired, 1, 1), root(NEW, RootPhase::Active, 2, 3)], Vec::new());
         activated.apply(6, &Entry { stamp: published.now().plus(delay), proposals: Vec::new() });
         let scenario = (0..).map(Scenario::derive).find(|scenario| scenario.polled_refresh_hint(PRIMARY).is_some());
-        let (trial, mut invariant) = (Trial::of(scenario.unwrap()), PartnersGetTime::default());
+        let (trial, mut invariant) = (InvariantFixture::from_scenario(scenario.unwrap()), PartnersGetTime::default());
         for after in [published, activated] {
-            invariant.decided(&trial.scene(), &Applied { after, ..applied("a", 6, &[], &[]) });
+            invariant.decided(&trial.scene(), &AppliedEntry { after, ..applied("a", 6, &[], &[]) });
         }
         trial
     }

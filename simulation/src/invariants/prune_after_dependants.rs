@@ -9,7 +9,7 @@ use carrack_authority::{
     Command, Outcome, State, id::KeyId, issuer::IssuerPhase, root::Ca, time::Timestamp, x509::CertificateFacts,
 };
 
-use super::{Invariant, Scene, observations::Applied};
+use super::{Invariant, InvariantContext, observations::AppliedEntry};
 
 /// The invariant's name.
 const NAME: &str = "prune_after_dependants";
@@ -21,7 +21,7 @@ pub(super) struct PruneAfterDependants {
 }
 
 impl Invariant for PruneAfterDependants {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         self.newest.insert(scene.datacenter, applied.after.clone());
         let now = scene.shared.clock.now();
         for root in pruned(applied) {
@@ -44,7 +44,7 @@ impl Invariant for PruneAfterDependants {
 }
 
 /// The roots that the entry prunes.
-fn pruned(applied: &Applied) -> Vec<KeyId> {
+fn pruned(applied: &AppliedEntry) -> Vec<KeyId> {
     let accepted = applied.commands.proposals.iter().zip(&*applied.outcomes);
     let accepted = accepted.filter(|(_, outcome)| **outcome == Outcome::Done);
     let pruned = accepted.filter_map(|(proposal, _)| match &proposal.command {
@@ -61,14 +61,14 @@ fn may_issue_under(state: &State, root: &KeyId, now: Timestamp) -> bool {
     is_active && state.issuers().any(|it| it.root == *root && signs(it.phase, it.not_after))
 }
 
-fn is_revoked(applied: &Applied, id: &KeyId) -> bool {
+fn is_revoked(applied: &AppliedEntry, id: &KeyId) -> bool {
     let accepted = applied.commands.proposals.iter().zip(&*applied.outcomes);
     let mut accepted = accepted.filter(|(_, outcome)| **outcome == Outcome::Done);
     accepted.any(|(proposal, _)| matches!(&proposal.command, Command::RevokeRoot { root, .. } if root == id))
 }
 
 /// A leaf under the root that a client holds and that lives, or that a log has and that lives by that log's time.
-fn living_leaf(scene: &Scene<'_>, root: &KeyId) -> Option<String> {
+fn living_leaf(scene: &InvariantContext<'_>, root: &KeyId) -> Option<String> {
     let now = scene.shared.clock.now();
     let book = scene.shared.book();
     let is_under =
@@ -81,7 +81,7 @@ fn living_leaf(scene: &Scene<'_>, root: &KeyId) -> Option<String> {
     scene.views.iter().find_map(|(host, view)| {
         let state = &view.state;
         let issuers = state.issuers().filter(|issuer| issuer.root == *root);
-        let mut records = issuers.flat_map(|issuer| state.issuances().of_issuer(issuer.id));
+        let mut records = issuers.flat_map(|issuer| state.issuances().for_issuer(issuer.id));
         let record = records.find(|record| record.issuance.not_after >= state.now().max(now))?;
         Some(format!("the log of {host} has a leaf of {} under it", record.issuance.identity))
     })
@@ -96,7 +96,7 @@ mod tests {
 
     use super::*;
     use crate::invariants::testing::{
-        Trial, applied,
+        InvariantFixture, applied,
         roots::{issuer, root, state},
     };
 
@@ -117,12 +117,12 @@ mod tests {
     }
 
     /// The primary prunes a root, while another datacenter has this one active, and an issuer under the pruned one until then.
-    fn pruned_while(active: KeyId, issuer_ends: Timestamp) -> Trial {
+    fn pruned_while(active: KeyId, issuer_ends: Timestamp) -> InvariantFixture {
         let phase = |id| if id == active { Active } else { Retired };
         let roots = [root(ROOT, phase(ROOT), 1, 1), root(OTHER, phase(OTHER), 2, 3)];
         let there = state(roots, vec![issuer(ROOT, issuer_ends)]);
-        let (trial, mut invariant) = (Trial::new(), PruneAfterDependants::default());
-        let entry = Applied { after: there, ..applied("b", 1, &[], &[]) };
+        let (trial, mut invariant) = (InvariantFixture::new(), PruneAfterDependants::default());
+        let entry = AppliedEntry { after: there, ..applied("b", 1, &[], &[]) };
         invariant.decided(&trial.scene_of(1), &entry);
         invariant.decided(&trial.scene(), &applied("a", 1, &[prune()], &[Outcome::Done]));
         trial

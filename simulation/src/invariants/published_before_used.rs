@@ -4,7 +4,7 @@
 
 use carrack_authority::root::Ca;
 
-use super::{Invariant, Scene, observations::Applied};
+use super::{Invariant, InvariantContext, observations::AppliedEntry};
 
 /// The invariant's name.
 const NAME: &str = "published_before_used";
@@ -12,7 +12,7 @@ const NAME: &str = "published_before_used";
 pub(super) struct PublishedBeforeUsed;
 
 impl Invariant for PublishedBeforeUsed {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         let active = |state: &carrack_authority::State| state.roots(Ca::Mesh).active().map(|root| root.made.id);
         let (Some(former), Some(new)) = (active(&applied.before), active(&applied.after)) else { return };
         let Some(root) = applied.before.roots(Ca::Mesh).find(&new).filter(|_| former != new) else { return };
@@ -47,7 +47,7 @@ mod tests {
 
     use super::*;
     use crate::invariants::testing::{
-        Trial, applied, follower,
+        InvariantFixture, applied, follower,
         roots::{NODE, issuer, root, state},
     };
 
@@ -56,14 +56,14 @@ mod tests {
     const ALWAYS: Timestamp = Timestamp(u64::MAX);
 
     /// The entry activates the new root after this was recorded.
-    fn activated_after(others: Vec<StateRecord>, applied_by_server: u64) -> Trial {
+    fn activated_after(others: Vec<StateRecord>, applied_by_server: u64) -> InvariantFixture {
         let before = [root(FORMER, RootPhase::Active, 1, 1), root(NEW, RootPhase::Prepared, 0, 3)];
         let after = [root(FORMER, RootPhase::Retired, 1, 1), root(NEW, RootPhase::Active, 2, 3)];
         let (before, after) = (state(before, others), state(after, Vec::new()));
         let command = Command::FollowActivation { activation: 2 };
-        let mut trial = Trial::new();
+        let mut trial = InvariantFixture::new();
         trial.look(&mut PublishedBeforeUsed, "a", follower(NODE.0, 1, applied_by_server));
-        let entry = Applied { before, after, ..applied("a", 6, &[command], &[Outcome::Done]) };
+        let entry = AppliedEntry { before, after, ..applied("a", 6, &[command], &[Outcome::Done]) };
         PublishedBeforeUsed.decided(&trial.scene(), &entry);
         trial
     }

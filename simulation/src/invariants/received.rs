@@ -16,13 +16,20 @@ use carrack_authority::{
 
 use super::every_live_leaf_verifies::{self, verify_twice};
 use crate::{
-    client::Answer,
+    client::ApiResponse,
     workloads::{ANSWER_WITHIN, Leaf},
-    world::shared::Shared,
+    world::shared::RunContext,
 };
 
 /// Examines a leaf at the moment when a client receives it. `asked`: the true time when it was asked for.
-pub fn examine(shared: &Shared, leaf: &Leaf, identity: &Identity, key: &PublicKey, answer: &Answer, asked: Timestamp) {
+pub fn examine(
+    shared: &RunContext,
+    leaf: &Leaf,
+    identity: &Identity,
+    key: &PublicKey,
+    answer: &ApiResponse,
+    asked: Timestamp,
+) {
     let facts = CertificateFacts::read(leaf.certificate.as_bytes()).expect("it was read before");
     if let Some(text) = differs(&facts, identity, key) {
         shared.violate("exactly_one_identity", text);
@@ -57,7 +64,7 @@ pub fn examine(shared: &Shared, leaf: &Leaf, identity: &Identity, key: &PublicKe
 }
 
 /// An answer that is on its way may come from before a clock was set right.
-fn was_any_clock_behind(shared: &Shared) -> bool {
+fn was_any_clock_behind(shared: &RunContext) -> bool {
     shared.servers.values().any(|server| server.belongs() && server.clock.was_far_behind(ANSWER_WITHIN * 2))
 }
 
@@ -80,7 +87,7 @@ pub fn differs(facts: &CertificateFacts, identity: &Identity, key: &PublicKey) -
 }
 
 /// Finds a chain whose parts do not follow each other, or whose lives do not nest.
-pub fn nests(shared: &Shared, facts: &CertificateFacts, leaf: &Leaf) {
+pub fn nests(shared: &RunContext, facts: &CertificateFacts, leaf: &Leaf) {
     let mut inner = facts.clone();
     for outer in leaf.chain.iter().filter_map(|der| CertificateFacts::read(der.as_bytes()).ok()) {
         if inner.issuer != outer.subject || inner.authority_key_id != outer.key_id {
@@ -102,7 +109,7 @@ pub fn nests(shared: &Shared, facts: &CertificateFacts, leaf: &Leaf) {
 
 /// Whether it is a bridge that begins with the root that signed it, and so cannot begin earlier. The new root and its issuers can, by a
 /// clock that was behind; no path to the former root is valid then, whatever they say.
-fn is_earliest_bridge(shared: &Shared, facts: &CertificateFacts) -> bool {
+fn is_earliest_bridge(shared: &RunContext, facts: &CertificateFacts) -> bool {
     let begin_of = |root: Option<KeyId>| shared.book().generations.begin_of(&root?);
     begin_of(facts.key_id).is_some() && begin_of(facts.authority_key_id) == Some(facts.not_before)
 }
@@ -110,11 +117,13 @@ fn is_earliest_bridge(shared: &Shared, facts: &CertificateFacts) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::{observations::Told, testing};
+    use crate::invariants::{observations::ClientEvent, testing};
 
     #[test]
     fn a_leaf_with_a_subject_another_name_or_another_key_is_found() {
-        let Told::LeafReceived { certificate, identity, .. } = testing::received(0) else { panic!("it is a leaf") };
+        let ClientEvent::LeafReceived { certificate, identity, .. } = testing::received(0) else {
+            panic!("it is a leaf")
+        };
         let facts = CertificateFacts::read(certificate.as_bytes()).unwrap();
         let good = CertificateFacts {
             subject: carrack_authority::key::Der::from(&[0x30, 0][..]),

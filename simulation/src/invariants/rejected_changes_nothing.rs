@@ -3,7 +3,7 @@
 
 use carrack_authority::{Entry, Outcome, State};
 
-use super::{Invariant, Scene, observations::Applied};
+use super::{Invariant, InvariantContext, observations::AppliedEntry};
 
 /// The invariant's name.
 const NAME: &str = "rejected_changes_nothing";
@@ -16,7 +16,7 @@ pub(super) struct RejectedChangesNothing {
 }
 
 impl Invariant for RejectedChangesNothing {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         let is_rejected = applied.outcomes.iter().all(|outcome| matches!(outcome, Outcome::Rejected(_)));
         if applied.outcomes.is_empty() || !is_rejected {
             return;
@@ -30,7 +30,7 @@ impl Invariant for RejectedChangesNothing {
     }
 }
 
-fn is_unchanged(applied: &Applied) -> bool {
+fn is_unchanged(applied: &AppliedEntry) -> bool {
     let mut expected: State = applied.before.clone();
     expected.apply(applied.index, &Entry { stamp: applied.commands.stamp, proposals: Vec::new() });
     expected.to_records().eq(applied.after.to_records())
@@ -41,10 +41,10 @@ mod tests {
     use carrack_authority::{Command, Rejection};
 
     use super::*;
-    use crate::invariants::testing::{Trial, applied, stamped};
+    use crate::invariants::testing::{InvariantFixture, applied, stamped};
 
-    fn decide(after: State) -> Trial {
-        let (trial, mut invariant) = (Trial::new(), RejectedChangesNothing::default());
+    fn decide(after: State) -> InvariantFixture {
+        let (trial, mut invariant) = (InvariantFixture::new(), RejectedChangesNothing::default());
         let rejected = Outcome::Rejected(Rejection::NotBootstrapped);
         let mut entry = applied("a", 7, &[Command::SetHalt { halted: true }], &[rejected]);
         entry.after = after;

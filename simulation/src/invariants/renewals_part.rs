@@ -5,9 +5,9 @@
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use carrack_authority::{Command, id::Serial, time::Timestamp};
-use carrack_daemon::agent::leaf_cache::Listed;
+use carrack_daemon::agent::leaf_cache::CachedLeafInfo;
 
-use super::{Invariant, Scene, observations::Applied};
+use super::{Invariant, InvariantContext, observations::AppliedEntry};
 use crate::world::agent::AgentHost;
 
 /// The invariant's name.
@@ -28,7 +28,7 @@ pub(super) struct RenewalsPart {
 }
 
 impl Invariant for RenewalsPart {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         for proposal in &applied.commands.proposals {
             if let Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. } = &proposal.command
             {
@@ -38,7 +38,7 @@ impl Invariant for RenewalsPart {
     }
 
     /// A leaf that is on its way when the world falls asleep comes as late as one that is recorded afterwards.
-    fn stepped(&mut self, scene: &Scene<'_>) {
+    fn stepped(&mut self, scene: &InvariantContext<'_>) {
         let clock = &scene.shared.clock;
         let slept = clock.skipped() - std::mem::replace(&mut self.skipped, clock.skipped());
         if slept.is_zero() {
@@ -46,7 +46,7 @@ impl Invariant for RenewalsPart {
         }
         let kept = scene.shared.agents.values().filter_map(|agent| agent.knows()).flat_map(|it| it.leaves.list());
         // One that has come in this very step is kept already, and planned by what is left of it.
-        let came_before = |it: &Listed| {
+        let came_before = |it: &CachedLeafInfo| {
             WINDOW.contains(&part(it.leaf.not_before..it.leaf.not_after, it.renew_at, None, Duration::ZERO))
         };
         let kept: BTreeSet<Serial> = kept.filter(came_before).map(|listed| listed.leaf.serial).collect();
@@ -58,7 +58,7 @@ impl Invariant for RenewalsPart {
         }
     }
 
-    fn finished(&mut self, scene: &Scene<'_>) {
+    fn finished(&mut self, scene: &InvariantContext<'_>) {
         let parts: Vec<u128> = scene.shared.agents.values().flat_map(|agent| planned(scene, agent)).collect();
         if let Some(text) = judge(&parts) {
             scene.shared.violate(NAME, text);
@@ -68,13 +68,14 @@ impl Invariant for RenewalsPart {
 
 /// When an agent renews its leaves, those apart that could not be renewed, and those that its servers tell it to renew, or have told it: a
 /// root that was left may be active again since.
-fn planned(scene: &Scene<'_>, agent: &AgentHost) -> Vec<u128> {
+fn planned(scene: &InvariantContext<'_>, agent: &AgentHost) -> Vec<u128> {
     let Some(knows) = agent.knows() else { return Vec::new() };
     let bundle = knows.followed.bundle();
-    let is_leaving = |leaf: &Listed| bundle.as_ref().is_some_and(|it| it.told.leaving.contains_key(&leaf.leaf.issuer));
+    let is_leaving =
+        |leaf: &CachedLeafInfo| bundle.as_ref().is_some_and(|it| it.told.leaving.contains_key(&leaf.leaf.issuer));
     let leaves = knows.leaves.list();
     let planned = leaves.iter().filter(|leaf| leaf.failures == 0 && !leaf.is_told && !is_leaving(leaf));
-    let part = |listed: &Listed| {
+    let part = |listed: &CachedLeafInfo| {
         let life = listed.leaf.not_before..listed.leaf.not_after;
         let recorded_at = scene.shared.book().recorded_at.get(&listed.leaf.serial).copied();
         part(life, listed.renew_at, recorded_at, agent.clock.most_wrong())

@@ -10,7 +10,7 @@ use carrack_authority::{
     root::{Ca, RootPhase},
 };
 
-use super::{Invariant, Scene, observations::Applied};
+use super::{Invariant, InvariantContext, observations::AppliedEntry};
 use crate::world::PRIMARY;
 
 const NAME: &str = "revoked_root_stays_revoked";
@@ -20,7 +20,7 @@ const NAME: &str = "revoked_root_stays_revoked";
 pub(super) struct RevokedRootStaysRevoked(BTreeSet<KeyId>);
 
 impl Invariant for RevokedRootStaysRevoked {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         if scene.datacenter != PRIMARY {
             return;
         }
@@ -49,7 +49,7 @@ impl Invariant for RevokedRootStaysRevoked {
 mod tests {
     use super::*;
     use crate::invariants::testing::{
-        Trial, applied,
+        InvariantFixture, applied,
         roots::{root, state},
     };
 
@@ -58,9 +58,9 @@ mod tests {
         let (banned, active) = (KeyId([1; 20]), KeyId([2; 20]));
         let check = |phase| {
             let after = state([root(banned, phase, 1, 1), root(active, RootPhase::Active, 2, 3)], Vec::new());
-            let trial = Trial::new();
+            let trial = InvariantFixture::new();
             RevokedRootStaysRevoked([banned].into())
-                .decided(&trial.scene(), &Applied { after, ..applied("a", 6, &[], &[]) });
+                .decided(&trial.scene(), &AppliedEntry { after, ..applied("a", 6, &[], &[]) });
             trial
         };
         check(RootPhase::Retired).expect_good();

@@ -10,7 +10,7 @@ use carrack_authority::{
     rotation::{LastRotation, Rotation, RotationCause, RotationEnd},
 };
 
-use super::{Invariant, Scene, observations::Applied};
+use super::{Invariant, InvariantContext, observations::AppliedEntry};
 use crate::world::PRIMARY;
 
 /// The invariant's name.
@@ -19,7 +19,7 @@ const NAME: &str = "rotation_resumes";
 pub(super) struct RotationResumes;
 
 impl Invariant for RotationResumes {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         let (before, after) = (&applied.before, &applied.after);
         // Of several such commands in one entry the state between them is not seen.
         if accepted(applied) > 1 {
@@ -31,7 +31,7 @@ impl Invariant for RotationResumes {
             {
                 Some("a rotation that was taken back already is taken back, and another one changes".to_owned())
             }
-            PRIMARY => judge(&Seen::of(before), &Seen::of(after)).err(),
+            PRIMARY => judge(&RotationSnapshot::from_state(before), &RotationSnapshot::from_state(after)).err(),
             _ => after.rotation().map(|rotation| format!("a secondary has the rotation {} of its own", rotation.id)),
         };
         if let Some(text) = text {
@@ -41,16 +41,16 @@ impl Invariant for RotationResumes {
 }
 
 /// Whether an entry holds the wish to take back a rotation that was taken back before, and is neither under way nor the last one.
-fn is_said_again(applied: &Applied) -> bool {
+fn is_said_again(applied: &AppliedEntry) -> bool {
     let before = &applied.before;
     let current = before.rotation().map(|it| it.id).or(before.last_rotation().map(|last| last.rotation.id));
-    let taken = before.taken_back().map(|taken| taken.rotation.id).filter(|taken| current != Some(*taken));
+    let taken = before.last_rolled_back().map(|taken| taken.rotation.id).filter(|taken| current != Some(*taken));
     let says = |command: &Command| matches!(command, Command::RollBack { rotation } if Some(*rotation) == taken);
     applied.commands.proposals.iter().any(|proposal| says(&proposal.command))
 }
 
 /// How many commands about rotations an entry carried out.
-fn accepted(applied: &Applied) -> usize {
+fn accepted(applied: &AppliedEntry) -> usize {
     let all = applied.commands.proposals.iter().zip(&*applied.outcomes);
     all.filter(|(proposal, outcome)| {
         !matches!(outcome, Outcome::Rejected(_))
@@ -67,7 +67,7 @@ const fn is_about_rotations(command: &Command) -> bool {
         command,
         Command::StartRotation(_)
             | Command::PublishRotationRoot { .. }
-            | Command::BridgeRoot { .. }
+            | Command::CrossSignRoot { .. }
             | Command::ControlRotation { .. }
             | Command::ActivateRoot { .. }
             | Command::FinishRotation { .. }
@@ -79,7 +79,7 @@ const fn is_about_rotations(command: &Command) -> bool {
 
 /// The rotation progress and the roots in one version of the replicated state.
 #[derive(Clone, Debug, Default)]
-struct Seen {
+struct RotationSnapshot {
     rotation: Option<Rotation>,
     last: Option<LastRotation>,
     active: Option<KeyId>,
@@ -88,8 +88,8 @@ struct Seen {
     bridged: Vec<KeyId>,
 }
 
-impl Seen {
-    fn of(state: &State) -> Self {
+impl RotationSnapshot {
+    fn from_state(state: &State) -> Self {
         let roots = state.roots(Ca::Mesh);
         Self {
             rotation: state.rotation().map(|rotation| Rotation::clone(rotation)),
@@ -101,7 +101,7 @@ impl Seen {
     }
 }
 
-fn judge(before: &Seen, after: &Seen) -> Result<(), String> {
+fn judge(before: &RotationSnapshot, after: &RotationSnapshot) -> Result<(), String> {
     match (&before.rotation, &after.rotation) {
         (None, None) => Ok(()),
         (None, Some(begun)) => begins(begun, before),
@@ -112,7 +112,7 @@ fn judge(before: &Seen, after: &Seen) -> Result<(), String> {
 }
 
 /// It leads away from the root that was active.
-fn begins(rotation: &Rotation, before: &Seen) -> Result<(), String> {
+fn begins(rotation: &Rotation, before: &RotationSnapshot) -> Result<(), String> {
     let id = rotation.id;
     match before.active {
         Some(active) if active == rotation.former => Ok(()),
@@ -121,7 +121,7 @@ fn begins(rotation: &Rotation, before: &Seen) -> Result<(), String> {
 }
 
 /// Its root is put into the bundle once, and activated once.
-fn goes_on(before: &Rotation, after: &Rotation, seen: &Seen) -> Result<(), String> {
+fn goes_on(before: &Rotation, after: &Rotation, seen: &RotationSnapshot) -> Result<(), String> {
     let id = before.id;
     let is_same = (before.former, before.cause) == (after.former, after.cause);
     let has_its_root = before.root.is_none_or(|root| after.root == Some(root));
@@ -149,7 +149,7 @@ fn is_taken_back(one: &Rotation, other: &Rotation) -> Result<(), String> {
     if leads_back { Ok(()) } else { Err(format!("rotation {} begins while {} is under way", other.id, one.id)) }
 }
 
-fn ends(rotation: &Rotation, before: &Seen, after: &Seen) -> Result<(), String> {
+fn ends(rotation: &Rotation, before: &RotationSnapshot, after: &RotationSnapshot) -> Result<(), String> {
     let (id, active) = (rotation.id, after.active);
     let last = after.last.as_ref().filter(|last| last.rotation.id == id);
     match last.map(|last| last.end) {
@@ -205,11 +205,17 @@ mod tests {
         }
     }
 
-    fn seen(rotation: Option<Rotation>, active: KeyId, bundle: &[KeyId]) -> Seen {
-        Seen { rotation, last: None, active: Some(active), bundle: bundle.to_vec(), bridged: bundle.to_vec() }
+    fn seen(rotation: Option<Rotation>, active: KeyId, bundle: &[KeyId]) -> RotationSnapshot {
+        RotationSnapshot {
+            rotation,
+            last: None,
+            active: Some(active),
+            bundle: bundle.to_vec(),
+            bridged: bundle.to_vec(),
+        }
     }
 
-    fn ended(mut seen: Seen, rotation: Rotation, end: RotationEnd) -> Seen {
+    fn ended(mut seen: RotationSnapshot, rotation: Rotation, end: RotationEnd) -> RotationSnapshot {
         seen.last = Some(LastRotation { rotation, end, ended_at: Timestamp(9) });
         seen
     }
@@ -237,7 +243,7 @@ mod tests {
         judge(&seen(None, TWO, &[ONE, TWO]), &published).unwrap_err();
         judge(&published, &seen(Some(rotation(6, None, None)), ONE, &[ONE, TWO])).unwrap_err();
         judge(&active, &published).unwrap_err();
-        judge(&published, &Seen { bridged: vec![ONE], ..active.clone() }).unwrap_err();
+        judge(&published, &RotationSnapshot { bridged: vec![ONE], ..active.clone() }).unwrap_err();
         judge(&published, &seen(Some(rotation(5, Some(TWO), None)), ONE, &[ONE])).unwrap_err();
         judge(&published, &seen(Some(rotation(5, Some(TWO), Some(7))), ONE, &[ONE, TWO])).unwrap_err();
         judge(&published, &seen(None, ONE, &[ONE, TWO])).unwrap_err();

@@ -9,8 +9,8 @@ use carrack_proto::stored::state_digest;
 use rand::RngExt;
 
 use super::{
-    Invariant, Scene,
-    observations::{Applied, Installed},
+    Invariant, InvariantContext,
+    observations::{AppliedEntry, InstalledSnapshot},
 };
 use crate::random::Seed;
 
@@ -36,7 +36,7 @@ impl SameIndexSameState {
         Self { every, states: BTreeMap::new(), compared: BTreeSet::new(), digests: BTreeMap::new() }
     }
 
-    fn compare(&mut self, scene: &Scene<'_>, host: &str, index: u64, state: &State) {
+    fn compare(&mut self, scene: &InvariantContext<'_>, host: &str, index: u64, state: &State) {
         if self.states.get(&index).is_some_and(|kept| kept.to_records().eq(state.to_records())) {
             self.compared.insert(index);
         } else {
@@ -44,7 +44,7 @@ impl SameIndexSameState {
         }
     }
 
-    fn compare_digest(&mut self, scene: &Scene<'_>, host: &str, index: u64, state: &State) {
+    fn compare_digest(&mut self, scene: &InvariantContext<'_>, host: &str, index: u64, state: &State) {
         let Ok(found) = state_digest(state) else {
             return scene.shared.violate(NAME, format!("the state of {host} at {index} cannot be encoded"));
         };
@@ -59,7 +59,7 @@ impl SameIndexSameState {
 }
 
 impl Invariant for SameIndexSameState {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         self.states.insert(applied.index, applied.after.clone());
         if self.states.len() > STATES_KEPT
             && let Some((index, state)) = self.states.pop_first()
@@ -69,13 +69,13 @@ impl Invariant for SameIndexSameState {
         }
     }
 
-    fn applied(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn applied(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         if applied.index.is_multiple_of(self.every) {
             self.compare(scene, &applied.host, applied.index, &applied.after);
         }
     }
 
-    fn installed(&mut self, scene: &Scene<'_>, installed: &Installed) {
+    fn installed(&mut self, scene: &InvariantContext<'_>, installed: &InstalledSnapshot) {
         // A snapshot may end at an entry without commands: its state is that of the last one with some.
         let index = installed.state.index();
         if index > 0 {
@@ -83,7 +83,7 @@ impl Invariant for SameIndexSameState {
         }
     }
 
-    fn finished(&mut self, scene: &Scene<'_>) {
+    fn finished(&mut self, scene: &InvariantContext<'_>) {
         // By digests, so that each world also shows that its last states can be encoded.
         for (host, view) in scene.views {
             self.compare_digest(scene, host, view.state.index(), &view.state);
@@ -94,12 +94,12 @@ impl Invariant for SameIndexSameState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{Trial, applied, stamped};
+    use crate::invariants::testing::{InvariantFixture, applied, stamped};
 
-    fn compare(one: &State, other: &State) -> Trial {
-        let (trial, mut invariant) = (Trial::new(), SameIndexSameState::new(Seed(1)));
+    fn compare(one: &State, other: &State) -> InvariantFixture {
+        let (trial, mut invariant) = (InvariantFixture::new(), SameIndexSameState::new(Seed(1)));
         for (host, state) in [("a", one), ("b", other)] {
-            let installed = Installed { host: host.into(), index: 9, state: state.clone(), is_start: true };
+            let installed = InstalledSnapshot { host: host.into(), index: 9, state: state.clone(), is_start: true };
             invariant.installed(&trial.scene(), &installed);
         }
         trial
@@ -113,14 +113,14 @@ mod tests {
     }
 
     /// One server decides entry 7 and is compared, `later` entries follow, and then another server has `other` at 7.
-    fn compare_late(later: usize, other: State) -> Trial {
-        let (trial, mut invariant) = (Trial::new(), SameIndexSameState::new(Seed(1)));
+    fn compare_late(later: usize, other: State) -> InvariantFixture {
+        let (trial, mut invariant) = (InvariantFixture::new(), SameIndexSameState::new(Seed(1)));
         invariant.every = 7;
-        let first = Applied { after: stamped(7, 5), ..applied("a", 7, &[], &[]) };
+        let first = AppliedEntry { after: stamped(7, 5), ..applied("a", 7, &[], &[]) };
         invariant.decided(&trial.scene(), &first);
         invariant.applied(&trial.scene(), &first);
         (8..).take(later).for_each(|index| invariant.decided(&trial.scene(), &applied("a", index, &[], &[])));
-        invariant.applied(&trial.scene(), &Applied { after: other, ..applied("b", 7, &[], &[]) });
+        invariant.applied(&trial.scene(), &AppliedEntry { after: other, ..applied("b", 7, &[], &[]) });
         trial
     }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
     Command, Outcome, State,
-    federation::{CaTable, Change, Followed, Table},
+    federation::{CaTable, Change, ReplicationUpdate, Table},
     id::{Digest, FeatureLevel, KeyId},
     issuance::Issuance,
     key::Der,
@@ -17,7 +17,7 @@ use carrack_authority::{
     x509::CertificateFacts,
 };
 
-use super::{Invariant, Scene, observations::Applied};
+use super::{Invariant, InvariantContext, observations::AppliedEntry};
 use crate::{
     workloads::what_differs,
     world::{PRIMARY, datacenter_name},
@@ -42,7 +42,7 @@ pub(super) struct SecondaryIsHonest {
 }
 
 impl Invariant for SecondaryIsHonest {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         if scene.datacenter == PRIMARY {
             self.states.insert(applied.index, applied.after.clone());
             if self.states.len() > STATES_KEPT {
@@ -84,8 +84,8 @@ impl SecondaryIsHonest {
 
     fn judge(
         &mut self,
-        scene: &Scene<'_>,
-        applied: &Applied,
+        scene: &InvariantContext<'_>,
+        applied: &AppliedEntry,
         position: usize,
         outcome: &Outcome,
     ) -> Result<(), String> {
@@ -96,7 +96,7 @@ impl SecondaryIsHonest {
             (Command::PublishRoot { ca: Ca::Mesh, root, .. }, Outcome::Done) => {
                 Err(format!("it publishes the root {} of its own", root.id))
             }
-            (Command::FollowPrimary(followed), Outcome::Done) => {
+            (Command::ReplicateFromPrimary(followed), Outcome::Done) => {
                 if let Change::Ca(ca) | Change::CaAndSwitches(ca, _) = &followed.change {
                     self.roots_are_known(ca)?;
                 }
@@ -122,13 +122,22 @@ impl SecondaryIsHonest {
             (
                 Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. },
                 Outcome::Recorded { .. },
-            ) => self.is_alive(scene.datacenter, issuance, applied.before.clock().time_of(applied.commands.stamp)),
+            ) => self.is_alive(
+                scene.datacenter,
+                issuance,
+                applied.before.clock().to_cluster_time(applied.commands.stamp),
+            ),
             _ => Ok(()),
         }
     }
 
     /// What was followed as a whole is what the primary had at that revision.
-    fn is_the_primarys(&self, followed: &Followed, secondary: &State, is_upgraded: bool) -> Result<(), String> {
+    fn is_the_primarys(
+        &self,
+        followed: &ReplicationUpdate,
+        secondary: &State,
+        is_upgraded: bool,
+    ) -> Result<(), String> {
         let to = &followed.to;
         if !followed.is_all || to.reading.is_some() || to.after.is_some() {
             return Ok(());
@@ -180,10 +189,10 @@ impl SecondaryIsHonest {
 
 /// Whether a later command of the entry has followed the table further. An activation that is followed leaves the former root retired, also
 /// where the primary has prepared it again: the roots are read anew then.
-fn is_followed_again(applied: &Applied, position: usize, table: Table) -> bool {
+fn is_followed_again(applied: &AppliedEntry, position: usize, table: Table) -> bool {
     let later = applied.commands.proposals.iter().zip(&*applied.outcomes).skip(position + 1);
     let mut again = later.filter_map(|(proposal, outcome)| match (&proposal.command, outcome) {
-        (Command::FollowPrimary(followed), Outcome::Done) => Some(followed.table),
+        (Command::ReplicateFromPrimary(followed), Outcome::Done) => Some(followed.table),
         (Command::FollowActivation { .. }, Outcome::Done) => Some(Table::Ca),
         _ => None,
     });
@@ -201,7 +210,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::invariants::testing::{Trial, applied, issuance};
+    use crate::invariants::testing::{InvariantFixture, applied, issuance};
 
     /// The secondary `dc2`.
     const SECONDARY: usize = 1;
@@ -218,13 +227,13 @@ mod tests {
     }
 
     struct Trying {
-        trial: Trial,
+        trial: InvariantFixture,
         invariant: SecondaryIsHonest,
     }
 
     impl Trying {
         fn new() -> Self {
-            Self { trial: Trial::new(), invariant: SecondaryIsHonest::default() }
+            Self { trial: InvariantFixture::new(), invariant: SecondaryIsHonest::default() }
         }
 
         fn decide(&mut self, datacenter: usize, command: Command) {
@@ -280,7 +289,14 @@ mod tests {
         let config = crate::scenario::Scenario::derive(1).ca;
         let change = Change::Ca(Box::new(CaTable { trust_domain, config, roots, activation }));
         let (primary, from, to) = (uuid::Uuid::nil(), Cursor::default(), Cursor::default());
-        Command::FollowPrimary(Box::new(Followed { primary, table: Table::Ca, from, to, change, is_all: false }))
+        Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
+            primary,
+            table: Table::Ca,
+            from,
+            to,
+            change,
+            is_all: false,
+        }))
     }
 
     #[test]

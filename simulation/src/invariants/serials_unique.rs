@@ -12,7 +12,7 @@ use carrack_authority::{
     x509::CertificateFacts,
 };
 
-use super::{Invariant, Scene, observations::Applied};
+use super::{Invariant, InvariantContext, observations::AppliedEntry};
 
 /// The invariant's name.
 const NAME: &str = "serials_unique";
@@ -27,7 +27,7 @@ pub(super) struct SerialsUnique {
 }
 
 impl Invariant for SerialsUnique {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             let certificate = match (&proposal.command, outcome) {
                 (
@@ -38,7 +38,7 @@ impl Invariant for SerialsUnique {
                 (Command::RecordServerCertificate { certificate, .. }, Outcome::Done) => read(&certificate.certificate),
                 (Command::PublishRoot { root, .. }, Outcome::Done) => read(&root.certificate),
                 (Command::PublishRotationRoot { root, .. }, Outcome::Done) => read(&root.certificate),
-                (Command::BridgeRoot { bridge, .. }, Outcome::Done) => read(&bridge.certificate),
+                (Command::CrossSignRoot { bridge, .. }, Outcome::Done) => read(&bridge.certificate),
                 (Command::Bootstrap(bootstrap) | Command::BootstrapSecondary { bootstrap, .. }, Outcome::Done) => {
                     read(&bootstrap.server_root.certificate)
                 }

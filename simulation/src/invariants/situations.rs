@@ -15,12 +15,12 @@ use carrack_authority::{
 use carrack_raft::MembershipId;
 
 use super::{
-    Invariant, Scene,
-    observations::{Applied, Installed},
-    view::View,
+    Invariant, InvariantContext,
+    observations::{AppliedEntry, InstalledSnapshot},
+    view::ServerView,
 };
 use crate::{
-    coverage::Mark,
+    coverage::CoveragePoint,
     disk::{DiskEvent, DiskFault},
     workloads::ENVELOPE_BYTES,
     world::{PRIMARY, server::Phase},
@@ -28,7 +28,7 @@ use crate::{
 
 /// An observer that records coverage points.
 #[derive(Default)]
-pub(super) struct Situations {
+pub(super) struct CoverageObserver {
     first_leader: Option<u64>,
     failed_disks: BTreeSet<String>,
     deleted: BTreeSet<AccessorId>,
@@ -39,10 +39,10 @@ pub(super) struct Situations {
     rotation_leader: Option<u64>,
 }
 
-impl Invariant for Situations {
-    fn disk(&mut self, scene: &Scene<'_>, host: &str, event: &DiskEvent) {
+impl Invariant for CoverageObserver {
+    fn disk(&mut self, scene: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
         match event {
-            DiskEvent::Purged { .. } => scene.shared.mark(Mark::Purged),
+            DiskEvent::Purged { .. } => scene.shared.mark(CoveragePoint::Purged),
             DiskEvent::FaultInjected { what: DiskFault::SyncError | DiskFault::WriteError } => {
                 self.failed_disks.insert(host.to_owned());
             }
@@ -51,7 +51,7 @@ impl Invariant for Situations {
         }
     }
 
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         let of_roots = WatchKey::Roots(Ca::Mesh);
         if applied.before.modified(&of_roots) != applied.after.modified(&of_roots) {
             scene.shared.book().generations.note(scene.datacenter, &applied.before, &applied.after);
@@ -65,22 +65,22 @@ impl Invariant for Situations {
         }
     }
 
-    fn installed(&mut self, scene: &Scene<'_>, installed: &Installed) {
+    fn installed(&mut self, scene: &InvariantContext<'_>, installed: &InstalledSnapshot) {
         if installed.state.acl().policies().map(|policy| policy.source.len()).sum::<usize>() > ENVELOPE_BYTES {
-            scene.shared.mark(Mark::LargeSnapshotRead);
+            scene.shared.mark(CoveragePoint::LargeSnapshotRead);
         }
         if !installed.is_start {
-            scene.shared.mark(Mark::SnapshotInstalled);
+            scene.shared.mark(CoveragePoint::SnapshotInstalled);
         }
     }
 
-    fn looked(&mut self, scene: &Scene<'_>, _host: &str, view: &View) {
+    fn looked(&mut self, scene: &InvariantContext<'_>, _host: &str, view: &ServerView) {
         if view.membership > self.membership {
             // The voters that the world knows are still those before this change.
             let voters = scene.shared.voters(scene.datacenter);
             let running = voters.iter().filter(|host| scene.shared.servers[*host].context().is_some()).count();
             if running < voters.len() && running == voters.len() / 2 + 1 {
-                scene.shared.mark(Mark::MembershipAtTheEdge);
+                scene.shared.mark(CoveragePoint::MembershipAtTheEdge);
             }
             self.membership = view.membership;
         }
@@ -89,77 +89,77 @@ impl Invariant for Situations {
         }
         if view.state.rotation().is_some() {
             if *self.rotation_leader.get_or_insert(view.node) != view.node {
-                scene.shared.mark(Mark::LeaderChangedInRotation);
+                scene.shared.mark(CoveragePoint::LeaderChangedInRotation);
             }
         } else {
             self.rotation_leader = None;
         }
         if *self.first_leader.get_or_insert(view.node) != view.node {
-            scene.shared.mark(Mark::LeaderChanged);
+            scene.shared.mark(CoveragePoint::LeaderChanged);
         }
         if scene.views.values().filter(|other| other.leads()).count() > 1 {
-            scene.shared.mark(Mark::TwoLeaders);
+            scene.shared.mark(CoveragePoint::TwoLeaders);
         }
     }
 
-    fn stepped(&mut self, scene: &Scene<'_>) {
+    fn stepped(&mut self, scene: &InvariantContext<'_>) {
         self.failed_disks.retain(|host| {
             let has_ended = matches!(scene.shared.servers[host].phase(), Phase::Fatal(_));
             if has_ended {
-                scene.shared.mark(Mark::FlushErrorEnds);
+                scene.shared.mark(CoveragePoint::FlushErrorEnds);
             }
             !has_ended
         });
     }
 }
 
-impl Situations {
-    fn look_at(&mut self, scene: &Scene<'_>, command: &Command, outcome: &Outcome, applied: &Applied) {
+impl CoverageObserver {
+    fn look_at(&mut self, scene: &InvariantContext<'_>, command: &Command, outcome: &Outcome, applied: &AppliedEntry) {
         let before = &applied.before;
         match (command, outcome) {
             (Command::RecordServerCertificate { node, .. }, Outcome::Done) => {
                 let Some(former) = before.member(*node).and_then(|member| member.certificate.as_ref()) else { return };
-                scene.shared.mark(Mark::ServerCertificateRenewed);
+                scene.shared.mark(CoveragePoint::ServerCertificateRenewed);
                 if former.not_after < applied.after.now() {
-                    scene.shared.mark(Mark::SleptPastCertificates);
+                    scene.shared.mark(CoveragePoint::SleptPastCertificates);
                 }
             }
             (Command::RecordIssuer(signed), Outcome::Done) => {
                 if before.issuers().any(|issuer| issuer.node == signed.node && issuer.phase == IssuerPhase::Live) {
-                    scene.shared.mark(Mark::IssuerRenewed);
+                    scene.shared.mark(CoveragePoint::IssuerRenewed);
                 } else if self.had_issuer.contains(&signed.node) && scene.datacenter != PRIMARY {
-                    scene.shared.mark(Mark::IssuerAfterOutage);
+                    scene.shared.mark(CoveragePoint::IssuerAfterOutage);
                 }
                 self.had_issuer.insert(signed.node);
             }
             (Command::FinishRotation { .. }, Outcome::Done) => {
                 self.rotation_leader = None;
-                scene.shared.mark(Mark::RootRotated);
+                scene.shared.mark(CoveragePoint::RootRotated);
                 if let Some(rotation) = before.rotation()
                     && provider(before, Some(rotation.former)) != provider(before, rotation.root)
                 {
-                    scene.shared.mark(Mark::ProviderChanged);
+                    scene.shared.mark(CoveragePoint::ProviderChanged);
                 }
                 if before.rotation().is_some_and(|it| !it.is_bridged && it.cause == RotationCause::Operator) {
-                    scene.shared.mark(Mark::RotatedWithoutBridge);
+                    scene.shared.mark(CoveragePoint::RotatedWithoutBridge);
                 }
             }
             (Command::StartRotation(_), Outcome::Rejected(Rejection::AlreadyExists { .. })) => {
-                scene.shared.mark(Mark::SecondRotationRefused);
+                scene.shared.mark(CoveragePoint::SecondRotationRefused);
             }
-            (Command::FollowActivation { .. }, Outcome::Done) => scene.shared.mark(Mark::ActivationFollowed),
-            (Command::PruneServerRoot { .. }, Outcome::Done) => scene.shared.mark(Mark::ServerCaRotated),
-            (Command::PruneRoot { .. }, Outcome::Done) => scene.shared.mark(Mark::RootPruned),
+            (Command::FollowActivation { .. }, Outcome::Done) => scene.shared.mark(CoveragePoint::ActivationFollowed),
+            (Command::PruneServerRoot { .. }, Outcome::Done) => scene.shared.mark(CoveragePoint::ServerCaRotated),
+            (Command::PruneRoot { .. }, Outcome::Done) => scene.shared.mark(CoveragePoint::RootPruned),
             (Command::RollBack { .. }, Outcome::Done) => scene.shared.mark(match applied.after.rotation() {
-                Some(_) => Mark::RotationRolledBack,
-                None => Mark::RotationAbandoned,
+                Some(_) => CoveragePoint::RotationRolledBack,
+                None => CoveragePoint::RotationAbandoned,
             }),
             (Command::DeleteToken { accessor }, Outcome::Done) => drop(self.deleted.insert(*accessor)),
             (
                 Command::RecordIssuance(issuance) | Command::RecordNamedIssuance { issuance, .. },
                 Outcome::Rejected(Rejection::GrantRefused { .. }),
             ) if matches!(&*issuance.grant, Grant::Token(accessor) if self.deleted.contains(accessor)) => {
-                scene.shared.mark(Mark::TokenDeletedInFlight);
+                scene.shared.mark(CoveragePoint::TokenDeletedInFlight);
             }
             _ => {}
         }
@@ -174,14 +174,14 @@ fn provider(state: &State, root: Option<KeyId>) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{Trial, leader};
+    use crate::invariants::testing::{InvariantFixture, leader};
 
     #[test]
     fn a_second_leader_and_two_at_a_time_are_marked() {
-        let (mut trial, mut situations) = (Trial::new(), Situations::default());
+        let (mut trial, mut situations) = (InvariantFixture::new(), CoverageObserver::default());
         trial.look(&mut situations, "a", leader(1, 1, 1));
         assert!(trial.shared.marks.all().is_empty());
         trial.look(&mut situations, "b", leader(2, 2, 1));
-        assert_eq!(trial.shared.marks.all(), BTreeSet::from([Mark::LeaderChanged, Mark::TwoLeaders]));
+        assert_eq!(trial.shared.marks.all(), BTreeSet::from([CoveragePoint::LeaderChanged, CoveragePoint::TwoLeaders]));
     }
 }

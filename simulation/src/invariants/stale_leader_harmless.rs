@@ -4,7 +4,7 @@
 
 use carrack_authority::{Command, Outcome, State, id::Revision};
 
-use super::{Invariant, Scene, observations::Applied};
+use super::{Invariant, InvariantContext, observations::AppliedEntry};
 
 /// The invariant's name.
 const NAME: &str = "stale_leader_harmless";
@@ -12,8 +12,8 @@ const NAME: &str = "stale_leader_harmless";
 pub(super) struct StaleLeaderHarmless;
 
 impl Invariant for StaleLeaderHarmless {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
-        let reign = scene.stores.of(&applied.host).and_then(|store| store.reign(applied.index));
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+        let reign = scene.stores.for_host(&applied.host).and_then(|store| store.reign(applied.index));
         let mut is_untouched = true;
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             let command = &proposal.command;
@@ -49,7 +49,7 @@ fn derived_from(command: &Command) -> Option<(Revision, Read)> {
         Command::ActivateRoot { ca, root, .. } | Command::ResealRoot { ca, root, .. } => {
             state.roots(*ca).find(root).map(|root| root.modified)
         }
-        Command::BridgeRoot { root, .. } | Command::PruneRoot { root, .. } => {
+        Command::CrossSignRoot { root, .. } | Command::PruneRoot { root, .. } => {
             state.roots(carrack_authority::root::Ca::Mesh).find(root).map(|root| root.modified)
         }
         _ => None,
@@ -62,7 +62,7 @@ fn derived_from(command: &Command) -> Option<(Revision, Read)> {
     Some(match command {
         Command::ActivateRoot { expected, .. }
         | Command::ResealRoot { expected, .. }
-        | Command::BridgeRoot { expected, .. }
+        | Command::CrossSignRoot { expected, .. }
         | Command::PruneRoot { expected, .. } => (*expected, root),
         Command::PublishRotationRoot { expected, .. } | Command::FinishRotation { expected, .. } => {
             (*expected, rotation)
@@ -81,7 +81,7 @@ mod tests {
 
     use super::*;
     use crate::invariants::testing::{
-        Trial, append, applied, identity, reign,
+        InvariantFixture, append, applied, identity, reign,
         roots::{root, state},
     };
 
@@ -89,8 +89,8 @@ mod tests {
     const TWO: KeyId = KeyId([2; 20]);
 
     /// A root that was read at a revision is pruned by the entry 7, of the term that server 1 leads.
-    fn pruned(expected: u64, proposer: u64, outcome: Outcome) -> Trial {
-        let (mut trial, mut invariant) = (Trial::new(), StaleLeaderHarmless);
+    fn pruned(expected: u64, proposer: u64, outcome: Outcome) -> InvariantFixture {
+        let (mut trial, mut invariant) = (InvariantFixture::new(), StaleLeaderHarmless);
         trial.disk(&mut invariant, "a", &identity(1));
         trial.disk(&mut invariant, "a", &append(7, reign(3, 1), 7));
         let command = Command::PruneRoot { root: ONE, expected: Revision(expected) };

@@ -5,9 +5,9 @@
 use carrack_authority::{WatchKey, root::Ca};
 
 use super::{
-    Invariant, Scene,
-    observations::{Applied, Installed},
-    view::View,
+    Invariant, InvariantContext,
+    observations::{AppliedEntry, InstalledSnapshot},
+    view::ServerView,
 };
 
 /// The invariant's name.
@@ -27,7 +27,7 @@ const TABLES: [WatchKey; 20] = [
     WatchKey::Datacenters,
     WatchKey::FederationTokens,
     WatchKey::RemoteIssuers,
-    WatchKey::Followed,
+    WatchKey::Replication,
     WatchKey::Agents,
     WatchKey::AgentTokens,
     WatchKey::Intentions,
@@ -39,7 +39,7 @@ const TABLES: [WatchKey; 20] = [
 pub(super) struct StateMachineKeys;
 
 impl Invariant for StateMachineKeys {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         let (index, before, after) = (applied.index, &applied.before, &applied.after);
         if after.index() != index || before.index() >= index {
             let text = format!("entry {index} leads from the state of {} to that of {}", before.index(), after.index());
@@ -56,7 +56,7 @@ impl Invariant for StateMachineKeys {
         }
     }
 
-    fn installed(&mut self, scene: &Scene<'_>, installed: &Installed) {
+    fn installed(&mut self, scene: &InvariantContext<'_>, installed: &InstalledSnapshot) {
         let (index, state) = (installed.index, &installed.state);
         if state.index() > index || TABLES.iter().any(|key| state.modified(key).0 > index) {
             let text = format!("{} installs a snapshot of {index} with later changes", installed.host);
@@ -64,7 +64,7 @@ impl Invariant for StateMachineKeys {
         }
     }
 
-    fn looked(&mut self, scene: &Scene<'_>, host: &str, view: &View) {
+    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
         if view.state.index() > view.applied {
             let text = format!("{host} shows the state of {} as that of {}", view.state.index(), view.applied);
             scene.shared.violate(NAME, text);
@@ -75,11 +75,11 @@ impl Invariant for StateMachineKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{Trial, applied, stamped};
+    use crate::invariants::testing::{InvariantFixture, applied, stamped};
 
     #[test]
     fn a_state_that_follows_its_entries_is_good() {
-        let trial = Trial::new();
+        let trial = InvariantFixture::new();
         let mut entry = applied("a", 7, &[], &[]);
         entry.after = stamped(7, 1);
         StateMachineKeys.decided(&trial.scene(), &entry);
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn a_state_of_another_entry_is_found() {
-        let trial = Trial::new();
+        let trial = InvariantFixture::new();
         let mut entry = applied("a", 7, &[], &[]);
         entry.after = stamped(6, 1);
         StateMachineKeys.decided(&trial.scene(), &entry);
@@ -97,8 +97,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_with_later_changes_is_found() {
-        let trial = Trial::new();
-        let installed = Installed { host: "a".into(), index: 6, state: stamped(7, 1), is_start: false };
+        let trial = InvariantFixture::new();
+        let installed = InstalledSnapshot { host: "a".into(), index: 6, state: stamped(7, 1), is_start: false };
         StateMachineKeys.installed(&trial.scene(), &installed);
         trial.expect_broken(NAME);
     }

@@ -4,21 +4,21 @@
 
 use std::collections::BTreeMap;
 
-use super::observations::{Applied, DIGEST_BYTES};
-use crate::world::shared::Shared;
+use super::observations::{AppliedEntry, DIGEST_BYTES};
+use crate::world::shared::RunContext;
 
 /// The invariant's name.
 const NAME: &str = "state_machine_safety";
 
 /// The digest of every applied entry, by log index.
 #[derive(Default)]
-pub(super) struct Ledger {
+pub(super) struct AppliedDigests {
     entries: BTreeMap<u64, [u8; DIGEST_BYTES]>,
 }
 
-impl Ledger {
+impl AppliedDigests {
     /// Compares an entry with what others have applied there; whether nobody has.
-    pub(super) fn judge(&mut self, shared: &Shared, applied: &Applied) -> bool {
+    pub(super) fn judge(&mut self, shared: &RunContext, applied: &AppliedEntry) -> bool {
         match self.entries.get(&applied.index) {
             Some(digest) => {
                 if *digest != applied.digest {
@@ -46,11 +46,11 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{Trial, applied};
+    use crate::invariants::testing::{InvariantFixture, applied};
 
     #[test]
     fn equal_entries_are_decided_once() {
-        let (trial, mut ledger) = (Trial::new(), Ledger::default());
+        let (trial, mut ledger) = (InvariantFixture::new(), AppliedDigests::default());
         assert!(ledger.judge(&trial.shared, &applied("a", 1, &[], &[])));
         assert!(!ledger.judge(&trial.shared, &applied("b", 1, &[], &[])));
         assert!(ledger.judge(&trial.shared, &applied("b", 3, &[], &[])));
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn an_entry_that_is_decided_otherwise_is_found() {
-        let (trial, mut ledger) = (Trial::new(), Ledger::default());
+        let (trial, mut ledger) = (InvariantFixture::new(), AppliedDigests::default());
         ledger.judge(&trial.shared, &applied("a", 1, &[], &[]));
         ledger.judge(&trial.shared, &applied("b", 1, &[], &[carrack_authority::Outcome::Done]));
         trial.expect_broken(NAME);
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn an_entry_that_comes_late_is_found() {
-        let (trial, mut ledger) = (Trial::new(), Ledger::default());
+        let (trial, mut ledger) = (InvariantFixture::new(), AppliedDigests::default());
         ledger.judge(&trial.shared, &applied("a", 5, &[], &[]));
         ledger.judge(&trial.shared, &applied("a", 4, &[], &[]));
         trial.expect_broken(NAME);

@@ -12,8 +12,8 @@ use carrack_authority::{
     root::{Ca, RootPhase},
 };
 
-use super::{Invariant, Scene, observations::Applied};
-use crate::coverage::Mark;
+use super::{Invariant, InvariantContext, observations::AppliedEntry};
+use crate::coverage::CoveragePoint;
 
 /// The invariant's name.
 const NAME: &str = "stolen_keys_are_given_up";
@@ -25,7 +25,7 @@ pub(super) struct StolenKeysAreGivenUp {
 }
 
 impl Invariant for StolenKeysAreGivenUp {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             match (&proposal.command, outcome) {
                 (Command::RemoveServer { node, .. }, Outcome::Done)
@@ -35,7 +35,7 @@ impl Invariant for StolenKeysAreGivenUp {
                 }
                 (Command::CloseCompromise { node, .. }, Outcome::Done) => {
                     let Some(keys) = self.taken_along.get(node) else { continue };
-                    scene.shared.mark(Mark::ServerRevoked);
+                    scene.shared.mark(CoveragePoint::ServerRevoked);
                     if let Some(key) = relied_on(&applied.after).intersection(keys).next() {
                         let text =
                             format!("entry {} is done with server {node}, which had the key {key}", applied.index);
@@ -64,23 +64,23 @@ mod tests {
 
     use super::*;
     use crate::invariants::testing::{
-        Trial, applied,
+        InvariantFixture, applied,
         roots::{NODE, root, state},
     };
 
     /// The server is removed under the roots 1 and 2; the leader is done with it under 2, which is tainted so, and 3.
-    fn closed(is_compromised: bool) -> Trial {
+    fn closed(is_compromised: bool) -> InvariantFixture {
         let roots = |retired: u8, active: u8| {
             [root(KeyId([retired; 20]), RootPhase::Retired, 1, 1), root(KeyId([active; 20]), RootPhase::Active, 2, 3)]
         };
-        let (trial, mut invariant) = (Trial::new(), StolenKeysAreGivenUp::default());
+        let (trial, mut invariant) = (InvariantFixture::new(), StolenKeysAreGivenUp::default());
         let remove = applied("a", 1, &[Command::RemoveServer { node: NODE, expected: Revision(1) }], &[Outcome::Done]);
-        invariant.decided(&trial.scene(), &Applied { before: state(roots(1, 2), Vec::new()), ..remove });
+        invariant.decided(&trial.scene(), &AppliedEntry { before: state(roots(1, 2), Vec::new()), ..remove });
         let tainted =
             TaintedRoot { root: KeyId([2; 20]), reason: String::new(), tainted_at: Timestamp(0), is_compromised };
         let after = state(roots(2, 3), vec![StateRecord::TaintedRoot(tainted)]);
         let close = Command::CloseCompromise { datacenter: Name::parse("datacenter", "dc1").unwrap(), node: NODE };
-        invariant.decided(&trial.scene(), &Applied { after, ..applied("a", 2, &[close], &[Outcome::Done]) });
+        invariant.decided(&trial.scene(), &AppliedEntry { after, ..applied("a", 2, &[close], &[Outcome::Done]) });
         trial
     }
 

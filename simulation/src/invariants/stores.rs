@@ -17,14 +17,14 @@ use crate::disk::{Disk, DiskEvent, DiskFault, DiskView};
 /// A term and its leader. openraft orders leaders by both values, so a term may have two leaders, and the later one
 /// wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Reign {
+pub struct LeaderTerm {
     /// The term.
     pub term: u64,
     /// The leader.
     pub leader: u64,
 }
 
-impl From<LogId> for Reign {
+impl From<LogId> for LeaderTerm {
     fn from(id: LogId) -> Self {
         Self { term: id.term, leader: id.leader }
     }
@@ -35,16 +35,16 @@ pub type Voters = Arc<Vec<BTreeSet<u64>>>;
 
 /// A summary of one entry in a server's Raft log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Logged {
+pub struct LoggedEntry {
     /// Under whom it was appended.
-    pub reign: Reign,
+    pub reign: LeaderTerm,
     /// The checksum of all of it.
     pub checksum: u32,
     /// The voters from here on, if it sets them.
     pub voters: Option<Voters>,
 }
 
-impl Logged {
+impl LoggedEntry {
     /// The entry in these bytes, unless they are damaged or lie in another's place.
     pub fn read(index: u64, bytes: &[u8]) -> Option<Self> {
         let entry: LogEntry =
@@ -63,51 +63,51 @@ fn voters_of(membership: Membership) -> Voters {
 
 /// The entries and vote that a server has acknowledged to other servers and therefore must not lose.
 #[derive(Clone, Debug, Default)]
-pub struct Promise {
+pub struct AcknowledgedState {
     /// The entries.
-    pub entries: BTreeMap<u64, Reign>,
+    pub entries: BTreeMap<u64, LeaderTerm>,
     /// The last entry that a snapshot or a purge stands for.
     pub through: Option<u64>,
     /// Its last vote.
     pub vote: Option<Vote>,
 }
 
-impl Promise {
+impl AcknowledgedState {
     /// Whether the server has the entry of this index and reign durably, or a snapshot with it.
-    pub fn holds(&self, index: u64, reign: Reign) -> bool {
+    pub fn holds(&self, index: u64, reign: LeaderTerm) -> bool {
         self.through >= Some(index) || self.entries.get(&index) == Some(&reign)
     }
 }
 
 /// A change to the Raft log that has not been synced yet.
 #[derive(Clone, Debug)]
-enum Change {
-    Entry(u64, Reign),
+enum UnsyncedChange {
+    Entry(u64, LeaderTerm),
     After(Option<u64>),
     Purge(u64),
 }
 
 /// A model of the Raft log on one disk.
 #[derive(Clone, Debug, Default)]
-pub struct Store {
+pub struct LogModel {
     /// The server that it belongs to.
     pub node: Option<u64>,
     /// What is written.
-    pub entries: BTreeMap<u64, Logged>,
+    pub entries: BTreeMap<u64, LoggedEntry>,
     /// The last entry that was deleted from the front.
-    pub purged: Option<(u64, Reign)>,
+    pub purged: Option<(u64, LeaderTerm)>,
     /// The last entry of the newest snapshot, with the voters at that point.
     pub snapshot: Option<(u64, Voters)>,
     /// A fault has damaged it: nothing is expected of it any more.
     pub is_damaged: bool,
-    pending: Vec<Change>,
+    pending: Vec<UnsyncedChange>,
     /// What the next sync makes durable is everything that is there.
     syncs_all: bool,
 }
 
-impl Store {
+impl LogModel {
     /// The reign of an entry, as far as the log has it.
-    pub fn reign(&self, index: u64) -> Option<Reign> {
+    pub fn reign(&self, index: u64) -> Option<LeaderTerm> {
         let purged = self.purged.filter(|(purged, _)| *purged == index).map(|(_, reign)| reign);
         self.entries.get(&index).map(|entry| entry.reign).or(purged)
     }
@@ -124,18 +124,18 @@ impl Store {
         logged.chain(self.snapshot.iter().map(|(_, voters)| voters))
     }
 
-    fn change(&mut self, change: Change) {
+    fn change(&mut self, change: UnsyncedChange) {
         match change {
-            Change::After(last) => drop(self.entries.split_off(&last.map_or(0, |last| last + 1))),
-            Change::Purge(last) => self.entries = self.entries.split_off(&(last + 1)),
-            Change::Entry(..) => {}
+            UnsyncedChange::After(last) => drop(self.entries.split_off(&last.map_or(0, |last| last + 1))),
+            UnsyncedChange::Purge(last) => self.entries = self.entries.split_off(&(last + 1)),
+            UnsyncedChange::Entry(..) => {}
         }
         self.pending.push(change);
     }
 
     fn read(&mut self, view: &DiskView) {
         let entries = view.written.log.iter();
-        self.entries = entries.filter_map(|(index, bytes)| Some((*index, Logged::read(*index, bytes)?))).collect();
+        self.entries = entries.filter_map(|(index, bytes)| Some((*index, LoggedEntry::read(*index, bytes)?))).collect();
         self.purged = view.written.slots.get(&Slot::Purged).and_then(|bytes| read_purged(bytes));
         if let Some((last, _)) = self.purged {
             self.entries = self.entries.split_off(&(last + 1));
@@ -147,24 +147,24 @@ impl Store {
 
 /// The models of all Raft logs, and the acknowledged state of every current or former server.
 #[derive(Clone, Debug, Default)]
-pub struct Stores {
-    by_host: BTreeMap<String, Store>,
-    promises: BTreeMap<u64, Promise>,
+pub struct LogModels {
+    by_host: BTreeMap<String, LogModel>,
+    promises: BTreeMap<u64, AcknowledgedState>,
 }
 
-impl Stores {
+impl LogModels {
     /// The store on a host's disk.
-    pub fn of(&self, host: &str) -> Option<&Store> {
+    pub fn for_host(&self, host: &str) -> Option<&LogModel> {
         self.by_host.get(host)
     }
 
     /// Every store by its host.
-    pub fn all(&self) -> impl Iterator<Item = (&String, &Store)> {
+    pub fn all(&self) -> impl Iterator<Item = (&String, &LogModel)> {
         self.by_host.iter()
     }
 
     /// What a server has promised, whether it still runs or not.
-    pub fn promise(&self, node: u64) -> Option<&Promise> {
+    pub fn promise(&self, node: u64) -> Option<&AcknowledgedState> {
         self.promises.get(&node)
     }
 
@@ -173,13 +173,13 @@ impl Stores {
         let store = self.by_host.entry(host.to_owned()).or_default();
         match event {
             DiskEvent::Appended { index, bytes } => {
-                if let Some(entry) = Logged::read(*index, bytes) {
-                    store.pending.push(Change::Entry(*index, entry.reign));
+                if let Some(entry) = LoggedEntry::read(*index, bytes) {
+                    store.pending.push(UnsyncedChange::Entry(*index, entry.reign));
                     store.entries.insert(*index, entry);
                 }
             }
-            DiskEvent::TruncatedAfter { last } => store.change(Change::After(*last)),
-            DiskEvent::Purged { last } => store.change(Change::Purge(*last)),
+            DiskEvent::TruncatedAfter { last } => store.change(UnsyncedChange::After(*last)),
+            DiskEvent::Purged { last } => store.change(UnsyncedChange::Purge(*last)),
             DiskEvent::Put { slot: Slot::Identity, bytes } => {
                 store.node = stored::decode(Kind::StoreIdentity, bytes).ok().map(|it: StoreIdentity| it.node);
             }
@@ -190,7 +190,7 @@ impl Stores {
                 self.replace(host, name, bytes);
             }
             DiskEvent::FaultInjected { what } if is_damage(*what) => store.is_damaged = true,
-            DiskEvent::Restored | DiskEvent::Wiped { .. } => *store = Store::default(),
+            DiskEvent::Restored | DiskEvent::Wiped { .. } => *store = LogModel::default(),
             DiskEvent::Crashed { .. } | DiskEvent::Forgotten { .. } => {
                 if let Some(disk) = disk {
                     store.read(&disk.view());
@@ -211,9 +211,9 @@ impl Stores {
         }
         for change in pending {
             match change {
-                Change::Entry(index, reign) => drop(promise.entries.insert(index, reign)),
-                Change::After(last) => drop(promise.entries.split_off(&last.map_or(0, |last| last + 1))),
-                Change::Purge(last) => {
+                UnsyncedChange::Entry(index, reign) => drop(promise.entries.insert(index, reign)),
+                UnsyncedChange::After(last) => drop(promise.entries.split_off(&last.map_or(0, |last| last + 1))),
+                UnsyncedChange::Purge(last) => {
                     promise.entries = promise.entries.split_off(&(last + 1));
                     promise.through = promise.through.max(Some(last));
                 }
@@ -238,7 +238,7 @@ impl Stores {
     }
 }
 
-fn read_purged(bytes: &[u8]) -> Option<(u64, Reign)> {
+fn read_purged(bytes: &[u8]) -> Option<(u64, LeaderTerm)> {
     let id: LogId = stored::decode(Kind::Purged, bytes).ok()?;
     Some((id.index, id.into()))
 }
@@ -279,30 +279,30 @@ mod tests {
 
     #[test]
     fn an_entry_is_promised_when_it_is_synced_and_no_longer_when_it_is_cut() {
-        let mut stores = Stores::default();
-        let reign = Reign { term: 2, leader: 1 };
+        let mut stores = LogModels::default();
+        let reign = LeaderTerm { term: 2, leader: 1 };
         for event in [identity(1), append(0, reign, 0), append(1, reign, 1)] {
             stores.follow("a", &event, None);
         }
         assert!(stores.promise(1).is_none());
         stores.follow("a", &DiskEvent::Synced, None);
         assert!(stores.promise(1).unwrap().holds(1, reign));
-        assert!(!stores.promise(1).unwrap().holds(1, Reign { term: 3, leader: 1 }));
+        assert!(!stores.promise(1).unwrap().holds(1, LeaderTerm { term: 3, leader: 1 }));
         stores.follow("a", &DiskEvent::TruncatedAfter { last: Some(0) }, None);
         assert!(stores.promise(1).unwrap().holds(1, reign));
         stores.follow("a", &DiskEvent::Synced, None);
         assert!(!stores.promise(1).unwrap().holds(1, reign));
-        assert_eq!(stores.of("a").unwrap().last(), Some(0));
+        assert_eq!(stores.for_host("a").unwrap().last(), Some(0));
     }
 
     #[test]
     fn what_was_promised_outlives_the_disk() {
-        let mut stores = Stores::default();
-        let reign = Reign { term: 2, leader: 1 };
+        let mut stores = LogModels::default();
+        let reign = LeaderTerm { term: 2, leader: 1 };
         for event in [identity(1), append(0, reign, 0), DiskEvent::Synced, DiskEvent::Wiped { part: None }] {
             stores.follow("a", &event, None);
         }
         assert!(stores.promise(1).unwrap().holds(0, reign));
-        assert_eq!(stores.of("a").unwrap().node, None);
+        assert_eq!(stores.for_host("a").unwrap().node, None);
     }
 }

@@ -23,42 +23,48 @@ use carrack_proto::stored::{
 use carrack_raft::{Role, engine::Slot};
 
 use super::{
-    Invariant, Scene,
-    observations::{Applied, Told, digest_of},
-    stores::{Reign, Stores},
-    view::View,
+    Invariant, InvariantContext,
+    observations::{AppliedEntry, ClientEvent, digest_of},
+    stores::{LeaderTerm, LogModels},
+    view::ServerView,
 };
 use crate::{
     disk::DiskEvent,
     scenario::Scenario,
-    trace::Keep,
-    world::{PRIMARY, clock::WorldClock, shared::Shared},
+    trace::TraceRetention,
+    world::{PRIMARY, clock::SimulationClock, shared::RunContext},
 };
 
 /// A test fixture that runs an invariant without any real servers.
-pub(super) struct Trial {
-    pub(super) shared: Shared,
-    pub(super) stores: Stores,
-    pub(super) views: BTreeMap<String, View>,
+pub(super) struct InvariantFixture {
+    pub(super) shared: RunContext,
+    pub(super) stores: LogModels,
+    pub(super) views: BTreeMap<String, ServerView>,
 }
 
-impl Trial {
+impl InvariantFixture {
     pub(super) fn new() -> Self {
-        Self::of(Scenario::derive(1))
+        Self::from_scenario(Scenario::derive(1))
     }
 
-    pub(super) fn of(scenario: Scenario) -> Self {
-        let shared = Shared::new(scenario, WorldClock::default(), BTreeMap::new(), BTreeMap::new(), Keep::Last);
-        Self { shared, stores: Stores::default(), views: BTreeMap::new() }
+    pub(super) fn from_scenario(scenario: Scenario) -> Self {
+        let shared = RunContext::new(
+            scenario,
+            SimulationClock::default(),
+            BTreeMap::new(),
+            BTreeMap::new(),
+            TraceRetention::Last,
+        );
+        Self { shared, stores: LogModels::default(), views: BTreeMap::new() }
     }
 
-    pub(super) fn scene(&self) -> Scene<'_> {
+    pub(super) fn scene(&self) -> InvariantContext<'_> {
         self.scene_of(PRIMARY)
     }
 
     /// What is seen when something happened in a datacenter.
-    pub(super) fn scene_of(&self, datacenter: usize) -> Scene<'_> {
-        Scene { shared: &self.shared, datacenter, stores: &self.stores, views: &self.views }
+    pub(super) fn scene_of(&self, datacenter: usize) -> InvariantContext<'_> {
+        InvariantContext { shared: &self.shared, datacenter, stores: &self.stores, views: &self.views }
     }
 
     /// Lets the stores and the invariant see an event.
@@ -68,7 +74,7 @@ impl Trial {
     }
 
     /// Lets the invariant look at a server.
-    pub(super) fn look(&mut self, invariant: &mut dyn Invariant, host: &str, view: View) {
+    pub(super) fn look(&mut self, invariant: &mut dyn Invariant, host: &str, view: ServerView) {
         self.views.insert(host.to_owned(), view.clone());
         invariant.looked(&self.scene(), host, &view);
     }
@@ -87,8 +93,8 @@ impl Trial {
     }
 }
 
-pub(super) fn reign(term: u64, leader: u64) -> Reign {
-    Reign { term, leader }
+pub(super) fn reign(term: u64, leader: u64) -> LeaderTerm {
+    LeaderTerm { term, leader }
 }
 
 /// The event that tells whose log it is.
@@ -99,17 +105,17 @@ pub(super) fn identity(node: u64) -> DiskEvent {
 }
 
 /// An entry whose content is a number.
-pub(super) fn append(index: u64, reign: Reign, content: u64) -> DiskEvent {
+pub(super) fn append(index: u64, reign: LeaderTerm, content: u64) -> DiskEvent {
     log(index, reign, Payload::Commands(content.to_be_bytes().to_vec().into()))
 }
 
 /// An entry that sets the voters.
-pub(super) fn set_voters(index: u64, reign: Reign, voters: &[&[u64]]) -> DiskEvent {
+pub(super) fn set_voters(index: u64, reign: LeaderTerm, voters: &[&[u64]]) -> DiskEvent {
     let voters = voters.iter().map(|set| set.iter().copied().collect()).collect();
     log(index, reign, Payload::Membership(Membership { voters, members: BTreeMap::new() }))
 }
 
-fn log(index: u64, reign: Reign, payload: Payload) -> DiskEvent {
+fn log(index: u64, reign: LeaderTerm, payload: Payload) -> DiskEvent {
     let entry = LogEntry { id: LogId { term: reign.term, leader: reign.leader, index }, payload };
     let bytes = stored::encode(Kind::LogEntry, Schema::FIRST, &entry).unwrap();
     DiskEvent::Appended { index, bytes: bytes.into() }
@@ -124,8 +130,8 @@ pub(super) fn vote(term: u64, candidate: u64, is_committed: bool) -> DiskEvent {
 }
 
 /// A follower that has applied and committed everything up to an entry.
-pub(super) fn follower(node: u64, term: u64, last: u64) -> View {
-    View {
+pub(super) fn follower(node: u64, term: u64, last: u64) -> ServerView {
+    ServerView {
         start: 1,
         node,
         role: Role::Follower,
@@ -144,18 +150,18 @@ pub(super) fn follower(node: u64, term: u64, last: u64) -> View {
     }
 }
 
-pub(super) fn leader(node: u64, term: u64, last: u64) -> View {
-    View { role: Role::Leader, ..follower(node, term, last) }
+pub(super) fn leader(node: u64, term: u64, last: u64) -> ServerView {
+    ServerView { role: Role::Leader, ..follower(node, term, last) }
 }
 
 /// An applied entry with states that do not change.
-pub(super) fn applied(host: &str, index: u64, commands: &[Command], outcomes: &[Outcome]) -> Applied {
+pub(super) fn applied(host: &str, index: u64, commands: &[Command], outcomes: &[Outcome]) -> AppliedEntry {
     let proposals = commands.iter().map(|command| Proposal { proposer: NodeId(1), command: command.clone() });
     let commands = Entry { stamp: Timestamp(index * 1000), proposals: proposals.collect() };
     let digest = digest_of(&commands, outcomes);
     let (before, after) = Default::default();
     let (host, commands, outcomes) = (host.into(), Arc::new(commands), outcomes.into());
-    Applied { host, index, commands, outcomes, digest, before, after }
+    AppliedEntry { host, index, commands, outcomes, digest, before, after }
 }
 
 /// A state that has applied one entry with a stamp.
@@ -209,12 +215,12 @@ pub(super) fn token_for(service: &str) -> Token {
 }
 
 /// A received leaf with a real certificate of its own key, which nobody has recorded.
-pub(super) fn received(asked_at: u64) -> Told {
+pub(super) fn received(asked_at: u64) -> ClientEvent {
     let mut params = rcgen::CertificateParams::default();
     params.subject_alt_names = vec![rcgen::SanType::URI(WEB.try_into().unwrap())];
     params.is_ca = rcgen::IsCa::ExplicitNoCa;
     params.serial_number = Some(rcgen::SerialNumber::from(vec![9; 20]));
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = Der::from(params.self_signed(&key).unwrap().der().as_ref());
-    Told::LeafReceived { datacenter: PRIMARY, identity: WEB.into(), certificate, asked_at }
+    ClientEvent::LeafReceived { datacenter: PRIMARY, identity: WEB.into(), certificate, asked_at }
 }

@@ -7,8 +7,8 @@ use carrack_authority::{
 };
 
 use super::{
-    Invariant, Scene,
-    observations::{Applied, Installed, Told},
+    Invariant, InvariantContext,
+    observations::{AppliedEntry, ClientEvent, InstalledSnapshot},
 };
 
 /// The invariant's name.
@@ -20,7 +20,7 @@ pub(super) struct TrustDomainConstant {
 }
 
 impl Invariant for TrustDomainConstant {
-    fn decided(&mut self, scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         if let Some(cluster) = applied.after.cluster() {
             self.compare(scene, &cluster.trust_domain, &format!("entry {}", applied.index));
         }
@@ -36,15 +36,17 @@ impl Invariant for TrustDomainConstant {
         }
     }
 
-    fn installed(&mut self, scene: &Scene<'_>, installed: &Installed) {
+    fn installed(&mut self, scene: &InvariantContext<'_>, installed: &InstalledSnapshot) {
         if let Some(cluster) = installed.state.cluster() {
             self.compare(scene, &cluster.trust_domain, &format!("a snapshot of {}", installed.host));
         }
     }
 
-    fn told(&mut self, scene: &Scene<'_>, told: &Told) {
-        let (Told::LeafReceived { identity, .. } | Told::LeafOfAgent { identity, .. }, Some(trust_domain)) =
-            (told, &self.trust_domain)
+    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
+        let (
+            ClientEvent::LeafReceived { identity, .. } | ClientEvent::LeafOfAgent { identity, .. },
+            Some(trust_domain),
+        ) = (told, &self.trust_domain)
         else {
             return;
         };
@@ -55,7 +57,7 @@ impl Invariant for TrustDomainConstant {
 }
 
 impl TrustDomainConstant {
-    fn compare(&mut self, scene: &Scene<'_>, found: &TrustDomain, what: &str) {
+    fn compare(&mut self, scene: &InvariantContext<'_>, found: &TrustDomain, what: &str) {
         let ours = self.trust_domain.get_or_insert_with(|| found.clone());
         if ours != found {
             scene.shared.violate(NAME, format!("{what} is of {found}, we are {ours}"));
@@ -66,10 +68,10 @@ impl TrustDomainConstant {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{Trial, applied, issuance_of};
+    use crate::invariants::testing::{InvariantFixture, applied, issuance_of};
 
-    fn record(trust_domains: &[&str]) -> Trial {
-        let (trial, mut invariant) = (Trial::new(), TrustDomainConstant::default());
+    fn record(trust_domains: &[&str]) -> InvariantFixture {
+        let (trial, mut invariant) = (InvariantFixture::new(), TrustDomainConstant::default());
         for (index, trust_domain) in trust_domains.iter().enumerate() {
             let identity = format!("spiffe://{trust_domain}/ns/default/dc/dc1/svc/web");
             let command = Command::RecordIssuance(issuance_of(1, &identity));

@@ -5,11 +5,11 @@ use std::{collections::BTreeSet, sync::Arc};
 use carrack_authority::State;
 use carrack_raft::{MembershipId, Replica, Role};
 
-use super::stores::{Stores, Voters};
+use super::stores::{LogModels, Voters};
 
 /// The Raft status and replicated state of one server at one point in time.
 #[derive(Clone, Debug)]
-pub struct View {
+pub struct ServerView {
     /// Which start of its process it is.
     pub start: u32,
     /// The server.
@@ -42,9 +42,9 @@ pub struct View {
     pub state: Arc<State>,
 }
 
-impl View {
+impl ServerView {
     /// How a replica stands. Reads nothing that tells a time: the driver has none.
-    pub fn of(replica: &Replica, start: u32) -> Self {
+    pub fn capture(replica: &Replica, start: u32) -> Self {
         let status = replica.status();
         let leadership = status.leadership;
         Self {
@@ -68,8 +68,8 @@ impl View {
 
     /// The memberships of which one is in force for what the server does now: the last two of its log as far as it is written, and
     /// the one that it follows already. Of a joint one the sets are known where another server has written it.
-    pub fn memberships(&self, host: &str, stores: &Stores) -> Vec<Voters> {
-        let own = stores.of(host).into_iter().flat_map(|store| store.memberships().take(2).cloned());
+    pub fn memberships(&self, host: &str, stores: &LogModels) -> Vec<Voters> {
+        let own = stores.for_host(host).into_iter().flat_map(|store| store.memberships().take(2).cloned());
         let others = stores.all().filter_map(|(_, store)| store.memberships().next().cloned());
         let others = others.filter(|voters| voters.iter().flatten().copied().collect::<BTreeSet<_>>() == self.voters);
         let followed = (!self.is_joint).then(|| Arc::new(vec![self.voters.clone()]));

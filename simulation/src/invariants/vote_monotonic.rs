@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use carrack_proto::stored::v1::Vote;
 
-use super::{Invariant, Scene, view::View};
+use super::{Invariant, InvariantContext, view::ServerView};
 use crate::disk::DiskEvent;
 
 /// The invariant's name.
@@ -18,11 +18,11 @@ pub(super) struct VoteMonotonic {
 }
 
 impl Invariant for VoteMonotonic {
-    fn disk(&mut self, scene: &Scene<'_>, host: &str, event: &DiskEvent) {
+    fn disk(&mut self, scene: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
         if !matches!(event, DiskEvent::FileReplaced { name, is_told: true, .. } if name == "high-water") {
             return;
         }
-        let Some(node) = scene.stores.of(host).and_then(|store| store.node) else { return };
+        let Some(node) = scene.stores.for_host(host).and_then(|store| store.node) else { return };
         let vote = scene.stores.promise(node).and_then(|promise| promise.vote);
         let former = self.votes.get(&node).copied();
         if vote.map(order) < former.map(order) {
@@ -34,7 +34,7 @@ impl Invariant for VoteMonotonic {
         }
     }
 
-    fn looked(&mut self, scene: &Scene<'_>, host: &str, view: &View) {
+    fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
         // An old copy has forgotten its votes, and gives no other.
         if scene.shared.servers.get(host).is_some_and(|server| server.copy_ends_at().is_some()) {
             return;
@@ -54,10 +54,10 @@ fn order(vote: Vote) -> (u64, u64, bool) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::{Trial, follower, identity, vote};
+    use crate::invariants::testing::{InvariantFixture, follower, identity, vote};
 
-    fn votes(votes: &[(u64, u64, bool)]) -> (Trial, VoteMonotonic) {
-        let (mut trial, mut invariant) = (Trial::new(), VoteMonotonic::default());
+    fn votes(votes: &[(u64, u64, bool)]) -> (InvariantFixture, VoteMonotonic) {
+        let (mut trial, mut invariant) = (InvariantFixture::new(), VoteMonotonic::default());
         trial.disk(&mut invariant, "a", &identity(1));
         for (term, candidate, is_committed) in votes {
             trial.disk(&mut invariant, "a", &vote(*term, *candidate, *is_committed));

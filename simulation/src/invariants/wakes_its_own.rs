@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use carrack_authority::{Entry, State, WatchKey, intention::Party};
 
 use super::{
-    Invariant, Scene,
-    observations::{Applied, Told},
+    Invariant, InvariantContext,
+    observations::{AppliedEntry, ClientEvent},
 };
 
 /// The invariant's name.
@@ -22,7 +22,7 @@ pub(super) struct WakesItsOwn {
 }
 
 impl Invariant for WakesItsOwn {
-    fn decided(&mut self, _scene: &Scene<'_>, applied: &Applied) {
+    fn decided(&mut self, _scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         if applied.before.modified(&WatchKey::Intentions) == applied.after.modified(&WatchKey::Intentions) {
             return;
         }
@@ -42,8 +42,8 @@ impl Invariant for WakesItsOwn {
         }
     }
 
-    fn told(&mut self, scene: &Scene<'_>, told: &Told) {
-        let Told::Woken { host, destination, after, index, .. } = told else { return };
+    fn told(&mut self, scene: &InvariantContext<'_>, told: &ClientEvent) {
+        let ClientEvent::Woken { host, destination, after, index, .. } = told else { return };
         if *after == 0 || index <= after {
             return;
         }
@@ -73,12 +73,12 @@ fn differing(before: &State, after: &State) -> BTreeSet<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::invariants::testing::Trial;
+    use crate::invariants::testing::InvariantFixture;
 
-    fn woken(invariant: &mut WakesItsOwn, after: u64, index: u64) -> Trial {
-        let trial = Trial::new();
+    fn woken(invariant: &mut WakesItsOwn, after: u64, index: u64) -> InvariantFixture {
+        let trial = InvariantFixture::new();
         let (host, destination) = ("a".into(), "db".into());
-        invariant.told(&trial.scene(), &Told::Woken { datacenter: 0, host, destination, after, index });
+        invariant.told(&trial.scene(), &ClientEvent::Woken { datacenter: 0, host, destination, after, index });
         trial
     }
 

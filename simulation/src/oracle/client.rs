@@ -6,9 +6,11 @@ mod register;
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-use register::{Known, Register};
+use register::{Register, WriteEvidence};
 
-use super::history::{Action, Answer, Begun, Expected, Moment, Observed, Operation, Outcome, Revision, Value};
+use super::history::{
+    Action, CasPrecondition, Invocation, Moment, ObservedValue, Operation, Outcome, RegisterResponse, Revision, Value,
+};
 
 /// A kind of consistency anomaly that a single operation can reveal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,7 +73,7 @@ pub struct ClientOracle {
 
 impl ClientOracle {
     /// Takes note of an operation that begins: from now on its value can be found.
-    pub fn begin(&mut self, begun: &Begun) -> Result<(), Violation> {
+    pub fn begin(&mut self, begun: &Invocation) -> Result<(), Violation> {
         let register = self.registers.entry(begun.key.clone()).or_default();
         match begun.action {
             Action::Delete => register.begin_delete(begun),
@@ -92,8 +94,8 @@ impl ClientOracle {
         let Some(register) = self.registers.get_mut(&operation.begun.key) else { return Ok(()) };
         match (operation.begun.action, operation.outcome) {
             (_, Outcome::Unknown) | (Action::Read | Action::StaleRead, Outcome::Refused) => Ok(()),
-            (Action::Read, Outcome::Ok(Answer::Read(found))) => self.finish_read(operation, found),
-            (Action::StaleRead, Outcome::Ok(Answer::Read(found))) => found.map_or(Ok(()), |found| {
+            (Action::Read, Outcome::Ok(RegisterResponse::Read(found))) => self.finish_read(operation, found),
+            (Action::StaleRead, Outcome::Ok(RegisterResponse::Read(found))) => found.map_or(Ok(()), |found| {
                 check_written(register, operation, found.value)?;
                 note_revision(register, operation, found.value, found.revision)
             }),
@@ -101,14 +103,14 @@ impl ClientOracle {
                 register.end_delete(operation.begun.id, outcome, operation);
                 Ok(())
             }
-            (Action::CompareAndSet { expected, new }, Outcome::Ok(Answer::Done { revision })) => {
+            (Action::CompareAndSet { expected, new }, Outcome::Ok(RegisterResponse::Done { revision })) => {
                 // A compare-and-set that was done has read what it expected, before it wrote.
                 check_winner(register, operation, expected)?;
                 check_expected(register, operation, expected)?;
                 register.acknowledge(new, operation);
                 note_revision(register, operation, new, revision)
             }
-            (Action::Write(value), Outcome::Ok(Answer::Done { revision })) => {
+            (Action::Write(value), Outcome::Ok(RegisterResponse::Done { revision })) => {
                 register.acknowledge(value, operation);
                 note_revision(register, operation, value, revision)
             }
@@ -118,7 +120,7 @@ impl ClientOracle {
         }
     }
 
-    fn finish_read(&mut self, operation: &Operation, found: Option<Observed>) -> Result<(), Violation> {
+    fn finish_read(&mut self, operation: &Operation, found: Option<ObservedValue>) -> Result<(), Violation> {
         let Some(register) = self.registers.get_mut(&operation.begun.key) else { return Ok(()) };
         let Some(found) = found else { return check_newest(register, operation, None) };
         check_written(register, operation, found.value)?;
@@ -178,19 +180,19 @@ fn check_no_effect(register: &mut Register, operation: &Operation, value: Value)
 fn check_newest(register: &Register, operation: &Operation, found: Option<Value>) -> Result<(), Violation> {
     let Some(newer) = register.newer(found, operation.begun.begin) else { return Ok(()) };
     let anomaly = match &newer.known {
-        Known::Acknowledged if newer.is_delete => Anomaly::ResurrectedDelete,
-        Known::Acknowledged => Anomaly::LostAcknowledgedWrite,
-        Known::FoundBy(client) if *client == operation.begun.client => Anomaly::BackwardRead,
-        Known::FoundBy(_) => Anomaly::LostObservedWrite,
+        WriteEvidence::Acknowledged if newer.is_delete => Anomaly::ResurrectedDelete,
+        WriteEvidence::Acknowledged => Anomaly::LostAcknowledgedWrite,
+        WriteEvidence::FoundBy(client) if *client == operation.begun.client => Anomaly::BackwardRead,
+        WriteEvidence::FoundBy(_) => Anomaly::LostObservedWrite,
     };
     Err(violation(anomaly, operation, &newer.shown_by))
 }
 
-fn check_expected(register: &mut Register, operation: &Operation, expected: Expected) -> Result<(), Violation> {
+fn check_expected(register: &mut Register, operation: &Operation, expected: CasPrecondition) -> Result<(), Violation> {
     let value = match expected {
-        Expected::Absent => return check_newest(register, operation, None),
-        Expected::Value(value) => value,
-        Expected::Revision(revision) => match register.value_of(revision) {
+        CasPrecondition::Absent => return check_newest(register, operation, None),
+        CasPrecondition::Value(value) => value,
+        CasPrecondition::Revision(revision) => match register.value_of(revision) {
             Some(value) => value,
             None => return Ok(()),
         },
@@ -202,8 +204,8 @@ fn check_expected(register: &mut Register, operation: &Operation, expected: Expe
 }
 
 /// A value that was replaced does not come back: only one compare-and-set can have found it.
-fn check_winner(register: &mut Register, operation: &Operation, expected: Expected) -> Result<(), Violation> {
-    if expected == Expected::Absent {
+fn check_winner(register: &mut Register, operation: &Operation, expected: CasPrecondition) -> Result<(), Violation> {
+    if expected == CasPrecondition::Absent {
         return Ok(());
     }
     match register.win(expected, operation) {

@@ -5,12 +5,14 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use rand::RngExt as _;
 
-use super::history::{Action, Answer, Begun, Expected, History, Observed, Operation, Outcome, Revision, Value};
+use super::history::{
+    Action, CasPrecondition, History, Invocation, ObservedValue, Operation, Outcome, RegisterResponse, Revision, Value,
+};
 use crate::random::{Seed, Stream};
 
 /// The parameters for generating a history.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Shape {
+pub(super) struct HistoryParameters {
     pub(super) clients: usize,
     pub(super) operations: usize,
     /// Of a hundred operations, how many are unknown.
@@ -24,33 +26,33 @@ pub(super) struct Shape {
 /// The start or end of an operation, as observed by a client.
 #[derive(Clone, Debug)]
 pub(super) enum Event {
-    Begin(Begun),
+    Begin(Invocation),
     End(Operation),
 }
 
-enum Plan {
+enum ScheduledStep {
     Begin(usize),
-    Effect(Begun),
-    End(usize, Begun, bool),
+    Effect(Invocation),
+    End(usize, Invocation, bool),
 }
 
-struct World {
+struct HistoryGenerator {
     random: Stream,
-    shape: Shape,
-    plans: BTreeMap<(u64, u64), Plan>,
+    shape: HistoryParameters,
+    plans: BTreeMap<(u64, u64), ScheduledStep>,
     planned: u64,
     begun: usize,
     history: History,
     events: Vec<Event>,
-    register: Option<Observed>,
+    register: Option<ObservedValue>,
     written: u64,
-    answers: BTreeMap<super::history::OperationId, Answer>,
-    seen: Vec<Option<Observed>>,
+    answers: BTreeMap<super::history::OperationId, RegisterResponse>,
+    seen: Vec<Option<ObservedValue>>,
 }
 
 /// The events of one run of the correct register.
-pub(super) fn run(seed: u64, shape: Shape) -> Vec<Event> {
-    let mut world = World {
+pub(super) fn run(seed: u64, shape: HistoryParameters) -> Vec<Event> {
+    let mut world = HistoryGenerator {
         random: Seed(seed).stream("correct register"),
         shape,
         plans: BTreeMap::new(),
@@ -64,13 +66,13 @@ pub(super) fn run(seed: u64, shape: Shape) -> Vec<Event> {
         seen: vec![None; shape.clients],
     };
     for client in 0..shape.clients {
-        world.plan(world.planned, Plan::Begin(client));
+        world.plan(world.planned, ScheduledStep::Begin(client));
     }
     while let Some(((now, _), plan)) = world.plans.pop_first() {
         match plan {
-            Plan::Begin(client) => world.begin(client, now),
-            Plan::Effect(begun) => world.take_effect(&begun),
-            Plan::End(client, begun, is_known) => world.end(client, &begun, is_known, now),
+            ScheduledStep::Begin(client) => world.begin(client, now),
+            ScheduledStep::Effect(begun) => world.take_effect(&begun),
+            ScheduledStep::End(client, begun, is_known) => world.end(client, &begun, is_known, now),
         }
     }
     world.events
@@ -82,8 +84,8 @@ pub(super) fn operations(events: &[Event]) -> Vec<Operation> {
     events.iter().filter_map(end).collect()
 }
 
-impl World {
-    fn plan(&mut self, at: u64, plan: Plan) {
+impl HistoryGenerator {
+    fn plan(&mut self, at: u64, plan: ScheduledStep) {
         self.planned += 1;
         self.plans.insert((at, self.planned), plan);
     }
@@ -105,12 +107,12 @@ impl World {
         let is_known = is_refused || !self.draws(self.shape.unknown_percent);
         if is_known && !is_refused {
             let at = self.random.random_range(now + 1..end);
-            self.plan(at, Plan::Effect(begun.clone()));
+            self.plan(at, ScheduledStep::Effect(begun.clone()));
         } else if !is_refused && self.draws(60) {
             let at = now + self.random.random_range(1..2_000);
-            self.plan(at, Plan::Effect(begun.clone()));
+            self.plan(at, ScheduledStep::Effect(begun.clone()));
         }
-        self.plan(end, Plan::End(client, begun, is_known));
+        self.plan(end, ScheduledStep::End(client, begun, is_known));
     }
 
     fn draw_action(&mut self, client: usize) -> Action {
@@ -120,9 +122,9 @@ impl World {
             0..50 => Action::Read,
             50..90 if self.shape.has_compare_and_set => {
                 let expected = match self.seen[client] {
-                    None => Expected::Absent,
-                    Some(Observed { revision: Some(revision), .. }) => Expected::Revision(revision),
-                    Some(Observed { value, .. }) => Expected::Value(value),
+                    None => CasPrecondition::Absent,
+                    Some(ObservedValue { revision: Some(revision), .. }) => CasPrecondition::Revision(revision),
+                    Some(ObservedValue { value, .. }) => CasPrecondition::Value(value),
                 };
                 Action::CompareAndSet { expected, new }
             }
@@ -131,29 +133,31 @@ impl World {
         }
     }
 
-    fn take_effect(&mut self, begun: &Begun) {
+    fn take_effect(&mut self, begun: &Invocation) {
         let revision = self.shape.has_revisions.then_some(Revision(self.planned * 1_000 + self.written));
-        let done = Answer::Done { revision };
+        let done = RegisterResponse::Done { revision };
         let answer = match begun.action {
-            Action::Read | Action::StaleRead => Answer::Read(self.register),
+            Action::Read | Action::StaleRead => RegisterResponse::Read(self.register),
             Action::Delete => {
                 self.register = None;
-                Answer::Done { revision: None }
+                RegisterResponse::Done { revision: None }
             }
             Action::Write(value) => {
-                self.register = Some(Observed { value, revision });
+                self.register = Some(ObservedValue { value, revision });
                 done
             }
             Action::CompareAndSet { expected, new } => {
                 let is_there = match expected {
-                    Expected::Absent => self.register.is_none(),
-                    Expected::Value(value) => self.register.is_some_and(|found| found.value == value),
-                    Expected::Revision(revision) => self.register.is_some_and(|found| found.revision == Some(revision)),
+                    CasPrecondition::Absent => self.register.is_none(),
+                    CasPrecondition::Value(value) => self.register.is_some_and(|found| found.value == value),
+                    CasPrecondition::Revision(revision) => {
+                        self.register.is_some_and(|found| found.revision == Some(revision))
+                    }
                 };
                 if is_there {
-                    self.register = Some(Observed { value: new, revision });
+                    self.register = Some(ObservedValue { value: new, revision });
                 }
-                if is_there { done } else { Answer::Conflict }
+                if is_there { done } else { RegisterResponse::Conflict }
             }
         };
         // Every effect has its own revision.
@@ -161,23 +165,23 @@ impl World {
         self.answers.insert(begun.id, answer);
     }
 
-    fn end(&mut self, client: usize, begun: &Begun, is_known: bool, now: u64) {
+    fn end(&mut self, client: usize, begun: &Invocation, is_known: bool, now: u64) {
         let outcome = match self.answers.get(&begun.id) {
             Some(answer) if is_known => Outcome::Ok(*answer),
             None if is_known => Outcome::Refused,
             _ => Outcome::Unknown,
         };
         match (outcome, begun.action.value()) {
-            (Outcome::Ok(Answer::Read(found)), _) => self.seen[client] = found,
-            (Outcome::Ok(Answer::Done { revision }), Some(value)) => {
-                self.seen[client] = Some(Observed { value, revision });
+            (Outcome::Ok(RegisterResponse::Read(found)), _) => self.seen[client] = found,
+            (Outcome::Ok(RegisterResponse::Done { revision }), Some(value)) => {
+                self.seen[client] = Some(ObservedValue { value, revision });
             }
             _ => {}
         }
         let operation = self.history.finish(begun.id, outcome, now).expect("it is open");
         self.events.push(Event::End(operation));
         let pause = self.random.random_range(0..50);
-        self.plan(now + pause, Plan::Begin(client));
+        self.plan(now + pause, ScheduledStep::Begin(client));
     }
 }
 

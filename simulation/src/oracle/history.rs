@@ -46,7 +46,7 @@ impl fmt::Display for Revision {
 
 /// The precondition of a compare-and-set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Expected {
+pub enum CasPrecondition {
     /// No value.
     Absent,
     /// This value.
@@ -55,7 +55,7 @@ pub enum Expected {
     Revision(Revision),
 }
 
-impl fmt::Display for Expected {
+impl fmt::Display for CasPrecondition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Absent => f.write_str("absent"),
@@ -77,7 +77,7 @@ pub enum Action {
     /// Sets the value if what is there is what was expected.
     CompareAndSet {
         /// What must be there.
-        expected: Expected,
+        expected: CasPrecondition,
         /// The value to set.
         new: Value,
     },
@@ -114,7 +114,7 @@ impl fmt::Display for Action {
 
 /// A value that a read returned, with its revision if known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Observed {
+pub struct ObservedValue {
     /// The value.
     pub value: Value,
     /// Its revision, if the answer has it.
@@ -123,14 +123,14 @@ pub struct Observed {
 
 /// A server's response to a register operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum RegisterResponse {
     /// The write, the delete or the compare-and-set was done.
     Done {
         /// The revision of what was set, if the answer has it.
         revision: Option<Revision>,
     },
     /// A read found this.
-    Read(Option<Observed>),
+    Read(Option<ObservedValue>),
     /// The compare-and-set found something else than was expected, and changed nothing.
     Conflict,
 }
@@ -139,7 +139,7 @@ pub enum Answer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// It was answered.
-    Ok(Answer),
+    Ok(RegisterResponse),
     /// It did certainly not happen and never will.
     Refused,
     /// It may have happened, may happen at any later time, or never.
@@ -149,14 +149,14 @@ pub enum Outcome {
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Ok(Answer::Done { revision: Some(revision) }) => write!(f, "done at {revision}"),
-            Self::Ok(Answer::Done { revision: None }) => f.write_str("done"),
-            Self::Ok(Answer::Read(None)) => f.write_str("absent"),
-            Self::Ok(Answer::Read(Some(Observed { value, revision: Some(revision) }))) => {
+            Self::Ok(RegisterResponse::Done { revision: Some(revision) }) => write!(f, "done at {revision}"),
+            Self::Ok(RegisterResponse::Done { revision: None }) => f.write_str("done"),
+            Self::Ok(RegisterResponse::Read(None)) => f.write_str("absent"),
+            Self::Ok(RegisterResponse::Read(Some(ObservedValue { value, revision: Some(revision) }))) => {
                 write!(f, "{value} at {revision}")
             }
-            Self::Ok(Answer::Read(Some(Observed { value, revision: None }))) => write!(f, "{value}"),
-            Self::Ok(Answer::Conflict) => f.write_str("conflict"),
+            Self::Ok(RegisterResponse::Read(Some(ObservedValue { value, revision: None }))) => write!(f, "{value}"),
+            Self::Ok(RegisterResponse::Conflict) => f.write_str("conflict"),
             Self::Refused => f.write_str("refused"),
             Self::Unknown => f.write_str("unknown"),
         }
@@ -169,7 +169,7 @@ pub struct OperationId(u64);
 
 /// A register operation that a client has started.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Begun {
+pub struct Invocation {
     /// Its name.
     pub id: OperationId,
     /// Who asks.
@@ -186,7 +186,7 @@ pub struct Begun {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
     /// What was asked, by whom and when.
-    pub begun: Begun,
+    pub begun: Invocation,
     /// When the client had the answer, or gave up.
     pub end: Moment,
     /// What the client knows of it.
@@ -195,14 +195,14 @@ pub struct Operation {
 
 impl Operation {
     /// Whether this had ended when `other` began.
-    pub fn precedes(&self, other: &Begun) -> bool {
+    pub fn precedes(&self, other: &Invocation) -> bool {
         self.end < other.begin
     }
 }
 
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Begun { client, key, action, begin, .. } = &self.begun;
+        let Invocation { client, key, action, begin, .. } = &self.begun;
         write!(f, "[{begin} .. {}] {client}: {action} of {key}: {}", self.end, self.outcome)
     }
 }
@@ -210,7 +210,7 @@ impl fmt::Display for Operation {
 /// All register operations of a simulation run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    open: BTreeMap<OperationId, Begun>,
+    open: BTreeMap<OperationId, Invocation>,
     finished: BTreeMap<Arc<str>, Vec<Operation>>,
     events: u64,
     begun: u64,
@@ -218,12 +218,12 @@ pub struct History {
 
 impl History {
     /// Notes that an operation begins at `nanoseconds`.
-    pub fn begin(&mut self, client: &Arc<str>, key: &Arc<str>, action: Action, nanoseconds: u64) -> Begun {
+    pub fn begin(&mut self, client: &Arc<str>, key: &Arc<str>, action: Action, nanoseconds: u64) -> Invocation {
         assert!(self.begun < OPERATIONS_MAX as u64, "one run made more than {OPERATIONS_MAX} operations");
         let id = OperationId(self.begun);
         self.begun += 1;
         let begin = self.moment(nanoseconds);
-        let begun = Begun { id, client: client.clone(), key: key.clone(), action, begin };
+        let begun = Invocation { id, client: client.clone(), key: key.clone(), action, begin };
         self.open.insert(id, begun.clone());
         begun
     }
@@ -268,7 +268,7 @@ mod tests {
         let (client, key) = ("client".into(), "key".into());
         let write = history.begin(&client, &key, Action::Write(Value(1)), 5);
         let read = history.begin(&client, &key, Action::Read, 6);
-        let done = Outcome::Ok(Answer::Done { revision: Some(Revision(9)) });
+        let done = Outcome::Ok(RegisterResponse::Done { revision: Some(Revision(9)) });
         let finished = history.finish(write.id, done, 1_000_000_007).unwrap();
         assert_eq!(finished.to_string(), "[0.000000005s .. 1.000000007s] client: write v1 of key: done at r9");
         assert_eq!(history.finish(write.id, done, 8), None);

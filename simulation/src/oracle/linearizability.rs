@@ -8,8 +8,8 @@ mod search;
 
 use std::{fmt, sync::Arc};
 
-use model::Problem;
-use search::{Ending, Search};
+use model::SearchProblem;
+use search::{Search, SearchOutcome};
 
 use super::history::{History, Moment, Operation, Outcome, Value};
 
@@ -23,10 +23,10 @@ const PREFIX_SHOWN: usize = 12;
 /// The reason why a key's history failed the check. Each is a bug, either in carrack or in a workload that produces
 /// histories that cannot be checked.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
+pub enum LinearizabilityFailure {
     /// No order of the operations explains what was seen.
     #[error("{0}")]
-    NotLinearizable(Box<Explanation>),
+    NotLinearizable(Box<Counterexample>),
     /// More operations without a quiescent moment than are checked.
     #[error("{key}: {operations} operations without a quiescent moment, at most {STRETCH_OPERATIONS_MAX} are checked")]
     TooLong {
@@ -50,7 +50,7 @@ pub enum Failure {
 
 /// The longest linearizable prefix of a register's history, and the operations that cannot follow it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Explanation {
+pub struct Counterexample {
     /// The register.
     pub key: Arc<str>,
     /// The longest order of operations that was found to be possible.
@@ -61,7 +61,7 @@ pub struct Explanation {
     pub stuck: Vec<Operation>,
 }
 
-impl fmt::Display for Explanation {
+impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
@@ -86,26 +86,34 @@ impl fmt::Display for Explanation {
 }
 
 /// Checks every key of a history; the first failure ends it.
-pub fn check(history: &History) -> Result<(), Failure> {
+pub fn check(history: &History) -> Result<(), LinearizabilityFailure> {
     history.keys().try_for_each(|(key, operations)| check_key(key, operations))
 }
 
 /// Checks the operations of one key, which was absent in the beginning.
-pub fn check_key(key: &Arc<str>, operations: &[Operation]) -> Result<(), Failure> {
+pub fn check_key(key: &Arc<str>, operations: &[Operation]) -> Result<(), LinearizabilityFailure> {
     let longest = longest_stretch(operations);
     if longest > STRETCH_OPERATIONS_MAX {
-        return Err(Failure::TooLong { key: key.clone(), operations: longest });
+        return Err(LinearizabilityFailure::TooLong { key: key.clone(), operations: longest });
     }
-    let problem = Problem::new(operations).map_err(|wrong| Failure::WrongAnswer(Box::new(wrong.clone())))?;
+    let problem =
+        SearchProblem::new(operations).map_err(|wrong| LinearizabilityFailure::WrongAnswer(Box::new(wrong.clone())))?;
     match Search::new(&problem).run(CONFIGURATIONS_MAX) {
-        Ending::Found => Ok(()),
-        Ending::GaveUp => Err(Failure::TooComplex { key: key.clone(), operations: operations.len() }),
-        Ending::Impossible { prefix, stuck } => {
+        SearchOutcome::Found => Ok(()),
+        SearchOutcome::GaveUp => {
+            Err(LinearizabilityFailure::TooComplex { key: key.clone(), operations: operations.len() })
+        }
+        SearchOutcome::Impossible { prefix, stuck } => {
             let prefix: Vec<Operation> = prefix.into_iter().map(|position| operations[position].clone()).collect();
             let stuck = stuck.into_iter().map(|position| operations[position].clone()).collect();
             let register = prefix.iter().rev().find(|operation| model::has_changed(operation));
             let register = register.and_then(|operation| operation.begun.action.value());
-            Err(Failure::NotLinearizable(Box::new(Explanation { key: key.clone(), prefix, register, stuck })))
+            Err(LinearizabilityFailure::NotLinearizable(Box::new(Counterexample {
+                key: key.clone(),
+                prefix,
+                register,
+                stuck,
+            })))
         }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use carrack_authority::{ca_config::CaConfig, key::KeyKind};
 use carrack_base::config::RaftSettings;
 
-use super::{Federation, Mesh, ROOT_TTL, Scenario};
+use super::{FederationScenario, MeshScenario, ROOT_TTL, Scenario};
 use crate::{faults::plan_of_year, random::Seed};
 
 /// The life of a leaf: the shortest that there is. It is renewed at half of it.
@@ -54,12 +54,12 @@ impl Scenario {
             think: Duration::from_secs(120),
             identities: 6,
             registers: 4,
-            federation: Federation {
+            federation: FederationScenario {
                 secondaries: vec![SERVERS; 2],
                 wan_latency: Duration::from_millis(80),
-                ..Federation::default()
+                ..FederationScenario::default()
             },
-            mesh: Mesh { agents: vec![0, 1, 2], allows_by_default: false },
+            mesh: MeshScenario { agents: vec![0, 1, 2], allows_by_default: false },
             plan: Vec::new(),
         };
         scenario.plan = plan_of_year(&scenario, Seed(seed));
@@ -70,7 +70,7 @@ impl Scenario {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faults::{Action, Fault};
+    use crate::faults::{Fault, OperatorAction};
 
     #[test]
     fn it_has_its_rotations_and_its_generations_and_something_goes_wrong() {
@@ -79,7 +79,7 @@ mod tests {
             year.ca.validate().unwrap();
             assert_eq!(year.chaos, Duration::from_secs(200 * 3600));
             let is_rotation = |fault: &Fault| {
-                use Action::{Rotate, RotateToOtherProvider, RotateWithoutBridge};
+                use OperatorAction::{Rotate, RotateToOtherProvider, RotateWithoutBridge};
                 matches!(fault, Fault::Operator(Rotate(_) | RotateWithoutBridge(_) | RotateToOtherProvider(_)))
             };
             let rotations = year.plan.iter().filter(|planned| is_rotation(&planned.fault)).count();

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 use super::{
     escape,
-    lanes::{Form, Lane, Shape},
+    lanes::{Lane, Shape, ShapeGeometry},
 };
 
 /// The height of a row, and the space between two.
@@ -32,7 +32,7 @@ pub(super) struct Drawing {
 
 impl Drawing {
     /// Draws the lanes of so many microseconds.
-    pub(super) fn of(lanes: &[Lane], ends_at: u64) -> Self {
+    pub(super) fn from_lanes(lanes: &[Lane], ends_at: u64) -> Self {
         let milliseconds = (ends_at / 1000).max(1);
         let (mut shapes, mut texts, mut names) = (String::new(), String::new(), String::new());
         let mut top = HEAD;
@@ -65,21 +65,21 @@ fn draw(shapes: &mut String, texts: &mut String, shape: &Shape, top: usize) {
     let Shape { form, class, event, .. } = shape;
     let label = escape(&shape.label);
     match form {
-        Form::Span { from, to } => {
+        ShapeGeometry::Span { from, to } => {
             let (x, width) = (from / 1000, (to / 1000).saturating_sub(from / 1000).max(1));
             rect(shapes, (class, *event), (x, width), (top, ROW));
             text(texts, (class, &label), (x, x + width), top);
         }
-        Form::Strip { from, to } => {
+        ShapeGeometry::Strip { from, to } => {
             let (x, width) = (from / 1000, (to / 1000).saturating_sub(from / 1000).max(1));
             rect(shapes, (class, *event), (x, width), (top + ROW - 4, 4));
         }
-        Form::Tick { at } => {
+        ShapeGeometry::Tick { at } => {
             let (x, foot) = (at / 1000, top + ROW);
             line(shapes, format_args!("<path class=\"tick {class}\" data-e=\"{event}\" d=\"M{x} {top}V{foot}\"/>"));
             text(texts, (class, &label), (x, u64::MAX), top);
         }
-        Form::Bar { from, percent } => {
+        ShapeGeometry::Bar { from, percent } => {
             let height = usize::try_from(*percent).unwrap_or(100).clamp(4, 100) * ROW / 100;
             let height = height.max(1);
             let (x, y) = (from / 1000, top + ROW - height);

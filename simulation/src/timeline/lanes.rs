@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use carrack_raft::Role;
 
-use crate::trace::{Detail, Event, Kind, Life};
+use crate::trace::{Event, EventDetail, Kind, ProcessLifecycle};
 
 const SECOND: u64 = 1_000_000;
 
@@ -21,7 +21,7 @@ pub(super) struct Lane {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Shape {
     pub(super) row: usize,
-    pub(super) form: Form,
+    pub(super) form: ShapeGeometry,
     /// What it is, for its colour.
     pub(super) class: &'static str,
     /// What stands in it.
@@ -32,7 +32,7 @@ pub(super) struct Shape {
 
 /// The kind and time range of a timeline shape.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum ShapeGeometry {
     /// From one time to another.
     Span { from: u64, to: u64 },
     /// A strip at the foot of the row.
@@ -56,17 +56,17 @@ pub(super) fn lanes(events: &[&Event], ends_at: u64) -> Vec<Lane> {
     let issued = events.iter().enumerate().filter(|(_, event)| event.kind == Kind::Issued);
     lanes.push(bars("leaves", "leaves that clients received, each second", &issued.map(pair).collect::<Vec<_>>()));
     lanes.push(ticks("handshakes", "between workloads", events, |event| {
-        let class = if event.detail == Detail::Failed { "bad" } else { "good" };
+        let class = if event.detail == EventDetail::Failed { "bad" } else { "good" };
         (event.kind == Kind::Handshake).then_some(class)
     }));
     lanes.push(ticks("clients", "what was refused or is unknown", events, |event| {
-        (event.kind == Kind::Client && event.detail == Detail::Failed).then_some("warn")
+        (event.kind == Kind::Client && event.detail == EventDetail::Failed).then_some("warn")
     }));
     lanes
 }
 
 /// A fault on the timeline, with its start and end times.
-struct Fault<'a> {
+struct FaultSpan<'a> {
     event: usize,
     number: usize,
     class: &'static str,
@@ -76,24 +76,24 @@ struct Fault<'a> {
     to: u64,
 }
 
-fn faults<'a>(events: &[&'a Event], ends_at: u64) -> Vec<Fault<'a>> {
-    let mut faults: Vec<Fault<'a>> = Vec::new();
+fn faults<'a>(events: &[&'a Event], ends_at: u64) -> Vec<FaultSpan<'a>> {
+    let mut faults: Vec<FaultSpan<'a>> = Vec::new();
     let mut open: BTreeMap<usize, usize> = BTreeMap::new();
     for (event, it) in events.iter().enumerate() {
         match &it.detail {
-            Detail::Began { number, class, hosts, links, lasts } => {
+            EventDetail::Began { number, class, hosts, links, lasts } => {
                 if *lasts {
                     open.insert(*number, faults.len());
                 }
                 let to = if *lasts { ends_at } else { it.at };
-                faults.push(Fault { event, number: *number, class, hosts, links, from: it.at, to });
+                faults.push(FaultSpan { event, number: *number, class, hosts, links, from: it.at, to });
             }
-            Detail::Ended(number) => {
+            EventDetail::Ended(number) => {
                 if let Some(fault) = open.remove(number) {
                     faults[fault].to = it.at;
                 }
             }
-            Detail::AllEnded => std::mem::take(&mut open).into_values().for_each(|fault| faults[fault].to = it.at),
+            EventDetail::AllEnded => std::mem::take(&mut open).into_values().for_each(|fault| faults[fault].to = it.at),
             _ => {}
         }
     }
@@ -114,7 +114,7 @@ fn flags(events: &[&Event]) -> Lane {
     lane
 }
 
-fn fault_lane(faults: &[Fault<'_>]) -> Lane {
+fn fault_lane(faults: &[FaultSpan<'_>]) -> Lane {
     let spans = faults.iter().map(|fault| (fault, format!("{} {}", fault.number, fault.class))).collect();
     stacked("faults", "with their numbers in the plan", spans, |fault| match fault.links {
         [] => "fault",
@@ -122,7 +122,7 @@ fn fault_lane(faults: &[Fault<'_>]) -> Lane {
     })
 }
 
-fn link_lane(faults: &[Fault<'_>]) -> Lane {
+fn link_lane(faults: &[FaultSpan<'_>]) -> Lane {
     let spans = faults.iter().filter(|fault| !fault.links.is_empty());
     let spans = spans.map(|fault| (fault, directions(fault.links))).collect();
     stacked("links", "who does not reach whom", spans, |_| "link")
@@ -146,8 +146,8 @@ fn directions(links: &[(String, String)]) -> String {
 fn stacked(
     name: &str,
     what: &'static str,
-    spans: Vec<(&Fault<'_>, String)>,
-    class: impl Fn(&Fault<'_>) -> &'static str,
+    spans: Vec<(&FaultSpan<'_>, String)>,
+    class: impl Fn(&FaultSpan<'_>) -> &'static str,
 ) -> Lane {
     let mut ends: Vec<u64> = Vec::new();
     let mut lane = Lane { name: name.into(), what, ..Lane::default() };
@@ -159,9 +159,9 @@ fn stacked(
         // Room for the label of a fault without a duration, at the page's first scale.
         ends[row] = fault.to.max(fault.from + 2 * SECOND);
         let form = if fault.to == fault.from {
-            Form::Tick { at: fault.from }
+            ShapeGeometry::Tick { at: fault.from }
         } else {
-            Form::Span { from: fault.from, to: fault.to }
+            ShapeGeometry::Span { from: fault.from, to: fault.to }
         };
         lane.shapes.push(Shape { row, form, class: class(fault), label, event: fault.event });
     }
@@ -171,30 +171,30 @@ fn stacked(
 
 /// The hosts that have ever started a process.
 fn servers(events: &[&Event]) -> Vec<String> {
-    let hosts = events.iter().filter(|event| matches!(event.detail, Detail::Life(_) | Detail::Role(..)));
+    let hosts = events.iter().filter(|event| matches!(event.detail, EventDetail::Life(_) | EventDetail::Role(..)));
     let hosts: std::collections::BTreeSet<String> = hosts.map(|event| event.subject.to_string()).collect();
     hosts.into_iter().collect()
 }
 
-fn server_lane(host: &str, events: &[&Event], faults: &[Fault<'_>], ends_at: u64) -> Lane {
+fn server_lane(host: &str, events: &[&Event], faults: &[FaultSpan<'_>], ends_at: u64) -> Lane {
     let mut lane = Lane { name: host.into(), what: "role and term; below, faults of it", rows: 1, shapes: Vec::new() };
     let mut since: Option<(usize, u64, &'static str, String)> = None;
     let own = events.iter().enumerate().filter(|(_, event)| &*event.subject == host);
     for (number, event) in own {
         let next = match &event.detail {
-            Detail::Life(Life::Starting) => Some(("starting", String::new())),
-            Detail::Life(Life::Serving) => Some(("serving", String::new())),
-            Detail::Role(role, term) => Some((role_class(*role), format!("{term}"))),
-            Detail::Life(Life::Gone | Life::Refused) => None,
+            EventDetail::Life(ProcessLifecycle::Starting) => Some(("starting", String::new())),
+            EventDetail::Life(ProcessLifecycle::Serving) => Some(("serving", String::new())),
+            EventDetail::Role(role, term) => Some((role_class(*role), format!("{term}"))),
+            EventDetail::Life(ProcessLifecycle::Gone | ProcessLifecycle::Refused) => None,
             _ => continue,
         };
         lane.close(&mut since, event.at);
         since = next.map(|(class, label)| (number, event.at, class, label));
         if since.is_none() {
-            let class = if event.detail == Detail::Life(Life::Refused) { "bad" } else { "gone" };
+            let class = if event.detail == EventDetail::Life(ProcessLifecycle::Refused) { "bad" } else { "gone" };
             lane.shapes.push(Shape {
                 row: 0,
-                form: Form::Tick { at: event.at },
+                form: ShapeGeometry::Tick { at: event.at },
                 class,
                 label: String::new(),
                 event: number,
@@ -203,7 +203,7 @@ fn server_lane(host: &str, events: &[&Event], faults: &[Fault<'_>], ends_at: u64
     }
     lane.close(&mut since, ends_at);
     for fault in faults.iter().filter(|fault| fault.hosts.iter().any(|hit| hit == host)) {
-        let (form, label) = (Form::Strip { from: fault.from, to: fault.to }, String::new());
+        let (form, label) = (ShapeGeometry::Strip { from: fault.from, to: fault.to }, String::new());
         lane.shapes.push(Shape { row: 0, form, class: "fault", label, event: fault.event });
     }
     lane
@@ -212,7 +212,7 @@ fn server_lane(host: &str, events: &[&Event], faults: &[Fault<'_>], ends_at: u64
 impl Lane {
     fn close(&mut self, since: &mut Option<(usize, u64, &'static str, String)>, at: u64) {
         if let Some((event, from, class, label)) = since.take().filter(|(_, from, ..)| *from < at) {
-            self.shapes.push(Shape { row: 0, form: Form::Span { from, to: at }, class, label, event });
+            self.shapes.push(Shape { row: 0, form: ShapeGeometry::Span { from, to: at }, class, label, event });
         }
     }
 }
@@ -232,7 +232,7 @@ fn committed<'a>(events: &[&'a Event]) -> Vec<(usize, &'a Event)> {
     let mut newest: BTreeMap<&str, u64> = BTreeMap::new();
     let mut first = Vec::new();
     for (number, event) in events.iter().enumerate() {
-        let Detail::Index(index) = event.detail else { continue };
+        let EventDetail::Index(index) = event.detail else { continue };
         let datacenter = event.subject.split('-').next().unwrap_or_default();
         let newest = newest.entry(datacenter).or_default();
         if index > *newest {
@@ -255,7 +255,7 @@ fn bars(name: &str, what: &'static str, events: &[(usize, &Event)]) -> Lane {
     }
     let most = seconds.values().map(|(_, count)| *count).max().unwrap_or(1);
     let shapes = seconds.into_iter().map(|(second, (event, count))| {
-        let form = Form::Bar { from: second * SECOND, percent: (count * 100).div_ceil(most) };
+        let form = ShapeGeometry::Bar { from: second * SECOND, percent: (count * 100).div_ceil(most) };
         Shape { row: 0, form, class: "bar", label: format!("{count}"), event }
     });
     Lane { name: name.into(), what, rows: 1, shapes: shapes.collect() }
@@ -264,7 +264,7 @@ fn bars(name: &str, what: &'static str, events: &[(usize, &Event)]) -> Lane {
 fn ticks(name: &str, what: &'static str, events: &[&Event], class: impl Fn(&Event) -> Option<&'static str>) -> Lane {
     let shapes = events.iter().enumerate().filter_map(|(number, event)| {
         let class = class(event)?;
-        let form = Form::Tick { at: event.at };
+        let form = ShapeGeometry::Tick { at: event.at };
         Some(Shape { row: 0, form, class, label: String::new(), event: number })
     });
     Lane { name: name.into(), what, rows: 1, shapes: shapes.collect() }

@@ -3,33 +3,45 @@
 use carrack_raft::Role;
 
 use super::*;
-use crate::trace::{Detail, Event, Keep, Kind, Life};
+use crate::trace::{Event, EventDetail, Kind, ProcessLifecycle, TraceRetention};
 
 const SECOND: u64 = 1_000_000;
 
-fn event(at: u64, subject: &str, kind: Kind, detail: Detail, text: &str) -> Event {
+fn event(at: u64, subject: &str, kind: Kind, detail: EventDetail, text: &str) -> Event {
     Event { at, subject: subject.into(), kind, text: text.into(), detail }
 }
 
 fn small() -> Trace {
     let links = vec![("dc1-a".to_owned(), "dc1-b".to_owned()), ("dc1-b".to_owned(), "dc1-a".to_owned())];
-    let partition = Detail::Began { number: 3, class: "partition", hosts: Vec::new(), links, lasts: true };
+    let partition = EventDetail::Began { number: 3, class: "partition", hosts: Vec::new(), links, lasts: true };
     let hosts = vec!["dc1-a".to_owned()];
-    let slow = Detail::Began { number: 4, class: "slow disk", hosts, links: Vec::new(), lasts: true };
-    let mut trace = Trace::new(Keep::All);
+    let slow = EventDetail::Began { number: 4, class: "slow disk", hosts, links: Vec::new(), lasts: true };
+    let mut trace = Trace::new(TraceRetention::All);
     for event in [
-        event(0, "dc1-a", Kind::Process, Detail::Life(Life::Starting), "starts <script>alert('&')</script>"),
-        event(SECOND, "dc1-a", Kind::Process, Detail::Life(Life::Serving), "serves"),
-        event(2 * SECOND, "dc1-a", Kind::Leader, Detail::Role(Role::Leader, 7), "leads \"in\" term 7"),
+        event(
+            0,
+            "dc1-a",
+            Kind::Process,
+            EventDetail::Life(ProcessLifecycle::Starting),
+            "starts <script>alert('&')</script>",
+        ),
+        event(SECOND, "dc1-a", Kind::Process, EventDetail::Life(ProcessLifecycle::Serving), "serves"),
+        event(2 * SECOND, "dc1-a", Kind::Leader, EventDetail::Role(Role::Leader, 7), "leads \"in\" term 7"),
         event(3 * SECOND, "world", Kind::Fault, partition, "3: partition: dc1-a>dc1-b dc1-b>dc1-a"),
         event(3 * SECOND, "world", Kind::Fault, slow, "4: slow disk"),
-        event(4 * SECOND, "dc1-a", Kind::Applied, Detail::Index(9), "9: 1 outcomes"),
-        event(4 * SECOND, "client-0", Kind::Issued, Detail::None, "leaf"),
-        event(5 * SECOND, "client-0", Kind::Handshake, Detail::Failed, "no\u{7}"),
-        event(6 * SECOND, "world", Kind::Heal, Detail::Ended(3), "3: ends"),
-        event(7 * SECOND, "dc1-a", Kind::Process, Detail::Life(Life::Refused), "refuses to start: <bad>"),
-        event(8 * SECOND, "world", Kind::Mark, Detail::None, "a mark"),
-        event(9 * SECOND, "world", Kind::Violation, Detail::None, "join_is_once: twice"),
+        event(4 * SECOND, "dc1-a", Kind::Applied, EventDetail::Index(9), "9: 1 outcomes"),
+        event(4 * SECOND, "client-0", Kind::Issued, EventDetail::None, "leaf"),
+        event(5 * SECOND, "client-0", Kind::Handshake, EventDetail::Failed, "no\u{7}"),
+        event(6 * SECOND, "world", Kind::Heal, EventDetail::Ended(3), "3: ends"),
+        event(
+            7 * SECOND,
+            "dc1-a",
+            Kind::Process,
+            EventDetail::Life(ProcessLifecycle::Refused),
+            "refuses to start: <bad>",
+        ),
+        event(8 * SECOND, "world", Kind::Mark, EventDetail::None, "a mark"),
+        event(9 * SECOND, "world", Kind::Violation, EventDetail::None, "join_is_once: twice"),
     ] {
         trace.add(event);
     }

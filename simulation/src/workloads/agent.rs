@@ -18,13 +18,13 @@ use tokio::time::sleep;
 pub(crate) use self::rest::has_come_back;
 use super::{LOOK, is_formed, questions};
 use crate::{
-    client::{Answer, Call, Client, Lost},
-    invariants::observations::{Seen, Told},
+    client::{ApiRequest, ApiResponse, Client, RequestFailure},
+    invariants::observations::{ClientEvent, Observation},
     random::Stream,
-    trace::{Detail, Kind},
+    trace::{EventDetail, Kind},
     world::{
         agent::AgentHost,
-        shared::{Shared, Stage},
+        shared::{RunContext, Stage},
     },
 };
 
@@ -36,14 +36,14 @@ const EAGER_MICROS: u64 = 300_000;
 const BACK_WITHIN_MICROS: u64 = 6_000_000;
 
 /// Starts the workloads of an agent's host.
-pub(crate) async fn beside_agent(shared: &Arc<Shared>, agent: &Arc<AgentHost>) {
+pub(crate) async fn beside_agent(shared: &Arc<RunContext>, agent: &Arc<AgentHost>) {
     while !is_formed(shared) {
         sleep(LOOK).await;
     }
-    let beside = |what| Beside::new(shared, agent, what);
+    let beside = |what| AgentWorker::new(shared, agent, what);
     tokio::task::spawn_local(leaves::run(beside("leaves")));
     tokio::task::spawn_local(roots::run(beside("roots")));
-    tokio::task::spawn_local(questions::of_agent(beside("questions")));
+    tokio::task::spawn_local(questions::query_agent(beside("questions")));
     tokio::task::spawn_local(tokens::run(beside("tokens")));
     tokio::task::spawn_local(rest::run(beside("rest")));
     if shared.scenario.has_programs() {
@@ -53,17 +53,17 @@ pub(crate) async fn beside_agent(shared: &Arc<Shared>, agent: &Arc<AgentHost>) {
 }
 
 /// The context of one workload on an agent's host.
-pub(crate) struct Beside {
-    pub(crate) shared: Arc<Shared>,
+pub(crate) struct AgentWorker {
+    pub(crate) shared: Arc<RunContext>,
     pub(crate) agent: Arc<AgentHost>,
     pub(crate) random: Stream,
     pub(crate) client: Client,
 }
 
-impl Beside {
-    fn new(shared: &Arc<Shared>, agent: &Arc<AgentHost>, what: &str) -> Self {
+impl AgentWorker {
+    fn new(shared: &Arc<RunContext>, agent: &Arc<AgentHost>, what: &str) -> Self {
         let random = shared.seed.stream(&format!("{what} of {}, start {}", agent.host, agent.starts()));
-        let client = Client::of_agent(shared, None);
+        let client = Client::for_agent(shared, None);
         Self { shared: shared.clone(), agent: agent.clone(), random, client }
     }
 
@@ -110,20 +110,26 @@ impl Beside {
     }
 
     /// Asks with this line's own connection and its token.
-    pub(crate) async fn ask(&mut self, path: &str) -> Result<Answer, Lost> {
+    pub(crate) async fn ask(&mut self, path: &str) -> Result<ApiResponse, RequestFailure> {
         get(&mut self.client, &self.agent, path).await
     }
 
     /// Notes what came of a question, and tells of a good answer.
-    pub(crate) fn note(&self, kind: &'static str, what: &str, asked_at: u64, answer: &Result<Answer, Lost>) {
-        let is_success = answer.as_ref().is_ok_and(Answer::is_success);
+    pub(crate) fn note(
+        &self,
+        kind: &'static str,
+        what: &str,
+        asked_at: u64,
+        answer: &Result<ApiResponse, RequestFailure>,
+    ) {
+        let is_success = answer.as_ref().is_ok_and(ApiResponse::is_success);
         self.shared.count_operation(kind, is_success);
         let text = match answer {
             Ok(answer) if is_success => format!("{what}: {} at index {:?}", answer.status, answer.index),
             Ok(answer) => format!("{what}: {} {}", answer.status, answer.text()),
             Err(lost) => format!("{what}: {lost}"),
         };
-        let detail = if is_success { Detail::None } else { Detail::Failed };
+        let detail = if is_success { EventDetail::None } else { EventDetail::Failed };
         self.shared.note_detail(&self.agent.host, Kind::Client, detail, text);
         if is_success {
             self.tell_served(what, None, asked_at);
@@ -134,11 +140,11 @@ impl Beside {
     pub(crate) fn tell_served(&self, what: &str, token: Option<carrack_authority::acl::AccessorId>, asked_at: u64) {
         let (datacenter, agent) = (self.agent.datacenter, self.agent.host.clone());
         let what = what.to_owned();
-        self.shared.saw(Seen::Told(Told::Served { datacenter, agent, what, token, asked_at }));
+        self.shared.saw(Observation::Told(ClientEvent::Served { datacenter, agent, what, token, asked_at }));
     }
 }
 
 /// Asks an agent from its own host.
-pub(crate) async fn get(client: &mut Client, agent: &AgentHost, path: &str) -> Result<Answer, Lost> {
-    client.call(&agent.host, Call { method: "GET", path, body: None, within: ANSWER_WITHIN }).await
+pub(crate) async fn get(client: &mut Client, agent: &AgentHost, path: &str) -> Result<ApiResponse, RequestFailure> {
+    client.call(&agent.host, ApiRequest { method: "GET", path, body: None, within: ANSWER_WITHIN }).await
 }

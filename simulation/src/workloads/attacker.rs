@@ -13,7 +13,7 @@ use carrack_authority::{
     key::{KeyKind, Signer},
     x509::{RequestedName, build_csr, pem},
 };
-use carrack_base::keys::secret::KeyMaker;
+use carrack_base::keys::secret::KeyFactory;
 use rand::{Rng, RngExt};
 use serde_json::json;
 use tokio::time::sleep;
@@ -22,12 +22,12 @@ use uuid::Uuid;
 use self::server_ports::StolenRoot;
 use super::{ANSWER_WITHIN, ATTACKER, LOOK, Worker, is_formed, issue::identity};
 use crate::{
-    client::{Answer, Call, Lost},
-    crypto::{entropy::ProcessStart, keys::SeededKeyMaker, registry::KeyRegistry},
+    client::{ApiRequest, ApiResponse, RequestFailure},
+    crypto::{entropy::ProcessIncarnation, keys::SeededKeyFactory, registry::KeyRegistry},
     trace::Kind,
     world::{
         PRIMARY,
-        shared::{Shared, Stage},
+        shared::{RunContext, Stage},
     },
 };
 
@@ -36,12 +36,12 @@ const ATTACKS: u32 = 12;
 /// How long the attacker waits for one thing over gRPC.
 const TRY_WITHIN: Duration = Duration::from_secs(8);
 
-pub(super) async fn run(shared: Arc<Shared>) -> turmoil::Result {
+pub(super) async fn run(shared: Arc<RunContext>) -> turmoil::Result {
     while !is_formed(&shared) {
         sleep(LOOK).await;
     }
     let worker = Worker::new(&shared, PRIMARY, ATTACKER, "attacks");
-    let keys = SeededKeyMaker::new(shared.seed, &ProcessStart::new(ATTACKER, 1), KeyRegistry::default());
+    let keys = SeededKeyFactory::new(shared.seed, &ProcessIncarnation::new(ATTACKER, 1), KeyRegistry::default());
     let mut attacker = Attacker { worker, keys, stolen_root: None };
     let pause = shared.scenario.chaos / ATTACKS;
     loop {
@@ -55,7 +55,7 @@ pub(super) async fn run(shared: Arc<Shared>) -> turmoil::Result {
 
 struct Attacker {
     worker: Worker,
-    keys: SeededKeyMaker,
+    keys: SeededKeyFactory,
     stolen_root: Option<StolenRoot>,
 }
 
@@ -73,7 +73,7 @@ impl Attacker {
     }
 
     fn new_key(&self) -> Arc<dyn Signer> {
-        let key = self.keys.make(KeyKind::EcP256).expect("the seeded key maker makes P-256");
+        let key = self.keys.generate(KeyKind::EcP256).expect("the seeded key maker makes P-256");
         self.keys.signer(&key).expect("a key that was just made can sign")
     }
 
@@ -106,26 +106,26 @@ impl Attacker {
         )
     }
 
-    async fn ask(&mut self, secret: &str, method: &str, path: &str) -> Result<Answer, Lost> {
+    async fn ask(&mut self, secret: &str, method: &str, path: &str) -> Result<ApiResponse, RequestFailure> {
         self.worker.client.set_token(Some(secret.to_owned()));
         let body = (method == "PUT").then(|| json!({"Name": "attack", "Rules": ""}));
         let host = self.worker.any_server();
-        self.worker.client.call(&host, Call { method, path, body, within: ANSWER_WITHIN }).await
+        self.worker.client.call(&host, ApiRequest { method, path, body, within: ANSWER_WITHIN }).await
     }
 
-    async fn sign(&mut self, secret: &str, service: &str) -> Result<Answer, Lost> {
+    async fn sign(&mut self, secret: &str, service: &str) -> Result<ApiResponse, RequestFailure> {
         self.worker.client.set_token(Some(secret.to_owned()));
         let identity = identity(&self.worker, service);
         let csr = build_csr(&*self.new_key(), &RequestedName::Leaf(&identity));
         let csr = csr.expect("a request of a known identity is built");
         let body = Some(json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, &csr)}));
         let host = self.worker.any_server();
-        let call = Call { method: "PUT", path: "/v1/carrack/sign", body, within: ANSWER_WITHIN };
+        let call = ApiRequest { method: "PUT", path: "/v1/carrack/sign", body, within: ANSWER_WITHIN };
         self.worker.client.call(&host, call).await
     }
 
     /// What came of it, for the trace; that it succeeded is a violation.
-    fn must_be_refused(&self, invariant: &str, what: &str, answer: Result<Answer, Lost>) -> String {
+    fn must_be_refused(&self, invariant: &str, what: &str, answer: Result<ApiResponse, RequestFailure>) -> String {
         match answer {
             Ok(answer) if answer.is_success() => {
                 self.worker.shared.violate(invariant, format!("{what} is good for something: {}", answer.text()));

@@ -14,14 +14,14 @@ use carrack_authority::{
 use carrack_daemon::server::enroll::join_token::JoinTokenText;
 use serde_json::Value;
 
-use super::{generations::Generations, handshake::LeafKey, prober::Bundle};
+use super::{generations::RootLineage, handshake::LeafKey, prober::Bundle};
 use crate::{
     oracle::{
         client::ClientOracle,
-        history::{self, Action, Begun, History, Outcome},
+        history::{self, Action, History, Invocation, Outcome},
         linearizability,
     },
-    world::shared::Shared,
+    world::shared::RunContext,
 };
 
 /// A leaf certificate that a client has received, with its key and chain.
@@ -43,14 +43,14 @@ pub struct Leaf {
 
 /// The CA configuration values that the operator has set.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Configured {
+pub(crate) struct OperatorCaSettings {
     /// The value of each key; none: it is being set, or it is not known whether it was.
     keys: BTreeMap<String, Option<Value>>,
     /// How often something of this has changed.
     pub(crate) changes: u64,
 }
 
-impl Configured {
+impl OperatorCaSettings {
     /// The operator sets a key now; `None`: how that ends is not known yet.
     pub(crate) fn set(&mut self, key: &str, value: Option<Value>) {
         self.keys.insert(key.to_owned(), value);
@@ -65,7 +65,7 @@ impl Configured {
 
 /// The shared record of the clients' actions and results in a simulation run.
 #[derive(Default)]
-pub(crate) struct Book {
+pub(crate) struct WorkloadRecord {
     /// Whether every first server of every datacenter votes and issues.
     pub(crate) is_formed: bool,
     /// The secondaries that have issued without the primary, or have said why they cannot.
@@ -89,7 +89,7 @@ pub(crate) struct Book {
     /// The roots that each client's host trusts.
     pub(crate) bundles: BTreeMap<String, Bundle>,
     /// Which root came after which.
-    pub(crate) generations: Generations,
+    pub(crate) generations: RootLineage,
     /// Why the operator's last attempt to write and read failed, by datacenter.
     pub(crate) life_errors: BTreeMap<usize, String>,
     /// Revoked or tainted roots that have left the bundle, and that the outside provider has not offered again yet.
@@ -97,7 +97,7 @@ pub(crate) struct Book {
     /// The trust domain, once a client has seen it.
     pub(crate) trust_domain: Option<TrustDomain>,
     /// What the operator has set in the CA configuration.
-    pub(crate) configured: Configured,
+    pub(crate) configured: OperatorCaSettings,
     /// What was done to registers.
     pub(crate) history: History,
     oracle: ClientOracle,
@@ -112,7 +112,7 @@ pub(crate) struct Book {
     pub(crate) restless_agents: BTreeMap<(String, u32), String>,
 }
 
-impl Book {
+impl WorkloadRecord {
     /// Notes a leaf that a client has received.
     pub(crate) fn receive(&mut self, serial: Serial, leaf: Leaf) {
         self.newest.insert((leaf.identity.clone(), leaf.holder.clone()), serial);
@@ -126,7 +126,13 @@ impl Book {
     }
 
     /// Notes that an operation on a register begins.
-    pub(crate) fn begin(&mut self, shared: &Shared, client: &Arc<str>, key: &Arc<str>, action: Action) -> Begun {
+    pub(crate) fn begin(
+        &mut self,
+        shared: &RunContext,
+        client: &Arc<str>,
+        key: &Arc<str>,
+        action: Action,
+    ) -> Invocation {
         let begun = self.history.begin(client, key, action, nanoseconds(shared));
         if let Err(violation) = self.oracle.begin(&begun) {
             shared.violate("client_oracle", violation.to_string());
@@ -135,7 +141,7 @@ impl Book {
     }
 
     /// Notes how an operation on a register ended.
-    pub(crate) fn finish(&mut self, shared: &Shared, begun: &Begun, outcome: Outcome) {
+    pub(crate) fn finish(&mut self, shared: &RunContext, begun: &Invocation, outcome: Outcome) {
         let Some(operation) = self.history.finish(begun.id, outcome, nanoseconds(shared)) else { return };
         if let Err(violation) = self.oracle.finish(&operation) {
             shared.violate("client_oracle", violation.to_string());
@@ -143,7 +149,7 @@ impl Book {
     }
 
     /// Checks the whole history of registers, when nothing more happens to them.
-    pub(crate) fn check_history(&mut self, shared: &Shared) {
+    pub(crate) fn check_history(&mut self, shared: &RunContext) {
         self.history.close(nanoseconds(shared));
         if let Err(failure) = linearizability::check(&self.history) {
             shared.violate("linearizability", failure.to_string());
@@ -151,6 +157,6 @@ impl Book {
     }
 }
 
-fn nanoseconds(shared: &Shared) -> u64 {
+fn nanoseconds(shared: &RunContext) -> u64 {
     shared.clock.micros() * 1000
 }

@@ -8,9 +8,9 @@ use tokio::time::sleep;
 
 use super::{ANSWER_WITHIN, Worker, client_host};
 use crate::{
-    client::{Answer, Call},
-    coverage::Mark,
-    faults::{Action, Fault, Planned},
+    client::{ApiRequest, ApiResponse},
+    coverage::CoveragePoint,
+    faults::{Fault, OperatorAction, PlannedFault},
     trace::Kind,
     world::{PRIMARY, datacenter_name},
 };
@@ -21,7 +21,7 @@ const NAME: &str = "no_lost_write";
 
 /// This workload's last confirmed write, and its writes with unknown outcomes.
 #[derive(Default)]
-struct Written {
+struct ConfigWrites {
     /// What it has read last or written since.
     last: Option<u64>,
     /// Writes of unknown outcome: the index that each is compared with, and its value.
@@ -30,13 +30,13 @@ struct Written {
 
 pub(super) async fn run(mut worker: Worker) {
     // Each write sends the roots to the secondaries again, which would hide the race that a forced rotation sets up.
-    let is_forced = |planned: &Planned| matches!(planned.fault, Fault::Operator(Action::ForceRotation));
+    let is_forced = |planned: &PlannedFault| matches!(planned.fault, Fault::Operator(OperatorAction::ForceRotation));
     if worker.host != client_host(0) || worker.shared.scenario.plan.iter().any(is_forced) {
         return;
     }
     // Every datacenter has the primary's: with its name both reads and writes are answered there.
     let path = format!("/v1/connect/ca/configuration?dc={}", datacenter_name(PRIMARY));
-    let mut written = Written::default();
+    let mut written = ConfigWrites::default();
     while worker.goes_on().await {
         let before = worker.shared.book().configured.clone();
         let Some(mut configuration) = read(&mut worker, &path).await else { continue };
@@ -58,16 +58,16 @@ pub(super) async fn run(mut worker: Worker) {
         let wanted = 1000 + worker.random.random_range(0..100_u64);
         configuration["Config"][KEY] = json!(wanted);
         let host = worker.any_server();
-        let call = Call { method: "PUT", path: &path, body: Some(configuration), within: ANSWER_WITHIN };
+        let call = ApiRequest { method: "PUT", path: &path, body: Some(configuration), within: ANSWER_WITHIN };
         let answered = worker.client.call(&host, call).await;
-        worker.shared.count_operation("configure", answered.as_ref().is_ok_and(Answer::is_success));
+        worker.shared.count_operation("configure", answered.as_ref().is_ok_and(ApiResponse::is_success));
         match answered {
             // A write that changes nothing leaves the index as it is, so those of unknown outcome may still come.
             Ok(answer) if answer.is_success() && wanted == found => {}
-            Ok(answer) if answer.is_success() => written = Written { last: Some(wanted), pending: Vec::new() },
+            Ok(answer) if answer.is_success() => written = ConfigWrites { last: Some(wanted), pending: Vec::new() },
             // A write whose rotation was taken back leaves what else it changed.
             Ok(answer) if answer.status == 409 && !says(&answer, "was rolled back") => {
-                worker.shared.mark(Mark::ConfigurationContended);
+                worker.shared.mark(CoveragePoint::ConfigurationContended);
             }
             _ => written.pending.push((index, wanted)),
         }
@@ -75,11 +75,11 @@ pub(super) async fn run(mut worker: Worker) {
     }
 }
 
-fn says(answer: &Answer, text: &str) -> bool {
+fn says(answer: &ApiResponse, text: &str) -> bool {
     String::from_utf8_lossy(&answer.body).contains(text)
 }
 
-impl Written {
+impl ConfigWrites {
     /// Compares what was read with what was written, and forgets the writes that cannot come any more.
     fn check(&mut self, index: u64, found: u64) -> Result<(), String> {
         let is_pending = self.pending.iter().any(|(_, value)| *value == found);
@@ -98,7 +98,7 @@ impl Written {
 
 async fn read(worker: &mut Worker, path: &str) -> Option<Value> {
     let host = worker.any_server();
-    let call = Call { method: "GET", path, body: None, within: ANSWER_WITHIN };
+    let call = ApiRequest { method: "GET", path, body: None, within: ANSWER_WITHIN };
     let answer = worker.client.call(&host, call).await.ok()?;
     answer.is_success().then(|| answer.json())
 }

@@ -18,10 +18,10 @@ use carrack_authority::{
     time::Timestamp,
 };
 
-use crate::world::{PRIMARY, datacenter_name, shared::Shared};
+use crate::world::{PRIMARY, datacenter_name, shared::RunContext};
 
 /// Which secondaries have not received every table of the primary, and what differs.
-pub(super) fn not_converged(shared: &Shared) -> Vec<String> {
+pub(super) fn not_converged(shared: &RunContext) -> Vec<String> {
     let state = |datacenter| {
         let running =
             shared.servers_of(datacenter).filter(|server| server.is_core()).find_map(|server| server.context());
@@ -57,7 +57,7 @@ fn told(datacenter: &Datacenter) -> Datacenter {
 
 /// The number of the last activation that a datacenter has received.
 fn followed_activation(state: &State) -> u64 {
-    state.heard_activation().map_or_else(|| state.roots(Ca::Mesh).activation(), |heard| heard.activation)
+    state.pending_activation().map_or_else(|| state.roots(Ca::Mesh).activation(), |heard| heard.activation)
 }
 
 /// The first difference between a table of the primary and a secondary's copy. Revisions and times of each log do not count.
@@ -72,7 +72,7 @@ pub(crate) fn what_differs(primary: &State, secondary: &State, table: Table, rea
         Table::Ca if primary.is_halted() != secondary.is_primary_halted() => Some("whether it is halted".into()),
         Table::Ca => {
             // A secondary that still issues under the previous root has the previous phases.
-            let has_flipped = secondary.heard_activation().is_none();
+            let has_flipped = secondary.pending_activation().is_none();
             let bare = |root: &Root| {
                 let mut root = Root { created, modified, phase_since: Timestamp::EPOCH, ..root.clone() };
                 root.made.sealed_key = None;
@@ -129,7 +129,7 @@ pub(crate) fn what_differs(primary: &State, secondary: &State, table: Table, rea
             let now = primary.now().max(secondary.now());
             let tokens = |state: &State| -> BTreeMap<_, _> {
                 // A local token with the same id hides one of the primary.
-                let tokens = state.acl().tokens().chain(state.hidden_tokens());
+                let tokens = state.acl().tokens().chain(state.shadowed_tokens());
                 let tokens = tokens.filter(|token| is_token_readable(token, reads));
                 let tokens = tokens.filter(|token| !token.is_local && token.expires_at.is_none_or(|end| end > now));
                 tokens.map(|token| (token.accessor, Token { created, modified, ..Token::clone(token) })).collect()

@@ -19,7 +19,7 @@ use crate::world::PRIMARY;
 
 /// The history of the CA roots in a simulation run.
 #[derive(Debug, Default)]
-pub(crate) struct Generations {
+pub(crate) struct RootLineage {
     published: BTreeMap<(usize, KeyId), Revision>,
     former: BTreeMap<KeyId, KeyId>,
     without_bridge: BTreeSet<KeyId>,
@@ -27,7 +27,7 @@ pub(crate) struct Generations {
     begins: BTreeMap<KeyId, Timestamp>,
 }
 
-impl Generations {
+impl RootLineage {
     /// Notes what an entry of a datacenter has changed.
     pub(crate) fn note(&mut self, datacenter: usize, before: &State, after: &State) {
         for root in after.roots(Ca::Mesh).bundle() {
@@ -101,7 +101,7 @@ mod tests {
     #[test]
     fn a_bundle_holds_through_one_rotation_and_not_through_two() {
         let id = |number: u8| KeyId([number; 20]);
-        let mut generations = Generations::default();
+        let mut generations = RootLineage::default();
         for (root, created) in [(1, 2), (2, 5), (3, 8)] {
             generations.note_published(0, id(root), Revision(created));
         }
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn a_root_without_a_bridge_is_good_where_it_is_in_the_bundle() {
         let id = |number: u8| KeyId([number; 20]);
-        let mut generations = Generations::default();
+        let mut generations = RootLineage::default();
         generations.note_published(0, id(1), Revision(2));
         generations.note_published(0, id(2), Revision(5));
         generations.note_activated(id(1), id(2));

@@ -41,7 +41,7 @@ impl fmt::Debug for LeafKey {
 }
 
 /// The key, certificate chain and trust bundle of one side of a handshake.
-pub(crate) struct End<'a> {
+pub(crate) struct HandshakePeer<'a> {
     /// Its key.
     pub(crate) key: &'a LeafKey,
     /// Its leaf, and what it is served with.
@@ -52,7 +52,7 @@ pub(crate) struct End<'a> {
 
 /// A handshake failure: which side aborted, and the reason.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failed {
+pub(crate) enum HandshakeAbort {
     /// The opening end.
     #[error("the client gave up: {0}")]
     Client(#[source] Error),
@@ -66,21 +66,21 @@ pub(crate) enum Failed {
 
 /// Lets `client` open a connection to `server` at this time.
 pub(crate) fn shake(
-    client: &End<'_>,
-    server: &End<'_>,
+    client: &HandshakePeer<'_>,
+    server: &HandshakePeer<'_>,
     trust_domain: &TrustDomain,
     now: Timestamp,
-) -> Result<(), Failed> {
-    let mut opening = Connection::Client(open(client, trust_domain, now).map_err(Failed::Client)?);
-    let mut accepting = Connection::Server(accept(server, trust_domain, now).map_err(Failed::Server)?);
+) -> Result<(), HandshakeAbort> {
+    let mut opening = Connection::Client(open(client, trust_domain, now).map_err(HandshakeAbort::Client)?);
+    let mut accepting = Connection::Server(accept(server, trust_domain, now).map_err(HandshakeAbort::Server)?);
     for _ in 0..FLIGHTS_MAX {
-        deliver(&mut opening, &mut accepting).map_err(Failed::Server)?;
-        deliver(&mut accepting, &mut opening).map_err(Failed::Client)?;
+        deliver(&mut opening, &mut accepting).map_err(HandshakeAbort::Server)?;
+        deliver(&mut accepting, &mut opening).map_err(HandshakeAbort::Client)?;
         if ![&opening, &accepting].iter().any(|end| end.is_handshaking() || end.wants_write()) {
             return Ok(());
         }
     }
-    Err(Failed::Stuck)
+    Err(HandshakeAbort::Stuck)
 }
 
 /// Hands over what one end has to say; the error is the other's.
@@ -97,7 +97,7 @@ fn deliver(from: &mut Connection, to: &mut Connection) -> Result<(), Error> {
     Ok(())
 }
 
-fn open(end: &End<'_>, trust_domain: &TrustDomain, now: Timestamp) -> Result<ClientConnection, Error> {
+fn open(end: &HandshakePeer<'_>, trust_domain: &TrustDomain, now: Timestamp) -> Result<ClientConnection, Error> {
     let mut config = ClientConfig::builder_with_details(provider(), Arc::new(TlsClock::new(move || now)))
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
@@ -109,7 +109,7 @@ fn open(end: &End<'_>, trust_domain: &TrustDomain, now: Timestamp) -> Result<Cli
     ClientConnection::new(Arc::new(config), name)
 }
 
-fn accept(end: &End<'_>, trust_domain: &TrustDomain, now: Timestamp) -> Result<ServerConnection, Error> {
+fn accept(end: &HandshakePeer<'_>, trust_domain: &TrustDomain, now: Timestamp) -> Result<ServerConnection, Error> {
     let mut config = ServerConfig::builder_with_details(provider(), Arc::new(TlsClock::new(move || now)))
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(Verifier::new(end, trust_domain))
@@ -118,7 +118,7 @@ fn accept(end: &End<'_>, trust_domain: &TrustDomain, now: Timestamp) -> Result<S
     ServerConnection::new(Arc::new(config))
 }
 
-fn shown(end: &End<'_>) -> Arc<SingleCertAndKey> {
+fn shown(end: &HandshakePeer<'_>) -> Arc<SingleCertAndKey> {
     Arc::new(certified(end.chain.iter().copied(), end.key))
 }
 
@@ -137,7 +137,7 @@ impl rustls::sign::SigningKey for LeafKey {
             KeyKind::Ed25519 => SignatureScheme::ED25519,
             KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => return None,
         };
-        offered.contains(&scheme).then(|| Box::new(Signing { key: self.clone(), scheme }) as Box<_>)
+        offered.contains(&scheme).then(|| Box::new(HandshakeSigner { key: self.clone(), scheme }) as Box<_>)
     }
 
     fn algorithm(&self) -> SignatureAlgorithm {
@@ -150,12 +150,12 @@ impl rustls::sign::SigningKey for LeafKey {
 }
 
 #[derive(Debug)]
-struct Signing {
+struct HandshakeSigner {
     key: LeafKey,
     scheme: SignatureScheme,
 }
 
-impl rustls::sign::Signer for Signing {
+impl rustls::sign::Signer for HandshakeSigner {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
         self.key.0.sign(message).map_err(|error| Error::General(error.to_string()))
     }
@@ -174,7 +174,7 @@ struct Verifier {
 
 /// The reason why a peer's certificate was rejected.
 #[derive(Debug, thiserror::Error)]
-enum Refused {
+enum PeerCertificateError {
     #[error(transparent)]
     Chain(#[from] ChainError),
     #[error("{id} is not under the trust domain {trust_domain}")]
@@ -182,7 +182,7 @@ enum Refused {
 }
 
 impl Verifier {
-    fn new(end: &End<'_>, trust_domain: &TrustDomain) -> Arc<Self> {
+    fn new(end: &HandshakePeer<'_>, trust_domain: &TrustDomain) -> Arc<Self> {
         Arc::new(Self { bundle: end.bundle.clone(), trust_domain: trust_domain.clone() })
     }
 
@@ -199,7 +199,7 @@ impl Verifier {
         let id = verify_chain(leaf, &others, &anchors, now, usage).map_err(|error| other(error.into()))?;
         match id.trust_domain == self.trust_domain {
             true => Ok(()),
-            false => Err(other(Refused::OtherTrustDomain { id, trust_domain: self.trust_domain.clone() })),
+            false => Err(other(PeerCertificateError::OtherTrustDomain { id, trust_domain: self.trust_domain.clone() })),
         }
     }
 
@@ -212,7 +212,7 @@ impl Verifier {
     }
 }
 
-fn other(refused: Refused) -> Error {
+fn other(refused: PeerCertificateError) -> Error {
     Error::InvalidCertificate(rustls::CertificateError::Other(OtherError(Arc::new(refused))))
 }
 

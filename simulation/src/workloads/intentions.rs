@@ -10,9 +10,9 @@ use serde_json::json;
 
 use super::{ANSWER_WITHIN, Worker, agent::programs::PROGRAMS_MAX};
 use crate::{
-    client::{Answer, Call, Lost},
-    invariants::observations::{Seen, Told},
-    trace::{Detail, Kind},
+    client::{ApiRequest, ApiResponse, RequestFailure},
+    invariants::observations::{ClientEvent, Observation},
+    trace::{EventDetail, Kind},
     world::{PRIMARY, datacenter_name},
 };
 
@@ -56,12 +56,12 @@ fn own_pairs(worker: &Worker) -> Vec<Pair> {
 
 /// The descriptions that a service pair's intention may currently have. `None` means that the intention may be absent.
 #[derive(Default)]
-struct Possible(BTreeSet<Option<String>>);
+struct PossibleDescriptions(BTreeSet<Option<String>>);
 
 #[derive(Default)]
 struct Writer {
     number: u64,
-    possible: BTreeMap<Pair, Possible>,
+    possible: BTreeMap<Pair, PossibleDescriptions>,
     revoked: usize,
 }
 
@@ -77,14 +77,15 @@ impl Writer {
             "" => ("DELETE", None),
             action => ("PUT", Some(json!({"Action": action, "Description": description}))),
         };
-        let call = Call { method, path: &path, body, within: ANSWER_WITHIN };
+        let call = ApiRequest { method, path: &path, body, within: ANSWER_WITHIN };
         let answer = worker.client.call(&host, call).await;
         let written = (!action.is_empty()).then_some(description);
-        let is_done = answer.as_ref().is_ok_and(Answer::is_success);
+        let is_done = answer.as_ref().is_ok_and(ApiResponse::is_success);
         worker.shared.count_operation("write an intention", is_done);
         let what = format!("{} to {}: {}", pair.0, pair.1, if action.is_empty() { "deleted" } else { action });
         note(worker, &what, &answer);
-        let possible = self.possible.entry(pair.clone()).or_insert_with(|| Possible(BTreeSet::from([None])));
+        let possible =
+            self.possible.entry(pair.clone()).or_insert_with(|| PossibleDescriptions(BTreeSet::from([None])));
         match &answer {
             Ok(answer) if answer.is_success() => {
                 possible.set(written);
@@ -97,8 +98,8 @@ impl Writer {
                 }
             }
             Ok(answer) if answer.status < 500 && answer.status != 409 => {}
-            Err(Lost::NotSent(_)) => {}
-            Ok(_) | Err(Lost::NoAnswer(_)) => possible.may_become(written),
+            Err(RequestFailure::NotSent(_)) => {}
+            Ok(_) | Err(RequestFailure::NoAnswer(_)) => possible.may_become(written),
         }
     }
 
@@ -107,7 +108,7 @@ impl Writer {
         let Some(pair) = own.choose(&mut worker.random).cloned() else { return };
         let host = worker.any_server();
         let path = format!("{}&consistent&dc={}", path(&pair), datacenter_name(PRIMARY));
-        let call = Call { method: "GET", path: &path, body: None, within: ANSWER_WITHIN };
+        let call = ApiRequest { method: "GET", path: &path, body: None, within: ANSWER_WITHIN };
         let Ok(answer) = worker.client.call(&host, call).await else { return };
         worker.shared.count_operation("read an intention", answer.is_success() || answer.status == 404);
         let found = match answer.status {
@@ -115,7 +116,8 @@ impl Writer {
             404 if answer.reason == Some(ErrorReason::IntentionNotFound) => None,
             _ => return,
         };
-        let possible = self.possible.entry(pair.clone()).or_insert_with(|| Possible(BTreeSet::from([None])));
+        let possible =
+            self.possible.entry(pair.clone()).or_insert_with(|| PossibleDescriptions(BTreeSet::from([None])));
         if !possible.0.contains(&found) {
             let text = format!(
                 "the intention of {} to {} is {found:?} by a consistent read on {host}, it may be one of {:?}",
@@ -126,7 +128,7 @@ impl Writer {
     }
 }
 
-impl Possible {
+impl PossibleDescriptions {
     /// It was written for certain. What is unknown may still come.
     fn set(&mut self, row: Option<String>) {
         let certain = self.0.len() == 1;
@@ -157,19 +159,19 @@ async fn revoke(worker: &mut Worker, writer: &mut Writer) {
     let (host, ends): (String, Timestamp) = (worker.any_server(), ends);
     let body = json!({"SerialNumber": serial.to_string(), "NotAfter": ends.to_string(), "Reason": "a test"});
     let path = "/v1/carrack/revocation";
-    let call = Call { method: "PUT", path, body: Some(body), within: ANSWER_WITHIN };
+    let call = ApiRequest { method: "PUT", path, body: Some(body), within: ANSWER_WITHIN };
     let answer = worker.client.call(&host, call).await;
-    let is_done = answer.as_ref().is_ok_and(Answer::is_success);
+    let is_done = answer.as_ref().is_ok_and(ApiResponse::is_success);
     worker.shared.count_operation("revoke a leaf", is_done);
     note(worker, &format!("the leaf {serial} is revoked"), &answer);
     writer.revoked += usize::from(is_done);
 }
 
-fn note(worker: &Worker, what: &str, answer: &Result<Answer, Lost>) {
+fn note(worker: &Worker, what: &str, answer: &Result<ApiResponse, RequestFailure>) {
     let (detail, text) = match answer {
-        Ok(answer) if answer.is_success() => (Detail::None, "done".into()),
-        Ok(answer) => (Detail::Failed, format!("{} {}", answer.status, answer.text())),
-        Err(lost) => (Detail::Failed, lost.to_string()),
+        Ok(answer) if answer.is_success() => (EventDetail::None, "done".into()),
+        Ok(answer) => (EventDetail::Failed, format!("{} {}", answer.status, answer.text())),
+        Err(lost) => (EventDetail::Failed, lost.to_string()),
     };
     worker.shared.note_detail(&worker.host, Kind::Client, detail, format!("{what}: {text}"));
 }
@@ -188,9 +190,9 @@ pub(super) async fn watch(mut worker: Worker) {
             let after = *known;
             let path =
                 format!("/v1/connect/intentions/match?by=destination&name={destination}&index={after}&wait=2s&stale");
-            let call = Call { method: "GET", path: &path, body: None, within: ANSWER_WITHIN };
+            let call = ApiRequest { method: "GET", path: &path, body: None, within: ANSWER_WITHIN };
             let answer = worker.client.call(&host, call).await;
-            let is_success = answer.as_ref().is_ok_and(Answer::is_success);
+            let is_success = answer.as_ref().is_ok_and(ApiResponse::is_success);
             worker.shared.count_operation("watch intentions", is_success);
             let Some(answer) = answer.ok().filter(|_| is_success) else { break };
             let index = answer.index.unwrap_or(0);
@@ -203,7 +205,7 @@ pub(super) async fn watch(mut worker: Worker) {
             }
             *known = index;
             let (datacenter, host, destination) = (worker.datacenter, host.clone(), destination.clone());
-            worker.shared.saw(Seen::Told(Told::Woken { datacenter, host, destination, after, index }));
+            worker.shared.saw(Observation::Told(ClientEvent::Woken { datacenter, host, destination, after, index }));
         }
     }
 }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{ANSWER_WITHIN, Worker};
 use crate::{
-    client::{Answer, Call},
+    client::{ApiRequest, ApiResponse},
     trace::Kind,
 };
 
@@ -26,9 +26,10 @@ pub(super) async fn run(mut worker: Worker) {
             return;
         }
         worker.client.set_token(worker.shared.operator_token());
-        let (host, call) = (worker.any_server(), Call { method: "PUT", path, body: Some(body), within: ANSWER_WITHIN });
+        let (host, call) =
+            (worker.any_server(), ApiRequest { method: "PUT", path, body: Some(body), within: ANSWER_WITHIN });
         let answer = worker.client.call(&host, call).await;
-        let is_done = answer.as_ref().is_ok_and(Answer::is_success);
+        let is_done = answer.as_ref().is_ok_and(ApiResponse::is_success);
         written += usize::from(is_done);
         worker.shared.count_operation("large record", is_done);
         let text = answer.map_or_else(|lost| lost.to_string(), |answer| answer.status.to_string());

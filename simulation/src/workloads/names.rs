@@ -4,18 +4,18 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::key::{KeyKind, Signer};
-use carrack_base::keys::secret::KeyMaker;
+use carrack_base::keys::secret::KeyFactory;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::json;
 
 use super::{
     ANSWER_WITHIN, Worker,
-    issue::{Asked, identity, sign, with_names},
+    issue::{PendingLeafRequest, identity, sign, with_names},
 };
 use crate::{
-    client::{Answer, Call},
-    coverage::Mark,
-    crypto::{entropy::ProcessStart, keys::SeededKeyMaker, registry::KeyRegistry},
+    client::{ApiRequest, ApiResponse},
+    coverage::CoveragePoint,
+    crypto::{entropy::ProcessIncarnation, keys::SeededKeyFactory, registry::KeyRegistry},
     trace::Kind,
 };
 
@@ -23,8 +23,8 @@ use crate::{
 const NAMES: [&str; 3] = ["a.internal", "b.internal", "c.internal"];
 
 pub(super) async fn run(mut worker: Worker) {
-    let start = ProcessStart::new(format!("names of {}", worker.host), 1);
-    let keys = SeededKeyMaker::new(worker.shared.seed, &start, KeyRegistry::default());
+    let start = ProcessIncarnation::new(format!("names of {}", worker.host), 1);
+    let keys = SeededKeyFactory::new(worker.shared.seed, &start, KeyRegistry::default());
     let mut signers: BTreeMap<String, Arc<dyn Signer>> = BTreeMap::new();
     while worker.goes_on().await {
         let services: Vec<String> = worker.shared.book().service_tokens.keys().cloned().collect();
@@ -35,7 +35,7 @@ pub(super) async fn run(mut worker: Worker) {
             continue;
         }
         let make = || {
-            let key = keys.make(KeyKind::EcP256).expect("the seeded key maker makes every kind");
+            let key = keys.generate(KeyKind::EcP256).expect("the seeded key maker makes every kind");
             keys.signer(&key).expect("a key that was just made can sign")
         };
         let signer = signers.entry(service.clone()).or_insert_with(make).clone();
@@ -52,11 +52,11 @@ async fn change(worker: &mut Worker, service: &str, name: &str) {
         false => json!({ "Service": service, "Remove": [name] }),
     };
     let (host, path) = (worker.any_server(), "/v1/carrack/service-names");
-    let call = Call { method: "PUT", path, body: Some(body.clone()), within: ANSWER_WITHIN };
+    let call = ApiRequest { method: "PUT", path, body: Some(body.clone()), within: ANSWER_WITHIN };
     let answer = worker.client.call(&host, call).await;
-    let is_done = answer.as_ref().is_ok_and(Answer::is_success);
+    let is_done = answer.as_ref().is_ok_and(ApiResponse::is_success);
     if answer.as_ref().is_ok_and(|answer| answer.status == 400) {
-        worker.shared.mark(Mark::NameRefused);
+        worker.shared.mark(CoveragePoint::NameRefused);
     }
     worker.shared.count_operation("change DNS names", is_done);
     let text = answer.map_or_else(|lost| lost.to_string(), |answer| format!("{} {}", answer.status, answer.text()));
@@ -67,9 +67,9 @@ async fn change(worker: &mut Worker, service: &str, name: &str) {
 async fn ask(worker: &mut Worker, service: &str, name: &str, signer: Arc<dyn Signer>) {
     let uri = identity(worker, service).to_string();
     let csr = with_names(&*signer, &[uri], &[name], false);
-    let asked = Asked::new(&worker.shared, worker.datacenter, service, signer);
+    let asked = PendingLeafRequest::new(&worker.shared, worker.datacenter, service, signer);
     let answer = sign(worker, service, &csr).await;
-    let is_done = answer.as_ref().is_ok_and(Answer::is_success);
+    let is_done = answer.as_ref().is_ok_and(ApiResponse::is_success);
     worker.shared.count_operation("leaf with a DNS name", is_done);
     if let Ok(answer) = answer
         && is_done

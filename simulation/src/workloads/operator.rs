@@ -7,7 +7,7 @@ mod theft;
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_authority::{issuer::IssuerPhase, root::Ca, time::span, x509::pem};
+use carrack_authority::{issuer::IssuerPhase, root::Ca, time::format_go_duration, x509::pem};
 use carrack_daemon::server::enroll::{
     agent_token::AgentTokenText, federation_token::FederationTokenText, join_token::JoinTokenText,
     one_time_token::TOKEN_TTL_DEFAULT,
@@ -18,19 +18,19 @@ use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::{ANSWER_WITHIN, LOOK, OPERATOR, any_server, issue::Asked};
+use super::{ANSWER_WITHIN, LOOK, OPERATOR, any_server, issue::PendingLeafRequest};
 use crate::{
-    client::{Answer, Call, Client},
-    coverage::Mark,
+    client::{ApiRequest, ApiResponse, Client},
+    coverage::CoveragePoint,
     crypto::outside::OUTSIDE,
-    faults::{Action, RotatedKey, Target},
-    invariants::observations::{Seen, Told},
+    faults::{FaultTarget, OperatorAction, RotationKeyType},
+    invariants::observations::{ClientEvent, Observation},
     random::Stream,
-    trace::{Detail, Kind},
+    trace::{EventDetail, Kind},
     world::{
         PRIMARY, datacenter_name,
         server::Server,
-        shared::{Job, Order, Shared, Stage},
+        shared::{DriverRequest, OperatorJob, RunContext, Stage},
     },
 };
 
@@ -45,14 +45,14 @@ const RECORDED_WITHIN: Duration = Duration::from_secs(10);
 /// The pause between two tries.
 const PAUSE: Duration = Duration::from_millis(300);
 
-pub(super) async fn run(shared: Arc<Shared>) -> turmoil::Result {
+pub(super) async fn run(shared: Arc<RunContext>) -> turmoil::Result {
     let mut operator = Operator { clients: Vec::new(), random: shared.seed.stream(OPERATOR), shared };
     operator.form().await?;
     operator.work().await
 }
 
 struct Operator {
-    shared: Arc<Shared>,
+    shared: Arc<RunContext>,
     /// One for each datacenter: it trusts the server CA there.
     clients: Vec<Client>,
     random: Stream,
@@ -73,7 +73,7 @@ impl Operator {
         self.clients[PRIMARY].set_bootstrap_secret(None);
         let secret =
             answer.json()["SecretID"].as_str().ok_or_else(|| format!("bootstrap: {}", answer.text()))?.to_owned();
-        self.shared.saw(Seen::Told(Told::secret("the operator's token", &secret)));
+        self.shared.saw(Observation::Told(ClientEvent::secret("the operator's token", &secret)));
         self.clients[PRIMARY].set_token(Some(secret.clone()));
         self.shared.set_operator_token(secret);
         self.shared.book().trust_domain = first.context().map(|context| context.identity.trust_domain.clone());
@@ -92,7 +92,7 @@ impl Operator {
         }
         self.join_agents().await?;
         self.shared.book().is_formed = true;
-        self.shared.mark(Mark::Formed);
+        self.shared.mark(CoveragePoint::Formed);
         Ok(())
     }
 
@@ -120,10 +120,10 @@ impl Operator {
         let token: FederationTokenText = answer.json()["Token"].as_str().unwrap_or_default().parse()?;
         let (what, bytes) = ("a federation token".to_owned(), token.secret.to_vec());
         let text = token.expose_text().to_string();
-        self.shared.saw(Seen::Told(Told::SecretLearnt { what, bytes, text }));
+        self.shared.saw(Observation::Told(ClientEvent::SecretLearnt { what, bytes, text }));
         let first = self.shared.servers_of(secondary).next().ok_or("a datacenter has no server")?.clone();
         first.will_join_primary(token);
-        self.shared.order(Order::Start(first.host.clone()));
+        self.shared.order(DriverRequest::Start(first.host.clone()));
         self.begin(secondary).await?;
         self.join_others(secondary).await?;
         Ok(())
@@ -149,9 +149,9 @@ impl Operator {
                 answer.json()["Token"].as_str().unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
             let (what, bytes) = ("an agent token".to_owned(), token.secret.to_vec());
             let text = token.expose_text().to_string();
-            self.shared.saw(Seen::Told(Told::SecretLearnt { what, bytes, text }));
+            self.shared.saw(Observation::Told(ClientEvent::SecretLearnt { what, bytes, text }));
             agent.will_join(token);
-            self.shared.order(Order::Start(agent.host.clone()));
+            self.shared.order(DriverRequest::Start(agent.host.clone()));
             while agent.knows().is_none() {
                 sleep(LOOK).await;
             }
@@ -176,7 +176,7 @@ impl Operator {
         let deadline = self.until_given_up();
         let answer = self.until_done(PRIMARY, deadline, "PUT", "/v1/acl/token", Some(body)).await?;
         let secret = answer.json()["SecretID"].as_str().ok_or("a token has no secret")?.to_owned();
-        self.shared.saw(Seen::Told(Told::secret("a service's token", &secret)));
+        self.shared.saw(Observation::Told(ClientEvent::secret("a service's token", &secret)));
         self.shared.book().service_tokens.insert(service.to_owned(), secret);
         Ok(())
     }
@@ -188,8 +188,8 @@ impl Operator {
                 let text = format!("{job:?}");
                 let done = self.execute(job).await;
                 let (detail, text) = match &done {
-                    Ok(()) => (Detail::None, format!("{text}: done")),
-                    Err(reason) => (Detail::Failed, format!("{text}: given up: {reason}")),
+                    Ok(()) => (EventDetail::None, format!("{text}: done")),
+                    Err(reason) => (EventDetail::Failed, format!("{text}: given up: {reason}")),
                 };
                 self.shared.note_detail(OPERATOR, Kind::Client, detail, text);
                 self.shared.count_operation("operator", done.is_ok());
@@ -198,46 +198,50 @@ impl Operator {
         }
     }
 
-    async fn execute(&mut self, job: Job) -> Result<(), String> {
+    async fn execute(&mut self, job: OperatorJob) -> Result<(), String> {
         let deadline = self.until_given_up();
         let (is_late, is_ending) = (self.shared.stage() > Stage::Living, self.shared.stage() > Stage::Alone);
         match job {
-            Job::Do(..) if is_late => Err("the world is coming to rest".into()),
-            Job::Rejoin(host) if is_ending && !self.shared.servers[&host].is_core() => {
+            OperatorJob::Do(..) if is_late => Err("the world is coming to rest".into()),
+            OperatorJob::Rejoin(host) if is_ending && !self.shared.servers[&host].is_core() => {
                 Err("it stays away for ever".into())
             }
-            Job::Do(at, Action::AddServer) => self.add_server(at, deadline).await,
-            Job::Do(at, Action::RemoveServer(target)) => self.remove_server(at, target, deadline).await,
-            Job::Do(at, Action::Transfer(number)) => self.transfer(at, number, deadline).await,
-            Job::Do(at, Action::Snapshot) => self.snapshot(at).await,
-            Job::Do(at, Action::Halt) => self.halt(at, true, deadline).await,
-            Job::Undo(at, Action::Halt) => self.halt(at, false, deadline).await,
-            Job::Do(at, Action::LimitRate(rate)) => self.limit_rate(at, rate, deadline).await,
-            Job::Undo(at, Action::LimitRate(_)) => {
+            OperatorJob::Do(at, OperatorAction::AddServer) => self.add_server(at, deadline).await,
+            OperatorJob::Do(at, OperatorAction::RemoveServer(target)) => self.remove_server(at, target, deadline).await,
+            OperatorJob::Do(at, OperatorAction::Transfer(number)) => self.transfer(at, number, deadline).await,
+            OperatorJob::Do(at, OperatorAction::Snapshot) => self.snapshot(at).await,
+            OperatorJob::Do(at, OperatorAction::Halt) => self.halt(at, true, deadline).await,
+            OperatorJob::Undo(at, OperatorAction::Halt) => self.halt(at, false, deadline).await,
+            OperatorJob::Do(at, OperatorAction::LimitRate(rate)) => self.limit_rate(at, rate, deadline).await,
+            OperatorJob::Undo(at, OperatorAction::LimitRate(_)) => {
                 self.limit_rate(at, self.shared.scenario.ca.csr_max_per_second, deadline).await
             }
-            Job::Do(at, Action::LeafHours(hours)) => {
+            OperatorJob::Do(at, OperatorAction::LeafHours(hours)) => {
                 self.set_leaf_life(at, Duration::from_secs(3600) * hours, deadline).await
             }
-            Job::Undo(at, Action::LeafHours(_)) => {
+            OperatorJob::Undo(at, OperatorAction::LeafHours(_)) => {
                 self.set_leaf_life(at, self.shared.scenario.ca.leaf_ttl, deadline).await
             }
-            Job::Do(at, Action::Herd(size)) => self.herd(at, size).await,
-            Job::Do(at, Action::Rotate(key)) => self.rotate(at, key, deadline).await,
-            Job::Do(at, Action::RotateWithoutBridge(key)) => self.rotate_without_bridge(at, key, deadline).await,
-            Job::Do(at, Action::RotateToOtherProvider(key)) => self.rotate_to_other_provider(at, key, deadline).await,
-            Job::Do(at, Action::RotateServerCa) => {
+            OperatorJob::Do(at, OperatorAction::Herd(size)) => self.herd(at, size).await,
+            OperatorJob::Do(at, OperatorAction::Rotate(key)) => self.rotate(at, key, deadline).await,
+            OperatorJob::Do(at, OperatorAction::RotateWithoutBridge(key)) => {
+                self.rotate_without_bridge(at, key, deadline).await
+            }
+            OperatorJob::Do(at, OperatorAction::RotateToOtherProvider(key)) => {
+                self.rotate_to_other_provider(at, key, deadline).await
+            }
+            OperatorJob::Do(at, OperatorAction::RotateServerCa) => {
                 let path = "/v1/carrack/ca/server-ca-rotation";
                 // It is refused while the clocks may be wrong.
-                let is_good = |answer: &Answer| answer.is_success() || IS_REFUSED.contains(&answer.status);
+                let is_good = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
                 self.until_answered(at, deadline, "PUT", path, Some(json!({})), is_good).await.map(drop)
             }
-            Job::Do(_, Action::RevokeServer) => self.revoke_server().await,
-            Job::Do(at, Action::RollBack) => self.roll_back(at, deadline).await,
-            Job::Do(at, Action::ForceRotation) => self.force_rotation(at, deadline).await,
-            Job::Undo(at, Action::SetTimeBack) => self.set_time_back(at, deadline).await,
-            Job::Do(_, Action::SetTimeBack) | Job::Undo(..) => Ok(()),
-            Job::Rejoin(host) => {
+            OperatorJob::Do(_, OperatorAction::RevokeServer) => self.revoke_server().await,
+            OperatorJob::Do(at, OperatorAction::RollBack) => self.roll_back(at, deadline).await,
+            OperatorJob::Do(at, OperatorAction::ForceRotation) => self.force_rotation(at, deadline).await,
+            OperatorJob::Undo(at, OperatorAction::SetTimeBack) => self.set_time_back(at, deadline).await,
+            OperatorJob::Do(_, OperatorAction::SetTimeBack) | OperatorJob::Undo(..) => Ok(()),
+            OperatorJob::Rejoin(host) => {
                 let server = self.shared.servers[&host].clone();
                 let done = self.rejoin(&server, deadline).await;
                 server.set_rejoining(false);
@@ -252,35 +256,35 @@ impl Operator {
         if datacenter == PRIMARY && self.random.random_ratio(1, 2) {
             // A new server must be able to open this key too, which waits for its certificate.
             let (path, body) = ("/v1/carrack/ca/root-request", json!({"KeyType": "ec-p256"}));
-            let is_decided = |answer: &Answer| answer.is_success() || IS_REFUSED.contains(&answer.status);
+            let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
             self.until_answered(datacenter, deadline, "PUT", path, Some(body), is_decided).await?;
         }
         self.join(&spare, deadline).await?;
-        self.shared.mark(Mark::MembersChanged);
+        self.shared.mark(CoveragePoint::MembersChanged);
         Ok(())
     }
 
     /// Removes a server where at least three stay that are sound: anything else would be the operator's own outage.
-    async fn remove_server(&mut self, datacenter: usize, target: Target, deadline: Instant) -> Result<(), String> {
+    async fn remove_server(&mut self, datacenter: usize, target: FaultTarget, deadline: Instant) -> Result<(), String> {
         let members = self.shared.members(datacenter);
         if members.len() < 4 || members.iter().any(|server| server.is_damaged() || server.is_rejoining()) {
             return Err("too few sound servers would stay".into());
         }
         let number = match target {
-            Target::Leader => 0,
-            Target::Follower(number) | Target::Any(number) => number,
+            FaultTarget::Leader => 0,
+            FaultTarget::Follower(number) | FaultTarget::Any(number) => number,
         };
         let server = members[number % members.len()].clone();
         self.remove(&server, deadline).await?;
-        self.shared.order(Order::Kill(server.host.clone()));
-        self.shared.mark(Mark::MembersChanged);
+        self.shared.order(DriverRequest::Kill(server.host.clone()));
+        self.shared.mark(CoveragePoint::MembersChanged);
         Ok(())
     }
 
     async fn remove(&mut self, server: &Server, deadline: Instant) -> Result<(), String> {
         let path = format!("/v1/carrack/members/{}", server.name);
         loop {
-            let is_good = |answer: &Answer| answer.is_success() || answer.status == 404;
+            let is_good = |answer: &ApiResponse| answer.is_success() || answer.status == 404;
             let answer = self.until_answered(server.datacenter, deadline, "DELETE", &path, None, is_good).await?;
             if answer.status != 202 {
                 break;
@@ -296,7 +300,7 @@ impl Operator {
     async fn rejoin(&mut self, server: &Arc<Server>, deadline: Instant) -> Result<(), String> {
         self.remove(server, deadline).await?;
         self.join(server, deadline).await?;
-        self.shared.mark(Mark::RejoinedUnderNewId);
+        self.shared.mark(CoveragePoint::RejoinedUnderNewId);
         Ok(())
     }
 
@@ -308,11 +312,11 @@ impl Operator {
         let token: JoinTokenText =
             answer.json()["Token"].as_str().unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
         let (what, bytes, text) = ("a join token".to_owned(), token.secret.to_vec(), token.expose_text().to_string());
-        self.shared.saw(Seen::Told(Told::SecretLearnt { what, bytes, text }));
-        self.shared.order(Order::Wipe(server.host.clone()));
+        self.shared.saw(Observation::Told(ClientEvent::SecretLearnt { what, bytes, text }));
+        self.shared.order(DriverRequest::Wipe(server.host.clone()));
         let ends_at = self.shared.log_time(server.datacenter).map(|now| now.plus(TOKEN_TTL_DEFAULT));
         server.will_join(token.clone(), ends_at);
-        self.shared.order(Order::Start(server.host.clone()));
+        self.shared.order(DriverRequest::Start(server.host.clone()));
         let deadline = Instant::now() + JOINED_WITHIN * self.shared.scenario.slowness();
         while !is_voter(&self.shared, server) {
             let is_lost = self.shared.stage() > Stage::Alone && !server.is_core();
@@ -337,7 +341,7 @@ impl Operator {
             .transfer_leadership(to, deadline.min(Instant::now() + ANSWER_WITHIN))
             .await
             .map_err(|error| error.to_string())?;
-        self.shared.mark(Mark::LeadershipTransferred);
+        self.shared.mark(CoveragePoint::LeadershipTransferred);
         Ok(())
     }
 
@@ -351,18 +355,18 @@ impl Operator {
 
     async fn halt(&mut self, datacenter: usize, is_halted: bool, deadline: Instant) -> Result<(), String> {
         if !is_halted {
-            self.shared.saw(Seen::Told(Told::ResumeAsked { datacenter }));
+            self.shared.saw(Observation::Told(ClientEvent::ResumeAsked { datacenter }));
         }
         self.until_done(datacenter, deadline, "PUT", "/v1/carrack/halt", Some(json!({"Halted": is_halted}))).await?;
-        self.shared.saw(Seen::Told(Told::HaltAcknowledged { datacenter, is_halted }));
+        self.shared.saw(Observation::Told(ClientEvent::HaltAcknowledged { datacenter, is_halted }));
         if is_halted {
-            self.shared.mark(Mark::Halted);
+            self.shared.mark(CoveragePoint::Halted);
         }
         Ok(())
     }
 
     /// Begins a rotation, unless one is under way or nothing may be issued now: those are answers, too.
-    async fn rotate(&mut self, datacenter: usize, key: RotatedKey, deadline: Instant) -> Result<(), String> {
+    async fn rotate(&mut self, datacenter: usize, key: RotationKeyType, deadline: Instant) -> Result<(), String> {
         if self.random.random_ratio(1, 3) {
             return self.rotate_by_configuration(datacenter, key, deadline).await;
         }
@@ -372,7 +376,7 @@ impl Operator {
     async fn rotate_without_bridge(
         &mut self,
         datacenter: usize,
-        key: RotatedKey,
+        key: RotationKeyType,
         deadline: Instant,
     ) -> Result<(), String> {
         let body = json!({"KeyType": key.as_str(), "ForceWithoutCrossSigning": true});
@@ -382,7 +386,7 @@ impl Operator {
     async fn rotate_to_other_provider(
         &mut self,
         datacenter: usize,
-        key: RotatedKey,
+        key: RotationKeyType,
         deadline: Instant,
     ) -> Result<(), String> {
         let status = self.until_done(datacenter, deadline, "GET", "/v1/carrack/ca", None).await?.json();
@@ -393,7 +397,7 @@ impl Operator {
     }
 
     async fn begin_rotation(&mut self, datacenter: usize, body: Value, deadline: Instant) -> Result<(), String> {
-        let is_decided = |answer: &Answer| answer.is_success() || IS_REFUSED.contains(&answer.status);
+        let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
         let path = "/v1/carrack/ca/rotation";
         let answer = self.until_answered(datacenter, deadline, "PUT", path, Some(body), is_decided).await?;
         if answer.is_success() { Ok(()) } else { Err(answer.text()) }
@@ -403,7 +407,7 @@ impl Operator {
     async fn rotate_by_configuration(
         &mut self,
         datacenter: usize,
-        key: RotatedKey,
+        key: RotationKeyType,
         deadline: Instant,
     ) -> Result<(), String> {
         let path = &format!("/v1/connect/ca/configuration?dc={}", datacenter_name(PRIMARY));
@@ -411,7 +415,7 @@ impl Operator {
         let (kind, bits) = key.in_consuls_words();
         configuration["Config"]["PrivateKeyType"] = json!(kind);
         configuration["Config"]["PrivateKeyBits"] = json!(bits);
-        let is_decided = |answer: &Answer| answer.is_success() || IS_REFUSED.contains(&answer.status);
+        let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
         let answer = self.until_answered(datacenter, deadline, "PUT", path, Some(configuration), is_decided).await?;
         if answer.is_success() { Ok(()) } else { Err(answer.text()) }
     }
@@ -420,7 +424,7 @@ impl Operator {
         let status = self.until_done(datacenter, deadline, "GET", "/v1/carrack/ca", None).await?.json();
         let known = [&status["Rotation"]["ID"], &status["LastRotation"]["ID"]];
         let id = known.into_iter().find(|id| !id.is_null()).ok_or("there was no rotation")?.clone();
-        let is_decided = |answer: &Answer| answer.is_success() || IS_REFUSED.contains(&answer.status);
+        let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
         let (path, body) = ("/v1/carrack/ca/rollback", Some(json!({ "ID": id, "GiveUp": true })));
         let answer = self.until_answered(datacenter, deadline, "PUT", path, body.clone(), is_decided).await?;
         // Another operator has seen the same, and says the same.
@@ -436,7 +440,7 @@ impl Operator {
         if status["Rotation"]["CutOffIfForced"].as_array().is_some_and(|verifiers| !verifiers.is_empty()) {
             return Err("forcing the rotation would cut off verifiers".into());
         }
-        let is_decided = |answer: &Answer| answer.is_success() || IS_REFUSED.contains(&answer.status);
+        let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
         let (path, body) = (format!("/v1/carrack/ca/rotation/{id}"), json!({"Action": "force"}));
         let answer = self.until_answered(datacenter, deadline, "PUT", &path, Some(body), is_decided).await?;
         if answer.is_success() { Ok(()) } else { Err(answer.text()) }
@@ -447,7 +451,7 @@ impl Operator {
         sleep(RECORDED_WITHIN).await;
         let path = "/v1/carrack/clock";
         // While no majority can be asked nobody knows what time it is, and what follows from it comes with the leader's record.
-        let knows = |answer: &Answer| {
+        let knows = |answer: &ApiResponse| {
             let clock = if answer.is_success() { answer.json() } else { return false };
             let measured = clock["MeasuredAheadSeconds"].as_u64();
             measured.is_some_and(|measured| (measured == 0) == (clock["AheadSeconds"] == 0))
@@ -462,7 +466,7 @@ impl Operator {
         }
         let path = &format!("{path}/set-back");
         self.until_done(datacenter, deadline, "PUT", path, Some(json!({}))).await?;
-        self.shared.mark(Mark::TimeSetBack);
+        self.shared.mark(CoveragePoint::TimeSetBack);
         Ok(())
     }
 
@@ -471,7 +475,7 @@ impl Operator {
     }
 
     async fn set_leaf_life(&mut self, datacenter: usize, life: Duration, deadline: Instant) -> Result<(), String> {
-        self.configure(datacenter, "LeafCertTTL", json!(span(life)), deadline).await
+        self.configure(datacenter, "LeafCertTTL", json!(format_go_duration(life)), deadline).await
     }
 
     /// So many requests at once, each on a connection of its own; what is refused for its number says so.
@@ -483,18 +487,18 @@ impl Operator {
         let requests = (0..size).zip(tokens.iter().cycle()).map(|(number, (service, token))| {
             let mut client = Client::new(&shared, &server_ca, Some(token.clone()));
             let (service, host) = (service.clone(), host.clone());
-            let asked = Asked::one_of_a_herd(&shared, datacenter, &service, number);
+            let asked = PendingLeafRequest::one_of_a_herd(&shared, datacenter, &service, number);
             let csr = pem::encode(pem::CERTIFICATE_REQUEST, &asked.csr());
             let body = json!({"Csr": csr, "Slot": format!("herd-{number}")});
             async move { (asked, client.call(&host, put("/v1/carrack/sign", Some(body))).await) }
         });
         for (asked, answer) in join_all(requests).await {
-            let is_success = answer.as_ref().is_ok_and(Answer::is_success);
+            let is_success = answer.as_ref().is_ok_and(ApiResponse::is_success);
             match answer {
                 Ok(answer) if is_success && !asked.is_overslept(&shared) => {
                     drop(asked.receive(&shared, OPERATOR, &answer));
                 }
-                Ok(answer) if answer.status == 429 => shared.mark(Mark::RateLimited),
+                Ok(answer) if answer.status == 429 => shared.mark(CoveragePoint::RateLimited),
                 _ => {}
             }
             shared.count_operation("issue in a herd", is_success);
@@ -516,7 +520,7 @@ impl Operator {
         while Instant::now() < deadline {
             let mut configuration = self.until_done(datacenter, deadline, "GET", path, None).await?.json();
             configuration["Config"][name] = value.clone();
-            let is_decided = |answer: &Answer| answer.is_success() || answer.status == 409;
+            let is_decided = |answer: &ApiResponse| answer.is_success() || answer.status == 409;
             let body = Some(configuration);
             let answer = self.until_answered(datacenter, deadline, "PUT", path, body, is_decided).await?;
             if answer.is_success() {
@@ -534,8 +538,8 @@ impl Operator {
         method: &str,
         path: &str,
         body: Option<Value>,
-    ) -> Result<Answer, String> {
-        self.until_answered(datacenter, deadline, method, path, body, Answer::is_success).await
+    ) -> Result<ApiResponse, String> {
+        self.until_answered(datacenter, deadline, method, path, body, ApiResponse::is_success).await
     }
 
     /// Asks one server after the other until one gives a good answer.
@@ -546,8 +550,8 @@ impl Operator {
         method: &str,
         path: &str,
         body: Option<Value>,
-        is_good: impl Fn(&Answer) -> bool,
-    ) -> Result<Answer, String> {
+        is_good: impl Fn(&ApiResponse) -> bool,
+    ) -> Result<ApiResponse, String> {
         loop {
             let failure = match self.call(datacenter, method, path, body.clone()).await {
                 Ok(answer) if is_good(&answer) => return Ok(answer),
@@ -568,18 +572,18 @@ impl Operator {
         method: &str,
         path: &str,
         body: Option<Value>,
-    ) -> Result<Answer, String> {
+    ) -> Result<ApiResponse, String> {
         let host = any_server(&self.shared, datacenter, &mut self.random);
-        let call = Call { method, path, body, within: ANSWER_WITHIN * 4 };
+        let call = ApiRequest { method, path, body, within: ANSWER_WITHIN * 4 };
         self.clients[datacenter].call(&host, call).await.map_err(|error| format!("{host}: {error}"))
     }
 }
 
-fn put(path: &str, body: Option<Value>) -> Call<'_> {
-    Call { method: "PUT", path, body, within: ANSWER_WITHIN }
+fn put(path: &str, body: Option<Value>) -> ApiRequest<'_> {
+    ApiRequest { method: "PUT", path, body, within: ANSWER_WITHIN }
 }
 
-fn is_voter(shared: &Shared, server: &Server) -> bool {
+fn is_voter(shared: &RunContext, server: &Server) -> bool {
     let Some(node) = server.context().map(|context| context.identity.node) else { return false };
     shared.settled_voters(server.datacenter).is_some_and(|voters| voters.contains(&node))
 }

@@ -15,12 +15,12 @@ use tokio::time::sleep;
 
 use super::{
     ANSWER_WITHIN, LOOK, Leaf, Worker,
-    book::Book,
-    handshake::{End, shake},
+    book::WorkloadRecord,
+    handshake::{HandshakePeer, shake},
 };
 use crate::{
-    client::Call,
-    trace::{Detail, Kind},
+    client::ApiRequest,
+    trace::{EventDetail, Kind},
     world::shared::Stage,
 };
 
@@ -85,7 +85,7 @@ async fn fetch(worker: &mut Worker) {
     let host = worker.any_server();
     let asked_at = worker.shared.clock.now();
     let path = "/v1/connect/ca/roots?pem=true&stale";
-    let answer = worker.client.call(&host, Call { method: "GET", path, body: None, within: ANSWER_WITHIN }).await;
+    let answer = worker.client.call(&host, ApiRequest { method: "GET", path, body: None, within: ANSWER_WITHIN }).await;
     let is_success = answer.as_ref().is_ok_and(|answer| answer.is_success());
     worker.shared.count_operation("fetch bundle", is_success);
     let Some(answer) = answer.ok().filter(|answer| answer.is_success()) else { return };
@@ -106,7 +106,7 @@ async fn fetch(worker: &mut Worker) {
 fn probe(worker: &mut Worker) {
     let now = worker.shared.clock.now();
     let live = live_leaves(worker, now);
-    let mut pairs: Vec<(&Holding, &Holding)> = Vec::new();
+    let mut pairs: Vec<(&ProbeCredentials, &ProbeCredentials)> = Vec::new();
     for opening in live.iter().filter(|holding| holding.leaf.holder == worker.host) {
         pairs.extend(live.iter().map(|accepting| (opening, accepting)));
     }
@@ -131,7 +131,7 @@ fn probe(worker: &mut Worker) {
             Ok(()) => worker.shared.note(&worker.host, Kind::Handshake, format!("{what}: ok")),
             Err(failed) => {
                 let text = format!("{what}: {failed}");
-                worker.shared.note_detail(&worker.host, Kind::Handshake, Detail::Failed, text);
+                worker.shared.note_detail(&worker.host, Kind::Handshake, EventDetail::Failed, text);
                 let text = format!(
                     "{what} at {now}: {failed}; leaves until {} and {}, bundles of {} and {}",
                     opening.leaf.not_after,
@@ -146,19 +146,19 @@ fn probe(worker: &mut Worker) {
 }
 
 /// A usable leaf certificate and the trust bundle of its host.
-struct Holding {
+struct ProbeCredentials {
     leaf: Leaf,
     bundle: Bundle,
 }
 
-impl Holding {
-    fn end(&self) -> End<'_> {
+impl ProbeCredentials {
+    fn end(&self) -> HandshakePeer<'_> {
         let chain = std::iter::once(&self.leaf.certificate).chain(self.leaf.chain.iter()).collect();
-        End { key: &self.leaf.key, chain, bundle: self.bundle.roots.clone() }
+        HandshakePeer { key: &self.leaf.key, chain, bundle: self.bundle.roots.clone() }
     }
 
     /// Whether the other's leaf is two rotations newer than the bundle here.
-    fn is_too_old_for(&self, other: &Self, book: &Book) -> bool {
+    fn is_too_old_for(&self, other: &Self, book: &WorkloadRecord) -> bool {
         book.generations.is_too_old_for(self.bundle.datacenter, self.bundle.revision, &other.leaf.chain)
     }
 
@@ -176,12 +176,13 @@ fn has_begun(leaf: &Leaf, now: Timestamp) -> bool {
 }
 
 /// The newest leaf of each identity and host, of those that are valid and whose host has a bundle of our days.
-fn live_leaves(worker: &Worker, now: Timestamp) -> Vec<Holding> {
+fn live_leaves(worker: &Worker, now: Timestamp) -> Vec<ProbeCredentials> {
     let book = worker.shared.book();
     let live = book.newest.values().filter_map(|serial| {
         let leaf = book.leaves.get(serial)?;
         let bundle = book.bundles.get(&leaf.holder).filter(|bundle| is_fresh(bundle, now))?;
-        (leaf.not_after > now && has_begun(leaf, now)).then(|| Holding { leaf: leaf.clone(), bundle: bundle.clone() })
+        (leaf.not_after > now && has_begun(leaf, now))
+            .then(|| ProbeCredentials { leaf: leaf.clone(), bundle: bundle.clone() })
     });
     live.collect()
 }

@@ -6,26 +6,26 @@ use std::sync::Arc;
 use carrack_authority::{
     State,
     issuer::Issuer,
-    plan::compromise::{Response, Waits, respond},
+    plan::compromise::{CompromiseBlocker, CompromiseStep, respond},
     time::Timestamp,
 };
-use carrack_daemon::server::context::Context;
+use carrack_daemon::server::context::ServerContext;
 use carrack_raft::Role;
 
-use super::{agent::has_come_back, book::Book, convergence::not_converged, tokens::pods::is_orphan};
+use super::{agent::has_come_back, book::WorkloadRecord, convergence::not_converged, tokens::pods::is_orphan};
 use crate::world::{
     agent::AgentHost,
     datacenter_name,
     server::{Phase, Server},
-    shared::Shared,
+    shared::RunContext,
 };
 
-fn datacenters(shared: &Shared) -> std::ops::Range<usize> {
+fn datacenters(shared: &RunContext) -> std::ops::Range<usize> {
     0..shared.scenario.datacenters()
 }
 
 /// Whether the first servers of every datacenter vote and issue.
-pub fn is_formed(shared: &Shared) -> bool {
+pub fn is_formed(shared: &RunContext) -> bool {
     shared.book().is_formed
 }
 
@@ -35,13 +35,13 @@ fn require(holds: bool, unmet: impl FnOnce() -> String) -> Result<(), String> {
 }
 
 /// Checks that every secondary has issued without the primary, or has given the reason why it cannot.
-pub fn check_stands_alone(shared: &Shared) -> Result<(), String> {
+pub fn check_stands_alone(shared: &RunContext) -> Result<(), String> {
     let lacking = datacenters(shared).skip(1).find(|secondary| !shared.book().stood_alone.contains(secondary));
     lacking.map_or(Ok(()), |it| Err(format!("{} has neither issued nor given a valid reason", datacenter_name(it))))
 }
 
 /// Checks that the healed core of every datacenter has one leader, and that the operator has read and written there since.
-pub fn check_live(shared: &Shared) -> Result<(), String> {
+pub fn check_live(shared: &RunContext) -> Result<(), String> {
     datacenters(shared).try_for_each(|datacenter| {
         check_one_leader(shared, datacenter)?;
         let book = shared.book();
@@ -54,7 +54,7 @@ pub fn check_live(shared: &Shared) -> Result<(), String> {
 
 /// Checks that nothing is left to do: every running member has applied the whole log, every job is done, certificates are renewed, no rotation
 /// is in progress, and every secondary has the primary's tables.
-pub fn check_at_rest(shared: &Shared) -> Result<(), String> {
+pub fn check_at_rest(shared: &RunContext) -> Result<(), String> {
     require(shared.open_jobs() == 0, || "the operator has unfinished jobs".into())?;
     require(shared.book().has_read_registers, || "the clients have not read the registers".into())?;
     datacenters(shared).try_for_each(|datacenter| check_datacenter_rests(shared, datacenter))?;
@@ -63,20 +63,20 @@ pub fn check_at_rest(shared: &Shared) -> Result<(), String> {
     restless.map_or(Ok(()), |agent| Err(format!("the agent {} has not reconnected and passed its checks", agent.host)))
 }
 
-fn agents(shared: &Shared) -> impl Iterator<Item = &Arc<AgentHost>> {
+fn agents(shared: &RunContext) -> impl Iterator<Item = &Arc<AgentHost>> {
     shared.agents.values().filter(|agent| agent.belongs())
 }
 
 /// Whether an agent is connected again, and its workloads have checked its answers.
-fn agent_rests(shared: &Shared, agent: &AgentHost) -> bool {
+fn agent_rests(shared: &RunContext, agent: &AgentHost) -> bool {
     agent.phase() == Phase::Running && has_come_back(shared, agent) && agent_rests_by(&shared.book(), agent)
 }
 
-fn agent_rests_by(book: &Book, agent: &AgentHost) -> bool {
+fn agent_rests_by(book: &WorkloadRecord, agent: &AgentHost) -> bool {
     book.rested_agents.contains(&(agent.host.clone(), agent.starts()))
 }
 
-fn check_datacenter_rests(shared: &Shared, datacenter: usize) -> Result<(), String> {
+fn check_datacenter_rests(shared: &RunContext, datacenter: usize) -> Result<(), String> {
     let require = |holds, unmet: &str| require(holds, || format!("in {}, {unmet}", datacenter_name(datacenter)));
     let expected: Vec<&Arc<Server>> =
         shared.servers_of(datacenter).filter(|server| server.belongs() && server.is_core()).collect();
@@ -87,7 +87,7 @@ fn check_datacenter_rests(shared: &Shared, datacenter: usize) -> Result<(), Stri
     require(are_rotated, "a rotation or the response to a compromise is unfinished")?;
     check_one_leader(shared, datacenter)?;
     // The leader deletes the tokens of pods whose service accounts are gone.
-    let has_orphan = |context: &Arc<Context>| {
+    let has_orphan = |context: &Arc<ServerContext>| {
         let state = &context.replica.state().state;
         // An expired token gives no rights; the next write of a token deletes it.
         let mut tokens = state.acl().tokens().filter(|token| token.expires_at.is_none_or(|end| end > state.now()));
@@ -111,12 +111,13 @@ fn check_datacenter_rests(shared: &Shared, datacenter: usize) -> Result<(), Stri
 /// with each server in other hands too, unless it needs an operator, or the hour in which the clocks are doubted.
 fn is_rotated(state: &State) -> bool {
     let mut next = state.compromised_servers().map(|server| respond(state, server));
-    let has_responded = next.all(|it| matches!(it, Response::Wait(Waits::Clocks | Waits::Room)));
-    state.is_halted() || (state.rotation().is_none() && state.heard_activation().is_none() && has_responded)
+    let has_responded =
+        next.all(|it| matches!(it, CompromiseStep::Wait(CompromiseBlocker::Clocks | CompromiseBlocker::BundleFull)));
+    state.is_halted() || (state.rotation().is_none() && state.pending_activation().is_none() && has_responded)
 }
 
 /// Whether a server's issuer and its server certificate have more than a third of their lives left: both are renewed at half life.
-fn has_renewed(shared: &Shared, context: &Context) -> bool {
+fn has_renewed(shared: &RunContext, context: &ServerContext) -> bool {
     let (applied, now) = (context.replica.state(), shared.clock.now());
     let issuer = context.desk.issuer().and_then(|id| applied.state.issuer(&id).cloned());
     let member = applied.state.member(context.identity.node);
@@ -131,7 +132,7 @@ fn has_renewed(shared: &Shared, context: &Context) -> bool {
         && certificate.is_some_and(|certificate| is_young(certificate.not_before, certificate.not_after))
 }
 
-fn check_one_leader(shared: &Shared, datacenter: usize) -> Result<(), String> {
+fn check_one_leader(shared: &RunContext, datacenter: usize) -> Result<(), String> {
     let contexts =
         shared.servers_of(datacenter).filter(|server| server.is_core()).filter_map(|server| server.context());
     let leaders = contexts.filter(|context| context.replica.subscribe().borrow().role == Role::Leader).count();
@@ -139,7 +140,7 @@ fn check_one_leader(shared: &Shared, datacenter: usize) -> Result<(), String> {
 }
 
 /// The state of every server and agent, to find the cause of a violation.
-pub fn standing(shared: &Shared) -> String {
+pub fn standing(shared: &RunContext) -> String {
     let lines = shared.servers.values().filter(|server| server.belongs()).map(|server| {
         let Some(context) = server.context() else { return format!("{} is {:?}", server.host, server.phase()) };
         let status = context.replica.status();

@@ -7,14 +7,14 @@ use carrack_authority::{id::Serial, key::Der, time::Timestamp, x509::pem};
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::{Value, json};
 
-use super::{ANSWER_WITHIN, Worker, agent::Beside, issue::identity_of};
+use super::{ANSWER_WITHIN, Worker, agent::AgentWorker, issue::identity_of};
 use crate::{
-    client::{Answer, Call, Lost},
-    coverage::Mark,
-    invariants::observations::{Question, Seen, Told},
+    client::{ApiRequest, ApiResponse, RequestFailure},
+    coverage::CoveragePoint,
+    invariants::observations::{ClientEvent, ConnectionQuery, Observation},
     random::Stream,
-    trace::{Detail, Kind},
-    world::{datacenter_name, shared::Shared},
+    trace::{EventDetail, Kind},
+    world::{datacenter_name, shared::RunContext},
 };
 
 /// The invariant that is judged here.
@@ -26,55 +26,55 @@ const BAD_IN_100: u32 = 15;
 const ENDED_FOR: std::time::Duration = std::time::Duration::from_secs(7200);
 
 /// A client asks servers.
-pub(super) async fn of_server(mut worker: Worker) {
+pub(super) async fn query_servers(mut worker: Worker) {
     while worker.goes_on().await {
-        let asked = Asked::draw(&worker.shared, worker.datacenter, &mut worker.random);
+        let asked = AuthorizationProbe::draw(&worker.shared, worker.datacenter, &mut worker.random);
         let host = worker.any_server();
         worker.client.set_token(Some(asked.secret.clone()));
         let asked_at = worker.shared.clock.micros();
-        let call = Call { method: "POST", path: PATH, body: Some(asked.body.clone()), within: ANSWER_WITHIN };
+        let call = ApiRequest { method: "POST", path: PATH, body: Some(asked.body.clone()), within: ANSWER_WITHIN };
         let answer = worker.client.call(&host, call).await;
         asked.judge(&worker.shared, worker.datacenter, &host, asked_at, &answer);
     }
 }
 
 /// A workload asks its agent.
-pub(super) async fn of_agent(mut beside: Beside) {
-    let mut allowed: BTreeMap<Question, bool> = BTreeMap::new();
+pub(super) async fn query_agent(mut beside: AgentWorker) {
+    let mut allowed: BTreeMap<ConnectionQuery, bool> = BTreeMap::new();
     while beside.goes_on_eagerly().await {
         let (shared, agent) = (beside.shared.clone(), beside.agent.clone());
-        let asked = Asked::draw(&shared, agent.datacenter, &mut beside.random);
+        let asked = AuthorizationProbe::draw(&shared, agent.datacenter, &mut beside.random);
         beside.client.set_token(Some(asked.secret.clone()));
         let asked_at = shared.clock.micros();
-        let call = Call { method: "POST", path: PATH, body: Some(asked.body.clone()), within: ANSWER_WITHIN };
+        let call = ApiRequest { method: "POST", path: PATH, body: Some(asked.body.clone()), within: ANSWER_WITHIN };
         let answer = beside.client.call(&agent.host, call).await;
-        if answer.as_ref().is_ok_and(Answer::is_success) {
+        if answer.as_ref().is_ok_and(ApiResponse::is_success) {
             beside.tell_served("a decision", None, asked_at);
         }
         let Some(is_allowed) = asked.judge(&shared, agent.datacenter, &agent.host, asked_at, &answer) else { continue };
         let Some(question) = asked.question else { continue };
         let was_revoked = answer.is_ok_and(|answer| answer.text().contains("is revoked"));
         if was_revoked {
-            shared.mark(Mark::RevokedAtAgent);
+            shared.mark(CoveragePoint::RevokedAtAgent);
         }
         if allowed.insert(question, is_allowed) == Some(true) && !is_allowed && !was_revoked {
-            shared.mark(Mark::DenyReachedAgent);
+            shared.mark(CoveragePoint::DenyReachedAgent);
         }
     }
 }
 
 /// An in-flight connection authorization request.
-pub(super) struct Asked {
+pub(super) struct AuthorizationProbe {
     /// What is asked, in words.
     what: String,
     secret: String,
     body: Value,
     /// What intentions decide; none: it must never be allowed.
-    question: Option<Question>,
+    question: Option<ConnectionQuery>,
 }
 
-impl Asked {
-    fn draw(shared: &Shared, datacenter: usize, random: &mut Stream) -> Self {
+impl AuthorizationProbe {
+    fn draw(shared: &RunContext, datacenter: usize, random: &mut Stream) -> Self {
         let services: Vec<(String, String)> = shared.book().service_tokens.clone().into_iter().collect();
         let (mut source, (mut destination, mut secret)) =
             (services.choose(random), services.choose(random).expect("a formed world has services").clone());
@@ -108,12 +108,12 @@ impl Asked {
             body["ClientCertSerial"] = serial.to_string().into();
         }
         let what = format!("{source} to {destination}{}", if serial.is_some() { " with a serial" } else { "" });
-        Self { what, secret, body, question: Some(Question { source, destination, serial }) }
+        Self { what, secret, body, question: Some(ConnectionQuery { source, destination, serial }) }
     }
 
     /// A question that nobody must answer with yes.
     fn bad(
-        shared: &Shared,
+        shared: &RunContext,
         datacenter: usize,
         random: &mut Stream,
         source: &str,
@@ -165,11 +165,11 @@ impl Asked {
     /// Judges what must never be allowed, tells the invariants of the rest; whether it was allowed, if it was answered.
     fn judge(
         &self,
-        shared: &Shared,
+        shared: &RunContext,
         datacenter: usize,
         host: &str,
         asked_at: u64,
-        answer: &Result<Answer, Lost>,
+        answer: &Result<ApiResponse, RequestFailure>,
     ) -> Option<bool> {
         let answered = answer.as_ref().ok().filter(|answer| answer.is_success());
         let kind = if shared.agents.contains_key(host) { "authorize at an agent" } else { "authorize at a server" };
@@ -179,7 +179,7 @@ impl Asked {
             let text = answer
                 .as_ref()
                 .map_or_else(ToString::to_string, |answer| format!("{} {}", answer.status, answer.text()));
-            shared.note_detail(host, Kind::Client, Detail::Failed, format!("{}: {text}", self.what));
+            shared.note_detail(host, Kind::Client, EventDetail::Failed, format!("{}: {text}", self.what));
             return None;
         };
         let (is_allowed, reason) = (answered.json()["Authorized"] == true, answered.json()["Reason"].to_string());
@@ -187,7 +187,14 @@ impl Asked {
         match &self.question {
             Some(question) => {
                 let (host, question) = (host.to_owned(), question.clone());
-                shared.saw(Seen::Told(Told::Authorized { datacenter, host, question, is_allowed, reason, asked_at }));
+                shared.saw(Observation::Told(ClientEvent::Authorized {
+                    datacenter,
+                    host,
+                    question,
+                    is_allowed,
+                    reason,
+                    asked_at,
+                }));
             }
             None if is_allowed => shared.violate(NAME, format!("{host} allows {}: {reason}", self.what)),
             None => {}
@@ -197,7 +204,7 @@ impl Asked {
 }
 
 /// The serial of the newest leaf of an identity that any host holds.
-fn held_leaf(shared: &Shared, random: &mut Stream, uri: &str) -> Option<Serial> {
+fn held_leaf(shared: &RunContext, random: &mut Stream, uri: &str) -> Option<Serial> {
     let book = shared.book();
     let held: Vec<Serial> = book.newest.iter().filter(|((of, _), _)| of == uri).map(|(_, serial)| *serial).collect();
     held.choose(random).copied()
@@ -205,11 +212,12 @@ fn held_leaf(shared: &Shared, random: &mut Stream, uri: &str) -> Option<Serial> 
 
 /// A leaf that has ended by the clocks of a datacenter, and by its log's time: where all of them are behind, or were until just now, nobody
 /// there can know better.
-fn ended_leaf(shared: &Shared, datacenter: usize, random: &mut Stream) -> Option<(String, Der)> {
+fn ended_leaf(shared: &RunContext, datacenter: usize, random: &mut Stream) -> Option<(String, Der)> {
     let behind =
         shared.servers_of(datacenter).filter(|server| server.belongs()).map(|server| server.clock.ahead().min(0));
     let behind = std::time::Duration::from_millis(behind.max().unwrap_or_default().unsigned_abs());
-    let by_log = shared.servers_of(datacenter).filter_map(|server| server.context()).map(|it| it.replica.log_time());
+    let by_log =
+        shared.servers_of(datacenter).filter_map(|server| server.context()).map(|it| it.replica.cluster_time());
     let now = shared.clock.now().minus(behind).min(by_log.min()?);
     let has_ended = |end: Timestamp| end.plus(ENDED_FOR) < now;
     let book = shared.book();

@@ -17,10 +17,10 @@ use uuid::Uuid;
 
 use super::{ANSWER_WITHIN, LOOK, Worker, any_server};
 use crate::{
-    client::{Answer as Http, Call, Lost},
-    coverage::Mark,
-    oracle::history::{Action, Answer, Expected, Observed, Outcome, Revision, Value},
-    trace::{Detail, Kind},
+    client::{ApiRequest, ApiResponse as Http, RequestFailure},
+    coverage::CoveragePoint,
+    oracle::history::{Action, CasPrecondition, ObservedValue, Outcome, RegisterResponse, Revision, Value},
+    trace::{EventDetail, Kind},
     world::{PRIMARY, datacenter_name},
 };
 
@@ -40,17 +40,17 @@ pub(super) async fn run(mut worker: Worker) {
         let key: Arc<str> = format!("register-{register}").into();
         let begun = worker.shared.book().begin(&worker.shared, &client, &key, action);
         let (how, outcome) = perform(&mut worker, register, action).await;
-        if let Outcome::Ok(Answer::Done { revision: Some(revision) })
-        | Outcome::Ok(Answer::Read(Some(Observed { revision: Some(revision), .. }))) = outcome
+        if let Outcome::Ok(RegisterResponse::Done { revision: Some(revision) })
+        | Outcome::Ok(RegisterResponse::Read(Some(ObservedValue { revision: Some(revision), .. }))) = outcome
         {
             seen[register] = Some(revision);
         }
         match outcome {
-            Outcome::Unknown => worker.shared.mark(Mark::OutcomeUnknown),
-            Outcome::Ok(Answer::Conflict) => worker.shared.mark(Mark::CasLost),
+            Outcome::Unknown => worker.shared.mark(CoveragePoint::OutcomeUnknown),
+            Outcome::Ok(RegisterResponse::Conflict) => worker.shared.mark(CoveragePoint::CasLost),
             _ => {}
         }
-        let detail = if matches!(outcome, Outcome::Ok(_)) { Detail::None } else { Detail::Failed };
+        let detail = if matches!(outcome, Outcome::Ok(_)) { EventDetail::None } else { EventDetail::Failed };
         let text = format!("{action} of {key} {how}: {outcome}");
         worker.shared.note_detail(&worker.host, Kind::Client, detail, text);
         worker.shared.count_operation(name(action), matches!(outcome, Outcome::Ok(_)));
@@ -96,8 +96,11 @@ fn draw(worker: &mut Worker, seen: Option<Revision>) -> Action {
         4..10 => Action::Read,
         10..12 => Action::StaleRead,
         12 => Action::Delete,
-        13..15 => Action::CompareAndSet { expected: Expected::Absent, new: value },
-        _ => Action::CompareAndSet { expected: seen.map_or(Expected::Absent, Expected::Revision), new: value },
+        13..15 => Action::CompareAndSet { expected: CasPrecondition::Absent, new: value },
+        _ => Action::CompareAndSet {
+            expected: seen.map_or(CasPrecondition::Absent, CasPrecondition::Revision),
+            new: value,
+        },
     }
 }
 
@@ -133,14 +136,14 @@ async fn ask(
     method: &str,
     path: &str,
     body: Option<serde_json::Value>,
-) -> Result<Http, Lost> {
-    worker.client.call(host, Call { method, path, body, within: ANSWER_WITHIN }).await
+) -> Result<Http, RequestFailure> {
+    worker.client.call(host, ApiRequest { method, path, body, within: ANSWER_WITHIN }).await
 }
 
 async fn read(worker: &mut Worker, host: &str, path: &str) -> Outcome {
     // A server that finds no leader says so after some seconds; some readers wait for that.
     let within = if worker.random.random_ratio(1, 3) { ANSWER_WITHIN * 2 } else { ANSWER_WITHIN };
-    let answered = worker.client.call(host, Call { method: "GET", path, body: None, within }).await;
+    let answered = worker.client.call(host, ApiRequest { method: "GET", path, body: None, within }).await;
     let Ok(answer) = answered else { return Outcome::Refused };
     match answer.status {
         200 => {
@@ -152,11 +155,11 @@ async fn read(worker: &mut Worker, host: &str, path: &str) -> Outcome {
                 worker.shared.violate("no_phantom", text);
                 return Outcome::Unknown;
             };
-            Outcome::Ok(Answer::Read(Some(Observed { value, revision })))
+            Outcome::Ok(RegisterResponse::Read(Some(ObservedValue { value, revision })))
         }
-        404 => Outcome::Ok(Answer::Read(None)),
+        404 => Outcome::Ok(RegisterResponse::Read(None)),
         503 | 500 => {
-            worker.shared.mark(Mark::ReadRefused);
+            worker.shared.mark(CoveragePoint::ReadRefused);
             Outcome::Refused
         }
         _ => Outcome::Refused,
@@ -164,15 +167,15 @@ async fn read(worker: &mut Worker, host: &str, path: &str) -> Outcome {
 }
 
 /// What came of a write over HTTP. An answer below 500 says that nothing was done.
-fn written(answer: &Result<Http, Lost>) -> Outcome {
+fn written(answer: &Result<Http, RequestFailure>) -> Outcome {
     match answer {
         Ok(answer) if answer.is_success() => {
             let revision = answer.json()["ModifyIndex"].as_u64().map(Revision);
-            Outcome::Ok(Answer::Done { revision })
+            Outcome::Ok(RegisterResponse::Done { revision })
         }
         Ok(answer) if answer.status < 500 || answer.code == "no_leader" => Outcome::Refused,
-        Err(Lost::NotSent(_)) => Outcome::Refused,
-        Ok(_) | Err(Lost::NoAnswer(_)) => Outcome::Unknown,
+        Err(RequestFailure::NotSent(_)) => Outcome::Refused,
+        Ok(_) | Err(RequestFailure::NoAnswer(_)) => Outcome::Unknown,
     }
 }
 
@@ -181,12 +184,12 @@ async fn compare_and_set(
     host: &str,
     register: usize,
     id: Uuid,
-    expected: Expected,
+    expected: CasPrecondition,
     new: Value,
 ) -> Outcome {
     let revision = match expected {
-        Expected::Revision(revision) => id::Revision(revision.0),
-        Expected::Absent | Expected::Value(_) => id::Revision::default(),
+        CasPrecondition::Revision(revision) => id::Revision(revision.0),
+        CasPrecondition::Absent | CasPrecondition::Value(_) => id::Revision::default(),
     };
     let policy = Policy {
         id: PolicyId(id),
@@ -210,9 +213,9 @@ async fn compare_and_set(
         Some(Ok(proposed)) => match proposed.outcome {
             Decision::Rejected(
                 Rejection::Conflict { .. } | Rejection::AlreadyExists { .. } | Rejection::NotFound { .. },
-            ) => Outcome::Ok(Answer::Conflict),
+            ) => Outcome::Ok(RegisterResponse::Conflict),
             Decision::Rejected(_) => Outcome::Refused,
-            _ => Outcome::Ok(Answer::Done { revision: Some(Revision(proposed.index)) }),
+            _ => Outcome::Ok(RegisterResponse::Done { revision: Some(Revision(proposed.index)) }),
         },
     }
 }

@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use super::{ANSWER_WITHIN, Worker};
 use crate::{
-    client::{Answer, Call},
-    invariants::observations::{Seen, Told},
+    client::{ApiRequest, ApiResponse},
+    invariants::observations::{ClientEvent, Observation},
     trace::Kind,
 };
 
@@ -19,13 +19,13 @@ pub(super) async fn run(mut worker: Worker) {
         worker.client.set_token(worker.shared.operator_token());
         let (host, path) = (worker.any_server(), "/v1/carrack/jwt-svid");
         let body = Some(json!({ "Service": "web", "Audience": ["somebody"] }));
-        let answer = worker.client.call(&host, Call { method: "PUT", path, body, within: SIGNED_WITHIN }).await;
-        let is_done = answer.as_ref().is_ok_and(Answer::is_success);
+        let answer = worker.client.call(&host, ApiRequest { method: "PUT", path, body, within: SIGNED_WITHIN }).await;
+        let is_done = answer.as_ref().is_ok_and(ApiResponse::is_success);
         worker.shared.count_operation("JWT-SVID", is_done);
         let text = answer.as_ref().map_or_else(ToString::to_string, |answer| answer.status.to_string());
         worker.shared.note(&worker.host, Kind::Client, format!("a JWT-SVID of {host}: {text}"));
         if let Some(key) = answer.ok().filter(|_| is_done).and_then(|answer| key_of(&answer.json())) {
-            worker.shared.saw(Seen::Told(Told::JwtSigned { key }));
+            worker.shared.saw(Observation::Told(ClientEvent::JwtSigned { key }));
         }
     }
 }

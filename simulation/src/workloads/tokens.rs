@@ -13,12 +13,12 @@ use rand::RngExt;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::{ANSWER_WITHIN, Worker, issue::Asked};
+use super::{ANSWER_WITHIN, Worker, issue::PendingLeafRequest};
 use crate::{
-    client::{Answer, Call, Client},
-    invariants::observations::{Seen, Told},
+    client::{ApiRequest, ApiResponse, Client},
+    invariants::observations::{ClientEvent, Observation},
     trace::Kind,
-    world::{PRIMARY, shared::Shared},
+    world::{PRIMARY, shared::RunContext},
 };
 
 pub(super) async fn run(mut worker: Worker) {
@@ -60,13 +60,13 @@ async fn make(worker: &mut Worker, service: &str) -> Option<(String, String)> {
     worker.client.set_token(worker.shared.operator_token());
     let body = json!({"Description": service, "ServiceIdentities": [{"ServiceName": service}]});
     let host = worker.any_server();
-    let call = Call { method: "PUT", path: "/v1/acl/token", body: Some(body), within: ANSWER_WITHIN };
+    let call = ApiRequest { method: "PUT", path: "/v1/acl/token", body: Some(body), within: ANSWER_WITHIN };
     let answer = worker.client.call(&host, call).await;
     let is_made = answer.as_ref().is_ok_and(|answer| answer.is_success());
     worker.shared.count_operation("create token", is_made);
     let json = answer.ok().filter(|answer| answer.is_success())?.json();
     let (accessor, secret) = (json["AccessorID"].as_str()?, json["SecretID"].as_str()?);
-    worker.shared.saw(Seen::Told(Told::secret("a brief token", secret)));
+    worker.shared.saw(Observation::Told(ClientEvent::secret("a brief token", secret)));
     Some((accessor.to_owned(), secret.to_owned()))
 }
 
@@ -75,7 +75,8 @@ async fn make(worker: &mut Worker, service: &str) -> Option<(String, String)> {
 async fn use_and_delete(worker: &mut Worker, holder: &mut Client, service: &str, accessor: &str, secret: &str) {
     let host = worker.any_server();
     holder.set_token(Some(secret.to_owned()));
-    let own = |within: Duration| Call { method: "GET", path: "/v1/acl/token/self?consistent", body: None, within };
+    let own =
+        |within: Duration| ApiRequest { method: "GET", path: "/v1/acl/token/self?consistent", body: None, within };
     let before = holder.call(&host, own(ANSWER_WITHIN)).await;
     // A secondary hears of a token when it does: its answer to the write waits for that, but not for ever.
     let is_primary = worker.datacenter == PRIMARY;
@@ -90,7 +91,7 @@ async fn use_and_delete(worker: &mut Worker, holder: &mut Client, service: &str,
     }
     worker.client.set_token(worker.shared.operator_token());
     let path = format!("/v1/acl/token/{accessor}");
-    let delete = Call { method: "DELETE", path: &path, body: None, within: ANSWER_WITHIN };
+    let delete = ApiRequest { method: "DELETE", path: &path, body: None, within: ANSWER_WITHIN };
     let deleted = if worker.random.random_ratio(1, 3) {
         let (shared, delay) = (worker.shared.clone(), worker.shared.scenario.latency_max);
         let datacenter = worker.datacenter;
@@ -123,11 +124,11 @@ async fn use_and_delete(worker: &mut Worker, holder: &mut Client, service: &str,
 }
 
 /// Asks for a leaf with a token that is being deleted.
-async fn ask_for_leaf(shared: &Shared, datacenter: usize, holder: &mut Client, host: &str, service: &str) {
-    let asked = Asked::one_of_a_herd(shared, datacenter, service, 0);
+async fn ask_for_leaf(shared: &RunContext, datacenter: usize, holder: &mut Client, host: &str, service: &str) {
+    let asked = PendingLeafRequest::one_of_a_herd(shared, datacenter, service, 0);
     let body = json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, &asked.csr()), "Slot": service});
-    let call = Call { method: "PUT", path: "/v1/carrack/sign", body: Some(body), within: ANSWER_WITHIN };
-    let answer = holder.call(host, call).await.ok().filter(Answer::is_success);
+    let call = ApiRequest { method: "PUT", path: "/v1/carrack/sign", body: Some(body), within: ANSWER_WITHIN };
+    let answer = holder.call(host, call).await.ok().filter(ApiResponse::is_success);
     shared.count_operation("issue while the token is deleted", answer.is_some());
     if let Some(answer) = answer.filter(|_| !asked.is_overslept(shared)) {
         drop(asked.receive(shared, host, &answer));

@@ -5,9 +5,9 @@ use tokio::time::sleep;
 
 use super::{ANSWER_WITHIN, LOOK, Worker};
 use crate::{
-    client::Call,
-    coverage::Mark,
-    world::{server::Phase, shared::Order},
+    client::ApiRequest,
+    coverage::CoveragePoint,
+    world::{server::Phase, shared::DriverRequest},
 };
 
 /// The part of its life in which a world works with the former release.
@@ -23,8 +23,8 @@ pub(super) async fn run(mut worker: Worker) {
             continue;
         }
         let starts = server.starts();
-        shared.order(Order::Kill(server.host.clone()));
-        shared.order(Order::Start(server.host.clone()));
+        shared.order(DriverRequest::Kill(server.host.clone()));
+        shared.order(DriverRequest::Start(server.host.clone()));
         while server.starts() == starts && worker.goes_on().await {
             sleep(LOOK).await;
         }
@@ -32,12 +32,12 @@ pub(super) async fn run(mut worker: Worker) {
     while worker.goes_on().await {
         worker.client.set_token(shared.operator_token());
         let (host, path) = (worker.any_server(), "/v1/carrack/upgrade/finish");
-        let call = Call { method: "PUT", path, body: None, within: ANSWER_WITHIN };
+        let call = ApiRequest { method: "PUT", path, body: None, within: ANSWER_WITHIN };
         let answer = worker.client.call(&host, call).await;
         let is_finished = answer.is_ok_and(|answer| answer.is_success());
         shared.count_operation("finish an upgrade", is_finished);
         if is_finished {
-            return shared.mark(Mark::Upgraded);
+            return shared.mark(CoveragePoint::Upgraded);
         }
     }
 }

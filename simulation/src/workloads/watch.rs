@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use rand::RngExt;
 
 use super::{ANSWER_WITHIN, Worker};
-use crate::{client::Call, trace::Kind, world::shared::Shared};
+use crate::{client::ApiRequest, trace::Kind, world::shared::RunContext};
 
 pub(super) async fn run(mut worker: Worker) {
     worker.client.set_token(worker.shared.operator_token());
-    let mut seen = Seen::default();
+    let mut seen = LatestIndexes::default();
     let mut after = 0;
     while worker.goes_on().await {
         let host = worker.any_server();
@@ -24,13 +24,13 @@ pub(super) async fn run(mut worker: Worker) {
 
 /// The latest index returned by each server, and the latest index returned by any consistent read.
 #[derive(Default)]
-struct Seen {
+struct LatestIndexes {
     by_host: BTreeMap<(String, u32), u64>,
     consistent: u64,
 }
 
-impl Seen {
-    fn check(&mut self, shared: &Shared, host: &str, index: u64, is_consistent: bool) {
+impl LatestIndexes {
+    fn check(&mut self, shared: &RunContext, host: &str, index: u64, is_consistent: bool) {
         let starts = shared.servers[host].starts();
         let newest = self.by_host.entry((host.to_owned(), starts)).or_default();
         if index < *newest {
@@ -48,7 +48,7 @@ impl Seen {
     }
 }
 
-async fn follow_roots(worker: &mut Worker, host: &str, seen: &mut Seen) {
+async fn follow_roots(worker: &mut Worker, host: &str, seen: &mut LatestIndexes) {
     let starts = worker.shared.servers[host].starts();
     let newest = seen.by_host.get(&(host.to_owned(), starts)).copied().unwrap_or(0);
     let mode = ["", "&consistent", "&stale"][worker.random.random_range(0..3)];
@@ -58,7 +58,8 @@ async fn follow_roots(worker: &mut Worker, host: &str, seen: &mut Seen) {
         true => "/v1/connect/ca/roots?consistent".to_owned(),
         false => format!("/v1/connect/ca/roots?index={newest}&wait=2s{mode}"),
     };
-    let answer = worker.client.call(host, Call { method: "GET", path: &path, body: None, within: ANSWER_WITHIN }).await;
+    let answer =
+        worker.client.call(host, ApiRequest { method: "GET", path: &path, body: None, within: ANSWER_WITHIN }).await;
     let is_success = answer.as_ref().is_ok_and(|answer| answer.is_success());
     worker.shared.count_operation("watch roots", is_success);
     let Ok(answer) = answer else { return };
@@ -70,7 +71,8 @@ async fn follow_roots(worker: &mut Worker, host: &str, seen: &mut Seen) {
 /// Reads the next page of the issuance log: sequences only ever grow.
 async fn follow_issuances(worker: &mut Worker, host: &str, after: u64) -> u64 {
     let path = format!("/v1/carrack/issuance?after={after}&limit=50&stale");
-    let answer = worker.client.call(host, Call { method: "GET", path: &path, body: None, within: ANSWER_WITHIN }).await;
+    let answer =
+        worker.client.call(host, ApiRequest { method: "GET", path: &path, body: None, within: ANSWER_WITHIN }).await;
     let is_success = answer.as_ref().is_ok_and(|answer| answer.is_success());
     worker.shared.count_operation("read issuances", is_success);
     let Some(answer) = answer.ok().filter(|answer| answer.is_success()) else { return after };

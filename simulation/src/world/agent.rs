@@ -7,32 +7,32 @@ use std::{
 };
 
 use carrack_authority::spiffe::Name;
-use carrack_base::{config::agent::SocketSettings, data_directory::Place, open_files::OpenFiles};
+use carrack_base::{config::agent::SocketSettings, data_directory::StorageBackend, open_files::OpenFileLimit};
 use carrack_daemon::{
-    agent::{leaf_cache::LeafCache, state_cache::Followed},
+    agent::{leaf_cache::LeafCache, state_cache::StateCache},
     server::enroll::agent_token::AgentTokenText,
 };
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 use carrack_startup::{Agent, AgentOptions, AgentPorts};
 use tokio::time::Instant;
 
 use super::{
     clock::HostClock,
-    data_directory::DiskPlace,
+    data_directory::DiskDataDirectory,
     network::SimulatedNetwork,
     server::Phase,
-    shared::{Shared, Stage},
+    shared::{RunContext, Stage},
     sockets::HostSockets,
 };
 use crate::{
-    coverage::Mark,
+    coverage::CoveragePoint,
     crypto::{
-        entropy::{ProcessStart, SeededEntropy},
-        keys::SeededKeyMaker,
+        entropy::{ProcessIncarnation, SeededEntropy},
+        keys::SeededKeyFactory,
         registry::KeyRegistry,
     },
     disk::Disk,
-    trace::{Detail, Kind, Life},
+    trace::{EventDetail, Kind, ProcessLifecycle},
     workloads,
 };
 
@@ -69,8 +69,8 @@ struct Process {
     token: Option<AgentTokenText>,
     starts: u32,
     phase: Phase,
-    knows: Option<Knows>,
-    followed: Following,
+    knows: Option<AgentCaches>,
+    followed: AgentConnections,
     /// When it started or woke last: what it answers since then is of after that.
     woke_at: u64,
     /// How many servers it had followed then.
@@ -89,16 +89,16 @@ struct Process {
 
 /// Handles to the caches of a running agent.
 #[derive(Clone)]
-pub struct Knows {
+pub struct AgentCaches {
     /// The bundle, tokens and intentions.
-    pub followed: Arc<Followed>,
+    pub followed: Arc<StateCache>,
     /// The leaves of its workloads.
     pub leaves: Arc<LeafCache>,
 }
 
 /// The current and previous server connections of an agent, as reported by the agent.
 #[derive(Clone, Debug, Default)]
-struct Following {
+struct AgentConnections {
     connection: Option<Connection>,
     heard: Option<Instant>,
     former: Option<String>,
@@ -156,7 +156,7 @@ impl AgentHost {
     }
 
     /// What the running agent knows.
-    pub fn knows(&self) -> Option<Knows> {
+    pub fn knows(&self) -> Option<AgentCaches> {
         self.process().knows.clone()
     }
 
@@ -234,7 +234,7 @@ impl AgentHost {
     /// Forgets the process: it was killed.
     pub(super) fn killed(&self) {
         let mut process = self.process();
-        (process.knows, process.followed) = (None, Following::default());
+        (process.knows, process.followed) = (None, AgentConnections::default());
         if !matches!(process.phase, Phase::Refused(_)) {
             process.phase = Phase::Off;
         }
@@ -250,14 +250,14 @@ impl AgentHost {
     }
 
     /// The software of its host: one process of the agent and the workloads beside it.
-    pub(super) async fn run(self: Arc<Self>, shared: Arc<Shared>, keys: KeyRegistry) -> turmoil::Result {
+    pub(super) async fn run(self: Arc<Self>, shared: Arc<RunContext>, keys: KeyRegistry) -> turmoil::Result {
         if self.phase() != Phase::Starting {
             return Ok(());
         }
         let join = self.process().token.clone().filter(|_| !self.has_joined());
         let how = if join.is_some() { "join" } else { "again" };
         let text = format!("starts ({how}), start {}", self.starts());
-        shared.note_detail(&self.host, Kind::Process, Detail::Life(Life::Starting), text);
+        shared.note_detail(&self.host, Kind::Process, EventDetail::Life(ProcessLifecycle::Starting), text);
         let http = ([127, 0, 0, 1], HTTP_PORT).into();
         let options = AgentOptions {
             data_dir: PathBuf::from("/simulated"),
@@ -281,46 +281,51 @@ impl AgentHost {
                 self.serve(shared, &agent).await;
             }
             Err(error) => {
-                let reason = chain_of(&error);
+                let reason = format_chain(&error);
                 let text = format!("refuses to start: {reason}");
-                shared.note_detail(&self.host, Kind::Process, Detail::Life(Life::Refused), text);
+                shared.note_detail(&self.host, Kind::Process, EventDetail::Life(ProcessLifecycle::Refused), text);
                 self.process().phase = Phase::Refused(reason);
             }
         }
         Ok(())
     }
 
-    async fn serve(self: Arc<Self>, shared: Arc<Shared>, agent: &Agent) {
+    async fn serve(self: Arc<Self>, shared: Arc<RunContext>, agent: &Agent) {
         {
             let mut process = self.process();
-            process.knows = Some(Knows { followed: agent.followed().clone(), leaves: agent.leaves().clone() });
+            process.knows = Some(AgentCaches { followed: agent.state_cache().clone(), leaves: agent.leaves().clone() });
             process.phase = Phase::Running;
         }
-        shared.note_detail(&self.host, Kind::Process, Detail::Life(Life::Serving), "serves as an agent");
+        shared.note_detail(
+            &self.host,
+            Kind::Process,
+            EventDetail::Life(ProcessLifecycle::Serving),
+            "serves as an agent",
+        );
         workloads::beside_agent(&shared, &self).await;
         // The process ends with its host.
         std::future::pending().await
     }
 
-    fn ports(&self, shared: &Shared, keys: KeyRegistry) -> AgentPorts {
-        let start = ProcessStart::new(self.host.as_str(), self.starts().into());
+    fn ports(&self, shared: &RunContext, keys: KeyRegistry) -> AgentPorts {
+        let start = ProcessIncarnation::new(self.host.as_str(), self.starts().into());
         let disk = self.disk.clone();
         AgentPorts {
             wall_clock: Arc::new(self.clock.clone()),
             entropy: Arc::new(SeededEntropy::new(shared.seed, &start)),
-            key_maker: Arc::new(SeededKeyMaker::new(shared.seed, &start, keys)),
+            key_maker: Arc::new(SeededKeyFactory::new(shared.seed, &start, keys)),
             network: Arc::new(SimulatedNetwork),
             sockets: Arc::new(self.sockets.clone()),
-            open_files: OpenFiles::UNLIMITED,
-            place: Arc::new(move |_| Ok(Arc::new(DiskPlace(disk.clone())) as Arc<dyn Place>)),
+            open_files: OpenFileLimit::UNLIMITED,
+            place: Arc::new(move |_| Ok(Arc::new(DiskDataDirectory(disk.clone())) as Arc<dyn StorageBackend>)),
         }
     }
 
     /// Looks at which server it follows now. Compares times and never asks for one: the driver has none.
-    pub(super) fn look(&self, shared: &Shared) {
+    pub(super) fn look(&self, shared: &RunContext) {
         let mut process = self.process();
         let Some(knows) = &process.knows else { return };
-        let (heard, now) = (knows.followed.heard(), shared.clock.micros());
+        let (heard, now) = (knows.followed.last_contact(), shared.clock.micros());
         let server = heard.server.as_deref().map(|address| host_of(address).to_owned());
         let following = &mut process.followed;
         let is_new = server.as_ref() != following.connection.as_ref().map(|connection| &connection.server);
@@ -353,13 +358,13 @@ impl AgentHost {
     }
 }
 
-impl Following {
-    fn follow_marks(&mut self, shared: &Shared) {
+impl AgentConnections {
+    fn follow_marks(&mut self, shared: &RunContext) {
         let Some(connection) = &self.connection else { return };
         self.connections += 1;
         let former = self.former.replace(connection.server.clone());
         if former.is_some_and(|former| former != connection.server) && shared.stage() < Stage::Resting {
-            shared.mark(Mark::AgentChangedServer);
+            shared.mark(CoveragePoint::AgentChangedServer);
         }
     }
 }

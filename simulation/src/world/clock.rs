@@ -16,13 +16,13 @@ pub const BEGIN: Timestamp = Timestamp(1_767_225_600_000);
 
 /// The true time of a simulation run. Clones share the same clock.
 #[derive(Clone, Debug, Default)]
-pub struct WorldClock {
+pub struct SimulationClock {
     elapsed_micros: Arc<AtomicU64>,
     /// What every clock of the world was moved by at once, in milliseconds: a world that slept.
     skipped_millis: Arc<AtomicU64>,
 }
 
-impl WorldClock {
+impl SimulationClock {
     /// Notes the simulated time, as the driver steps.
     pub fn set(&self, elapsed: Duration) {
         self.elapsed_micros.store(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
@@ -53,7 +53,7 @@ impl WorldClock {
 /// A host's wall clock, which may differ from the true time.
 #[derive(Clone, Debug)]
 pub struct HostClock {
-    world: WorldClock,
+    world: SimulationClock,
     /// Milliseconds that it is ahead; negative: behind.
     ahead: Arc<AtomicI64>,
     /// Parts in a million that it runs too fast; negative: too slow.
@@ -71,7 +71,7 @@ const FAR_BEHIND_MS: i64 = 3_600_000 / 2;
 
 impl HostClock {
     /// A clock that shows the true time.
-    pub fn new(world: WorldClock) -> Self {
+    pub fn new(world: SimulationClock) -> Self {
         Self {
             world,
             ahead: Arc::default(),
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_stepped_and_drifts_shows_both_and_is_healed() {
-        let world = WorldClock::default();
+        let world = SimulationClock::default();
         let clock = HostClock::new(world.clone());
         clock.step(-5000);
         clock.set_drift(1000);

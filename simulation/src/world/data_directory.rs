@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use carrack_base::{
-    data_directory::Place,
+    data_directory::StorageBackend,
     keys::store::{KeyStore, KeyStoreError},
 };
 use carrack_raft::{OpenEngine, ports::Files};
@@ -11,9 +11,9 @@ use carrack_raft::{OpenEngine, ports::Files};
 use crate::disk::Disk;
 
 /// A data directory on a simulated disk.
-pub struct DiskPlace(pub Disk);
+pub struct DiskDataDirectory(pub Disk);
 
-impl Place for DiskPlace {
+impl StorageBackend for DiskDataDirectory {
     fn files(&self) -> Arc<dyn Files> {
         self.0.files("root")
     }
@@ -30,7 +30,7 @@ impl Place for DiskPlace {
         Ok(self.0.files("snapshots"))
     }
 
-    fn is_filled(&self, part: &str) -> io::Result<bool> {
+    fn has_entries(&self, part: &str) -> io::Result<bool> {
         Ok(self.0.is_filled(part))
     }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::shared::{Counts, Shared, Violation};
-use crate::{coverage::Mark, trace::LAST_EVENTS};
+use super::shared::{Counts, RunContext, Violation};
+use crate::{coverage::CoveragePoint, trace::LAST_EVENTS};
 
 /// The result of a simulation run, which the seed's child process sends to the runner.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -19,7 +19,7 @@ pub struct Report {
     /// The digest of its trace.
     pub digest: String,
     /// Situations that it hit.
-    pub marks: BTreeSet<Mark>,
+    pub marks: BTreeSet<CoveragePoint>,
     /// What was counted.
     pub counts: Counts,
     /// What does not hold; empty: everything held.
@@ -43,7 +43,7 @@ impl Report {
         }
     }
 
-    pub(super) fn of(shared: &Shared) -> Self {
+    pub(super) fn collect(shared: &RunContext) -> Self {
         let trace = shared.trace();
         let violations = shared.violations();
         let skipped = if violations.is_empty() { usize::MAX } else { trace.kept().len().saturating_sub(LAST_EVENTS) };

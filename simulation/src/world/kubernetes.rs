@@ -9,13 +9,13 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use carrack_integrations::auth::http_client::{ApiAnswer, ApiClient, ApiServers, Asked};
+use carrack_integrations::auth::http_client::{ApiClient, ApiClientFactory, KubeApiRequest, KubeApiResponse};
 use futures::future::{BoxFuture, FutureExt};
 use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::shared::{Shared, Stage};
+use super::shared::{RunContext, Stage};
 use crate::random::Stream;
 
 /// For whom tokens are that may log in here.
@@ -29,7 +29,7 @@ const REMEMBERED_MICROS: u64 = 10_000_000;
 
 /// A service account token that the simulated cluster has signed.
 #[derive(Clone, Debug)]
-struct Signed {
+struct ServiceAccountToken {
     account: String,
     uid: String,
     audience: String,
@@ -41,14 +41,14 @@ struct Cluster {
     accounts: BTreeMap<String, String>,
     /// When an account of this uid was deleted.
     deleted: BTreeMap<String, u64>,
-    signed: BTreeMap<String, Signed>,
+    signed: BTreeMap<String, ServiceAccountToken>,
     /// When a token was last reviewed.
     reviewed: BTreeMap<String, u64>,
 }
 
 /// The way the simulated API server handles a request: correctly, or with one of several faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Mood {
+enum ApiServerBehavior {
     Well,
     Slow,
     Unavailable,
@@ -58,7 +58,7 @@ enum Mood {
 
 /// The simulated cluster's ground truth about a service account token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Truth {
+pub struct TokenGroundTruth {
     /// The account's uid.
     pub uid: String,
     /// For whom the token is.
@@ -114,17 +114,19 @@ impl Kubernetes {
         let claims = json!({ "aud": [audience], "sub": user(account), "jti": cluster.signed.len() }).to_string();
         let parts = [r#"{"alg":"RS256"}"#, &claims, "of the cluster"];
         let token = parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
-        cluster.signed.insert(token.clone(), Signed { account: account.into(), uid, audience: audience.into() });
+        cluster
+            .signed
+            .insert(token.clone(), ServiceAccountToken { account: account.into(), uid, audience: audience.into() });
         token
     }
 
     /// What is true of a token, whatever the API server says.
-    pub fn truth(&self, datacenter: usize, token: &str) -> Option<Truth> {
+    pub fn truth(&self, datacenter: usize, token: &str) -> Option<TokenGroundTruth> {
         let clusters = self.lock();
         let cluster = clusters.0.get(&datacenter)?;
-        let Signed { uid, audience, .. } = cluster.signed.get(token)?.clone();
+        let ServiceAccountToken { uid, audience, .. } = cluster.signed.get(token)?.clone();
         let (deleted_at, reviewed_at) = (cluster.deleted.get(&uid).copied(), cluster.reviewed.get(token).copied());
-        Some(Truth { uid, audience, deleted_at, reviewed_at })
+        Some(TokenGroundTruth { uid, audience, deleted_at, reviewed_at })
     }
 
     /// Whether the account of this uid is gone.
@@ -133,24 +135,24 @@ impl Kubernetes {
     }
 
     /// How the next request fares, and how long it takes.
-    fn mood(&self, is_healed: bool) -> (Mood, Duration) {
+    fn mood(&self, is_healed: bool) -> (ApiServerBehavior, Duration) {
         let random = &mut self.lock().1;
         let (mood, quick) = (random.random_range(0..12), random.random_range(2..40));
         let mood = match mood {
-            _ if is_healed => Mood::Well,
-            0 => Mood::Slow,
-            1 => Mood::Unavailable,
-            2 | 3 => Mood::ConfirmsNoAudience,
-            4 => Mood::TakesThemForAnother,
-            _ => Mood::Well,
+            _ if is_healed => ApiServerBehavior::Well,
+            0 => ApiServerBehavior::Slow,
+            1 => ApiServerBehavior::Unavailable,
+            2 | 3 => ApiServerBehavior::ConfirmsNoAudience,
+            4 => ApiServerBehavior::TakesThemForAnother,
+            _ => ApiServerBehavior::Well,
         };
         // A login gives up after ten seconds, if its method says nothing else.
-        let slow = if mood == Mood::Slow { random.random_range(500..15_000) } else { 0 };
+        let slow = if mood == ApiServerBehavior::Slow { random.random_range(500..15_000) } else { 0 };
         (mood, Duration::from_millis(quick + slow))
     }
 
-    fn answer(&self, datacenter: usize, mood: Mood, path: &str, body: &Value, now: u64) -> (u16, Value) {
-        if mood == Mood::Unavailable {
+    fn answer(&self, datacenter: usize, mood: ApiServerBehavior, path: &str, body: &Value, now: u64) -> (u16, Value) {
+        if mood == ApiServerBehavior::Unavailable {
             return (503, json!({ "kind": "Status", "reason": "ServiceUnavailable" }));
         }
         let mut clusters = self.lock();
@@ -164,7 +166,7 @@ impl Kubernetes {
 }
 
 impl Cluster {
-    fn review(&mut self, mood: Mood, spec: &Value, now: u64) -> Value {
+    fn review(&mut self, mood: ApiServerBehavior, spec: &Value, now: u64) -> Value {
         let token = spec["token"].as_str().unwrap_or_default();
         let Some(signed) = self.signed.get(token) else { return json!({ "error": "invalid bearer token" }) };
         self.reviewed.insert(token.into(), now);
@@ -172,10 +174,11 @@ impl Cluster {
             return json!({ "error": "service account has been deleted" });
         }
         let is_for = spec["audiences"].as_array().is_none_or(|asked| asked.iter().any(|it| *it == signed.audience));
-        let user = if mood == Mood::TakesThemForAnother { user("somebody") } else { user(&signed.account) };
+        let user =
+            if mood == ApiServerBehavior::TakesThemForAnother { user("somebody") } else { user(&signed.account) };
         let user = json!({ "username": user, "uid": signed.uid });
         match mood {
-            Mood::ConfirmsNoAudience => json!({ "authenticated": true, "user": user }),
+            ApiServerBehavior::ConfirmsNoAudience => json!({ "authenticated": true, "user": user }),
             _ if is_for => json!({ "authenticated": true, "user": user, "audiences": [signed.audience] }),
             _ => json!({ "error": "token audiences are invalid for the target audiences" }),
         }
@@ -194,9 +197,9 @@ fn user(account: &str) -> String {
 }
 
 /// One carrack server's access to the simulated Kubernetes API servers.
-pub(super) struct SimulatedApiServers(pub(super) Arc<Shared>);
+pub(super) struct SimulatedApiServers(pub(super) Arc<RunContext>);
 
-impl ApiServers for SimulatedApiServers {
+impl ApiClientFactory for SimulatedApiServers {
     fn client(&self, url: &str, _ca: Option<&str>, _within: Duration) -> Result<Box<dyn ApiClient>, String> {
         let datacenter = url.strip_prefix(ADDRESS).and_then(|number| number.parse().ok());
         let datacenter = datacenter.ok_or_else(|| format!("there is no API server at {url}"))?;
@@ -205,16 +208,21 @@ impl ApiServers for SimulatedApiServers {
 }
 
 struct SimulatedApi {
-    shared: Arc<Shared>,
+    shared: Arc<RunContext>,
     datacenter: usize,
 }
 
 impl ApiClient for SimulatedApi {
-    fn send<'a>(&'a self, path: &'a str, asked: Asked, _token: &'a str) -> BoxFuture<'a, Result<ApiAnswer, String>> {
+    fn send<'a>(
+        &'a self,
+        path: &'a str,
+        asked: KubeApiRequest,
+        _token: &'a str,
+    ) -> BoxFuture<'a, Result<KubeApiResponse, String>> {
         async move {
             let body = match asked {
-                Asked::Read => Value::Null,
-                Asked::Post(body) | Asked::Apply(body) => {
+                KubeApiRequest::Read => Value::Null,
+                KubeApiRequest::Post(body) | KubeApiRequest::Apply(body) => {
                     serde_json::from_slice(&body).map_err(|error| error.to_string())?
                 }
             };
@@ -223,7 +231,7 @@ impl ApiClient for SimulatedApi {
             // The answer is of its end: what happens meanwhile is in it.
             sleep(takes).await;
             let (status, body) = clusters.answer(self.datacenter, mood, path, &body, self.shared.clock.micros());
-            Ok(ApiAnswer { status, body: body.to_string().into_bytes() })
+            Ok(KubeApiResponse { status, body: body.to_string().into_bytes() })
         }
         .boxed()
     }
@@ -234,7 +242,7 @@ mod tests {
     use super::*;
     use crate::random::Seed;
 
-    fn reviewed(clusters: &Kubernetes, mood: Mood, token: &str, now: u64) -> Value {
+    fn reviewed(clusters: &Kubernetes, mood: ApiServerBehavior, token: &str, now: u64) -> Value {
         let body = json!({ "spec": { "token": token, "audiences": [AUDIENCE] } });
         clusters.answer(0, mood, "/apis/authentication.k8s.io/v1/tokenreviews", &body, now).1["status"].take()
     }
@@ -244,14 +252,17 @@ mod tests {
         let clusters = Kubernetes::new(Seed(1).stream("kubernetes"));
         clusters.make_account(0, "web", 0);
         let (ours, other) = (clusters.sign(0, "web", AUDIENCE), clusters.sign(0, "web", "vault"));
-        assert_eq!(reviewed(&clusters, Mood::Well, &ours, 1)["authenticated"], true);
-        assert_eq!(reviewed(&clusters, Mood::Well, &other, 1)["authenticated"], Value::Null);
-        let old = reviewed(&clusters, Mood::ConfirmsNoAudience, &other, 1);
+        assert_eq!(reviewed(&clusters, ApiServerBehavior::Well, &ours, 1)["authenticated"], true);
+        assert_eq!(reviewed(&clusters, ApiServerBehavior::Well, &other, 1)["authenticated"], Value::Null);
+        let old = reviewed(&clusters, ApiServerBehavior::ConfirmsNoAudience, &other, 1);
         assert_eq!((&old["authenticated"], &old["audiences"]), (&true.into(), &Value::Null));
         clusters.delete_account(0, "web", 2);
-        assert_eq!(reviewed(&clusters, Mood::Well, &ours, 3)["authenticated"], true);
-        assert_eq!(reviewed(&clusters, Mood::Well, &ours, 3 + REMEMBERED_MICROS)["authenticated"], Value::Null);
-        assert_eq!(clusters.answer(0, Mood::Well, "/serviceaccounts/web", &Value::Null, 3).0, 404);
+        assert_eq!(reviewed(&clusters, ApiServerBehavior::Well, &ours, 3)["authenticated"], true);
+        assert_eq!(
+            reviewed(&clusters, ApiServerBehavior::Well, &ours, 3 + REMEMBERED_MICROS)["authenticated"],
+            Value::Null
+        );
+        assert_eq!(clusters.answer(0, ApiServerBehavior::Well, "/serviceaccounts/web", &Value::Null, 3).0, 404);
         let truth = clusters.truth(0, &ours).unwrap();
         assert_eq!((truth.deleted_at, truth.reviewed_at), (Some(2), Some(3 + REMEMBERED_MICROS)));
     }

@@ -14,10 +14,10 @@ use carrack_raft::ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt};
 use turmoil::net::{TcpListener, TcpStream};
 
-use super::shared::Shared;
+use super::shared::RunContext;
 
 /// Applies the scenario's latency between the servers of each datacenter, with a jitter of one fifth.
-pub fn delay_server_links(sim: &turmoil::Sim<'static>, shared: &Shared) {
+pub fn delay_server_links(sim: &turmoil::Sim<'static>, shared: &RunContext) {
     let Some(latency) = shared.scenario.server_latency else { return };
     for one in shared.servers.values() {
         for other in shared.servers.values().filter(|other| other.datacenter == one.datacenter && other.host > one.host)
@@ -36,7 +36,7 @@ impl Network for SimulatedNetwork {
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Listen>>> {
         async move {
             let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await?;
-            Ok(Box::new(Port(listener)) as Box<dyn Listen>)
+            Ok(Box::new(SimulatedListener(listener)) as Box<dyn Listen>)
         }
         .boxed()
     }
@@ -47,9 +47,9 @@ impl Network for SimulatedNetwork {
     }
 }
 
-struct Port(TcpListener);
+struct SimulatedListener(TcpListener);
 
-impl Listen for Port {
+impl Listen for SimulatedListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxedStream, SocketAddr)>> {
         async {
             let (stream, address) = self.0.accept().await?;
@@ -66,7 +66,7 @@ pub struct SimulatedRelayNetwork;
 impl RelayNetwork for SimulatedRelayNetwork {
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn RelayListener>>> {
         let listening = SimulatedNetwork.listen(address);
-        async move { Ok(Box::new(RelayPort(listening.await?)) as Box<dyn RelayListener>) }.boxed()
+        async move { Ok(Box::new(SimulatedRelayListener(listening.await?)) as Box<dyn RelayListener>) }.boxed()
     }
 
     fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
@@ -84,9 +84,9 @@ impl RelayNetwork for SimulatedRelayNetwork {
     }
 }
 
-struct RelayPort(Box<dyn Listen>);
+struct SimulatedRelayListener(Box<dyn Listen>);
 
-impl RelayListener for RelayPort {
+impl RelayListener for SimulatedRelayListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxedRelayStream, SocketAddr)>> {
         async {
             let (stream, address) = self.0.accept().await?;

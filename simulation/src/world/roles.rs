@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use carrack_raft::Role;
 
-use super::shared::Shared;
-use crate::trace::{Detail, Kind};
+use super::shared::RunContext;
+use crate::trace::{EventDetail, Kind};
 
 /// The last observed Raft role and term of each running server.
 #[derive(Default)]
-pub(super) struct Roles(BTreeMap<String, (Role, u64)>);
+pub(super) struct RoleTracker(BTreeMap<String, (Role, u64)>);
 
-impl Roles {
+impl RoleTracker {
     /// Notes the roles that have changed since the last call.
-    pub(super) fn follow(&mut self, shared: &Shared) {
+    pub(super) fn follow(&mut self, shared: &RunContext) {
         for (host, server) in &shared.servers {
             let Some(context) = server.context() else {
                 self.0.remove(host);
@@ -30,7 +30,7 @@ impl Roles {
                     Role::Leader => "leads",
                     Role::Stopped => "has left consensus",
                 };
-                shared.note_detail(host, Kind::Leader, Detail::Role(role, term), format!("{does} in term {term}"));
+                shared.note_detail(host, Kind::Leader, EventDetail::Role(role, term), format!("{does} in term {term}"));
             }
         }
     }

@@ -11,14 +11,14 @@ use carrack_authority::{
 };
 use carrack_base::{
     config::Config,
-    data_directory::{Contents, DataDirectory, Place},
-    keys::pool::Inline,
-    open_files::OpenFiles,
-    tls::tap::Taps,
+    data_directory::{DataDirectory, DirectoryState, StorageBackend},
+    keys::pool::InlineExecutor,
+    open_files::OpenFileLimit,
+    tls::tap::TapFactory,
 };
 use carrack_daemon::server::{
     ServerPorts,
-    context::Context,
+    context::ServerContext,
     enroll::{federation_token::FederationTokenText, join_token::JoinTokenText},
 };
 use carrack_proto::stored::{
@@ -27,33 +27,33 @@ use carrack_proto::stored::{
 };
 use carrack_raft::{
     engine::Slot,
-    error_chain::chain_of,
-    ports::{Fatal, Workers},
+    error_chain::format_chain,
+    ports::{FatalHook, Workers},
 };
-use carrack_startup::{Server as Node, Start};
+use carrack_startup::{Server as Node, StartMode};
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    clock::HostClock, data_directory::DiskPlace, kubernetes::SimulatedApiServers, network::SimulatedNetwork,
-    shared::Shared,
+    clock::HostClock, data_directory::DiskDataDirectory, kubernetes::SimulatedApiServers, network::SimulatedNetwork,
+    shared::RunContext,
 };
 use crate::{
     crypto::{
-        entropy::{ProcessStart, SeededEntropy},
-        failing::{FailingKeyMaker, FailingSwitch},
-        keys::SeededKeyMaker,
-        outside::OutsideProvider,
+        entropy::{ProcessIncarnation, SeededEntropy},
+        failing::{FailingKeyFactory, FailingSwitch},
+        keys::SeededKeyFactory,
+        outside::SimulatedExternalProvider,
         registry::KeyRegistry,
         sealer::SeededSealer,
-        sieve::Sieve,
+        sieve::SecretPrefilter,
     },
     disk::Disk,
     invariants::{
         Observer,
-        observations::{Said, Seen},
+        observations::{Observation, PeerTraffic},
     },
-    trace::{Detail, Kind, Life},
+    trace::{EventDetail, Kind, ProcessLifecycle},
 };
 
 /// The host of a simulated server, whether or not the server is running.
@@ -79,17 +79,17 @@ pub struct Server {
 struct Process {
     first_start: Option<FirstStart>,
     starts: u32,
-    context: Option<Arc<Context>>,
+    context: Option<Arc<ServerContext>>,
     stop: Option<oneshot::Sender<()>>,
     work: Option<mpsc::Sender<Work>>,
     phase: Phase,
     node: Option<NodeId>,
-    standing: Standing,
+    standing: ServerCondition,
 }
 
 /// The simulator's record of a server's membership, disk damage and installed release, kept across restarts.
 #[derive(Clone, Copy, Debug, Default)]
-struct Standing {
+struct ServerCondition {
     /// The operator has made it a member and has not removed it.
     belongs: bool,
     /// A fault has damaged its disk.
@@ -117,7 +117,7 @@ enum FirstStart {
 }
 
 /// A task to run inside a server's process.
-type Work = Box<dyn FnOnce(Arc<Context>) -> BoxFuture<'static, ()> + Send>;
+type Work = Box<dyn FnOnce(Arc<ServerContext>) -> BoxFuture<'static, ()> + Send>;
 
 /// How an operation that a fault hits says so.
 const DISK_FAILS: [&str; 2] = ["the disk fails to", "no room for"];
@@ -179,12 +179,12 @@ impl Server {
         let mut process = self.process();
         process.first_start = Some(FirstStart::Join(token));
         process.phase = Phase::Off;
-        process.standing = Standing {
+        process.standing = ServerCondition {
             belongs: true,
             is_core: process.standing.is_core,
             release: process.standing.release,
             join_token_ends_at: ends_at,
-            ..Standing::default()
+            ..ServerCondition::default()
         };
     }
 
@@ -225,7 +225,7 @@ impl Server {
 
     /// Whether it runs from an old copy, and says that the others refuse it.
     pub fn is_refused_copy(&self) -> bool {
-        let is_refused = |context: Arc<Context>| context.replica.refusal().is_some();
+        let is_refused = |context: Arc<ServerContext>| context.replica.exclusion_reason().is_some();
         self.copy_ends_at().is_some() && self.context().is_some_and(is_refused)
     }
 
@@ -291,7 +291,7 @@ impl Server {
     }
 
     /// What the running server shares with its edges.
-    pub fn context(&self) -> Option<Arc<Context>> {
+    pub fn context(&self) -> Option<Arc<ServerContext>> {
         self.process().context.clone()
     }
 
@@ -314,7 +314,7 @@ impl Server {
     pub async fn execute<T, F>(&self, work: F) -> Option<T>
     where
         T: Send + 'static,
-        F: FnOnce(Arc<Context>) -> BoxFuture<'static, T> + Send + 'static,
+        F: FnOnce(Arc<ServerContext>) -> BoxFuture<'static, T> + Send + 'static,
     {
         let (reply, replied) = oneshot::channel();
         let work: Work = Box::new(move |context| {
@@ -352,37 +352,37 @@ impl Server {
 
     /// Whether its data directory is that of a server.
     pub fn has_identity(&self) -> bool {
-        let place: Arc<dyn Place> = Arc::new(DiskPlace(self.disk.clone()));
+        let place: Arc<dyn StorageBackend> = Arc::new(DiskDataDirectory(self.disk.clone()));
         let contents = DataDirectory::new(Path::new("/"), place).contents();
-        matches!(contents, Ok(Contents::Initialised(_)))
+        matches!(contents, Ok(DirectoryState::Initialised(_)))
     }
 
     /// The software of its host: one process of the server, from its start to its end.
     pub(super) async fn run(
         self: Arc<Self>,
-        shared: Arc<Shared>,
+        shared: Arc<RunContext>,
         keys: KeyRegistry,
-        outside: Arc<OutsideProvider>,
+        outside: Arc<SimulatedExternalProvider>,
     ) -> turmoil::Result {
         if self.phase() != Phase::Starting {
             return Ok(());
         }
         let start = match (self.has_identity(), self.process().first_start.clone()) {
-            (true, _) | (_, None) => Start::Again,
-            (false, Some(FirstStart::Bootstrap)) => Start::Bootstrap,
-            (false, Some(FirstStart::BootstrapSecondary(token))) => Start::BootstrapSecondary(token),
-            (false, Some(FirstStart::Join(token))) => Start::Join(token),
+            (true, _) | (_, None) => StartMode::Restart,
+            (false, Some(FirstStart::Bootstrap)) => StartMode::Bootstrap,
+            (false, Some(FirstStart::BootstrapSecondary(token))) => StartMode::BootstrapSecondary(token),
+            (false, Some(FirstStart::Join(token))) => StartMode::Join(token),
         };
         let how = match &start {
-            Start::Again | Start::Restored => "again",
-            Start::Bootstrap => "bootstrap",
-            Start::BootstrapSecondary(_) => "bootstrap as a secondary",
-            Start::Join(_) => "join",
+            StartMode::Restart | StartMode::Restored => "again",
+            StartMode::Bootstrap => "bootstrap",
+            StartMode::BootstrapSecondary(_) => "bootstrap as a secondary",
+            StartMode::Join(_) => "join",
         };
         shared.note_detail(
             &self.host,
             Kind::Process,
-            Detail::Life(Life::Starting),
+            EventDetail::Life(ProcessLifecycle::Starting),
             format!("starts ({how}), start {}", self.starts()),
         );
         let ports = self.ports(&shared, keys, outside);
@@ -393,7 +393,7 @@ impl Server {
         Ok(())
     }
 
-    async fn serve(&self, shared: &Shared, node: Node) {
+    async fn serve(&self, shared: &RunContext, node: Node) {
         let (stop, stopped) = oneshot::channel();
         let (work, mut waiting) = mpsc::channel::<Work>(WORK_MAX);
         let context = node.context().clone();
@@ -417,7 +417,7 @@ impl Server {
             shared.violate("lost_data_is_refused", text);
         }
         let serves = format!("serves as server {}", node.context().identity.node);
-        shared.note_detail(&self.host, Kind::Process, Detail::Life(Life::Serving), serves);
+        shared.note_detail(&self.host, Kind::Process, EventDetail::Life(ProcessLifecycle::Serving), serves);
         if stopped.await.is_err() {
             // The sender is dropped with the process only.
             return std::future::pending().await;
@@ -429,11 +429,11 @@ impl Server {
         node.stop().await;
         worker.abort();
         self.process().phase = Phase::Off;
-        shared.note_detail(&self.host, Kind::Process, Detail::Life(Life::Gone), "has stopped cleanly");
+        shared.note_detail(&self.host, Kind::Process, EventDetail::Life(ProcessLifecycle::Gone), "has stopped cleanly");
     }
 
-    fn refuse(&self, shared: &Shared, error: &dyn std::error::Error) {
-        let reason = chain_of(error);
+    fn refuse(&self, shared: &RunContext, error: &dyn std::error::Error) {
+        let reason = format_chain(error);
         if matches!(self.phase(), Phase::Fatal(_)) {
             // It has ended itself, and what its start met afterwards is that.
             return;
@@ -441,31 +441,36 @@ impl Server {
         shared.note_detail(
             &self.host,
             Kind::Process,
-            Detail::Life(Life::Refused),
+            EventDetail::Life(ProcessLifecycle::Refused),
             format!("refuses to start: {reason}"),
         );
         self.process().phase = Phase::Refused(reason);
     }
 
-    fn ports(self: &Arc<Self>, shared: &Arc<Shared>, keys: KeyRegistry, outside: Arc<OutsideProvider>) -> ServerPorts {
-        let start = ProcessStart::new(self.host.as_str(), self.starts().into());
+    fn ports(
+        self: &Arc<Self>,
+        shared: &Arc<RunContext>,
+        keys: KeyRegistry,
+        outside: Arc<SimulatedExternalProvider>,
+    ) -> ServerPorts {
+        let start = ProcessIncarnation::new(self.host.as_str(), self.starts().into());
         let (disk, dying) = (self.disk.clone(), (self.clone(), shared.clone()));
-        let fatal: Fatal = Arc::new(move |reason| dying.0.die(&dying.1, reason));
+        let fatal: FatalHook = Arc::new(move |reason| dying.0.die(&dying.1, reason));
         ServerPorts {
             supports: self.release(),
             wall_clock: Arc::new(self.clock.clone()),
             entropy: Arc::new(SeededEntropy::new(shared.seed, &start)),
-            key_maker: Arc::new(FailingKeyMaker::new(
-                SeededKeyMaker::new(shared.seed, &start, keys.clone()),
+            key_maker: Arc::new(FailingKeyFactory::new(
+                SeededKeyFactory::new(shared.seed, &start, keys.clone()),
                 self.signing.clone(),
             )),
             sealer: Arc::new(SeededSealer::new(shared.seed, &start, keys.clone())),
-            executor: Arc::new(Inline),
+            executor: Arc::new(InlineExecutor),
             providers: vec![outside],
             network: Arc::new(SimulatedNetwork),
             api_servers: Arc::new(SimulatedApiServers(shared.clone())),
-            open_files: OpenFiles::UNLIMITED,
-            place: Arc::new(move |_| Ok(Arc::new(DiskPlace(disk.clone())) as Arc<dyn Place>)),
+            open_files: OpenFileLimit::UNLIMITED,
+            place: Arc::new(move |_| Ok(Arc::new(DiskDataDirectory(disk.clone())) as Arc<dyn StorageBackend>)),
             workers: Arc::new(TaskWorkers),
             fatal,
             observer: Some(Arc::new(Observer::new(self.host.as_str(), shared.clone()))),
@@ -474,9 +479,14 @@ impl Server {
     }
 
     /// The process ends itself: nothing more reaches its disk, and the driver ends its host after this step.
-    fn die(&self, shared: &Shared, reason: &str) {
+    fn die(&self, shared: &RunContext, reason: &str) {
         self.disk.kill();
-        shared.note_detail(&self.host, Kind::Process, Detail::Life(Life::Gone), format!("ends itself: {reason}"));
+        shared.note_detail(
+            &self.host,
+            Kind::Process,
+            EventDetail::Life(ProcessLifecycle::Gone),
+            format!("ends itself: {reason}"),
+        );
         if self.belongs() && reason.contains(NEEDS_NEWER) {
             // An upgrade that is under way stops no server of the former release.
             shared.violate("nothing_above_the_level", format!("{} ends itself: {reason}", self.host));
@@ -493,13 +503,13 @@ impl Server {
 }
 
 /// Shows the invariants what the server says to others, where a key may be in it.
-fn taps(host: &str, shared: &Arc<Shared>, keys: KeyRegistry) -> Taps {
+fn taps(host: &str, shared: &Arc<RunContext>, keys: KeyRegistry) -> TapFactory {
     let (host, shared): (Arc<str>, _) = (host.into(), shared.clone());
     Arc::new(move |port| {
-        let (host, shared, mut sieve) = (host.clone(), shared.clone(), Sieve::new(keys.clone()));
+        let (host, shared, mut sieve) = (host.clone(), shared.clone(), SecretPrefilter::new(keys.clone()));
         Box::new(move |written| {
             if let Some(bytes) = sieve.take(written) {
-                shared.saw(Seen::Said(Said { host: host.clone(), port, bytes }));
+                shared.saw(Observation::Said(PeerTraffic { host: host.clone(), port, bytes }));
             }
         })
     })

@@ -13,19 +13,19 @@ use carrack_raft::{Role, Status};
 
 use super::{
     agent::AgentHost,
-    clock::{HostClock, WorldClock},
+    clock::{HostClock, SimulationClock},
     kubernetes::Kubernetes,
     server::Server,
 };
 use crate::{
-    coverage::{Mark, Marks},
+    coverage::{CoveragePoint, CoveragePoints},
     disk::Disk,
-    faults::{Action, Step},
-    invariants::observations::Seen,
+    faults::{LeaderStep, OperatorAction},
+    invariants::observations::Observation,
     random::Seed,
     scenario::Scenario,
-    trace::{Detail, Event, Keep, Kind, Trace},
-    workloads::Book,
+    trace::{Event, EventDetail, Kind, Trace, TraceRetention},
+    workloads::WorkloadRecord,
 };
 
 /// The most violations that are kept: the first one ends the run, but a step may find several.
@@ -45,7 +45,7 @@ pub struct Violation {
 
 /// A request from a host to the simulation driver, which is the only component that can start and stop hosts.
 #[derive(Clone, Debug)]
-pub enum Order {
+pub enum DriverRequest {
     /// Starts the process of a server or an agent.
     Start(String),
     /// Ends it at once.
@@ -56,9 +56,9 @@ pub enum Order {
 
 /// A trigger that kills the leader after it commits a given step.
 #[derive(Default)]
-struct Trap {
+struct LeaderKillTrigger {
     /// In which datacenter, and what.
-    set: Option<(usize, Step)>,
+    set: Option<(usize, LeaderStep)>,
     trapped: Option<String>,
 }
 
@@ -78,11 +78,11 @@ pub enum Stage {
 
 /// A task for the simulated operator.
 #[derive(Clone, Debug)]
-pub enum Job {
+pub enum OperatorJob {
     /// What the plan says, in the datacenter with this number.
-    Do(usize, Action),
+    Do(usize, OperatorAction),
     /// The end of something that lasts.
-    Undo(usize, Action),
+    Undo(usize, OperatorAction),
     /// A server that lost its data is to join again under a new id.
     Rejoin(String),
 }
@@ -117,13 +117,13 @@ impl Counts {
 }
 
 /// The state that the driver, hosts and invariants of one simulation run share.
-pub struct Shared {
+pub struct RunContext {
     /// Where all randomness comes from.
     pub seed: Seed,
     /// What the seed decided.
     pub scenario: Scenario,
     /// The time.
-    pub clock: WorldClock,
+    pub clock: SimulationClock,
     /// Every server that may ever run, by its host name.
     pub servers: BTreeMap<String, Arc<Server>>,
     /// Every agent that may ever run, by its host name.
@@ -131,22 +131,22 @@ pub struct Shared {
     /// The Kubernetes cluster of each datacenter.
     pub kubernetes: Kubernetes,
     /// Which situations were hit.
-    pub marks: Marks,
+    pub marks: CoveragePoints,
     trace: Mutex<Trace>,
     violations: Mutex<Vec<Violation>>,
-    orders: Mutex<VecDeque<Order>>,
+    orders: Mutex<VecDeque<DriverRequest>>,
     counts: Mutex<Counts>,
-    jobs: Mutex<VecDeque<Job>>,
+    jobs: Mutex<VecDeque<OperatorJob>>,
     open_jobs: AtomicUsize,
     /// By datacenter.
     voters: Mutex<BTreeMap<usize, BTreeSet<NodeId>>>,
-    trap: Mutex<Trap>,
+    trap: Mutex<LeaderKillTrigger>,
     ending: AtomicU8,
-    pub(crate) book: Mutex<Book>,
+    pub(crate) book: Mutex<WorkloadRecord>,
     operator: Mutex<Option<String>>,
     /// The roots of each datacenter's server CA, as PEM.
     server_cas: Mutex<BTreeMap<usize, String>>,
-    seen: Mutex<Vec<Seen>>,
+    seen: Mutex<Vec<Observation>>,
     /// When something last befell the links or the machine of a server.
     disturbed: Mutex<BTreeMap<String, u64>>,
     is_lossy: AtomicBool,
@@ -158,14 +158,14 @@ pub struct Shared {
     wrong_clocks_until: AtomicU64,
 }
 
-impl Shared {
+impl RunContext {
     /// A world's shared part, before anything has happened.
     pub fn new(
         scenario: Scenario,
-        clock: WorldClock,
+        clock: SimulationClock,
         servers: BTreeMap<String, Arc<Server>>,
         agents: BTreeMap<String, Arc<AgentHost>>,
-        keep: Keep,
+        keep: TraceRetention,
     ) -> Self {
         Self {
             seed: Seed(scenario.seed),
@@ -179,7 +179,7 @@ impl Shared {
             cut: Mutex::default(),
             upset_at: AtomicU64::default(),
             wrong_clocks_until: AtomicU64::default(),
-            marks: Marks::default(),
+            marks: CoveragePoints::default(),
             trace: Mutex::new(Trace::new(keep)),
             violations: Mutex::default(),
             orders: Mutex::default(),
@@ -198,11 +198,11 @@ impl Shared {
 
     /// Adds an event to the trace.
     pub fn note(&self, subject: &str, kind: Kind, text: impl Into<String>) {
-        self.note_detail(subject, kind, Detail::None, text);
+        self.note_detail(subject, kind, EventDetail::None, text);
     }
 
     /// Adds an event with what a timeline draws of it.
-    pub fn note_detail(&self, subject: &str, kind: Kind, detail: Detail, text: impl Into<String>) {
+    pub fn note_detail(&self, subject: &str, kind: Kind, detail: EventDetail, text: impl Into<String>) {
         let at = self.clock.micros();
         self.trace().add(Event { at, subject: subject.into(), kind, text: text.into(), detail });
     }
@@ -218,19 +218,19 @@ impl Shared {
     }
 
     /// Notes that a situation was hit, in the trace at its first time.
-    pub fn mark(&self, mark: Mark) {
+    pub fn mark(&self, mark: CoveragePoint) {
         if self.marks.hit(mark) {
             self.note("world", Kind::Mark, mark.name());
         }
     }
 
     /// Tells the invariants something; they look at it after this step.
-    pub fn saw(&self, seen: Seen) {
+    pub fn saw(&self, seen: Observation) {
         lock(&self.seen).push(seen);
     }
 
     /// Everything that the invariants were told since the last call.
-    pub fn take_seen(&self) -> Vec<Seen> {
+    pub fn take_seen(&self) -> Vec<Observation> {
         std::mem::take(&mut *lock(&self.seen))
     }
 
@@ -250,23 +250,23 @@ impl Shared {
     }
 
     /// Asks the driver for something; it is done after this step.
-    pub fn order(&self, order: Order) {
+    pub fn order(&self, order: DriverRequest) {
         lock(&self.orders).push_back(order);
     }
 
     /// Everything that the hosts asked for.
-    pub fn take_orders(&self) -> VecDeque<Order> {
+    pub fn take_orders(&self) -> VecDeque<DriverRequest> {
         std::mem::take(&mut *lock(&self.orders))
     }
 
     /// Gives the operator something to do.
-    pub fn ask_operator(&self, job: Job) {
+    pub fn ask_operator(&self, job: OperatorJob) {
         self.open_jobs.fetch_add(1, Ordering::Relaxed);
         lock(&self.jobs).push_back(job);
     }
 
-    /// The operator's next job; it is open until it is [`Shared::job_done`].
-    pub fn next_job(&self) -> Option<Job> {
+    /// The operator's next job; it is open until it is [`RunContext::job_done`].
+    pub fn next_job(&self) -> Option<OperatorJob> {
         lock(&self.jobs).pop_front()
     }
 
@@ -281,8 +281,8 @@ impl Shared {
     }
 
     /// Lets the leader of a datacenter that applies such an entry next be killed.
-    pub fn set_trap(&self, set: Option<(usize, Step)>) {
-        *lock(&self.trap) = Trap { set, trapped: None };
+    pub fn set_trap(&self, set: Option<(usize, LeaderStep)>) {
+        *lock(&self.trap) = LeaderKillTrigger { set, trapped: None };
     }
 
     /// Looks whether an entry that a server applied springs the trap.
@@ -290,16 +290,16 @@ impl Shared {
         let mut trap = lock(&self.trap);
         let Some((datacenter, step)) = trap.set else { return };
         let is_it = self.servers[host].datacenter == datacenter
-            && commands.proposals.iter().any(|proposal| Step::of(&proposal.command) == Some(step));
+            && commands.proposals.iter().any(|proposal| LeaderStep::from_command(&proposal.command) == Some(step));
         let leads = || {
             let context = self.servers[host].context();
             context.is_some_and(|context| context.replica.subscribe().borrow().role == Role::Leader)
         };
         if is_it && leads() {
-            if step == Step::RemoteIssuerRecorded {
-                self.mark(Mark::FellWhileSigning);
+            if step == LeaderStep::RemoteIssuerRecorded {
+                self.mark(CoveragePoint::FellWhileSigning);
             }
-            *trap = Trap { set: None, trapped: Some(host.to_owned()) };
+            *trap = LeaderKillTrigger { set: None, trapped: Some(host.to_owned()) };
         }
     }
 
@@ -485,7 +485,7 @@ impl Shared {
     }
 
     /// What clients have received and done.
-    pub(crate) fn book(&self) -> MutexGuard<'_, Book> {
+    pub(crate) fn book(&self) -> MutexGuard<'_, WorkloadRecord> {
         lock(&self.book)
     }
 

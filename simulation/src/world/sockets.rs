@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use carrack_base::local_sockets::{Caller, ListenLocally, LocalSockets};
+use carrack_base::local_sockets::{Caller, LocalListener, LocalSockets};
 use carrack_raft::ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt};
 use tokio::{io::duplex, sync::mpsc};
@@ -36,18 +36,18 @@ impl Default for HostSockets {
 
 impl HostSockets {
     /// The same sockets for a program of this user.
-    pub fn of_user(&self, uid: u32) -> Self {
+    pub fn for_user(&self, uid: u32) -> Self {
         Self { opened: self.opened.clone(), caller: Caller { uid, gid: uid, path: "/usr/bin/program".into() } }
     }
 }
 
-struct Opened(mpsc::Receiver<Accepted>);
+struct SocketListener(mpsc::Receiver<Accepted>);
 
 impl LocalSockets for HostSockets {
-    fn listen(&self, path: &Path) -> io::Result<Box<dyn ListenLocally>> {
+    fn listen(&self, path: &Path) -> io::Result<Box<dyn LocalListener>> {
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
         self.opened.lock().unwrap_or_else(PoisonError::into_inner).insert(path.to_owned(), sender);
-        Ok(Box::new(Opened(receiver)))
+        Ok(Box::new(SocketListener(receiver)))
     }
 
     fn connect(&self, path: &Path) -> BoxFuture<'static, io::Result<BoxedStream>> {
@@ -64,7 +64,7 @@ impl LocalSockets for HostSockets {
     }
 }
 
-impl ListenLocally for Opened {
+impl LocalListener for SocketListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Accepted>> {
         // Whoever listens has the sender's host: it is there as long as he is.
         async { self.0.recv().await.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)) }.boxed()

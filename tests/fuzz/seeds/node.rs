@@ -34,7 +34,7 @@ pub(crate) fn write_jose_seeds(root: &Der, key: &TestSigner, subject: &SpiffeId)
     write("bundle", document::write([], [key.public_key()], 7, DAY).to_string())?;
     write("bundle", pem::encode_certificates([root]))?;
     write("jwks", pem::encode("PUBLIC KEY", &key.public_key().spki))?;
-    let mut jwk = jwk::of_open_id(key.public_key());
+    let mut jwk = jwk::for_oidc(key.public_key());
     write("jwks", json!({ "keys": [jwk] }).to_string())?;
     jwk["key_ops"] = json!(["verify"]);
     write("jwks", json!({ "keys": [jwk, { "kty": "oct", "use": "enc" }] }).to_string())?;

@@ -10,7 +10,7 @@ use carrack_authority::{
         CertificateFacts, Usage,
         chain::{check_issuer, check_served_chain},
         der, name_text, pem,
-        supplied::{SuppliedFor, check_supplied},
+        supplied::{SuppliedRootRequirements, check_supplied},
         verify_chain,
     },
 };
@@ -25,7 +25,7 @@ fuzz_target!(|input: &[u8]| {
 
     let trust_domain = trust_domain();
     let hour = Duration::from_secs(3600);
-    let wanted = SuppliedFor {
+    let wanted = SuppliedRootRequirements {
         key: &first.public_key,
         trust_domain: &trust_domain,
         leaf_ttl: hour,

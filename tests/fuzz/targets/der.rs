@@ -4,7 +4,7 @@
 
 use carrack_authority::{
     key::Der,
-    x509::{common_name, der, name_text, signature::ecdsa_numbers},
+    x509::{common_name, der, name_text, signature::ecdsa_der_to_jws},
 };
 use carrack_fuzz::accepted;
 use libfuzzer_sys::fuzz_target;
@@ -22,7 +22,7 @@ fuzz_target!(|input: &[u8]| {
             if let Some(name) = common_name(&element) {
                 assert!(name_text(&element).contains(&name));
             }
-            if let Some(numbers) = ecdsa_numbers(bytes, 32) {
+            if let Some(numbers) = ecdsa_der_to_jws(bytes, 32) {
                 assert_eq!(numbers.len(), 64);
             }
             pending.push(Der::from(content));

@@ -3,7 +3,7 @@
 #![no_main]
 
 use carrack_authority::{
-    acl::{hcl, parse_rules, parse_rules_of, policy::RULES_BYTES_MAX},
+    acl::{hcl, parse_namespaced_rules, parse_rules, policy::RULES_BYTES_MAX},
     spiffe::Name,
 };
 use carrack_fuzz::accepted;
@@ -11,7 +11,7 @@ use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|text: &str| {
     let items = accepted(hcl::parse(text));
-    accepted(parse_rules_of(&Name::parse_namespace("team-a").expect("the name is valid"), text));
+    accepted(parse_namespaced_rules(&Name::parse_namespace("team-a").expect("the name is valid"), text));
     let Some(policy) = accepted(parse_rules(text)) else { return };
     assert!(policy.rules.is_sorted_by(|earlier, later| earlier < later));
     assert!(items.is_some() || policy.rules.is_empty(), "rules were read from invalid HCL");

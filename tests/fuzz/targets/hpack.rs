@@ -30,6 +30,6 @@ fuzz_target!(|frames: &[u8]| {
 
 fn rewrite(sent: &[u8], chunk_bytes: usize) -> Vec<u8> {
     let (mut bytes, mut rewriter) = (sent.to_vec(), Authority::default());
-    bytes.chunks_mut(chunk_bytes).for_each(|chunk| rewriter.read(chunk));
+    bytes.chunks_mut(chunk_bytes).for_each_rule(|chunk| rewriter.read(chunk));
     bytes
 }

@@ -8,7 +8,7 @@ use carrack_authority::{
 };
 use carrack_base::{
     jwt::jwk,
-    keys::{aws_lc::AwsLcKeyMaker, public, secret::KeyMaker},
+    keys::{aws_lc::AwsLcKeyFactory, public, secret::KeyFactory},
 };
 use carrack_fuzz::accepted;
 use libfuzzer_sys::fuzz_target;
@@ -21,7 +21,7 @@ fuzz_target!(|input: &[u8]| {
         if let KeyNumbers::Ec { x, y } = key.numbers() {
             assert_eq!(x.len(), y.len());
         }
-        assert_eq!(public::expect_public(&jwk::of_open_id(&key).to_string()), Ok(()));
+        assert_eq!(public::expect_public(&jwk::for_oidc(&key).to_string()), Ok(()));
     }
 
     let text = String::from_utf8_lossy(input);
@@ -32,10 +32,10 @@ fuzz_target!(|input: &[u8]| {
     for label in ["PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY"] {
         let text = pem::encode(label, &Der::from(input));
         assert!(public::expect_public(&text).is_err());
-        if let Some(key) = accepted(AwsLcKeyMaker.import(&text)) {
-            let again = AwsLcKeyMaker.import(&key.to_pem()).expect("an exported key can be imported");
+        if let Some(key) = accepted(AwsLcKeyFactory.import(&text)) {
+            let again = AwsLcKeyFactory.import(&key.to_pem()).expect("an exported key can be imported");
             assert_eq!(again.expose_pkcs8(), key.expose_pkcs8());
-            accepted(AwsLcKeyMaker.signer(&key));
+            accepted(AwsLcKeyFactory.signer(&key));
         }
     }
 });

@@ -15,7 +15,7 @@ use carrack_authority::{
     x509::request::{RequestedName, build_csr},
 };
 use carrack_base::{
-    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker},
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
     tls::client::ServerRoots,
 };
 use carrack_proto::{
@@ -51,8 +51,8 @@ fn joins_without_a_token_cost_nothing_and_hold_nobody_up() {
     let roots = victim.server().data_directory().join("server-ca.pem");
     let roots = std::fs::read_to_string(roots).expect("the server writes it");
     let before = resident_mib(process);
-    let key = AwsLcKeyMaker.make(KeyKind::EcP256).expect("a key can be made");
-    let signer = AwsLcKeyMaker.signer(&key).expect("it signs");
+    let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("a key can be made");
+    let signer = AwsLcKeyFactory.signer(&key).expect("it signs");
     let csr = build_csr(&*signer, &RequestedName::Server).expect("a server's request has no name to refuse");
     let csr = csr.as_bytes().to_vec();
     runtime().block_on(async {

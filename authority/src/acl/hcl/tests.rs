@@ -14,7 +14,7 @@ fn items_comments_and_escapes_are_read() {
     let text = "# one\nservice \"a\\\"b\\u0041\" { // two\n  policy = \"read\" /* three\n*/ intentions = \"deny\", }\nacl = \"write\"";
     let items = parse(text).unwrap();
     assert_eq!(items.len(), 2);
-    assert_eq!(items[0].keys[1], Text { text: "a\"bA".into(), line: 2 });
+    assert_eq!(items[0].keys[1], SpannedText { text: "a\"bA".into(), line: 2 });
     let Value::Object(settings) = &items[0].value else { panic!("a block") };
     assert_eq!(settings[1].keys[0].line, 4);
     assert_eq!(items[1].keys[0].line, 5);
@@ -50,8 +50,8 @@ fn refusals_name_the_line() {
 fn a_here_document_is_the_text_of_its_lines() {
     for source in ["a = <<E\nx\n y\nE\nb = \"c\"", "a = <<-E\r\nx\r\n y\r\n  E\r\nb = \"c\""] {
         let items = parse(source).unwrap();
-        assert_eq!(items[0].value, Value::Text(Text { text: "x\n y\n".into(), line: 1 }), "{source}");
-        assert_eq!(items[1].keys[0], Text { text: "b".into(), line: 5 });
+        assert_eq!(items[0].value, Value::Text(SpannedText { text: "x\n y\n".into(), line: 1 }), "{source}");
+        assert_eq!(items[1].keys[0], SpannedText { text: "b".into(), line: 5 });
     }
 }
 

@@ -191,7 +191,7 @@ fn the_mesh_follows_the_rule_for_operators_unless_it_has_its_own() {
 #[test]
 fn listing_keys_is_more_than_reading_and_less_than_writing() {
     let it = with_rules("key_prefix \"a\" { policy = \"list\" }\nkey_prefix \"b\" { policy = \"read\" }");
-    let allows = |key: &str, wanted| it.allows_here(Resource::Key, key, wanted);
+    let allows = |key: &str, wanted| it.allows_in_default_namespace(Resource::Key, key, wanted);
     assert!(allows("a", Access::Read) && allows("a", Access::List) && !allows("a", Access::Write));
     assert!(allows("b", Access::Read) && !allows("b", Access::List));
     assert!(!allows("c", Access::Deny), "deny is nothing that can be wanted");
@@ -309,8 +309,8 @@ proptest! {
             let (first, second) = order.split_at(cut.min(order.len()));
             let it = Authorizer::new([first.into(), second.into()], [], []);
             prop_assert_eq!(it.decide(Resource::Service, DEFAULT_NAMESPACE, &name), expected);
-            prop_assert_eq!(it.allows_here(Resource::Service, &name, Access::Write), expected == Some(Access::Write));
-            prop_assert_eq!(it.allows_here(Resource::Service, &name, Access::Read), expected.is_some_and(|access| access != Access::Deny));
+            prop_assert_eq!(it.allows_in_default_namespace(Resource::Service, &name, Access::Write), expected == Some(Access::Write));
+            prop_assert_eq!(it.allows_in_default_namespace(Resource::Service, &name, Access::Read), expected.is_some_and(|access| access != Access::Deny));
         }
     }
 
@@ -336,14 +336,14 @@ proptest! {
         let before = Authorizer::new([rules.clone().into()], [], []);
         let denied = Rule { access: Access::Deny, ..denied };
         let after = Authorizer::new([rules.into(), [denied].into()], [], []);
-        prop_assert!(before.allows_here(Resource::Service, &name, Access::Write) || !after.allows_here(Resource::Service, &name, Access::Write));
-        prop_assert!(before.allows_here(Resource::Service, &name, Access::Read) || !after.allows_here(Resource::Service, &name, Access::Read));
+        prop_assert!(before.allows_in_default_namespace(Resource::Service, &name, Access::Write) || !after.allows_in_default_namespace(Resource::Service, &name, Access::Write));
+        prop_assert!(before.allows_in_default_namespace(Resource::Service, &name, Access::Read) || !after.allows_in_default_namespace(Resource::Service, &name, Access::Read));
     }
 
     #[test]
     fn what_is_allowed_on_all_names_is_allowed_on_each(rules in prop::collection::vec(rule(), 0..6), name in "[ab]{0,4}") {
         let it = Authorizer::new([rules.into()], [], []);
-        prop_assert!(!it.allows_all(Resource::Service, Region::Of(DEFAULT_NAMESPACE), Access::Write) || it.allows_here(Resource::Service, &name, Access::Write));
-        prop_assert!(!it.allows_here(Resource::Service, &name, Access::Write) || it.allows_any(Resource::Service, Region::Of(DEFAULT_NAMESPACE), Access::Write));
+        prop_assert!(!it.allows_all(Resource::Service, NamespaceScope::Single(DEFAULT_NAMESPACE), Access::Write) || it.allows_in_default_namespace(Resource::Service, &name, Access::Write));
+        prop_assert!(!it.allows_in_default_namespace(Resource::Service, &name, Access::Write) || it.allows_any(Resource::Service, NamespaceScope::Single(DEFAULT_NAMESPACE), Access::Write));
     }
 }

@@ -130,10 +130,10 @@ fn a_namespace_gives_away_nothing_that_operators_have_and_nothing_of_another_one
     assert!(refused("namespace_prefix \"\" {\n node \"n\" { policy = \"write\" } }").starts_with("line 2: `node`"));
     assert!(refused("namespace \"x\" { namespace \"y\" { } }").contains("no namespace is in another"));
     let team = Name::parse_namespace("team-a").unwrap();
-    let within = parse_rules_of(&team, "service \"web\" { policy = \"write\" }").unwrap();
+    let within = parse_namespaced_rules(&team, "service \"web\" { policy = \"write\" }").unwrap();
     assert_eq!(within, parse_rules("namespace \"team-a\" { service \"web\" { policy = \"write\" } }").unwrap());
-    assert!(parse_rules_of(&team, "namespace \"team-b\" { acl = \"write\" }").is_err());
-    assert!(parse_rules_of(&team, "operator = \"write\"").is_err());
+    assert!(parse_namespaced_rules(&team, "namespace \"team-b\" { acl = \"write\" }").is_err());
+    assert!(parse_namespaced_rules(&team, "operator = \"write\"").is_err());
 }
 
 #[test]

@@ -72,7 +72,7 @@ proptest! {
             prop_assert_eq!(canonical_path(&form).unwrap(), form.clone());
             let has_dots = form.split('/').any(|segment| matches!(segment, "." | ".."));
             prop_assert!(form.starts_with('/') && !form.contains("//") && !has_dots, "{}", form);
-            prop_assert!(form.bytes().all(|byte| byte == b'/' || byte == b'%' || is_plain(byte)), "{}", form);
+            prop_assert!(form.bytes().all(|byte| byte == b'/' || byte == b'%' || is_pchar(byte)), "{}", form);
         } else {
             prop_assert!(!path.chars().all(|letter| letter == '/' || letter.is_ascii_alphanumeric()), "{} was rejected", path);
         }

@@ -2,8 +2,8 @@
 
 use super::*;
 
-fn request(method: &str, target: &str, headers: &[(&str, &str)]) -> Result<Parts, Ambiguous> {
-    Parts::of(method, target, headers.iter().copied())
+fn request(method: &str, target: &str, headers: &[(&str, &str)]) -> Result<RequestParts, AmbiguousRequest> {
+    RequestParts::parse(method, target, headers.iter().copied())
 }
 
 #[test]

@@ -171,11 +171,11 @@ fn what_is_not_supported_is_refused_and_not_left_out() {
     let home = Name::default_namespace();
     let other = EntryDraft { partition: "other".into(), ..entry("db", &[source("web")]) };
     assert!(refusal(other).contains("there is one alone, `default`"));
-    assert_eq!(party_of_path("default/default/db", &home), party_of_path("db", &home));
+    assert_eq!(parse_party_param("default/default/db", &home), parse_party_param("db", &home));
     for path in ["other/default/db", "a/b/c/d", "", "d*", "a b", "*/db"] {
-        assert!(party_of_path(path, &home).is_err(), "{path}");
+        assert!(parse_party_param(path, &home).is_err(), "{path}");
     }
-    assert!(service_of_path("*", &home).is_err());
+    assert!(parse_service_param("*", &home).is_err());
 }
 
 #[test]
@@ -240,8 +240,8 @@ fn what_is_written_is_read_again() {
     (source.kind, source.precedence, source.description) = ("consul".into(), 9, "what for".into());
     let meta = BTreeMap::from([("owner".to_owned(), "a".to_owned())]);
     let row = source.verify_for("db", jwt.as_ref(), &meta).unwrap();
-    assert_eq!(SourceDraft::of_row(&row), source);
-    assert_eq!((row.jwt.as_ref().map(JwtDraft::of), &row.meta), (jwt, &meta));
+    assert_eq!(SourceDraft::from_intention(&row), source);
+    assert_eq!((row.jwt.as_ref().map(JwtDraft::from_requirement), &row.meta), (jwt, &meta));
     assert_eq!(row.precedence(), 9);
 }
 

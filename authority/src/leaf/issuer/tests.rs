@@ -73,7 +73,7 @@ fn a_p384_key_that_signs_its_request_with_sha_256_is_certified_as_p384() {
 #[test]
 fn a_name_of_another_trust_domain_or_datacenter_gets_no_leaf() {
     for foreign in ["spiffe://evil.org/ns/default/dc/dc1/svc/web", "spiffe://example.org/ns/default/dc/dc2/svc/web"] {
-        let csr = VerifiedCsr::of_own_key(&*seeded(4), Identity::Spiffe(foreign.parse().unwrap()));
+        let csr = VerifiedCsr::for_local_key(&*seeded(4), Identity::Spiffe(foreign.parse().unwrap()));
         let refusal = prepared()
             .sign(&LeafProfile { csr: &csr, serial: serial(1), now: NOW, clocks: NOW, ttl: DAY })
             .unwrap_err();
@@ -95,7 +95,7 @@ fn only_a_ca_with_its_own_key_becomes_a_leaf_issuer() {
         )
     };
     assert!(matches!(make(seeded(4)), Err(IssueError::NotACa { .. })));
-    assert!(matches!(make(seeded(5)), Err(IssueError::AnotherKey { .. })));
+    assert!(matches!(make(seeded(5)), Err(IssueError::KeyMismatch { .. })));
 }
 
 #[test]
@@ -112,7 +112,7 @@ proptest! {
     #[test]
     fn a_leaf_is_always_nested_in_its_issuer(start in -400_i64..800, ttl in 1_u64..900_000_000) {
         let issuer = prepared();
-        let csr = VerifiedCsr::of_own_key(&*seeded(4), service("web"));
+        let csr = VerifiedCsr::for_local_key(&*seeded(4), service("web"));
         let shift = DAY * u32::try_from(start.unsigned_abs()).unwrap();
         let now = if start < 0 { NOW.minus(shift) } else { NOW.plus(shift) };
         let profile = LeafProfile { csr: &csr, serial: serial(7), now, clocks: now, ttl: Duration::from_secs(ttl) };
@@ -123,7 +123,7 @@ proptest! {
             prop_assert!(leaf.facts.not_after <= issuer.facts().not_after);
             prop_assert!(leaf.facts.is_valid_at(now) || now < issuer.facts().not_before);
         } else {
-            prop_assert!(matches!(signed, Err(IssueError::NoTimeLeft(_))), "{:?}", signed);
+            prop_assert!(matches!(signed, Err(IssueError::IssuerExpired(_))), "{:?}", signed);
         }
     }
 
@@ -132,7 +132,7 @@ proptest! {
         let mut bytes = bytes;
         bytes[..zeros].fill(0);
         let serial = Serial::from_random(bytes);
-        let csr = VerifiedCsr::of_own_key(&*seeded(4), service("web"));
+        let csr = VerifiedCsr::for_local_key(&*seeded(4), service("web"));
         let leaf = prepared().sign(&LeafProfile { csr: &csr, serial, now: NOW, clocks: NOW, ttl: DAY }).unwrap();
         prop_assert_eq!(leaf.facts.serial, serial);
     }

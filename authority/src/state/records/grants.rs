@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{BadRecords, contradiction, once};
+use super::{InvalidSnapshot, contradiction, ensure_unique};
 use crate::{
     acl::{Policy, Role, Token},
     intention::Intention,
@@ -12,43 +12,49 @@ use crate::{
 };
 
 impl State {
-    pub(super) fn put_token_record(&mut self, token: Arc<Token>) -> Result<(), BadRecords> {
+    pub(super) fn put_token_record(&mut self, token: Arc<Token>) -> Result<(), InvalidSnapshot> {
         let accessor = token.accessor;
-        if self.acl.token(accessor, Timestamp::EPOCH).is_some() || self.acl.is_secret_taken(&token.secret).is_some() {
-            return Err(BadRecords::Twice { what: format!("the token {accessor} or its secret") });
+        if self.acl.token(accessor, Timestamp::EPOCH).is_some() || self.acl.accessor_by_secret(&token.secret).is_some()
+        {
+            return Err(InvalidSnapshot::Duplicate { what: format!("the token {accessor} or its secret") });
         }
         self.acl.put_token(token);
         Ok(())
     }
 
-    pub(super) fn put_hidden_token_record(&mut self, token: Arc<Token>) -> Result<(), BadRecords> {
+    pub(super) fn put_shadowed_token_record(&mut self, token: Arc<Token>) -> Result<(), InvalidSnapshot> {
         if token.is_local {
-            return Err(contradiction(format!("the shadowed global token {}", token.accessor), "it is marked as local"));
+            return Err(contradiction(
+                format!("the shadowed global token {}", token.accessor),
+                "it is marked as local",
+            ));
         }
-        once("a shadowed global token", self.hidden_tokens.insert(token.accessor, token))
+        ensure_unique("a shadowed global token", self.hidden_tokens.insert(token.accessor, token))
     }
 
-    pub(super) fn put_intention_record(&mut self, intention: Arc<Intention>) -> Result<(), BadRecords> {
-        let is_taken = intention.legacy_id.is_some_and(|id| self.intentions.of_legacy_id(id).is_some());
-        if self.intentions.of_key(intention.key()).is_some() || is_taken {
+    pub(super) fn put_intention_record(&mut self, intention: Arc<Intention>) -> Result<(), InvalidSnapshot> {
+        let is_taken = intention.legacy_id.is_some_and(|id| self.intentions.find_by_legacy_id(id).is_some());
+        if self.intentions.find_by_key(intention.key()).is_some() || is_taken {
             let (source, destination) = (&intention.source, &intention.destination);
-            return Err(BadRecords::Twice { what: format!("the intention `{source}` => `{destination}` or its ID") });
+            return Err(InvalidSnapshot::Duplicate {
+                what: format!("the intention `{source}` => `{destination}` or its ID"),
+            });
         }
         self.intentions.put(intention);
         Ok(())
     }
 
-    pub(super) fn put_policy_record(&mut self, policy: Arc<Policy>) -> Result<(), BadRecords> {
-        if self.acl.policy(policy.id).is_some() || self.acl.policy_of_name(&policy.name).is_some() {
-            return Err(BadRecords::Twice { what: format!("the policy {} or its name", policy.id) });
+    pub(super) fn put_policy_record(&mut self, policy: Arc<Policy>) -> Result<(), InvalidSnapshot> {
+        if self.acl.policy(policy.id).is_some() || self.acl.policy_by_name(&policy.name).is_some() {
+            return Err(InvalidSnapshot::Duplicate { what: format!("the policy {} or its name", policy.id) });
         }
         self.acl.put_policy(policy);
         Ok(())
     }
 
-    pub(super) fn put_role_record(&mut self, role: Arc<Role>) -> Result<(), BadRecords> {
-        if self.acl.role(role.id).is_some() || self.acl.role_of_name(&role.name).is_some() {
-            return Err(BadRecords::Twice { what: format!("the role {} or its name", role.id) });
+    pub(super) fn put_role_record(&mut self, role: Arc<Role>) -> Result<(), InvalidSnapshot> {
+        if self.acl.role(role.id).is_some() || self.acl.role_by_name(&role.name).is_some() {
+            return Err(InvalidSnapshot::Duplicate { what: format!("the role {} or its name", role.id) });
         }
         self.acl.put_role(role);
         Ok(())

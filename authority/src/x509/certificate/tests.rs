@@ -114,7 +114,7 @@ fn every_ca_has_its_own_subject_also_when_names_are_long() {
     let names = (trust_domain.clone(), name(&"c".repeat(128)), name(&"n".repeat(128)));
     let (first, second) = (seeded(1), seeded(2));
     let profile = RootProfile { trust_domain: &trust_domain, serial: serial(1), now: NOW, ttl: DAY };
-    let roots = [super::make_root(&*first, &profile).unwrap(), super::make_root(&*second, &profile).unwrap()];
+    let roots = [super::create_root(&*first, &profile).unwrap(), super::create_root(&*second, &profile).unwrap()];
     assert_ne!(roots[0].facts.subject, roots[1].facts.subject);
     let ca = authority(&roots[0], first);
     let issuers = [seeded(3), seeded(4)].map(|signer| {
@@ -146,8 +146,8 @@ fn an_issuer_signs_no_ca_and_a_bridge_signs_no_bridge() {
     let bridge_certificate = make_bridge(&authority(&root, seeded(1)), &make_root(&*seeded(3)));
     let ca = authority(&bridge_certificate, seeded(3));
     let next = make_root(&*seeded(5)).facts;
-    let profile = BridgeProfile { new_root: &next, trust_domain: &trust_domain(), serial: serial(1), now: NOW };
-    assert!(matches!(sign_bridge(&ca, &profile), Err(IssueError::NotACa { .. })));
+    let profile = CrossCertProfile { new_root: &next, trust_domain: &trust_domain(), serial: serial(1), now: NOW };
+    assert!(matches!(sign_cross_cert(&ca, &profile), Err(IssueError::NotACa { .. })));
     assert!(sign_issuer(&ca, &issuer_profile(&csr, &names)).is_ok());
 }
 
@@ -155,7 +155,7 @@ fn an_issuer_signs_no_ca_and_a_bridge_signs_no_bridge() {
 fn a_certificate_is_used_only_with_its_own_key() {
     let root = make_root(&*seeded(1));
     let refusal = CertificateAuthority::new(root.der, seeded(2)).unwrap_err();
-    assert!(matches!(refusal, IssueError::AnotherKey { .. }), "{refusal}");
+    assert!(matches!(refusal, IssueError::KeyMismatch { .. }), "{refusal}");
 }
 
 #[test]
@@ -169,7 +169,7 @@ fn dates_are_within_those_of_the_signer() {
     assert_eq!(certificate.facts.not_before, root.facts.not_before);
     assert_eq!(certificate.facts.not_after, root.facts.not_after);
     let late = IssuerProfile { now: root.facts.not_after, ..issuer_profile(&csr, &names) };
-    assert!(matches!(sign_issuer(&ca, &late), Err(IssueError::NoTimeLeft(_))));
+    assert!(matches!(sign_issuer(&ca, &late), Err(IssueError::IssuerExpired(_))));
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn dates_from_2050_on_are_written_and_read_as_generalized_time() {
     let make = |now: u64| {
         let trust_domain = trust_domain();
         let now = Timestamp::from_seconds(now);
-        super::make_root(&*seeded(1), &RootProfile { trust_domain: &trust_domain, serial: serial(1), now, ttl: DAY })
+        super::create_root(&*seeded(1), &RootProfile { trust_domain: &trust_domain, serial: serial(1), now, ttl: DAY })
             .unwrap()
     };
     let new_year_2050 = 2_524_608_000;
@@ -191,6 +191,6 @@ fn dates_from_2050_on_are_written_and_read_as_generalized_time() {
 #[test]
 fn a_signer_that_fails_is_named_and_nothing_is_issued() {
     let profile = RootProfile { trust_domain: &trust_domain(), serial: serial(1), now: NOW, ttl: DAY };
-    let error = super::make_root(&TestSigner::failing(), &profile).unwrap_err();
+    let error = super::create_root(&TestSigner::failing(), &profile).unwrap_err();
     assert!(error.to_string().contains("the token was pulled out"), "{error}");
 }

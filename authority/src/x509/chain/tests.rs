@@ -14,7 +14,7 @@ use crate::{
     x509::{
         authority::{SignedCertificate, Subject, sign_root},
         request::ia5,
-        server::{ServerProfile, ServerRootProfile, server, server_root},
+        server::{ServerProfile, ServerRootProfile, create_server_root, sign_server_cert},
         testing::{
             DAY, NOW, TestSigner, authority, key, leaf_issuer, make_bridge, make_issuer, make_leaf, make_root, name,
             serial, service, trust_domain,
@@ -183,17 +183,17 @@ fn the_text_of_a_uri_in_a_dns_name_is_no_identity() {
 #[test]
 fn a_ca_certificate_is_no_leaf_and_a_leaf_is_no_ca() {
     let mesh = mesh();
-    assert!(matches!(verify(&mesh.issuer, &[], &[&mesh.root]), Err(ChainError::Unsuited { .. })));
-    assert!(matches!(verify(&mesh.root, &[], &[&mesh.root]), Err(ChainError::Unsuited { .. })));
+    assert!(matches!(verify(&mesh.issuer, &[], &[&mesh.root]), Err(ChainError::Unsuitable { .. })));
+    assert!(matches!(verify(&mesh.root, &[], &[&mesh.root]), Err(ChainError::Unsuitable { .. })));
     let web = service("web").to_string();
     let mut signing = odd_leaf(&[&web]);
     signing.key_usages.push(KeyUsagePurpose::KeyCertSign);
     let leaf = odd(&mesh.issuer, seeded(2), signing, &*seeded(4));
-    assert!(matches!(verify(&leaf, &[&mesh.issuer], &[&mesh.root]), Err(ChainError::Unsuited { .. })));
+    assert!(matches!(verify(&leaf, &[&mesh.issuer], &[&mesh.root]), Err(ChainError::Unsuitable { .. })));
     let mut silent = odd_leaf(&[&web]);
     silent.key_usages = vec![KeyUsagePurpose::KeyEncipherment];
     let leaf = odd(&mesh.issuer, seeded(2), silent, &*seeded(4));
-    assert!(matches!(verify(&leaf, &[&mesh.issuer], &[&mesh.root]), Err(ChainError::Unsuited { .. })));
+    assert!(matches!(verify(&leaf, &[&mesh.issuer], &[&mesh.root]), Err(ChainError::Unsuitable { .. })));
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn a_leaf_for_one_side_of_the_handshake_is_refused_on_the_other() {
         verify_chain(leaf.der.as_bytes(), &[mesh.issuer.der.as_bytes()], &[mesh.root.der.as_bytes()], NOW, usage)
     };
     assert!(verify(Usage::Client).is_ok());
-    assert!(matches!(verify(Usage::Server), Err(ChainError::Unsuited { .. })));
+    assert!(matches!(verify(Usage::Server), Err(ChainError::Unsuitable { .. })));
 }
 
 #[test]
@@ -252,7 +252,7 @@ fn an_expired_root_is_trusted_no_longer() {
         crate::x509::name::ca_name("carrack root", "", &seeded(1).public_key().id, "example.org");
     let expired = sign_root(template, &*seeded(1), serial(1), dates).unwrap();
     let refusal = verify(&mesh.leaf, &[&mesh.issuer], &[&expired]).unwrap_err();
-    assert!(matches!(refusal, ChainError::OutsideItsDates { .. }), "{refusal}");
+    assert!(matches!(refusal, ChainError::OutsideValidity { .. }), "{refusal}");
     assert!(verify(&mesh.leaf, &[&mesh.issuer], &[&expired, &mesh.root]).is_ok());
 }
 
@@ -273,9 +273,9 @@ fn a_server_chain_names_its_server_and_is_no_mesh_chain() {
     let cluster = uuid::Uuid::from_u128(7);
     let profile =
         ServerRootProfile { cluster: &cluster, datacenter: &name("dc1"), serial: serial(1), now: NOW, ttl: DAY * 99 };
-    let root = server_root(&*seeded(1), &profile).unwrap();
+    let root = create_server_root(&*seeded(1), &profile).unwrap();
     let id = ServerId { cluster, datacenter: name("dc1"), node: NodeId(3) };
-    let csr = crate::x509::csr::VerifiedServerCsr::of_own_key(&*seeded(2));
+    let csr = crate::x509::csr::VerifiedServerCsr::for_local_key(&*seeded(2));
     let profile = ServerProfile {
         csr: &csr,
         id: &id,
@@ -285,7 +285,7 @@ fn a_server_chain_names_its_server_and_is_no_mesh_chain() {
         now: NOW,
         ttl: DAY * 30,
     };
-    let certificate = server(&authority(&root, seeded(1)), &profile).unwrap();
+    let certificate = sign_server_cert(&authority(&root, seeded(1)), &profile).unwrap();
     let (leaf, anchors) = (certificate.der.as_bytes(), [root.der.as_bytes()]);
     assert_eq!(verify_server_chain(leaf, &[], &anchors, NOW, Usage::Client), Ok(id));
     assert!(matches!(verify_chain(leaf, &[], &anchors, NOW, Usage::Client), Err(ChainError::Name(_))));

@@ -50,7 +50,7 @@ fn a_request_of_each_kind_of_key_is_verified() {
         let csr = build_csr(&*signer, &RequestedName::Leaf(&web())).unwrap();
         let verified = verify(csr.as_bytes()).unwrap();
         assert_eq!((verified.public_key(), verified.identity()), (signer.public_key(), &web()));
-        assert_eq!(VerifiedCsr::of_own_key(&*signer, web()), verified);
+        assert_eq!(VerifiedCsr::for_local_key(&*signer, web()), verified);
     }
 }
 
@@ -247,7 +247,7 @@ fn a_request_that_another_key_signed_is_refused() {
     let info = sequence(&[&[2, 1, 0], &[0x30, 0], spki.as_bytes(), &tlv(0xa0, &names)]);
     let thief = TestSigner::new(KeyKind::EcP256);
     let refusal = verify(&signed_request(&thief, &info, ECDSA_SHA256)).unwrap_err();
-    assert!(matches!(refusal, CsrError::Signature(SignatureError::Wrong { .. })), "{refusal}");
+    assert!(matches!(refusal, CsrError::Signature(SignatureError::Invalid { .. })), "{refusal}");
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn a_signature_algorithm_that_does_not_suit_the_key_is_refused() {
     let sha1 = [6, 7, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 1];
     for algorithm in [ECDSA_SHA256, &sha1, &[5, 0], &[]] {
         let refusal = verify(&signed_request(&*signer, &info, algorithm)).unwrap_err();
-        assert!(matches!(refusal, CsrError::Signature(SignatureError::UnsuitedAlgorithm { .. })), "{refusal}");
+        assert!(matches!(refusal, CsrError::Signature(SignatureError::UnsupportedAlgorithm { .. })), "{refusal}");
         assert!(refusal.to_string().contains("accepted are Ed25519"), "{refusal}");
     }
     assert!(verify(&signed_request(&*signer, &info, &[6, 3, 0x2b, 101, 112])).is_ok());
@@ -348,7 +348,7 @@ fn a_server_request_names_nothing() {
     let verify = |der: &[u8]| VerifiedServerCsr::verify(der, &CsrLimits::default());
     let signer = key(KeyKind::EcP256);
     let csr = build_csr(&*signer, &RequestedName::Server).unwrap();
-    assert_eq!(verify(csr.as_bytes()), Ok(VerifiedServerCsr::of_own_key(&*signer)));
+    assert_eq!(verify(csr.as_bytes()), Ok(VerifiedServerCsr::for_local_key(&*signer)));
     let web = build_csr(&*signer, &RequestedName::Leaf(&web())).unwrap();
     assert!(matches!(verify(web.as_bytes()), Err(CsrError::UnexpectedName { .. })));
     let ca = asking(&[&extension(19, true, &sequence(&[&[1, 1, 0xff]]))]);

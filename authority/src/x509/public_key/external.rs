@@ -3,17 +3,14 @@
 
 use rustls_pki_types::alg_id;
 
-use super::{algorithm_text, rsa_numbers, split};
+use super::{algorithm_text, rsa_numbers, split_spki};
 use crate::x509::der::{DerError, Reader, tag};
 
 /// The components of a public key. No size or curve membership has been checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ExternalKey {
     /// An RSA key. Both numbers are big-endian without leading zeros.
-    Rsa {
-        modulus: Vec<u8>,
-        exponent: Vec<u8>,
-    },
+    Rsa { modulus: Vec<u8>, exponent: Vec<u8> },
     /// A point on P-256 in SEC 1 encoding.
     P256(Vec<u8>),
     /// A point on P-384 in SEC 1 encoding.
@@ -29,7 +26,7 @@ pub enum ExternalKey {
 impl ExternalKey {
     /// Parses a SubjectPublicKeyInfo (RFC 5280 section 4.1.2.7).
     pub fn from_spki(spki: &[u8]) -> Result<Self, DerError> {
-        let (algorithm, bits) = split(spki)?;
+        let (algorithm, bits) = split_spki(spki)?;
         // Some encoders omit the NULL parameter of rsaEncryption, so only the object identifier is compared.
         let identifier = Reader::new(algorithm).expect(tag::OBJECT_IDENTIFIER, "public key algorithm")?;
         Ok(if alg_id::RSA_ENCRYPTION.starts_with(identifier.whole) {

@@ -64,7 +64,7 @@ fn record(
         },
         phase: RootPhase::Active,
         activation: 1,
-        bridge: bridge.map(|(bridge, signed_by)| Bridge {
+        bridge: bridge.map(|(bridge, signed_by)| CrossCert {
             certificate: bridge.der.clone(),
             signed_by: signed_by.facts.key_id.unwrap(),
             not_before: bridge.facts.not_before,
@@ -87,10 +87,11 @@ struct Side {
 fn serve(old: &Side, new: &Side, anchors: &[&SignedCertificate]) -> Vec<Der> {
     let bridge = make_bridge(&authority(&old.root, seeded(old.key)), &new.root);
     let record_of = |side: &Side, bridge| record(&side.root, &side.chain.iter().collect::<Vec<_>>(), bridge);
-    let above = Above::new(&record_of(new, Some((&bridge, &old.root))), Some(&record_of(old, None))).unwrap();
+    let above =
+        ParentCertificates::new(&record_of(new, Some((&bridge, &old.root))), Some(&record_of(old, None))).unwrap();
     let issuer = make_issuer(&authority(&new.root, seeded(new.key)), &*seeded(20));
     let leaf = make_leaf(&leaf_issuer(&new.root, &issuer, seeded(20)), &*seeded(21), &service("web"));
-    let served = above.serve(&issuer.der, leaf.facts.not_after);
+    let served = above.chain_for_leaf(&issuer.der, leaf.facts.not_after);
     assert!(served.len() <= INTERMEDIATES_MAX, "{}", served.len());
     assert_eq!(served[..2], [issuer.der.clone(), bridge.der.clone()]);
     let chain: Vec<&[u8]> = served.iter().map(Der::as_bytes).collect();
@@ -100,7 +101,7 @@ fn serve(old: &Side, new: &Side, anchors: &[&SignedCertificate]) -> Vec<Der> {
         }
         assert!(!anchor.facts.is_self_issued() || !served.contains(&anchor.der), "a self-signed certificate is served");
     }
-    let late = above.serve(&issuer.der, bridge.facts.not_after.plus(DAY));
+    let late = above.chain_for_leaf(&issuer.der, bridge.facts.not_after.plus(DAY));
     assert!(!late.contains(&bridge.der), "a bridge that ends before the leaf is left out");
     served
 }
@@ -150,7 +151,12 @@ fn between_roots_of_two_companies_everything_fits_the_bound() {
 fn without_a_bridge_an_intermediate_and_what_is_above_it_follow_the_issuer() {
     let company = company();
     let (root, issuer) = (below(&company, 9, "Mesh CA", 1), make_root(&*seeded(2)).der);
-    let above = Above::new(&record(&root, &[], None), None).unwrap();
-    assert_eq!(above.serve(&issuer, NOW), [issuer.clone(), root.der]);
-    assert_eq!(Above::new(&record(&make_root(&*seeded(1)), &[], None), None).unwrap().serve(&issuer, NOW), [issuer]);
+    let above = ParentCertificates::new(&record(&root, &[], None), None).unwrap();
+    assert_eq!(above.chain_for_leaf(&issuer, NOW), [issuer.clone(), root.der]);
+    assert_eq!(
+        ParentCertificates::new(&record(&make_root(&*seeded(1)), &[], None), None)
+            .unwrap()
+            .chain_for_leaf(&issuer, NOW),
+        [issuer]
+    );
 }

@@ -15,17 +15,17 @@ const CLUSTER: Uuid = Uuid::from_u128(0x1234_5678_9abc_4def_8123_4567_89ab_cdef)
 fn make_root(signer: &dyn Signer) -> SignedCertificate {
     let profile =
         ServerRootProfile { cluster: &CLUSTER, datacenter: &name("dc1"), serial: serial(1), now: NOW, ttl: DAY * 3650 };
-    server_root(signer, &profile).unwrap()
+    create_server_root(signer, &profile).unwrap()
 }
 
 fn make_server(dns_names: &[DnsName]) -> Result<SignedCertificate, IssueError> {
     let signer = Arc::new(TestSigner::seeded(1));
     let root = authority(&make_root(&*signer), signer);
     let id = ServerId { cluster: CLUSTER, datacenter: name("dc1"), node: NodeId(7) };
-    let csr = VerifiedServerCsr::of_own_key(&TestSigner::seeded(2));
+    let csr = VerifiedServerCsr::for_local_key(&TestSigner::seeded(2));
     let ip_addresses = &[IpAddr::V4(Ipv4Addr::LOCALHOST)];
     let (id, csr, ttl) = (&id, &csr, DAY * 30);
-    server(&root, &ServerProfile { csr, id, dns_names, ip_addresses, serial: serial(2), now: NOW, ttl })
+    sign_server_cert(&root, &ServerProfile { csr, id, dns_names, ip_addresses, serial: serial(2), now: NOW, ttl })
 }
 
 #[test]

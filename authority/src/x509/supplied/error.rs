@@ -7,19 +7,19 @@ use crate::{
     id::KeyId,
     root::ROOT_CHAIN_MAX,
     spiffe::TrustDomain,
-    time::{Timestamp, span},
+    time::{Timestamp, format_go_duration},
     x509::{chain_file::ChainFileError, extension::ConstrainedName, facts::CertificateError},
 };
 
 /// The position and subject that identify one certificate of `RootCert` in an error message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct CertificateLabel {
     /// The 1-based position in `RootCert`.
     pub number: usize,
     pub subject: String,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for CertificateLabel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "certificate {} of RootCert ({})", self.number, self.subject)
     }
@@ -38,10 +38,7 @@ pub enum SuppliedError {
     #[error(
         "RootCert has {count} certificates, but at most {count_max} are allowed: the root and up to {ROOT_CHAIN_MAX} parent CAs, of which the self-signed top one may be omitted; verifiers reject longer chains"
     )]
-    TooMany {
-        count: usize,
-        count_max: usize,
-    },
+    TooMany { count: usize, count_max: usize },
     /// A certificate cannot be parsed, or has an unsupported key or extension.
     #[error("certificate {number} of RootCert is refused: {source}")]
     Certificate {
@@ -53,8 +50,8 @@ pub enum SuppliedError {
     #[error(
         "PrivateKey does not belong to {place}: the certificate is for key {certified}, but PrivateKey is key {supplied}; include the certificate for PrivateKey, or supply the matching private key"
     )]
-    OtherKey {
-        place: Place,
+    KeyMismatch {
+        place: CertificateLabel,
         /// The key in the certificate.
         certified: KeyId,
         /// The key in `PrivateKey`.
@@ -64,13 +61,13 @@ pub enum SuppliedError {
     #[error(
         "{0} is not a CA: its basic constraints lack CA:TRUE, so no certificate that it signs would be trusted; have it reissued as a CA certificate"
     )]
-    NotACa(Place),
+    NotACa(CertificateLabel),
     /// A certificate's key usage lacks keyCertSign.
     #[error(
         "{place} cannot sign certificates: its key usage is `{found}`, but keyCertSign is required (X509-SVID section 4.3); have it reissued with keyCertSign and cRLSign"
     )]
     KeyUsage {
-        place: Place,
+        place: CertificateLabel,
         /// The certificate's key usages, or `none`.
         found: String,
     },
@@ -79,24 +76,26 @@ pub enum SuppliedError {
         "{place} is restricted to the extended key usages {found}: verifiers apply this to all certificates below it, and leaves need both serverAuth and clientAuth; have it reissued without an extended key usage"
     )]
     Purposes {
-        place: Place,
+        place: CertificateLabel,
         /// The certificate's extended key usages.
         found: String,
     },
     /// The root's subject is empty, so the certificates that it signs would have no issuer name.
-    #[error("{0} has an empty subject, so the certificates that it signs would have no issuer name; have it reissued with a subject")]
-    NoSubject(Place),
+    #[error(
+        "{0} has an empty subject, so the certificates that it signs would have no issuer name; have it reissued with a subject"
+    )]
+    NoSubject(CertificateLabel),
     /// The root has no subject key identifier, from which carrack derives its ID.
     #[error(
         "{0} has no subject key identifier, which is needed to identify a root and to build chains (RFC 5280 section 4.2.1.2); have it reissued with one"
     )]
-    NoKeyId(Place),
+    NoKeyId(CertificateLabel),
     /// More certificates follow a self-signed certificate.
     #[error(
         "{place} is self-signed and must be the last in the chain, but {count} more follow it; remove the certificates after it"
     )]
-    NothingAbove {
-        place: Place,
+    CertificatesAfterSelfSigned {
+        place: CertificateLabel,
         /// The number of certificates that follow.
         count: usize,
     },
@@ -104,25 +103,18 @@ pub enum SuppliedError {
     #[error(
         "{place} was not signed by {next}: {reason}; supply the certificate of the CA that signed it, and remove unrelated certificates"
     )]
-    NotSignedByNext {
-        place: Place,
-        next: Place,
-        reason: String,
-    },
+    NotSignedByNext { place: CertificateLabel, next: CertificateLabel, reason: String },
     /// A certificate's subject and issuer are the same, but its own key did not sign it.
     #[error(
         "{place} names itself as its issuer, but is not signed by its own key: {reason}; supply the certificate exactly as it was issued"
     )]
-    NotSelfSigned {
-        place: Place,
-        reason: String,
-    },
+    NotSelfSigned { place: CertificateLabel, reason: String },
     /// A certificate has a signature algorithm that verifiers do not accept.
     #[error(
         "{place} is signed with the algorithm {found}, which is weak or does not match the signing key; have it reissued with Ed25519, or with ECDSA, RSA PKCS#1 v1.5 or RSA-PSS using SHA-256, SHA-384 or SHA-512"
     )]
     WeakSignature {
-        place: Place,
+        place: CertificateLabel,
         /// The algorithm's OIDs.
         found: String,
     },
@@ -131,7 +123,7 @@ pub enum SuppliedError {
         "{place} has path length {path_length}, but at least {needed} is needed: every leaf's chain has that many CA certificates below it, including carrack's issuer, so no leaf would verify; have it reissued with path length {with_bridge} or more, or without a path length constraint"
     )]
     PathLength {
-        place: Place,
+        place: CertificateLabel,
         path_length: u8,
         /// The number of CA certificates below it in a leaf's chain.
         needed: usize,
@@ -142,30 +134,24 @@ pub enum SuppliedError {
     #[error(
         "{place} has path length {path_length}, which allows an issuer but is too short to cross-sign the next root (that needs path length {with_bridge}), so clients that trust only this root would fail at the next rotation; have it reissued with path length {with_bridge} or more, or without a path length constraint, or accept this with ForceWithoutCrossSigning"
     )]
-    PathLengthForBridge {
-        place: Place,
+    PathLengthForCrossCert {
+        place: CertificateLabel,
         path_length: u8,
         /// The number of CA certificates below it during a rotation to the next root.
         with_bridge: usize,
     },
-    #[error("{place} is not valid until {not_before}, and the current time is {now}; wait until then, or check the clocks")]
-    NotYetValid {
-        place: Place,
-        not_before: Timestamp,
-        now: Timestamp,
-    },
+    #[error(
+        "{place} is not valid until {not_before}, and the current time is {now}; wait until then, or check the clocks"
+    )]
+    NotYetValid { place: CertificateLabel, not_before: Timestamp, now: Timestamp },
     #[error("{place} expired at {not_after}, and the current time is {now}; have it renewed")]
-    Ended {
-        place: Place,
-        not_after: Timestamp,
-        now: Timestamp,
-    },
+    Expired { place: CertificateLabel, not_after: Timestamp, now: Timestamp },
     /// A certificate expires before one issuer TTL plus one leaf TTL have passed.
     #[error(
-        "{place} expires at {not_after}, but must be valid until {needed_until} to cover the lifetime of an issuer (IntermediateCertTTL, {}) plus that of a leaf (LeafCertTTL, {}); have it renewed, or set a shorter IntermediateCertTTL", span(*.intermediate_ttl), span(*.leaf_ttl)
+        "{place} expires at {not_after}, but must be valid until {needed_until} to cover the lifetime of an issuer (IntermediateCertTTL, {}) plus that of a leaf (LeafCertTTL, {}); have it renewed, or set a shorter IntermediateCertTTL", format_go_duration(*.intermediate_ttl), format_go_duration(*.leaf_ttl)
     )]
-    EndsTooSoon {
-        place: Place,
+    ExpiresTooSoon {
+        place: CertificateLabel,
         not_after: Timestamp,
         /// The current time plus `IntermediateCertTTL` plus `LeafCertTTL`.
         needed_until: Timestamp,
@@ -179,7 +165,7 @@ pub enum SuppliedError {
         "{place} has the URI SAN {found}, but the trust domain is `spiffe://{own}` and cannot be changed; supply a root with only that URI, or without a URI"
     )]
     OtherTrustDomain {
-        place: Place,
+        place: CertificateLabel,
         /// The root's URI SANs.
         found: String,
         /// This CA's trust domain.
@@ -190,7 +176,7 @@ pub enum SuppliedError {
         "the name constraints of {place} exclude the trust domain `{trust_domain}`: {base} is {how}; have it reissued without constraints on URIs"
     )]
     ExcludesTrustDomain {
-        place: Place,
+        place: CertificateLabel,
         trust_domain: TrustDomain,
         /// The permitted or excluded subtree.
         base: ConstrainedName,
@@ -202,7 +188,7 @@ pub enum SuppliedError {
         "{place} has name constraints on {base}: agents and other verifiers do not support such constraints and would reject every chain below it; have it reissued without constraints on URIs or subjects"
     )]
     NameConstraints {
-        place: Place,
+        place: CertificateLabel,
         /// The constrained subtree.
         base: ConstrainedName,
     },
@@ -210,7 +196,7 @@ pub enum SuppliedError {
     #[error(
         "the new root has the same {what} as root {other}, which is in the bundle, so verifiers could not distinguish them; supply a root with a different key and subject"
     )]
-    AlreadyHere {
+    ConflictsWithBundle {
         /// The field that both roots share.
         what: &'static str,
         /// The ID of the existing root.

@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 
-use super::{Place, Supplied, SuppliedError, check_link, check_links};
+use super::{CertificateLabel, SuppliedCertificate, SuppliedError, check_link, check_links};
 use crate::{
     key::{Der, PublicKey},
     root::ROOT_CHAIN_MAX,
@@ -19,17 +19,19 @@ pub(super) fn build<'a>(
     encoded: &'a [Der],
     key: &PublicKey,
     now: Timestamp,
-) -> Result<Vec<Supplied<'a>>, SuppliedError> {
+) -> Result<Vec<SuppliedCertificate<'a>>, SuppliedError> {
     let (mut unused, mut unreadable) = (Vec::new(), None);
     for (number, der) in (1..).zip(encoded) {
         match CertificateFacts::read(der.as_bytes()) {
-            Ok(facts) => {
-                unused.push(Supplied { der, place: Place { number, subject: name_text(&facts.subject) }, facts })
-            }
+            Ok(facts) => unused.push(SuppliedCertificate {
+                der,
+                place: CertificateLabel { number, subject: name_text(&facts.subject) },
+                facts,
+            }),
             Err(source) => unreadable = unreadable.or(Some(SuppliedError::Certificate { number, source })),
         }
     }
-    let is_own = |certificate: &Supplied<'_>| certificate.facts.public_key == *key;
+    let is_own = |certificate: &SuppliedCertificate<'_>| certificate.facts.public_key == *key;
     if unreadable.is_none() && unused.first().is_some_and(is_own) && check_links(&unused).is_ok() {
         return Ok(unused);
     }
@@ -37,7 +39,7 @@ pub(super) fn build<'a>(
     let mut next = take_best(&mut unused, now, is_own);
     while let Some(certificate) = next {
         let is_last = certificate.facts.is_self_issued() || path.len() > ROOT_CHAIN_MAX;
-        let is_issuer = |issuer: &Supplied<'_>| !is_last && check_link(&certificate, issuer).is_ok();
+        let is_issuer = |issuer: &SuppliedCertificate<'_>| !is_last && check_link(&certificate, issuer).is_ok();
         next = take_best(&mut unused, now, is_issuer);
         path.push(certificate);
     }
@@ -52,10 +54,10 @@ pub(super) fn build<'a>(
 /// Removes and returns the best candidate. It prefers a currently valid certificate, then a self-signed issuer (the
 /// shortest path), then the latest expiry.
 fn take_best<'a>(
-    unused: &mut Vec<Supplied<'a>>,
+    unused: &mut Vec<SuppliedCertificate<'a>>,
     now: Timestamp,
-    is_candidate: impl Fn(&Supplied<'a>) -> bool,
-) -> Option<Supplied<'a>> {
+    is_candidate: impl Fn(&SuppliedCertificate<'a>) -> bool,
+) -> Option<SuppliedCertificate<'a>> {
     let rank = |facts: &CertificateFacts| Reverse((facts.is_valid_at(now), facts.is_self_issued(), facts.not_after));
     let candidates = unused.iter().enumerate().filter(|(_, certificate)| is_candidate(certificate));
     let (index, _) = candidates.min_by_key(|(_, certificate)| rank(&certificate.facts))?;

@@ -13,7 +13,7 @@ use crate::{
     key::KeyKind,
     x509::{
         authority::{Subject, sign_root},
-        certificate::has_room_for_bridge,
+        certificate::path_length_allows_cross_cert,
         chain::{Usage, verify_chain},
         pem::{self, encode_certificates},
         request::ia5,
@@ -74,8 +74,8 @@ fn pem(certificates: &[&SignedCertificate]) -> String {
     encode_certificates(certificates.iter().map(|certificate| &certificate.der))
 }
 
-fn wanted<'a>(key: &'a TestSigner, trust_domain: &'a TrustDomain) -> SuppliedFor<'a> {
-    SuppliedFor {
+fn wanted<'a>(key: &'a TestSigner, trust_domain: &'a TrustDomain) -> SuppliedRootRequirements<'a> {
+    SuppliedRootRequirements {
         key: key.public_key_of(),
         trust_domain,
         leaf_ttl: DAY * 3,
@@ -252,11 +252,18 @@ fn force_without_cross_signing_takes_a_root_that_has_room_for_issuers_alone() {
     let root = self_signed(template("Example Mesh Root", Some(1)), &seeded(1));
     let forced = |root: &SignedCertificate| {
         let (key, domain) = (seeded(1), trust_domain());
-        check_supplied(&pem(&[root]), &SuppliedFor { without_cross_signing: true, ..wanted(&key, &domain) })
+        check_supplied(
+            &pem(&[root]),
+            &SuppliedRootRequirements { without_cross_signing: true, ..wanted(&key, &domain) },
+        )
     };
     forced(&root).unwrap();
-    assert!(!has_room_for_bridge(&root.facts));
-    assert!([None, Some(2)].iter().all(|it| has_room_for_bridge(&self_signed(template("It", *it), &seeded(1)).facts)));
+    assert!(!path_length_allows_cross_cert(&root.facts));
+    assert!(
+        [None, Some(2)]
+            .iter()
+            .all(|it| path_length_allows_cross_cert(&self_signed(template("It", *it), &seeded(1)).facts))
+    );
     let issuer = make_issuer(&authority(&root, seeded(1)), &*seeded(2));
     let leaf = make_leaf(&leaf_issuer(&root, &issuer, seeded(2)), &*seeded(3), &service("web"));
     verify_chain(leaf.der.as_bytes(), &[issuer.der.as_bytes()], &[root.der.as_bytes()], NOW, Usage::Client).unwrap();
@@ -464,7 +471,7 @@ fn a_root_that_is_in_the_bundle_or_looks_like_one_is_refused() {
     let mesh = mesh_ca(&company, None);
     let beside = |other: &SignedCertificate| {
         let (domain, bundle) = (trust_domain(), [other.facts.clone()]);
-        let wanted = SuppliedFor { bundle: &bundle, ..wanted(&own, &domain) };
+        let wanted = SuppliedRootRequirements { bundle: &bundle, ..wanted(&own, &domain) };
         check_supplied(&pem(&[&mesh]), &wanted).unwrap_err().to_string()
     };
     let same_key = below((&company, 9), template("Another Mesh CA", None), &own);
@@ -481,7 +488,7 @@ fn a_root_that_is_in_the_bundle_or_looks_like_one_is_refused() {
         the new root has the subject of root 75:99:77:6c:30:85:e3:f9:da:0d:13:07:1e:b0:b4:ab:50:fd:2b:f6, which is in the bundle: verifiers could not tell them apart; give a root with a key and a name of its own
         the new root has the subject key identifier of root 34:75:0f:98:bd:59:fc:fc:94:6d:a4:5a:aa:be:93:3b:e1:54:a4:b5, which is in the bundle: verifiers could not tell them apart; give a root with a key and a name of its own
     "#]].assert_eq(&lines([beside(&mesh), beside(&same_key), beside(&same_name), beside(&same_id)]));
-    assert!(check_beside(&mesh.facts, &[company.facts.clone(), make_root(&*seeded(6)).facts]).is_ok());
+    assert!(check_distinct_from_bundle(&mesh.facts, &[company.facts.clone(), make_root(&*seeded(6)).facts]).is_ok());
 }
 
 #[test]
@@ -527,7 +534,7 @@ fn dns_constraints_of_the_companys_root_are_kept_and_agree_with_the_verifier() {
         constrained.custom_extensions = vec![name_constraints(&bases(permitted), &bases(excluded))];
         let company = self_signed(constrained, &seeded(9));
         let SuppliedCertificates { root, chain } = check(&[&mesh_ca(&company, None), &company], &seeded(1)).unwrap();
-        let constraints = DnsConstraints::of_chain(&root.der, &chain).unwrap();
+        let constraints = DnsConstraints::for_chain(&root.der, &chain).unwrap();
         let issuer = make_issuer(&authority(&root, seeded(1)), &*seeded(2));
         for name in names {
             let leaf = leaf_issuer(&root, &issuer, seeded(2)).sign_with(&profile, &[name.parse().unwrap()].into());

@@ -56,7 +56,7 @@ fn verify_leaf(params: CertificateParams) -> Result<String, SvidError> {
 }
 
 fn is_unsuited(result: &Result<String, SvidError>) -> bool {
-    matches!(result, Err(SvidError::Chain(ChainError::Unsuited { .. })))
+    matches!(result, Err(SvidError::Chain(ChainError::Unsuitable { .. })))
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn a_leaf_may_outlive_its_issuer_but_both_must_be_valid_now() {
     };
     let chain = [sign(leaf(&[ID]), LEAF, ROOT)];
     assert_eq!(verify(&chain, &[root_until(2030)]).as_deref(), Ok(ID));
-    assert!(matches!(verify(&chain, &[root_until(2020)]), Err(SvidError::Chain(ChainError::OutsideItsDates { .. }))));
+    assert!(matches!(verify(&chain, &[root_until(2020)]), Err(SvidError::Chain(ChainError::OutsideValidity { .. }))));
 }
 
 #[test]

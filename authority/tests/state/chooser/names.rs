@@ -17,7 +17,7 @@ impl Chooser<'_> {
 
     pub(super) fn service_names(&mut self, state: &State) -> Command {
         let service = name(self.of(&SERVICES));
-        let found = state.named_services().of(&service).filter(|found| !found.names.is_empty());
+        let found = state.named_services().for_service(&service).filter(|found| !found.names.is_empty());
         let expected = self.expected(found.map(|found| found.modified));
         Command::PutServiceNames { expected, service, names: self.names(), takes_over: self.once_in(3) }
     }

@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use carrack_authority::{
-    federation::{AdmitDatacenter, DatacenterFacts, FederationToken, KnownServers},
+    federation::{AdmitDatacenter, DatacenterInfo, FederationToken, KnownServers},
     id::{KeyId, Serial},
     root::Root,
-    rotation::{ACK_TIMEOUT, RotationCause, RotationRequest, WantedRoot},
+    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
     x509::{CertificateFacts, authority::SignedCertificate},
 };
 
@@ -42,8 +42,8 @@ fn request(hex: &str) -> Der {
     Der::from((0..hex.len()).step_by(2).map(octet).collect::<Vec<u8>>().as_slice())
 }
 
-fn asked(csr: Der, root: KeyId) -> IssuerAsked {
-    IssuerAsked { node: NodeId(5), node_name: name("x"), root, csr }
+fn asked(csr: Der, root: KeyId) -> IssuerSigningRequest {
+    IssuerSigningRequest { node: NodeId(5), node_name: name("x"), root, csr }
 }
 
 /// Signs everything, each time with another certificate, and counts.
@@ -89,7 +89,7 @@ fn primary() -> Arc<MemoryLog> {
         consumed: None,
         created: Revision(0),
     }));
-    let facts = DatacenterFacts {
+    let facts = DatacenterInfo {
         name: name("dc2"),
         cluster: Uuid::from_u128(8),
         server_roots: vec![der("server root 2")],
@@ -116,14 +116,19 @@ fn prepare(log: &MemoryLog, expected_active: KeyId, root: KeyId) {
     log.apply(Command::StartRotation(Box::new(RotationRequest {
         cause: RotationCause::Operator,
         expected_active,
-        wanted: WantedRoot::Supplied(Box::new(new_root("next root", root))),
+        wanted: RootSource::Supplied(Box::new(new_root("next root", root))),
         is_bridged: false,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
     })));
 }
 
-async fn sign(log: &MemoryLog, signer: &CountingSigner, from: &str, asked: IssuerAsked) -> Result<Der, PrimaryError> {
+async fn sign(
+    log: &MemoryLog,
+    signer: &CountingSigner,
+    from: &str,
+    asked: IssuerSigningRequest,
+) -> Result<Der, PrimaryError> {
     sign_issuer(log, signer, &name(from), asked).await
 }
 
@@ -136,11 +141,11 @@ async fn an_issuer_is_recorded_before_it_leaves_and_the_same_key_is_answered_wit
     assert_eq!((&recorded.certificate, recorded.node, recorded.root), (&certificate, NodeId(5), ROOT));
     assert_eq!(sign(&log, &signer, "dc2", asked(request(REQUEST), ROOT)).await, Ok(certificate), "a lost answer");
     assert_eq!((signer.0.load(Ordering::Relaxed), log.state().remote_issuers().count()), (1, 1));
-    let other = IssuerAsked { node: NodeId(6), ..asked(request(REQUEST), ROOT) };
+    let other = IssuerSigningRequest { node: NodeId(6), ..asked(request(REQUEST), ROOT) };
     let refused = sign(&log, &signer, "dc2", other).await.unwrap_err().to_string();
     assert!(refused.contains("has an issuer of another server or root"), "{refused}");
     // A request may be of before the configuration changed, and its server asks with no other key until it is answered.
-    let long = IssuerAsked { node: NodeId(6), ..asked(request(LONG_KEY), ROOT) };
+    let long = IssuerSigningRequest { node: NodeId(6), ..asked(request(LONG_KEY), ROOT) };
     assert!(sign(&log, &signer, "dc2", long).await.is_ok(), "whatever the kind of its key");
 }
 
@@ -159,10 +164,10 @@ async fn what_may_not_be_signed_is_refused_with_its_reason_and_leaves_no_record(
         let refused = sign(&log, &signer, from, asked).await.unwrap_err();
         assert!(matches!(&refused, PrimaryError::Refused(text) if text.contains(reason)), "{reason}: {refused}");
     }
-    let removed = IssuerAsked { node: NodeId(7), ..asked(request(REQUEST), NEXT_ROOT) };
+    let removed = IssuerSigningRequest { node: NodeId(7), ..asked(request(REQUEST), NEXT_ROOT) };
     let refused = sign(&log, &signer, "dc2", removed).await.unwrap_err();
     assert_eq!(refused, PrimaryError::Refused("the datacenter `dc2` has removed its server x (7)".into()));
-    let untold = IssuerAsked { node: NodeId(8), ..asked(request(REQUEST), NEXT_ROOT) };
+    let untold = IssuerSigningRequest { node: NodeId(8), ..asked(request(REQUEST), NEXT_ROOT) };
     let refused = sign(&log, &signer, "dc2", untold).await.unwrap_err();
     let reason = "the datacenter `dc2` has not told yet that it has the server x (8)";
     assert_eq!(refused, PrimaryError::Unavailable(reason.into()), "it may tell next");

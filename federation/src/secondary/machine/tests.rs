@@ -40,7 +40,7 @@ fn secondary() -> State {
     state
 }
 
-fn ca(revision: u64) -> Heard {
+fn ca(revision: u64) -> ReplicationMessage {
     let root = Root {
         made: new_root("root", ROOT),
         phase: RootPhase::Active,
@@ -53,27 +53,27 @@ fn ca(revision: u64) -> Heard {
     let trust_domain = "example.org".parse().expect("a trust domain");
     let table = CaTable { trust_domain, config: CaConfig::default(), roots: vec![root], activation: 1 };
     let to = Cursor { revision: Revision(revision), ..Cursor::default() };
-    Heard {
+    ReplicationMessage {
         change: Change::Ca(Box::new(table)),
         to,
         is_all: true,
         primary_revision: Revision(revision),
-        digests: crate::Digests::default(),
+        digests: crate::TableDigests::default(),
     }
 }
 
-fn alive(revision: u64) -> Heard {
+fn alive(revision: u64) -> ReplicationMessage {
     let to = Cursor { revision: Revision(revision), ..Cursor::default() };
-    Heard {
+    ReplicationMessage {
         change: Change::Nothing,
         to,
         is_all: true,
         primary_revision: Revision(revision),
-        digests: crate::Digests::default(),
+        digests: crate::TableDigests::default(),
     }
 }
 
-fn opened(verdict: &Verdict) -> Vec<Table> {
+fn opened(verdict: &MachineOutput) -> Vec<Table> {
     let tables = verdict.actions.iter().filter_map(|action| match action {
         Action::Open(table, _) => Some(*table),
         _ => None,
@@ -81,60 +81,67 @@ fn opened(verdict: &Verdict) -> Vec<Table> {
     tables.collect()
 }
 
-fn told(verdict: &Verdict) -> Option<Announcement> {
+fn told(verdict: &MachineOutput) -> Option<Announcement> {
     verdict.actions.iter().find_map(|action| match action {
         Action::Announce(told) => Some(told.clone()),
         _ => None,
     })
 }
 
-fn take(machine: &mut Machine, state: &State, now: Instant, input: Input) -> Vec<Action> {
-    machine.take(state, START, now, input).actions
+fn take(machine: &mut SecondaryMachine, state: &State, now: Instant, input: Input) -> Vec<Action> {
+    machine.handle_input(state, START, now, input).actions
 }
 
 #[tokio::test(start_paused = true)]
 async fn every_table_is_followed_and_what_is_heard_goes_into_the_log_before_more_is_read() {
-    let (mut machine, mut state, now) = (Machine::default(), secondary(), Instant::now());
-    assert_eq!(opened(&machine.look(&state, now)), Table::ALL);
-    assert_eq!(opened(&machine.look(&state, now)), [], "they are being opened");
-    let actions = take(&mut machine, &state, now, Input::Heard(Table::Ca, ca(5)));
-    let [Action::Follow(Table::Ca, command)] = actions.as_slice() else { panic!("{actions:?}") };
+    let (mut machine, mut state, now) = (SecondaryMachine::default(), secondary(), Instant::now());
+    assert_eq!(opened(&machine.poll(&state, now)), Table::ALL);
+    assert_eq!(opened(&machine.poll(&state, now)), [], "they are being opened");
+    let actions = take(&mut machine, &state, now, Input::Received(Table::Ca, ca(5)));
+    let [Action::CommitUpdate(Table::Ca, command)] = actions.as_slice() else { panic!("{actions:?}") };
     propose(&mut state, command.clone());
     assert_eq!(state.roots(carrack_authority::root::Ca::Mesh).bundle().len(), 1);
-    let actions = take(&mut machine, &state, now, Input::Followed(Table::Ca, Ok(())));
+    let actions = take(&mut machine, &state, now, Input::UpdateCommitted(Table::Ca, Ok(())));
     assert_eq!(actions, [Action::Continue(Table::Ca)]);
-    let actions = take(&mut machine, &state, now, Input::Heard(Table::Ca, alive(5)));
+    let actions = take(&mut machine, &state, now, Input::Received(Table::Ca, alive(5)));
     assert_eq!(actions, [Action::Continue(Table::Ca)], "nothing new");
     assert_eq!(machine.status().streams[&Table::Ca].primary_revision, Revision(5));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_table_that_is_not_what_the_primary_has_is_forgotten_and_read_from_its_beginning() {
-    let (mut machine, mut state, now) = (Machine::default(), secondary(), Instant::now());
-    machine.look(&state, now);
-    let Some(Action::Follow(_, command)) = take(&mut machine, &state, now, Input::Heard(Table::Ca, ca(5))).pop() else {
+    let (mut machine, mut state, now) = (SecondaryMachine::default(), secondary(), Instant::now());
+    machine.poll(&state, now);
+    let Some(Action::CommitUpdate(_, command)) =
+        take(&mut machine, &state, now, Input::Received(Table::Ca, ca(5))).pop()
+    else {
         panic!("a change is followed")
     };
     propose(&mut state, command);
-    take(&mut machine, &state, now, Input::Followed(Table::Ca, Ok(())));
-    let cursor = state.progress(Table::Ca).cursor;
-    let actions = take(&mut machine, &state, now, Input::Differs(Table::Ca, cursor));
-    let [Action::Follow(Table::Ca, command)] = actions.as_slice() else { panic!("{actions:?}") };
+    take(&mut machine, &state, now, Input::UpdateCommitted(Table::Ca, Ok(())));
+    let cursor = state.replication_progress(Table::Ca).cursor;
+    let actions = take(&mut machine, &state, now, Input::DigestMismatch(Table::Ca, cursor));
+    let [Action::CommitUpdate(Table::Ca, command)] = actions.as_slice() else { panic!("{actions:?}") };
     assert!(matches!(machine.status().streams[&Table::Ca].trouble, Some(StreamError::Other(_))));
     propose(&mut state, command.clone());
-    assert_eq!(state.progress(Table::Ca).cursor, Cursor::default());
+    assert_eq!(state.replication_progress(Table::Ca).cursor, Cursor::default());
     assert_eq!(state.roots(carrack_authority::root::Ca::Mesh).bundle().len(), 1, "what is here stays meanwhile");
-    let actions = take(&mut machine, &state, now, Input::Followed(Table::Ca, Ok(())));
+    let actions = take(&mut machine, &state, now, Input::UpdateCommitted(Table::Ca, Ok(())));
     assert_eq!(actions, [Action::Close(Table::Ca), Action::Open(Table::Ca, Cursor::default())]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stream_that_ends_is_silent_or_brings_what_is_refused_is_opened_again_later() {
-    let (mut machine, state, now) = (Machine::default(), secondary(), Instant::now());
-    machine.look(&state, now);
+    let (mut machine, state, now) = (SecondaryMachine::default(), secondary(), Instant::now());
+    machine.poll(&state, now);
     for (at, pause) in [(0, 500), (500, 1000), (1500, 2000), (3500, 4000), (7500, 8000), (15_500, 15_000)] {
         let now = now + Duration::from_millis(at);
-        let verdict = machine.take(&state, START, now, Input::Ended(Table::Tokens, StreamError::Other("cut".into())));
+        let verdict = machine.handle_input(
+            &state,
+            START,
+            now,
+            Input::StreamClosed(Table::Tokens, StreamError::Other("cut".into())),
+        );
         assert_eq!(opened(&verdict), [], "at {at} ms");
         assert_eq!(machine.status().streams[&Table::Tokens].trouble, Some(StreamError::Other("cut".into())));
         let due = now + Duration::from_millis(pause);
@@ -147,18 +154,18 @@ async fn a_stream_that_ends_is_silent_or_brings_what_is_refused_is_opened_again_
             Table::Revocations,
             Table::RevokedIssuers,
         ] {
-            machine.take(&state, START, now, Input::Heard(table, alive(1)));
+            machine.handle_input(&state, START, now, Input::Received(table, alive(1)));
         }
-        assert_eq!(opened(&machine.look(&state, due - Duration::from_millis(1))), [], "before the pause is over");
-        assert_eq!(opened(&machine.look(&state, due)), [Table::Tokens]);
+        assert_eq!(opened(&machine.poll(&state, due - Duration::from_millis(1))), [], "before the pause is over");
+        assert_eq!(opened(&machine.poll(&state, due)), [Table::Tokens]);
     }
     let late = now + Duration::from_secs(100);
-    let verdict = machine.look(&state, late);
+    let verdict = machine.poll(&state, late);
     assert!(verdict.actions.contains(&Action::Close(Table::Tokens)), "nothing was heard: {verdict:?}");
-    assert!(verdict.actions.contains(&Action::Distrust(Table::Tokens)), "another server is asked next: {verdict:?}");
-    let late = late + PAUSE_MAX;
-    assert!(opened(&machine.look(&state, late)).contains(&Table::Tokens));
-    let refused = Input::Followed(Table::Tokens, Err("too many".into()));
+    assert!(verdict.actions.contains(&Action::AvoidServer(Table::Tokens)), "another server is asked next: {verdict:?}");
+    let late = late + RETRY_DELAY_MAX;
+    assert!(opened(&machine.poll(&state, late)).contains(&Table::Tokens));
+    let refused = Input::UpdateCommitted(Table::Tokens, Err("too many".into()));
     let actions = take(&mut machine, &state, late, refused);
     assert!(actions.contains(&Action::Close(Table::Tokens)) && !actions.contains(&Action::Continue(Table::Tokens)));
     assert_eq!(machine.status().streams[&Table::Tokens].trouble, Some(StreamError::Other("too many".into())));
@@ -166,27 +173,29 @@ async fn a_stream_that_ends_is_silent_or_brings_what_is_refused_is_opened_again_
 
 #[tokio::test(start_paused = true)]
 async fn that_the_primary_was_heard_is_written_now_and_then() {
-    let (mut machine, mut state, now) = (Machine::default(), secondary(), Instant::now());
-    machine.look(&state, now);
-    let actions = take(&mut machine, &state, now, Input::Heard(Table::Policies, alive(0)));
-    let [Action::Follow(Table::Policies, command)] = actions.as_slice() else { panic!("the first time: {actions:?}") };
+    let (mut machine, mut state, now) = (SecondaryMachine::default(), secondary(), Instant::now());
+    machine.poll(&state, now);
+    let actions = take(&mut machine, &state, now, Input::Received(Table::Policies, alive(0)));
+    let [Action::CommitUpdate(Table::Policies, command)] = actions.as_slice() else {
+        panic!("the first time: {actions:?}")
+    };
     propose(&mut state, command.clone());
-    assert_eq!(state.progress(Table::Policies).heard_at, START);
-    let actions = take(&mut machine, &state, now, Input::Heard(Table::Policies, alive(0)));
+    assert_eq!(state.replication_progress(Table::Policies).heard_at, START);
+    let actions = take(&mut machine, &state, now, Input::Received(Table::Policies, alive(0)));
     assert_eq!(actions, [Action::Continue(Table::Policies)]);
-    let later = Entry { stamp: START.plus(HEARD_EVERY), proposals: Vec::new() };
+    let later = Entry { stamp: START.plus(SYNC_RECORD_INTERVAL), proposals: Vec::new() };
     state.apply(state.index() + 1, &later);
-    let actions = take(&mut machine, &state, now, Input::Heard(Table::Policies, alive(0)));
-    assert!(matches!(actions.as_slice(), [Action::Follow(Table::Policies, _)]), "{actions:?}");
+    let actions = take(&mut machine, &state, now, Input::Received(Table::Policies, alive(0)));
+    assert!(matches!(actions.as_slice(), [Action::CommitUpdate(Table::Policies, _)]), "{actions:?}");
 }
 
 /// The state of a secondary whose server waits for an issuer.
 fn waiting() -> State {
     let mut state = secondary();
-    let mut machine = Machine::default();
-    machine.look(&state, Instant::now());
-    let actions = take(&mut machine, &state, Instant::now(), Input::Heard(Table::Ca, ca(5)));
-    let [Action::Follow(_, command)] = actions.as_slice() else { panic!("{actions:?}") };
+    let mut machine = SecondaryMachine::default();
+    machine.poll(&state, Instant::now());
+    let actions = take(&mut machine, &state, Instant::now(), Input::Received(Table::Ca, ca(5)));
+    let [Action::CommitUpdate(_, command)] = actions.as_slice() else { panic!("{actions:?}") };
     propose(&mut state, command.clone());
     let request = IssuerRequest {
         node: NodeId(1),
@@ -212,15 +221,15 @@ fn asks(actions: &[Action]) -> Option<Revision> {
 
 #[tokio::test(start_paused = true)]
 async fn a_refusal_a_timeout_and_a_wrong_answer_leave_the_request_open_and_show() {
-    let (mut machine, state, mut now) = (Machine::default(), waiting(), Instant::now());
+    let (mut machine, state, mut now) = (SecondaryMachine::default(), waiting(), Instant::now());
     let revision = state.issuer_requests().next().expect("a request").revision;
-    let verdict = machine.look(&state, now);
+    let verdict = machine.poll(&state, now);
     assert_eq!(asks(&verdict.actions), None, "the primary signs for servers that it was told of");
     let untold = told(&verdict).expect("it is being told");
     let unreachable = WanError::Unreachable { datacenter: name("dc1"), reason: "cut".into() };
     let actions = take(&mut machine, &state, now, Input::Announced(untold, Err(unreachable)));
     assert_eq!(asks(&actions), Some(revision), "it may have been told before");
-    assert_eq!(asks(&machine.look(&state, now).actions), None, "it is under way");
+    assert_eq!(asks(&machine.poll(&state, now).actions), None, "it is under way");
     let dc1 = || name("dc1");
     let answers = [
         (Err(WanError::Refused { datacenter: dc1(), reason: "rate".into() }), "refuses: rate"),
@@ -233,8 +242,8 @@ async fn a_refusal_a_timeout_and_a_wrong_answer_leave_the_request_open_and_show(
         assert_eq!(asks(&actions), None, "not at once");
         let trouble = &machine.status().unsigned[&NodeId(1)];
         assert!(trouble.contains(shown), "{trouble}");
-        now += PAUSE_MAX;
-        let verdict = machine.look(&state, now);
+        now += RETRY_DELAY_MAX;
+        let verdict = machine.poll(&state, now);
         let actions = match told(&verdict) {
             Some(told) => take(&mut machine, &state, now, Input::Announced(told, Ok(()))),
             None => verdict.actions,
@@ -248,25 +257,25 @@ async fn a_refusal_a_timeout_and_a_wrong_answer_leave_the_request_open_and_show(
 
 #[tokio::test(start_paused = true)]
 async fn where_this_datacenter_is_and_how_its_servers_are_known_is_told_once_and_after_each_change() {
-    let (mut machine, mut state, now) = (Machine::default(), secondary(), Instant::now());
-    let first = told(&machine.look(&state, now)).expect("at the beginning");
+    let (mut machine, mut state, now) = (SecondaryMachine::default(), secondary(), Instant::now());
+    let first = told(&machine.poll(&state, now)).expect("at the beginning");
     let facts = &first.facts;
     assert_eq!((facts.name.as_str(), facts.wan_addresses.as_slice()), ("dc2", ["x:8302".to_owned()].as_slice()));
     let unreachable = WanError::Unreachable { datacenter: name("dc1"), reason: "cut".into() };
-    machine.take(&state, START, now, Input::Announced(first.clone(), Err(unreachable)));
+    machine.handle_input(&state, START, now, Input::Announced(first.clone(), Err(unreachable)));
     assert!(machine.status().unannounced.is_some());
-    let later = now + PAUSE_MAX;
-    assert_eq!(told(&machine.look(&state, later)), Some(first.clone()));
-    machine.take(&state, START, later, Input::Announced(first, Ok(())));
-    assert_eq!((told(&machine.look(&state, later)), machine.status().unannounced.clone()), (None, None));
+    let later = now + RETRY_DELAY_MAX;
+    assert_eq!(told(&machine.poll(&state, later)), Some(first.clone()));
+    machine.handle_input(&state, START, later, Input::Announced(first, Ok(())));
+    assert_eq!((told(&machine.poll(&state, later)), machine.status().unannounced.clone()), (None, None));
     let addresses = Addresses { raft: "x:8300".into(), grpc: "x:8503".into(), wan: Some("y:8302".into()) };
     let announce = Command::AnnounceServer { node: NodeId(1), addresses, supports: FeatureLevel(1) };
     propose(&mut state, announce);
-    let changed = told(&machine.look(&state, later)).expect("after a change");
+    let changed = told(&machine.poll(&state, later)).expect("after a change");
     assert_eq!(changed.facts.wan_addresses, ["y:8302"]);
-    let verdict = machine.take(&state, START, later, Input::Announced(changed.clone(), Ok(())));
-    assert!(verdict.wake_at.is_some_and(|wake| wake <= later + TOLD_EVERY));
-    let again = told(&machine.look(&state, later + TOLD_EVERY));
+    let verdict = machine.handle_input(&state, START, later, Input::Announced(changed.clone(), Ok(())));
+    assert!(verdict.wake_at.is_some_and(|wake| wake <= later + ANNOUNCE_INTERVAL));
+    let again = told(&machine.poll(&state, later + ANNOUNCE_INTERVAL));
     assert_eq!(again, Some(changed), "what a deposed leader said may have come later");
 }
 
@@ -294,10 +303,10 @@ fn admit_server(state: &mut State) -> NodeId {
 
 #[tokio::test(start_paused = true)]
 async fn a_removed_server_is_told_of_at_once() {
-    let (mut machine, mut state, now) = (Machine::default(), secondary(), Instant::now());
+    let (mut machine, mut state, now) = (SecondaryMachine::default(), secondary(), Instant::now());
     let mut servers_told = |state: &State| {
-        let told = told(&machine.look(state, now))?;
-        machine.take(state, START, now, Input::Announced(told.clone(), Ok(())));
+        let told = told(&machine.poll(state, now))?;
+        machine.handle_input(state, START, now, Input::Announced(told.clone(), Ok(())));
         Some(told.servers)
     };
     let servers = |present: &[u64], next| KnownServers {
@@ -317,42 +326,42 @@ async fn a_removed_server_is_told_of_at_once() {
 #[test]
 fn a_primary_has_nothing_to_follow() {
     let state = State::default();
-    assert_eq!(Machine::default().look(&state, Instant::now()), Verdict::default());
+    assert_eq!(SecondaryMachine::default().poll(&state, Instant::now()), MachineOutput::default());
 }
 
-fn stood(verdict: &Verdict) -> Option<Standing> {
+fn stood(verdict: &MachineOutput) -> Option<Standing> {
     verdict.actions.iter().find_map(|action| match action {
-        Action::Stand(standing) => Some(standing.clone()),
+        Action::ReportStatus(standing) => Some(standing.clone()),
         _ => None,
     })
 }
 
 #[tokio::test(start_paused = true)]
 async fn where_it_is_with_the_roots_is_told_at_once_when_others_wait_for_it_and_as_a_sign_of_life() {
-    let (mut machine, mut state, now) = (Machine::default(), secondary(), Instant::now());
-    let first = stood(&machine.look(&state, now)).expect("at the beginning");
+    let (mut machine, mut state, now) = (SecondaryMachine::default(), secondary(), Instant::now());
+    let first = stood(&machine.poll(&state, now)).expect("at the beginning");
     assert!(first.roots.is_empty() && first.activation == 0);
     let unreachable = WanError::Unreachable { datacenter: name("dc1"), reason: "cut".into() };
-    machine.take(&state, START, now, Input::Stood(first.clone(), Err(unreachable)));
+    machine.handle_input(&state, START, now, Input::StatusReported(first.clone(), Err(unreachable)));
     assert!(machine.status().unstood.is_some());
-    let later = now + PAUSE_MAX;
-    assert_eq!(stood(&machine.look(&state, later)), Some(first.clone()), "again");
-    assert_eq!(stood(&machine.look(&state, later)), None, "it is under way");
-    machine.take(&state, START, later, Input::Stood(first.clone(), Ok(())));
-    assert_eq!((stood(&machine.look(&state, later)), machine.status().unstood.clone()), (None, None));
-    assert_eq!(stood(&machine.look(&state, later + STANDING_TOLD_EVERY)), Some(first.clone()), "a sign of life");
-    machine.take(&state, START, later, Input::Stood(first, Ok(())));
+    let later = now + RETRY_DELAY_MAX;
+    assert_eq!(stood(&machine.poll(&state, later)), Some(first.clone()), "again");
+    assert_eq!(stood(&machine.poll(&state, later)), None, "it is under way");
+    machine.handle_input(&state, START, later, Input::StatusReported(first.clone(), Ok(())));
+    assert_eq!((stood(&machine.poll(&state, later)), machine.status().unstood.clone()), (None, None));
+    assert_eq!(stood(&machine.poll(&state, later + STANDING_REPORT_INTERVAL)), Some(first.clone()), "a sign of life");
+    machine.handle_input(&state, START, later, Input::StatusReported(first, Ok(())));
 
-    let Heard { change, to, is_all, .. } = ca(5);
+    let ReplicationMessage { change, to, is_all, .. } = ca(5);
     let (primary, from) = (Uuid::from_u128(7), Cursor::default());
-    let heard = Followed { primary, table: Table::Ca, from, to, change, is_all };
-    propose(&mut state, Command::FollowPrimary(Box::new(heard)));
-    let changed = stood(&machine.look(&state, later)).expect("a root has come");
+    let heard = ReplicationUpdate { primary, table: Table::Ca, from, to, change, is_all };
+    propose(&mut state, Command::ReplicateFromPrimary(Box::new(heard)));
+    let changed = stood(&machine.poll(&state, later)).expect("a root has come");
     assert_eq!((changed.activation, changed.roots.len()), (1, 1));
     assert!(!changed.roots[0].is_acknowledged && !changed.roots[0].has_issuers);
-    machine.take(&state, START, later, Input::Stood(changed.clone(), Ok(())));
-    machine.see_absent(BTreeSet::from([NodeId(1)]));
-    let without = stood(&machine.look(&state, later)).expect("its only server is away");
+    machine.handle_input(&state, START, later, Input::StatusReported(changed.clone(), Ok(())));
+    machine.set_absent(BTreeSet::from([NodeId(1)]));
+    let without = stood(&machine.poll(&state, later)).expect("its only server is away");
     assert_eq!((without.absent, without.roots[0].is_acknowledged), (1, true), "nobody is waited for");
 }
 
@@ -360,16 +369,16 @@ async fn where_it_is_with_the_roots_is_told_at_once_when_others_wait_for_it_and_
 #[tokio::test(start_paused = true)]
 async fn a_new_stream_reads_a_small_table_whole_and_goes_on_in_a_large_one() {
     for table in Table::ALL {
-        let (mut machine, mut state, now) = (Machine::default(), secondary(), Instant::now());
-        machine.look(&state, now);
-        let actions = take(&mut machine, &state, now, Input::Heard(table, alive(1200)));
-        let [Action::Follow(_, command)] = actions.as_slice() else { panic!("{actions:?}") };
+        let (mut machine, mut state, now) = (SecondaryMachine::default(), secondary(), Instant::now());
+        machine.poll(&state, now);
+        let actions = take(&mut machine, &state, now, Input::Received(table, alive(1200)));
+        let [Action::CommitUpdate(_, command)] = actions.as_slice() else { panic!("{actions:?}") };
         propose(&mut state, command.clone());
-        take(&mut machine, &state, now, Input::Followed(table, Ok(())));
-        take(&mut machine, &state, now, Input::Ended(table, StreamError::Other("cut".into())));
+        take(&mut machine, &state, now, Input::UpdateCommitted(table, Ok(())));
+        take(&mut machine, &state, now, Input::StreamClosed(table, StreamError::Other("cut".into())));
         let is_small = [Table::Ca, Table::Datacenters, Table::RevokedIssuers].contains(&table);
         let from = if is_small { Cursor::default() } else { alive(1200).to };
-        let actions = machine.look(&state, now + PAUSE_MIN).actions;
+        let actions = machine.poll(&state, now + RETRY_DELAY_MIN).actions;
         assert!(actions.contains(&Action::Open(table, from)), "{table}: {actions:?}");
     }
 }
@@ -377,22 +386,22 @@ async fn a_new_stream_reads_a_small_table_whole_and_goes_on_in_a_large_one() {
 /// The primary has activated a second root and prepared the first one again, to roll back. The flip here retires the first one.
 #[tokio::test(start_paused = true)]
 async fn the_roots_are_read_anew_after_an_activation_was_followed() {
-    let (mut machine, mut state, now) = (Machine::default(), secondary(), Instant::now());
+    let (mut machine, mut state, now) = (SecondaryMachine::default(), secondary(), Instant::now());
     let mut rotated = ca(9);
     let Change::Ca(table) = &mut rotated.change else { unreachable!("it is the table of roots") };
     let second = Root { made: new_root("second", KeyId([2; 20])), activation: 2, ..table.roots[0].clone() };
     (table.roots[0].phase, table.activation) = (RootPhase::Prepared, 2);
     table.roots.push(second);
-    machine.look(&state, now);
+    machine.poll(&state, now);
     for heard in [ca(5), rotated] {
-        let actions = take(&mut machine, &state, now, Input::Heard(Table::Ca, heard));
-        let Some(Action::Follow(_, command)) = actions.first() else { panic!("{actions:?}") };
+        let actions = take(&mut machine, &state, now, Input::Received(Table::Ca, heard));
+        let Some(Action::CommitUpdate(_, command)) = actions.first() else { panic!("{actions:?}") };
         propose(&mut state, command.clone());
-        let actions = take(&mut machine, &state, now, Input::Followed(Table::Ca, Ok(())));
+        let actions = take(&mut machine, &state, now, Input::UpdateCommitted(Table::Ca, Ok(())));
         assert!(!actions.contains(&Action::Close(Table::Ca)), "{actions:?}");
     }
     propose(&mut state, Command::FollowActivation { activation: 2 });
     assert_eq!(state.roots(Ca::Mesh).find(&ROOT).map(|root| root.phase), Some(RootPhase::Retired));
-    let actions = machine.look(&state, now).actions;
+    let actions = machine.poll(&state, now).actions;
     assert_eq!(actions[..2], [Action::Close(Table::Ca), Action::Open(Table::Ca, Cursor::default())]);
 }

@@ -1,4 +1,4 @@
-//! The `Agents` gRPC service. An agent joins with a token, gets its own certificates, and subscribes to the state that
+//! The `AgentsService` gRPC service. An agent joins with a token, gets its own certificates, and subscribes to the state that
 //! its workloads need.
 
 mod readable_intentions;
@@ -16,15 +16,15 @@ use carrack_authority::{
     issuance::Keeper,
     levels::readers::{Reader, level_from_wire},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
-    traffic::{DECIDER_BYTES_MAX, FLOWS_AT_ONCE_MAX},
+    traffic::{DECIDER_BYTES_MAX, FLOWS_PER_REPORT_MAX},
     x509::csr::{CsrLimits, VerifiedCsr},
 };
 use carrack_base::{http_date, log, tls::peer::PeerIdentity};
 use carrack_daemon::server::{
     agent_feed::shared_messages::bundle,
-    context::Context,
-    issuance::service::{DnsNames, Granted, IssueRequest},
-    reconciler::PROPOSE_WITHIN,
+    context::ServerContext,
+    issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest},
+    reconciler::PROPOSE_TIMEOUT,
 };
 use carrack_proto::{
     agent::{
@@ -37,52 +37,54 @@ use carrack_raft::ProposeError;
 use tokio::{sync::Semaphore, time::Instant};
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 
-use super::certificates::{LOOK_UP_WITHIN, LOOK_UPS_MAX, status};
+use super::certificates::{TOKEN_LOOKUP_TIMEOUT, TOKEN_LOOKUPS_MAX, issue_error_status};
 use crate::{
     http::{
-        Edge,
+        ApiState,
         unix::{HostProgram, log_in_program},
     },
-    rpcs::{Answers, rpcs},
+    rpcs::{RpcStream, rpcs},
 };
 
 /// How long opening an agent's stream waits for the agent's feature level to be committed.
-const RECORDED_WITHIN: Duration = Duration::from_secs(2);
+const RECORD_LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The slot that distinguishes an agent's own certificate from the leaves that it holds for workloads.
 const OWN_SLOT: &str = "agent";
 
-/// The implementation of the `Agents` gRPC service.
-pub(super) struct Agents {
-    context: Arc<Context>,
-    edge: Arc<Edge>,
+/// The implementation of the `AgentsService` gRPC service.
+pub(super) struct AgentsService {
+    context: Arc<ServerContext>,
+    edge: Arc<ApiState>,
     look_ups: Arc<Semaphore>,
 }
 
-impl Agents {
-    pub(super) fn new(context: Arc<Context>, edge: Arc<Edge>) -> Self {
-        Self { context, edge, look_ups: Arc::new(Semaphore::new(LOOK_UPS_MAX)) }
+impl AgentsService {
+    pub(super) fn new(context: Arc<ServerContext>, edge: Arc<ApiState>) -> Self {
+        Self { context, edge, look_ups: Arc::new(Semaphore::new(TOKEN_LOOKUPS_MAX)) }
     }
 
     /// Rejects an unknown token before the server verifies or commits anything for the request.
     async fn authenticate(&self, secret: &[u8]) -> Result<(), Status> {
-        let deadline = Instant::now() + PROPOSE_WITHIN;
+        let deadline = Instant::now() + PROPOSE_TIMEOUT;
         let read = self.context.replica.read_linearizable(deadline).await;
         let read = read.map_err(|error| Status::unavailable(error.to_string()))?;
         match read.state.agent_token(&agent_secret_digest(secret)) {
             Some(_) => Ok(()),
-            None => Err(rejected(&Rejection::AgentTokenRefused { reason: "it is unknown or has expired".into() })),
+            None => {
+                Err(rejection_status(&Rejection::AgentTokenRefused { reason: "it is unknown or has expired".into() }))
+            }
         }
     }
 
     async fn admit(&self, command: Command) -> Result<(), Status> {
-        let deadline = Instant::now() + PROPOSE_WITHIN;
+        let deadline = Instant::now() + PROPOSE_TIMEOUT;
         let proposed = self.context.replica.propose(command, deadline).await.map_err(|error| match error {
             ProposeError::Overloaded => Status::resource_exhausted(error.to_string()),
             error => Status::unavailable(format!("{error}; it is safe to retry the request")),
         })?;
         let index = proposed.index;
-        match proposed.outcome.accepted() {
+        match proposed.outcome.into_result() {
             Ok(Outcome::Done) => {
                 // Wait until the entry is applied locally, because the certificate request is first checked against the
                 // local state.
@@ -93,34 +95,34 @@ impl Agents {
                 "unexpected result of admitting an agent: {}",
                 carrack_authority::error_text::variant_words(&other)
             ))),
-            Err(rejection) => Err(rejected(&rejection)),
+            Err(rejection) => Err(rejection_status(&rejection)),
         }
     }
 
     /// Records the highest feature level that an agent supports. This commits once after each upgrade of the agent.
     /// After a failure, the agent's next stream tries again.
     async fn record_level(&self, agent: &Agent, reads: FeatureLevel) {
-        let news = self.context.replica.state().state.news_of_reader(Reader::Agent(agent.public_key), reads);
+        let news = self.context.replica.state().state.reader_level_update(Reader::Agent(agent.public_key), reads);
         let Some(command) = news else { return };
-        let proposed = self.context.replica.propose(command, Instant::now() + RECORDED_WITHIN).await;
+        let proposed = self.context.replica.propose(command, Instant::now() + RECORD_LEVEL_TIMEOUT).await;
         let outcome = proposed
             .map_err(|error| error.to_string())
-            .and_then(|proposed| proposed.outcome.accepted().map_err(|rejection| rejection.to_string()));
+            .and_then(|proposed| proposed.outcome.into_result().map_err(|rejection| rejection.to_string()));
         if let Err(reason) = outcome {
             log::info!(agent = %agent.node, %reads, %reason, "cannot record the feature level of an agent");
         }
     }
 
     /// Issues the agent's own certificate. The certificate is returned only after its record is committed.
-    async fn certify(&self, node: &Name, csr: Vec<u8>) -> Result<Response<OwnCertificate>, Status> {
-        let granted = Granted::Agent(node.clone());
+    async fn issue_agent_certificate(&self, node: &Name, csr: Vec<u8>) -> Result<Response<OwnCertificate>, Status> {
+        let granted = IssuanceCredential::Agent(node.clone());
         let (keeper, slot) = (Keeper::Agent(node.clone()), Some(OWN_SLOT.to_owned()));
         let issued = self
             .context
             .desk
-            .issue(IssueRequest { csr, granted, keeper, slot, ttl: None, dns_names: DnsNames::AsAsked })
+            .issue(IssueRequest { csr, granted, keeper, slot, ttl: None, dns_names: DnsNameSelection::Requested })
             .await;
-        let issued = issued.map_err(status)?;
+        let issued = issued.map_err(issue_error_status)?;
         let state = &self.context.replica.state().state;
         let told = bundle(state, self.context.default_policy)
             .ok_or_else(|| Status::unavailable("this datacenter is not initialized yet"))?;
@@ -135,59 +137,61 @@ impl Agents {
 
 /// Returns the random id that the agent's process chose at startup. Returns 0 if the agent sends none, as older
 /// releases do.
-pub(super) fn process_of(metadata: &MetadataMap) -> u64 {
+pub(super) fn agent_process_id(metadata: &MetadataMap) -> u64 {
     let said = metadata.get(PROCESS_KEY).and_then(|value| value.to_str().ok());
     said.and_then(|said| u64::from_str_radix(said, 16).ok()).unwrap_or_default()
 }
 
 /// Returns the agent whose key the client presented in the TLS handshake.
-pub(super) fn agent_of<T>(request: &Request<T>, context: &Context) -> Result<Arc<Agent>, Status> {
+pub(super) fn authenticate_agent<T>(request: &Request<T>, context: &ServerContext) -> Result<Arc<Agent>, Status> {
     let peer = request.extensions().get::<PeerIdentity>();
     let shown = peer.and_then(|peer| peer.agent_key);
     let shown = shown.ok_or_else(|| Status::unauthenticated("the client did not present an agent certificate"))?;
     let state = &context.replica.state().state;
-    let agent = state.agent_of_key(&shown);
-    peer.filter(|_| agent.is_some()).into_iter().for_each(|peer| peer.place.keep());
+    let agent = state.agent_by_key(&shown);
+    peer.filter(|_| agent.is_some()).into_iter().for_each(|peer| peer.place.mark_authenticated());
     agent.cloned().ok_or_else(|| {
         let said = request.metadata().get(NODE_KEY).and_then(|value| value.to_str().ok());
         let node = said.and_then(|said| Name::parse("node name", said).ok());
         let other = node.and_then(|node| state.agent(&node));
-        Status::permission_denied(other.map_or_else(|| NOT_AN_AGENT.to_owned(), |other| replaced_by(other, context)))
+        Status::permission_denied(
+            other.map_or_else(|| NOT_AN_AGENT.to_owned(), |other| name_taken_message(other, context)),
+        )
     })
 }
 
 /// Returns the error message for an agent whose name another host has taken.
-fn replaced_by(other: &Agent, context: &Context) -> String {
+fn name_taken_message(other: &Agent, context: &ServerContext) -> String {
     let (node, joined_at) = (&other.node, other.joined_at);
-    let from = address_of(other, context).map_or_else(String::new, |address| format!(", from {address}"));
+    let from = connected_address(other, context).map_or_else(String::new, |address| format!(", from {address}"));
     format!(
         "another host has joined as `{node}` at {joined_at}{from}, and each host needs a unique name: create a token for this host with `carrack token agent --node <another name>`, and start the agent with `--join` and an empty data directory. If it was this host that joined again, this agent is using its old data directory"
     )
 }
 
 /// Returns the IP address of an agent that has a stream open to this server.
-fn address_of(agent: &Agent, context: &Context) -> Option<IpAddr> {
+fn connected_address(agent: &Agent, context: &ServerContext) -> Option<IpAddr> {
     context.agents.by_key().get(&agent.public_key).map(|connected| connected.address.ip())
 }
 
 /// The error message for an agent that was removed.
 const NOT_AN_AGENT: &str = "this key does not belong to a registered agent: it was removed, or its host has joined again; create a new token with `carrack token agent`, and start the agent with `--join` and an empty data directory. An agent that uses `--login` only needs a restart";
 
-impl agents_server::Agents for Agents {
-    type FollowStream = Answers<FollowResponse>;
+impl agents_server::Agents for AgentsService {
+    type FollowStream = RpcStream<FollowResponse>;
 
     rpcs! {
-        Agents:
+        AgentsService:
         join(JoinRequest) -> OwnCertificate;
         renew(RenewRequest) -> OwnCertificate;
         leave(Nothing) -> Nothing;
         log_in(Caller) -> LoggedIn;
         report(Traffic) -> Nothing;
-        follow(Streaming<FollowRequest>) -> Answers<FollowResponse>;
+        follow(Streaming<FollowRequest>) -> RpcStream<FollowResponse>;
     }
 }
 
-impl Agents {
+impl AgentsService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<OwnCertificate>, Status> {
         let from = request.extensions().get::<PeerIdentity>().map(|peer| peer.address.ip());
         let JoinRequest { secret, node_name, csr } = request.into_inner();
@@ -195,17 +199,14 @@ impl Agents {
         let invalid = |error: &dyn std::error::Error| Status::invalid_argument(error.to_string());
         let node = Name::parse("node name", &node_name).map_err(|error| invalid(&error))?;
         let verified = VerifiedCsr::verify(&csr, &CsrLimits::default()).map_err(|error| invalid(&error))?;
-        let own = self.own_identity(&node);
+        let own = self.agent_identity(&node);
         if *verified.identity() != own {
-            return Err(Status::invalid_argument(format!(
-                "the CSR is for `{}`, not for `{own}`",
-                verified.identity()
-            )));
+            return Err(Status::invalid_argument(format!("the CSR is for `{}`, not for `{own}`", verified.identity())));
         }
         let (secret, public_key) = (agent_secret_digest(&secret), verified.public_key().digest());
         let former = self.context.replica.state().state.agent(&node).cloned();
         let former = former.filter(|former| former.public_key != public_key);
-        let connected = former.and_then(|former| address_of(&former, &self.context));
+        let connected = former.and_then(|former| connected_address(&former, &self.context));
         self.admit(Command::AdmitAgent { secret, node: node.clone(), public_key }).await?;
         log::info!(%node, "an agent joined");
         if let Some(former) = connected {
@@ -214,16 +215,16 @@ impl Agents {
                 "an agent has joined under the name of a running agent, which can no longer serve requests; each host needs a unique name"
             );
         }
-        self.certify(&node, csr.to_vec()).await
+        self.issue_agent_certificate(&node, csr.to_vec()).await
     }
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<OwnCertificate>, Status> {
-        let agent = agent_of(&request, &self.context)?;
-        self.certify(&agent.node, request.into_inner().csr.to_vec()).await
+        let agent = authenticate_agent(&request, &self.context)?;
+        self.issue_agent_certificate(&agent.node, request.into_inner().csr.to_vec()).await
     }
 
     async fn leave(&self, request: Request<Nothing>) -> Result<Response<Nothing>, Status> {
-        let agent = agent_of(&request, &self.context)?;
+        let agent = authenticate_agent(&request, &self.context)?;
         let node = agent.node.clone();
         self.admit(Command::RemoveAgent { node: node.clone(), expected: agent.modified }).await?;
         log::info!(%node, "an agent has left");
@@ -231,7 +232,7 @@ impl Agents {
     }
 
     async fn log_in(&self, request: Request<Caller>) -> Result<Response<LoggedIn>, Status> {
-        let agent = agent_of(&request, &self.context)?;
+        let agent = authenticate_agent(&request, &self.context)?;
         let Caller { auth_method, uid, gid, user, group, path } = request.into_inner();
         let program = HostProgram { auth_method, uid, gid, user, group, path };
         let secret = log_in_program(&self.edge, &agent.node, &program).await.map_err(|error| {
@@ -247,11 +248,13 @@ impl Agents {
     }
 
     async fn report(&self, request: Request<Traffic>) -> Result<Response<Nothing>, Status> {
-        let agent = agent_of(&request, &self.context)?;
+        let agent = authenticate_agent(&request, &self.context)?;
         let seen =
             traffic_from_wire(request.into_inner()).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        if seen.len() > FLOWS_AT_ONCE_MAX || seen.iter().any(|seen| seen.decider.len() > DECIDER_BYTES_MAX) {
-            return Err(Status::invalid_argument(format!("a traffic report may contain at most {FLOWS_AT_ONCE_MAX} service pairs")));
+        if seen.len() > FLOWS_PER_REPORT_MAX || seen.iter().any(|seen| seen.decider.len() > DECIDER_BYTES_MAX) {
+            return Err(Status::invalid_argument(format!(
+                "a traffic report may contain at most {FLOWS_PER_REPORT_MAX} service pairs"
+            )));
         }
         log::debug!(agent = %agent.node, pairs = seen.len(), "received a traffic report from an agent");
         seen.into_iter().for_each(|seen| self.context.traffic.add(seen));
@@ -261,24 +264,24 @@ impl Agents {
     async fn follow(
         &self,
         request: Request<Streaming<FollowRequest>>,
-    ) -> Result<Response<Answers<FollowResponse>>, Status> {
-        let caught_up = self.context.catch_up(Instant::now() + LOOK_UP_WITHIN).await;
+    ) -> Result<Response<RpcStream<FollowResponse>>, Status> {
+        let caught_up = self.context.catch_up(Instant::now() + TOKEN_LOOKUP_TIMEOUT).await;
         caught_up.map_err(|error| Status::unavailable(format!("this server has just started: {error}")))?;
-        let agent = agent_of(&request, &self.context)?;
+        let agent = authenticate_agent(&request, &self.context)?;
         let reads = request.metadata().get(READS_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
         let reads = level_from_wire(reads.unwrap_or_default());
         self.record_level(&agent, reads).await;
         let address = request.extensions().get::<PeerIdentity>().map(|peer| peer.address);
         let address = address.ok_or_else(|| Status::internal("the connection has no peer address"))?;
         let (key, agents) = (agent.public_key, &self.context.agents);
-        let presence = agents.enter(key, &agent.node, address, process_of(request.metadata()));
+        let presence = agents.register_stream(key, &agent.node, address, agent_process_id(request.metadata()));
         // Wait for the other servers to report any cloned agent with this key, so that this process's first leaf does
         // not supersede the clone's leaf.
-        agents.introduced(&key).await;
-        let follower = stream::Follower::new(self.context.clone(), self.look_ups.clone(), (agent, presence), reads);
+        agents.wait_until_announced(&key).await;
+        let follower = stream::AgentStream::new(self.context.clone(), self.look_ups.clone(), (agent, presence), reads);
         let applied = self.context.replica.state();
-        let time = applied.state.clock().by_clocks(applied.log_time());
-        let stream: Answers<FollowResponse> = Box::pin(follower.run(request.into_inner()));
+        let time = applied.state.clock().to_wall_time(applied.cluster_time());
+        let stream: RpcStream<FollowResponse> = Box::pin(follower.run(request.into_inner()));
         let mut response = Response::new(stream);
         // Send the time that the servers agree on, because this server's own clock may be wrong.
         if let Some(date) = http_date::write(time).and_then(|date| date.parse().ok()) {
@@ -288,15 +291,15 @@ impl Agents {
     }
 }
 
-impl Agents {
-    fn own_identity(&self, node: &Name) -> Identity {
+impl AgentsService {
+    fn agent_identity(&self, node: &Name) -> Identity {
         let own = &self.context.identity;
         let path = SpiffePath::Agent { datacenter: own.datacenter.clone(), node: node.clone() };
         Identity::Spiffe(SpiffeId { trust_domain: own.trust_domain.clone(), path })
     }
 }
 
-fn rejected(rejection: &Rejection) -> Status {
+fn rejection_status(rejection: &Rejection) -> Status {
     let text = rejection.to_string();
     match rejection {
         Rejection::AgentTokenRefused { .. } => Status::permission_denied(text),

@@ -1,4 +1,4 @@
-//! The `Certificates` gRPC service, which issues a leaf for a token and a CSR.
+//! The `CertificatesService` gRPC service, which issues a leaf for a token and a CSR.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,111 +10,116 @@ use carrack_authority::{
 };
 use carrack_base::tls::peer::PeerIdentity;
 use carrack_daemon::server::{
-    context::Context,
+    context::ServerContext,
     error_reason::ERROR_REASON,
-    issuance::service::{DnsNames, ERROR_CODE, Granted, HALT_UNKNOWN, IssueError, IssueRequest, NO_ROOM},
+    issuance::service::{
+        DnsNameSelection, ERROR_CODE, HALT_UNKNOWN, IssuanceCredential, IssueError, IssueRequest, NO_ROOM,
+    },
 };
 use carrack_proto::server::{SignRequest, SignResponse, certificates_server};
-use carrack_raft::{AppliedState, error_chain::chain_of};
+use carrack_raft::{AppliedState, error_chain::format_chain};
 use tokio::{sync::Semaphore, time::Instant};
 use tonic::{
     Request, Response, Status,
     metadata::{MetadataMap, MetadataValue},
 };
 
-use super::agents::process_of;
+use super::agents::agent_process_id;
 use crate::{http::request::parameters::parse_uuid, rpcs::rpcs};
 
 /// The maximum number of concurrent token lookups at the leader. An unauthenticated client can cause a round trip with
 /// each random UUID.
-pub(super) const LOOK_UPS_MAX: usize = 64;
+pub(super) const TOKEN_LOOKUPS_MAX: usize = 64;
 /// Timeout for looking up an unknown token at the leader.
-pub(super) const LOOK_UP_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const TOKEN_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The implementation of the `Certificates` gRPC service.
-pub(super) struct Certificates {
-    context: Arc<Context>,
+/// The implementation of the `CertificatesService` gRPC service.
+pub(super) struct CertificatesService {
+    context: Arc<ServerContext>,
     look_ups: Semaphore,
 }
 
-impl Certificates {
-    pub(super) fn new(context: Arc<Context>) -> Self {
-        Self { context, look_ups: Semaphore::new(LOOK_UPS_MAX) }
+impl CertificatesService {
+    pub(super) fn new(context: Arc<ServerContext>) -> Self {
+        Self { context, look_ups: Semaphore::new(TOKEN_LOOKUPS_MAX) }
     }
 
     /// Returns the caller's token. A token that is missing locally is looked up with a linearizable read, because a new
     /// token must work on every server immediately.
     async fn authenticate(&self, metadata: &MetadataMap) -> Result<Arc<Token>, Status> {
-        let secret = secret_of(metadata).ok_or_else(|| {
+        let secret = token_secret(metadata).ok_or_else(|| {
             Status::unauthenticated(format!(
                 "{PERMISSION_DENIED}a token is required in the metadata `x-consul-token` or `authorization: Bearer`"
             ))
         })?;
-        let unknown = || status(IssueError::token_not_found());
+        let unknown = || issue_error_status(IssueError::token_not_found());
         let digest = secret_digest(&parse_uuid(secret).ok_or_else(unknown)?);
         let replica = &self.context.replica;
         let token_in =
-            |applied: &AppliedState| applied.state.acl().token_of_secret(&digest, replica.log_time()).cloned();
+            |applied: &AppliedState| applied.state.acl().token_by_secret(&digest, replica.cluster_time()).cloned();
         if let Some(token) = token_in(&replica.state()) {
             return Ok(token);
         }
         let place = self.look_ups.try_acquire();
         let _place = place.map_err(|_| Status::resource_exhausted(RATE_LIMITED))?;
-        let read = replica.read_linearizable(Instant::now() + LOOK_UP_WITHIN).await;
+        let read = replica.read_linearizable(Instant::now() + TOKEN_LOOKUP_TIMEOUT).await;
         let read = read.map_err(|error| {
-            Status::unavailable(format!("this server cannot determine whether the token exists: {}", chain_of(&error)))
+            Status::unavailable(format!(
+                "this server cannot determine whether the token exists: {}",
+                format_chain(&error)
+            ))
         })?;
         token_in(&read).ok_or_else(unknown)
     }
 }
 
-impl Certificates {
+impl CertificatesService {
     /// Returns the agent if the caller is an agent that requests a leaf for a workload on its host.
-    fn agent_of<T>(&self, request: &Request<T>) -> Option<Arc<Agent>> {
+    fn calling_agent<T>(&self, request: &Request<T>) -> Option<Arc<Agent>> {
         let shown = request.extensions().get::<PeerIdentity>()?.agent_key?;
-        self.context.replica.state().state.agent_of_key(&shown).cloned()
+        self.context.replica.state().state.agent_by_key(&shown).cloned()
     }
 
     /// Returns the slot of a leaf. If cloned agents share one key, the process id is appended, so that their leaves do
     /// not supersede each other.
     fn slot(&self, asked: String, agent: Option<&Agent>, process: u64) -> Option<String> {
-        let has_twin = agent.is_some_and(|agent| self.context.agents.has_twin(&agent.public_key));
+        let has_twin = agent.is_some_and(|agent| self.context.agents.is_cloned(&agent.public_key));
         let slot = if has_twin { format!("{asked}/{process:x}") } else { asked };
         (!slot.is_empty()).then_some(slot)
     }
 }
 
-fn secret_of(metadata: &MetadataMap) -> Option<&str> {
+fn token_secret(metadata: &MetadataMap) -> Option<&str> {
     if let Some(value) = metadata.get("x-consul-token") {
         return value.to_str().ok();
     }
     metadata.get("authorization")?.to_str().ok()?.strip_prefix("Bearer ")
 }
 
-impl certificates_server::Certificates for Certificates {
+impl certificates_server::Certificates for CertificatesService {
     rpcs! {
-        Certificates:
+        CertificatesService:
         sign(SignRequest) -> SignResponse;
     }
 }
 
-impl Certificates {
+impl CertificatesService {
     async fn sign(&self, request: Request<SignRequest>) -> Result<Response<SignResponse>, Status> {
         let token = self.authenticate(request.metadata()).await?;
-        request.extensions().get::<PeerIdentity>().into_iter().for_each(|peer| peer.place.keep());
-        let (agent, process) = (self.agent_of(&request), process_of(request.metadata()));
+        request.extensions().get::<PeerIdentity>().into_iter().for_each(|peer| peer.place.mark_authenticated());
+        let (agent, process) = (self.calling_agent(&request), agent_process_id(request.metadata()));
         let SignRequest { csr, slot } = request.into_inner();
         let slot = self.slot(slot, agent.as_deref(), process);
         let keeper = agent.map_or(Keeper::Login(token.accessor), |agent| Keeper::Agent(agent.node.clone()));
         let request = IssueRequest {
             csr: csr.into(),
-            granted: Granted::Token(token),
+            granted: IssuanceCredential::Token(token),
             keeper,
             slot,
             ttl: None,
-            dns_names: DnsNames::All,
+            dns_names: DnsNameSelection::All,
         };
-        let issued = self.context.desk.issue(request).await.map_err(status)?;
+        let issued = self.context.desk.issue(request).await.map_err(issue_error_status)?;
         Ok(Response::new(SignResponse {
             certificate: issued.certificate.as_bytes().to_vec().into(),
             chain: issued.chain.iter().map(|der| der.as_bytes().to_vec().into()).collect(),
@@ -126,18 +131,18 @@ impl Certificates {
 }
 
 /// Adds carrack's machine-readable error code to the status metadata, as the HTTP API does in a header.
-fn coded(mut status: Status, code: &'static str) -> Status {
+fn with_error_code(mut status: Status, code: &'static str) -> Status {
     status.metadata_mut().insert(ERROR_CODE, MetadataValue::from_static(code));
     status
 }
 
 /// Converts an issuance error into a gRPC status.
-pub(super) fn status(error: IssueError) -> Status {
+pub(super) fn issue_error_status(error: IssueError) -> Status {
     let text = error.to_string();
     match error {
-        IssueError::CallerMistake(_)
+        IssueError::InvalidRequest(_)
         | IssueError::CsrRefused(_)
-        | IssueError::OtherIdentity { .. }
+        | IssueError::IdentityMismatch { .. }
         | IssueError::ForeignDnsName(_) => Status::invalid_argument(text),
         IssueError::PermissionDenied { reason, .. } => {
             let mut status = Status::permission_denied(text);
@@ -146,11 +151,11 @@ pub(super) fn status(error: IssueError) -> Status {
             }
             status
         }
-        IssueError::RateLimited { .. } | IssueError::ShareUsed(_) => Status::resource_exhausted(text),
+        IssueError::RateLimited { .. } | IssueError::QuotaExceeded(_) => Status::resource_exhausted(text),
         IssueError::Halted => Status::failed_precondition(text),
         // Unlike a halt, this resolves without an operator, so use a status that clients retry.
-        IssueError::HaltUnknown(_) => coded(Status::unavailable(text), HALT_UNKNOWN),
-        IssueError::NoRoom(_) => coded(Status::unavailable(text), NO_ROOM),
+        IssueError::HaltUnknown(_) => with_error_code(Status::unavailable(text), HALT_UNKNOWN),
+        IssueError::NoDiskSpace(_) => with_error_code(Status::unavailable(text), NO_ROOM),
         IssueError::Unavailable(_) | IssueError::IssuerRefused(_) | IssueError::OutcomeUnknown => {
             Status::unavailable(text)
         }

@@ -1,4 +1,4 @@
-//! The `Cluster` gRPC service. It admits a server that has a join token and returns that server's first certificate. It
+//! The `ClusterService` gRPC service. It admits a server that has a join token and returns that server's first certificate. It
 //! also serves peer addresses to a server that cannot reach its peers, and status reports.
 
 use std::{sync::Arc, time::Duration};
@@ -14,9 +14,9 @@ use carrack_authority::{
 };
 use carrack_base::{keys::sealing::Recipient, log, tls::peer::PeerIdentity};
 use carrack_daemon::server::{
-    context::Context,
+    context::ServerContext,
     monitoring::reports::{has_recorded_key, server_report},
-    reconciler::PROPOSE_WITHIN,
+    reconciler::PROPOSE_TIMEOUT,
 };
 use carrack_proto::server::{
     FindRequest, FindResponse, JoinRequest, JoinResponse, Peer, ReportRequest, ReportResponse, cluster_server,
@@ -28,51 +28,53 @@ use tonic::{Request, Response, Status};
 use crate::rpcs::rpcs;
 
 /// How long a join waits for the leader to sign the new server's certificate.
-const SIGNED_WITHIN: Duration = Duration::from_secs(30);
+const SIGN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The implementation of the `Cluster` gRPC service.
-pub(super) struct Cluster {
-    context: Arc<Context>,
+/// The implementation of the `ClusterService` gRPC service.
+pub(super) struct ClusterService {
+    context: Arc<ServerContext>,
 }
 
-impl Cluster {
-    pub(super) fn new(context: Arc<Context>) -> Self {
+impl ClusterService {
+    pub(super) fn new(context: Arc<ServerContext>) -> Self {
         Self { context }
     }
 
     /// Rejects an unknown token before the server verifies or commits anything for the request.
     async fn authenticate(&self, secret: &[u8]) -> Result<(), Status> {
-        let deadline = Instant::now() + PROPOSE_WITHIN;
+        let deadline = Instant::now() + PROPOSE_TIMEOUT;
         let read = self.context.replica.read_linearizable(deadline).await;
         let read = read.map_err(|error| Status::unavailable(error.to_string()))?;
         match read.state.join_token(&join_secret_digest(secret)) {
             Some(_) => Ok(()),
-            None => Err(rejected(&Rejection::JoinTokenRefused { reason: "it is unknown or has expired".into() })),
+            None => {
+                Err(rejection_status(&Rejection::JoinTokenRefused { reason: "it is unknown or has expired".into() }))
+            }
         }
     }
 
     async fn admit(&self, server: AdmitServer) -> Result<NodeId, Status> {
-        let deadline = Instant::now() + PROPOSE_WITHIN;
+        let deadline = Instant::now() + PROPOSE_TIMEOUT;
         let proposed = self.context.replica.propose(Command::AdmitServer(Box::new(server)), deadline).await;
         let proposed = proposed.map_err(|error| match error {
             ProposeError::Overloaded => Status::resource_exhausted(error.to_string()),
             error => Status::unavailable(format!("{error}; it is safe to retry the join")),
         })?;
-        match proposed.outcome.accepted() {
+        match proposed.outcome.into_result() {
             Ok(Outcome::Admitted { node }) => Ok(node),
             Ok(other) => Err(Status::internal(format!(
                 "unexpected result of a join: {}",
                 carrack_authority::error_text::variant_words(&other)
             ))),
-            Err(rejection) => Err(rejected(&rejection)),
+            Err(rejection) => Err(rejection_status(&rejection)),
         }
     }
 
     async fn wait_for_certificate(&self, node: NodeId) -> Result<JoinResponse, Status> {
-        let deadline = Instant::now() + SIGNED_WITHIN;
+        let deadline = Instant::now() + SIGN_TIMEOUT;
         loop {
             let applied = self.context.replica.state();
-            if let Some(response) = response(&applied.state, node) {
+            if let Some(response) = join_response(&applied.state, node) {
                 return Ok(response);
             }
             let after = applied.state.modified(&WatchKey::Members);
@@ -86,20 +88,20 @@ impl Cluster {
     }
 }
 
-impl cluster_server::Cluster for Cluster {
+impl cluster_server::Cluster for ClusterService {
     rpcs! {
-        Cluster:
+        ClusterService:
         find(FindRequest) -> FindResponse;
         join(JoinRequest) -> JoinResponse;
         report(ReportRequest) -> ReportResponse;
     }
 }
 
-impl Cluster {
+impl ClusterService {
     async fn find(&self, request: Request<FindRequest>) -> Result<Response<FindResponse>, Status> {
         let shown = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.agent_key);
         let applied = self.context.replica.state();
-        self.context.search.answer(&applied.state, shown, request.into_inner()).map(Response::new)
+        self.context.search.handle_request(&applied.state, shown, request.into_inner()).map(Response::new)
     }
 
     async fn report(&self, request: Request<ReportRequest>) -> Result<Response<ReportResponse>, Status> {
@@ -115,7 +117,7 @@ impl Cluster {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let request = request.into_inner();
         self.authenticate(&request.secret).await?;
-        let server = verified(&request)?;
+        let server = verify_join_request(&request)?;
         let name = server.name.clone();
         let node = self.admit(server).await?;
         log::info!(%node, %name, "a server joined");
@@ -123,7 +125,7 @@ impl Cluster {
     }
 }
 
-fn verified(request: &JoinRequest) -> Result<AdmitServer, Status> {
+fn verify_join_request(request: &JoinRequest) -> Result<AdmitServer, Status> {
     let invalid = |error: &dyn std::error::Error| Status::invalid_argument(error.to_string());
     let csr = VerifiedServerCsr::verify(&request.csr, &CsrLimits::default()).map_err(|error| invalid(&error))?;
     let store = <[u8; 16]>::try_from(&*request.store_id).map_err(|error| invalid(&error))?;
@@ -142,7 +144,7 @@ fn verified(request: &JoinRequest) -> Result<AdmitServer, Status> {
 }
 
 /// Returns the join response, or `None` until the server's certificate is in the state.
-fn response(state: &State, node: NodeId) -> Option<JoinResponse> {
+fn join_response(state: &State, node: NodeId) -> Option<JoinResponse> {
     let cluster = state.cluster()?;
     let certificate = &state.member(node)?.certificate.as_ref()?.certificate;
     let peer = |member: &Arc<carrack_authority::member::Member>| Peer {
@@ -163,7 +165,7 @@ fn response(state: &State, node: NodeId) -> Option<JoinResponse> {
     })
 }
 
-fn rejected(rejection: &Rejection) -> Status {
+fn rejection_status(rejection: &Rejection) -> Status {
     let text = rejection.to_string();
     match rejection {
         Rejection::JoinTokenRefused { .. } | Rejection::Removed { .. } => Status::permission_denied(text),
@@ -182,17 +184,17 @@ mod tests {
         x509::request::{RequestedName, build_csr},
     };
     use carrack_base::keys::{
-        aws_lc::AwsLcKeyMaker,
+        aws_lc::AwsLcKeyFactory,
         sealing::{AgeSealer, Sealer},
-        secret::KeyMaker,
+        secret::KeyFactory,
     };
 
     use super::*;
 
     #[test]
     fn a_joiner_is_admitted_with_the_addresses_that_it_tells_the_wan_one_where_it_has_one() {
-        let key = AwsLcKeyMaker.make(KeyKind::EcP256).unwrap();
-        let csr = build_csr(&*AwsLcKeyMaker.signer(&key).unwrap(), &RequestedName::Server).unwrap();
+        let key = AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap();
+        let csr = build_csr(&*AwsLcKeyFactory.signer(&key).unwrap(), &RequestedName::Server).unwrap();
         let mut request = JoinRequest {
             node_name: "b".into(),
             store_id: vec![7; 16].into(),
@@ -207,8 +209,8 @@ mod tests {
             grpc: "10.0.0.2:8503".into(),
             wan: wan.map(Into::into),
         };
-        assert_eq!(verified(&request).unwrap().addresses, told(None));
+        assert_eq!(verify_join_request(&request).unwrap().addresses, told(None));
         request.wan_address = Some("192.0.2.2:8302".into());
-        assert_eq!(verified(&request).unwrap().addresses, told(Some("192.0.2.2:8302")));
+        assert_eq!(verify_join_request(&request).unwrap().addresses, told(Some("192.0.2.2:8302")));
     }
 }

@@ -1,4 +1,4 @@
-//! The `Federation` gRPC service. A new datacenter with a federation token first fetches the primary's identity, and is
+//! The `FederationService` gRPC service. A new datacenter with a federation token first fetches the primary's identity, and is
 //! admitted after it has bootstrapped.
 
 use std::sync::Arc;
@@ -6,12 +6,12 @@ use std::sync::Arc;
 use carrack_authority::{
     Command, Rejection, State,
     acl::token::federation_secret_digest,
-    federation::{AdmitDatacenter, DatacenterFacts},
-    redacted::Given,
+    federation::{AdmitDatacenter, DatacenterInfo},
+    redacted::Redacted,
     spiffe::Name,
 };
 use carrack_base::log;
-use carrack_daemon::server::{context::Context, reconciler::PROPOSE_WITHIN};
+use carrack_daemon::server::{context::ServerContext, reconciler::PROPOSE_TIMEOUT};
 use carrack_proto::{
     convert::wan::{der_from_wire, der_to_wire, uuid_from_wire, uuid_to_wire},
     server::{JoinFederationRequest, JoinFederationResponse, WelcomeRequest, WelcomeResponse, federation_server},
@@ -22,42 +22,42 @@ use tonic::{Request, Response, Status};
 
 use crate::rpcs::rpcs;
 
-/// The implementation of the `Federation` gRPC service.
-pub(super) struct Federation {
-    context: Arc<Context>,
+/// The implementation of the `FederationService` gRPC service.
+pub(super) struct FederationService {
+    context: Arc<ServerContext>,
 }
 
-impl Federation {
-    pub(super) fn new(context: Arc<Context>) -> Self {
+impl FederationService {
+    pub(super) fn new(context: Arc<ServerContext>) -> Self {
         Self { context }
     }
 
     /// Rejects an unknown token before the server verifies or commits anything for the request.
     async fn authenticate(&self, secret: &[u8], datacenter: &str) -> Result<State, Status> {
-        let deadline = Instant::now() + PROPOSE_WITHIN;
+        let deadline = Instant::now() + PROPOSE_TIMEOUT;
         let read = self.context.replica.read_linearizable(deadline).await;
         let state = read.map_err(|error| Status::unavailable(error.to_string()))?.state.clone();
-        let refused = |reason: String| Err(rejected(&Rejection::FederationTokenRefused { reason }));
+        let refused = |reason: String| Err(rejection_status(&Rejection::FederationTokenRefused { reason }));
         match state.federation_token(&federation_secret_digest(secret)) {
             None => refused("it is unknown or has expired".into()),
             Some(token) if token.datacenter.as_str() != datacenter => {
                 let wanted = &token.datacenter;
-                refused(format!("it is for datacenter `{wanted}`, not for `{}`", Given::new(datacenter)))
+                refused(format!("it is for datacenter `{wanted}`, not for `{}`", Redacted::new(datacenter)))
             }
             Some(_) => Ok(state),
         }
     }
 }
 
-impl federation_server::Federation for Federation {
+impl federation_server::Federation for FederationService {
     rpcs! {
-        Federation:
+        FederationService:
         welcome(WelcomeRequest) -> WelcomeResponse;
         join(JoinFederationRequest) -> JoinFederationResponse;
     }
 }
 
-impl Federation {
+impl FederationService {
     async fn welcome(&self, request: Request<WelcomeRequest>) -> Result<Response<WelcomeResponse>, Status> {
         let request = request.into_inner();
         let state = self.authenticate(&request.secret, &request.datacenter).await?;
@@ -66,9 +66,10 @@ impl Federation {
             // A datacenter that has joined does not send this request. The caller is therefore a different cluster, and
             // must learn nothing about the first one.
             let reason = "it was already used by another cluster".into();
-            return Err(rejected(&Rejection::FederationTokenRefused { reason }));
+            return Err(rejection_status(&Rejection::FederationTokenRefused { reason }));
         }
-        let own = state.own_datacenter().ok_or_else(|| Status::unavailable("this datacenter is not initialized yet"))?;
+        let own =
+            state.own_datacenter().ok_or_else(|| Status::unavailable("this datacenter is not initialized yet"))?;
         Ok(Response::new(WelcomeResponse {
             primary: own.name.to_string(),
             cluster_id: uuid_to_wire(own.cluster),
@@ -81,23 +82,26 @@ impl Federation {
     async fn join(&self, request: Request<JoinFederationRequest>) -> Result<Response<JoinFederationResponse>, Status> {
         let request = request.into_inner();
         self.authenticate(&request.secret, &request.datacenter).await?;
-        let admit = AdmitDatacenter { secret: federation_secret_digest(&request.secret), facts: facts(&request)? };
+        let admit = AdmitDatacenter {
+            secret: federation_secret_digest(&request.secret),
+            facts: parse_datacenter_facts(&request)?,
+        };
         let name = admit.facts.name.clone();
-        let deadline = Instant::now() + PROPOSE_WITHIN;
+        let deadline = Instant::now() + PROPOSE_TIMEOUT;
         let proposed = self.context.replica.propose(Command::AdmitDatacenter(Box::new(admit)), deadline).await;
         let proposed = proposed.map_err(|error| match error {
             ProposeError::Overloaded => Status::resource_exhausted(error.to_string()),
             error => Status::unavailable(format!("{error}; it is safe to retry the join")),
         })?;
-        proposed.outcome.accepted().map_err(|rejection| rejected(&rejection))?;
+        proposed.outcome.into_result().map_err(|rejection| rejection_status(&rejection))?;
         log::info!(datacenter = %name, "a datacenter has joined");
         Ok(Response::new(JoinFederationResponse {}))
     }
 }
 
-fn facts(request: &JoinFederationRequest) -> Result<DatacenterFacts, Status> {
+fn parse_datacenter_facts(request: &JoinFederationRequest) -> Result<DatacenterInfo, Status> {
     let invalid = |error: &dyn std::error::Error| Status::invalid_argument(error.to_string());
-    Ok(DatacenterFacts {
+    Ok(DatacenterInfo {
         name: Name::parse("datacenter", &request.datacenter).map_err(|error| invalid(&error))?,
         cluster: uuid_from_wire("cluster", &request.cluster_id).map_err(|error| invalid(&error))?,
         server_roots: request.server_roots.iter().map(|der| der_from_wire(der)).collect(),
@@ -105,7 +109,7 @@ fn facts(request: &JoinFederationRequest) -> Result<DatacenterFacts, Status> {
     })
 }
 
-fn rejected(rejection: &Rejection) -> Status {
+fn rejection_status(rejection: &Rejection) -> Status {
     let text = rejection.to_string();
     match rejection {
         Rejection::FederationTokenRefused { .. } => Status::permission_denied(text),

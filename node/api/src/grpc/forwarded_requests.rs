@@ -9,7 +9,7 @@ use carrack_authority::stable_text::RATE_LIMITED;
 use carrack_daemon::server::federation::forwarding::{request_from_wire, response_to_wire};
 use carrack_proto::{
     agent::{CallRequest, CallResponse, calls_server},
-    convert::agent::{call_from_wire, called_to_wire},
+    convert::agent::{call_from_wire, call_response_to_wire},
 };
 use tokio::{
     sync::{Semaphore, watch},
@@ -19,40 +19,40 @@ use tonic::{Request, Response, Status};
 
 use crate::{
     http,
-    http::{Edge, Listener, forwarding::inbound::answer_forwarded, serve::DRAIN_WITHIN},
-    rpcs::{Answers, rpcs},
+    http::{ApiState, Listener, forwarding::inbound::handle_forwarded, serve::DRAIN_TIMEOUT},
+    rpcs::{RpcStream, rpcs},
 };
 
 /// The maximum number of concurrent forwarded requests from all agents. Each may be a blocking query that lasts
 /// minutes, and uses about 10 KiB.
-const CALLS_MAX: usize = 16_384;
+const FORWARDED_REQUESTS_MAX: usize = 16_384;
 
-/// The implementation of the `Calls` gRPC service for agents.
-pub(super) struct Calls {
-    edge: Arc<Edge>,
+/// The implementation of the `AgentCallsService` gRPC service for agents.
+pub(super) struct AgentCallsService {
+    edge: Arc<ApiState>,
     router: Router,
     places: Arc<Semaphore>,
     stopped: watch::Receiver<bool>,
 }
 
-impl Calls {
-    pub(super) fn new(edge: Arc<Edge>, stopped: watch::Receiver<bool>) -> Self {
+impl AgentCallsService {
+    pub(super) fn new(edge: Arc<ApiState>, stopped: watch::Receiver<bool>) -> Self {
         let router = http::router(&edge, Listener::Agents);
-        Self { edge, router, places: Arc::new(Semaphore::new(CALLS_MAX)), stopped }
+        Self { edge, router, places: Arc::new(Semaphore::new(FORWARDED_REQUESTS_MAX)), stopped }
     }
 }
 
-impl calls_server::Calls for Calls {
-    type CallStream = Answers<CallResponse>;
+impl calls_server::Calls for AgentCallsService {
+    type CallStream = RpcStream<CallResponse>;
 
     rpcs! {
-        Calls:
-        call(CallRequest) -> Answers<CallResponse>;
+        AgentCallsService:
+        call(CallRequest) -> RpcStream<CallResponse>;
     }
 }
 
-impl Calls {
-    async fn call(&self, request: Request<CallRequest>) -> Result<Response<Answers<CallResponse>>, Status> {
+impl AgentCallsService {
+    async fn call(&self, request: Request<CallRequest>) -> Result<Response<RpcStream<CallResponse>>, Status> {
         let place = self.places.clone().try_acquire_owned();
         let place = place.map_err(|_| Status::resource_exhausted(RATE_LIMITED))?;
         let forwarded = call_from_wire(request.get_ref()).and_then(request_from_wire);
@@ -65,11 +65,11 @@ impl Calls {
             let cut_off = async {
                 // An error means that the server was dropped, which also counts as a stop.
                 drop(stopped.wait_for(|stopped| *stopped).await);
-                sleep(DRAIN_WITHIN).await;
+                sleep(DRAIN_TIMEOUT).await;
             };
             tokio::select! {
-                answered = answer_forwarded(&edge, &router, forwarded) => {
-                    yield Ok(called_to_wire(&response_to_wire(answered)));
+                answered = handle_forwarded(&edge, &router, forwarded) => {
+                    yield Ok(call_response_to_wire(&response_to_wire(answered)));
                 }
                 () = cut_off => yield Err(Status::unavailable("this server is shutting down")),
             }

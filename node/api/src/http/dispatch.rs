@@ -10,39 +10,40 @@ use axum::{
     response::{IntoResponse, Response},
     routing::any,
 };
-use carrack_authority::{Rejection, State, redacted::Given, spiffe::Name};
-use carrack_base::{log, tls::peer::Place};
+use carrack_authority::{Rejection, State, redacted::Redacted, spiffe::Name};
+use carrack_base::{log, tls::peer::ConnectionSlot};
 use tokio::time::{Duration, Instant, timeout_at};
 
 use super::{
     ca::{jwt_svids, trust_bundles},
-    error::{HttpError, RETRY_AFTER, Unread},
-    forwarding::outbound::Passage,
+    error::{HttpError, RETRY_AFTER, UnreadBody},
+    forwarding::outbound::ForwardableRequest,
     operator::health,
     request::{
-        authorization::{Caller, Right, Variable, namespace_of},
+        authorization::{Caller, PathVariable, RoutePermission, request_namespace},
         body,
-        context::{Call, NamespaceUse, Route, of_read},
-        dns_rebinding::{is_loopback, refuse_foreign_name, refuse_web_pages},
+        context::{NamespaceUse, RequestContext, Route, map_read_error},
+        dns_rebinding::{is_loopback, refuse_unknown_host, refuse_web_pages},
         parameters::{Consistency, Parameters},
     },
     response,
-    routes::{BOOTSTRAP, ROUTES, is_vaults},
-    state::{Edge, Listener},
+    routes::{BOOTSTRAP, ROUTES, is_vault_path},
+    state::{ApiState, Listener},
     unsupported, vault,
 };
 
 /// Timeout for the linearizable read that looks up a token that this server has not applied yet.
-const LOOK_UP_WITHIN: Duration = Duration::from_secs(2);
+const TOKEN_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The paths that the bundle listener serves to other trust domains.
-const PUBLISHED: [&str; 3] = [trust_bundles::BUNDLE, jwt_svids::CONFIGURATION, jwt_svids::KEYS];
+const BUNDLE_LISTENER_PATHS: [&str; 3] =
+    [trust_bundles::BUNDLE, jwt_svids::OPENID_CONFIGURATION_PATH, jwt_svids::JWKS_PATH];
 
 /// The paths that a server still serves after its removal from the cluster. All other paths would return stale state.
-const TELLS_REMOVAL: [&str; 5] = ["/livez", "/readyz", "/metrics", "/v1/agent/metrics", "/v1/carrack/status"];
+const SERVED_AFTER_REMOVAL: [&str; 5] = ["/livez", "/readyz", "/metrics", "/v1/agent/metrics", "/v1/carrack/status"];
 
 /// Builds the router for one listener.
-pub(crate) fn router(edge: &Arc<Edge>, listener: Listener) -> axum::Router {
+pub(crate) fn router(edge: &Arc<ApiState>, listener: Listener) -> axum::Router {
     let mut paths: BTreeMap<&'static str, Vec<&'static Route>> = BTreeMap::new();
     for route in ROUTES.iter().filter(|route| is_served(listener, route)) {
         paths.entry(route.path).or_default().push(route);
@@ -62,7 +63,7 @@ fn is_served(listener: Listener, route: &Route) -> bool {
     match listener {
         Listener::LoopbackHttp | Listener::Https => true,
         Listener::Monitoring => health::PATHS.contains(&route.path),
-        Listener::Bundle => PUBLISHED.contains(&route.path),
+        Listener::Bundle => BUNDLE_LISTENER_PATHS.contains(&route.path),
         Listener::Wan => route.is_forwardable,
         // ACL bootstrap is allowed only on a server's own machine, so it cannot be forwarded by an agent.
         Listener::Agents => route.is_forwardable && route.path != BOOTSTRAP,
@@ -72,7 +73,7 @@ fn is_served(listener: Listener, route: &Route) -> bool {
 /// Handles one request. The admission future is boxed and freed when it completes, so each of a server's thousands of
 /// blocking queries holds only the memory that its handler needs.
 fn respond(
-    edge: Arc<Edge>,
+    edge: Arc<ApiState>,
     listener: Listener,
     routes: Option<Arc<[&'static Route]>>,
     request: Request,
@@ -82,7 +83,7 @@ fn respond(
     let is_vaults = routes.as_ref().is_some_and(|routes| routes[0].is_vaults);
     let admitting = match routes {
         Some(routes) => Ok(Box::pin(admit(edge, listener, routes, request))),
-        None => Err(unsupported::explain(request.uri().path()).before_body(&Unread::of(&request))),
+        None => Err(unsupported::explain(request.uri().path()).before_body(&UnreadBody::for_request(&request))),
     };
     async move {
         let answered = match admitting {
@@ -91,7 +92,7 @@ fn respond(
         };
         let mut response = answered.unwrap_or_else(|error| {
             log(&method, path, &error);
-            if is_vaults { vault::refusal(error) } else { error.into_response() }
+            if is_vaults { vault::error_response(error) } else { error.into_response() }
         });
         response::add_default_policy(&mut response);
         response
@@ -110,30 +111,30 @@ fn log(method: &Method, path: &'static str, error: &HttpError) {
 }
 
 /// A request that passed admission, by where it is handled.
-enum Admitted {
+enum AdmittedRequest {
     /// The request was forwarded to another datacenter, which returned this response.
-    Answered(Response),
+    Forwarded(Response),
     /// The request is handled locally.
-    Here(Call),
+    Local(RequestContext),
     /// The request is tried locally first, and forwarded to the primary datacenter if only the primary can handle it.
-    Written(Call, Box<(Passage, Parameters)>),
+    LocalOrPrimary(RequestContext, Box<(ForwardableRequest, Parameters)>),
 }
 
 async fn admit(
-    edge: Arc<Edge>,
+    edge: Arc<ApiState>,
     listener: Listener,
     routes: Arc<[&'static Route]>,
     mut request: Request,
-) -> Result<Admitted, HttpError> {
-    let unread = Unread::of(&request);
+) -> Result<AdmittedRequest, HttpError> {
+    let unread = UnreadBody::for_request(&request);
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(peer)| *peer);
-    let entered = enter(&edge, listener, &routes, peer, &mut request).await;
-    let Entered { route, variable, parameters } = entered.map_err(|error| error.before_body(&unread))?;
+    let entered = check_head(&edge, listener, &routes, peer, &mut request).await;
+    let CheckedHead { route, variable, parameters } = entered.map_err(|error| error.before_body(&unread))?;
     let (parts, body) = request.into_parts();
     let body = body::read(body, &parts.headers, route.body_bytes_max).await;
     let body = body.map_err(|error| error.before_body(&unread))?;
     if let Some(datacenter) = &parameters.other_datacenter {
-        let passage = Passage::new(parts, body);
+        let passage = ForwardableRequest::new(parts, body);
         // `passed_on` parses the body, so the caller must be authorized first.
         if route.passed_on.is_some()
             && let Err(refusal) = check_caller(&edge, &edge.context.replica.state().state, route, &parameters, None)
@@ -142,54 +143,54 @@ async fn admit(
                 return Err(refusal);
             }
             if let Some(refusal) = passage.remote_refusal(&edge, &parameters, datacenter).await? {
-                return Ok(Admitted::Answered(refusal));
+                return Ok(AdmittedRequest::Forwarded(refusal));
             }
         }
-        return passage.to(&edge, route, &parameters, datacenter).await.map(Admitted::Answered);
+        return passage.forward_to(&edge, route, &parameters, datacenter).await.map(AdmittedRequest::Forwarded);
     }
     // Requests that other datacenters forwarded can be forwarded again. They cannot loop, because only a secondary
     // forwards them, and only to the primary.
     if !route.falls_back_to_primary {
-        return Ok(Admitted::Here(Call { edge, route, peer, parameters, variable, body }));
+        return Ok(AdmittedRequest::Local(RequestContext { edge, route, peer, parameters, variable, body }));
     }
-    let passage = Box::new((Passage::new(parts, body.clone()), parameters.clone()));
-    Ok(Admitted::Written(Call { edge, route, peer, parameters, variable, body }, passage))
+    let passage = Box::new((ForwardableRequest::new(parts, body.clone()), parameters.clone()));
+    Ok(AdmittedRequest::LocalOrPrimary(RequestContext { edge, route, peer, parameters, variable, body }, passage))
 }
 
 /// A request that passed the checks that run before its body is read.
-struct Entered {
+struct CheckedHead {
     route: &'static Route,
-    variable: Variable,
+    variable: PathVariable,
     parameters: Parameters,
 }
 
 /// Runs all checks that precede reading the request body.
-async fn enter(
-    edge: &Edge,
+async fn check_head(
+    edge: &ApiState,
     listener: Listener,
     routes: &[&'static Route],
     peer: Option<SocketAddr>,
     request: &mut Request,
-) -> Result<Entered, HttpError> {
+) -> Result<CheckedHead, HttpError> {
     admit_peer(listener, peer)?;
     refuse_web_pages(request.method(), request.headers())?;
     let route = *routes.iter().find(|route| route.method == *request.method()).ok_or_else(|| {
         let allowed: Vec<&str> = routes.iter().map(|route| route.method.as_str()).collect();
         HttpError::MethodNotAllowed { method: request.method().to_string(), allowed: allowed.join(", ") }
     })?;
-    if let Some(removal) = edge.context.removal().filter(|_| !TELLS_REMOVAL.contains(&route.path)) {
+    if let Some(removal) = edge.context.removal_reason().filter(|_| !SERVED_AFTER_REMOVAL.contains(&route.path)) {
         return Err(HttpError::Unavailable(removal.to_owned()));
     }
     let text = variable(request).await?;
     let mut parameters = read_parameters(edge, request.uri(), request.headers())?;
     let here = parameters.namespace.clone().unwrap_or_else(Name::default_namespace);
-    let mut variable = Variable::read(route.right, text.as_deref(), &here)?;
-    if matches!(variable, Variable::Service(_) | Variable::Destination(_)) {
+    let mut variable = PathVariable::parse(route.right, text.as_deref(), &here)?;
+    if matches!(variable, PathVariable::Service(_) | PathVariable::Destination(_)) {
         parameters.single_namespace()?;
     }
     if listener == Listener::LoopbackHttp && parameters.secret.is_none() {
         let context = &edge.context;
-        refuse_foreign_name(request.uri(), request.headers(), context.identity.name.as_str(), &context.http_names)?;
+        refuse_unknown_host(request.uri(), request.headers(), context.identity.name.as_str(), &context.http_names)?;
     }
     match &parameters.other_datacenter {
         Some(datacenter) => refuse_hops(listener, datacenter)?,
@@ -198,35 +199,40 @@ async fn enter(
             refuse_namespace(route, &parameters)?;
             parameters.compile_filter(route.rows)?;
             (parameters.namespace, variable) = (Some(namespace), named);
-            if parameters.secret.is_some() && route.right != Right::Public {
-                request.extensions().get::<Place>().into_iter().for_each(Place::keep);
+            if parameters.secret.is_some() && route.right != RoutePermission::Public {
+                request.extensions().get::<ConnectionSlot>().into_iter().for_each(ConnectionSlot::mark_authenticated);
             }
         }
     }
-    Ok(Entered { route, variable, parameters })
+    Ok(CheckedHead { route, variable, parameters })
 }
 
-async fn answer(admitting: impl Future<Output = Result<Admitted, HttpError>> + Unpin) -> Result<Response, HttpError> {
+async fn answer(
+    admitting: impl Future<Output = Result<AdmittedRequest, HttpError>> + Unpin,
+) -> Result<Response, HttpError> {
     match admitting.await? {
-        Admitted::Answered(response) => Ok(response),
-        Admitted::Here(call) => (call.route.handler)(call).await,
-        Admitted::Written(call, passage) => Box::pin(answer_or_pass_on(call, *passage)).await,
+        AdmittedRequest::Forwarded(response) => Ok(response),
+        AdmittedRequest::Local(call) => (call.route.handler)(call).await,
+        AdmittedRequest::LocalOrPrimary(call, passage) => Box::pin(handle_or_forward(call, *passage)).await,
     }
 }
 
-async fn answer_or_pass_on(call: Call, (passage, parameters): (Passage, Parameters)) -> Result<Response, HttpError> {
+async fn handle_or_forward(
+    call: RequestContext,
+    (passage, parameters): (ForwardableRequest, Parameters),
+) -> Result<Response, HttpError> {
     let (edge, route) = (call.edge.clone(), call.route);
     let answered = (route.handler)(call).await;
-    match written_in_primary(&edge, &answered) {
-        Some(primary) if is_local(&edge, &parameters) => Err(local_token(&primary, answered)),
-        Some(primary) => passage.to(&edge, route, &parameters, primary.as_str()).await,
+    match primary_to_forward_to(&edge, &answered) {
+        Some(primary) if has_local_token(&edge, &parameters) => Err(local_token_error(&primary, answered)),
+        Some(primary) => passage.forward_to(&edge, route, &parameters, primary.as_str()).await,
         None => answered,
     }
 }
 
 /// Returns the primary datacenter if the request must be forwarded to it. That is the case for a write to global data,
 /// and for an object that was not found locally but may not have been replicated yet.
-fn written_in_primary(edge: &Edge, answered: &Result<Response, HttpError>) -> Option<Name> {
+fn primary_to_forward_to(edge: &ApiState, answered: &Result<Response, HttpError>) -> Option<Name> {
     match answered {
         Err(HttpError::Rejected(Rejection::InSecondary { primary, .. })) => Some(primary.clone()),
         Err(HttpError::NotFound(_)) => edge.context.replica.state().state.primary().cloned(),
@@ -236,14 +242,14 @@ fn written_in_primary(edge: &Edge, answered: &Result<Response, HttpError>) -> Op
 
 /// Returns whether the caller's token is local to this datacenter. The secret of a local token must not be sent to
 /// another datacenter.
-fn is_local(edge: &Edge, parameters: &Parameters) -> bool {
+fn has_local_token(edge: &ApiState, parameters: &Parameters) -> bool {
     let applied = edge.context.replica.state();
-    let caller = Caller::identify(parameters.secret.as_ref(), &applied.state, edge.moment().now);
+    let caller = Caller::identify(parameters.secret.as_ref(), &applied.state, edge.authorization_context().now);
     caller.is_ok_and(|caller| caller.token().is_ok_and(|token| token.is_local))
 }
 
 /// Returns the error for a request that only the primary datacenter can handle, but that uses a local token.
-fn local_token(primary: &Name, answered: Result<Response, HttpError>) -> HttpError {
+fn local_token_error(primary: &Name, answered: Result<Response, HttpError>) -> HttpError {
     match answered {
         Err(HttpError::Rejected(Rejection::InSecondary { what, .. })) => HttpError::PermissionDenied(format!(
             "{what} can be changed only in the primary datacenter `{primary}`, where this datacenter's local tokens are not valid; use a global token, which is valid in every datacenter"
@@ -257,7 +263,7 @@ fn local_token(primary: &Name, answered: Result<Response, HttpError>) -> HttpErr
 fn refuse_namespace(route: &Route, parameters: &Parameters) -> Result<(), HttpError> {
     let named = parameters.explicit_namespace.as_ref().filter(|named| !named.is_default());
     let Some(named) = named.filter(|_| route.namespace_use == NamespaceUse::Refused) else { return Ok(()) };
-    let reason = if matches!(route.right, Right::AclRead | Right::AclWrite) {
+    let reason = if matches!(route.right, RoutePermission::AclRead | RoutePermission::AclWrite) {
         format!(
             "auth methods and binding rules belong to `default` (to bind into the namespace, write the BindName `{named}/NAME`)"
         )
@@ -275,7 +281,7 @@ fn refuse_hops(listener: Listener, datacenter: &str) -> Result<(), HttpError> {
     if listener != Listener::Wan {
         return Ok(());
     }
-    let datacenter = Given::new(datacenter);
+    let datacenter = Redacted::new(datacenter);
     Err(HttpError::BadRequest(format!(
         "the request was forwarded to the wrong datacenter: it is addressed to `{datacenter}`"
     )))
@@ -295,9 +301,9 @@ pub(crate) async fn variable(request: &mut Request) -> Result<Option<String>, Ht
     Ok(variables.iter().last().map(|(_, value)| value.to_owned()))
 }
 
-fn read_parameters(edge: &Edge, uri: &Uri, headers: &HeaderMap) -> Result<Parameters, HttpError> {
+fn read_parameters(edge: &ApiState, uri: &Uri, headers: &HeaderMap) -> Result<Parameters, HttpError> {
     let mut parameters = Parameters::read(uri, headers, edge.context.identity.datacenter.as_str())?;
-    if is_vaults(uri.path()) {
+    if is_vault_path(uri.path()) {
         vault::read_token(&mut parameters, headers)?;
     }
     Ok(parameters)
@@ -305,15 +311,15 @@ fn read_parameters(edge: &Edge, uri: &Uri, headers: &HeaderMap) -> Result<Parame
 
 /// Checks the route's permission on one version of the state. Returns the request's namespace and the parsed path variable.
 fn check_caller(
-    edge: &Edge,
+    edge: &ApiState,
     state: &State,
     route: &Route,
     parameters: &Parameters,
     text: Option<&str>,
-) -> Result<(Name, Variable), HttpError> {
-    let moment = edge.moment();
-    let namespace = namespace_of(parameters, state, moment.now);
-    let variable = Variable::read(route.right, text, &namespace)?;
+) -> Result<(Name, PathVariable), HttpError> {
+    let moment = edge.authorization_context();
+    let namespace = request_namespace(parameters, state, moment.now);
+    let variable = PathVariable::parse(route.right, text, &namespace)?;
     route.right.check(parameters, &namespace, &variable, state, moment)?;
     Ok((namespace, variable))
 }
@@ -324,11 +330,11 @@ fn check_caller(
 /// If the check fails on the local state, it is repeated after a linearizable read, so a new token or permission works
 /// on every server immediately.
 async fn admit_caller(
-    edge: &Edge,
+    edge: &ApiState,
     route: &Route,
     parameters: &Parameters,
     text: Option<&str>,
-) -> Result<(Name, Variable), HttpError> {
+) -> Result<(Name, PathVariable), HttpError> {
     let replica = &edge.context.replica;
     let check = |applied: &carrack_raft::AppliedState| check_caller(edge, &applied.state, route, parameters, text);
     let refusal = match check(&replica.state()) {
@@ -340,12 +346,12 @@ async fn admit_caller(
         return Err(refusal);
     }
     let _place = edge.look_ups.try_acquire().map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })?;
-    let deadline = Instant::now() + LOOK_UP_WITHIN;
+    let deadline = Instant::now() + TOKEN_LOOKUP_TIMEOUT;
     match timeout_at(deadline, replica.read_linearizable(deadline)).await {
         Ok(Ok(applied)) => check(&applied),
         // Without a leader, it is unknown whether the token exists. Return a retryable error, because a permanent
         // rejection would make the client discard the token.
-        Ok(Err(error)) => Err(of_read(error)),
+        Ok(Err(error)) => Err(map_read_error(error)),
         Err(_) => Err(HttpError::NoLeader),
     }
 }

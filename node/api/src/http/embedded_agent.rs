@@ -12,7 +12,7 @@ use carrack_authority::{
     x509::pem,
 };
 use carrack_daemon::{
-    agent::leaf_source::KeptLeaf,
+    agent::leaf_source::CachedLeaf,
     server::{error_reason::ErrorReason, issuance::service::IssueError},
 };
 use serde::Serialize;
@@ -21,12 +21,14 @@ use tokio::time::Instant;
 use super::{
     error::HttpError,
     operator::{
-        agent_self::{About, AboutConfig, AboutMember, MemberStatus, Stats, VERSION, about_datacenter},
+        agent_self::{AgentSelf, AgentSelfConfig, GossipMember, MemberStatus, Stats, VERSION, datacenter_only},
         raft,
-        replica_status::Standing,
+        replica_status::ReplicaSummary,
     },
-    request::{authorization::Need, context::Call, dns_rebinding::is_loopback, parameters::Parameters},
-    response::{Answer, content_hash},
+    request::{
+        authorization::RequiredPermission, context::RequestContext, dns_rebinding::is_loopback, parameters::Parameters,
+    },
+    response::{ResponseBuilder, content_hash},
 };
 
 /// Consul's response body for a leaf certificate. This is the only API response that contains a private key.
@@ -50,7 +52,7 @@ struct Leaf<'a> {
 }
 
 /// `GET /v1/agent/connect/ca/leaf/<service>`
-pub(crate) async fn leaf(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn leaf(call: RequestContext) -> Result<Response, HttpError> {
     if !call.peer.is_some_and(is_loopback) {
         let text = "this route returns a private key, so it accepts only loopback clients; generate the key where it is used, and request a certificate with `carrack leaf get` or PUT /v1/carrack/sign";
         return Err(HttpError::PermissionDenied(text.into()));
@@ -60,9 +62,9 @@ pub(crate) async fn leaf(call: Call) -> Result<Response, HttpError> {
     loop {
         let view = call.local_view()?;
         let token = view.token()?;
-        let served = call.edge.leaves.leaf(token.accessor, service).await.map_err(of_issue)?;
-        let leaf = LeafAnswer::new(service, &served.leaf);
-        if leaf.is_news(&call.parameters) || Instant::now() >= deadline {
+        let served = call.edge.leaves.leaf(token.accessor, service).await.map_err(map_issue_error)?;
+        let leaf = LeafResponse::new(service, &served.leaf);
+        if leaf.has_changed(&call.parameters) || Instant::now() >= deadline {
             // Issuance can take seconds, so the token is checked again before the server sends a private key.
             let age = call.local_view()?.freshness.staleness();
             return leaf.respond(&call.parameters, served.is_hit.then_some(age));
@@ -76,22 +78,22 @@ pub(crate) async fn leaf(call: Call) -> Result<Response, HttpError> {
 }
 
 /// A leaf certificate and its private key, to be returned in the format of Consul's agent API.
-pub(crate) struct LeafAnswer<'a> {
+pub(crate) struct LeafResponse<'a> {
     service: &'a Name,
-    leaf: &'a KeptLeaf,
+    leaf: &'a CachedLeaf,
     /// Hash of the leaf certificate and its chain.
     hash: String,
 }
 
-impl<'a> LeafAnswer<'a> {
-    pub(crate) fn new(service: &'a Name, leaf: &'a KeptLeaf) -> Self {
+impl<'a> LeafResponse<'a> {
+    pub(crate) fn new(service: &'a Name, leaf: &'a CachedLeaf) -> Self {
         let certificates = std::iter::once(&leaf.certificate).chain(&leaf.chain);
         Self { service, leaf, hash: content_hash(certificates.map(Der::as_bytes)) }
     }
 
     /// Returns whether this certificate differs from the one that the blocking query's index or hash refers to.
-    pub(crate) fn is_news(&self, parameters: &Parameters) -> bool {
-        parameters.is_newer(self.leaf.index) && parameters.is_other(&self.hash)
+    pub(crate) fn has_changed(&self, parameters: &Parameters) -> bool {
+        parameters.is_newer(self.leaf.index) && parameters.hash_differs(&self.hash)
     }
 
     /// Builds the response. `age` is the maximum staleness of a cached certificate, or `None` if the certificate was
@@ -112,8 +114,8 @@ impl<'a> LeafAnswer<'a> {
             create_index: leaf.index,
             modify_index: leaf.index,
         };
-        let answer = Answer::json(&body, parameters.is_pretty)?;
-        Ok(answer.with_index(leaf.index).with_hash(&self.hash).with_cache(age).with_secret().into_response())
+        let answer = ResponseBuilder::json(&body, parameters.is_pretty)?;
+        Ok(answer.with_index(leaf.index).with_hash(&self.hash).with_cache(age).with_no_store().into_response())
     }
 }
 
@@ -125,12 +127,12 @@ fn uri(identity: &Identity) -> String {
 }
 
 /// Converts an issuance error to an HTTP error.
-pub(crate) fn of_issue(error: IssueError) -> HttpError {
+pub(crate) fn map_issue_error(error: IssueError) -> HttpError {
     let text = error.to_string();
     match error {
-        IssueError::CallerMistake(_)
+        IssueError::InvalidRequest(_)
         | IssueError::CsrRefused(_)
-        | IssueError::OtherIdentity { .. }
+        | IssueError::IdentityMismatch { .. }
         | IssueError::ForeignDnsName(_) => HttpError::BadRequest(text),
         IssueError::PermissionDenied { reason: Some(ErrorReason::TokenNotFound), .. } => HttpError::TokenGone,
         IssueError::PermissionDenied { reason: Some(ErrorReason::NamespaceNotFound), .. } => {
@@ -138,10 +140,10 @@ pub(crate) fn of_issue(error: IssueError) -> HttpError {
         }
         IssueError::PermissionDenied { .. } => HttpError::PermissionDenied(without_denied_prefix(&text).into()),
         IssueError::RateLimited { retry_after, .. } => HttpError::RateLimited { retry_after },
-        IssueError::ShareUsed(_) => HttpError::ShareUsed(text),
+        IssueError::QuotaExceeded(_) => HttpError::QuotaExceeded(text),
         IssueError::Halted => HttpError::Halted,
         IssueError::HaltUnknown(_) => HttpError::HaltUnknown(text),
-        IssueError::NoRoom(_) => HttpError::NoRoom(text),
+        IssueError::NoDiskSpace(_) => HttpError::NoDiskSpace(text),
         IssueError::Unavailable(_) | IssueError::IssuerRefused(_) => HttpError::Unavailable(text),
         IssueError::OutcomeUnknown => HttpError::OutcomeUnknown(text),
     }
@@ -149,18 +151,18 @@ pub(crate) fn of_issue(error: IssueError) -> HttpError {
 
 /// `GET /v1/agent/self`: returns the datacenter to any authenticated caller. A caller with `agent:read` on this node
 /// also gets the node's details.
-pub(crate) async fn about(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn agent_self(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.local_view()?;
     let own = &call.edge.context.identity;
-    if view.caller.expect(Need::AgentRead(&own.name), view.state()).is_err() {
-        return Ok(call.json(&about_datacenter(&own.datacenter))?.into_response());
+    if view.caller.require(RequiredPermission::AgentRead(&own.name), view.state()).is_err() {
+        return Ok(call.json(&datacenter_only(&own.datacenter))?.into_response());
     }
-    let (state, standing) = (view.state(), Standing::of(&call.edge.context.replica));
+    let (state, standing) = (view.state(), ReplicaSummary::capture(&call.edge.context.replica));
     let member = match state.member(own.node) {
-        Some(member) => raft::about(member, state, &standing, own.node),
-        None => AboutMember::new(&own.name, "", "consul", own.datacenter.as_str(), MemberStatus::Leaving),
+        Some(member) => raft::gossip_member(member, state, &standing, own.node),
+        None => GossipMember::new(&own.name, "", "consul", own.datacenter.as_str(), MemberStatus::Leaving),
     };
-    let config = AboutConfig {
+    let config = AgentSelfConfig {
         datacenter: own.datacenter.to_string(),
         primary_datacenter: view.state().primary().unwrap_or(&own.datacenter).to_string(),
         node_name: own.name.to_string(),
@@ -168,11 +170,11 @@ pub(crate) async fn about(call: Call) -> Result<Response, HttpError> {
         server: true,
         version: VERSION,
     };
-    let stats = Stats::with([("consul", stats_of_server(&standing, state)), ("raft", stats_of_raft(&standing))]);
-    Ok(call.json(&About { config, member, stats })?.into_response())
+    let stats = Stats::with([("consul", server_stats(&standing, state)), ("raft", raft_stats(&standing))]);
+    Ok(call.json(&AgentSelf { config, member, stats })?.into_response())
 }
 
-fn stats_of_server(standing: &Standing, state: &State) -> BTreeMap<&'static str, String> {
+fn server_stats(standing: &ReplicaSummary, state: &State) -> BTreeMap<&'static str, String> {
     let leader = standing.leader.and_then(|leader| state.member(leader));
     BTreeMap::from([
         ("server", true.to_string()),
@@ -182,7 +184,7 @@ fn stats_of_server(standing: &Standing, state: &State) -> BTreeMap<&'static str,
     ])
 }
 
-fn stats_of_raft(standing: &Standing) -> BTreeMap<&'static str, String> {
+fn raft_stats(standing: &ReplicaSummary) -> BTreeMap<&'static str, String> {
     let role = standing.role();
     let is_voter = standing.voters.contains(&standing.node);
     BTreeMap::from([

@@ -11,7 +11,7 @@ use axum::{
 };
 use carrack_authority::{
     outcome::Rejection,
-    redacted::Given,
+    redacted::Redacted,
     stable_text::{
         ACL_NOT_FOUND, AUTH_METHOD_NOT_FOUND, BOOTSTRAP_NOT_LOCAL, HALTED, INTENTION_NOT_FOUND, NO_LEADER,
         NO_SERVER_REACHABLE, PERMISSION_DENIED, RATE_LIMITED, UNKNOWN_ROUTE,
@@ -30,10 +30,10 @@ pub const ERROR_CODE: HeaderName = HeaderName::from_static(service::ERROR_CODE);
 /// Default `Retry-After` delay for a busy or temporarily unavailable server.
 pub const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// `Retry-After` delay when servers are low on disk space, which an operator must free first.
-const ROOM_AFTER: Duration = Duration::from_secs(60);
+const DISK_FULL_RETRY_AFTER: Duration = Duration::from_secs(60);
 /// `Retry-After` delay for a caller that has used up its quota. Quota becomes available again as the caller's
 /// certificates expire.
-const SHARE_RETRY_AFTER: Duration = Duration::from_secs(60);
+const QUOTA_RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// An error that the HTTP API returns to a client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -60,7 +60,7 @@ pub enum HttpError {
     #[error("{PERMISSION_DENIED}{ACL_NOT_FOUND}")]
     TokenGone,
     /// A login names an auth method that does not exist. The message is Consul's.
-    #[error("{AUTH_METHOD_NOT_FOUND} \"{}\" not found", Given::new(.0))]
+    #[error("{AUTH_METHOD_NOT_FOUND} \"{}\" not found", Redacted::new(.0))]
     NoAuthMethod(String),
     /// The token lacks the required permission.
     #[error("{PERMISSION_DENIED}{0}")]
@@ -91,16 +91,14 @@ pub enum HttpError {
         allowed: String,
     },
     /// The request body did not arrive before the timeout.
-    #[error("the body did not arrive within {}", carrack_authority::time::readable(*.0))]
+    #[error("the body did not arrive within {}", carrack_authority::time::format_short_duration(*.0))]
     BodyTimeout(Duration),
     /// The request conflicts with a concurrent change or with the current state.
     #[error("{0}")]
     Conflict(String),
     /// The request body exceeds the size limit.
     #[error("Request body too large, max size: {bytes_max} bytes")]
-    BodyTooLarge {
-        bytes_max: usize,
-    },
+    BodyTooLarge { bytes_max: usize },
     /// The server is overloaded, or a rate limit was reached.
     #[error("{RATE_LIMITED}")]
     RateLimited {
@@ -109,12 +107,14 @@ pub enum HttpError {
     },
     /// The caller has used up its quota. The message starts with Consul's rate limit text and then names the quota.
     #[error("{0}")]
-    ShareUsed(String),
+    QuotaExceeded(String),
     /// The cluster has no leader.
     #[error("{NO_LEADER}")]
     NoLeader,
     /// The operation may or may not have been applied.
-    #[error("the outcome is unknown: {0}; the change may have been applied, so check the current state before you retry")]
+    #[error(
+        "the outcome is unknown: {0}; the change may have been applied, so check the current state before you retry"
+    )]
     OutcomeUnknown(String),
     /// The operation was not applied, and a retry may succeed.
     #[error("{0}")]
@@ -133,13 +133,13 @@ pub enum HttpError {
     HaltUnknown(String),
     /// Too few servers have enough free disk space to store another record.
     #[error("{0}")]
-    NoRoom(String),
+    NoDiskSpace(String),
     /// The replicated state machine rejected the command.
     #[error("{0}")]
     Rejected(Rejection),
     /// The request names an unknown datacenter. The status code and message are Consul's.
     #[error("{0}")]
-    NoPath(String),
+    UnknownDatacenter(String),
     /// A bug in carrack.
     #[error("internal error: {0}")]
     Internal(String),
@@ -151,11 +151,11 @@ pub enum HttpError {
 /// Whether a request has a body that, if left unread, blocks the next request on its connection. This never applies to
 /// HTTP/2.
 #[derive(Clone, Copy, Debug)]
-pub struct Unread(bool);
+pub struct UnreadBody(bool);
 
-impl Unread {
+impl UnreadBody {
     /// Inspects a request whose body has not been read yet.
-    pub fn of(request: &Request) -> Self {
+    pub fn for_request(request: &Request) -> Self {
         Self(request.version() < Version::HTTP_2 && !request.body().is_end_stream())
     }
 }
@@ -184,7 +184,7 @@ impl From<CreateTokenError> for HttpError {
         match error {
             CreateTokenError::BadTtl { .. } | CreateTokenError::BadAddress(_) => Self::BadRequest(error.to_string()),
             CreateTokenError::NoServerCa | CreateTokenError::NoWan => Self::Unavailable(error.to_string()),
-            CreateTokenError::Propose(error) => super::request::context::of_proposal(error),
+            CreateTokenError::Propose(error) => super::request::context::map_propose_error(error),
             CreateTokenError::Rejected(rejection) => rejection.into(),
         }
     }
@@ -219,7 +219,7 @@ impl HttpError {
             Self::Conflict(_) => (StatusCode::CONFLICT, "conflict"),
             Self::BodyTooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "body_too_large"),
             Self::RateLimited { .. } => (StatusCode::TOO_MANY_REQUESTS, "rate_limited"),
-            Self::ShareUsed(_) => (StatusCode::TOO_MANY_REQUESTS, "share_used"),
+            Self::QuotaExceeded(_) => (StatusCode::TOO_MANY_REQUESTS, "share_used"),
             Self::NoLeader => (StatusCode::SERVICE_UNAVAILABLE, "no_leader"),
             Self::OutcomeUnknown(_) => (StatusCode::SERVICE_UNAVAILABLE, "outcome_unknown"),
             Self::Unavailable(_) | Self::NoServerReachable(_) | Self::PlatformUnavailable(_) => {
@@ -227,9 +227,9 @@ impl HttpError {
             }
             Self::Halted => (StatusCode::SERVICE_UNAVAILABLE, "halted"),
             Self::HaltUnknown(_) => (StatusCode::SERVICE_UNAVAILABLE, service::HALT_UNKNOWN),
-            Self::NoRoom(_) => (StatusCode::SERVICE_UNAVAILABLE, service::NO_ROOM),
-            Self::Rejected(rejection) => of_rejection(rejection),
-            Self::NoPath(_) => (StatusCode::INTERNAL_SERVER_ERROR, "no_path_to_datacenter"),
+            Self::NoDiskSpace(_) => (StatusCode::SERVICE_UNAVAILABLE, service::NO_ROOM),
+            Self::Rejected(rejection) => rejection_status_and_code(rejection),
+            Self::UnknownDatacenter(_) => (StatusCode::INTERNAL_SERVER_ERROR, "no_path_to_datacenter"),
             Self::Internal(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
             Self::BodyUnread(error) => error.status_and_code(),
         }
@@ -255,20 +255,20 @@ impl HttpError {
     }
 
     /// Marks an error that occurred before the request body was read, so that the connection is closed if necessary.
-    pub fn before_body(self, body: &Unread) -> Self {
+    pub fn before_body(self, body: &UnreadBody) -> Self {
         if body.0 { Self::BodyUnread(Box::new(self)) } else { self }
     }
 
     fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::RateLimited { retry_after } => Some(*retry_after),
-            Self::ShareUsed(_) => Some(SHARE_RETRY_AFTER),
+            Self::QuotaExceeded(_) => Some(QUOTA_RETRY_AFTER),
             Self::NoLeader
             | Self::OutcomeUnknown(_)
             | Self::Unavailable(_)
             | Self::NoServerReachable(_)
             | Self::PlatformUnavailable(_) => Some(RETRY_AFTER),
-            Self::NoRoom(_) => Some(ROOM_AFTER),
+            Self::NoDiskSpace(_) => Some(DISK_FULL_RETRY_AFTER),
             _ => None,
         }
     }
@@ -276,7 +276,7 @@ impl HttpError {
 
 /// Returns the HTTP status and the error code for a rejection by the state machine. The status reflects whether the
 /// client or the server is at fault.
-fn of_rejection(rejection: &Rejection) -> (StatusCode, &'static str) {
+fn rejection_status_and_code(rejection: &Rejection) -> (StatusCode, &'static str) {
     let status = match rejection {
         Rejection::NotBootstrapped
         | Rejection::DeadlinePassed { .. }

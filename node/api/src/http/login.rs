@@ -22,56 +22,60 @@ use carrack_authority::{
     acl::{AccessorId, Token, policy::DESCRIPTION_BYTES_MAX, token::secret_digest},
     id::Revision,
     login::AuthMethod,
-    redacted::Given,
+    redacted::Redacted,
     spiffe::Name,
 };
 use carrack_base::json_fields::Fields;
 use carrack_integrations::auth::{
-    binding_rules::Granted,
+    binding_rules::BindingGrant,
     kubernetes::{
         TOKEN_BYTES_MAX,
-        account::{Account, DESCRIPTION},
+        account::{Account, LOGIN_DESCRIPTION},
     },
 };
 use serde_json::{Map, Value};
 use uuid::Uuid;
 
 use self::{
-    dry_run::{Tried, nothing_given, tried},
-    verifier::{Platform, Proof},
+    dry_run::{RuleEvaluation, evaluate_rules, no_grant_error},
+    verifier::{Platform, VerifiedIdentity},
 };
 use super::{
     acl::{
         token_request::with_namespace,
-        tokens::{answer_new, make_new},
+        tokens::{commit_new, new_token_response},
     },
     error::HttpError,
     request::{
-        context::{Call, View},
+        context::{RequestContext, StateView},
         uuids::random_uuid,
         write_authorization::parse_namespace,
     },
 };
 
 /// Maximum size of a login's serialized `Meta`, which must fit in the rest of the token's description.
-const META_BYTES_MAX: usize = DESCRIPTION_BYTES_MAX - DESCRIPTION.len() - 2;
+const META_BYTES_MAX: usize = DESCRIPTION_BYTES_MAX - LOGIN_DESCRIPTION.len() - 2;
 /// The response header with a note for the operator about a successful login.
 const NOTE: HeaderName = HeaderName::from_static("x-carrack-note");
 
 /// The body of a login request.
-struct Shown {
+struct LoginRequest {
     method: Option<String>,
     token: Option<String>,
     meta: Map<String, Value>,
 }
 
-impl Shown {
+impl LoginRequest {
     fn take(fields: &mut Fields) -> Result<Self, HttpError> {
-        let (method, token) = (fields.some_text("AuthMethod")?, fields.some_text("BearerToken")?);
+        let (method, token) = (fields.non_empty_text("AuthMethod")?, fields.non_empty_text("BearerToken")?);
         let meta = match fields.value("Meta") {
             Value::Null => Map::new(),
             Value::Object(meta) if meta.values().all(Value::is_string) => meta,
-            _ => return Err(HttpError::BadBody("the field `Meta` of the login request must be an object of strings".into())),
+            _ => {
+                return Err(HttpError::BadBody(
+                    "the field `Meta` of the login request must be an object of strings".into(),
+                ));
+            }
         };
         for name in ["Namespace", "Partition"] {
             fields.refuse_unless_empty(name)?;
@@ -81,7 +85,8 @@ impl Shown {
 
     fn token(&self) -> Result<String, HttpError> {
         let token = self.token.as_deref().map(str::trim);
-        let token = token.ok_or_else(|| lacks("BearerToken (the JWT that the platform issued to the workload)"))?;
+        let token =
+            token.ok_or_else(|| missing_field("BearerToken (the JWT that the platform issued to the workload)"))?;
         if token.len() > TOKEN_BYTES_MAX {
             return Err(HttpError::BadRequest(format!("the BearerToken has more than {TOKEN_BYTES_MAX} bytes")));
         }
@@ -93,49 +98,50 @@ impl Shown {
     fn description(&self, account: Option<&Account>) -> Result<String, HttpError> {
         let mut meta = self.meta.clone();
         if let Some(account) = account {
-            if let Some(name) = Account::NOTED.into_iter().find(|name| meta.contains_key(*name)) {
-                let text = format!("the login request's Meta contains `{name}`, which is reserved for the server; remove it");
+            if let Some(name) = Account::RESERVED_META_KEYS.into_iter().find(|name| meta.contains_key(*name)) {
+                let text =
+                    format!("the login request's Meta contains `{name}`, which is reserved for the server; remove it");
                 return Err(HttpError::BadRequest(text));
             }
-            account.note(&mut meta);
+            account.add_to_meta(&mut meta);
         }
-        described(&meta)
+        token_description(&meta)
     }
 }
 
 /// Returns the description of a login token: Consul's text, followed by `meta` as JSON.
-fn described(meta: &Map<String, Value>) -> Result<String, HttpError> {
+fn token_description(meta: &Map<String, Value>) -> Result<String, HttpError> {
     if meta.is_empty() {
-        return Ok(DESCRIPTION.into());
+        return Ok(LOGIN_DESCRIPTION.into());
     }
     let meta = Value::Object(meta.clone()).to_string();
     if meta.len() > META_BYTES_MAX {
         return Err(HttpError::BadRequest(format!("the login request's Meta has more than {META_BYTES_MAX} bytes")));
     }
-    Ok(format!("{DESCRIPTION}: {meta}"))
+    Ok(format!("{LOGIN_DESCRIPTION}: {meta}"))
 }
 
-fn lacks(field: &str) -> HttpError {
+fn missing_field(field: &str) -> HttpError {
     HttpError::BadRequest(format!("the login request is missing {field}"))
 }
 
-fn named_method(name: Option<&str>) -> Result<Name, HttpError> {
-    let name = name.ok_or_else(|| lacks("AuthMethod (the name of an auth method)"))?;
+fn parse_method_name(name: Option<&str>) -> Result<Name, HttpError> {
+    let name = name.ok_or_else(|| missing_field("AuthMethod (the name of an auth method)"))?;
     Name::parse("auth method", name).map_err(|error| HttpError::BadRequest(error.to_string()))
 }
 
-fn method_of<'a>(state: &'a State, name: &Name) -> Result<&'a AuthMethod, HttpError> {
+fn find_method<'a>(state: &'a State, name: &Name) -> Result<&'a AuthMethod, HttpError> {
     let method = state.logins().method(name).map(|method| &**method).or_else(|| unix::built_in(name));
     method.ok_or_else(|| HttpError::NoAuthMethod(name.to_string()))
 }
 
 /// `POST /v1/acl/login`
-pub(crate) async fn login(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the login request", &call.body)?;
-    let shown = Shown::take(&mut fields)?;
+pub(crate) async fn login(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the login request", &call.body)?;
+    let shown = LoginRequest::take(&mut fields)?;
     fields.finish()?;
-    let LoggedIn { token, secret, index, note } = log_in(&call, &shown, None).await?;
-    let mut response = answer_new(&call, token, &secret, index).await?;
+    let LoginResult { token, secret, index, note } = log_in(&call, &shown, None).await?;
+    let mut response = new_token_response(&call, token, &secret, index).await?;
     if let Some(note) = note.and_then(|note| HeaderValue::from_str(&note).ok()) {
         response.headers_mut().insert(NOTE, note);
     }
@@ -143,7 +149,7 @@ pub(crate) async fn login(call: Call) -> Result<Response, HttpError> {
 }
 
 /// The token that a login created.
-struct LoggedIn {
+struct LoginResult {
     token: Token,
     secret: Uuid,
     /// The Raft log index of the entry that created the token.
@@ -154,46 +160,46 @@ struct LoggedIn {
 
 /// Verifies a login request and creates a token with the grants from the binding rules. If `role` is set, the token
 /// gets only the grants with that name.
-async fn log_in(call: &Call, shown: &Shown, role: Option<&str>) -> Result<LoggedIn, HttpError> {
-    let (name, bearer) = (named_method(shown.method.as_deref())?, shown.token()?);
+async fn log_in(call: &RequestContext, shown: &LoginRequest, role: Option<&str>) -> Result<LoginResult, HttpError> {
+    let (name, bearer) = (parse_method_name(shown.method.as_deref())?, shown.token()?);
     // Reject an oversized `Meta` before contacting the leader or the platform.
     shown.description(None)?;
     let view = call.committed_view().await?;
-    let method = method_of(view.state(), &name)?;
-    let proof = Platform::of(method)?.prove(call, method, &bearer).await?;
+    let method = find_method(view.state(), &name)?;
+    let proof = Platform::for_method(method)?.verify(call, method, &bearer).await?;
     // The call to Kubernetes can be slow, so read the state again to pick up changes made in the meantime.
     let view = if proof.account.is_some() { call.committed_view().await? } else { view };
-    let method = method_of(view.state(), &name)?;
+    let method = find_method(view.state(), &name)?;
     let description = shown.description(proof.account.as_ref())?;
-    make_token(call, &view, method, proof, description, role).await
+    create_token(call, &view, method, proof, description, role).await
 }
 
 /// Creates a token with the grants that an auth method's binding rules give to a verified identity.
-async fn make_token(
-    call: &Call,
-    view: &View,
+async fn create_token(
+    call: &RequestContext,
+    view: &StateView,
     method: &AuthMethod,
-    proof: Proof,
+    proof: VerifiedIdentity,
     description: String,
     role: Option<&str>,
-) -> Result<LoggedIn, HttpError> {
+) -> Result<LoginResult, HttpError> {
     let name = &method.name;
-    let tried = tried(call, view, method, &proof.fields);
-    if let Some(why) = tried.iter().find_map(Tried::namespace_error) {
+    let tried = evaluate_rules(call, view, method, &proof.fields);
+    if let Some(why) = tried.iter().find_map(RuleEvaluation::namespace_error) {
         let text = format!("the auth method `{name}` cannot determine the namespace of this login: {why}");
         return Err(HttpError::PermissionDenied(text));
     }
     let mut granted = tried.iter().filter_map(|tried| tried.granted.clone()).collect::<Vec<_>>();
     if let Some(role) = role.filter(|_| !granted.is_empty()) {
-        granted = vault::of_role(granted, role, view.state())?;
+        granted = vault::filter_by_role(granted, role, view.state())?;
     }
-    let Some(first) = granted.first() else { return Err(nothing_given(method, &proof, &tried)) };
+    let Some(first) = granted.first() else { return Err(no_grant_error(method, &proof, &tried)) };
     let namespace = parse_namespace(first.namespace())?;
     if let Some(other) = granted.iter().find(|other| other.namespace() != namespace.as_str()) {
         return Err(HttpError::PermissionDenied(format!(
             "the binding rules of the auth method `{name}` grant {} and {}, which are in different namespaces, but a token belongs to a single namespace; make their Selectors match different logins, or create an auth method for each namespace",
-            first.text(view.state()),
-            other.text(view.state())
+            first.describe(view.state()),
+            other.describe(view.state())
         )));
     }
     // Ignore `default`: Consul clients send the auth method's namespace here, which is always `default`.
@@ -223,15 +229,15 @@ async fn make_token(
     };
     for granted in granted {
         match granted {
-            Granted::Service(identity) => add(&mut token.service_identities, identity),
-            Granted::Node(identity) => add(&mut token.node_identities, identity),
-            Granted::Role(role, _) => add(&mut token.roles, role),
-            Granted::Policy(policy, _) => add(&mut token.policies, policy),
+            BindingGrant::Service(identity) => add(&mut token.service_identities, identity),
+            BindingGrant::Node(identity) => add(&mut token.node_identities, identity),
+            BindingGrant::Role(role, _) => add(&mut token.roles, role),
+            BindingGrant::Policy(policy, _) => add(&mut token.policies, policy),
         }
     }
     token.roles = with_namespace(token.roles, view.state(), &namespace)?;
-    let index = make_new(call, &token).await?;
-    Ok(LoggedIn { token, secret, index, note: proof.note })
+    let index = commit_new(call, &token).await?;
+    Ok(LoginResult { token, secret, index, note: proof.note })
 }
 
 fn add<T: PartialEq>(list: &mut Vec<T>, new: T) {
@@ -241,14 +247,14 @@ fn add<T: PartialEq>(list: &mut Vec<T>, new: T) {
 }
 
 /// `POST /v1/acl/logout`
-pub(crate) async fn logout(call: Call) -> Result<Response, HttpError> {
-    end_login(&call).await?;
-    call.yes()
+pub(crate) async fn logout(call: RequestContext) -> Result<Response, HttpError> {
+    delete_login_token(&call).await?;
+    call.respond_true()
 }
 
 /// Deletes the caller's token. Fails if the token was not created by a login.
-pub(crate) async fn end_login(call: &Call) -> Result<(), HttpError> {
-    Fields::of_body("the logout request", &call.body)?.finish()?;
+pub(crate) async fn delete_login_token(call: &RequestContext) -> Result<(), HttpError> {
+    Fields::from_body("the logout request", &call.body)?.finish()?;
     let view = call.committed_view().await?;
     let token = view.token()?;
     if token.auth_method.is_none() {
@@ -262,5 +268,5 @@ pub(crate) async fn end_login(call: &Call) -> Result<(), HttpError> {
 
 /// Quotes client-supplied text so that it is safe to include in an error.
 fn quoted(text: &str) -> String {
-    format!("\"{}\"", Given::new(text))
+    format!("\"{}\"", Redacted::new(text))
 }

@@ -10,7 +10,7 @@ use carrack_authority::{
         namespace::{Deletion, record_name},
     },
     id::Revision,
-    redacted::Given,
+    redacted::Redacted,
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
 use carrack_base::{json_fields::Fields, log};
@@ -21,13 +21,13 @@ use super::{
     acl::{
         json,
         json::{policy_links, role_links},
-        links::{Link, links, policies, roles},
+        links::{LinkRef, links, policies, roles},
     },
     error::HttpError,
     login::namespace_references,
     request::{
-        authorization::Need,
-        context::{Call, View},
+        authorization::RequiredPermission,
+        context::{RequestContext, StateView},
         uuids::random_uuid,
     },
 };
@@ -39,7 +39,7 @@ struct NamespaceEntry {
     name: String,
     description: String,
     #[serde(rename = "ACLs", skip_serializing_if = "Option::is_none")]
-    acls: Option<Defaults>,
+    acls: Option<AclDefaults>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     meta: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -54,9 +54,9 @@ struct NamespaceEntry {
 /// The policies and roles that apply to every token in a namespace.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Defaults {
-    policy_defaults: Vec<json::Link>,
-    role_defaults: Vec<json::Link>,
+struct AclDefaults {
+    policy_defaults: Vec<json::LinkEntry>,
+    role_defaults: Vec<json::LinkEntry>,
 }
 
 impl NamespaceEntry {
@@ -74,9 +74,9 @@ impl NamespaceEntry {
         }
     }
 
-    fn of(role: &Role, state: &State) -> Self {
+    fn from_role(role: &Role, state: &State) -> Self {
         let of_namespace = role.of_namespace.clone().unwrap_or_default();
-        let defaults = Defaults {
+        let defaults = AclDefaults {
             policy_defaults: policy_links(&role.policies, state),
             role_defaults: role_links(&of_namespace.roles, state),
         };
@@ -95,42 +95,42 @@ impl NamespaceEntry {
 }
 
 /// `GET /v1/namespaces`
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let (view, index) = call.watched(WatchKey::Policies).await?;
     let is_seen = |name: &str| {
         let name = Name::parse_namespace(name);
-        name.is_ok_and(|name| view.caller.expect(Need::NamespaceRead(&name), view.state()).is_ok())
+        name.is_ok_and(|name| view.caller.require(RequiredPermission::NamespaceRead(&name), view.state()).is_ok())
     };
     let built_in = is_seen(DEFAULT_NAMESPACE).then(NamespaceEntry::built_in);
     let others = view.state().namespaces().filter(|role| is_seen(role.namespace()));
     let entries: Vec<_> =
-        built_in.into_iter().chain(others.map(|role| NamespaceEntry::of(role, view.state()))).collect();
+        built_in.into_iter().chain(others.map(|role| NamespaceEntry::from_role(role, view.state()))).collect();
     Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness).into_response())
 }
 
 /// `GET /v1/namespace/<name>`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let name = call.named_namespace()?;
-    let read = |view: &View| {
+    let read = |view: &StateView| {
         if name.is_default() {
             return Ok(NamespaceEntry::built_in());
         }
-        found(view.state(), name).map(|role| NamespaceEntry::of(role, view.state()))
+        find_namespace(view.state(), name).map(|role| NamespaceEntry::from_role(role, view.state()))
     };
     call.read(WatchKey::Policies, read).await
 }
 
 /// `PUT /v1/namespace`
-pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
-    let draft = Draft::read(&call.body)?;
+pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> {
+    let draft = NamespaceDraft::read(&call.body)?;
     let name =
         draft.name.clone().ok_or_else(|| HttpError::BadRequest("Must specify a Name for the Namespace".into()))?;
     let view = call.committed_view().await?;
-    view.caller.expect(Need::NamespaceWrite(&name), view.state())?;
-    view.state().only_in_primary("a namespace")?;
+    view.caller.require(RequiredPermission::NamespaceWrite(&name), view.state())?;
+    view.state().require_primary("a namespace")?;
     view.state().require_namespaces()?;
     if name.is_default() || view.state().namespace(name.as_str()).is_some() {
-        return Err(taken(&view, &name));
+        return Err(name_unavailable_error(&view, &name));
     }
     let new = Role {
         id: RoleId(random_uuid(&call)),
@@ -153,47 +153,48 @@ pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `PUT /v1/namespace/<name>`
-pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
-    let (name, draft) = (call.named_namespace()?, Draft::read(&call.body)?);
+pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> {
+    let (name, draft) = (call.named_namespace()?, NamespaceDraft::read(&call.body)?);
     if draft.name.as_ref().is_some_and(|other| other != name) {
         return Err(HttpError::BadRequest("Namespace name in URL and payload do not match".into()));
     }
     let view = call.committed_view().await?;
-    view.state().only_in_primary("a namespace")?;
+    view.state().require_primary("a namespace")?;
     if name.is_default() {
-        let text = "Cannot change the `default` namespace: it is built in, and has no editable description or ACL defaults";
+        let text =
+            "Cannot change the `default` namespace: it is built in, and has no editable description or ACL defaults";
         return Err(HttpError::BadRequest(text.into()));
     }
-    let former = found(view.state(), name)?.clone();
+    let former = find_namespace(view.state(), name)?.clone();
     if !former.is_live_namespace() {
-        return Err(taken(&view, name));
+        return Err(name_unavailable_error(&view, name));
     }
     let role = draft.into_role(&view, former)?;
     Ok(call.json(&put(&call, role).await?)?.into_response())
 }
 
 /// `DELETE /v1/namespace/<name>`
-pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
     let name = call.named_namespace()?;
     let view = call.committed_view().await?;
-    view.state().only_in_primary("a namespace")?;
+    view.state().require_primary("a namespace")?;
     if name.is_default() {
         return Err(HttpError::BadRequest("Cannot delete the `default` namespace: it is built in".into()));
     }
-    let mut role = found(view.state(), name)?.clone();
+    let mut role = find_namespace(view.state(), name)?.clone();
     if role.is_live_namespace() {
         role.of_namespace.get_or_insert_default().deletion = Some(Deletion::default());
         let expected = role.modified;
         call.propose(Command::PutRole { expected, role: Box::new(role) }).await?;
-        log::warn!(namespace = %Given::new(name.as_str()), accessor = view.caller.accessor().map(log::display), "deleted a namespace and all its contents");
+        log::warn!(namespace = %Redacted::new(name.as_str()), accessor = view.caller.accessor().map(log::display), "deleted a namespace and all its contents");
     }
-    call.yes()
+    call.respond_true()
 }
 
 /// The number of objects in a namespace, and the progress of its deletion.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Content {
+struct NamespaceContents {
     tokens: usize,
     policies: usize,
     roles: usize,
@@ -210,51 +211,54 @@ struct Content {
 }
 
 /// `GET /v1/carrack/namespace/<name>`
-pub(crate) async fn content(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn content(call: RequestContext) -> Result<Response, HttpError> {
     let name = call.named_namespace()?;
     if name.is_default() {
         let text = "the `default` namespace is built in: it cannot be deleted, and its contents are not counted";
         return Err(HttpError::BadRequest(text.into()));
     }
-    let read = |view: &View| {
-        let role = found(view.state(), name)?;
-        let [tokens, policies, roles, intentions] = view.state().content_of_namespace(role).map(|(_, count)| count);
+    let read = |view: &StateView| {
+        let role = find_namespace(view.state(), name)?;
+        let [tokens, policies, roles, intentions] = view.state().count_namespace_contents(role).map(|(_, count)| count);
         let deletion = role.of_namespace.as_ref().and_then(|of_namespace| of_namespace.deletion.clone());
         let deletion = deletion.unwrap_or_default();
         let unconfirmed = deletion.unconfirmed.iter().map(Name::to_string).collect();
         let free_at = deletion.free_at.map(|end| end.to_string());
         // Auth methods and binding rules belong to `default`.
-        let may_read = view.caller.expect(Need::AclRead(&Name::default_namespace()), view.state()).is_ok();
+        let may_read =
+            view.caller.require(RequiredPermission::AclRead(&Name::default_namespace()), view.state()).is_ok();
         let login_references =
-            if may_read { namespace_references::to(name.as_str(), view.state())? } else { Vec::new() };
-        Ok(Content { tokens, policies, roles, intentions, login_references, unconfirmed, free_at })
+            if may_read { namespace_references::find(name.as_str(), view.state())? } else { Vec::new() };
+        Ok(NamespaceContents { tokens, policies, roles, intentions, login_references, unconfirmed, free_at })
     };
     call.read(WatchKey::Policies, read).await
 }
 
-async fn put(call: &Call, role: Role) -> Result<NamespaceEntry, HttpError> {
+async fn put(call: &RequestContext, role: Role) -> Result<NamespaceEntry, HttpError> {
     let proposed = call.propose(Command::PutRole { expected: role.modified, role: Box::new(role.clone()) }).await?;
     let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
     let written = applied.state.namespace(role.namespace()).cloned().unwrap_or_else(|| role.into());
-    Ok(NamespaceEntry::of(&written, &applied.state))
+    Ok(NamespaceEntry::from_role(&written, &applied.state))
 }
 
 fn name(text: &str) -> Result<Name, HttpError> {
     Name::parse_namespace(&text.to_ascii_lowercase()).map_err(|error| HttpError::BadRequest(error.to_string()))
 }
 
-fn found<'a>(state: &'a State, name: &Name) -> Result<&'a Role, HttpError> {
+fn find_namespace<'a>(state: &'a State, name: &Name) -> Result<&'a Role, HttpError> {
     let role = state.namespace(name.as_str()).map(|role| &**role);
     role.ok_or_else(|| HttpError::NotFound("Namespace not found: no namespace has this name".into()))
 }
 
 /// Returns the error for a namespace name that is in use, or still reserved after a deletion.
-fn taken(view: &View, name: &Name) -> HttpError {
+fn name_unavailable_error(view: &StateView, name: &Name) -> HttpError {
     let deletion = view.state().namespace(name.as_str()).and_then(|role| role.of_namespace.clone()?.deletion);
     let reason = match deletion {
         None => "it already exists".into(),
         Some(Deletion { free_at: Some(end), .. }) => {
-            format!("it is deleted, but certificates with its name may be in use until {end}; the name can be reused after that")
+            format!(
+                "it is deleted, but certificates with its name may be in use until {end}; the name can be reused after that"
+            )
         }
         Some(Deletion { unconfirmed, .. }) => {
             let waiting: Vec<&str> = unconfirmed.iter().map(Name::as_str).collect();
@@ -268,20 +272,20 @@ fn taken(view: &View, name: &Name) -> HttpError {
 }
 
 /// A namespace as submitted by a client.
-struct Draft {
+struct NamespaceDraft {
     name: Option<Name>,
     description: Option<String>,
-    defaults: Option<(Vec<Link>, Vec<Link>)>,
+    defaults: Option<(Vec<LinkRef>, Vec<LinkRef>)>,
     meta: Option<BTreeMap<String, String>>,
 }
 
-impl Draft {
+impl NamespaceDraft {
     fn read(body: &[u8]) -> Result<Self, HttpError> {
-        let mut fields = Fields::of_body("the namespace", body)?;
-        let named = fields.some_text("Name")?.map(|text| name(&text)).transpose()?;
+        let mut fields = Fields::from_body("the namespace", body)?;
+        let named = fields.non_empty_text("Name")?.map(|text| name(&text)).transpose()?;
         let description = fields.text("Description")?;
         let defaults = fields.take("ACLs").map(|value| {
-            let mut fields = Fields::of_value("ACLs", value)?;
+            let mut fields = Fields::from_value("ACLs", value)?;
             let defaults =
                 (links(&mut fields, "PolicyDefaults", "policy")?, links(&mut fields, "RoleDefaults", "role")?);
             fields.finish()?;
@@ -296,7 +300,7 @@ impl Draft {
 
     /// Applies the draft to the namespace's stored record. Default policies and roles belong to the namespace
     /// `default`, so changing them requires `acl:write` there.
-    fn into_role(self, view: &View, former: Role) -> Result<Role, HttpError> {
+    fn into_role(self, view: &StateView, former: Role) -> Result<Role, HttpError> {
         let mut role = former;
         let of_namespace = role.of_namespace.get_or_insert_default();
         role.description = self.description.unwrap_or_default();
@@ -306,7 +310,7 @@ impl Draft {
         let wanted = policies(&policy_links, view.state(), &here, &role.policies)?;
         let wanted_roles = roles(&role_links, view.state(), &here, &of_namespace.roles)?;
         if wanted != role.policies || wanted_roles != of_namespace.roles {
-            view.caller.expect(Need::AclWrite(&here), view.state())?;
+            view.caller.require(RequiredPermission::AclWrite(&here), view.state())?;
         }
         (role.policies, of_namespace.roles) = (wanted, wanted_roles);
         Ok(role)

@@ -32,7 +32,7 @@ const INDENT: &[u8] = b"    ";
 
 /// A builder for an HTTP response.
 #[derive(Debug)]
-pub struct Answer(Response);
+pub struct ResponseBuilder(Response);
 
 /// The staleness information that Consul reports in response headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,14 +52,14 @@ impl Freshness {
     }
 }
 
-impl Answer {
+impl ResponseBuilder {
     /// Creates a JSON response.
     pub fn json<T: Serialize>(value: &T, is_pretty: bool) -> Result<Self, HttpError> {
-        Ok(Self::of("application/json", to_json(value, is_pretty)?))
+        Ok(Self::new("application/json", to_json(value, is_pretty)?))
     }
 
     /// Creates a response with the given media type and body.
-    pub fn of(media_type: &'static str, body: impl Into<Body>) -> Self {
+    pub fn new(media_type: &'static str, body: impl Into<Body>) -> Self {
         let mut response = Response::new(body.into());
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(media_type));
         Self(response)
@@ -89,14 +89,14 @@ impl Answer {
     /// Sets the headers that report the consistency mode and the contact with the leader.
     pub fn with_freshness(self, freshness: Freshness) -> Self {
         let last_contact = u64::try_from(freshness.last_contact.as_millis()).unwrap_or(u64::MAX);
-        self.with(KNOWN_LEADER, truth(freshness.is_leader_known))
+        self.with(KNOWN_LEADER, bool_header(freshness.is_leader_known))
             .with(LAST_CONTACT, HeaderValue::from(last_contact))
             .with(EFFECTIVE_CONSISTENCY, HeaderValue::from_static(freshness.consistency.effective()))
     }
 
     /// Sets the header that reports whether ACLs filtered rows out of the result.
     pub fn with_filtered(self, is_filtered: bool) -> Self {
-        self.with(FILTERED, truth(is_filtered))
+        self.with(FILTERED, bool_header(is_filtered))
     }
 
     /// Sets the header with the ID of the rotation that a CA configuration change started.
@@ -115,7 +115,7 @@ impl Answer {
     }
 
     /// Sets `Cache-Control: no-store`, for a response that contains a secret.
-    pub fn with_secret(self) -> Self {
+    pub fn with_no_store(self) -> Self {
         self.with(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))
     }
 
@@ -141,7 +141,7 @@ pub fn add_default_policy(response: &mut Response) {
     response.headers_mut().insert(DEFAULT_POLICY, HeaderValue::from_static("deny"));
 }
 
-fn truth(is_true: bool) -> HeaderValue {
+fn bool_header(is_true: bool) -> HeaderValue {
     HeaderValue::from_static(if is_true { "true" } else { "false" })
 }
 
@@ -169,7 +169,7 @@ mod tests {
             is_leader_known: true,
             last_contact: Duration::from_millis(12),
         };
-        let response = Answer::empty().with_index(0).with_freshness(freshness).into_response();
+        let response = ResponseBuilder::empty().with_index(0).with_freshness(freshness).into_response();
         let header = |name: &str| response.headers()[name].to_str().unwrap().to_owned();
         assert_eq!(header("x-consul-index"), "1");
         assert_eq!(header("x-consul-knownleader"), "true");

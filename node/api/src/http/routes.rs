@@ -19,14 +19,14 @@ use super::{
     operator::{agents, clock, federation, health, members, one_time_tokens, raft, status, upgrade},
     request::{
         authorization::{
-            Right,
-            Right::{
-                AclRead, AclReadWithin, AclWrite, AclWriteWithin, AgentRead, AnyToken, IntentionRead, IntentionWrite,
+            RoutePermission,
+            RoutePermission::{
+                AclRead, AclReadScoped, AclWrite, AclWriteScoped, AgentRead, AnyToken, IntentionRead, IntentionWrite,
                 NamespaceRead, NamespaceWrite, OperatorRead, OperatorWrite, Public, ServiceWrite,
             },
         },
         body,
-        context::{Handler, PassedOn},
+        context::{ForwardFilter, Handler},
     },
     vault,
 };
@@ -34,9 +34,9 @@ use super::{
 /// The route that creates the first management token. It must be called on a server's own machine.
 pub const BOOTSTRAP: &str = "/v1/acl/bootstrap";
 
-const fn route(method: Method, path: &'static str, right: Right, handler: Handler) -> Route {
+const fn route(method: Method, path: &'static str, right: RoutePermission, handler: Handler) -> Route {
     let namespace_use = match right {
-        ServiceWrite | IntentionRead | IntentionWrite | AclReadWithin | AclWriteWithin => NamespaceUse::Scoped,
+        ServiceWrite | IntentionRead | IntentionWrite | AclReadScoped | AclWriteScoped => NamespaceUse::Scoped,
         NamespaceRead | NamespaceWrite => NamespaceUse::Independent,
         // Routes with these permissions accept a namespace only if their table entry opts in.
         Public | AnyToken | OperatorRead | OperatorWrite | AclRead | AclWrite | AgentRead => NamespaceUse::Refused,
@@ -58,29 +58,29 @@ const fn route(method: Method, path: &'static str, right: Right, handler: Handle
     }
 }
 
-const fn get(path: &'static str, right: Right, handler: Handler) -> Route {
+const fn get(path: &'static str, right: RoutePermission, handler: Handler) -> Route {
     route(Method::GET, path, right, handler)
 }
 
-const fn put(path: &'static str, right: Right, handler: Handler) -> Route {
+const fn put(path: &'static str, right: RoutePermission, handler: Handler) -> Route {
     route(Method::PUT, path, right, handler)
 }
 
-const fn post(path: &'static str, right: Right, handler: Handler) -> Route {
+const fn post(path: &'static str, right: RoutePermission, handler: Handler) -> Route {
     route(Method::POST, path, right, handler)
 }
 
-const fn delete(path: &'static str, right: Right, handler: Handler) -> Route {
+const fn delete(path: &'static str, right: RoutePermission, handler: Handler) -> Route {
     route(Method::DELETE, path, right, handler)
 }
 
 const fn put_policy(path: &'static str, handler: Handler) -> Route {
-    put(path, AclWriteWithin, handler).writes(Table::Policies).takes(body::POLICY_BODY_BYTES_MAX)
+    put(path, AclWriteScoped, handler).writes(Table::Policies).body_limit(body::POLICY_BODY_BYTES_MAX)
 }
 
 impl Route {
     /// Marks the route as node-local. It reports on the node that receives the request, so it is never forwarded.
-    const fn here(mut self) -> Self {
+    const fn node_local(mut self) -> Self {
         self.is_forwardable = false;
         self
     }
@@ -92,7 +92,7 @@ impl Route {
     }
 
     /// Sets a filter that removes the parts of the body that must not be forwarded to another datacenter.
-    const fn passes_on(mut self, passed_on: PassedOn) -> Self {
+    const fn forward_filter(mut self, passed_on: ForwardFilter) -> Self {
         self.passed_on = Some(passed_on);
         self
     }
@@ -100,11 +100,11 @@ impl Route {
     /// Marks the route as one that may write to `table`, which the primary datacenter owns.
     const fn writes(mut self, table: Table) -> Self {
         self.table = Some(table);
-        self.in_primary()
+        self.primary_fallback()
     }
 
     /// Makes a secondary forward the request to the primary when only the primary can handle it.
-    const fn in_primary(mut self) -> Self {
+    const fn primary_fallback(mut self) -> Self {
         self.falls_back_to_primary = true;
         self
     }
@@ -128,18 +128,18 @@ impl Route {
     }
 
     /// Marks the route as part of the Vault-compatible API.
-    const fn of_vault(mut self) -> Self {
+    const fn vault_api(mut self) -> Self {
         self.is_vaults = true;
         self
     }
 
     /// Sets the size limit for the request body, in bytes.
-    const fn takes(mut self, body_bytes_max: usize) -> Self {
+    const fn body_limit(mut self, body_bytes_max: usize) -> Self {
         self.body_bytes_max = body_bytes_max;
         self
     }
 
-    fn is_at(&self, path: &str) -> bool {
+    fn matches_path(&self, path: &str) -> bool {
         let (mut own, mut asked) = (self.path.split('/'), path.split('/'));
         loop {
             match (own.next(), asked.next()) {
@@ -152,18 +152,18 @@ impl Route {
 }
 
 /// Returns whether an agent forwards this path to its server.
-pub fn is_answered_by_servers(path: &str) -> bool {
-    ROUTES.iter().any(|route| route.is_forwardable && route.path != BOOTSTRAP && route.is_at(path))
+pub fn is_forwarded_to_server(path: &str) -> bool {
+    ROUTES.iter().any(|route| route.is_forwardable && route.path != BOOTSTRAP && route.matches_path(path))
 }
 
 /// Returns whether this path belongs to the Vault-compatible API.
-pub(crate) fn is_vaults(path: &str) -> bool {
-    ROUTES.iter().any(|route| route.is_vaults && route.is_at(path))
+pub(crate) fn is_vault_path(path: &str) -> bool {
+    ROUTES.iter().any(|route| route.is_vaults && route.matches_path(path))
 }
 
 /// Returns the replicated table, owned by the primary datacenter, that a request may write.
 pub(crate) fn written_table(method: &Method, path: &str) -> Option<Table> {
-    let mut found = ROUTES.iter().filter(|route| route.method == *method && route.is_at(path));
+    let mut found = ROUTES.iter().filter(|route| route.method == *method && route.matches_path(path));
     found.find_map(|route| route.table)
 }
 
@@ -240,48 +240,48 @@ pub static ROUTES: &[Route] = &[
     get("/v1/connect/ca/configuration", OperatorWrite, |call| Box::pin(configuration::read(call))).any_namespace(),
     put("/v1/connect/ca/configuration", OperatorWrite, |call| Box::pin(configuration::write(call)))
         .writes(Table::Ca)
-        .passes_on(configuration::passed_on),
-    get("/v1/agent/connect/ca/roots", Public, |call| Box::pin(roots::read_as_agent(call))).any_namespace().here(),
-    get("/v1/agent/connect/ca/leaf/{service}", ServiceWrite, |call| Box::pin(embedded_agent::leaf(call))).here(),
-    post("/v1/agent/connect/authorize", AnyToken, |call| Box::pin(authorize::answer(call)))
+        .forward_filter(configuration::forwardable_body),
+    get("/v1/agent/connect/ca/roots", Public, |call| Box::pin(roots::read_as_agent(call))).any_namespace().node_local(),
+    get("/v1/agent/connect/ca/leaf/{service}", ServiceWrite, |call| Box::pin(embedded_agent::leaf(call))).node_local(),
+    post("/v1/agent/connect/authorize", AnyToken, |call| Box::pin(authorize::handle(call)))
         .scoped()
-        .here()
+        .node_local()
         .needs(AUTHORIZE),
     // py-consul calls this route with PUT.
-    put("/v1/agent/connect/authorize", AnyToken, |call| Box::pin(authorize::answer(call)))
+    put("/v1/agent/connect/authorize", AnyToken, |call| Box::pin(authorize::handle(call)))
         .scoped()
-        .here()
+        .node_local()
         .needs(AUTHORIZE),
-    get("/v1/agent/self", AnyToken, |call| Box::pin(embedded_agent::about(call))).any_namespace().here(),
-    get("/v1/agent/metrics", AgentRead, |call| Box::pin(health::agent_metrics(call))).any_namespace().here(),
+    get("/v1/agent/self", AnyToken, |call| Box::pin(embedded_agent::agent_self(call))).any_namespace().node_local(),
+    get("/v1/agent/metrics", AgentRead, |call| Box::pin(health::agent_metrics(call))).any_namespace().node_local(),
     // Consul API: tokens and policies.
     put(BOOTSTRAP, Public, |call| Box::pin(bootstrap::bootstrap(call))).writes(Table::Tokens),
-    get("/v1/acl/tokens", AclReadWithin, |call| Box::pin(tokens::list(call))).lists(TOKENS),
-    put("/v1/acl/token", AclWriteWithin, |call| Box::pin(tokens::create(call))).writes(Table::Tokens),
+    get("/v1/acl/tokens", AclReadScoped, |call| Box::pin(tokens::list(call))).lists(TOKENS),
+    put("/v1/acl/token", AclWriteScoped, |call| Box::pin(tokens::create(call))).writes(Table::Tokens),
     get("/v1/acl/token/self", AnyToken, |call| Box::pin(tokens::read_own(call))).any_namespace(),
-    get("/v1/acl/token/{accessor}", AclReadWithin, |call| Box::pin(tokens::read(call))),
-    put("/v1/acl/token/{accessor}", AclWriteWithin, |call| Box::pin(tokens::update(call))).writes(Table::Tokens),
-    delete("/v1/acl/token/{accessor}", AclWriteWithin, |call| Box::pin(tokens::delete(call))).writes(Table::Tokens),
-    put("/v1/acl/token/{accessor}/clone", AclWriteWithin, |call| Box::pin(tokens::clone(call))).writes(Table::Tokens),
-    get("/v1/acl/policies", AclReadWithin, |call| Box::pin(policies::list(call))).lists(POLICIES),
+    get("/v1/acl/token/{accessor}", AclReadScoped, |call| Box::pin(tokens::read(call))),
+    put("/v1/acl/token/{accessor}", AclWriteScoped, |call| Box::pin(tokens::update(call))).writes(Table::Tokens),
+    delete("/v1/acl/token/{accessor}", AclWriteScoped, |call| Box::pin(tokens::delete(call))).writes(Table::Tokens),
+    put("/v1/acl/token/{accessor}/clone", AclWriteScoped, |call| Box::pin(tokens::clone(call))).writes(Table::Tokens),
+    get("/v1/acl/policies", AclReadScoped, |call| Box::pin(policies::list(call))).lists(POLICIES),
     put_policy("/v1/acl/policy", |call| Box::pin(policies::create(call))),
-    get("/v1/acl/policy/{id}", AclReadWithin, |call| Box::pin(policies::read(call))),
+    get("/v1/acl/policy/{id}", AclReadScoped, |call| Box::pin(policies::read(call))),
     put_policy("/v1/acl/policy/{id}", |call| Box::pin(policies::update(call))),
-    delete("/v1/acl/policy/{id}", AclWriteWithin, |call| Box::pin(policies::delete(call))).writes(Table::Policies),
-    get("/v1/acl/policy/name/{name}", AclReadWithin, |call| Box::pin(policies::read_by_name(call))),
-    get("/v1/acl/roles", AclReadWithin, |call| Box::pin(roles::list(call))).lists(ROLES),
-    put("/v1/acl/role", AclWriteWithin, |call| Box::pin(roles::create(call))).writes(Table::Policies),
-    get("/v1/acl/role/{id}", AclReadWithin, |call| Box::pin(roles::read(call))),
-    put("/v1/acl/role/{id}", AclWriteWithin, |call| Box::pin(roles::update(call))).writes(Table::Policies),
-    delete("/v1/acl/role/{id}", AclWriteWithin, |call| Box::pin(roles::delete(call))).writes(Table::Policies),
-    get("/v1/acl/role/name/{name}", AclReadWithin, |call| Box::pin(roles::read_by_name(call))),
-    post("/v1/internal/acl/authorize", AnyToken, |call| Box::pin(permission_checks::answer(call))).scoped(),
-    post("/v1/acl/authorize", AnyToken, |call| Box::pin(permission_checks::answer(call))).scoped(),
-    get("/v1/acl/templated-policies", AclReadWithin, |call| Box::pin(templated_policies::list(call))),
-    get("/v1/acl/templated-policy/name/{name}", AclReadWithin, |call| Box::pin(templated_policies::read(call))),
-    get("/v1/acl/templated-policy/name/builtin/{name}", AclReadWithin, |call| Box::pin(templated_policies::read(call))),
-    post("/v1/acl/templated-policy/preview/{name}", AclReadWithin, |call| Box::pin(templated_policies::preview(call))),
-    post("/v1/acl/templated-policy/preview/builtin/{name}", AclReadWithin, |call| {
+    delete("/v1/acl/policy/{id}", AclWriteScoped, |call| Box::pin(policies::delete(call))).writes(Table::Policies),
+    get("/v1/acl/policy/name/{name}", AclReadScoped, |call| Box::pin(policies::read_by_name(call))),
+    get("/v1/acl/roles", AclReadScoped, |call| Box::pin(roles::list(call))).lists(ROLES),
+    put("/v1/acl/role", AclWriteScoped, |call| Box::pin(roles::create(call))).writes(Table::Policies),
+    get("/v1/acl/role/{id}", AclReadScoped, |call| Box::pin(roles::read(call))),
+    put("/v1/acl/role/{id}", AclWriteScoped, |call| Box::pin(roles::update(call))).writes(Table::Policies),
+    delete("/v1/acl/role/{id}", AclWriteScoped, |call| Box::pin(roles::delete(call))).writes(Table::Policies),
+    get("/v1/acl/role/name/{name}", AclReadScoped, |call| Box::pin(roles::read_by_name(call))),
+    post("/v1/internal/acl/authorize", AnyToken, |call| Box::pin(permission_checks::check_permissions(call))).scoped(),
+    post("/v1/acl/authorize", AnyToken, |call| Box::pin(permission_checks::check_permissions(call))).scoped(),
+    get("/v1/acl/templated-policies", AclReadScoped, |call| Box::pin(templated_policies::list(call))),
+    get("/v1/acl/templated-policy/name/{name}", AclReadScoped, |call| Box::pin(templated_policies::read(call))),
+    get("/v1/acl/templated-policy/name/builtin/{name}", AclReadScoped, |call| Box::pin(templated_policies::read(call))),
+    post("/v1/acl/templated-policy/preview/{name}", AclReadScoped, |call| Box::pin(templated_policies::preview(call))),
+    post("/v1/acl/templated-policy/preview/builtin/{name}", AclReadScoped, |call| {
         Box::pin(templated_policies::preview(call))
     }),
     get("/v1/acl/replication", Public, |call| Box::pin(replication::read(call))).any_namespace(),
@@ -299,10 +299,11 @@ pub static ROUTES: &[Route] = &[
     post("/v1/acl/login", Public, |call| Box::pin(login::login(call))).scoped(),
     post("/v1/acl/logout", AnyToken, |call| Box::pin(login::logout(call))).any_namespace(),
     get("/v1/acl/auth-methods", AclRead, |call| Box::pin(auth_methods::list(call))).lists(METHODS),
-    put("/v1/acl/auth-method", AclWrite, |call| Box::pin(auth_methods::put(call))).takes(body::POLICY_BODY_BYTES_MAX),
+    put("/v1/acl/auth-method", AclWrite, |call| Box::pin(auth_methods::put(call)))
+        .body_limit(body::POLICY_BODY_BYTES_MAX),
     get("/v1/acl/auth-method/{name}", AclRead, |call| Box::pin(auth_methods::read(call))),
     put("/v1/acl/auth-method/{name}", AclWrite, |call| Box::pin(auth_methods::update(call)))
-        .takes(body::POLICY_BODY_BYTES_MAX),
+        .body_limit(body::POLICY_BODY_BYTES_MAX),
     delete("/v1/acl/auth-method/{name}", AclWrite, |call| Box::pin(auth_methods::delete(call))),
     get("/v1/acl/binding-rules", AclRead, |call| Box::pin(binding_rules::list(call))).lists(RULES),
     put("/v1/acl/binding-rule", AclWrite, |call| Box::pin(binding_rules::create(call))),
@@ -316,7 +317,7 @@ pub static ROUTES: &[Route] = &[
         .scoped()
         .needs(&["intention:write"])
         .writes(Table::Intentions)
-        .takes(body::INTENTION_BODY_BYTES_MAX),
+        .body_limit(body::INTENTION_BODY_BYTES_MAX),
     get("/v1/connect/intentions/match", AnyToken, |call| Box::pin(reads::matching(call)))
         .scoped()
         .needs(&["intention:read"]),
@@ -330,7 +331,7 @@ pub static ROUTES: &[Route] = &[
         .scoped()
         .needs(&["intention:write"])
         .writes(Table::Intentions)
-        .takes(body::INTENTION_BODY_BYTES_MAX),
+        .body_limit(body::INTENTION_BODY_BYTES_MAX),
     delete("/v1/connect/intentions/exact", AnyToken, |call| Box::pin(writes::delete_exact(call)))
         .scoped()
         .needs(&["intention:write"])
@@ -342,7 +343,7 @@ pub static ROUTES: &[Route] = &[
         .scoped()
         .needs(&["intention:write"])
         .writes(Table::Intentions)
-        .takes(body::INTENTION_BODY_BYTES_MAX),
+        .body_limit(body::INTENTION_BODY_BYTES_MAX),
     delete("/v1/connect/intentions/{id}", AnyToken, |call| Box::pin(writes::delete(call)))
         .scoped()
         .needs(&["intention:write"])
@@ -351,7 +352,7 @@ pub static ROUTES: &[Route] = &[
         .scoped()
         .needs(&["intention:write"])
         .writes(Table::Intentions)
-        .takes(body::CONFIG_ENTRY_BODY_BYTES_MAX),
+        .body_limit(body::CONFIG_ENTRY_BODY_BYTES_MAX),
     get("/v1/config/service-intentions", AnyToken, |call| Box::pin(config_entries::list(call))).scoped(),
     get("/v1/config/service-intentions/{name}", IntentionRead, |call| Box::pin(config_entries::read(call))),
     delete("/v1/config/service-intentions/{name}", IntentionWrite, |call| Box::pin(config_entries::delete(call)))
@@ -370,14 +371,16 @@ pub static ROUTES: &[Route] = &[
     get("/v1/carrack/clock", OperatorRead, |call| Box::pin(clock::read(call))).any_namespace(),
     put("/v1/carrack/clock/set-back", OperatorWrite, |call| Box::pin(clock::set_back(call))),
     get("/v1/carrack/ca", OperatorRead, |call| Box::pin(ca_status::read(call))).any_namespace(),
-    get("/v1/carrack/ca/rotation", OperatorRead, |call| Box::pin(rotation::plan(call))).any_namespace().in_primary(),
+    get("/v1/carrack/ca/rotation", OperatorRead, |call| Box::pin(rotation::plan(call)))
+        .any_namespace()
+        .primary_fallback(),
     put("/v1/carrack/ca/rotation", OperatorWrite, |call| Box::pin(rotation::start(call))).writes(Table::Ca),
     put("/v1/carrack/ca/rotation/{id}", OperatorWrite, |call| Box::pin(rotation::control(call))).writes(Table::Ca),
     put("/v1/carrack/ca/rollback", OperatorWrite, |call| Box::pin(rotation::roll_back(call))).writes(Table::Ca),
     get("/v1/carrack/ca/root-request", OperatorRead, |call| Box::pin(root_csr::read(call))).any_namespace(),
     put("/v1/carrack/ca/root-request", OperatorWrite, |call| Box::pin(root_csr::request(call)))
         .writes(Table::Ca)
-        .passes_on(root_csr::passed_on),
+        .forward_filter(root_csr::forwardable_body),
     delete("/v1/carrack/ca/root-request", OperatorWrite, |call| Box::pin(root_csr::discard(call))).writes(Table::Ca),
     get("/v1/carrack/ca/sealed-root", OperatorWrite, |call| Box::pin(root_export::read(call))).any_namespace(),
     put("/v1/carrack/ca/root-certificate", OperatorWrite, |call| Box::pin(root_csr::import(call))).writes(Table::Ca),
@@ -389,16 +392,16 @@ pub static ROUTES: &[Route] = &[
     put("/v1/carrack/ca/schedule", OperatorWrite, |call| Box::pin(rotation::schedule(call))).writes(Table::Ca),
     get("/v1/carrack/members", OperatorRead, |call| Box::pin(members::list(call))).any_namespace(),
     delete("/v1/carrack/members/{member}", OperatorWrite, |call| Box::pin(members::remove(call))),
-    put("/v1/carrack/join-token", OperatorWrite, |call| Box::pin(members::make_join_token(call))),
+    put("/v1/carrack/join-token", OperatorWrite, |call| Box::pin(members::issue_join_token(call))),
     get("/v1/carrack/federation", OperatorRead, |call| Box::pin(federation::list(call))).any_namespace(),
     get("/v1/carrack/federation/confirmation/{name}", OperatorRead, |call| {
         Box::pin(federation::confirmation::wait(call))
     })
     .any_namespace()
-    .in_primary(),
-    put("/v1/carrack/federation/token", OperatorWrite, |call| Box::pin(federation::make_token(call))),
+    .primary_fallback(),
+    put("/v1/carrack/federation/token", OperatorWrite, |call| Box::pin(federation::create_token(call))),
     delete("/v1/carrack/federation/{datacenter}", OperatorWrite, |call| Box::pin(federation::remove(call))),
-    put("/v1/carrack/agent-token", OperatorWrite, |call| Box::pin(agents::make_token(call))),
+    put("/v1/carrack/agent-token", OperatorWrite, |call| Box::pin(agents::create_token(call))),
     post("/v1/carrack/agent-login", Public, |call| Box::pin(login::agent::login(call))).any_namespace(),
     get("/v1/carrack/agents", OperatorRead, |call| Box::pin(agents::list(call))).any_namespace(),
     delete("/v1/carrack/agents/{node}", OperatorWrite, |call| Box::pin(agents::remove(call))),
@@ -411,7 +414,7 @@ pub static ROUTES: &[Route] = &[
     put("/v1/carrack/halt", OperatorWrite, |call| Box::pin(sign::halt(call))),
     get("/v1/carrack/leaves", OperatorRead, |call| Box::pin(leaves::list(call))).scoped(),
     get("/v1/carrack/revocations", OperatorRead, |call| Box::pin(leaves::revocations(call))).any_namespace(),
-    get("/v1/carrack/revocation", AnyToken, |call| Box::pin(leaves::revocation_of(call))).any_namespace(),
+    get("/v1/carrack/revocation", AnyToken, |call| Box::pin(leaves::revocation_status(call))).any_namespace(),
     put("/v1/carrack/revocation", OperatorWrite, |call| Box::pin(leaves::revoke(call))).writes(Table::Revocations),
     get("/v1/carrack/issuer-revocations", OperatorRead, |call| Box::pin(revoked_issuers::revocations(call)))
         .any_namespace(),
@@ -425,33 +428,35 @@ pub static ROUTES: &[Route] = &[
     get("/v1/carrack/jwt-keys", OperatorRead, |call| Box::pin(jwt_svids::list(call))).any_namespace(),
     delete("/v1/carrack/jwt-keys/{id}", OperatorWrite, |call| Box::pin(jwt_svids::revoke(call)))
         .writes(Table::Policies),
-    get(trust_bundles::BUNDLE, Public, |call| Box::pin(trust_bundles::own(call))).any_namespace(),
+    get(trust_bundles::BUNDLE, Public, |call| Box::pin(trust_bundles::read_own(call))).any_namespace(),
     get("/v1/carrack/bundles", OperatorRead, |call| Box::pin(trust_bundles::list(call))).any_namespace(),
     put("/v1/carrack/bundles/{trust_domain}", OperatorWrite, |call| Box::pin(trust_bundles::put(call)))
         .writes(Table::Policies)
-        .takes(body::POLICY_BODY_BYTES_MAX),
+        .body_limit(body::POLICY_BODY_BYTES_MAX),
     delete("/v1/carrack/bundles/{trust_domain}", OperatorWrite, |call| Box::pin(trust_bundles::delete(call)))
         .writes(Table::Policies),
     get("/v1/carrack/edges", OperatorRead, |call| Box::pin(traffic::list(call))).scoped().lists(traffic::ROWS),
     get("/v1/carrack/issuance", OperatorRead, |call| Box::pin(issuance_log::read(call))),
     // Vault API: the routes that cert-manager's Vault issuer and the Vault CLI use.
-    get("/v1/sys/health", Public, |call| Box::pin(vault::health::read(call))).any_namespace().here().of_vault(),
-    post("/v1/auth/{name}/login", Public, |call| Box::pin(login::vault::login(call))).scoped().of_vault(),
-    put("/v1/auth/{name}/login", Public, |call| Box::pin(login::vault::login(call))).scoped().of_vault(),
+    get("/v1/sys/health", Public, |call| Box::pin(vault::health::read(call))).any_namespace().node_local().vault_api(),
+    post("/v1/auth/{name}/login", Public, |call| Box::pin(login::vault::login(call))).scoped().vault_api(),
+    put("/v1/auth/{name}/login", Public, |call| Box::pin(login::vault::login(call))).scoped().vault_api(),
     get("/v1/auth/token/lookup-self", AnyToken, |call| Box::pin(vault::token::look_up(call)))
         .any_namespace()
-        .of_vault(),
+        .vault_api(),
     post("/v1/auth/token/revoke-self", AnyToken, |call| Box::pin(vault::token::revoke(call)))
         .any_namespace()
-        .of_vault(),
-    put("/v1/auth/token/revoke-self", AnyToken, |call| Box::pin(vault::token::revoke(call))).any_namespace().of_vault(),
-    post("/v1/{mount}/sign/{service}", ServiceWrite, |call| Box::pin(vault::sign::sign(call))).of_vault(),
-    put("/v1/{mount}/sign/{service}", ServiceWrite, |call| Box::pin(vault::sign::sign(call))).of_vault(),
+        .vault_api(),
+    put("/v1/auth/token/revoke-self", AnyToken, |call| Box::pin(vault::token::revoke(call)))
+        .any_namespace()
+        .vault_api(),
+    post("/v1/{mount}/sign/{service}", ServiceWrite, |call| Box::pin(vault::sign::sign(call))).vault_api(),
+    put("/v1/{mount}/sign/{service}", ServiceWrite, |call| Box::pin(vault::sign::sign(call))).vault_api(),
     // OpenID Connect discovery, for clients that verify JWT-SVIDs.
-    get(jwt_svids::CONFIGURATION, Public, |call| Box::pin(jwt_svids::configuration(call))).any_namespace(),
-    get(jwt_svids::KEYS, Public, |call| Box::pin(jwt_svids::keys(call))).any_namespace(),
+    get(jwt_svids::OPENID_CONFIGURATION_PATH, Public, |call| Box::pin(jwt_svids::configuration(call))).any_namespace(),
+    get(jwt_svids::JWKS_PATH, Public, |call| Box::pin(jwt_svids::keys(call))).any_namespace(),
     // Monitoring. These routes need neither a token nor a quorum.
-    get("/metrics", Public, |call| Box::pin(health::metrics(call))).any_namespace().here(),
-    get("/livez", Public, |call| Box::pin(health::live(call))).any_namespace().here(),
-    get("/readyz", Public, |call| Box::pin(health::ready(call))).any_namespace().here(),
+    get("/metrics", Public, |call| Box::pin(health::metrics(call))).any_namespace().node_local(),
+    get("/livez", Public, |call| Box::pin(health::live(call))).any_namespace().node_local(),
+    get("/readyz", Public, |call| Box::pin(health::ready(call))).any_namespace().node_local(),
 ];

@@ -32,19 +32,19 @@ use tokio::{
 };
 use tower::Service;
 
-use self::activity::{Activity, Watched};
+use self::activity::{Activity, TrackedStream};
 use super::operator::health;
 
 /// Timeout for receiving a request's headers, measured from their first byte.
-pub const HEAD_WITHIN: Duration = Duration::from_secs(10);
+pub const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Idle timeout of a connection, the same as in Consul.
 pub const IDLE_MAX: Duration = Duration::from_secs(60);
 /// How long in-flight requests may continue after shutdown starts. This is enough for a typical write, and shorter than
 /// the time that the server waits for its tasks. Blocking queries are ended immediately.
-pub const DRAIN_WITHIN: Duration = Duration::from_secs(5);
+pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a server that is shutting down waits for a connection's first request. hyper would otherwise close a
 /// connection from which it has read nothing, even though a request may be in transit.
-const FIRST_REQUEST_WITHIN: Duration = Duration::from_secs(1);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of request headers. The largest known legitimate request has about a dozen.
 pub const HEADERS_MAX: usize = 64;
 /// Maximum size of the request line and headers. The query string alone can be 8 KiB.
@@ -58,9 +58,9 @@ const RESETS_MAX: usize = 20;
 const SEND_BUFFER_BYTES_MAX: usize = 256 * 1024;
 
 /// The response body when the listener has reached its connection limit.
-const FULL: &str = "this port has reached its connection limit; retry after some connections have closed. This node's log shows the limit and what determines it";
+const CONNECTION_LIMIT_MESSAGE: &str = "this port has reached its connection limit; retry after some connections have closed. This node's log shows the limit and what determines it";
 /// The response body for a blocking query that is interrupted by shutdown.
-const STOPPING: &str = "this carrack node is shutting down; retry on another node, or here after it restarts";
+const SHUTDOWN_MESSAGE: &str = "this carrack node is shutting down; retry on another node, or here after it restarts";
 
 /// Serves accepted connections until `stopped` becomes true, and returns when the last connection has closed. The
 /// listener closes first, so new clients do not wait for a response that will never come.
@@ -73,7 +73,7 @@ pub async fn serve<S>(
 {
     let mut connections = JoinSet::new();
     {
-        let stop = ended(stopped.clone());
+        let stop = wait_for_shutdown(stopped.clone());
         pin!(accepted, stop);
         loop {
             tokio::select! {
@@ -81,9 +81,9 @@ pub async fn serve<S>(
                 Some(_) = connections.join_next(), if !connections.is_empty() => {}
                 next = accepted.next() => match next {
                     Some(Ok(connection)) => {
-                        let (peer, stop) = (connection.peer().clone(), ended(stopped.clone()));
+                        let (peer, stop) = (connection.peer().clone(), wait_for_shutdown(stopped.clone()));
                         let router = router.clone();
-                        let router = if connection.is_spare() { router.layer(from_fn(monitoring)) } else { router };
+                        let router = if connection.is_health_check_only() { router.layer(from_fn(monitoring_only)) } else { router };
                         connections.spawn(serve_connection(connection, peer, router, stop));
                     }
                     // The acceptor handles failed handshakes itself, so they do not appear here.
@@ -98,16 +98,16 @@ pub async fn serve<S>(
 
 /// Middleware for connections beyond the connection limit. It serves only the monitoring routes, and closes the
 /// connection after one response to free its slot.
-async fn monitoring(request: Request<Body>, next: Next) -> Response {
+async fn monitoring_only(request: Request<Body>, next: Next) -> Response {
     let mut answered = match health::PATHS.contains(&request.uri().path()) {
         true => next.run(request).await,
-        false => (StatusCode::SERVICE_UNAVAILABLE, FULL).into_response(),
+        false => (StatusCode::SERVICE_UNAVAILABLE, CONNECTION_LIMIT_MESSAGE).into_response(),
     };
     answered.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     answered
 }
 
-async fn ended(mut stopped: watch::Receiver<bool>) {
+async fn wait_for_shutdown(mut stopped: watch::Receiver<bool>) {
     // An error means that the server dropped the sender, which also counts as shutdown.
     drop(stopped.wait_for(|stopped| *stopped).await);
 }
@@ -122,13 +122,13 @@ pub async fn serve_connection<S>(
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let (activity, stop, address) = (Activity::new(), stop.shared(), peer.address);
-    let watched = Watched::new(stream, activity.clone());
+    let watched = TrackedStream::new(stream, activity.clone());
     let (of_requests, of_waiting, of_answers) = (activity.clone(), stop.clone(), activity.clone());
     let service = tower::service_fn(move |mut request: Request<_>| {
         let (mut router, request_done) = (router.clone(), of_requests.begin());
         request.extensions_mut().insert(ConnectInfo(peer.address));
         request.extensions_mut().insert(peer.place.clone());
-        let (stop, waits) = (of_waiting.clone(), waits_for_a_change(&request));
+        let (stop, waits) = (of_waiting.clone(), is_blocking_query(&request));
         let is_http_2 = request.version() == Version::HTTP_2;
         let activity = of_answers.clone();
         let answering = router.call(request.map(Body::new));
@@ -136,10 +136,10 @@ pub async fn serve_connection<S>(
             let answered = tokio::select! {
                 biased;
                 answered = answering => answered,
-                () = stop, if waits => Ok((StatusCode::SERVICE_UNAVAILABLE, STOPPING).into_response()),
+                () = stop, if waits => Ok((StatusCode::SERVICE_UNAVAILABLE, SHUTDOWN_MESSAGE).into_response()),
             };
             drop(request_done);
-            answered.map(|response| if is_http_2 { response.map(|body| activity.counted(body)) } else { response })
+            answered.map(|response| if is_http_2 { response.map(|body| activity.track_body(body)) } else { response })
         }
     });
     let builder = limits();
@@ -147,14 +147,14 @@ pub async fn serve_connection<S>(
     pin!(connection, stop);
     let ended = tokio::select! {
         ended = connection.as_mut() => Some(ended),
-        () = activity.overdue() => None,
+        () = activity.timed_out() => None,
         () = &mut stop => {
-            let asked = timeout(FIRST_REQUEST_WITHIN, activity.asked());
+            let asked = timeout(FIRST_REQUEST_TIMEOUT, activity.first_request());
             tokio::select! {
                 ended = connection.as_mut() => Some(ended),
                 _ = asked => {
                     connection.as_mut().graceful_shutdown();
-                    timeout(DRAIN_WITHIN, connection.as_mut()).await.ok()
+                    timeout(DRAIN_TIMEOUT, connection.as_mut()).await.ok()
                 }
             }
         }
@@ -165,7 +165,7 @@ pub async fn serve_connection<S>(
 }
 
 /// Returns whether a request is a blocking query, which can stay open for minutes.
-fn waits_for_a_change<B>(request: &Request<B>) -> bool {
+fn is_blocking_query<B>(request: &Request<B>) -> bool {
     let parameters = request.uri().query().into_iter().flat_map(|query| query.split('&'));
     let mut values = parameters.filter_map(|parameter| parameter.split_once('='));
     request.method() == Method::GET && values.any(|(name, value)| (name == "index" && value != "0") || name == "hash")
@@ -190,7 +190,7 @@ fn limits() -> Builder<TokioExecutor> {
         .max_local_error_reset_streams(RESETS_MAX)
         .max_send_buf_size(SEND_BUFFER_BYTES_MAX)
         .keep_alive_interval(IDLE_MAX / 2)
-        .keep_alive_timeout(HEAD_WITHIN);
+        .keep_alive_timeout(HEAD_TIMEOUT);
     builder
 }
 

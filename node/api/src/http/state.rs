@@ -4,17 +4,20 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{WatchKey, root::Ca};
 use carrack_daemon::{
-    agent::{leaf_cache::LeafCache, leaf_source::DeskSource},
-    server::context::Context,
+    agent::{leaf_cache::LeafCache, leaf_source::LocalLeafSource},
+    server::context::ServerContext,
 };
-use carrack_integrations::auth::{jwt::key_cache::PlatformKeys, selector_cache::SelectorCache};
+use carrack_integrations::auth::{jwt::key_cache::JwksCache, selector_cache::SelectorCache};
 use carrack_raft::WATCHERS_MAX;
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep_until},
 };
 
-use super::{acl::token_list_cache::SharedLists, forwarding::permits::Forwarding, request::authorization::Moment};
+use super::{
+    acl::token_list_cache::TokenListCache, forwarding::permits::ForwardingLimits,
+    request::authorization::AuthorizationContext,
+};
 
 /// Maximum number of concurrent blocking queries without a token. Anyone can send these.
 const ANONYMOUS_WAITING_MAX: usize = WATCHERS_MAX / 4;
@@ -22,7 +25,7 @@ const ANONYMOUS_WAITING_MAX: usize = WATCHERS_MAX / 4;
 const ANONYMOUS_READS_MAX: usize = 1024;
 /// Maximum number of concurrent lookups of unknown tokens at the leader. Each random UUID that an unauthenticated
 /// client presents costs a round trip.
-const LOOK_UPS_MAX: usize = 64;
+const TOKEN_LOOKUPS_MAX: usize = 64;
 
 /// The listener that a request arrived on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,25 +45,25 @@ pub enum Listener {
 }
 
 /// Maximum duration of one wait for a change to the trust bundle.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// State that a server's HTTP listeners share.
-pub struct Edge {
-    pub(crate) context: Arc<Context>,
+pub struct ApiState {
+    pub(crate) context: Arc<ServerContext>,
     pub(crate) leaves: LeafCache,
     pub(crate) look_ups: Semaphore,
     pub(crate) anonymous_waiting: Semaphore,
     pub(crate) anonymous_reads: Semaphore,
-    pub(crate) token_lists: SharedLists,
-    pub(crate) forwarding: Forwarding,
-    pub(crate) platform_keys: PlatformKeys,
+    pub(crate) token_lists: TokenListCache,
+    pub(crate) forwarding: ForwardingLimits,
+    pub(crate) platform_keys: JwksCache,
     pub(crate) selectors: SelectorCache,
 }
 
-impl Edge {
-    pub fn new(context: Arc<Context>) -> Arc<Self> {
-        let leaves = LeafCache::new(Arc::new(DeskSource::new(context.clone())), context.metrics.clone());
-        let look_ups = Semaphore::new(LOOK_UPS_MAX);
+impl ApiState {
+    pub fn new(context: Arc<ServerContext>) -> Arc<Self> {
+        let leaves = LeafCache::new(Arc::new(LocalLeafSource::new(context.clone())), context.metrics.clone());
+        let look_ups = Semaphore::new(TOKEN_LOOKUPS_MAX);
         Arc::new(Self {
             context,
             leaves,
@@ -68,32 +71,32 @@ impl Edge {
             anonymous_waiting: Semaphore::new(ANONYMOUS_WAITING_MAX),
             anonymous_reads: Semaphore::new(ANONYMOUS_READS_MAX),
             selectors: SelectorCache::default(),
-            token_lists: SharedLists::default(),
-            forwarding: Forwarding::default(),
-            platform_keys: PlatformKeys::default(),
+            token_lists: TokenListCache::default(),
+            forwarding: ForwardingLimits::default(),
+            platform_keys: JwksCache::default(),
         })
     }
 
     /// Returns the node name, cluster time and token staleness limit for a permission check.
-    pub(crate) fn moment(&self) -> Moment<'_> {
-        Moment {
+    pub(crate) fn authorization_context(&self) -> AuthorizationContext<'_> {
+        AuthorizationContext {
             node: &self.context.identity.name,
-            now: self.context.replica.log_time(),
+            now: self.context.replica.cluster_time(),
             token_staleness_max: self.context.token_staleness_max,
         }
     }
 
     /// Renews the certificates that are cached for local clients. Runs until the future is dropped.
     pub async fn keep_leaves_fresh(&self) {
-        tokio::join!(self.leaves.keep_fresh(), self.look_again_with_the_bundle());
+        tokio::join!(self.leaves.run_renewals(), self.recheck_leaves_on_change());
     }
 
     /// Rechecks the cached certificates whenever the roots or revocations change. A certificate is renewed immediately
     /// if it is revoked, or if its root or issuer must no longer be used.
-    async fn look_again_with_the_bundle(&self) {
+    async fn recheck_leaves_on_change(&self) {
         let replica = &self.context.replica;
         loop {
-            let (state, deadline) = (replica.state().state.clone(), Instant::now() + LOOK_AGAIN);
+            let (state, deadline) = (replica.state().state.clone(), Instant::now() + RECHECK_INTERVAL);
             let wait = |key: WatchKey| replica.wait_for(key, state.modified(&key), deadline);
             let (roots, issuers) = (wait(WatchKey::Roots(Ca::Mesh)), wait(WatchKey::RevokedIssuers));
             let changed = tokio::select! {
@@ -105,7 +108,7 @@ impl Edge {
                 // The watcher limit is reached, so fall back to polling.
                 sleep_until(deadline).await;
             }
-            self.leaves.look_again();
+            self.leaves.wake();
         }
     }
 }

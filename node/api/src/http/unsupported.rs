@@ -3,7 +3,7 @@
 use super::error::HttpError;
 
 /// Unsupported path prefixes, each with a description of the feature and any alternative. The first match is reported.
-pub const NOT_HERE: &[(&str, &str)] = &[
+pub const UNSUPPORTED_PREFIXES: &[(&str, &str)] = &[
     ("/v1/agent/service", "the service catalog"),
     ("/v1/agent/check", "health checks"),
     ("/v1/agent/health", "health checks"),
@@ -40,7 +40,7 @@ pub const NOT_HERE: &[(&str, &str)] = &[
 
 /// Returns the error for a path that has no route. The error echoes only the known prefix of the path.
 pub(crate) fn explain(path: &str) -> HttpError {
-    let found = NOT_HERE.iter().find(|(beginning, _)| path.starts_with(beginning));
+    let found = UNSUPPORTED_PREFIXES.iter().find(|(beginning, _)| path.starts_with(beginning));
     match found {
         Some((beginning, what)) => HttpError::NotOffered(format!("{beginning}: carrack does not offer {what}")),
         None => HttpError::UnknownRoute,
@@ -71,7 +71,7 @@ mod tests {
     #[test]
     fn what_is_here_is_not_told_to_be_missing() {
         for route in ROUTES {
-            assert!(NOT_HERE.iter().all(|(beginning, _)| *beginning != route.path), "{}", route.path);
+            assert!(UNSUPPORTED_PREFIXES.iter().all(|(beginning, _)| *beginning != route.path), "{}", route.path);
         }
     }
 }

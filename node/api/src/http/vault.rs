@@ -18,8 +18,8 @@ use serde_json::json;
 
 use super::{
     error::HttpError,
-    request::{context::Call, parameters::Parameters, uuids::random_uuid},
-    response::Answer,
+    request::{context::RequestContext, parameters::Parameters, uuids::random_uuid},
+    response::ResponseBuilder,
 };
 
 /// The header in which Vault clients send their token.
@@ -43,17 +43,25 @@ struct Envelope<Data, Auth> {
 }
 
 /// Builds a Vault response whose payload is in `data`.
-pub(crate) fn data<Data: Serialize>(call: &Call, data: Data, warnings: Vec<String>) -> Result<Response, HttpError> {
-    answer::<_, ()>(call, Some(data), None, warnings)
+pub(crate) fn data<Data: Serialize>(
+    call: &RequestContext,
+    data: Data,
+    warnings: Vec<String>,
+) -> Result<Response, HttpError> {
+    envelope_response::<_, ()>(call, Some(data), None, warnings)
 }
 
 /// Builds a Vault login response, whose new token is in `auth`.
-pub(crate) fn auth<Auth: Serialize>(call: &Call, auth: Auth, warnings: Vec<String>) -> Result<Response, HttpError> {
-    answer::<(), _>(call, None, Some(auth), warnings)
+pub(crate) fn auth<Auth: Serialize>(
+    call: &RequestContext,
+    auth: Auth,
+    warnings: Vec<String>,
+) -> Result<Response, HttpError> {
+    envelope_response::<(), _>(call, None, Some(auth), warnings)
 }
 
-fn answer<Data: Serialize, Auth: Serialize>(
-    call: &Call,
+fn envelope_response<Data: Serialize, Auth: Serialize>(
+    call: &RequestContext,
     data: Option<Data>,
     auth: Option<Auth>,
     warnings: Vec<String>,
@@ -68,12 +76,12 @@ fn answer<Data: Serialize, Auth: Serialize>(
         warnings: (!warnings.is_empty()).then_some(warnings),
         auth,
     };
-    Ok(Answer::json(&envelope, call.parameters.is_pretty)?.with_secret().into_response())
+    Ok(ResponseBuilder::json(&envelope, call.parameters.is_pretty)?.with_no_store().into_response())
 }
 
 /// Converts an error to a response in Vault's format.
-pub(crate) fn refusal(error: HttpError) -> Response {
-    let body = json!({ "errors": [sentence(&error)] }).to_string();
+pub(crate) fn error_response(error: HttpError) -> Response {
+    let body = json!({ "errors": [error_message(&error)] }).to_string();
     let mut response = error.into_response();
     *response.status_mut() = match response.status() {
         // In Vault, 501 means "not initialized", and there is no status code for a conflict.
@@ -85,24 +93,24 @@ pub(crate) fn refusal(error: HttpError) -> Response {
     response
 }
 
-fn sentence(error: &HttpError) -> String {
+fn error_message(error: &HttpError) -> String {
     match error {
-        HttpError::BodyUnread(error) => sentence(error),
+        HttpError::BodyUnread(error) => error_message(error),
         HttpError::AclNotFound => format!("{error}: this token does not exist, or has expired; log in again"),
         error => error.to_string(),
     }
 }
 
 /// Returns whether `name` is one of the Vault headers that carrack interprets.
-pub(crate) fn is_own(name: &HeaderName) -> bool {
+pub(crate) fn is_vault_header(name: &HeaderName) -> bool {
     *name == TOKEN || *name == NAMESPACE
 }
 
 /// Reads the token from the `X-Vault-Token` header.
 pub(crate) fn read_token(parameters: &mut Parameters, headers: &HeaderMap) -> Result<(), HttpError> {
-    if headers.keys().any(is_own) {
+    if headers.keys().any(is_vault_header) {
         refuse_namespace(headers)?;
-        parameters.show_secret(headers.get(TOKEN));
+        parameters.set_fallback_secret(headers.get(TOKEN));
     }
     Ok(())
 }
@@ -139,7 +147,7 @@ mod tests {
             (HttpError::BodyUnread(Box::new(HttpError::AclNotFound)), 403, "has expired; log in again"),
         ] {
             let retry_after = error.clone().into_response().headers().get(header::RETRY_AFTER).cloned();
-            let response = refusal(error);
+            let response = error_response(error);
             assert_eq!(response.status().as_u16(), status, "{words}");
             assert_eq!(response.headers().get(header::RETRY_AFTER), retry_after.as_ref(), "{words}");
             let body = to_bytes(response.into_body(), 1024).await.unwrap();

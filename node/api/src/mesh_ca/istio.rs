@@ -9,7 +9,7 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     x509::{csr::CSR_BYTES_MAX, pem},
 };
-use carrack_daemon::server::{context::Context, issuance::service::IssueError};
+use carrack_daemon::server::{context::ServerContext, issuance::service::IssueError};
 use carrack_integrations::auth::kubernetes::{account::Account, mesh::Mesh};
 use carrack_proto::istio::{
     IstioCertificateRequest, IstioCertificateResponse,
@@ -17,7 +17,7 @@ use carrack_proto::istio::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Refusal, Reviewer};
+use super::{ReviewError, Reviewer};
 use crate::{grpc::MESSAGE_BYTES_MAX, rpcs::rpcs};
 
 /// The audience of the service account tokens that Istio's injector mounts into pods.
@@ -26,41 +26,42 @@ const AUDIENCE: &str = "istio-ca";
 const BEARER: &str = "Bearer ";
 
 /// The gRPC service that issues certificates to Istio proxies.
-pub struct Proxies(Reviewer);
+pub struct IstioCa(Reviewer);
 
 /// Builds the gRPC service for the Istio listener.
-pub fn service(context: Arc<Context>, mesh: Arc<Mesh>) -> IstioCertificateServiceServer<Proxies> {
+pub fn service(context: Arc<ServerContext>, mesh: Arc<Mesh>) -> IstioCertificateServiceServer<IstioCa> {
     let reviewer = Reviewer { context, mesh, audience: AUDIENCE };
-    IstioCertificateServiceServer::new(Proxies(reviewer)).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    IstioCertificateServiceServer::new(IstioCa(reviewer)).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-impl IstioCertificateService for Proxies {
+impl IstioCertificateService for IstioCa {
     rpcs! {
-        Proxies:
+        IstioCa:
         create_certificate(IstioCertificateRequest) -> IstioCertificateResponse;
     }
 }
 
-impl Proxies {
+impl IstioCa {
     async fn create_certificate(
         &self,
         request: Request<IstioCertificateRequest>,
     ) -> Result<Response<IstioCertificateResponse>, Status> {
         let shown = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
         let token = shown.and_then(|value| value.strip_prefix(BEARER)).map(|token| token.trim().to_owned());
-        let token = token.ok_or_else(|| refused("the request metadata has no `authorization: Bearer` token"))?;
+        let token =
+            token.ok_or_else(|| unauthenticated("the request metadata has no `authorization: Bearer` token"))?;
         let IstioCertificateRequest { csr, validity_duration } = request.into_inner();
         let csr = pem::decode_one(&csr, pem::CERTIFICATE_REQUEST, CSR_BYTES_MAX * 3 / 2);
         let csr = csr.map_err(|error| Status::invalid_argument(format!("CSR signing error ({error})")))?;
         let reviewed = self.0.review(&token).await.map_err(|refusal| match refusal {
-            Refusal::Token(why) => refused(&why),
-            Refusal::Unavailable(why) => Status::unavailable(why),
+            ReviewError::InvalidToken(why) => unauthenticated(&why),
+            ReviewError::Unavailable(why) => Status::unavailable(why),
         })?;
         let identity = self.identity(&reviewed.account)?;
         // If the requested validity is missing or not positive, the CA's configured TTL applies.
         let life = u64::try_from(validity_duration).ok().filter(|seconds| *seconds > 0).map(Duration::from_secs);
         let issued = self.0.issue(&reviewed, identity, csr.as_bytes().to_vec(), life).await;
-        let issued = issued.map_err(|error| of_issue(&error))?;
+        let issued = issued.map_err(|error| map_issue_error(&error))?;
         let chain = std::iter::once(&issued.certificate).chain(&issued.chain);
         let mut cert_chain: Vec<String> = chain.map(|der| pem::encode(pem::CERTIFICATE, der)).collect();
         cert_chain.push(roots(&self.0.context.replica.state().state));
@@ -68,7 +69,7 @@ impl Proxies {
     }
 }
 
-impl Proxies {
+impl IstioCa {
     fn identity(&self, account: &Account) -> Result<Identity, Status> {
         let name = |what, text| Name::parse(what, text).map_err(|error| Status::invalid_argument(error.to_string()));
         let (namespace, account) = (name("namespace", &account.namespace)?, name("service account", &account.name)?);
@@ -86,14 +87,14 @@ fn roots(state: &State) -> String {
 }
 
 /// Returns Istio's status code and message for an authentication failure.
-fn refused(why: &str) -> Status {
+fn unauthenticated(why: &str) -> Status {
     Status::unauthenticated(format!("request authenticate failure: {why}"))
 }
 
-fn of_issue(error: &IssueError) -> Status {
+fn map_issue_error(error: &IssueError) -> Status {
     let text = error.to_string();
     match error {
-        IssueError::CallerMistake(_) | IssueError::CsrRefused(_) | IssueError::OtherIdentity { .. } => {
+        IssueError::InvalidRequest(_) | IssueError::CsrRefused(_) | IssueError::IdentityMismatch { .. } => {
             Status::invalid_argument(text)
         }
         IssueError::PermissionDenied { .. } | IssueError::ForeignDnsName(_) => Status::permission_denied(text),

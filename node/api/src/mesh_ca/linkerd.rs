@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{spiffe::Identity, x509::dns_name::DnsName};
 use carrack_daemon::server::{
-    context::Context,
-    issuance::{linkerd_identity::Linkerd, service::IssueError},
+    context::ServerContext,
+    issuance::{linkerd_identity::LinkerdListener, service::IssueError},
 };
 use carrack_integrations::auth::kubernetes::{account::Account, mesh::Mesh};
 use carrack_proto::linkerd::{
@@ -14,34 +14,38 @@ use carrack_proto::linkerd::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Refusal, Reviewer};
+use super::{ReviewError, Reviewer};
 use crate::{grpc::MESSAGE_BYTES_MAX, rpcs::rpcs};
 
 /// The audience of the service account tokens that Linkerd's injector mounts into pods.
 const AUDIENCE: &str = "identity.l5d.io";
 /// Maximum TTL of a proxy's certificate, the same as with Linkerd's own identity service.
-const LIFE: Duration = Duration::from_secs(86_400);
+const CERTIFICATE_TTL: Duration = Duration::from_secs(86_400);
 
 /// The gRPC service that issues certificates to Linkerd proxies.
-pub struct Proxies {
+pub struct LinkerdCa {
     reviewer: Reviewer,
-    linkerd: Arc<Linkerd>,
+    linkerd: Arc<LinkerdListener>,
 }
 
 /// Builds the gRPC service for the Linkerd listener.
-pub fn service(context: Arc<Context>, linkerd: Arc<Linkerd>, mesh: Arc<Mesh>) -> IdentityServer<Proxies> {
+pub fn service(
+    context: Arc<ServerContext>,
+    linkerd: Arc<LinkerdListener>,
+    mesh: Arc<Mesh>,
+) -> IdentityServer<LinkerdCa> {
     let reviewer = Reviewer { context, mesh, audience: AUDIENCE };
-    IdentityServer::new(Proxies { reviewer, linkerd }).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    IdentityServer::new(LinkerdCa { reviewer, linkerd }).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-impl Service for Proxies {
+impl Service for LinkerdCa {
     rpcs! {
-        Proxies:
+        LinkerdCa:
         certify(CertifyRequest) -> CertifyResponse;
     }
 }
 
-impl Proxies {
+impl LinkerdCa {
     async fn certify(&self, request: Request<CertifyRequest>) -> Result<Response<CertifyResponse>, Status> {
         let CertifyRequest { identity, token, certificate_signing_request: csr } = request.into_inner();
         let lacks = [
@@ -52,12 +56,13 @@ impl Proxies {
         if let Some((_, what)) = lacks.into_iter().find(|(is_missing, _)| *is_missing) {
             return Err(Status::invalid_argument(what));
         }
-        let token = std::str::from_utf8(&token).map_err(|_| Status::invalid_argument("the token is not valid UTF-8"))?;
+        let token =
+            std::str::from_utf8(&token).map_err(|_| Status::invalid_argument("the token is not valid UTF-8"))?;
         let reviewed = self.reviewer.review(token.trim()).await.map_err(|refusal| match refusal {
-            Refusal::Token(why) => {
+            ReviewError::InvalidToken(why) => {
                 Status::failed_precondition(format!("authentication token could not be authenticated: {why}"))
             }
-            Refusal::Unavailable(why) => Status::unavailable(why),
+            ReviewError::Unavailable(why) => Status::unavailable(why),
         })?;
         let name = self.name(&reviewed.account)?;
         if name.as_str() != identity {
@@ -65,8 +70,9 @@ impl Proxies {
             return Err(Status::failed_precondition(format!("{text}: requested={identity}; found={name}")));
         }
         let name = name.into_linkerd().map_err(|error| Status::internal(error.to_string()))?;
-        let issued = self.reviewer.issue(&reviewed, Identity::LinkerdDns(name), csr.to_vec(), Some(LIFE)).await;
-        let issued = issued.map_err(|error| of_issue(&error))?;
+        let issued =
+            self.reviewer.issue(&reviewed, Identity::LinkerdDns(name), csr.to_vec(), Some(CERTIFICATE_TTL)).await;
+        let issued = issued.map_err(|error| map_issue_error(&error))?;
         let ends = i64::try_from(issued.issuance.not_after.0 / 1000);
         let seconds = ends.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(CertifyResponse {
@@ -77,7 +83,7 @@ impl Proxies {
     }
 }
 
-impl Proxies {
+impl LinkerdCa {
     fn name(&self, account: &Account) -> Result<DnsName, Status> {
         let trust_domain = self.reviewer.context.identity.trust_domain.as_str();
         let name = self.linkerd.name(&account.name, &account.namespace, trust_domain);
@@ -88,10 +94,10 @@ impl Proxies {
     }
 }
 
-fn of_issue(error: &IssueError) -> Status {
+fn map_issue_error(error: &IssueError) -> Status {
     let text = error.to_string();
     match error {
-        IssueError::CallerMistake(_) | IssueError::CsrRefused(_) | IssueError::OtherIdentity { .. } => {
+        IssueError::InvalidRequest(_) | IssueError::CsrRefused(_) | IssueError::IdentityMismatch { .. } => {
             Status::invalid_argument(text)
         }
         IssueError::PermissionDenied { .. } | IssueError::ForeignDnsName(_) => Status::failed_precondition(text),

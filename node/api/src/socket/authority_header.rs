@@ -4,7 +4,7 @@
 
 mod fields;
 
-use self::fields::Fields;
+use self::fields::HeaderScanner;
 
 /// Length of the connection preface that a client sends before its first frame (RFC 9113 section 3.4).
 const PREFACE_BYTES: usize = 24;
@@ -17,38 +17,38 @@ const PRIORITY: u8 = 0x20;
 const PRIORITY_BYTES: usize = 5;
 
 /// Rewrites `:authority` in the bytes that one connection receives. Public for the `hpack` fuzz target.
-pub struct Authority {
+pub struct AuthorityRewriter {
     preface: usize,
     header: Vec<u8>,
     /// Number of payload bytes that remain in the current frame.
     left: usize,
     /// Set if the current frame carries a header block fragment.
-    block: Option<Block>,
-    fields: Fields,
+    block: Option<HeaderFraming>,
+    fields: HeaderScanner,
 }
 
 /// The padding and priority fields that surround the header block fragment in one frame.
-struct Block {
+struct HeaderFraming {
     /// Whether the Pad Length byte, which starts the payload, has yet to be read.
     is_padded: bool,
     priority: usize,
     padding: usize,
 }
 
-impl Default for Authority {
+impl Default for AuthorityRewriter {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl Authority {
+impl AuthorityRewriter {
     pub(super) fn new() -> Self {
         let header = Vec::with_capacity(FRAME_HEADER_BYTES);
-        Self { preface: PREFACE_BYTES, header, left: 0, block: None, fields: Fields::default() }
+        Self { preface: PREFACE_BYTES, header, left: 0, block: None, fields: HeaderScanner::default() }
     }
 
     /// Rewrites the next bytes of the connection in place.
-    pub fn read(&mut self, mut bytes: &mut [u8]) {
+    pub fn rewrite(&mut self, mut bytes: &mut [u8]) {
         while !bytes.is_empty() {
             let count = if self.preface > 0 {
                 let count = self.preface.min(bytes.len());
@@ -80,9 +80,9 @@ impl Authority {
         // A CONTINUATION frame resumes where the previous frame ended, even in the middle of a header field.
         let flags = if kind == HEADERS { flags } else { 0 };
         if kind == HEADERS {
-            self.fields = Fields::default();
+            self.fields = HeaderScanner::default();
         }
-        self.block = [HEADERS, CONTINUATION].contains(&kind).then_some(Block {
+        self.block = [HEADERS, CONTINUATION].contains(&kind).then_some(HeaderFraming {
             is_padded: flags & PADDED != 0,
             priority: if flags & PRIORITY != 0 { PRIORITY_BYTES } else { 0 },
             padding: 0,
@@ -90,9 +90,9 @@ impl Authority {
     }
 }
 
-impl Block {
+impl HeaderFraming {
     /// Processes the next payload byte. `left` is the number of remaining payload bytes, including this one.
-    fn read(&mut self, left: usize, byte: &mut u8, fields: &mut Fields) {
+    fn read(&mut self, left: usize, byte: &mut u8, fields: &mut HeaderScanner) {
         if std::mem::take(&mut self.is_padded) {
             self.padding = usize::from(*byte);
         } else if self.priority > 0 {
@@ -118,8 +118,8 @@ mod tests {
         let whole = |frames: &[Vec<u8>]| [&[b'P'; PREFACE_BYTES], &*frames.concat()].concat();
         let (sent, expected) = (whole(sent), whole(expected));
         for size in [1, 2, 7, sent.len()] {
-            let (mut read, mut authority) = (sent.clone(), Authority::new());
-            read.chunks_mut(size).for_each(|chunk| authority.read(chunk));
+            let (mut read, mut authority) = (sent.clone(), AuthorityRewriter::new());
+            read.chunks_mut(size).for_each(|chunk| authority.rewrite(chunk));
             assert_eq!(read, expected, "{size} bytes at a time");
         }
     }

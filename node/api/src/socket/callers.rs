@@ -18,35 +18,35 @@ use carrack_base::{
 };
 use carrack_daemon::{
     agent::{
-        server_connection::Link,
-        state_cache::{Followed, UnknownError},
+        server_connection::ServerLink,
+        state_cache::{CacheLookupError, StateCache},
     },
     server::{
         federation::forwarding::ForwardedRequest,
-        grpc_client::{reason, within},
+        grpc_client::{call_with_timeout, failure_reason},
     },
 };
 use carrack_integrations::auth::kubernetes::TOKEN_BYTES_MAX;
-use carrack_proto::{agent, agent::agents_client::AgentsClient, convert::agent::RightsTold};
+use carrack_proto::{agent, agent::agents_client::AgentsClient, convert::agent::TokenPermissions};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 use uuid::Uuid;
 
-use crate::http::{agent_api::forwarded_request::call, request::parameters::parse_uuid};
+use crate::http::{agent_api::forwarded_request::send_to_server, request::parameters::parse_uuid};
 
 /// Maximum number of programs whose tokens are cached. A host normally runs fewer.
 const CALLERS_MAX: usize = 1024;
 /// How long to wait for the servers to send a token's permissions.
-const RIGHTS_WITHIN: Duration = Duration::from_secs(5);
+const PERMISSIONS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a login.
-const LOGGED_IN_WITHIN: Duration = Duration::from_secs(10);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a denied login is cached, so that a program that keeps retrying does not send every attempt to the servers.
-const NOBODY_FOR: Duration = Duration::from_secs(2);
+const DENIAL_CACHE_TTL: Duration = Duration::from_secs(2);
 
 /// The method for authenticating callers on the socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CallerProof {
+pub enum CallerAuthentication {
     /// Unix peer credentials from the kernel, used with an auth method of type `unix`.
     Kernel {
         /// The name of the auth method.
@@ -63,15 +63,15 @@ pub enum CallerProof {
 
 /// The reason why a program has no identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum NoIdentity {
+pub(super) enum IdentityError {
     /// The program is not entitled to an identity.
     Denied(String),
     /// The identity cannot be determined now. A retry may succeed.
     Unavailable(String),
 }
 
-impl From<UnknownError> for NoIdentity {
-    fn from(error: UnknownError) -> Self {
+impl From<CacheLookupError> for IdentityError {
+    fn from(error: CacheLookupError) -> Self {
         Self::Unavailable(error.to_string())
     }
 }
@@ -94,70 +94,70 @@ impl Login {
 
 /// Returns whether a denial should be logged. A program that keeps retrying gets the reason every time, but the same
 /// reason is logged only once.
-fn is_news(former: Option<&(Instant, String)>, why: &str) -> bool {
+fn is_new_denial(former: Option<&(Instant, String)>, why: &str) -> bool {
     former.is_none_or(|(_, former)| former != why)
 }
 
 /// The cached logins of this host's programs.
 pub(super) struct Callers {
-    proof: CallerProof,
-    link: Arc<Link>,
-    followed: Arc<Followed>,
+    proof: CallerAuthentication,
+    link: Arc<ServerLink>,
+    followed: Arc<StateCache>,
     logins: Mutex<BTreeMap<Caller, Arc<Login>>>,
 }
 
 impl Callers {
-    pub(super) fn new(proof: CallerProof, link: Arc<Link>, followed: Arc<Followed>) -> Self {
+    pub(super) fn new(proof: CallerAuthentication, link: Arc<ServerLink>, followed: Arc<StateCache>) -> Self {
         Self { proof, link, followed, logins: Mutex::default() }
     }
 
     /// Returns a program's token and its permissions. Logs the program in first if it has no token, or if its token has
     /// expired or was deleted.
-    pub(super) async fn rights(&self, caller: &Caller) -> Result<(Uuid, Arc<RightsTold>), NoIdentity> {
+    pub(super) async fn permissions(&self, caller: &Caller) -> Result<(Uuid, Arc<TokenPermissions>), IdentityError> {
         let login = self.login(caller);
-        if let Some(known) = self.known(&login).await {
+        if let Some(known) = self.cached_permissions(&login).await {
             return known;
         }
         // Concurrent requests from the same program wait for a single login.
         let mut refused = login.refused.lock().await;
-        if let Some(known) = self.known(&login).await {
+        if let Some(known) = self.cached_permissions(&login).await {
             return known;
         }
-        if let Some((since, why)) = refused.as_ref().filter(|(since, _)| since.elapsed() < NOBODY_FOR) {
-            log::debug!(%caller, ago = %carrack_authority::time::readable(since.elapsed()), "returning a cached login denial to a program that retried");
-            return Err(NoIdentity::Denied(why.clone()));
+        if let Some((since, why)) = refused.as_ref().filter(|(since, _)| since.elapsed() < DENIAL_CACHE_TTL) {
+            log::debug!(%caller, ago = %carrack_authority::time::format_short_duration(since.elapsed()), "returning a cached login denial to a program that retried");
+            return Err(IdentityError::Denied(why.clone()));
         }
         let secret = self.log_in(caller).await.inspect_err(|none| {
-            if let NoIdentity::Denied(why) = none {
-                if is_news(refused.as_ref(), why) {
+            if let IdentityError::Denied(why) = none {
+                if is_new_denial(refused.as_ref(), why) {
                     log::info!(%caller, why, "denied an identity to a program on the agent's socket");
                 }
                 *refused = Some((Instant::now(), why.clone()));
             }
         })?;
         (*login.secret(), *refused) = (Some(secret), None);
-        let rights = self.followed.rights(secret, Instant::now() + RIGHTS_WITHIN).await?;
+        let rights = self.followed.permissions(secret, Instant::now() + PERMISSIONS_TIMEOUT).await?;
         log::info!(%caller, token = %rights.accessor, "a program on the agent's socket logged in");
         Ok((secret, rights))
     }
 
     /// Returns the program's cached token and its permissions, or `None` if the program has no valid token.
-    async fn known(&self, login: &Login) -> Option<Result<(Uuid, Arc<RightsTold>), NoIdentity>> {
+    async fn cached_permissions(&self, login: &Login) -> Option<Result<(Uuid, Arc<TokenPermissions>), IdentityError>> {
         let secret = (*login.secret())?;
-        match self.followed.rights(secret, Instant::now() + RIGHTS_WITHIN).await {
-            Err(UnknownError::Nobody) => {
+        match self.followed.permissions(secret, Instant::now() + PERMISSIONS_TIMEOUT).await {
+            Err(CacheLookupError::TokenNotFound) => {
                 // Clear the token only if a concurrent login has not replaced it.
                 login.secret().take_if(|known| *known == secret);
                 None
             }
-            known => Some(known.map(|rights| (secret, rights)).map_err(NoIdentity::from)),
+            known => Some(known.map(|rights| (secret, rights)).map_err(IdentityError::from)),
         }
     }
 
     fn login(&self, caller: &Caller) -> Arc<Login> {
         // With a platform token, all callers share one login.
         let caller = match self.proof {
-            CallerProof::Kernel { .. } => caller.clone(),
+            CallerAuthentication::Kernel { .. } => caller.clone(),
             _ => Caller { uid: 0, gid: 0, path: String::new() },
         };
         let mut logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
@@ -168,24 +168,25 @@ impl Callers {
         logins.entry(caller).or_default().clone()
     }
 
-    async fn log_in(&self, caller: &Caller) -> Result<Uuid, NoIdentity> {
+    async fn log_in(&self, caller: &Caller) -> Result<Uuid, IdentityError> {
         match &self.proof {
-            CallerProof::Kernel { method } => self.log_in_by_kernel(method, caller).await,
-            CallerProof::Platform { method, token_file } => {
+            CallerAuthentication::Kernel { method } => self.log_in_with_peer_credentials(method, caller).await,
+            CallerAuthentication::Platform { method, token_file } => {
                 // Read for each login, because the platform rotates the token.
                 let token = read_text_blocking(token_file, TOKEN_BYTES_MAX).map_err(|error| {
                     let file = token_file.display();
-                    NoIdentity::Unavailable(format!("cannot read the platform token from {file}: {error}"))
+                    IdentityError::Unavailable(format!("cannot read the platform token from {file}: {error}"))
                 })?;
-                self.log_in_by_platform(method, token.trim()).await
+                self.log_in_with_platform_token(method, token.trim()).await
             }
         }
     }
 
-    async fn log_in_by_kernel(&self, method: &str, caller: &Caller) -> Result<Uuid, NoIdentity> {
-        let channel = self.link.channel(RIGHTS_WITHIN).await.ok_or_else(|| {
-            let trouble = self.followed.heard().trouble.unwrap_or_else(|| "no connection has been attempted yet".into());
-            NoIdentity::Unavailable(format!("cannot log this program in because no server is reachable: {trouble}"))
+    async fn log_in_with_peer_credentials(&self, method: &str, caller: &Caller) -> Result<Uuid, IdentityError> {
+        let channel = self.link.channel(PERMISSIONS_TIMEOUT).await.ok_or_else(|| {
+            let trouble =
+                self.followed.last_contact().trouble.unwrap_or_else(|| "no connection has been attempted yet".into());
+            IdentityError::Unavailable(format!("cannot log this program in because no server is reachable: {trouble}"))
         })?;
         let question = agent::Caller {
             auth_method: method.into(),
@@ -196,20 +197,22 @@ impl Callers {
             path: caller.path.clone(),
         };
         let mut client = AgentsClient::new(channel);
-        let answered = within(LOGGED_IN_WITHIN, question, |request| client.log_in(request)).await.map_err(refused)?;
+        let answered = call_with_timeout(LOGIN_TIMEOUT, question, |request| client.log_in(request))
+            .await
+            .map_err(map_login_status)?;
         Uuid::from_slice(&answered.secret)
-            .map_err(|_| NoIdentity::Unavailable("the server's login response cannot be read".into()))
+            .map_err(|_| IdentityError::Unavailable("the server's login response cannot be read".into()))
     }
 
-    async fn log_in_by_platform(&self, method: &str, shown: &str) -> Result<Uuid, NoIdentity> {
+    async fn log_in_with_platform_token(&self, method: &str, shown: &str) -> Result<Uuid, IdentityError> {
         let request = ForwardedRequest {
             method: Method::POST,
             path_and_query: "/v1/acl/login".into(),
             headers: vec![(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))],
             body: json!({ "AuthMethod": method, "BearerToken": shown }).to_string().into(),
         };
-        let unavailable = |text: String| NoIdentity::Unavailable(text);
-        let answered = call(&self.link, &self.followed, request, LOGGED_IN_WITHIN).await;
+        let unavailable = |text: String| IdentityError::Unavailable(text);
+        let answered = send_to_server(&self.link, &self.followed, request, LOGIN_TIMEOUT).await;
         let answered = answered.map_err(|error| unavailable(error.to_string()))?;
         let text = String::from_utf8_lossy(&answered.body);
         match answered.status {
@@ -219,21 +222,21 @@ impl Callers {
                 secret.ok_or_else(|| unavailable("the server's login response cannot be read".into()))
             }
             status if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => {
-                Err(NoIdentity::Denied(text.into_owned()))
+                Err(IdentityError::Denied(text.into_owned()))
             }
             _ => Err(unavailable(text.into_owned())),
         }
     }
 }
 
-fn refused(status: Status) -> NoIdentity {
+fn map_login_status(status: Status) -> IdentityError {
     match status.code() {
-        Code::PermissionDenied | Code::InvalidArgument => NoIdentity::Denied(status.message().into()),
-        Code::Unimplemented => NoIdentity::Unavailable(
+        Code::PermissionDenied | Code::InvalidArgument => IdentityError::Denied(status.message().into()),
+        Code::Unimplemented => IdentityError::Unavailable(
             "this agent's server runs an older release that does not support login with Unix peer credentials; upgrade the server"
                 .into(),
         ),
-        _ => NoIdentity::Unavailable(format!("the server failed to log this program in: {}", reason(&status))),
+        _ => IdentityError::Unavailable(format!("the server failed to log this program in: {}", failure_reason(&status))),
     }
 }
 
@@ -245,7 +248,9 @@ mod tests {
     fn the_log_says_once_why_a_program_is_nobody() {
         let former = (Instant::now(), "no rule".to_owned());
         assert!(
-            is_news(None, "no rule") && !is_news(Some(&former), "no rule") && is_news(Some(&former), "two namespaces")
+            is_new_denial(None, "no rule")
+                && !is_new_denial(Some(&former), "no rule")
+                && is_new_denial(Some(&former), "two namespaces")
         );
     }
 }

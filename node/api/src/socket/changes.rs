@@ -10,13 +10,13 @@ use carrack_proto::socket::{Change, ChangesRequest, Trust, WatchTrustRequest, co
 use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
-use super::{caller_of, identities::Identities};
-use crate::rpcs::{Answers, rpcs};
+use super::{identities::Identities, peer_caller};
+use crate::rpcs::{RpcStream, rpcs};
 
 /// How long to wait for a server to send the list of revoked certificates.
 const REVOCATIONS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay before an open stream retries reading the agent's state.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) struct Connections(Arc<Identities>);
 
@@ -27,24 +27,26 @@ impl Connections {
 }
 
 impl connections_server::Connections for Connections {
-    type ChangesStream = Answers<Change>;
-    type WatchTrustStream = Answers<Trust>;
+    type ChangesStream = RpcStream<Change>;
+    type WatchTrustStream = RpcStream<Trust>;
 
     rpcs! {
         Connections:
-        changes(ChangesRequest) -> Answers<Change>;
-        watch_trust(WatchTrustRequest) -> Answers<Trust>;
+        changes(ChangesRequest) -> RpcStream<Change>;
+        watch_trust(WatchTrustRequest) -> RpcStream<Trust>;
     }
 }
 
 impl Connections {
-    async fn changes(&self, request: Request<ChangesRequest>) -> Result<Response<Answers<Change>>, Status> {
-        let caller = caller_of(&request)?;
+    async fn changes(&self, request: Request<ChangesRequest>) -> Result<Response<RpcStream<Change>>, Status> {
+        let caller = peer_caller(&request)?;
         let service = Name::parse_service("service", &request.into_inner().service);
         let service = service.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (secret, rights) = self.0.rights(&caller).await?;
+        let (secret, rights) = self.0.permissions(&caller).await?;
         if !rights.authorizer.service_write(&service) {
-            return Err(Status::permission_denied(format!("this program ({caller}) is not authorized to act as the service {service}")));
+            return Err(Status::permission_denied(format!(
+                "this program ({caller}) is not authorized to act as the service {service}"
+            )));
         }
         let mut changes = self.0.edge.followed.decision_changes(&service, secret);
         Ok(Response::new(Box::pin(try_stream! {
@@ -59,9 +61,9 @@ impl Connections {
 
     /// Streams the trust bundles and revocations. The caller's identity is checked only at the start, because a proxy
     /// whose token is deleted still holds a certificate and must keep receiving revocations.
-    async fn watch_trust(&self, request: Request<WatchTrustRequest>) -> Result<Response<Answers<Trust>>, Status> {
+    async fn watch_trust(&self, request: Request<WatchTrustRequest>) -> Result<Response<RpcStream<Trust>>, Status> {
         let identities = self.0.clone();
-        identities.rights(&caller_of(&request)?).await?;
+        identities.permissions(&peer_caller(&request)?).await?;
         Ok(Response::new(Box::pin(try_stream! {
             let mut sent = None;
             loop {
@@ -70,7 +72,7 @@ impl Connections {
                 if trust.is_err() && sent.is_some() {
                     // The agent was suspended or has lost contact with its servers, and it reports that itself. The
                     // proxy keeps using the last message.
-                    sleep(RETRY).await;
+                    sleep(RETRY_DELAY).await;
                     continue;
                 }
                 let trust = trust?;

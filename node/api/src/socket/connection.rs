@@ -12,9 +12,9 @@ use std::{
 
 use async_stream::stream;
 use carrack_base::{
-    local_sockets::{Caller, ListenLocally, LocalSockets},
+    local_sockets::{Caller, LocalListener, LocalSockets},
     log,
-    open_files::Share,
+    open_files::FdQuota,
     telemetry::metrics::Metrics,
 };
 use carrack_daemon::agent::log_limiter::LogLimiter;
@@ -26,18 +26,18 @@ use tokio::{
 };
 use tonic::transport::server::Connected;
 
-use super::authority_header::Authority;
+use super::authority_header::AuthorityRewriter;
 
 /// Maximum number of connections per Unix user, so that one user cannot starve the others.
-const CONNECTIONS_OF_USER_MAX: usize = 1024;
+const CONNECTIONS_PER_USER_MAX: usize = 1024;
 /// Maximum total number of connections.
 const CONNECTIONS_MAX: usize = 8192;
 /// The delay after `accept` fails, which usually means that the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The listening socket.
 pub(super) struct Listener {
-    listener: Box<dyn ListenLocally>,
-    open: Arc<Open>,
+    listener: Box<dyn LocalListener>,
+    open: Arc<ConnectionCounts>,
     metrics: Arc<Metrics>,
 }
 
@@ -45,48 +45,48 @@ impl Listener {
     pub(super) fn open(
         sockets: &dyn LocalSockets,
         path: &Path,
-        share: Share,
+        share: FdQuota,
         metrics: Arc<Metrics>,
     ) -> io::Result<Self> {
-        let open = Arc::new(Open { by_user: Mutex::default(), share });
+        let open = Arc::new(ConnectionCounts { by_user: Mutex::default(), share });
         Ok(Self { listener: sockets.listen(path)?, open, metrics })
     }
 }
 
 /// The number of open connections of each Unix user.
-struct Open {
+struct ConnectionCounts {
     by_user: Mutex<BTreeMap<u32, usize>>,
-    share: Share,
+    share: FdQuota,
 }
 
-impl Open {
+impl ConnectionCounts {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, usize>> {
         self.by_user.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Acquires a permit for one more connection of this user. Returns `None` if a limit is reached.
-    fn enter(self: &Arc<Self>, user: u32) -> Option<Place> {
+    fn try_acquire(self: &Arc<Self>, user: u32) -> Option<SocketPermit> {
         let mut by_user = self.lock();
         let all: usize = by_user.values().sum();
         let own = by_user.get(&user).copied().unwrap_or_default();
-        if all >= CONNECTIONS_MAX || own >= CONNECTIONS_OF_USER_MAX || !self.share.take(all) {
+        if all >= CONNECTIONS_MAX || own >= CONNECTIONS_PER_USER_MAX || !self.share.try_acquire(all) {
             return None;
         }
         by_user.insert(user, own + 1);
         drop(by_user);
-        Some(Place { open: self.clone(), user })
+        Some(SocketPermit { open: self.clone(), user })
     }
 }
 
-struct Place {
-    open: Arc<Open>,
+struct SocketPermit {
+    open: Arc<ConnectionCounts>,
     user: u32,
 }
 
-impl Drop for Place {
+impl Drop for SocketPermit {
     fn drop(&mut self) {
         let mut by_user = self.open.lock();
-        self.open.share.give_back(by_user.values().sum());
+        self.open.share.release(by_user.values().sum());
         if let Some(own) = by_user.get_mut(&self.user) {
             *own -= 1;
             if *own == 0 {
@@ -97,14 +97,14 @@ impl Drop for Place {
 }
 
 /// An accepted connection, with its peer credentials.
-pub(super) struct Called {
+pub(super) struct SocketConnection {
     stream: BoxedStream,
     caller: Caller,
-    authority: Authority,
-    _place: Place,
+    authority: AuthorityRewriter,
+    _place: SocketPermit,
 }
 
-impl Connected for Called {
+impl Connected for SocketConnection {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
@@ -112,7 +112,7 @@ impl Connected for Called {
     }
 }
 
-impl AsyncRead for Called {
+impl AsyncRead for SocketConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -120,12 +120,12 @@ impl AsyncRead for Called {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        self.authority.read(&mut buffer.filled_mut()[before..]);
+        self.authority.rewrite(&mut buffer.filled_mut()[before..]);
         read
     }
 }
 
-impl AsyncWrite for Called {
+impl AsyncWrite for SocketConnection {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
@@ -140,7 +140,7 @@ impl AsyncWrite for Called {
 }
 
 /// Returns a stream of accepted connections. Connections that exceed a limit are closed.
-pub(super) fn accept(mut listener: Listener) -> impl Stream<Item = io::Result<Called>> {
+pub(super) fn accept(mut listener: Listener) -> impl Stream<Item = io::Result<SocketConnection>> {
     let log_limiter = LogLimiter::default();
     stream! {
         loop {
@@ -154,9 +154,9 @@ pub(super) fn accept(mut listener: Listener) -> impl Stream<Item = io::Result<Ca
                     continue;
                 }
             };
-            match listener.open.enter(caller.uid) {
+            match listener.open.try_acquire(caller.uid) {
                 Some(place) => {
-                    yield Ok(Called { stream, caller, authority: Authority::new(), _place: place });
+                    yield Ok(SocketConnection { stream, caller, authority: AuthorityRewriter::new(), _place: place });
                 }
                 None => {
                     listener.metrics.count_refused_socket_connection();
@@ -179,10 +179,10 @@ mod tests {
 
     #[test]
     fn one_user_leaves_places_for_others() {
-        let open = Arc::new(Open { by_user: Mutex::default(), share: Share::unlimited() });
-        let places: Vec<_> = (0..CONNECTIONS_OF_USER_MAX).map(|_| open.enter(1000).unwrap()).collect();
-        assert!(open.enter(1000).is_none() && open.enter(1001).is_some());
+        let open = Arc::new(ConnectionCounts { by_user: Mutex::default(), share: FdQuota::unlimited() });
+        let places: Vec<_> = (0..CONNECTIONS_PER_USER_MAX).map(|_| open.try_acquire(1000).unwrap()).collect();
+        assert!(open.try_acquire(1000).is_none() && open.try_acquire(1001).is_some());
         drop(places);
-        assert!(open.enter(1000).is_some() && open.lock().is_empty());
+        assert!(open.try_acquire(1000).is_some() && open.lock().is_empty());
     }
 }

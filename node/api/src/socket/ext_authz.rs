@@ -5,27 +5,27 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{
     intention::{
-        Authorized, ClientId, Ground, Request as HttpLook,
+        AuthorizationResult, ClientId, DecisionBasis, Request as HttpLook,
         claims::{Claim, VerifiedClaims},
     },
     spiffe::{Name, TrustDomain},
 };
-use carrack_daemon::proxy::{AGAIN, SERVICE};
+use carrack_daemon::proxy::{RECHECK_EXTENSION, SERVICE_EXTENSION};
 use carrack_proto::envoy_auth::{
     AttributeContext, CheckRequest, CheckResponse, DeniedHttpResponse, HeaderValue, HeaderValueOption, HttpRequest,
     HttpStatus, Metadata, OkHttpResponse, Status as Verdict, Struct, Value, authorization_server, value::Kind,
 };
 use tonic::{Code, Request, Response, Status};
 
-use super::{caller_of, identities::Identities};
-use crate::{http::intention::authorize::Question, rpcs::rpcs};
+use super::{identities::Identities, peer_caller};
+use crate::{http::intention::authorize::AuthorizeRequest, rpcs::rpcs};
 
 /// The metadata namespace in which Envoy's JWT filter stores the verified claims, keyed by provider.
 const VERIFIED_JWTS: &str = "envoy.filters.http.jwt_authn";
 /// The header in which Envoy forwards the client's certificate chain.
 const CLIENT_CERTIFICATE: &str = "x-forwarded-client-cert";
 /// Envoy's `HeaderAppendAction` value that overwrites an existing header.
-const IN_PLACE: i32 = 2;
+const OVERWRITE_HEADER: i32 = 2;
 /// The response body for a denied client. It deliberately names no services or intentions.
 const DENIED: &str = "access denied: no intention allows this request\n";
 /// The response body if the client's certificate was rejected before any intention was evaluated.
@@ -42,22 +42,24 @@ impl Authorization {
 /// Determines the target service. In order of preference, it is the service named in the filter's configuration, the
 /// service in Envoy's own certificate, or the only service that the proxy is authorized for.
 fn target(attributes: &AttributeContext, own: &[Name], ours: &TrustDomain) -> Result<Name, Status> {
-    let named = attributes.context_extensions.get(SERVICE).map(|text| Name::parse_service("service", text));
+    let named = attributes.context_extensions.get(SERVICE_EXTENSION).map(|text| Name::parse_service("service", text));
     if let Some(named) = named {
-        return named.map_err(|error| Status::invalid_argument(format!("invalid {SERVICE} in the filter's context_extensions: {error}")));
+        return named.map_err(|error| {
+            Status::invalid_argument(format!("invalid {SERVICE_EXTENSION} in the filter's context_extensions: {error}"))
+        });
     }
     let certificate = attributes.destination.as_ref().and_then(|peer| ClientId::parse(&peer.principal, ours).ok());
     match (certificate.as_ref().and_then(ClientId::service), own) {
         (Some(service), _) => Ok(service.clone()),
         (_, [only]) => Ok(only.clone()),
         _ => Err(Status::invalid_argument(format!(
-            "cannot determine the target service; set `{SERVICE}` in the context_extensions of the ext_authz filter"
+            "cannot determine the target service; set `{SERVICE_EXTENSION}` in the context_extensions of the ext_authz filter"
         ))),
     }
 }
 
 /// Percent-decodes text. Returns `None` if the encoding is invalid.
-fn decoded(text: &str) -> Option<String> {
+fn percent_decode(text: &str) -> Option<String> {
     let mut bytes = text.bytes();
     let mut found = Vec::with_capacity(text.len());
     while let Some(byte) = bytes.next() {
@@ -76,10 +78,10 @@ fn decoded(text: &str) -> Option<String> {
 ///
 /// Envoy passes the leaf certificate directly, and the full chain in the `x-forwarded-client-cert` header. A client can
 /// forge that header, so it is used only if its chain starts with the leaf.
-fn shown_chain(certificate: &str, headers: &[(String, String)]) -> Option<(String, bool)> {
-    let leaf = decoded(certificate).filter(|leaf| !leaf.is_empty())?;
+fn presented_chain(certificate: &str, headers: &[(String, String)]) -> Option<(String, bool)> {
+    let leaf = percent_decode(certificate).filter(|leaf| !leaf.is_empty())?;
     let noted = headers.iter().rev().find(|(name, _)| name == CLIENT_CERTIFICATE);
-    let chain = noted.and_then(|(_, noted)| decoded(noted.rsplit_once("Chain=\"")?.1.split_once('"')?.0));
+    let chain = noted.and_then(|(_, noted)| percent_decode(noted.rsplit_once("Chain=\"")?.1.split_once('"')?.0));
     Some(chain.filter(|chain| chain.starts_with(leaf.trim_end())).map_or((leaf, false), |chain| (chain, true)))
 }
 
@@ -113,7 +115,7 @@ fn claims(members: &Struct) -> BTreeMap<String, Claim> {
 }
 
 /// Returns the JWT claims that Envoy has verified for the request.
-fn verified(metadata: Option<&Metadata>) -> VerifiedClaims {
+fn verified_claims(metadata: Option<&Metadata>) -> VerifiedClaims {
     metadata.and_then(|metadata| metadata.filter_metadata.get(VERIFIED_JWTS)).map(claims).unwrap_or_default()
 }
 
@@ -122,17 +124,21 @@ fn verified(metadata: Option<&Metadata>) -> VerifiedClaims {
 fn without_chain(client: &ClientId) -> OkHttpResponse {
     let header =
         HeaderValue { key: CLIENT_CERTIFICATE.into(), value: format!("URI={client}"), ..HeaderValue::default() };
-    OkHttpResponse { headers: vec![HeaderValueOption { header: Some(header), append_action: IN_PLACE }] }
+    OkHttpResponse { headers: vec![HeaderValueOption { header: Some(header), append_action: OVERWRITE_HEADER }] }
 }
 
-fn answer(Authorized { is_allowed, ground, reason }: Authorized, ok_response: Option<OkHttpResponse>) -> CheckResponse {
+fn check_response(
+    AuthorizationResult { is_allowed, ground, reason }: AuthorizationResult,
+    ok_response: Option<OkHttpResponse>,
+) -> CheckResponse {
     let noted = Value { kind: Some(Kind::StringValue(reason.clone())) };
     let dynamic_metadata = Some(Struct { fields: BTreeMap::from([("reason".to_owned(), noted)]) });
     if is_allowed {
         let status = Some(Verdict::default());
         return CheckResponse { status, denied_response: None, ok_response, dynamic_metadata };
     }
-    let is_untrusted = matches!(ground, Ground::Revoked | Ground::RevokedIssuer | Ground::Certificate);
+    let is_untrusted =
+        matches!(ground, DecisionBasis::Revoked | DecisionBasis::RevokedIssuer | DecisionBasis::Certificate);
     let body = if is_untrusted { UNTRUSTED } else { DENIED }.into();
     CheckResponse {
         status: Some(Verdict { code: Code::PermissionDenied.into(), message: reason }),
@@ -151,17 +157,19 @@ impl authorization_server::Authorization for Authorization {
 
 impl Authorization {
     async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
-        let caller = caller_of(&request)?;
+        let caller = peer_caller(&request)?;
         let asked = request.into_inner().attributes.unwrap_or_default();
         let edge = &self.0.edge;
-        if let Some(reason) = edge.followed.not_fresh().or_else(|| edge.too_stale()) {
+        if let Some(reason) = edge.followed.stale_reason().or_else(|| edge.staleness_error()) {
             return Err(Status::unavailable(reason));
         }
-        let (secret, rights) = self.0.rights(&caller).await?;
+        let (secret, rights) = self.0.permissions(&caller).await?;
         let ours = &edge.identity.trust_domain;
         let target = target(&asked, rights.authorizer.services(), ours)?;
         if !rights.authorizer.service_write(&target) {
-            return Err(Status::permission_denied(format!("this program ({caller}) is not authorized to act as the service {target}")));
+            return Err(Status::permission_denied(format!(
+                "this program ({caller}) is not authorized to act as the service {target}"
+            )));
         }
         let peer = asked.source.unwrap_or_default();
         let client = match ClientId::parse(&peer.principal, ours) {
@@ -176,27 +184,29 @@ impl Authorization {
         };
         let http = asked.request.unwrap_or_default().http;
         let headers = http.as_ref().map(headers).unwrap_or_default();
-        let (chain, is_whole_chain) = shown_chain(&peer.certificate, &headers).unzip();
+        let (chain, is_whole_chain) = presented_chain(&peer.certificate, &headers).unzip();
         let is_noted = headers.iter().any(|(name, _)| name == CLIENT_CERTIFICATE);
         let shortened = is_noted.then(|| without_chain(&client));
-        let question = Question::of_connection(target, client, chain.as_deref(), is_whole_chain == Some(true));
+        let question = AuthorizeRequest::for_connection(target, client, chain.as_deref(), is_whole_chain == Some(true));
         let question = question.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let look = http.as_ref().map(|http| {
             let headers = headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-            HttpLook::new(&http.method, &http.path, headers, verified(asked.metadata_context.as_ref()))
+            HttpLook::new(&http.method, &http.path, headers, verified_claims(asked.metadata_context.as_ref()))
         });
-        let told = edge.told_of(&question, Some(secret)).await;
+        let told = edge.authorization_data(&question, Some(secret)).await;
         let told = told.map_err(|error| Status::unavailable(error.to_string()))?;
         // The wait above can be slow, so check that the token has not expired or been deleted in the meantime.
-        if edge.followed.of_accessor(rights.accessor).is_none() {
-            return Err(Status::unavailable("this program's token has just expired or been deleted; retry the request"));
+        if edge.followed.token_by_accessor(rights.accessor).is_none() {
+            return Err(Status::unavailable(
+                "this program's token has just expired or been deleted; retry the request",
+            ));
         }
         let answered = edge.decide(&question, &told, look.as_ref());
         let answered = answered.ok_or_else(|| Status::unavailable("no server has sent the roots yet"))?;
-        if !asked.context_extensions.contains_key(AGAIN) {
-            edge.see(&question, &answered);
+        if !asked.context_extensions.contains_key(RECHECK_EXTENSION) {
+            edge.record_traffic(&question, &answered);
         }
-        Ok(Response::new(answer(answered, shortened)))
+        Ok(Response::new(check_response(answered, shortened)))
     }
 }
 
@@ -210,12 +220,12 @@ mod tests {
     fn a_chain_counts_if_it_begins_with_the_certificate_that_envoy_has_seen() {
         let noted = |text: &str| vec![(CLIENT_CERTIFICATE.to_owned(), text.to_owned())];
         let text = r#"Chain="forged";URI=spiffe://td/a,By=spiffe://td/b;Chain="leaf%0Aissuer%0A";URI=spiffe://td/c"#;
-        assert_eq!(shown_chain("leaf%0A", &noted(text)), Some(("leaf\nissuer\n".into(), true)));
-        assert_eq!(shown_chain("other%0A", &noted(text)), Some(("other\n".into(), false)));
-        assert_eq!(shown_chain("leaf%0A", &noted("URI=spiffe://td/a")), Some(("leaf\n".into(), false)));
-        assert_eq!(shown_chain("", &noted(text)), None);
-        assert_eq!(decoded("a%2"), None);
-        assert_eq!(decoded("a%zz"), None);
+        assert_eq!(presented_chain("leaf%0A", &noted(text)), Some(("leaf\nissuer\n".into(), true)));
+        assert_eq!(presented_chain("other%0A", &noted(text)), Some(("other\n".into(), false)));
+        assert_eq!(presented_chain("leaf%0A", &noted("URI=spiffe://td/a")), Some(("leaf\n".into(), false)));
+        assert_eq!(presented_chain("", &noted(text)), None);
+        assert_eq!(percent_decode("a%2"), None);
+        assert_eq!(percent_decode("a%zz"), None);
     }
 
     #[test]
@@ -244,9 +254,9 @@ mod tests {
         assert_eq!(target(&presenting("partner.test"), &[name("web")]).unwrap(), name("web"));
         let none = AttributeContext::default();
         assert_eq!(target(&none, &[name("web")]).unwrap(), name("web"));
-        assert!(target(&none, &[name("web"), name("api")]).unwrap_err().message().contains(SERVICE));
+        assert!(target(&none, &[name("web"), name("api")]).unwrap_err().message().contains(SERVICE_EXTENSION));
         let mut named = AttributeContext::default();
-        named.context_extensions.insert(SERVICE.into(), "team-a/web".into());
+        named.context_extensions.insert(SERVICE_EXTENSION.into(), "team-a/web".into());
         assert_eq!(target(&named, &[name("web")]).unwrap(), name("team-a/web"));
     }
 }

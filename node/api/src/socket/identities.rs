@@ -10,10 +10,10 @@ use carrack_authority::{
 };
 use carrack_base::{jwt::document, local_sockets::Caller};
 use carrack_daemon::{
-    agent::{leaf_source::KeptLeaf, state_cache::HeldBundle},
+    agent::{leaf_source::CachedLeaf, state_cache::CachedBundle},
     server::issuance::service::IssueError,
 };
-use carrack_proto::convert::agent::RightsTold;
+use carrack_proto::convert::agent::TokenPermissions;
 use futures::future::select_all;
 use tokio::{
     sync::watch,
@@ -21,20 +21,20 @@ use tokio::{
 };
 use uuid::Uuid;
 
-use super::callers::{Callers, NoIdentity};
-use crate::http::agent_api::HostEdge;
+use super::callers::{Callers, IdentityError};
+use crate::http::agent_api::AgentApiState;
 
 /// Maximum number of services per program. Every response carries a separate certificate for each service.
 const SERVICES_MAX: usize = 16;
 /// How long to wait for the servers to send the trust bundle after the agent starts.
-const TOLD_WITHIN: Duration = Duration::from_secs(10);
+const BUNDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum interval between refreshes of an identity. Each refresh marks its certificates and token as still in use.
-const LOOK_AGAIN: Duration = Duration::from_secs(600);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The current trust bundle, and a receiver that signals when it changes.
 pub(super) struct Roots {
-    held: Arc<HeldBundle>,
-    next: watch::Receiver<Option<Arc<HeldBundle>>>,
+    held: Arc<CachedBundle>,
+    next: watch::Receiver<Option<Arc<CachedBundle>>>,
 }
 
 impl Roots {
@@ -65,9 +65,9 @@ impl Roots {
     }
 
     /// Waits until the trust bundle changes or the refresh interval elapses.
-    pub(super) async fn change(&mut self) {
+    pub(super) async fn wait_for_change(&mut self) {
         // The caller reads the bundle again after both a change and a timeout.
-        drop(timeout(LOOK_AGAIN, self.next.changed()).await);
+        drop(timeout(REFRESH_INTERVAL, self.next.changed()).await);
     }
 }
 
@@ -76,7 +76,7 @@ pub(super) struct Identity {
     secret: Uuid,
     accessor: AccessorId,
     /// One certificate for each of the program's services, sorted by service name. Never empty.
-    pub(super) leaves: Vec<Arc<KeptLeaf>>,
+    pub(super) leaves: Vec<Arc<CachedLeaf>>,
     pub(super) roots: Roots,
     /// Whether a change was signaled, but this identity has not been reloaded yet.
     is_old: bool,
@@ -84,7 +84,7 @@ pub(super) struct Identity {
 
 impl Identity {
     /// Returns whether both identities have the same certificates and roots, so that the program needs no update.
-    pub(super) fn is_as(&self, other: &Self) -> bool {
+    pub(super) fn is_equivalent(&self, other: &Self) -> bool {
         let serials = |identity: &Self| identity.leaves.iter().map(|leaf| leaf.serial).collect::<Vec<_>>();
         let are_roots =
             self.roots.anchors() == other.roots.anchors() && self.roots.federated().eq(other.roots.federated());
@@ -93,7 +93,7 @@ impl Identity {
 }
 
 /// Returns the services that a token may act as, sorted by name.
-pub(super) fn services_of(rights: &RightsTold) -> Vec<Name> {
+pub(super) fn authorized_services(rights: &TokenPermissions) -> Vec<Name> {
     let services = rights.authorizer.services().iter().filter(|service| rights.authorizer.service_write(service));
     let mut services: Vec<Name> = services.cloned().collect();
     services.sort();
@@ -103,46 +103,46 @@ pub(super) fn services_of(rights: &RightsTold) -> Vec<Name> {
 
 /// Resolves the identities of the programs on this host.
 pub(super) struct Identities {
-    pub(super) edge: Arc<HostEdge>,
+    pub(super) edge: Arc<AgentApiState>,
     callers: Callers,
 }
 
 impl Identities {
-    pub(super) fn new(edge: Arc<HostEdge>, callers: Callers) -> Self {
+    pub(super) fn new(edge: Arc<AgentApiState>, callers: Callers) -> Self {
         Self { edge, callers }
     }
 
     /// Returns the trust bundle, waiting until a server has sent it since this agent started.
-    pub(super) async fn roots(&self) -> Result<Roots, NoIdentity> {
+    pub(super) async fn roots(&self) -> Result<Roots, IdentityError> {
         let followed = &self.edge.followed;
-        let (mut next, deadline) = (followed.bundles(), Instant::now() + TOLD_WITHIN);
-        while let Some(reason) = followed.not_fresh() {
+        let (mut next, deadline) = (followed.bundles(), Instant::now() + BUNDLE_TIMEOUT);
+        while let Some(reason) = followed.stale_reason() {
             if !matches!(timeout_at(deadline, next.changed()).await, Ok(Ok(()))) {
-                return Err(NoIdentity::Unavailable(reason));
+                return Err(IdentityError::Unavailable(reason));
             }
         }
-        if let Some(reason) = self.edge.too_stale() {
-            return Err(NoIdentity::Unavailable(reason));
+        if let Some(reason) = self.edge.staleness_error() {
+            return Err(IdentityError::Unavailable(reason));
         }
         let held = next.borrow_and_update().clone();
-        let held = held.ok_or_else(|| NoIdentity::Unavailable("no server has sent the roots yet".into()))?;
+        let held = held.ok_or_else(|| IdentityError::Unavailable("no server has sent the roots yet".into()))?;
         Ok(Roots { held, next })
     }
 
     /// Returns a program's current identity.
-    pub(super) async fn of(&self, caller: &Caller) -> Result<Identity, NoIdentity> {
+    pub(super) async fn resolve(&self, caller: &Caller) -> Result<Identity, IdentityError> {
         let roots = self.roots().await?;
-        let (secret, rights) = self.callers.rights(caller).await?;
+        let (secret, rights) = self.callers.permissions(caller).await?;
         let mut leaves = Vec::new();
-        for service in services_of(&rights) {
+        for service in authorized_services(&rights) {
             let served = self.edge.leaves.leaf(rights.accessor, &service).await.map_err(|error| match error {
-                IssueError::PermissionDenied { text, .. } => NoIdentity::Denied(text),
-                error => NoIdentity::Unavailable(error.to_string()),
+                IssueError::PermissionDenied { text, .. } => IdentityError::Denied(text),
+                error => IdentityError::Unavailable(error.to_string()),
             })?;
             leaves.push(served.leaf);
         }
         if leaves.is_empty() {
-            return Err(NoIdentity::Denied(format!(
+            return Err(IdentityError::Denied(format!(
                 "no binding rule grants a service identity to this program ({caller}); create one with `--bind-type service`"
             )));
         }
@@ -150,35 +150,35 @@ impl Identities {
     }
 
     /// Waits until the program's identity differs from `identity`, and updates `identity`. This method is cancel safe.
-    pub(super) async fn renew(&self, caller: &Caller, identity: &mut Identity) -> Result<(), NoIdentity> {
+    pub(super) async fn renew(&self, caller: &Caller, identity: &mut Identity) -> Result<(), IdentityError> {
         loop {
             if !identity.is_old {
-                self.change(identity).await;
+                self.wait_for_change(identity).await;
                 identity.is_old = true;
             }
-            let former = std::mem::replace(identity, self.of(caller).await?);
-            if !identity.is_as(&former) {
+            let former = std::mem::replace(identity, self.resolve(caller).await?);
+            if !identity.is_equivalent(&former) {
                 return Ok(());
             }
         }
     }
 
     /// Waits until the program's identity may have changed.
-    async fn change(&self, identity: &mut Identity) {
-        let (accessor, deadline) = (identity.accessor, Instant::now() + LOOK_AGAIN);
+    async fn wait_for_change(&self, identity: &mut Identity) {
+        let (accessor, deadline) = (identity.accessor, Instant::now() + REFRESH_INTERVAL);
         let renewed = identity.leaves.iter().filter_map(|leaf| {
             let service = leaf.service()?;
             Some(Box::pin(self.edge.leaves.wait_newer(accessor, service, leaf.index, deadline)))
         });
         tokio::select! {
             _ = select_all(renewed) => {}
-            () = self.edge.followed.rights_change(identity.secret) => {}
-            () = identity.roots.change() => {}
+            () = self.edge.followed.wait_for_permission_change(identity.secret) => {}
+            () = identity.roots.wait_for_change() => {}
         }
     }
 
     /// Returns a program's token and its permissions.
-    pub(super) async fn rights(&self, caller: &Caller) -> Result<(Uuid, Arc<RightsTold>), NoIdentity> {
-        self.callers.rights(caller).await
+    pub(super) async fn permissions(&self, caller: &Caller) -> Result<(Uuid, Arc<TokenPermissions>), IdentityError> {
+        self.callers.permissions(caller).await
     }
 }

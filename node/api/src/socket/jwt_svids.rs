@@ -19,15 +19,15 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
-use super::identities::{Identities, Roots, services_of};
-use crate::http::agent_api::forwarded_request::call;
+use super::identities::{Identities, Roots, authorized_services};
+use crate::http::agent_api::forwarded_request::send_to_server;
 
 /// Timeout for a signing request. A server cannot use its first signing key until every datacenter has published that
 /// key.
-const SIGNED_WITHIN: Duration = Duration::from_secs(15);
+const SIGN_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to wait for an unknown signing key. A newly signed token can arrive shortly before the servers have sent
 /// its key to this agent.
-const KEY_WITHIN: Duration = Duration::from_secs(2);
+const KEY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the JWT verification keys of each trust domain.
 pub(super) fn bundles(roots: &Roots) -> JwtBundlesResponse {
@@ -41,7 +41,7 @@ pub(super) fn bundles(roots: &Roots) -> JwtBundlesResponse {
 }
 
 fn own_keys(roots: &Roots) -> Vec<Value> {
-    roots.jwt_keys().iter().map(jwk::of_svids).collect()
+    roots.jwt_keys().iter().map(jwk::for_spiffe_bundle).collect()
 }
 
 impl Identities {
@@ -50,13 +50,15 @@ impl Identities {
         if asked.audience.is_empty() {
             return Err(Status::invalid_argument("the request must specify an audience"));
         }
-        let (secret, rights) = self.rights(caller).await?;
+        let (secret, rights) = self.permissions(caller).await?;
         let own = &self.edge.identity;
         let id = |service: &Name| SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
         let is_wanted = |service: &Name| asked.spiffe_id.is_empty() || id(service).to_string() == asked.spiffe_id;
-        let wanted: Vec<Name> = services_of(&rights).into_iter().filter(is_wanted).collect();
+        let wanted: Vec<Name> = authorized_services(&rights).into_iter().filter(is_wanted).collect();
         if wanted.is_empty() {
-            return Err(Status::permission_denied(format!("this program ({caller}) is not authorized for the requested SPIFFE ID, or has no service identity")));
+            return Err(Status::permission_denied(format!(
+                "this program ({caller}) is not authorized for the requested SPIFFE ID, or has no service identity"
+            )));
         }
         let mut signed = Vec::new();
         for service in wanted {
@@ -72,7 +74,7 @@ impl Identities {
                 ],
                 body: body.to_string().into(),
             };
-            let answered = call(&self.edge.link, &self.edge.followed, request, SIGNED_WITHIN).await;
+            let answered = send_to_server(&self.edge.link, &self.edge.followed, request, SIGN_TIMEOUT).await;
             let answered = answered.map_err(|error| Status::unavailable(error.to_string()))?;
             let text = String::from_utf8_lossy(&answered.body).into_owned();
             let svid = match answered.status {
@@ -95,7 +97,7 @@ impl Identities {
             return Err(Status::invalid_argument("the request must specify an audience"));
         }
         let trust_domain = svid::trust_domain(&asked.svid).map_err(refused)?;
-        let deadline = Instant::now() + KEY_WITHIN;
+        let deadline = Instant::now() + KEY_TIMEOUT;
         let keys = loop {
             let mut roots = self.roots().await?;
             let keys = if roots.trust_domain() == trust_domain.as_str() {
@@ -107,29 +109,30 @@ impl Identities {
                 })?;
                 document::read(document).map_err(refused)?.keys
             };
-            if svid::has_key(&asked.svid, &keys) || timeout_at(deadline, roots.change()).await.is_err() {
+            if svid::has_key(&asked.svid, &keys) || timeout_at(deadline, roots.wait_for_change()).await.is_err() {
                 break keys;
             }
         };
         let verified = svid::verify(&asked.svid, &keys, &asked.audience, self.edge.followed.now());
         let (spiffe_id, claims) = verified.map_err(refused)?;
-        Ok(ValidateJwtsvidResponse { spiffe_id, claims: Some(structure(claims)) })
+        Ok(ValidateJwtsvidResponse { spiffe_id, claims: Some(to_proto_struct(claims)) })
     }
 }
 
-fn structure(claims: serde_json::Map<String, Value>) -> Struct {
-    let fields: BTreeMap<String, ProtoValue> = claims.into_iter().map(|(name, claim)| (name, value(claim))).collect();
+fn to_proto_struct(claims: serde_json::Map<String, Value>) -> Struct {
+    let fields: BTreeMap<String, ProtoValue> =
+        claims.into_iter().map(|(name, claim)| (name, to_proto_value(claim))).collect();
     Struct { fields }
 }
 
-fn value(claim: Value) -> ProtoValue {
+fn to_proto_value(claim: Value) -> ProtoValue {
     let kind = match claim {
         Value::Null => Kind::NullValue(0),
         Value::Bool(flag) => Kind::BoolValue(flag),
         Value::Number(number) => Kind::NumberValue(number.as_f64().unwrap_or_default()),
         Value::String(text) => Kind::StringValue(text),
-        Value::Array(values) => Kind::ListValue(ListValue { values: values.into_iter().map(value).collect() }),
-        Value::Object(members) => Kind::StructValue(structure(members)),
+        Value::Array(values) => Kind::ListValue(ListValue { values: values.into_iter().map(to_proto_value).collect() }),
+        Value::Object(members) => Kind::StructValue(to_proto_struct(members)),
     };
     ProtoValue { kind: Some(kind) }
 }

@@ -6,10 +6,10 @@ mod resources;
 use std::sync::Arc;
 
 use async_stream::try_stream;
-use carrack_authority::redacted::Given;
+use carrack_authority::redacted::Redacted;
 use carrack_base::{local_sockets::Caller, log};
 use carrack_proto::{
-    convert::envoy::packed,
+    convert::envoy::pack_any,
     envoy_secrets::{DiscoveryRequest, DiscoveryResponse, Node, Secret, secret_discovery_service_server, value::Kind},
 };
 use tonic::{Request, Response, Status, Streaming};
@@ -17,10 +17,10 @@ use tonic::{Request, Response, Status, Streaming};
 use self::resources::Resources;
 pub use self::resources::{ROOTS, ROOTS_BY_DOMAIN};
 use super::{
-    caller_of,
     identities::{Identities, Identity},
+    peer_caller,
 };
-use crate::rpcs::{Answers, rpcs};
+use crate::rpcs::{RpcStream, rpcs};
 
 const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
 /// Maximum number of secrets that one stream may request.
@@ -52,7 +52,7 @@ fn wants_spiffe_validator(node: &Node) -> Option<bool> {
 fn response(secrets: &[Secret], version: u64) -> DiscoveryResponse {
     DiscoveryResponse {
         version_info: version.to_string(),
-        resources: secrets.iter().map(|secret| packed(SECRET, secret)).collect(),
+        resources: secrets.iter().map(|secret| pack_any(SECRET, secret)).collect(),
         type_url: SECRET.into(),
         nonce: version.to_string(),
     }
@@ -119,8 +119,8 @@ impl Subscription {
         for name in &names {
             if let Some(secret) = resources.get(name) {
                 secrets.push(secret);
-            } else if let Some(secret) = resources.rejecting_everyone(name) {
-                let name = Given::new(name);
+            } else if let Some(secret) = resources.deny_all_secret(name) {
+                let name = Redacted::new(name);
                 log::warn!(%caller, %name, "no roots are available for this trust domain, so Envoy rejects its certificates");
                 secrets.push(secret);
             } else {
@@ -160,17 +160,19 @@ fn check(asked: &DiscoveryRequest) -> Result<(), Status> {
         return Err(Status::invalid_argument(format!("unsupported resource type; only {SECRET} is served")));
     }
     if asked.resource_names.len() > NAMES_MAX {
-        return Err(Status::invalid_argument(format!("the request names more than {NAMES_MAX} secrets, which is the limit for one stream")));
+        return Err(Status::invalid_argument(format!(
+            "the request names more than {NAMES_MAX} secrets, which is the limit for one stream"
+        )));
     }
     Ok(())
 }
 
 impl secret_discovery_service_server::SecretDiscoveryService for Secrets {
-    type StreamSecretsStream = Answers<DiscoveryResponse>;
+    type StreamSecretsStream = RpcStream<DiscoveryResponse>;
 
     rpcs! {
         Secrets:
-        stream_secrets(Streaming<DiscoveryRequest>) -> Answers<DiscoveryResponse>;
+        stream_secrets(Streaming<DiscoveryRequest>) -> RpcStream<DiscoveryResponse>;
         fetch_secrets(DiscoveryRequest) -> DiscoveryResponse;
     }
 }
@@ -179,10 +181,10 @@ impl Secrets {
     async fn stream_secrets(
         &self,
         request: Request<Streaming<DiscoveryRequest>>,
-    ) -> Result<Response<Answers<DiscoveryResponse>>, Status> {
-        let (identities, caller) = (self.0.clone(), caller_of(&request)?);
+    ) -> Result<Response<RpcStream<DiscoveryResponse>>, Status> {
+        let (identities, caller) = (self.0.clone(), peer_caller(&request)?);
         let mut requests = request.into_inner();
-        let mut identity = identities.of(&caller).await?;
+        let mut identity = identities.resolve(&caller).await?;
         Ok(Response::new(Box::pin(try_stream! {
             let mut subscription: Option<Subscription> = None;
             loop {
@@ -195,7 +197,7 @@ impl Secrets {
                     let Some(request) = request? else { break };
                     check(&request)?;
                     if let Some(error) = &request.error_detail {
-                        let error = Given::new(&error.message);
+                        let error = Redacted::new(&error.message);
                         log::error!(%caller, %error, "Envoy rejected an SDS secret and keeps using the previous one");
                     }
                     match &mut subscription {
@@ -216,10 +218,10 @@ impl Secrets {
     }
 
     async fn fetch_secrets(&self, request: Request<DiscoveryRequest>) -> Result<Response<DiscoveryResponse>, Status> {
-        let caller = caller_of(&request)?;
+        let caller = peer_caller(&request)?;
         let request = request.into_inner();
         check(&request)?;
-        let identity = self.0.of(&caller).await?;
+        let identity = self.0.resolve(&caller).await?;
         let resources = Resources::new(&identity, request.node.as_ref().and_then(wants_spiffe_validator), &[]);
         let names = if request.resource_names.is_empty() { resources.all_names() } else { request.resource_names };
         let secrets = names.iter().map(|name| resources.get(name).ok_or_else(|| resources.unknown(name)));

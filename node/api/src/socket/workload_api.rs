@@ -14,14 +14,13 @@ use carrack_proto::workload::{
 use tonic::{Request, Response, Status};
 
 use super::{
-    caller_of,
     identities::{Identities, Identity, Roots},
-    jwt_svids,
+    jwt_svids, peer_caller,
 };
-use crate::rpcs::{Answers, rpcs};
+use crate::rpcs::{RpcStream, rpcs};
 
 /// The metadata entry that every request must carry. A web page cannot set it, so browsers cannot call this API.
-const HEADER: (&str, &str) = ("workload.spiffe.io", "true");
+const SECURITY_HEADER: (&str, &str) = ("workload.spiffe.io", "true");
 
 pub(super) struct WorkloadApi(Arc<Identities>);
 
@@ -32,23 +31,25 @@ impl WorkloadApi {
 }
 
 fn check<T>(request: &Request<T>) -> Result<(), Status> {
-    let (name, value) = HEADER;
+    let (name, value) = SECURITY_HEADER;
     match request.metadata().get(name).is_some_and(|shown| shown == value) {
         true => Ok(()),
-        false => Err(Status::invalid_argument(format!("the request is missing the required metadata `{name}: {value}`"))),
+        false => {
+            Err(Status::invalid_argument(format!("the request is missing the required metadata `{name}: {value}`")))
+        }
     }
 }
 
 /// Concatenates DER certificates, as the Workload API requires.
-fn joined<'a>(certificates: impl IntoIterator<Item = &'a Der>) -> Bytes {
+fn concat_der<'a>(certificates: impl IntoIterator<Item = &'a Der>) -> Bytes {
     certificates.into_iter().flat_map(|der| der.as_bytes().iter().copied()).collect()
 }
 
 fn svids(identity: &Identity) -> X509svidResponse {
-    let bundle = joined(identity.roots.anchors());
+    let bundle = concat_der(identity.roots.anchors());
     let svids = identity.leaves.iter().map(|leaf| X509svid {
         spiffe_id: leaf.identity.to_string(),
-        x509_svid: joined(std::iter::once(&leaf.certificate).chain(&leaf.chain)),
+        x509_svid: concat_der(std::iter::once(&leaf.certificate).chain(&leaf.chain)),
         x509_svid_key: Bytes::copy_from_slice(leaf.key.expose_pkcs8()),
         bundle: bundle.clone(),
         hint: leaf.service().map(ToString::to_string).unwrap_or_default(),
@@ -57,27 +58,27 @@ fn svids(identity: &Identity) -> X509svidResponse {
 }
 
 fn bundles(roots: &Roots) -> X509BundlesResponse {
-    let own = (format!("spiffe://{}", roots.trust_domain()), joined(roots.anchors()));
+    let own = (format!("spiffe://{}", roots.trust_domain()), concat_der(roots.anchors()));
     X509BundlesResponse { crl: Vec::new(), bundles: federated(roots).into_iter().chain([own]).collect() }
 }
 
 /// Returns the roots of the federated trust domains.
 fn federated(roots: &Roots) -> BTreeMap<String, Bytes> {
     let others = roots.federated_anchors();
-    others.map(|(trust_domain, roots)| (format!("spiffe://{trust_domain}"), joined(&roots))).collect()
+    others.map(|(trust_domain, roots)| (format!("spiffe://{trust_domain}"), concat_der(&roots))).collect()
 }
 
 impl spiffe_workload_api_server::SpiffeWorkloadApi for WorkloadApi {
-    type FetchX509SVIDStream = Answers<X509svidResponse>;
-    type FetchX509BundlesStream = Answers<X509BundlesResponse>;
-    type FetchJWTBundlesStream = Answers<JwtBundlesResponse>;
+    type FetchX509SVIDStream = RpcStream<X509svidResponse>;
+    type FetchX509BundlesStream = RpcStream<X509BundlesResponse>;
+    type FetchJWTBundlesStream = RpcStream<JwtBundlesResponse>;
 
     rpcs! {
         WorkloadApi:
-        fetch_x509svid(X509svidRequest) -> Answers<X509svidResponse>;
-        fetch_x509_bundles(X509BundlesRequest) -> Answers<X509BundlesResponse>;
+        fetch_x509svid(X509svidRequest) -> RpcStream<X509svidResponse>;
+        fetch_x509_bundles(X509BundlesRequest) -> RpcStream<X509BundlesResponse>;
         fetch_jwtsvid(JwtsvidRequest) -> JwtsvidResponse;
-        fetch_jwt_bundles(JwtBundlesRequest) -> Answers<JwtBundlesResponse>;
+        fetch_jwt_bundles(JwtBundlesRequest) -> RpcStream<JwtBundlesResponse>;
         validate_jwtsvid(ValidateJwtsvidRequest) -> ValidateJwtsvidResponse;
     }
 }
@@ -86,10 +87,10 @@ impl WorkloadApi {
     async fn fetch_x509svid(
         &self,
         request: Request<X509svidRequest>,
-    ) -> Result<Response<Answers<X509svidResponse>>, Status> {
+    ) -> Result<Response<RpcStream<X509svidResponse>>, Status> {
         check(&request)?;
-        let (identities, caller) = (self.0.clone(), caller_of(&request)?);
-        let mut identity = identities.of(&caller).await?;
+        let (identities, caller) = (self.0.clone(), peer_caller(&request)?);
+        let mut identity = identities.resolve(&caller).await?;
         Ok(Response::new(Box::pin(try_stream! {
             loop {
                 yield svids(&identity);
@@ -101,7 +102,7 @@ impl WorkloadApi {
     async fn fetch_x509_bundles(
         &self,
         request: Request<X509BundlesRequest>,
-    ) -> Result<Response<Answers<X509BundlesResponse>>, Status> {
+    ) -> Result<Response<RpcStream<X509BundlesResponse>>, Status> {
         check(&request)?;
         let identities = self.0.clone();
         let mut roots = identities.roots().await?;
@@ -110,7 +111,7 @@ impl WorkloadApi {
                 let sent = bundles(&roots);
                 yield sent.clone();
                 while bundles(&roots) == sent {
-                    roots.change().await;
+                    roots.wait_for_change().await;
                     roots = identities.roots().await?;
                 }
             }
@@ -119,7 +120,7 @@ impl WorkloadApi {
 
     async fn fetch_jwtsvid(&self, request: Request<JwtsvidRequest>) -> Result<Response<JwtsvidResponse>, Status> {
         check(&request)?;
-        let caller = caller_of(&request)?;
+        let caller = peer_caller(&request)?;
         let svids = self.0.sign_svids(&caller, request.into_inner()).await?;
         Ok(Response::new(JwtsvidResponse { svids }))
     }
@@ -127,7 +128,7 @@ impl WorkloadApi {
     async fn fetch_jwt_bundles(
         &self,
         request: Request<JwtBundlesRequest>,
-    ) -> Result<Response<Answers<JwtBundlesResponse>>, Status> {
+    ) -> Result<Response<RpcStream<JwtBundlesResponse>>, Status> {
         check(&request)?;
         let identities = self.0.clone();
         let mut roots = identities.roots().await?;
@@ -136,7 +137,7 @@ impl WorkloadApi {
                 let sent = jwt_svids::bundles(&roots);
                 yield sent.clone();
                 while jwt_svids::bundles(&roots) == sent {
-                    roots.change().await;
+                    roots.wait_for_change().await;
                     roots = identities.roots().await?;
                 }
             }

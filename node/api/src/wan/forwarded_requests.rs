@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use axum::Router;
-use carrack_base::{log, tls::wan_port::name_datacenter};
+use carrack_base::{log, tls::wan_port::attach_peer_datacenter};
 use carrack_daemon::server::federation::{
     forwarding::{request_from_wire, response_to_wire},
     wan::WAN_MESSAGE_BYTES_MAX,
@@ -13,58 +13,64 @@ use carrack_proto::wan::{CallRequest, CallResponse, calls_server};
 use tokio::{sync::watch, time::sleep};
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
 
-use super::{Named, REQUEST_BYTES_MAX, WanParts, ended, malformed, peer, quotas::Shares, stopping};
+use super::{
+    PeerInterceptor, REQUEST_BYTES_MAX, WanParts, malformed, peer, quotas::DatacenterQuotas, shutdown_status,
+    wait_for_shutdown,
+};
 use crate::{
-    http::{self, Edge, Listener, serve::DRAIN_WITHIN},
+    http::{self, ApiState, Listener, serve::DRAIN_TIMEOUT},
     rpcs::rpcs,
 };
 
-/// The `Calls` gRPC service, which runs forwarded requests through the HTTP router.
-pub struct Calls {
-    edge: Arc<Edge>,
+/// The `ForwardedRequestService` gRPC service, which runs forwarded requests through the HTTP router.
+pub struct ForwardedRequestService {
+    edge: Arc<ApiState>,
     router: Router,
-    shares: Arc<Shares>,
+    shares: Arc<DatacenterQuotas>,
     stopped: watch::Receiver<bool>,
 }
 
-impl Calls {
-    fn new(edge: Arc<Edge>, parts: &WanParts) -> Self {
+impl ForwardedRequestService {
+    fn new(edge: Arc<ApiState>, parts: &WanParts) -> Self {
         let router = http::router(&edge, Listener::Wan);
         Self { edge, router, shares: parts.shares.clone(), stopped: parts.stopped.clone() }
     }
 }
 
 /// Returns the service, wrapped in the interceptor that identifies the caller's datacenter.
-pub fn calls(edge: &Arc<Edge>, parts: &WanParts) -> InterceptedService<calls_server::CallsServer<Calls>, Named> {
-    let server = calls_server::CallsServer::new(Calls::new(edge.clone(), parts));
+pub fn forwarded_request_service(
+    edge: &Arc<ApiState>,
+    parts: &WanParts,
+) -> InterceptedService<calls_server::CallsServer<ForwardedRequestService>, PeerInterceptor> {
+    let server = calls_server::CallsServer::new(ForwardedRequestService::new(edge.clone(), parts));
     let server = server.max_decoding_message_size(REQUEST_BYTES_MAX).max_encoding_message_size(WAN_MESSAGE_BYTES_MAX);
-    InterceptedService::new(server, name_datacenter)
+    InterceptedService::new(server, attach_peer_datacenter)
 }
 
-impl calls_server::Calls for Calls {
+impl calls_server::Calls for ForwardedRequestService {
     rpcs! {
-        Calls:
+        ForwardedRequestService:
         call(CallRequest) -> CallResponse;
     }
 }
 
-impl Calls {
+impl ForwardedRequestService {
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallResponse>, Status> {
         let peer = peer(&request)?;
-        let share = self.shares.of(&peer.datacenter);
-        let _place = share.call()?;
+        let share = self.shares.for_datacenter(&peer.datacenter);
+        let _place = share.try_acquire_forwarded_request()?;
         let forwarded = request_from_wire(request.into_inner()).map_err(malformed)?;
         log::debug!(datacenter = %peer.datacenter, server = %peer.node, method = %forwarded.method, "received a forwarded request");
-        let answer = http::forwarding::inbound::answer_forwarded(&self.edge, &self.router, forwarded);
+        let answer = http::forwarding::inbound::handle_forwarded(&self.edge, &self.router, forwarded);
         // Shutdown works as on the HTTP ports: in-flight requests get a grace period, then blocking queries are
         // aborted.
         let cut_off = async {
-            ended(self.stopped.clone()).await;
-            sleep(DRAIN_WITHIN).await;
+            wait_for_shutdown(self.stopped.clone()).await;
+            sleep(DRAIN_TIMEOUT).await;
         };
         tokio::select! {
             answered = answer => Ok(Response::new(response_to_wire(answered))),
-            () = cut_off => Err(stopping()),
+            () = cut_off => Err(shutdown_status()),
         }
     }
 }

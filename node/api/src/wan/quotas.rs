@@ -7,7 +7,7 @@ use std::{
 };
 
 use carrack_authority::{federation::DATACENTERS_MAX, spiffe::Name};
-use carrack_daemon::server::issuance::rate_limit::Admission;
+use carrack_daemon::server::issuance::rate_limit::CsrRateLimiter;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
     time::Instant,
@@ -34,26 +34,26 @@ const STANDINGS_PER_SECOND: u32 = 4;
 const REPORTS_PER_SECOND: u32 = 8;
 
 /// The rate and concurrency limits of one calling datacenter.
-pub struct Share {
+pub struct DatacenterQuota {
     streams: Arc<Semaphore>,
     signatures: Semaphore,
     calls: Semaphore,
-    signing: Admission,
-    announcing: Admission,
-    standing: Admission,
-    reporting: Admission,
+    signing: CsrRateLimiter,
+    announcing: CsrRateLimiter,
+    standing: CsrRateLimiter,
+    reporting: CsrRateLimiter,
 }
 
-impl Default for Share {
+impl Default for DatacenterQuota {
     fn default() -> Self {
         Self {
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             signatures: Semaphore::new(SIGNATURES_MAX),
             calls: Semaphore::new(CALLS_MAX),
-            signing: Admission::default(),
-            announcing: Admission::default(),
-            standing: Admission::default(),
-            reporting: Admission::default(),
+            signing: CsrRateLimiter::default(),
+            announcing: CsrRateLimiter::default(),
+            standing: CsrRateLimiter::default(),
+            reporting: CsrRateLimiter::default(),
         }
     }
 }
@@ -64,49 +64,49 @@ fn too_many(what: &str) -> Status {
     ))
 }
 
-impl Share {
+impl DatacenterQuota {
     /// Acquires a permit for a replication stream. The caller holds it until the stream closes.
-    pub(crate) fn stream(&self) -> Result<OwnedSemaphorePermit, Status> {
+    pub(crate) fn try_acquire_stream(&self) -> Result<OwnedSemaphorePermit, Status> {
         self.streams.clone().try_acquire_owned().map_err(|_| too_many("streams"))
     }
 
     /// Applies the rate limit for signing requests, and acquires a permit for one.
-    pub(crate) fn signature(&self) -> Result<SemaphorePermit<'_>, Status> {
-        let admitted = self.signing.take(SIGNATURES_PER_SECOND, 1, Instant::now());
+    pub(crate) fn try_acquire_signature(&self) -> Result<SemaphorePermit<'_>, Status> {
+        let admitted = self.signing.try_acquire(SIGNATURES_PER_SECOND, 1, Instant::now());
         admitted.map_err(|_| too_many("signing requests"))?;
         self.signatures.try_acquire().map_err(|_| too_many("signing requests"))
     }
 
     /// Acquires a permit for a forwarded client request.
-    pub(crate) fn call(&self) -> Result<SemaphorePermit<'_>, Status> {
+    pub(crate) fn try_acquire_forwarded_request(&self) -> Result<SemaphorePermit<'_>, Status> {
         self.calls.try_acquire().map_err(|_| too_many("forwarded client requests"))
     }
 
     /// Applies the rate limit for address announcements.
-    pub(crate) fn announcement(&self) -> Result<(), Status> {
-        let admitted = self.announcing.take(ANNOUNCEMENTS_PER_SECOND, 1, Instant::now());
+    pub(crate) fn admit_announcement(&self) -> Result<(), Status> {
+        let admitted = self.announcing.try_acquire(ANNOUNCEMENTS_PER_SECOND, 1, Instant::now());
         admitted.map_err(|_| too_many("announcements"))
     }
 
     /// Applies the rate limit for status reports.
-    pub(crate) fn report(&self) -> Result<(), Status> {
-        self.reporting.take(REPORTS_PER_SECOND, 1, Instant::now()).map_err(|_| too_many("reports"))
+    pub(crate) fn admit_report(&self) -> Result<(), Status> {
+        self.reporting.try_acquire(REPORTS_PER_SECOND, 1, Instant::now()).map_err(|_| too_many("reports"))
     }
 
     /// Applies the rate limit for rotation progress reports.
-    pub(crate) fn standing(&self) -> Result<(), Status> {
-        let admitted = self.standing.take(STANDINGS_PER_SECOND, 1, Instant::now());
+    pub(crate) fn admit_rotation_progress(&self) -> Result<(), Status> {
+        let admitted = self.standing.try_acquire(STANDINGS_PER_SECOND, 1, Instant::now());
         admitted.map_err(|_| too_many("rotation progress reports"))
     }
 }
 
 /// The quotas of all datacenters that have sent a request.
 #[derive(Default)]
-pub struct Shares(Mutex<BTreeMap<Name, Arc<Share>>>);
+pub struct DatacenterQuotas(Mutex<BTreeMap<Name, Arc<DatacenterQuota>>>);
 
-impl Shares {
+impl DatacenterQuotas {
     /// Returns the quota of a datacenter. The name is authenticated by mTLS, so only known datacenters get an entry.
-    pub fn of(&self, datacenter: &Name) -> Arc<Share> {
+    pub fn for_datacenter(&self, datacenter: &Name) -> Arc<DatacenterQuota> {
         let mut shares = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if shares.len() >= 2 * DATACENTERS_MAX {
             // Evict the quotas that are not in use, such as those of removed datacenters.
@@ -126,23 +126,29 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_datacenter_uses_up_its_own_share_and_not_the_others() {
-        let shares = Shares::default();
-        let (greedy, modest) = (shares.of(&name("dc2")), shares.of(&name("dc3")));
-        let streams: Vec<_> = (0..STREAMS_MAX).map(|_| greedy.stream().unwrap()).collect();
-        let calls: Vec<_> = (0..CALLS_MAX).map(|_| greedy.call().unwrap()).collect();
-        while greedy.signature().is_ok() {}
-        while greedy.announcement().is_ok() {}
-        for refused in
-            [greedy.stream().map(drop), greedy.call().map(drop), greedy.signature().map(drop), greedy.announcement()]
-        {
+        let shares = DatacenterQuotas::default();
+        let (greedy, modest) = (shares.for_datacenter(&name("dc2")), shares.for_datacenter(&name("dc3")));
+        let streams: Vec<_> = (0..STREAMS_MAX).map(|_| greedy.try_acquire_stream().unwrap()).collect();
+        let calls: Vec<_> = (0..CALLS_MAX).map(|_| greedy.try_acquire_forwarded_request().unwrap()).collect();
+        while greedy.try_acquire_signature().is_ok() {}
+        while greedy.admit_announcement().is_ok() {}
+        for refused in [
+            greedy.try_acquire_stream().map(drop),
+            greedy.try_acquire_forwarded_request().map(drop),
+            greedy.try_acquire_signature().map(drop),
+            greedy.admit_announcement(),
+        ] {
             assert_eq!(refused.unwrap_err().code(), tonic::Code::ResourceExhausted);
         }
-        assert!(shares.of(&name("dc2")).stream().is_err(), "another connection has the same share");
-        assert!(modest.stream().is_ok() && modest.call().is_ok());
-        assert!(modest.signature().is_ok() && modest.announcement().is_ok());
+        assert!(
+            shares.for_datacenter(&name("dc2")).try_acquire_stream().is_err(),
+            "another connection has the same share"
+        );
+        assert!(modest.try_acquire_stream().is_ok() && modest.try_acquire_forwarded_request().is_ok());
+        assert!(modest.try_acquire_signature().is_ok() && modest.admit_announcement().is_ok());
         drop((streams, calls));
-        assert!(greedy.stream().is_ok() && greedy.call().is_ok());
+        assert!(greedy.try_acquire_stream().is_ok() && greedy.try_acquire_forwarded_request().is_ok());
         tokio::time::advance(std::time::Duration::from_secs(2)).await;
-        assert!(greedy.signature().is_ok() && greedy.announcement().is_ok());
+        assert!(greedy.try_acquire_signature().is_ok() && greedy.admit_announcement().is_ok());
     }
 }

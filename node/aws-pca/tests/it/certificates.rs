@@ -107,7 +107,7 @@ fn a_signed_ca_has_the_names_of_its_request_and_the_path_length_that_was_asked_f
         async || {
             let service = Service::start();
             let client = service.client().await;
-            let arn = client.make_root("r", KeyAlgorithm::EcP256, "a.example", in_days(100)).await.unwrap();
+            let arn = client.create_root("r", KeyAlgorithm::EcP256, "a.example", in_days(100)).await.unwrap();
             let root = client.certificate(&arn).await.unwrap().pem;
             let csr = csr("issuer of dc1", "spiffe://a.example");
             for (path_length, expected) in [(PathLength::Zero, 0), (PathLength::One, 1)] {
@@ -129,7 +129,7 @@ fn who_asks_again_gets_the_same_certificate_and_another_request_another_one() {
     alone("certificates::who_asks_again_gets_the_same_certificate_and_another_request_another_one", &[], async || {
         let service = Service::start();
         let client = service.client().await;
-        let arn = client.make_root("r", KeyAlgorithm::EcP256, "a.example", in_days(100)).await.unwrap();
+        let arn = client.create_root("r", KeyAlgorithm::EcP256, "a.example", in_days(100)).await.unwrap();
         let before = service.account().cas[&arn].signed();
         let (one, other) = (csr("one", "spiffe://a.example"), csr("other", "spiffe://a.example"));
         let sign = async |csr: &str, days| {

@@ -11,7 +11,7 @@ use crate::{
 async fn with_root() -> (Service, PrivateCa, String) {
     let service = Service::start();
     let client = service.client().await;
-    let arn = client.make_root("r", KeyAlgorithm::EcP256, "a.example", in_days(100)).await.expect("a root is made");
+    let arn = client.create_root("r", KeyAlgorithm::EcP256, "a.example", in_days(100)).await.expect("a root is made");
     (service, client, arn)
 }
 
@@ -70,7 +70,7 @@ fn a_service_that_hangs_is_given_up() {
         // Time jumps to the next limit: a wait without one would never end.
         tokio::time::pause();
         let error = client.certificate(&arn).await.unwrap_err();
-        assert!(matches!(&error, AwsError::NoAnswer { about, .. } if *about == arn), "{error}");
+        assert!(matches!(&error, AwsError::NoResponse { about, .. } if *about == arn), "{error}");
     });
 }
 
@@ -80,10 +80,10 @@ fn answers_of_something_else_are_errors() {
         let (service, client, arn) = with_root().await;
         service.fail("GetCertificateAuthorityCertificate", Fault::Empty);
         let error = client.certificate(&arn).await.unwrap_err();
-        assert!(matches!(error, AwsError::BadAnswer { .. }), "{error}");
+        assert!(matches!(error, AwsError::InvalidResponse { .. }), "{error}");
         service.fail("*", Fault::Garbage);
         let error = client.certificate(&arn).await.unwrap_err();
-        assert!(matches!(error, AwsError::NoAnswer { .. }), "{error}");
+        assert!(matches!(error, AwsError::NoResponse { .. }), "{error}");
     });
 }
 

@@ -12,7 +12,7 @@ fn a_deleted_ca_can_be_restored_for_the_shortest_time_and_deleting_again_is_no_e
         async || {
             let service = Service::start();
             let client = service.client().await;
-            let make = async || client.make_root("r", KeyAlgorithm::EcP256, "a.example", in_days(9)).await.unwrap();
+            let make = async || client.create_root("r", KeyAlgorithm::EcP256, "a.example", in_days(9)).await.unwrap();
             let arn = make().await;
             client.delete(&arn).await.unwrap();
             client.delete(&arn).await.unwrap();

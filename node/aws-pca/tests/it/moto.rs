@@ -87,7 +87,7 @@ fn moto_makes_a_root_signs_and_deletes() {
         let endpoint = Some(env::var("AWS_ENDPOINT_URL").unwrap());
         let settings = Settings { endpoint, region: Some("eu-central-1".into()), ..Settings::default() };
         let client = PrivateCa::open(&settings).await.unwrap();
-        let make = async || client.make_root("r", KeyAlgorithm::Rsa2048, "a.example", in_days(100)).await.unwrap();
+        let make = async || client.create_root("r", KeyAlgorithm::Rsa2048, "a.example", in_days(100)).await.unwrap();
         let arn = make().await;
         assert_eq!(make().await, arn);
         let root = client.certificate(&arn).await.unwrap();

@@ -9,7 +9,7 @@ use crate::{
 };
 
 async fn make(client: &PrivateCa) -> Result<String, AwsError> {
-    client.make_root("mesh-1", KeyAlgorithm::EcP256, "mesh.example", in_days(3650)).await
+    client.create_root("mesh-1", KeyAlgorithm::EcP256, "mesh.example", in_days(3650)).await
 }
 
 #[test]
@@ -91,10 +91,10 @@ fn other_names_and_other_trust_domains_have_other_roots() {
         let client = service.client().await;
         let mut arns = Vec::new();
         for (name, trust_domain) in [("1", "a.example"), ("2", "a.example"), ("1", "b.example"), ("3", "a.example")] {
-            arns.push(client.make_root(name, KeyAlgorithm::EcP384, trust_domain, in_days(30)).await.unwrap());
+            arns.push(client.create_root(name, KeyAlgorithm::EcP384, trust_domain, in_days(30)).await.unwrap());
         }
         // The third lies on the second page.
-        let again = client.make_root("1", KeyAlgorithm::EcP384, "b.example", in_days(30)).await.unwrap();
+        let again = client.create_root("1", KeyAlgorithm::EcP384, "b.example", in_days(30)).await.unwrap();
         assert_eq!(again, arns[2]);
         arns.dedup();
         assert_eq!((arns.len(), service.account().cas.len()), (4, 4));

@@ -11,7 +11,7 @@ use carrack_authority::spiffe::Name;
 
 pub use super::files::AgentFiles;
 use super::{
-    ConfigError, HostPort, Layers, Loaded, LogSettings, files, key::AGENT, load_as, read::Reader, show, validate,
+    ConfigError, HostPort, Layers, LoadedConfig, LogSettings, files, key::AGENT, load_as, read::Reader, show, validate,
 };
 
 /// The setting value that disables a listener.
@@ -86,8 +86,8 @@ impl AgentConfig {
             [("socket.auth_method", text(&socket.auth_method))].into_iter().chain(file)
         });
         let socket = [("listen.socket", path)].into_iter().chain(proof);
-        let staleness = [("staleness_max", show::bound(self.staleness_max))];
-        let files = files::shown(&self.files).map(|files| (files::TABLES, files));
+        let staleness = [("staleness_max", show::duration_limit(self.staleness_max))];
+        let files = files::to_toml_value(&self.files).map(|files| (files::TABLES, files));
         let others = [("log.format", text(&self.log.format)), ("log.level", text(&self.log.level))];
         [("data_dir", text(&self.data_dir.display()))]
             .into_iter()
@@ -106,7 +106,7 @@ fn socket(reader: &mut Reader) -> Option<Option<SocketSettings>> {
     let remedy = "use a path such as /run/carrack/agent.sock or unix:///run/carrack/agent.sock";
     let path = reader.read("listen.socket", remedy, |text| match text {
         OFF => Ok(None),
-        text => place_of_socket(text).map(Some),
+        text => parse_socket_address(text).map(Some),
     });
     let method =
         reader.read("socket.auth_method", "use the name of an auth method", |text| Name::parse("auth method", text));
@@ -117,12 +117,12 @@ fn socket(reader: &mut Reader) -> Option<Option<SocketSettings>> {
 
 /// Returns the path in a socket address, which is either a SPIFFE-style URI (`unix:///run/carrack/agent.sock`) or a
 /// plain path.
-pub fn path_of_socket(address: &str) -> &Path {
+pub fn socket_path(address: &str) -> &Path {
     address.strip_prefix("unix:").map_or(address, |path| path.strip_prefix("//").unwrap_or(path)).as_ref()
 }
 
-fn place_of_socket(text: &str) -> Result<PathBuf, &'static str> {
-    let path = path_of_socket(text);
+fn parse_socket_address(text: &str) -> Result<PathBuf, &'static str> {
+    let path = socket_path(text);
     if !path.is_absolute() && (text.starts_with("unix:") || text.contains("://")) {
         return Err("a socket URI must use the unix: scheme and an absolute path");
     }
@@ -142,23 +142,29 @@ fn place_of_socket(text: &str) -> Result<PathBuf, &'static str> {
 fn http(reader: &mut Reader) -> Option<SocketAddr> {
     const NAME: &str = "listen.http";
     let address = reader.read(NAME, "use an IP address and a port, such as 127.0.0.1:8500", |text| match text
-        .parse::<SocketAddr>(
-    ) {
-        Ok(address) if address.port() == 0 => Err("port 0 is not allowed, because the port would change on every start"),
+        .parse::<SocketAddr>()
+    {
+        Ok(address) if address.port() == 0 => {
+            Err("port 0 is not allowed, because the port would change on every start")
+        }
         Ok(address) => Ok(address),
         Err(_) => Err("expected an IP address with a port"),
     })?;
     if !address.ip().is_loopback() {
         let remedy = format!("use 127.0.0.1:{}", address.port());
-        reader.refuse(NAME, "the agent's HTTP responses contain private keys, so it must listen on a loopback address", &remedy);
+        reader.add_problem(
+            NAME,
+            "the agent's HTTP responses contain private keys, so it must listen on a loopback address",
+            &remedy,
+        );
     }
     Some(address)
 }
 
 /// Reads and validates an agent's configuration. The error lists all problems, not just the first.
-pub fn load_agent(layers: &Layers) -> Result<Loaded<AgentConfig>, ConfigError> {
+pub fn load_agent(layers: &Layers) -> Result<LoadedConfig<AgentConfig>, ConfigError> {
     let mut loaded = load_as(layers, &AGENT, AgentConfig::read, AgentConfig::values)?;
-    loaded.warnings.extend(super::unused::of_agent(&loaded, layers));
+    loaded.warnings.extend(super::unused::agent_warnings(&loaded, layers));
     Ok(loaded)
 }
 
@@ -169,14 +175,14 @@ mod tests {
     #[test]
     fn a_socket_is_named_by_its_path_or_as_spiffe_does() {
         for text in ["/run/a.sock", "unix:///run/a.sock", "unix:/run/a.sock"] {
-            assert_eq!(place_of_socket(text).unwrap(), Path::new("/run/a.sock"), "{text}");
+            assert_eq!(parse_socket_address(text).unwrap(), Path::new("/run/a.sock"), "{text}");
         }
         let here = std::env::current_dir().unwrap();
-        assert_eq!(place_of_socket("run/a.sock").unwrap(), here.join("run/a.sock"));
+        assert_eq!(parse_socket_address("run/a.sock").unwrap(), here.join("run/a.sock"));
         let long = format!("{}/a.sock", "a".repeat(SOCKET_PATH_BYTES_MAX - "/a.sock".len()));
-        assert_eq!(place_of_socket(&long).unwrap(), Path::new(&long), "it has worked before");
+        assert_eq!(parse_socket_address(&long).unwrap(), Path::new(&long), "it has worked before");
         for bad in ["unix://run/a.sock", "unix:a.sock", "tcp://127.0.0.1:1", &format!("/{long}")] {
-            place_of_socket(bad).unwrap_err();
+            parse_socket_address(bad).unwrap_err();
         }
     }
 }

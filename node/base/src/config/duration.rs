@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use carrack_authority::redacted::Given;
+use carrack_authority::redacted::Redacted;
 
 /// The error for text that is not a valid duration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("`{}` is not a duration such as 72h, 1h30m or 150ms", Given::new(.0))]
-pub struct BadDuration(pub String);
+#[error("`{}` is not a duration such as 72h, 1h30m or 150ms", Redacted::new(.0))]
+pub struct ParseDurationError(pub String);
 
 /// Maximum length of a duration string in a request, in bytes. Go itself writes at most 26.
 const REQUEST_BYTES_MAX: usize = 64;
@@ -24,12 +24,12 @@ const UNITS: [(&str, u128); 8] = [
 ];
 
 /// Parses a non-negative duration of at most `u64::MAX` milliseconds.
-pub fn parse(text: &str) -> Result<Duration, BadDuration> {
+pub fn parse(text: &str) -> Result<Duration, ParseDurationError> {
     let duration = nanoseconds(text.strip_prefix('+').unwrap_or(text)).and_then(|total| {
         let milliseconds = Duration::from_millis((total / 1_000_000).try_into().ok()?);
         Some(milliseconds + Duration::from_nanos((total % 1_000_000).try_into().ok()?))
     });
-    duration.ok_or_else(|| BadDuration(text.into()))
+    duration.ok_or_else(|| ParseDurationError(text.into()))
 }
 
 /// Parses a duration in a request. As in Consul, it must fit Go's `time.Duration`, whose maximum is about 292 years.
@@ -117,7 +117,7 @@ mod tests {
     fn invalid_durations_are_rejected() {
         let too_long = ["99999999999999999999h", "18446744073709551615h"];
         for text in ["", "+", "5", "h", "-1h", "1 h", "1h ", "1d", "1..5h", ".s"].into_iter().chain(too_long) {
-            assert_eq!(parse(text), Err(BadDuration(text.into())), "{text}");
+            assert_eq!(parse(text), Err(ParseDurationError(text.into())), "{text}");
         }
     }
 

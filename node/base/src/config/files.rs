@@ -7,7 +7,7 @@ use carrack_authority::spiffe::Name;
 use toml::Value;
 
 use super::{Problem, Source, read::Reader};
-use crate::leaf_files::{Access, FilesSettings, Telling};
+use crate::leaf_files::{FileAccess, LeafFileSettings, ReloadHook};
 
 /// The name of the tables in the configuration file.
 pub(super) const TABLES: &str = "files";
@@ -21,39 +21,43 @@ const KEYS: [&str; 8] =
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentFiles {
     /// The service, the output directory and related settings.
-    pub files: FilesSettings,
+    pub files: LeafFileSettings,
     /// File that holds the secret of the ACL token with which the certificate is requested.
     pub token_file: PathBuf,
 }
 
 /// The parser state for one `[[files]]` table.
-struct Entry<'a> {
+struct FilesTableReader<'a> {
     number: usize,
     table: &'a toml::Table,
     problems: Vec<Problem>,
 }
 
-impl Entry<'_> {
+impl FilesTableReader<'_> {
     /// Reads an optional setting. Returns `None` if it is unset, or if it is invalid, which also records a problem.
     fn read<T: FromStr<Err: Display>>(&mut self, name: &'static str, remedy: &str) -> Option<T> {
         let text = match self.table.get(name)? {
             Value::String(text) => text.clone(),
             // Accept a mode written as a TOML octal integer, such as 0o640.
             Value::Integer(mode) if name == "mode" => format!("{mode:o}"),
-            _ => return self.refuse(name, "expected a string", remedy),
+            _ => return self.add_problem(name, "expected a string", remedy),
         };
         match text.parse() {
-            Ok(_) if text.is_empty() => self.refuse(name, "it is empty", remedy),
+            Ok(_) if text.is_empty() => self.add_problem(name, "it is empty", remedy),
             Ok(value) => Some(value),
-            Err(error) => self.refuse(name, &error.to_string(), remedy),
+            Err(error) => self.add_problem(name, &error.to_string(), remedy),
         }
     }
 
     fn require<T: FromStr<Err: Display>>(&mut self, name: &'static str, remedy: &str) -> Option<T> {
-        if self.table.contains_key(name) { self.read(name, remedy) } else { self.refuse(name, "this setting is required", remedy) }
+        if self.table.contains_key(name) {
+            self.read(name, remedy)
+        } else {
+            self.add_problem(name, "this setting is required", remedy)
+        }
     }
 
-    fn refuse<T>(&mut self, name: &str, why: &str, remedy: &str) -> Option<T> {
+    fn add_problem<T>(&mut self, name: &str, why: &str, remedy: &str) -> Option<T> {
         let value = self.table.get(name).filter(|_| KEYS.contains(&name)).and_then(Value::as_str).map(str::to_owned);
         let why = format!("in [[{TABLES}]] table number {}: {why}", self.number);
         self.problems.push(Problem {
@@ -66,24 +70,32 @@ impl Entry<'_> {
         None
     }
 
-    fn all(&mut self) -> Option<AgentFiles> {
+    fn read_all(&mut self) -> Option<AgentFiles> {
         for unknown in self.table.keys().filter(|name| !KEYS.contains(&name.as_str())) {
-            self.refuse::<()>(unknown, "there is no such setting", &format!("valid settings are {}", KEYS.join(", ")));
+            self.add_problem::<()>(
+                unknown,
+                "there is no such setting",
+                &format!("valid settings are {}", KEYS.join(", ")),
+            );
         }
         let service: Option<ServiceName> = self.require("service", "set it to the service name, such as web");
         let directory = self.require("directory", "set it to a directory that holds only these files");
-        let token_file = self.require("token_file", "set it to a file that holds the secret of a token with permission to get certificates for the service");
+        let token_file = self.require(
+            "token_file",
+            "set it to a file that holds the secret of a token with permission to get certificates for the service",
+        );
         let owner = self.read("owner", "use USER or USER:GROUP");
         let mode = self.read("mode", "use \"0600\" or \"0640\"").unwrap_or_default();
-        let command = self.read("exec", "use a command such as \"nginx -s reload\"").map(Telling::Run);
-        let signal = self.read("signal", "use SIGNAL:PIDFILE, such as \"HUP:/run/nginx.pid\"").map(Telling::Signal);
+        let command = self.read("exec", "use a command such as \"nginx -s reload\"").map(ReloadHook::Run);
+        let signal = self.read("signal", "use SIGNAL:PIDFILE, such as \"HUP:/run/nginx.pid\"").map(ReloadHook::Signal);
         if command.is_some() && signal.is_some() {
-            self.refuse::<()>("signal", "signal and exec cannot both be set", "remove one of them");
+            self.add_problem::<()>("signal", "signal and exec cannot both be set", "remove one of them");
         }
-        let pkcs12_password_file = self.read("pkcs12_password_file", "set it to the file that holds the PKCS#12 password");
-        let access = Access { owner, mode };
+        let pkcs12_password_file =
+            self.read("pkcs12_password_file", "set it to the file that holds the PKCS#12 password");
+        let access = FileAccess { owner, mode };
         let (service, telling) = (service?.0, command.or(signal));
-        let files = FilesSettings { service, directory: directory?, access, telling, pkcs12_password_file };
+        let files = LeafFileSettings { service, directory: directory?, access, telling, pkcs12_password_file };
         Some(AgentFiles { files, token_file: token_file? })
     }
 }
@@ -114,10 +126,14 @@ pub(super) fn read(reader: &mut Reader) -> Vec<AgentFiles> {
     }
     let (mut all, mut directories, mut problems) = (Vec::new(), BTreeSet::new(), Vec::new());
     for (number, table) in (1..).zip(&tables) {
-        let mut entry = Entry { number, table, problems: Vec::new() };
-        if let Some(files) = entry.all() {
+        let mut entry = FilesTableReader { number, table, problems: Vec::new() };
+        if let Some(files) = entry.read_all() {
             if !directories.insert(files.files.directory.clone()) {
-                entry.refuse::<()>("directory", "another table uses the same directory", "give each table its own directory");
+                entry.add_problem::<()>(
+                    "directory",
+                    "another table uses the same directory",
+                    "give each table its own directory",
+                );
             }
             all.push(files);
         }
@@ -128,12 +144,12 @@ pub(super) fn read(reader: &mut Reader) -> Vec<AgentFiles> {
 }
 
 /// Converts the tables back to TOML. Returns `None` if there are none.
-pub(super) fn shown(all: &[AgentFiles]) -> Option<Value> {
+pub(super) fn to_toml_value(all: &[AgentFiles]) -> Option<Value> {
     let table = |AgentFiles { files, token_file }: &AgentFiles| {
         let path = |path: &PathBuf| path.display().to_string();
         let (command, signal) = match &files.telling {
-            Some(telling @ Telling::Run(_)) => (Some(telling.to_string()), None),
-            Some(telling @ Telling::Signal(_)) => (None, Some(telling.to_string())),
+            Some(telling @ ReloadHook::Run(_)) => (Some(telling.to_string()), None),
+            Some(telling @ ReloadHook::Signal(_)) => (None, Some(telling.to_string())),
             None => (None, None),
         };
         let values = [

@@ -57,7 +57,7 @@ impl Schema {
             return None;
         }
         let last = |name: &'static str| name.rsplit('.').next().unwrap_or(name);
-        let distance = |key: &&Key| edits(name, key.name).min(edits(name, last(key.name)));
+        let distance = |key: &&Key| edit_distance(name, key.name).min(edit_distance(name, last(key.name)));
         // Allow fewer edits for short names, which would otherwise match almost anything.
         let most = EDITS_MAX.min(name.len() / 3);
         self.keys.iter().min_by_key(distance).filter(|key| distance(key) <= most)
@@ -257,7 +257,7 @@ const EDITS_MAX: usize = 3;
 const NAME_BYTES_MAX: usize = 64;
 
 /// Returns the Levenshtein distance between two strings.
-fn edits(left: &str, right: &str) -> usize {
+fn edit_distance(left: &str, right: &str) -> usize {
     let right: Vec<char> = right.chars().collect();
     let mut row: Vec<usize> = (0..=right.len()).collect();
     for (line, from) in left.chars().enumerate() {

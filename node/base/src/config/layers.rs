@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_authority::redacted::Given;
+use carrack_authority::redacted::Redacted;
 
 use super::{
     key::{Key, LOG_VARIABLE, SEPARATOR, Schema, VARIABLE_PREFIX, is_known_variable},
@@ -36,7 +36,7 @@ pub struct Layers {
 
 impl Layers {
     /// Combines `file` and `flags` with the environment of the current process.
-    pub fn of_process(file: Option<PathBuf>, flags: BTreeMap<&'static str, String>) -> Self {
+    pub fn from_environment(file: Option<PathBuf>, flags: BTreeMap<&'static str, String>) -> Self {
         let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
             Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))
         };
@@ -53,7 +53,7 @@ pub(super) struct Setting {
 
 /// The merged settings from all sources, with the problems and warnings found while reading them.
 #[derive(Debug)]
-pub(super) struct Overlay {
+pub(super) struct MergedSettings {
     pub(super) schema: &'static Schema,
     pub(super) settings: BTreeMap<&'static str, Setting>,
     /// The tables named by [`Schema::tables`], in file order.
@@ -62,14 +62,14 @@ pub(super) struct Overlay {
     pub(super) warnings: Vec<String>,
 }
 
-impl Overlay {
+impl MergedSettings {
     /// Reads and merges the file, the environment and the flags.
     pub(super) fn read(layers: &Layers, schema: &'static Schema) -> Result<Self, ConfigError> {
         let (settings, problems, warnings) = (BTreeMap::new(), Vec::new(), Vec::new());
         let mut overlay = Self { schema, settings, tables: Vec::new(), problems, warnings };
         for key in schema.keys {
             if let Some(value) = layers.found.get(key.name) {
-                overlay.set(key, value.clone(), Source::Found);
+                overlay.set(key, value.clone(), Source::JoinToken);
             }
         }
         if let Some(path) = &layers.file {
@@ -101,7 +101,7 @@ impl Overlay {
         if level(given).is_none() {
             // Treat the value as a target filter, so that a typo does not prevent the server from starting.
             value.push_str("=trace");
-            let given = Given::new(given);
+            let given = Redacted::new(given);
             self.warnings.push(format!(
                 "{LOG_VARIABLE} is not a log level, so it is treated as a target filter: only messages from the module `{given}` are logged"
             ));
@@ -171,7 +171,8 @@ impl Overlay {
     fn warn_of_unknown_variables(&mut self, environment: &BTreeMap<String, String>) {
         let ours = environment.keys().filter(|name| name.starts_with(VARIABLE_PREFIX));
         let unknown = ours.filter(|name| !is_known_variable(name));
-        self.warnings.extend(unknown.map(|name| format!("ignoring the environment variable {name}: there is no such setting")));
+        self.warnings
+            .extend(unknown.map(|name| format!("ignoring the environment variable {name}: there is no such setting")));
     }
 }
 

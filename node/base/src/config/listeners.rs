@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::{
-    Advertise, HostPort, Listen, host_name,
+    Advertise, HostPort, Listen, parse_host_name,
     read::Reader,
     validate::{http_connections, http_names},
 };
@@ -35,8 +35,8 @@ impl Listeners {
         let address = reader.read("listen.address", "use an IP address such as 0.0.0.0", str::parse::<IpAddr>);
         let at = |port| address.map(|address| SocketAddr::new(address, port));
         let listeners = Self {
-            raft: needed(reader, "listen.raft", at(RAFT_PORT)),
-            grpc: needed(reader, "listen.grpc", at(GRPC_PORT)),
+            raft: required_listener(reader, "listen.raft", at(RAFT_PORT)),
+            grpc: required_listener(reader, "listen.grpc", at(GRPC_PORT)),
             wan: listener(reader, "listen.wan", at(WAN_PORT)),
             http: listener(reader, "listen.http", None),
             https: listener(reader, "listen.https", at(HTTPS_PORT)),
@@ -72,7 +72,11 @@ impl Listeners {
     fn refuse_http_beyond_loopback(&self, reader: &mut Reader) {
         let Some(http) = self.http.flatten().filter(|http| !http.ip().is_loopback()) else { return };
         let remedy = format!("use 127.0.0.1:{}, and use listen.https for remote clients", http.port());
-        reader.refuse("listen.http", "plain HTTP would expose tokens, so it must listen on a loopback address", &remedy);
+        reader.add_problem(
+            "listen.http",
+            "plain HTTP would expose tokens, so it must listen on a loopback address",
+            &remedy,
+        );
     }
 
     fn refuse_shared_ports(&self, reader: &mut Reader) {
@@ -89,9 +93,9 @@ impl Listeners {
         ];
         let on: Vec<_> = all.into_iter().filter_map(|(name, address)| Some((name, address?))).collect();
         for (position, (name, address)) in on.iter().enumerate() {
-            if let Some((other, at)) = on[..position].iter().find(|(_, other)| clash(*other, *address)) {
+            if let Some((other, at)) = on[..position].iter().find(|(_, other)| addresses_conflict(*other, *address)) {
                 let why = format!("{address} conflicts with {other} ({at})");
-                reader.refuse(name, &why, "give each listener its own port");
+                reader.add_problem(name, &why, "give each listener its own port");
             }
         }
     }
@@ -106,8 +110,8 @@ impl Listeners {
         remembered: Option<IpAddr>,
         is_recorded: bool,
     ) -> Option<Advertise> {
-        let host = reader.read("advertise.address", "use a host name or IP address without a port", host_name);
-        let (host, found) = match reader.is_given("advertise.address") {
+        let host = reader.read("advertise.address", "use a host name or IP address without a port", parse_host_name);
+        let (host, found) = match reader.is_explicitly_set("advertise.address") {
             true => (host, None),
             false => (None, host.or_else(|| remembered.map(|address| address.to_string()))),
         };
@@ -126,7 +130,7 @@ impl Listeners {
             if reader.text("advertise.address").is_none() {
                 let why = "this server listens on all interfaces and cannot determine which address to advertise";
                 let remedy = "set it to the address at which other machines reach this one, or set listen.address to a specific IP address";
-                reader.refuse("advertise.address", why, remedy);
+                reader.add_problem("advertise.address", why, remedy);
             }
             return None;
         }
@@ -138,14 +142,14 @@ impl Listeners {
         const NAME: &str = "advertise.wan";
         if self.wan == Some(None) && reader.text(NAME).is_some() {
             let why = "listen.wan is off, so servers of other datacenters cannot connect to this address";
-            reader.refuse(NAME, why, "remove it, or set listen.wan to an address and a port");
+            reader.add_problem(NAME, why, "remove it, or set listen.wan to an address and a port");
             return None;
         }
         advertised(reader, NAME, host, self.wan.flatten())
     }
 }
 
-fn clash(left: SocketAddr, right: SocketAddr) -> bool {
+fn addresses_conflict(left: SocketAddr, right: SocketAddr) -> bool {
     let is_any = left.ip().is_unspecified() || right.ip().is_unspecified();
     left.port() == right.port() && (left.ip() == right.ip() || is_any)
 }
@@ -158,7 +162,9 @@ fn listener(reader: &mut Reader, name: &'static str, default: Option<SocketAddr>
     reader.read(name, "use an IP address and a port, such as 127.0.0.1:8500", |text| match text {
         "off" => Ok(None),
         text => match text.parse::<SocketAddr>() {
-            Ok(address) if address.port() == 0 => Err("port 0 is not allowed, because the port would change on every start".to_owned()),
+            Ok(address) if address.port() == 0 => {
+                Err("port 0 is not allowed, because the port would change on every start".to_owned())
+            }
             Ok(address) => Ok(Some(address)),
             Err(_) => Err("expected an IP address with a port".into()),
         },
@@ -166,10 +172,14 @@ fn listener(reader: &mut Reader, name: &'static str, default: Option<SocketAddr>
 }
 
 /// Reads the address of a listener that cannot be disabled.
-fn needed(reader: &mut Reader, name: &'static str, default: Option<SocketAddr>) -> Option<SocketAddr> {
+fn required_listener(reader: &mut Reader, name: &'static str, default: Option<SocketAddr>) -> Option<SocketAddr> {
     let address = listener(reader, name, default);
     if address == Some(None) {
-        reader.refuse(name, "this listener is required and cannot be turned off", "set it to an address and a port");
+        reader.add_problem(
+            name,
+            "this listener is required and cannot be turned off",
+            "set it to an address and a port",
+        );
     }
     address.flatten()
 }
@@ -194,7 +204,11 @@ fn advertised(
 fn refuse_unspecified(reader: &mut Reader, name: &'static str, host: &str) -> bool {
     let is_refused = HostPort { host: host.into(), port: 0 }.is_unspecified();
     if is_refused {
-        reader.refuse(name, "clients cannot connect to a wildcard address", "use the address at which other machines reach this one");
+        reader.add_problem(
+            name,
+            "clients cannot connect to a wildcard address",
+            "use the address at which other machines reach this one",
+        );
     }
     is_refused
 }

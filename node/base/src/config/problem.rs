@@ -2,7 +2,7 @@
 
 use std::{fmt, io, path::PathBuf};
 
-use carrack_authority::redacted::Given;
+use carrack_authority::redacted::Redacted;
 
 use crate::terminal_text::single_line;
 
@@ -12,7 +12,7 @@ pub enum Source {
     /// The built-in default.
     Default,
     /// Derived from the join token, or from the network route to the servers that the token lists.
-    Found,
+    JoinToken,
     /// The configuration file.
     File,
     /// An environment variable.
@@ -25,7 +25,7 @@ impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Default => f.write_str("default"),
-            Self::Found => f.write_str("from the join token"),
+            Self::JoinToken => f.write_str("from the join token"),
             Self::File => f.write_str("file"),
             Self::Variable(name) => f.write_str(name),
             Self::Flag(name) => write!(f, "--{name}"),
@@ -49,10 +49,10 @@ pub struct Problem {
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let key = Given::new(&self.key);
+        let key = Redacted::new(&self.key);
         match self.value.as_deref() {
-            Some(value) if Given::new(value).secret_kind().is_some() => {
-                write!(f, "{key} = {} ({})", Given::new(value), self.source)?;
+            Some(value) if Redacted::new(value).secret_kind().is_some() => {
+                write!(f, "{key} = {} ({})", Redacted::new(value), self.source)?;
             }
             Some(value) => write!(f, "{key} = {value:?} ({})", self.source)?,
             None if self.source == Source::Default => write!(f, "{key} is not set")?,
@@ -84,11 +84,11 @@ pub enum ConfigError {
         reason: String,
     },
     /// All invalid or missing settings.
-    #[error("the configuration has {}:{}", counted(.0.len()), list(.0))]
+    #[error("the configuration has {}:{}", format_problem_count(.0.len()), list(.0))]
     Problems(Vec<Problem>),
 }
 
-fn counted(problems: usize) -> String {
+fn format_problem_count(problems: usize) -> String {
     match problems {
         1 => "1 problem".into(),
         more => format!("{more} problems"),

@@ -33,13 +33,13 @@ impl Reader {
     /// Returns a setting's text, or its default if it is unset. Returns `None` if that text is empty.
     pub(super) fn text(&self, name: &'static str) -> Option<&str> {
         let given = self.settings.get(name).map(|setting| setting.value.as_str());
-        Some(given.unwrap_or(self.known(name).default)).filter(|text| !text.is_empty())
+        Some(given.unwrap_or(self.definition(name).default)).filter(|text| !text.is_empty())
     }
 
     /// Returns `true` if the operator explicitly set the setting.
-    pub(super) fn is_given(&self, name: &'static str) -> bool {
+    pub(super) fn is_explicitly_set(&self, name: &'static str) -> bool {
         let setting = self.settings.get(name);
-        setting.is_some_and(|setting| !setting.value.is_empty() && setting.source != Source::Found)
+        setting.is_some_and(|setting| !setting.value.is_empty() && setting.source != Source::JoinToken)
     }
 
     /// Parses a setting with `read`. Returns `None` if it has no value, or if it is invalid, which also records a
@@ -53,13 +53,13 @@ impl Reader {
         let text = self.text(name)?;
         // `docker --env-file` and systemd units can pass on quotes that a shell would strip.
         if text.starts_with(['"', '\'']) {
-            self.refuse(name, "the value contains literal quotes", "remove the quotes");
+            self.add_problem(name, "the value contains literal quotes", "remove the quotes");
             return None;
         }
         match read(text) {
             Ok(value) => Some(value),
             Err(error) => {
-                self.refuse(name, &error.to_string(), remedy);
+                self.add_problem(name, &error.to_string(), remedy);
                 None
             }
         }
@@ -73,7 +73,7 @@ impl Reader {
         read: impl FnOnce(&str) -> Result<T, E>,
     ) -> Option<T> {
         if self.text(name).is_none() {
-            self.refuse(name, "this setting is required", remedy);
+            self.add_problem(name, "this setting is required", remedy);
         }
         self.read(name, remedy, read)
     }
@@ -111,19 +111,20 @@ impl Reader {
     }
 
     /// Records a problem for each setting that needs a value but was set to an empty string.
-    pub(super) fn refuse_empty(&mut self) {
+    pub(super) fn report_empty_values(&mut self) {
         let empty = self.settings.iter().filter(|(_, setting)| setting.value.is_empty()).map(|(name, _)| *name);
-        let needed: Vec<&'static str> = empty.filter(|name| !self.known(name).default.is_empty()).collect();
+        let needed: Vec<&'static str> = empty.filter(|name| !self.definition(name).default.is_empty()).collect();
         for name in needed {
-            let remedy = format!("set a value, or remove the setting to use the default {}", self.known(name).default);
-            self.refuse(name, "the value is empty", &remedy);
+            let remedy =
+                format!("set a value, or remove the setting to use the default {}", self.definition(name).default);
+            self.add_problem(name, "the value is empty", &remedy);
         }
     }
 
     /// Records a problem with a setting.
-    pub(super) fn refuse(&mut self, name: &'static str, why: &str, remedy: &str) {
+    pub(super) fn add_problem(&mut self, name: &'static str, why: &str, remedy: &str) {
         let setting = self.settings.get(name);
-        let default = Some(self.known(name).default).filter(|default| !default.is_empty());
+        let default = Some(self.definition(name).default).filter(|default| !default.is_empty());
         self.problems.push(Problem {
             key: name.into(),
             value: setting.map(|setting| setting.value.as_str()).or(default).map(str::to_owned),
@@ -144,7 +145,7 @@ impl Reader {
     ///
     /// Panics if no such setting exists. Setting names are literals in the `config` module, and every test that loads a
     /// configuration reads all of them.
-    fn known(&self, name: &'static str) -> &'static Key {
+    fn definition(&self, name: &'static str) -> &'static Key {
         self.schema.find(name).expect("every setting name is defined in the schema")
     }
 }

@@ -1,6 +1,6 @@
 //! Formats the effective configuration as TOML, annotated with the source of each value.
 
-use super::{AUTO, Config, HostPort, Loaded, Recovery, Source, UNLIMITED, duration, key::SERVER, size};
+use super::{AUTO, Config, HostPort, LoadedConfig, Recovery, Source, UNLIMITED, duration, key::SERVER, size};
 use crate::terminal_text::{is_printable, toml_string};
 
 impl Config {
@@ -13,7 +13,7 @@ impl Config {
     fn value(&self, name: &str) -> Option<toml::Value> {
         let text = |text: &dyn ToString| Some(toml::Value::String(text.to_string()));
         let span = |span| Some(toml::Value::String(duration::format(span)));
-        let bound = |most| Some(bound(most));
+        let bound = |most| Some(duration_limit(most));
         let number = |number: u64| i64::try_from(number).ok().map(toml::Value::Integer);
         let listener = |address: &Option<std::net::SocketAddr>| match address {
             Some(address) => text(address),
@@ -84,7 +84,7 @@ pub(super) fn connections(most: Option<usize>) -> Option<toml::Value> {
 }
 
 /// Converts a duration limit to its TOML value. `None` becomes `unlimited`.
-pub(super) fn bound(most: Option<std::time::Duration>) -> toml::Value {
+pub(super) fn duration_limit(most: Option<std::time::Duration>) -> toml::Value {
     toml::Value::String(most.map_or_else(|| UNLIMITED.to_owned(), duration::format))
 }
 
@@ -112,7 +112,7 @@ fn inline_toml(value: &toml::Value) -> String {
     }
 }
 
-impl<C> Loaded<C> {
+impl<C> LoadedConfig<C> {
     /// Formats the configuration as a TOML file with comments. Loading that file yields the same configuration.
     pub fn to_toml(&self) -> String {
         let mut text = String::new();

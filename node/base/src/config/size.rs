@@ -3,16 +3,17 @@
 /// The error for text that is not a valid byte size.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected a whole number followed by KiB, MiB, GiB or TiB")]
-pub(crate) struct BadSize;
+pub(crate) struct ParseSizeError;
 
 /// The units, largest first.
 const UNITS: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
 /// Parses a whole number with a unit into bytes.
-pub(crate) fn parse(text: &str) -> Result<u64, BadSize> {
+pub(crate) fn parse(text: &str) -> Result<u64, ParseSizeError> {
     let unit = UNITS.iter().find_map(|(unit, bytes)| Some((text.strip_suffix(unit)?, bytes)));
-    let (number, bytes) = unit.filter(|(number, _)| number.bytes().all(|byte| byte.is_ascii_digit())).ok_or(BadSize)?;
-    number.parse::<u64>().ok().and_then(|number| number.checked_mul(*bytes)).ok_or(BadSize)
+    let (number, bytes) =
+        unit.filter(|(number, _)| number.bytes().all(|byte| byte.is_ascii_digit())).ok_or(ParseSizeError)?;
+    number.parse::<u64>().ok().and_then(|number| number.checked_mul(*bytes)).ok_or(ParseSizeError)
 }
 
 /// Formats a size for `parse`, in the largest unit that represents it exactly. Fractions of a KiB are dropped.
@@ -51,7 +52,7 @@ mod tests {
             "99999999999999999999KiB",
             "18446744073709551615KiB",
         ] {
-            assert_eq!(parse(text), Err(BadSize), "{text}");
+            assert_eq!(parse(text), Err(ParseSizeError), "{text}");
         }
     }
 }

@@ -16,13 +16,13 @@ fn layers(file: Option<PathBuf>, environment: &[(&str, &str)], flags: &[(&'stati
     }
 }
 
-fn with_flags(flags: &[(&'static str, &str)]) -> Result<Loaded, ConfigError> {
+fn with_flags(flags: &[(&'static str, &str)]) -> Result<LoadedConfig, ConfigError> {
     let mut all = vec![("data_dir", "data"), ("node_name", "a"), ("listen.address", "127.0.0.1")];
     all.extend(flags);
     load(&layers(None, &[], &all), Purpose::Start)
 }
 
-fn problems(result: Result<Loaded, ConfigError>) -> Vec<Problem> {
+fn problems(result: Result<LoadedConfig, ConfigError>) -> Vec<Problem> {
     match result {
         Err(ConfigError::Problems(problems)) => problems,
         other => panic!("problems were expected, not {other:?}"),
@@ -317,7 +317,8 @@ fn servers_are_named_with_or_without_a_port_by_a_list_or_by_one_text_and_shown_a
     let text = "data_dir = \"data\"\nnode_name = \"a\"\nserver_address = [\"10.0.0.2\", \"b.example:9503\"]\n\
                 [listen]\naddress = \"127.0.0.1\"\n";
     fs::write(&file, text).expect("the file is written");
-    let shown = |loaded: &Loaded| loaded.config.server_addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let shown =
+        |loaded: &LoadedConfig| loaded.config.server_addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
     let loaded = load(&layers(Some(file.clone()), &[], &[]), Purpose::Start).expect("it is valid");
     assert_eq!(shown(&loaded), ["10.0.0.2:8503", "b.example:9503"]);
     assert!(

@@ -2,12 +2,12 @@
 //! other kind of process (server or agent).
 
 use super::{
-    Layers, Loaded,
+    Layers, LoadedConfig,
     agent::AgentConfig,
     key::{AGENT, SERVER, Schema},
 };
 
-pub(super) fn of_server(loaded: &Loaded, layers: &Layers) -> Vec<String> {
+pub(super) fn server_warnings(loaded: &LoadedConfig, layers: &Layers) -> Vec<String> {
     let listen = &loaded.config.listen;
     let dependent = [
         ("listen.http_connections", "listen.http", listen.http),
@@ -17,15 +17,15 @@ pub(super) fn of_server(loaded: &Loaded, layers: &Layers) -> Vec<String> {
         ("istio.auth_method", "listen.istio", listen.istio),
     ];
     let off = dependent.into_iter().filter(|(_, _, address)| address.is_none());
-    let off = off.filter_map(|(name, listener, _)| loaded.no_effect(name, &format!("{listener} is off")));
+    let off = off.filter_map(|(name, listener, _)| loaded.no_effect_warning(name, &format!("{listener} is off")));
     off.chain(misplaced_variables(layers, (&SERVER, "a server"), (&AGENT, "an agent"), &["CARRACK_AGENT_TOKEN"]))
         .collect()
 }
 
-pub(super) fn of_agent(loaded: &Loaded<AgentConfig>, layers: &Layers) -> Vec<String> {
+pub(super) fn agent_warnings(loaded: &LoadedConfig<AgentConfig>, layers: &Layers) -> Vec<String> {
     let dependent = ["socket.auth_method", "socket.bearer_token_file"].into_iter();
     let off = dependent.filter(|_| loaded.config.socket.is_none());
-    let off = off.filter_map(|name| loaded.no_effect(name, "listen.socket is off"));
+    let off = off.filter_map(|name| loaded.no_effect_warning(name, "listen.socket is off"));
     let tokens = ["CARRACK_JOIN_TOKEN", "CARRACK_JOIN_PRIMARY_TOKEN"];
     off.chain(misplaced_variables(layers, (&AGENT, "an agent"), (&SERVER, "a server"), &tokens)).collect()
 }

@@ -8,21 +8,22 @@ use carrack_authority::{
     intention::Action,
     key::KeyKind,
     partners::REFRESH_HINT_MAX,
-    redacted::Given,
+    redacted::Redacted,
     spiffe::{Name, TrustDomain},
-    trust::signs_jwts,
+    trust::can_sign_jwts,
     x509::dns_name::DnsName,
 };
 
 use super::{
     AclSettings, BundleSettings, Config, HostPort, JwtSettings, LinkerdSettings, LogFormat, LogSettings, Purpose,
-    RaftSettings, Recovery, duration, host_name,
+    RaftSettings, Recovery, duration,
     key::SEPARATOR,
     listeners::{GRPC_PORT, Listeners},
+    parse_host_name,
     read::Reader,
     size,
 };
-use crate::data_directory::{has_detected_address, remembered_address, server_of};
+use crate::data_directory::{has_detected_address, read_node_identity, remembered_address};
 
 /// Minimum heartbeat interval. A shorter one costs more CPU than the faster failover is worth.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
@@ -51,9 +52,9 @@ pub const UNLIMITED: &str = "unlimited";
 pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
     let data_dir = data_dir(reader);
     let disk_reserve = disk_reserve(reader);
-    let kept = data_dir.as_deref().and_then(server_of);
+    let kept = data_dir.as_deref().and_then(read_node_identity);
     let datacenter = match &kept {
-        Some(kept) if !reader.is_given("datacenter") => Some(kept.datacenter.clone()),
+        Some(kept) if !reader.is_explicitly_set("datacenter") => Some(kept.datacenter.clone()),
         _ => reader.read("datacenter", "use a short name such as dc1", |text| Name::parse("datacenter", text)),
     };
     // Do not fall back to the recorded address if it was auto-detected. It equals the detected address, which the
@@ -139,7 +140,7 @@ pub(super) fn http_names(reader: &mut Reader) -> Option<Vec<String>> {
     }
     reader.read(NAME, "use a host name without a port, such as consul.example.org", |text| {
         let names = text.split(SEPARATOR).map(str::trim).filter(|text| !text.is_empty());
-        let names: Vec<String> = names.map(host_name).collect::<Result<_, _>>()?;
+        let names: Vec<String> = names.map(parse_host_name).collect::<Result<_, _>>()?;
         match names.len() {
             0..=SERVER_ADDRESSES_MAX => Ok(names),
             count => Err(format!("{count} names are listed, but the limit is {SERVER_ADDRESSES_MAX}")),
@@ -159,7 +160,7 @@ pub(super) fn agent_staleness_max(reader: &mut Reader) -> Option<Option<Duration
 /// Returns the configured node name. Falls back to the name in the data directory, then to the host name.
 fn node_name(reader: &mut Reader, kept: Option<Name>) -> Option<Name> {
     let remedy = "give this server a name, for example --node-name a";
-    if kept.is_some() && !reader.is_given("node_name") {
+    if kept.is_some() && !reader.is_explicitly_set("node_name") {
         return kept;
     }
     if reader.text("node_name").is_some() {
@@ -167,7 +168,14 @@ fn node_name(reader: &mut Reader, kept: Option<Name>) -> Option<Name> {
     }
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let name = Name::parse("host name", &host);
-    name.map_err(|error| reader.refuse("node_name", &format!("the default is the host name, which is not a valid node name: {error}"), remedy)).ok()
+    name.map_err(|error| {
+        reader.add_problem(
+            "node_name",
+            &format!("the default is the host name, which is not a valid node name: {error}"),
+            remedy,
+        )
+    })
+    .ok()
 }
 
 fn recovery(reader: &mut Reader, purpose: Purpose) -> Option<Recovery> {
@@ -177,10 +185,14 @@ fn recovery(reader: &mut Reader, purpose: Purpose) -> Option<Recovery> {
     let is_given = reader.text(NAME).is_some();
     let is_without = reader.switch("without_recovery")?;
     match (is_given, is_without) {
-        (true, true) => reader.refuse(NAME, "it conflicts with without_recovery = true", "remove one of them"),
+        (true, true) => reader.add_problem(NAME, "it conflicts with without_recovery = true", "remove one of them"),
         (false, false) if purpose == Purpose::Bootstrap => {
             let why = "bootstrap requires a recovery key, which can decrypt the root key if every server is lost";
-            reader.refuse(NAME, why, &format!("{remedy}; or pass --without-recovery to accept the risk of losing the root key"));
+            reader.add_problem(
+                NAME,
+                why,
+                &format!("{remedy}; or pass --without-recovery to accept the risk of losing the root key"),
+            );
         }
         _ => {}
     }
@@ -205,12 +217,21 @@ fn jwt(reader: &mut Reader) -> Option<JwtSettings> {
     let issuer = reader.read(ISSUER, "use a URL such as https://id.example.org, without a query", |text| {
         let url = reqwest::Url::parse(text).map_err(|error| error.to_string())?;
         let is_whole = url.scheme() == "https" && url.query().is_none() && url.fragment().is_none();
-        if is_whole { Ok(text.trim_end_matches('/').to_owned()) } else { Err("the URL must begin with https:// and have no query or fragment".to_owned()) }
+        if is_whole {
+            Ok(text.trim_end_matches('/').to_owned())
+        } else {
+            Err("the URL must begin with https:// and have no query or fragment".to_owned())
+        }
     });
-    let key_kind = reader.read("jwt.key_type", "use ec-p256, or rsa-2048 for verifiers that only support RSA", |text| {
-        let kind = text.parse::<KeyKind>().map_err(|error| error.to_string())?;
-        if signs_jwts(kind) { Ok(kind) } else { Err(format!("SPIFFE does not allow JWT-SVIDs signed by {kind} keys")) }
-    });
+    let key_kind =
+        reader.read("jwt.key_type", "use ec-p256, or rsa-2048 for verifiers that only support RSA", |text| {
+            let kind = text.parse::<KeyKind>().map_err(|error| error.to_string())?;
+            if can_sign_jwts(kind) {
+                Ok(kind)
+            } else {
+                Err(format!("SPIFFE does not allow JWT-SVIDs signed by {kind} keys"))
+            }
+        });
     if is_given && issuer.is_none() {
         return None;
     }
@@ -232,7 +253,7 @@ fn ca(reader: &mut Reader) -> Option<CaConfig> {
         csr_max_per_second: csr_max_per_second?,
         csr_max_concurrent: u32::try_from(csr_max_concurrent?).ok()?,
     };
-    refuse_bad_ca(reader, config);
+    check_ca_config(reader, config);
     Some(config)
 }
 
@@ -245,7 +266,7 @@ fn key_kind(reader: &mut Reader) -> Option<KeyKind> {
 
 /// Records every violated limit of the CA configuration. `CaConfig::validate` stops at the first error, so each invalid
 /// value is replaced with a valid one before validating again.
-fn refuse_bad_ca(reader: &mut Reader, mut config: CaConfig) {
+fn check_ca_config(reader: &mut Reader, mut config: CaConfig) {
     while let Err(error) = config.validate() {
         let (name, remedy) = match error {
             BadCaConfig::LeafTooShort(_) | BadCaConfig::LeafTooLong(_) => {
@@ -270,7 +291,7 @@ fn refuse_bad_ca(reader: &mut Reader, mut config: CaConfig) {
                 ("ca.csr_max_per_second", "use 0 to derive it from the CPU")
             }
         };
-        reader.refuse(name, &error.to_string(), remedy);
+        reader.add_problem(name, &error.to_string(), remedy);
     }
 }
 
@@ -297,10 +318,10 @@ fn server_address(text: &str) -> Result<HostPort, String> {
     let address = match bare.parse::<IpAddr>() {
         Ok(address) => Ok(HostPort { host: address.to_string(), port: GRPC_PORT }),
         Err(_) if text.contains(':') => text.parse::<HostPort>(),
-        Err(_) => host_name(text).map(|host| HostPort { host, port: GRPC_PORT }),
+        Err(_) => parse_host_name(text).map(|host| HostPort { host, port: GRPC_PORT }),
     };
-    let address = address.map_err(|reason| format!("`{}`: {reason}", Given::new(text)))?;
-    if address.port == 0 { Err(format!("`{}`: port 0 is not a valid port", Given::new(text))) } else { Ok(address) }
+    let address = address.map_err(|reason| format!("`{}`: {reason}", Redacted::new(text)))?;
+    if address.port == 0 { Err(format!("`{}`: port 0 is not a valid port", Redacted::new(text))) } else { Ok(address) }
 }
 
 /// Reads how long a secondary may rely on data from its last contact with the primary. Returns `Some(None)` for no
@@ -313,7 +334,7 @@ fn staleness_max(reader: &mut Reader, name: &'static str) -> Option<Option<Durat
     if most < STALENESS_MIN {
         let why = "it is too short, because a secondary records its contact with the primary only periodically";
         let remedy = format!("use at least {}, or {UNLIMITED}", duration::format(STALENESS_MIN));
-        reader.refuse(name, why, &remedy);
+        reader.add_problem(name, why, &remedy);
     }
     Some(Some(most))
 }
@@ -357,16 +378,26 @@ fn raft(reader: &mut Reader) -> Option<RaftSettings> {
     let shown = duration::format;
     if heartbeat < HEARTBEAT_MIN {
         let remedy = format!("use at least {}", shown(HEARTBEAT_MIN));
-        reader.refuse("raft.heartbeat_interval", "heartbeats this frequent would leave no CPU time for issuing certificates", &remedy);
+        reader.add_problem(
+            "raft.heartbeat_interval",
+            "heartbeats this frequent would leave no CPU time for issuing certificates",
+            &remedy,
+        );
     }
     if least < heartbeat * 3 {
-        let why = format!("it must be at least three heartbeat intervals ({} each), so that one lost heartbeat does not trigger an election", shown(heartbeat));
-        reader.refuse("raft.election_timeout_min", &why, &format!("use at least {}", shown(heartbeat * 3)));
+        let why = format!(
+            "it must be at least three heartbeat intervals ({} each), so that one lost heartbeat does not trigger an election",
+            shown(heartbeat)
+        );
+        reader.add_problem("raft.election_timeout_min", &why, &format!("use at least {}", shown(heartbeat * 3)));
     }
     if most <= least || most > ELECTION_TIMEOUT_MAX {
-        let why = format!("it is out of range: it must be longer than raft.election_timeout_min ({}) to avoid split votes, and must not exceed the limit", shown(least));
+        let why = format!(
+            "it is out of range: it must be longer than raft.election_timeout_min ({}) to avoid split votes, and must not exceed the limit",
+            shown(least)
+        );
         let remedy = format!("use a value such as {}; the limit is {}", shown(least * 2), shown(ELECTION_TIMEOUT_MAX));
-        reader.refuse("raft.election_timeout_max", &why, &remedy);
+        reader.add_problem("raft.election_timeout_max", &why, &remedy);
     }
     let (snapshot_threshold, trailing_logs) = (snapshot_threshold?, trailing_logs?);
     Some(RaftSettings {

@@ -36,9 +36,7 @@ pub enum IdentityError {
     Syntax(#[source] Box<toml::de::Error>),
     /// The file has a format version that this build does not support.
     #[error("the file has format version {found}, but this version of carrack only reads format version {FORMAT}")]
-    Format {
-        found: u32,
-    },
+    Format { found: u32 },
     /// The checksum does not match the content.
     #[error("checksum mismatch (stored {found}, computed {computed}): the file is damaged or was edited by hand")]
     Checksum {

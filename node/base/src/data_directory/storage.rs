@@ -22,14 +22,14 @@ use crate::{
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 /// The permission bits for group and others.
-const OTHERS: u32 = 0o077;
+const GROUP_AND_OTHER_BITS: u32 = 0o077;
 const LOCK: &str = "lock";
 /// A killed process holds the lock until the kernel has cleaned it up. These retries add up to five seconds.
 const LOCK_RETRIES_MAX: u32 = 100;
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The storage backend of one server. Real servers use a local directory, and simulated servers use simulated disks.
-pub trait Place: Send + Sync {
+pub trait StorageBackend: Send + Sync {
     /// Returns the storage for small files, such as the server's identity and the server CA's roots.
     fn files(&self) -> Arc<dyn Files>;
 
@@ -43,17 +43,17 @@ pub trait Place: Send + Sync {
     fn snapshots(&self) -> io::Result<Arc<dyn Files>>;
 
     /// Returns `true` if the subdirectory `part` exists and is not empty.
-    fn is_filled(&self, part: &str) -> io::Result<bool>;
+    fn has_entries(&self, part: &str) -> io::Result<bool>;
 
     /// Returns the free and total disk space, or `None` if the storage has no size limit.
-    fn space(&self) -> io::Result<Option<Space>> {
+    fn disk_space(&self) -> io::Result<Option<DiskSpace>> {
         Ok(None)
     }
 }
 
 /// The free and total space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Space {
+pub struct DiskSpace {
     /// Bytes available to this process.
     pub free: u64,
     /// Total size of the file system.
@@ -61,7 +61,7 @@ pub struct Space {
 }
 
 /// A function that opens the storage backend for a data directory path.
-pub type OpenPlace = Arc<dyn Fn(&Path) -> Result<Arc<dyn Place>, DataDirectoryError> + Send + Sync>;
+pub type OpenStorageBackend = Arc<dyn Fn(&Path) -> Result<Arc<dyn StorageBackend>, DataDirectoryError> + Send + Sync>;
 
 /// A directory on the local file system that only its owner can access. It stays locked until this value is dropped.
 pub struct LocalDirectory {
@@ -76,14 +76,14 @@ impl LocalDirectory {
     pub fn open(root: &Path) -> Result<Self, DataDirectoryError> {
         let made = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(root);
         made.map_err(|source| io_error("create", root, source))?;
-        refuse_exposed(root)?;
+        require_owner_only(root)?;
         let lock = lock(root)?;
         let files = Directory::open(root).map_err(|source| io_error("open", root, source))?;
         Ok(Self { root: root.into(), files, _lock: lock })
     }
 }
 
-impl Place for LocalDirectory {
+impl StorageBackend for LocalDirectory {
     fn files(&self) -> Arc<dyn Files> {
         Arc::new(self.files.clone())
     }
@@ -101,7 +101,7 @@ impl Place for LocalDirectory {
         Ok(Arc::new(Directory::open(self.root.join(SNAPSHOTS))?))
     }
 
-    fn is_filled(&self, part: &str) -> io::Result<bool> {
+    fn has_entries(&self, part: &str) -> io::Result<bool> {
         match fs::read_dir(self.root.join(part)) {
             Ok(mut entries) => Ok(entries.next().is_some()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -109,18 +109,18 @@ impl Place for LocalDirectory {
         }
     }
 
-    fn space(&self) -> io::Result<Option<Space>> {
+    fn disk_space(&self) -> io::Result<Option<DiskSpace>> {
         let StatVfs { f_bavail, f_blocks, f_frsize, .. } = statvfs(&self.root)?;
         let (free, total) = (f_bavail.saturating_mul(f_frsize), f_blocks.saturating_mul(f_frsize));
         // Some file systems report no size, such as a tmpfs without a limit and some network file systems.
-        Ok(Some(Space { free, total }).filter(|space| space.total > 0))
+        Ok(Some(DiskSpace { free, total }).filter(|space| space.total > 0))
     }
 }
 
-fn refuse_exposed(path: &Path) -> Result<(), DataDirectoryError> {
+fn require_owner_only(path: &Path) -> Result<(), DataDirectoryError> {
     let facts = fs::metadata(path).map_err(|source| io_error("read the permissions of", path, source))?;
     let mode = facts.permissions().mode() & 0o7777;
-    if mode & OTHERS == 0 { Ok(()) } else { Err(DataDirectoryError::Exposed { path: path.into(), mode }) }
+    if mode & GROUP_AND_OTHER_BITS == 0 { Ok(()) } else { Err(DataDirectoryError::Exposed { path: path.into(), mode }) }
 }
 
 /// Acquires the directory's lock. Writes this process's ID to the lock file, so that another process can name it in its

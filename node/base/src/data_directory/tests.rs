@@ -52,17 +52,17 @@ fn a_second_user_of_the_directory_is_told_who_has_it() {
 fn a_directory_is_empty_then_half_made_then_a_servers() {
     let root = tempfile::tempdir().unwrap();
     let directory = open(&root.path().join("data")).unwrap();
-    assert_eq!(directory.contents().unwrap(), Contents::Empty);
-    assert!(directory.server().unwrap_err().to_string().contains("--bootstrap"));
+    assert_eq!(directory.contents().unwrap(), DirectoryState::Empty);
+    assert!(directory.require_identity().unwrap_err().to_string().contains("--bootstrap"));
     fill(&directory);
     let found = vec!["keys".to_owned(), "log".to_owned()];
-    assert_eq!(directory.contents().unwrap(), Contents::HalfMade { found });
-    let text = directory.server().unwrap_err().to_string();
+    assert_eq!(directory.contents().unwrap(), DirectoryState::PartiallyInitialized { found });
+    let text = directory.require_identity().unwrap_err().to_string();
     assert!(text.contains("half made (keys, log)") && text.contains("repeat the same command"), "{text}");
 
     directory.write_identity(&identity()).unwrap();
-    assert_eq!(directory.contents().unwrap(), Contents::Initialised(Box::new(identity())));
-    assert_eq!(directory.server().unwrap(), identity());
+    assert_eq!(directory.contents().unwrap(), DirectoryState::Initialised(Box::new(identity())));
+    assert_eq!(directory.require_identity().unwrap(), identity());
     directory.write_identity(&identity()).expect("repeating the step is success");
     let other = NodeIdentity { node: NodeId(4), ..identity() };
     assert!(matches!(directory.write_identity(&other), Err(DataDirectoryError::AlreadyInitialised { .. })));

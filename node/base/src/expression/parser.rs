@@ -1,9 +1,9 @@
 //! Recursive-descent parser for filter and selector expressions.
 
-use carrack_authority::redacted::Given;
+use carrack_authority::redacted::Redacted;
 use regex::Regex;
 
-use super::{BadExpression, Expression, Node, Selector, Test, escapes, pattern::Budget};
+use super::{Comparison, Expression, Node, ParseExpressionError, Selector, escapes, pattern::RegexBudget};
 
 /// Maximum length of an expression.
 const BYTES_MAX: usize = 8 * 1024;
@@ -12,22 +12,23 @@ const DEPTH_MAX: usize = 32;
 
 /// The source of an expression, which determines how strictly it is parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(super) enum ExpressionOrigin {
     /// An API request.
     New,
     /// The replicated state. Every expression that feature level 2 accepted must still parse.
     Stored,
 }
 
-pub(super) fn parse(text: &str, origin: Origin) -> Result<Expression, BadExpression> {
+pub(super) fn parse(text: &str, origin: ExpressionOrigin) -> Result<Expression, ParseExpressionError> {
     if text.len() > BYTES_MAX {
-        return Err(BadExpression { what: format!("the expression has more than {BYTES_MAX} bytes"), place: 1 });
+        return Err(ParseExpressionError { what: format!("the expression has more than {BYTES_MAX} bytes"), place: 1 });
     }
     let tokens = tokens(text)?;
     let patterns = tokens.iter().filter(|(_, token)| matches!(token, Token::Word(word) if word == "matches")).count();
-    let budget = if origin == Origin::New { Budget::for_new(patterns) } else { Budget::for_stored() };
+    let budget =
+        if origin == ExpressionOrigin::New { RegexBudget::for_new(patterns) } else { RegexBudget::for_stored() };
     let mut parser = Parser { tokens, next: 0, end: text.chars().count(), origin, budget, has_changed_meaning: false };
-    let root = parser.either(0)?;
+    let root = parser.parse_or(0)?;
     match parser.peek() {
         None => Ok(Expression { root, has_changed_meaning: parser.has_changed_meaning }),
         Some(_) => Err(parser.unexpected("`and`, `or` or the end of the expression")),
@@ -42,25 +43,25 @@ enum Token {
         text: String,
         has_escapes: bool,
     },
-    Sign(&'static str),
+    Symbol(&'static str),
 }
 
-const SIGNS: [&str; 7] = ["==", "!=", "(", ")", ".", "[", "]"];
+const SYMBOLS: [&str; 7] = ["==", "!=", "(", ")", ".", "[", "]"];
 
-fn tokens(text: &str) -> Result<Vec<(usize, Token)>, BadExpression> {
+fn tokens(text: &str) -> Result<Vec<(usize, Token)>, ParseExpressionError> {
     let characters: Vec<char> = text.chars().collect();
     let (mut found, mut place) = (Vec::new(), 0);
     while let Some(first) = characters.get(place).copied() {
         let begin = place;
-        let bad = |what: &str| BadExpression { what: what.into(), place: begin + 1 };
+        let bad = |what: &str| ParseExpressionError { what: what.into(), place: begin + 1 };
         if first.is_whitespace() {
             place += 1;
             continue;
         }
-        let sign = SIGNS.iter().find(|sign| characters[place..].iter().take(sign.len()).copied().eq(sign.chars()));
+        let sign = SYMBOLS.iter().find(|sign| characters[place..].iter().take(sign.len()).copied().eq(sign.chars()));
         if let Some(sign) = sign {
             place += sign.len();
-            found.push((begin, Token::Sign(sign)));
+            found.push((begin, Token::Symbol(sign)));
         } else if first == '"' || first == '`' {
             let mut quoted = String::new();
             loop {
@@ -99,8 +100,8 @@ struct Parser {
     tokens: Vec<(usize, Token)>,
     next: usize,
     end: usize,
-    origin: Origin,
-    budget: Budget,
+    origin: ExpressionOrigin,
+    budget: RegexBudget,
     has_changed_meaning: bool,
 }
 
@@ -122,92 +123,92 @@ impl Parser {
         token
     }
 
-    fn takes_word(&mut self, word: &str) -> bool {
+    fn consume_word(&mut self, word: &str) -> bool {
         let is_next = matches!(self.peek(), Some(Token::Word(next)) if next == word);
         self.next += usize::from(is_next);
         is_next
     }
 
-    fn takes_sign(&mut self, sign: &str) -> bool {
-        let is_next = matches!(self.peek(), Some(Token::Sign(next)) if *next == sign);
+    fn consume_symbol(&mut self, sign: &str) -> bool {
+        let is_next = matches!(self.peek(), Some(Token::Symbol(next)) if *next == sign);
         self.next += usize::from(is_next);
         is_next
     }
 
-    fn unexpected(&self, expected: &str) -> BadExpression {
+    fn unexpected(&self, expected: &str) -> ParseExpressionError {
         let found = match self.peek() {
-            Some(Token::Word(text) | Token::Quoted { text, .. }) => format!("`{}`", Given::new(text)),
-            Some(Token::Sign(sign)) => format!("`{sign}`"),
+            Some(Token::Word(text) | Token::Quoted { text, .. }) => format!("`{}`", Redacted::new(text)),
+            Some(Token::Symbol(sign)) => format!("`{sign}`"),
             None => "the end of the expression".into(),
         };
-        BadExpression { what: format!("expected {expected}, found {found}"), place: self.place() }
+        ParseExpressionError { what: format!("expected {expected}, found {found}"), place: self.position() }
     }
 
     /// Returns the 1-based character position of the next token.
-    fn place(&self) -> usize {
+    fn position(&self) -> usize {
         self.tokens.get(self.next).map_or(self.end, |(place, _)| *place) + 1
     }
 
-    fn either(&mut self, depth: usize) -> Result<Node, BadExpression> {
-        let mut operands = vec![self.both(depth)?];
-        while self.takes_word("or") {
-            operands.push(self.both(depth)?);
+    fn parse_or(&mut self, depth: usize) -> Result<Node, ParseExpressionError> {
+        let mut operands = vec![self.parse_and(depth)?];
+        while self.consume_word("or") {
+            operands.push(self.parse_and(depth)?);
         }
         Ok(Node::Or(operands))
     }
 
-    fn both(&mut self, depth: usize) -> Result<Node, BadExpression> {
-        let mut operands = vec![self.one(depth)?];
-        while self.takes_word("and") {
-            operands.push(self.one(depth)?);
+    fn parse_and(&mut self, depth: usize) -> Result<Node, ParseExpressionError> {
+        let mut operands = vec![self.parse_unary(depth)?];
+        while self.consume_word("and") {
+            operands.push(self.parse_unary(depth)?);
         }
         Ok(Node::And(operands))
     }
 
-    fn one(&mut self, depth: usize) -> Result<Node, BadExpression> {
+    fn parse_unary(&mut self, depth: usize) -> Result<Node, ParseExpressionError> {
         if depth > DEPTH_MAX {
             let what =
                 format!("at most {DEPTH_MAX} levels of parentheses and `not` are allowed; the limit is exceeded");
-            return Err(BadExpression { what, place: self.place() });
+            return Err(ParseExpressionError { what, place: self.position() });
         }
-        if self.takes_word("not") {
-            return Ok(Node::Not(Box::new(self.one(depth + 1)?)));
+        if self.consume_word("not") {
+            return Ok(Node::Not(Box::new(self.parse_unary(depth + 1)?)));
         }
-        if self.takes_sign("(") {
-            let inner = self.either(depth + 1)?;
-            return if self.takes_sign(")") { Ok(inner) } else { Err(self.unexpected("`)`")) };
+        if self.consume_symbol("(") {
+            let inner = self.parse_or(depth + 1)?;
+            return if self.consume_symbol(")") { Ok(inner) } else { Err(self.unexpected("`)`")) };
         }
-        self.test()
+        self.parse_comparison()
     }
 
-    fn test(&mut self) -> Result<Node, BadExpression> {
+    fn parse_comparison(&mut self) -> Result<Node, ParseExpressionError> {
         let begin = self.next;
         let value = self.literal();
-        let is_negated = value.is_some() && self.takes_word("not");
-        if let Some(value) = value.filter(|_| self.takes_word("in")) {
+        let is_negated = value.is_some() && self.consume_word("not");
+        if let Some(value) = value.filter(|_| self.consume_word("in")) {
             let (value, selector) = (self.decode(value)?, self.selector()?);
-            return Ok(Node::Test { selector, test: Test::Contains(value), wants: !is_negated });
+            return Ok(Node::Test { selector, test: Comparison::Contains(value), wants: !is_negated });
         }
         self.next = begin;
         let selector = self.selector()?;
-        if self.takes_word("is") {
-            let is_negated = self.takes_word("not");
-            return match self.takes_word("empty") {
-                true => Ok(Node::Test { selector, test: Test::Empty, wants: !is_negated }),
+        if self.consume_word("is") {
+            let is_negated = self.consume_word("not");
+            return match self.consume_word("empty") {
+                true => Ok(Node::Test { selector, test: Comparison::Empty, wants: !is_negated }),
                 false => Err(self.unexpected("`empty`")),
             };
         }
-        let is_equal = self.takes_sign("==");
+        let is_equal = self.consume_symbol("==");
         // Feature level 2 parsed `== !=` as `!=`, so stored expressions may still use that form.
-        let is_other = (!is_equal || self.origin == Origin::Stored) && self.takes_sign("!=");
+        let is_other = (!is_equal || self.origin == ExpressionOrigin::Stored) && self.consume_symbol("!=");
         if is_equal || is_other {
-            return Ok(Node::Test { selector, test: Test::Is(self.string()?), wants: !is_other });
+            return Ok(Node::Test { selector, test: Comparison::Equals(self.string()?), wants: !is_other });
         }
-        let is_negated = self.takes_word("not");
-        let test = if self.takes_word("contains") {
-            Test::Contains(self.string()?)
-        } else if self.takes_word("matches") {
-            Test::Matches(self.pattern()?)
+        let is_negated = self.consume_word("not");
+        let test = if self.consume_word("contains") {
+            Comparison::Contains(self.string()?)
+        } else if self.consume_word("matches") {
+            Comparison::Matches(self.pattern()?)
         } else {
             return Err(self.unexpected("`==`, `!=`, `in`, `contains`, `matches` or `is empty`"));
         };
@@ -216,29 +217,29 @@ impl Parser {
 
     /// Parses a quoted string, a number, or words joined by dots.
     fn literal(&mut self) -> Option<Literal> {
-        let place = self.place();
+        let place = self.position();
         let literal = match self.peek()?.clone() {
             Token::Quoted { text, has_escapes } => Literal { text, has_escapes, place },
             Token::Word(mut text) => {
                 self.next += 1;
-                while self.takes_sign(".") {
+                while self.consume_symbol(".") {
                     let Some(Token::Word(more)) = self.take() else { return None };
                     text = format!("{text}.{more}");
                 }
                 return Some(Literal { text, has_escapes: false, place });
             }
-            Token::Sign(_) => return None,
+            Token::Symbol(_) => return None,
         };
         self.next += 1;
         Some(literal)
     }
 
-    fn string(&mut self) -> Result<String, BadExpression> {
+    fn string(&mut self) -> Result<String, ParseExpressionError> {
         let literal = self.literal().ok_or_else(|| self.unexpected("a value"))?;
         self.decode(literal)
     }
 
-    fn decode(&mut self, Literal { text, has_escapes, place }: Literal) -> Result<String, BadExpression> {
+    fn decode(&mut self, Literal { text, has_escapes, place }: Literal) -> Result<String, ParseExpressionError> {
         if !has_escapes {
             return Ok(text);
         }
@@ -248,12 +249,12 @@ impl Parser {
                 self.has_changed_meaning |= decoded != former;
                 Ok(decoded)
             }
-            Err(_) if self.origin == Origin::Stored => Ok(former),
-            Err(what) => Err(BadExpression { what, place }),
+            Err(_) if self.origin == ExpressionOrigin::Stored => Ok(former),
+            Err(what) => Err(ParseExpressionError { what, place }),
         }
     }
 
-    fn pattern(&mut self) -> Result<Regex, BadExpression> {
+    fn pattern(&mut self) -> Result<Regex, ParseExpressionError> {
         let Literal { text, has_escapes, place } = self.literal().ok_or_else(|| self.unexpected("a value"))?;
         let (decoded, former) = if has_escapes {
             (escapes::decode(&text, true), escapes::drop_backslashes(&text))
@@ -266,14 +267,14 @@ impl Parser {
                 self.has_changed_meaning |= now != before;
                 Ok(regex)
             }
-            Err(what) if self.origin == Origin::Stored => {
-                self.budget.compile_untranslated(&former).map_err(|_| BadExpression { what, place })
+            Err(what) if self.origin == ExpressionOrigin::Stored => {
+                self.budget.compile_untranslated(&former).map_err(|_| ParseExpressionError { what, place })
             }
-            Err(what) => Err(BadExpression { what, place }),
+            Err(what) => Err(ParseExpressionError { what, place }),
         }
     }
 
-    fn selector(&mut self) -> Result<Selector, BadExpression> {
+    fn selector(&mut self) -> Result<Selector, ParseExpressionError> {
         let mut names = match self.peek().cloned() {
             Some(Token::Word(word)) => {
                 self.next += 1;
@@ -287,7 +288,7 @@ impl Parser {
             _ => return Err(self.unexpected("a field name")),
         };
         loop {
-            if self.takes_sign(".") {
+            if self.consume_symbol(".") {
                 match self.take() {
                     Some(Token::Word(word)) => names.push(word),
                     _ => {
@@ -295,9 +296,9 @@ impl Parser {
                         return Err(self.unexpected("a field name"));
                     }
                 }
-            } else if self.takes_sign("[") {
+            } else if self.consume_symbol("[") {
                 let name = if matches!(self.peek(), Some(Token::Quoted { .. })) { Some(self.string()?) } else { None };
-                match (name, self.takes_sign("]")) {
+                match (name, self.consume_symbol("]")) {
                     (Some(name), true) => names.push(name),
                     _ => return Err(self.unexpected("a quoted field name followed by `]`")),
                 }

@@ -1,6 +1,6 @@
 //! Compiles the regular expressions of the `matches` operator, with Go's semantics and a bounded compilation cost.
 
-use carrack_authority::redacted::Given;
+use carrack_authority::redacted::Redacted;
 use regex::{Regex, RegexBuilder};
 
 /// Maximum compiled size of one pattern.
@@ -12,12 +12,12 @@ const EXPRESSION_BYTES_MAX: usize = 2 << 20;
 const FOLDED_CLASSES_MAX: usize = 32;
 
 /// The remaining compilation budget for the patterns of one expression.
-pub(super) struct Budget {
+pub(super) struct RegexBudget {
     bytes_per_pattern: usize,
     folded_classes: usize,
 }
 
-impl Budget {
+impl RegexBudget {
     pub(super) fn for_new(patterns: usize) -> Self {
         let bytes_per_pattern = (EXPRESSION_BYTES_MAX / patterns.max(1)).min(PATTERN_BYTES_MAX);
         Self { bytes_per_pattern, folded_classes: FOLDED_CLASSES_MAX }
@@ -38,7 +38,7 @@ impl Budget {
             })?;
         }
         self.compile_untranslated(&translated).map_err(|error| {
-            let pattern = Given::new(pattern);
+            let pattern = Redacted::new(pattern);
             match error {
                 regex::Error::CompiledTooBig(limit) => format!(
                     "use fewer patterns or smaller repetition counts: more than {limit} bytes are needed to compile `{pattern}`"

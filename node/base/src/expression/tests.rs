@@ -9,7 +9,7 @@ fn holds(text: &str) -> bool {
         "Name": "web", "Count": 3, "Local": true, "Tags": ["a", "b c"], "Meta": { "team": "shop", "a.b": "x" }, "None": [],
         "value": { "ns": "default", "sa": "web-1" },
     });
-    Expression::parse(text).unwrap_or_else(|error| panic!("{text}: {error}")).holds(&record)
+    Expression::parse(text).unwrap_or_else(|error| panic!("{text}: {error}")).matches(&record)
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn of_a_list_on_the_way_one_element_is_enough() {
     let record = json!({ "Policies": [{ "Name": "a", "In": ["dc1"] }, { "Name": "b" }], "Meta": { "team": "shop" } });
     let holds = |text: &str| {
         let is_list = |name: &str| ["Policies", "Roles"].contains(&name);
-        Expression::parse(text).unwrap().holds_of_row(&record, &is_list)
+        Expression::parse(text).unwrap().matches_row(&record, &is_list)
     };
     for text in [
         "Policies.Name == a",
@@ -90,7 +90,7 @@ fn what_is_no_expression_is_refused_with_its_place() {
 }
 
 fn matches(expression: &Expression, value: &str) -> bool {
-    expression.holds(&json!({ "v": value }))
+    expression.matches(&json!({ "v": value }))
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn the_cost_of_all_patterns_together_is_bounded() {
 
 #[test]
 fn an_absent_claim_is_the_empty_string_except_to_a_test_for_its_presence() {
-    let holds = |text: &str| Expression::parse(text).unwrap().holds(&json!({ "value": { "empty": "" } }));
+    let holds = |text: &str| Expression::parse(text).unwrap().matches(&json!({ "value": { "empty": "" } }));
     let true_ones = ["empty in value", "absent not in value", "value.absent == ``", "value.absent matches `^$`"];
     assert!(true_ones.into_iter().all(holds));
     assert!(!["absent in value", "value.absent != ``", "value.absent not matches `^$`"].into_iter().any(holds));
@@ -183,6 +183,6 @@ fn an_absent_claim_is_the_empty_string_except_to_a_test_for_its_presence() {
 proptest::proptest! {
     #[test]
     fn any_text_is_read_without_a_panic(text in "[a-z\"`()=!. \\[\\]]{0,40}") {
-        let _ = Expression::parse(&text).map(|it| it.holds(&json!({ "a": 1 })));
+        let _ = Expression::parse(&text).map(|it| it.matches(&json!({ "a": 1 })));
     }
 }

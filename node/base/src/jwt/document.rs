@@ -48,7 +48,7 @@ impl Bundle {
     pub fn to_json(&self) -> Value {
         let roots = self.roots.iter().filter_map(|root| {
             let facts = CertificateFacts::read(root.as_bytes()).ok()?;
-            let mut key = jwk::numbers(&facts.public_key);
+            let mut key = jwk::key_members(&facts.public_key);
             key.insert("use".into(), "x509-svid".into());
             key.insert("x5c".into(), json!([STANDARD.encode(root.as_bytes())]));
             Some(Value::Object(key))
@@ -90,14 +90,14 @@ impl Bundle {
         }
     }
 
-    fn add_entry(&mut self, entry: &Value, source: Source) -> Result<(), Unusable> {
-        let skip = |reason: String| Err(Unusable::Skipped(reason));
+    fn add_entry(&mut self, entry: &Value, source: BundleSource) -> Result<(), IgnoreReason> {
+        let skip = |reason: String| Err(IgnoreReason::Skipped(reason));
         let Some(usage) = entry["use"].as_str() else { return skip("it has no `use`".into()) };
         match entry["kty"].as_str() {
             Some("EC" | "RSA" | "OKP") => {}
             Some(other) => return skip(format!("its key type `{}` is unknown", printable(other))),
             // Older releases accepted hand-written entries with only `use` and `x5c`.
-            None if usage == "x509-svid" && source != Source::Endpoint => {}
+            None if usage == "x509-svid" && source != BundleSource::Endpoint => {}
             None => return skip("it has no `kty`".into()),
         }
         if expect_public_set(entry).is_err() {
@@ -107,9 +107,9 @@ impl Bundle {
             ("x509-svid", None) => return skip("it has no certificate in `x5c`".into()),
             ("x509-svid", Some(first)) => {
                 let der = first.as_str().and_then(decode_base64).ok_or_else(|| "it is not valid base64".to_owned());
-                self.add_root(der.and_then(|der| check_root(der.into())).map_err(Unusable::BadCertificate)?);
+                self.add_root(der.and_then(|der| check_root(der.into())).map_err(IgnoreReason::BadCertificate)?);
             }
-            ("jwt-svid", _) => self.keys.push(jwt_key(entry).map_err(Unusable::Skipped)?),
+            ("jwt-svid", _) => self.keys.push(jwt_key(entry).map_err(IgnoreReason::Skipped)?),
             (other, _) => return skip(format!("its `use` value `{}` is unknown", printable(other))),
         }
         Ok(())
@@ -117,14 +117,14 @@ impl Bundle {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Source {
+enum BundleSource {
     Stored,
     Endpoint,
     Operator,
 }
 
 /// The reason why a bundle entry is ignored.
-enum Unusable {
+enum IgnoreReason {
     Skipped(String),
     BadCertificate(String),
 }
@@ -138,7 +138,7 @@ pub fn write<'a>(
 ) -> Value {
     let bundle = Bundle {
         roots: roots.into_iter().cloned().collect(),
-        keys: keys.into_iter().map(jwk::of_svids).collect(),
+        keys: keys.into_iter().map(jwk::for_spiffe_bundle).collect(),
         sequence: Some(sequence),
         refresh_hint: Some(refresh_hint),
         ignored: Vec::new(),
@@ -148,12 +148,12 @@ pub fn write<'a>(
 
 /// Parses a stored bundle. Older releases stored bundles unfiltered, so unusable entries are ignored here too.
 pub fn read(text: &str) -> Result<Bundle, String> {
-    parse(text, Source::Stored)
+    parse(text, BundleSource::Stored)
 }
 
 /// Parses the response of a bundle endpoint.
 pub fn read_fetched(text: &str) -> Result<Bundle, String> {
-    parse(text, Source::Endpoint)
+    parse(text, BundleSource::Endpoint)
 }
 
 /// Parses a bundle that an operator supplies, in the SPIFFE format or as PEM CA certificates. Fails if it contains a
@@ -163,7 +163,7 @@ pub fn read_supplied(text: &str) -> Result<Bundle, String> {
         return parse_pem(text);
     }
     expect_public(text).map_err(|error| error.to_string())?;
-    parse(text, Source::Operator)
+    parse(text, BundleSource::Operator)
 }
 
 /// Returns whether the text has a PEM block and is not a JSON object.
@@ -171,11 +171,11 @@ pub fn is_pem(text: &str) -> bool {
     !text.trim_start_matches('\u{feff}').trim_start().starts_with('{') && text.contains("-----BEGIN ")
 }
 
-fn parse(text: &str, source: Source) -> Result<Bundle, String> {
+fn parse(text: &str, source: BundleSource) -> Result<Bundle, String> {
     if text.len() > SOURCE_BYTES_MAX {
         return Err(format!("it has {} bytes, and the limit is {SOURCE_BYTES_MAX}", text.len()));
     }
-    let expected = if source == Source::Operator { "neither PEM nor valid JSON" } else { "not valid JSON" };
+    let expected = if source == BundleSource::Operator { "neither PEM nor valid JSON" } else { "not valid JSON" };
     let set: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
         .map_err(|error| format!("it is {expected} ({error})"))?;
     let entries = set["keys"].as_array().ok_or("it has no `keys` array, so it is not a SPIFFE bundle")?;
@@ -189,8 +189,8 @@ fn parse(text: &str, source: Source) -> Result<Bundle, String> {
     for (index, entry) in entries.iter().enumerate() {
         let reason = match bundle.add_entry(entry, source) {
             Ok(()) => continue,
-            Err(Unusable::Skipped(reason)) => reason,
-            Err(Unusable::BadCertificate(reason)) => {
+            Err(IgnoreReason::Skipped(reason)) => reason,
+            Err(IgnoreReason::BadCertificate(reason)) => {
                 bad_certificate
                     .get_or_insert_with(|| format!("the certificate in keys[{index}] is unusable: {reason}"));
                 format!("its certificate is unusable: {reason}")
@@ -201,7 +201,9 @@ fn parse(text: &str, source: Source) -> Result<Bundle, String> {
     // If the only content is an unusable certificate, the operator has picked the wrong file. Fail instead of
     // withdrawing every key.
     match bad_certificate {
-        Some(error) if source == Source::Operator && bundle.roots.is_empty() && bundle.keys.is_empty() => Err(error),
+        Some(error) if source == BundleSource::Operator && bundle.roots.is_empty() && bundle.keys.is_empty() => {
+            Err(error)
+        }
         _ => Ok(bundle),
     }
 }

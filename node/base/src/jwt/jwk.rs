@@ -24,7 +24,7 @@ pub const fn algorithm(kind: KeyKind) -> &'static str {
 }
 
 /// Returns the JWK members that hold the key type and key material, without `kid`, `use` or `alg`.
-pub(crate) fn numbers(key: &PublicKey) -> Map<String, Value> {
+pub(crate) fn key_members(key: &PublicKey) -> Map<String, Value> {
     let text = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
     let value = match key.numbers() {
         KeyNumbers::Ec { x, y } => {
@@ -41,16 +41,16 @@ pub(crate) fn numbers(key: &PublicKey) -> Map<String, Value> {
 }
 
 /// Encodes a JWT-SVID signing key as a JWK for a SPIFFE bundle.
-pub fn of_svids(key: &PublicKey) -> Value {
-    let mut map = numbers(key);
+pub fn for_spiffe_bundle(key: &PublicKey) -> Value {
+    let mut map = key_members(key);
     map.insert("kid".into(), key_id(&key.id).into());
     map.insert("use".into(), "jwt-svid".into());
     Value::Object(map)
 }
 
 /// Encodes a JWT-SVID signing key as a JWK for OpenID Connect clients.
-pub fn of_open_id(key: &PublicKey) -> Value {
-    let mut map = numbers(key);
+pub fn for_oidc(key: &PublicKey) -> Value {
+    let mut map = key_members(key);
     map.insert("kid".into(), key_id(&key.id).into());
     map.insert("use".into(), "sig".into());
     map.insert("alg".into(), algorithm(key.kind).into());

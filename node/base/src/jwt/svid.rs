@@ -7,7 +7,7 @@ use carrack_authority::{
     key::{KeyKind, Signer, SignerError},
     spiffe::{SpiffeId, SpiffeUri, TrustDomain},
     time::Timestamp,
-    x509::signature::ecdsa_numbers,
+    x509::signature::ecdsa_der_to_jws,
 };
 use serde_json::{Map, Value, json};
 
@@ -66,8 +66,8 @@ pub fn sign(signer: &dyn Signer, claims: &Claims<'_>) -> Result<String, SignerEr
     let signed = format!("{}.{}", text(header.to_string().as_bytes()), text(body.to_string().as_bytes()));
     let signature = signer.sign(signed.as_bytes())?;
     let signature = match key.kind {
-        KeyKind::EcP256 => ecdsa_numbers(&signature, 32),
-        KeyKind::EcP384 => ecdsa_numbers(&signature, 48),
+        KeyKind::EcP256 => ecdsa_der_to_jws(&signature, 32),
+        KeyKind::EcP384 => ecdsa_der_to_jws(&signature, 48),
         _ => Some(signature),
     };
     let unreadable = || SignerError { kind: key.kind, id: key.id, reason: "the ECDSA signature is malformed".into() };

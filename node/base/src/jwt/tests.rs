@@ -7,7 +7,7 @@ use carrack_authority::{
     key::{KeyKind, Signer},
     spiffe::SpiffeId,
     time::Timestamp,
-    trust::signs_jwts,
+    trust::can_sign_jwts,
 };
 use serde_json::{Value, json};
 
@@ -15,13 +15,13 @@ use super::{
     document, jwk,
     svid::{Claims, sign, trust_domain, verify},
 };
-use crate::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
+use crate::keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory};
 
 const NOW: Timestamp = Timestamp(1_767_225_600_000);
 
 fn signer(kind: KeyKind) -> std::sync::Arc<dyn Signer> {
-    let key = AwsLcKeyMaker.make(kind).unwrap();
-    AwsLcKeyMaker.signer(&key).unwrap()
+    let key = AwsLcKeyFactory.generate(kind).unwrap();
+    AwsLcKeyFactory.signer(&key).unwrap()
 }
 
 fn token(signer: &dyn Signer, audiences: &[&str]) -> String {
@@ -34,7 +34,7 @@ fn token(signer: &dyn Signer, audiences: &[&str]) -> String {
 
 #[test]
 fn a_token_of_each_kind_of_key_is_verified_by_its_key_in_the_bundle() {
-    for kind in KeyKind::ALL.into_iter().filter(|kind| signs_jwts(*kind)) {
+    for kind in KeyKind::ALL.into_iter().filter(|kind| can_sign_jwts(*kind)) {
         let signer = signer(kind);
         let token = token(&*signer, &["a", "b"]);
         let bundle = document::write([], [signer.public_key()], 7, Duration::from_secs(300)).to_string();
@@ -43,7 +43,7 @@ fn a_token_of_each_kind_of_key_is_verified_by_its_key_in_the_bundle() {
         assert_eq!(id, "spiffe://example.org/ns/default/dc/dc1/svc/web", "{kind}");
         assert_eq!((&claims["iss"], &claims["aud"]), (&json!("https://id.example.org"), &json!(["a", "b"])));
         assert_eq!(trust_domain(&token).unwrap().as_str(), "example.org");
-        let of_open_id = jwk::of_open_id(signer.public_key());
+        let of_open_id = jwk::for_oidc(signer.public_key());
         assert!(verify(&token, std::slice::from_ref(&of_open_id), "a", NOW).is_ok(), "{kind}");
 
         let key = jsonwebtoken::DecodingKey::from_jwk(&serde_json::from_value(of_open_id).unwrap()).unwrap();
@@ -58,12 +58,14 @@ fn a_token_of_each_kind_of_key_is_verified_by_its_key_in_the_bundle() {
 fn a_token_that_is_old_foreign_or_changed_is_refused() {
     let (own, other) = (signer(KeyKind::EcP256), signer(KeyKind::EcP256));
     let token = token(&*own, &["a"]);
-    let key = [jwk::of_svids(own.public_key())];
+    let key = [jwk::for_spiffe_bundle(own.public_key())];
     let refused =
         |token: &str, key: &[Value], audience: &str, now: Timestamp| verify(token, key, audience, now).unwrap_err();
     assert!(refused(&token, &key, "b", NOW).contains("another audience"));
     assert!(refused(&token, &key, "a", NOW.plus(Duration::from_secs(331))).contains("expired"));
-    assert!(refused(&token, &[jwk::of_svids(other.public_key())], "a", NOW).contains("no key of its trust domain"));
+    assert!(
+        refused(&token, &[jwk::for_spiffe_bundle(other.public_key())], "a", NOW).contains("no key of its trust domain")
+    );
     let mut parts: Vec<String> = token.split('.').map(str::to_owned).collect();
     let body = json!({ "sub": "spiffe://example.org/admin", "aud": ["a"], "exp": 4_000_000_000_u64 });
     parts[1] = URL_SAFE_NO_PAD.encode(body.to_string());

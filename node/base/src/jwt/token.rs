@@ -43,10 +43,7 @@ pub enum TokenError {
     Unsigned,
     /// The algorithm is unknown or not allowed.
     #[error("it is signed by {found}, but the accepted algorithms are {allowed}")]
-    Algorithm {
-        found: String,
-        allowed: String,
-    },
+    Algorithm { found: String, allowed: String },
     /// RFC 7515 section 4.1.11 requires a verifier to reject critical extensions that it does not implement.
     #[error("its header has `crit` ({0}), and no critical header extension is supported")]
     Critical(String),

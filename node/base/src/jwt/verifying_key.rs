@@ -7,7 +7,7 @@ use base64::{
 };
 use carrack_authority::x509::{
     DerError,
-    pem::{CERTIFICATE, same_as},
+    pem::{CERTIFICATE, label_matches},
     public_key::external::ExternalKey,
 };
 use serde_json::{Value, json};
@@ -84,7 +84,7 @@ impl VerifyingKey {
             "RSA PUBLIC KEY" => {
                 ExternalKey::from_pkcs1(&der).or_else(|error| ExternalKey::from_spki(&der).or(Err(error)))?
             }
-            label if same_as(label, CERTIFICATE) => ExternalKey::from_certificate(&der)?,
+            label if label_matches(label, CERTIFICATE) => ExternalKey::from_certificate(&der)?,
             _ => return Err(KeyError::Pem),
         })
     }

@@ -15,7 +15,7 @@ use rustls_pki_types::{PrivateKeyDer, pem::PemObject};
 use zeroize::{Zeroize, Zeroizing};
 
 use super::{
-    secret::{KeyError, KeyMaker, SecretKey},
+    secret::{KeyError, KeyFactory, SecretKey},
     signer::SoftwareSigner,
 };
 
@@ -25,12 +25,12 @@ pub const KEY_PEM_BYTES_MAX: usize = 64 * 1024;
 
 /// Generates and imports private keys with aws-lc.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct AwsLcKeyMaker;
+pub struct AwsLcKeyFactory;
 
-impl KeyMaker for AwsLcKeyMaker {
-    fn make(&self, kind: KeyKind) -> Result<SecretKey, KeyError> {
-        let pair = KeyPair::generate(kind).ok_or(KeyError::NotMade { kind })?;
-        pair.to_secret_key().ok_or(KeyError::NotMade { kind })
+impl KeyFactory for AwsLcKeyFactory {
+    fn generate(&self, kind: KeyKind) -> Result<SecretKey, KeyError> {
+        let pair = KeyPair::generate(kind).ok_or(KeyError::GenerationFailed { kind })?;
+        pair.to_secret_key().ok_or(KeyError::GenerationFailed { kind })
     }
 
     fn import(&self, pem: &str) -> Result<SecretKey, KeyError> {
@@ -40,7 +40,7 @@ impl KeyMaker for AwsLcKeyMaker {
         let mut der = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| KeyError::NoPem)?;
         let pair = KeyPair::from_any_der(&der);
         der.zeroize();
-        pair.and_then(|pair| pair.to_secret_key()).ok_or(KeyError::NotAccepted)
+        pair.and_then(|pair| pair.to_secret_key()).ok_or(KeyError::Unsupported)
     }
 
     fn signer(&self, key: &SecretKey) -> Result<Arc<dyn Signer>, KeyError> {
@@ -126,14 +126,14 @@ impl KeyPair {
     fn to_secret_key(&self) -> Option<SecretKey> {
         let pkcs8 = match self {
             Self::Ec(_, pair) => Zeroizing::new(pair.to_pkcs8v1().ok()?.as_ref().to_vec()),
-            Self::Ed25519(pair) => wiped(&AsDer::<Pkcs8V1Der<'_>>::as_der(pair).ok()?),
-            Self::Rsa(_, pair) => wiped(&AsDer::<Pkcs8V1Der<'_>>::as_der(pair).ok()?),
+            Self::Ed25519(pair) => zeroizing_copy(&AsDer::<Pkcs8V1Der<'_>>::as_der(pair).ok()?),
+            Self::Rsa(_, pair) => zeroizing_copy(&AsDer::<Pkcs8V1Der<'_>>::as_der(pair).ok()?),
         };
         Some(SecretKey::from_checked_pkcs8(self.kind(), pkcs8))
     }
 }
 
-fn wiped(der: &Pkcs8V1Der<'_>) -> Zeroizing<Vec<u8>> {
+fn zeroizing_copy(der: &Pkcs8V1Der<'_>) -> Zeroizing<Vec<u8>> {
     Zeroizing::new(der.as_ref().to_vec())
 }
 

@@ -33,7 +33,7 @@ pub enum PoolError {
     Stopped,
 }
 
-/// Runs signing jobs. Production servers use [`SigningThreads`]. The simulator uses [`Inline`], which runs each job
+/// Runs signing jobs. Production servers use [`SigningThreads`]. The simulator uses [`InlineExecutor`], which runs each job
 /// immediately.
 pub trait Executor: Send + Sync {
     /// Accepts a job or rejects it immediately, and never blocks. If a job is dropped without running, its caller gets
@@ -46,9 +46,9 @@ pub trait Executor: Send + Sync {
 
 /// An executor that runs each job immediately on the caller's thread, for the simulator and tests.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Inline;
+pub struct InlineExecutor;
 
-impl Executor for Inline {
+impl Executor for InlineExecutor {
     fn execute(&self, job: Job) -> Result<(), PoolError> {
         job();
         Ok(())

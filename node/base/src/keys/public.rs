@@ -2,7 +2,7 @@
 //! Private keys often sit in neighboring files, and accepted text is replicated to every server and returned by read
 //! APIs.
 
-use carrack_authority::x509::pem::{CERTIFICATE, same_as};
+use carrack_authority::x509::pem::{CERTIFICATE, label_matches};
 use serde_json::Value;
 
 const BEGIN: &str = "-----BEGIN ";
@@ -15,16 +15,14 @@ const PRIVATE_MEMBERS: [&str; 8] = ["d", "p", "q", "dp", "dq", "qi", "oth", "k"]
 
 /// The input contains something other than public keys and certificates. The error never quotes the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotPublic {
+pub enum NotPublicKeyError {
     /// A PEM block is neither a public key nor a certificate.
     #[error(
         "it has a PEM block that is neither PUBLIC KEY, RSA PUBLIC KEY nor CERTIFICATE; if the block is a private key, supply the public key instead (`openssl pkey -in FILE -pubout` prints it)"
     )]
     Block,
     /// A JWK contains private key material.
-    #[error(
-        "keys[{place}] has the private member `{member}`; remove d, p, q, dp, dq, qi, oth and k from each key"
-    )]
+    #[error("keys[{place}] has the private member `{member}`; remove d, p, q, dp, dq, qi, oth and k from each key")]
     Member {
         /// Index of the key in the set.
         place: usize,
@@ -48,23 +46,23 @@ pub fn blocks(text: &str) -> impl Iterator<Item = &str> {
 
 /// Fails if the text contains a private key. It does not check that a public key is present; the parser does that
 /// later.
-pub fn expect_public(text: &str) -> Result<(), NotPublic> {
+pub fn expect_public(text: &str) -> Result<(), NotPublicKeyError> {
     if let Ok(set) = serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}')) {
         return expect_public_set(&set);
     }
-    let is_public = |label: &str| PUBLIC_LABELS.contains(&label) || same_as(label, CERTIFICATE);
+    let is_public = |label: &str| PUBLIC_LABELS.contains(&label) || label_matches(label, CERTIFICATE);
     let mut labels = text.split(BEGIN).skip(1).map(|after| after.split(HYPHENS).next().unwrap_or_default());
-    if labels.all(is_public) { Ok(()) } else { Err(NotPublic::Block) }
+    if labels.all(is_public) { Ok(()) } else { Err(NotPublicKeyError::Block) }
 }
 
 /// Fails if any key in a JWKS has a private member. A single JWK is treated as a set of one key.
-pub(crate) fn expect_public_set(set: &Value) -> Result<(), NotPublic> {
+pub(crate) fn expect_public_set(set: &Value) -> Result<(), NotPublicKeyError> {
     let keys = set["keys"].as_array().map_or(std::slice::from_ref(set), Vec::as_slice);
     for (place, key) in keys.iter().enumerate() {
         // Some serializers write the private members of a public key as null or as an empty array.
         let is_set = |value: &Value| !value.is_null() && !value.as_array().is_some_and(Vec::is_empty);
         if let Some(member) = PRIVATE_MEMBERS.into_iter().find(|member| is_set(&key[member])) {
-            return Err(NotPublic::Member { place, member });
+            return Err(NotPublicKeyError::Member { place, member });
         }
     }
     Ok(())
@@ -88,9 +86,13 @@ mod tests {
         for label in
             ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY", "ENCRYPTED PRIVATE KEY", "OPENSSH PRIVATE KEY"]
         {
-            assert_eq!(expect_public(&block(label)), Err(NotPublic::Block), "{label}");
+            assert_eq!(expect_public(&block(label)), Err(NotPublicKeyError::Block), "{label}");
             let beside = format!("{} {}", block("PUBLIC KEY"), block(label).replace('\n', " "));
-            assert_eq!(expect_public(&beside), Err(NotPublic::Block), "{label} beside a public key, on one line");
+            assert_eq!(
+                expect_public(&beside),
+                Err(NotPublicKeyError::Block),
+                "{label} beside a public key, on one line"
+            );
         }
     }
 
@@ -102,7 +104,7 @@ mod tests {
             let mut private = public.clone();
             private[member] = json!("AQAB");
             let refused = expect_public(&json!({ "keys": [public, private] }).to_string());
-            assert_eq!(refused, Err(NotPublic::Member { place: 1, member }));
+            assert_eq!(refused, Err(NotPublicKeyError::Member { place: 1, member }));
             assert!(expect_public(&private.to_string()).is_err(), "a key alone");
         }
     }

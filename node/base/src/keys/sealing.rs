@@ -124,22 +124,18 @@ pub enum SealError {
     BadIdentity,
     /// The number of recipients is out of bounds.
     #[error("expected between 1 and {RECIPIENTS_MAX} age recipients, but got {count}")]
-    RecipientCount {
-        count: usize,
-    },
+    RecipientCount { count: usize },
     #[error("age recipient {0} is listed twice")]
     DuplicateRecipient(Recipient),
     /// The value exceeds [`SEALED_BYTES_MAX`].
     #[error("cannot seal or unseal {bytes} bytes: that is more than the limit of {SEALED_BYTES_MAX}")]
-    TooLarge {
-        bytes: usize,
-    },
+    TooLarge { bytes: usize },
     /// The encryption failed.
     #[error("age encryption of the value failed")]
-    NotSealed,
+    EncryptionFailed,
     /// The value was not encrypted to this identity.
     #[error("the value is not sealed to the age recipient {0}")]
-    NotForUs(Recipient),
+    NotARecipient(Recipient),
     /// The sealed value is corrupt or not in the age format.
     #[error("the sealed value is damaged or is not in the age format")]
     Damaged,
@@ -161,13 +157,16 @@ impl Sealer for AgeSealer {
     fn seal(&self, plaintext: &[u8], recipients: &[Recipient]) -> Result<Vec<u8>, SealError> {
         check_sealable(plaintext, recipients)?;
         let parse = |recipient: &Recipient| age::x25519::Recipient::from_str(recipient.as_str());
-        let keys: Vec<_> = recipients.iter().map(parse).collect::<Result<_, _>>().map_err(|_| SealError::NotSealed)?;
+        let keys: Vec<_> =
+            recipients.iter().map(parse).collect::<Result<_, _>>().map_err(|_| SealError::EncryptionFailed)?;
         let encryptor = age::Encryptor::with_recipients(keys.iter().map(|key| key as &dyn age::Recipient));
         let mut sealed = Vec::new();
-        let mut writer =
-            encryptor.map_err(|_| SealError::NotSealed)?.wrap_output(&mut sealed).map_err(|_| SealError::NotSealed)?;
-        writer.write_all(plaintext).map_err(|_| SealError::NotSealed)?;
-        writer.finish().map_err(|_| SealError::NotSealed)?;
+        let mut writer = encryptor
+            .map_err(|_| SealError::EncryptionFailed)?
+            .wrap_output(&mut sealed)
+            .map_err(|_| SealError::EncryptionFailed)?;
+        writer.write_all(plaintext).map_err(|_| SealError::EncryptionFailed)?;
+        writer.finish().map_err(|_| SealError::EncryptionFailed)?;
         Ok(sealed)
     }
 
@@ -177,7 +176,7 @@ impl Sealer for AgeSealer {
         let decryptor = age::Decryptor::new(sealed).map_err(|_| SealError::Damaged)?;
         let opened = decryptor.decrypt(std::iter::once(&key as &dyn age::Identity));
         let reader = opened.map_err(|error| match error {
-            age::DecryptError::NoMatchingKeys => SealError::NotForUs(identity.recipient.clone()),
+            age::DecryptError::NoMatchingKeys => SealError::NotARecipient(identity.recipient.clone()),
             _ => SealError::Damaged,
         })?;
         // The plaintext is shorter than the ciphertext, so this buffer never reallocates and leaves no copy in freed

@@ -13,7 +13,7 @@ pub struct SecretKey {
 }
 
 impl SecretKey {
-    /// Wraps a PKCS#8 DER key whose type the caller has already checked. Use [`KeyMaker::import`] for untrusted input.
+    /// Wraps a PKCS#8 DER key whose type the caller has already checked. Use [`KeyFactory::import`] for untrusted input.
     pub fn from_checked_pkcs8(kind: KeyKind, pkcs8: Zeroizing<Vec<u8>>) -> Self {
         Self { kind, pkcs8 }
     }
@@ -58,9 +58,9 @@ const PEM_FRAME_BYTES: usize = 64;
 
 /// Generates and imports private keys, and creates signers for them. The simulator's implementation is seeded and signs
 /// deterministically.
-pub trait KeyMaker: Send + Sync {
+pub trait KeyFactory: Send + Sync {
     /// Generates a new private key.
-    fn make(&self, kind: KeyKind) -> Result<SecretKey, KeyError>;
+    fn generate(&self, kind: KeyKind) -> Result<SecretKey, KeyError>;
 
     /// Parses a PEM private key: PKCS#8, or the older SEC 1 (RFC 5915) and PKCS#1 formats.
     fn import(&self, pem: &str) -> Result<SecretKey, KeyError>;
@@ -74,23 +74,18 @@ pub trait KeyMaker: Send + Sync {
 pub enum KeyError {
     /// The cryptographic library failed to generate a key.
     #[error("cannot generate the {kind} key: the cryptographic library returned an error")]
-    NotMade {
-        kind: KeyKind,
-    },
+    GenerationFailed { kind: KeyKind },
     /// The text has no PEM block with a private key.
     #[error("no private key found: expected a PEM block labeled PRIVATE KEY, EC PRIVATE KEY or RSA PRIVATE KEY")]
     NoPem,
     /// The PEM text is larger than any supported key.
     #[error("the private key PEM has {bytes} bytes, and the limit is {bytes_max}")]
-    TooLarge {
-        bytes: usize,
-        bytes_max: usize,
-    },
+    TooLarge { bytes: usize, bytes_max: usize },
     /// The key is corrupt or has an unsupported type.
     #[error(
         "the private key is damaged or has an unsupported type; supported types are EC P-256 and P-384, Ed25519, and RSA 2048, 3072 and 4096"
     )]
-    NotAccepted,
+    Unsupported,
     /// The key's bytes do not decode as its declared key type.
     #[error("the stored {kind} key is damaged: it cannot be decoded as that key type")]
     Damaged {

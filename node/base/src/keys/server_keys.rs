@@ -14,14 +14,14 @@ use zeroize::Zeroizing;
 use super::{
     sealed_text::SealedText,
     sealing::{SealError, Sealer, SealingIdentity},
-    secret::{KeyError, KeyMaker, SecretKey},
+    secret::{KeyError, KeyFactory, SecretKey},
     store::{KeySlot, KeyStore, KeyStoreError},
 };
 
 /// This server's private keys, backed by its key store.
 pub struct ServerKeys {
     store: Arc<dyn KeyStore>,
-    maker: Arc<dyn KeyMaker>,
+    maker: Arc<dyn KeyFactory>,
     sealer: Arc<dyn Sealer>,
 }
 
@@ -40,10 +40,7 @@ pub enum ServerKeysError {
     Store(#[from] KeyStoreError),
     /// A key could not be generated or parsed.
     #[error("the key in {slot} cannot be used")]
-    Key {
-        slot: KeySlot,
-        source: KeyError,
-    },
+    Key { slot: KeySlot, source: KeyError },
     /// The sealing key could not be generated or parsed.
     #[error("the key in {} cannot be used", KeySlot::Sealing)]
     Sealing(#[source] SealError),
@@ -52,9 +49,7 @@ pub enum ServerKeysError {
     Text(#[source] SealError),
     /// A key file is not valid UTF-8.
     #[error("{slot} is damaged: it is not valid UTF-8")]
-    NotText {
-        slot: KeySlot,
-    },
+    NotText { slot: KeySlot },
     /// The server certificate cannot be parsed.
     #[error("{} is damaged: it does not begin with a certificate in PEM format", KeySlot::ServerCertificate)]
     BadCertificate,
@@ -65,7 +60,7 @@ pub enum ServerKeysError {
     NoKeyForCertificate,
     /// An issuer certificate was issued for a key that this server does not have.
     #[error("the certificate is for issuer key {wanted}, but the pending key is {pending}")]
-    OtherIssuer {
+    IssuerKeyMismatch {
         /// The ID of the key in the certificate.
         wanted: KeyId,
         /// The ID of the pending issuer key, or `none` if there is no pending key.
@@ -75,7 +70,7 @@ pub enum ServerKeysError {
 
 impl ServerKeys {
     /// Wraps `store`. `maker` and `sealer` generate and parse the keys in it.
-    pub fn new(store: Arc<dyn KeyStore>, maker: Arc<dyn KeyMaker>, sealer: Arc<dyn Sealer>) -> Self {
+    pub fn new(store: Arc<dyn KeyStore>, maker: Arc<dyn KeyFactory>, sealer: Arc<dyn Sealer>) -> Self {
         Self { store, maker, sealer }
     }
 
@@ -89,7 +84,7 @@ impl ServerKeys {
     /// Idempotent.
     pub fn activate_server(&self, chain_pem: &str) -> Result<ServerCredential, ServerKeysError> {
         let spki = first_public_key(chain_pem)?;
-        if !self.holds(KeySlot::ServerPending, &spki)? && !self.holds(KeySlot::Server, &spki)? {
+        if !self.has_matching_key(KeySlot::ServerPending, &spki)? && !self.has_matching_key(KeySlot::Server, &spki)? {
             return Err(ServerKeysError::NoKeyForCertificate);
         }
         // Write the certificate before renaming the key. After a crash between the two steps, `server` completes the
@@ -103,8 +98,8 @@ impl ServerKeys {
         let Some(chain_pem) = self.text(KeySlot::ServerCertificate)? else { return Ok(None) };
         let chain_pem = chain_pem.to_string();
         let spki = first_public_key(&chain_pem)?;
-        if !self.holds(KeySlot::Server, &spki)? {
-            if !self.holds(KeySlot::ServerPending, &spki)? {
+        if !self.has_matching_key(KeySlot::Server, &spki)? {
+            if !self.has_matching_key(KeySlot::ServerPending, &spki)? {
                 return Err(ServerKeysError::NoKeyForCertificate);
             }
             self.store.rename(KeySlot::ServerPending, KeySlot::Server)?;
@@ -116,7 +111,7 @@ impl ServerKeys {
     /// Generates a new pending issuer key, replacing any earlier one. The earlier key may already have had a
     /// certificate that expired without this server noticing, and an issuer key must never be certified twice.
     pub fn new_issuer_key(&self, kind: KeyKind) -> Result<SecretKey, ServerKeysError> {
-        self.make(KeySlot::IssuerPending, kind)
+        self.generate(KeySlot::IssuerPending, kind)
     }
 
     /// Activates the pending issuer key once the certificate for `id` is in the replicated state. Idempotent.
@@ -130,7 +125,7 @@ impl ServerKeys {
         };
         if pending != Some(id) {
             let pending = pending.map_or_else(|| "none".into(), |id| id.to_string());
-            return Err(ServerKeysError::OtherIssuer { wanted: id, pending });
+            return Err(ServerKeysError::IssuerKeyMismatch { wanted: id, pending });
         }
         self.store.rename(KeySlot::IssuerPending, KeySlot::Issuer(id))?;
         self.issuer(id)?.ok_or_else(|| KeyStoreError::Missing { slot: KeySlot::Issuer(id) }.into())
@@ -214,7 +209,7 @@ impl ServerKeys {
 
     /// Stores the federation token with which this server's datacenter joins the primary. The token is kept on disk
     /// until it is used, so that it survives a crash.
-    pub fn keep_federation_token(&self, text: &str) -> Result<(), ServerKeysError> {
+    pub fn store_federation_token(&self, text: &str) -> Result<(), ServerKeysError> {
         Ok(self.store.write(KeySlot::FederationToken, text.as_bytes())?)
     }
 
@@ -224,7 +219,7 @@ impl ServerKeys {
     }
 
     /// Deletes the stored federation token. Idempotent.
-    pub fn forget_federation_token(&self) -> Result<(), ServerKeysError> {
+    pub fn delete_federation_token(&self) -> Result<(), ServerKeysError> {
         Ok(self.store.delete(KeySlot::FederationToken)?)
     }
 
@@ -234,20 +229,20 @@ impl ServerKeys {
     }
 
     fn pending(&self, slot: KeySlot, kind: KeyKind) -> Result<SecretKey, ServerKeysError> {
-        let Some(key) = self.key(slot)?.filter(|key| key.kind() == kind) else { return self.make(slot, kind) };
+        let Some(key) = self.key(slot)?.filter(|key| key.kind() == kind) else { return self.generate(slot, kind) };
         // An earlier write may have failed at its final fsync and left the key only in the page cache. Write the key
         // again, because the caller relies on it being durable.
         self.store.write(slot, key.to_pem().as_bytes())?;
         Ok(key)
     }
 
-    fn make(&self, slot: KeySlot, kind: KeyKind) -> Result<SecretKey, ServerKeysError> {
-        let key = self.maker.make(kind).map_err(|source| ServerKeysError::Key { slot, source })?;
+    fn generate(&self, slot: KeySlot, kind: KeyKind) -> Result<SecretKey, ServerKeysError> {
+        let key = self.maker.generate(kind).map_err(|source| ServerKeysError::Key { slot, source })?;
         self.store.write(slot, key.to_pem().as_bytes())?;
         Ok(key)
     }
 
-    fn holds(&self, slot: KeySlot, spki: &[u8]) -> Result<bool, ServerKeysError> {
+    fn has_matching_key(&self, slot: KeySlot, spki: &[u8]) -> Result<bool, ServerKeysError> {
         let Some(key) = self.key(slot)? else { return Ok(false) };
         Ok(self.public_key(slot, &key)?.spki.as_bytes() == spki)
     }

@@ -27,7 +27,7 @@ impl SoftwareSigner {
         Ok(Self { pair, public_key, random: SystemRandom::new() })
     }
 
-    fn refusal(&self) -> SignerError {
+    fn signing_error(&self) -> SignerError {
         let reason = "the cryptographic library returned an error".into();
         SignerError { kind: self.public_key.kind, id: self.public_key.id, reason }
     }
@@ -47,7 +47,7 @@ impl Signer for SoftwareSigner {
                 pair.sign(&RSA_PKCS1_SHA256, &self.random, message, &mut signature).map(|()| signature).ok()
             }
         }
-        .ok_or_else(|| self.refusal())
+        .ok_or_else(|| self.signing_error())
     }
 }
 

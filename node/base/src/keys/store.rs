@@ -123,10 +123,7 @@ pub enum KeyStoreError {
     },
     /// The file is larger than any file that the key store writes.
     #[error("{path} has more than {bytes_max} bytes, so it is not a key file written by carrack", path = path.display())]
-    TooLarge {
-        path: PathBuf,
-        bytes_max: usize,
-    },
+    TooLarge { path: PathBuf, bytes_max: usize },
     /// A file system operation failed.
     #[error("cannot {what} {path}", path = path.display())]
     Io {
@@ -137,9 +134,7 @@ pub enum KeyStoreError {
     },
     /// A required slot is empty.
     #[error("{slot} is missing from the key store")]
-    Missing {
-        slot: KeySlot,
-    },
+    Missing { slot: KeySlot },
 }
 
 /// An in-memory key store for tests and the simulator.

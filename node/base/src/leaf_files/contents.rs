@@ -13,7 +13,7 @@ pub const ROOTS: &str = "roots.pem";
 
 /// A leaf certificate with its private key, its chain and the current trusted roots.
 #[derive(Debug)]
-pub struct Contents {
+pub struct LeafFileContents {
     pub key: SecretKey,
     pub leaf: Der,
     /// The intermediate certificates between the leaf and a root.
@@ -44,11 +44,11 @@ pub fn key_file(service: &Name) -> String {
 }
 
 /// Clones a private key. The clone is also zeroized on drop.
-pub fn copy_of(key: &SecretKey) -> SecretKey {
+pub fn clone_key(key: &SecretKey) -> SecretKey {
     SecretKey::from_checked_pkcs8(key.kind(), Zeroizing::new(key.expose_pkcs8().to_vec()))
 }
 
-impl Contents {
+impl LeafFileContents {
     /// Encodes a service's files, with the same names that `carrack leaf get` uses.
     pub(super) fn files(&self, service: &Name, password: Option<&str>) -> Result<Vec<NamedFile>, Pkcs12Error> {
         let bytes = |text: String| Zeroizing::new(text.into_bytes());

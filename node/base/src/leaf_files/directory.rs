@@ -9,16 +9,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{contents::NamedFile, permissions::Access};
+use super::{contents::NamedFile, permissions::FileAccess};
 
 /// Name of the symlink to the current generation. Kubernetes uses the same name.
-const CURRENT: &str = "..data";
+const CURRENT_LINK: &str = "..data";
 /// Prefix of a generation directory's name. The generation number follows it.
-const GENERATION: &str = "..";
+const GENERATION_PREFIX: &str = "..";
 /// Name of the temporary symlink that is created and then renamed into place.
-const NEW: &str = "..new";
+const TEMP_LINK: &str = "..new";
 /// Suffix of a private key's file name.
-const KEY_END: &str = ".key";
+const KEY_SUFFIX: &str = ".key";
 
 /// An error from writing the certificate files.
 #[derive(Debug, thiserror::Error)]
@@ -33,13 +33,15 @@ pub enum FilesError {
         source: io::Error,
     },
     /// Another process manages certificate files in the directory.
-    #[error("another process manages the certificate files in {0}; use a separate directory for each service and each process")]
+    #[error(
+        "another process manages the certificate files in {0}; use a separate directory for each service and each process"
+    )]
     InUse(PathBuf),
     /// The directory contains another service's files.
     #[error(
         "{directory} contains the files of another service ({key}); use a separate directory for each service, or empty this directory"
     )]
-    OfAnother {
+    OtherService {
         directory: PathBuf,
         /// The name of the other service's key file.
         key: String,
@@ -52,16 +54,16 @@ fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FilesE
 
 /// An output directory that this process has locked and manages exclusively.
 #[derive(Debug)]
-pub(super) struct KeptDirectory {
+pub(super) struct ManagedDirectory {
     path: PathBuf,
-    access: Access,
+    access: FileAccess,
     /// The open directory. Its exclusive lock stops other processes from managing files there.
     held: File,
 }
 
 /// Takes a shared lock on a directory for a one-time write. Fails if another process manages the files there. Returns
 /// `None` if the directory does not exist yet or cannot be opened.
-pub fn unkept(path: &Path) -> Result<Option<File>, FilesError> {
+pub fn lock_if_unmanaged(path: &Path) -> Result<Option<File>, FilesError> {
     let Ok(held) = File::open(path) else { return Ok(None) };
     // The lock is shared, so that one-time writers do not exclude each other.
     match held.try_lock_shared() {
@@ -71,14 +73,14 @@ pub fn unkept(path: &Path) -> Result<Option<File>, FilesError> {
     }
 }
 
-impl KeptDirectory {
+impl ManagedDirectory {
     /// Opens and locks a directory. A missing directory is created and assigned to the owner of the files. An existing
     /// directory keeps its owner and mode.
-    pub(super) fn open(path: &Path, access: &Access) -> Result<Self, FilesError> {
+    pub(super) fn open(path: &Path, access: &FileAccess) -> Result<Self, FilesError> {
         if !path.is_dir() {
             let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
             parent.map_or(Ok(()), fs::create_dir_all).map_err(failed("create the parent directory of", path))?;
-            make_directory(path, access)?;
+            create_directory(path, access)?;
         }
         let held = File::open(path).map_err(failed("open", path))?;
         match held.try_lock() {
@@ -88,35 +90,35 @@ impl KeptDirectory {
         }
     }
 
-    /// Atomically replaces all files. The previous generation remains until [`Self::forget_former`] is called.
-    pub(super) fn put(&self, files: &[NamedFile]) -> Result<(), FilesError> {
+    /// Atomically replaces all files. The previous generation remains until [`Self::remove_old_generations`] is called.
+    pub(super) fn replace_files(&self, files: &[NamedFile]) -> Result<(), FilesError> {
         // Remove the leftovers of failed attempts first. Otherwise each retry on a full disk would use more space.
-        self.forget_former()?;
+        self.remove_old_generations()?;
         let names: Vec<&str> = files.iter().map(|(name, _)| name.as_str()).collect();
-        self.refuse_others(&names)?;
-        self.take_over_plain_files(&names)?;
+        self.reject_other_services(&names)?;
+        self.adopt_regular_files(&names)?;
         // The symlink for a new file name dangles until the new generation becomes current, so all files appear at the
         // same time.
         for name in &names {
-            self.link(name, &Path::new(CURRENT).join(name))?;
+            self.link(name, &Path::new(CURRENT_LINK).join(name))?;
         }
-        let generation = self.make_generation()?;
+        let generation = self.create_generation()?;
         for (name, contents) in files {
             let path = generation.join(name);
             self.write(&path, contents).map_err(failed("write", &path))?;
         }
-        self.make_current(&generation)
+        self.activate_generation(&generation)
     }
 
     /// Removes all generations except the current one, and the dangling symlinks into it.
-    pub(super) fn forget_former(&self) -> Result<(), FilesError> {
+    pub(super) fn remove_old_generations(&self) -> Result<(), FilesError> {
         // The `..data` symlink does not exist before the first write.
-        let current = fs::read_link(self.path.join(CURRENT)).ok();
+        let current = fs::read_link(self.path.join(CURRENT_LINK)).ok();
         for name in self.names()? {
             let path = self.path.join(&name);
-            if number_of(&name).is_some() && current.as_deref() != Some(Path::new(&name)) {
+            if generation_number(&name).is_some() && current.as_deref() != Some(Path::new(&name)) {
                 fs::remove_dir_all(&path).map_err(failed("remove", &path))?;
-            } else if is_ours(&path) && !path.exists() {
+            } else if is_managed_link(&path) && !path.exists() {
                 fs::remove_file(&path).map_err(failed("remove", &path))?;
             }
         }
@@ -129,57 +131,59 @@ impl KeptDirectory {
     }
 
     /// Fails if the directory contains another service's key. Two services would overwrite each other's `chain.pem`.
-    fn refuse_others(&self, names: &[&str]) -> Result<(), FilesError> {
-        let is_other = |name: &String| name.ends_with(KEY_END) && !names.contains(&name.as_str());
-        let other = self.names()?.into_iter().filter(is_other).find(|name| is_ours(&self.path.join(name)));
-        other.map_or(Ok(()), |key| Err(FilesError::OfAnother { directory: self.path.clone(), key }))
+    fn reject_other_services(&self, names: &[&str]) -> Result<(), FilesError> {
+        let is_other = |name: &String| name.ends_with(KEY_SUFFIX) && !names.contains(&name.as_str());
+        let other = self.names()?.into_iter().filter(is_other).find(|name| is_managed_link(&self.path.join(name)));
+        other.map_or(Ok(()), |key| Err(FilesError::OtherService { directory: self.path.clone(), key }))
     }
 
     /// Hard-links the regular files written by `carrack leaf get` into a generation, before each is replaced with a
     /// symlink. This ensures that a reader never sees a mix of old and new files.
-    fn take_over_plain_files(&self, names: &[&str]) -> Result<(), FilesError> {
+    fn adopt_regular_files(&self, names: &[&str]) -> Result<(), FilesError> {
         let is_plain = |name: &&&str| fs::symlink_metadata(self.path.join(name)).is_ok_and(|found| found.is_file());
         if names.iter().find(is_plain).is_none() {
             return Ok(());
         }
-        let generation = self.make_generation()?;
+        let generation = self.create_generation()?;
         for name in names {
             let (from, to) = (self.path.join(name), generation.join(name));
             match fs::canonicalize(&from).and_then(|from| fs::hard_link(from, &to)) {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("create a hard link to", &from)(error)),
+                Err(error) if error.kind() != ErrorKind::NotFound => {
+                    return Err(failed("create a hard link to", &from)(error));
+                }
                 Ok(()) | Err(_) => {}
             }
         }
-        self.make_current(&generation)
+        self.activate_generation(&generation)
     }
 
     /// Creates the next generation directory. It skips existing numbers, which a process that was killed during a write
     /// may have left.
-    fn make_generation(&self) -> Result<PathBuf, FilesError> {
-        let last = self.names()?.iter().filter_map(|name| number_of(name)).max().unwrap_or_default();
-        let path = self.path.join(format!("{GENERATION}{}", last.saturating_add(1)));
-        make_directory(&path, &self.access)?;
+    fn create_generation(&self) -> Result<PathBuf, FilesError> {
+        let last = self.names()?.iter().filter_map(|name| generation_number(name)).max().unwrap_or_default();
+        let path = self.path.join(format!("{GENERATION_PREFIX}{}", last.saturating_add(1)));
+        create_directory(&path, &self.access)?;
         Ok(path)
     }
 
     fn write(&self, path: &Path, contents: &[u8]) -> io::Result<()> {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
         file.write_all(contents)?;
-        self.access.hand_over(path)?;
-        file.set_permissions(Permissions::from_mode(self.access.of_files()))?;
+        self.access.set_owner(path)?;
+        file.set_permissions(Permissions::from_mode(self.access.file_mode()))?;
         file.sync_all()
     }
 
-    fn make_current(&self, generation: &Path) -> Result<(), FilesError> {
+    fn activate_generation(&self, generation: &Path) -> Result<(), FilesError> {
         let synced = File::open(generation).and_then(|directory| directory.sync_all());
         synced.map_err(failed("sync", generation))?;
-        self.link(CURRENT, Path::new(generation.file_name().unwrap_or_default()))?;
+        self.link(CURRENT_LINK, Path::new(generation.file_name().unwrap_or_default()))?;
         self.held.sync_all().map_err(failed("sync", &self.path))
     }
 
     /// Atomically makes `name` a symlink to `target`, replacing any existing file.
     fn link(&self, name: &str, target: &Path) -> Result<(), FilesError> {
-        let (path, new) = (self.path.join(name), self.path.join(NEW));
+        let (path, new) = (self.path.join(name), self.path.join(TEMP_LINK));
         if fs::read_link(&path).is_ok_and(|found| found == target) {
             return Ok(());
         }
@@ -191,23 +195,23 @@ impl KeptDirectory {
     }
 }
 
-fn make_directory(path: &Path, access: &Access) -> Result<(), FilesError> {
+fn create_directory(path: &Path, access: &FileAccess) -> Result<(), FilesError> {
     DirBuilder::new().mode(0o700).create(path).map_err(failed("create the directory", path))?;
-    let opened = access.hand_over(path).and_then(|()| {
+    let opened = access.set_owner(path).and_then(|()| {
         // Set the mode explicitly, because the umask restricts the mode that is passed at creation.
-        fs::set_permissions(path, Permissions::from_mode(access.of_directory()))
+        fs::set_permissions(path, Permissions::from_mode(access.directory_mode()))
     });
     opened.map_err(failed("set the owner and mode of", path))
 }
 
 /// Parses the generation number from a directory name.
-fn number_of(name: &str) -> Option<u64> {
-    name.strip_prefix(GENERATION)?.parse().ok()
+fn generation_number(name: &str) -> Option<u64> {
+    name.strip_prefix(GENERATION_PREFIX)?.parse().ok()
 }
 
 /// Returns whether `path` is a symlink through `..data`.
-fn is_ours(path: &Path) -> bool {
-    fs::read_link(path).is_ok_and(|target| target.starts_with(CURRENT))
+fn is_managed_link(path: &Path) -> bool {
+    fs::read_link(path).is_ok_and(|target| target.starts_with(CURRENT_LINK))
 }
 
 #[cfg(test)]

@@ -8,20 +8,20 @@ use std::{
 
 /// The kind of problem that a managed directory can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Of {
+pub(super) enum LeafFileProblemKind {
     /// The certificate could not be renewed, or the files could not be written.
     Files,
     /// The reload hook failed, so the consuming program may still use the old files.
-    Program,
+    ReloadHook,
 }
 
 /// The current problems of all certificate directories that a process manages.
 #[derive(Debug, Default)]
-pub struct Troubles(Mutex<BTreeMap<(PathBuf, Of), String>>);
+pub struct LeafFileProblems(Mutex<BTreeMap<(PathBuf, LeafFileProblemKind), String>>);
 
-impl Troubles {
+impl LeafFileProblems {
     /// Records a problem, or clears it if `trouble` is `None`.
-    pub(super) fn set(&self, directory: &Path, of: Of, trouble: Option<String>) {
+    pub(super) fn set(&self, directory: &Path, of: LeafFileProblemKind, trouble: Option<String>) {
         let mut troubles = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match trouble {
             Some(trouble) => troubles.insert((directory.into(), of), trouble),

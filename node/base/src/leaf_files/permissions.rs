@@ -3,7 +3,7 @@
 
 use std::{fmt, io, os::unix::fs::chown, path::Path, str::FromStr};
 
-use carrack_authority::redacted::Given;
+use carrack_authority::redacted::Redacted;
 use zeroize::Zeroizing;
 
 use crate::input_file::read_text_blocking;
@@ -14,14 +14,16 @@ const GROUPS: &str = "/etc/group";
 /// Maximum size of `/etc/passwd` or `/etc/group` that is read.
 const ACCOUNTS_BYTES_MAX: usize = 64 << 20;
 /// Permission bits that a key file must not have: any execute bit, group write, and all bits for others.
-const NEVER: u32 = 0o137;
-const OWNER_READS: u32 = 0o400;
+const FORBIDDEN_MODE_BITS: u32 = 0o137;
+const OWNER_READ_BIT: u32 = 0o400;
 
 /// An invalid file owner or mode.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadAccess {
+pub enum FileAccessError {
     /// The user or group does not exist.
-    #[error("`{name}` is not a numeric ID and is not listed in {file}; for a {what} from a directory service such as LDAP, use the numeric ID")]
+    #[error(
+        "`{name}` is not a numeric ID and is not listed in {file}; for a {what} from a directory service such as LDAP, use the numeric ID"
+    )]
     Unknown {
         /// `user` or `group`.
         what: &'static str,
@@ -30,9 +32,7 @@ pub enum BadAccess {
         file: &'static str,
     },
     /// The mode is not allowed for a file that contains a private key.
-    #[error(
-        "the mode must be 0600, 0400, 0640 or 0440, because only the owner and group may read a private key file"
-    )]
+    #[error("the mode must be 0600, 0400, 0640 or 0440, because only the owner and group may read a private key file")]
     Mode,
 }
 
@@ -45,12 +45,12 @@ pub struct Owner {
 }
 
 impl FromStr for Owner {
-    type Err = BadAccess;
+    type Err = FileAccessError;
 
-    fn from_str(text: &str) -> Result<Self, BadAccess> {
+    fn from_str(text: &str) -> Result<Self, FileAccessError> {
         let (user, group) = text.split_once(':').map_or((text, None), |(user, group)| (user, Some(group)));
-        let group = group.map(|group| number_of("group", group, GROUPS)).transpose()?;
-        Ok(Self { text: text.into(), user: number_of("user", user, USERS)?, group })
+        let group = group.map(|group| resolve_account_id("group", group, GROUPS)).transpose()?;
+        Ok(Self { text: text.into(), user: resolve_account_id("user", user, USERS)?, group })
     }
 }
 
@@ -62,7 +62,7 @@ impl fmt::Display for Owner {
 
 /// Resolves a user or group name to its numeric ID. In both account files, the name is the first field of a line and
 /// the ID is the third.
-fn number_of(what: &'static str, name: &str, file: &'static str) -> Result<u32, BadAccess> {
+fn resolve_account_id(what: &'static str, name: &str, file: &'static str) -> Result<u32, FileAccessError> {
     if let Ok(number) = name.parse() {
         return Ok(number);
     }
@@ -71,20 +71,20 @@ fn number_of(what: &'static str, name: &str, file: &'static str) -> Result<u32, 
         let mut fields = line.split(':');
         (fields.next() == Some(name) && !name.is_empty()).then(|| fields.nth(1)?.parse().ok()).flatten()
     });
-    found.ok_or_else(|| BadAccess::Unknown { what, name: Given::new(name).to_string(), file })
+    found.ok_or_else(|| FileAccessError::Unknown { what, name: Redacted::new(name).to_string(), file })
 }
 
 /// Looks up the name of a local user by UID.
 pub fn user_name(number: u32) -> Option<String> {
-    name_of(number, USERS)
+    account_name(number, USERS)
 }
 
 /// Looks up the name of a local group by GID.
 pub fn group_name(number: u32) -> Option<String> {
-    name_of(number, GROUPS)
+    account_name(number, GROUPS)
 }
 
-fn name_of(number: u32, file: &'static str) -> Option<String> {
+fn account_name(number: u32, file: &'static str) -> Option<String> {
     let number = number.to_string();
     accounts(file).ok()?.lines().find_map(|line| {
         let mut fields = line.split(':');
@@ -108,12 +108,12 @@ impl Default for Mode {
 }
 
 impl FromStr for Mode {
-    type Err = BadAccess;
+    type Err = FileAccessError;
 
-    fn from_str(text: &str) -> Result<Self, BadAccess> {
-        let mode = u32::from_str_radix(text.trim_start_matches("0o"), 8).map_err(|_| BadAccess::Mode)?;
-        let is_one = mode <= 0o777 && mode & NEVER == 0 && mode & OWNER_READS != 0;
-        if is_one { Ok(Self(mode)) } else { Err(BadAccess::Mode) }
+    fn from_str(text: &str) -> Result<Self, FileAccessError> {
+        let mode = u32::from_str_radix(text.trim_start_matches("0o"), 8).map_err(|_| FileAccessError::Mode)?;
+        let is_one = mode <= 0o777 && mode & FORBIDDEN_MODE_BITS == 0 && mode & OWNER_READ_BIT != 0;
+        if is_one { Ok(Self(mode)) } else { Err(FileAccessError::Mode) }
     }
 }
 
@@ -125,25 +125,25 @@ impl fmt::Display for Mode {
 
 /// The owner and mode of certificate files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Access {
+pub struct FileAccess {
     /// The file owner. If `None`, the files belong to the user that writes them.
     pub owner: Option<Owner>,
     pub mode: Mode,
 }
 
-impl Access {
-    pub(super) fn of_files(&self) -> u32 {
+impl FileAccess {
+    pub(super) fn file_mode(&self) -> u32 {
         self.mode.0
     }
 
     /// Returns the mode of the directories that contain the files. Users who can read the files can traverse the
     /// directory, and the owner has full access.
-    pub(super) fn of_directory(&self) -> u32 {
+    pub(super) fn directory_mode(&self) -> u32 {
         self.mode.0 | (self.mode.0 & 0o444) >> 2 | 0o700
     }
 
     /// Changes the owner of a file or directory to the configured owner, if there is one.
-    pub(super) fn hand_over(&self, path: &Path) -> io::Result<()> {
+    pub(super) fn set_owner(&self, path: &Path) -> io::Result<()> {
         self.owner.as_ref().map_or(Ok(()), |owner| chown(path, Some(owner.user), owner.group))
     }
 }
@@ -156,10 +156,10 @@ mod tests {
     fn a_mode_never_opens_a_key_to_others() {
         for (text, directory) in [("0600", 0o700), ("600", 0o700), ("0400", 0o700), ("0640", 0o750), ("0440", 0o750)] {
             let mode: Mode = text.parse().expect("a mode");
-            assert_eq!(Access { owner: None, mode }.of_directory(), directory, "{text}");
+            assert_eq!(FileAccess { owner: None, mode }.directory_mode(), directory, "{text}");
         }
         for text in ["0644", "0604", "0700", "0660", "0040", "0", "", "rw", "1600", "99"] {
-            assert_eq!(text.parse::<Mode>(), Err(BadAccess::Mode), "{text}");
+            assert_eq!(text.parse::<Mode>(), Err(FileAccessError::Mode), "{text}");
         }
     }
 

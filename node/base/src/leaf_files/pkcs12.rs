@@ -13,7 +13,7 @@ use carrack_authority::{key::Der, spiffe::Name, x509::der::write as element};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
-use super::contents::Contents;
+use super::contents::LeafFileContents;
 use crate::log;
 
 /// Iteration count for deriving the encryption key and the MAC key from the password. Java also uses 10,000 for both.
@@ -23,7 +23,7 @@ const KEY_BYTES: usize = 32;
 /// The SHA-256 block size. RFC 7292 appendix B.2 repeats the salt and the password to a multiple of it.
 const BLOCK_BYTES: usize = 64;
 /// The ID byte that selects MAC key derivation (RFC 7292 appendix B.3).
-const FOR_MAC: u8 = 3;
+const MAC_KEY_ID: u8 = 3;
 
 /// DER tags.
 mod tag {
@@ -79,18 +79,22 @@ pub enum Pkcs12Error {
     NoPassword,
     /// The cryptographic library returned an error.
     #[error("cannot create the PKCS#12 file: the cryptographic library returned an error")]
-    Refused,
+    Crypto,
 }
 
 impl From<Unspecified> for Pkcs12Error {
     fn from(_: Unspecified) -> Self {
-        Self::Refused
+        Self::Crypto
     }
 }
 
 /// Encodes a leaf as a PKCS#12 file. The key's alias is the service name, and the roots have the aliases `root-1`,
 /// `root-2` and so on.
-pub(super) fn encode(contents: &Contents, service: &Name, password: &str) -> Result<Zeroizing<Vec<u8>>, Pkcs12Error> {
+pub(super) fn encode(
+    contents: &LeafFileContents,
+    service: &Name,
+    password: &str,
+) -> Result<Zeroizing<Vec<u8>>, Pkcs12Error> {
     if password.is_empty() {
         return Err(Pkcs12Error::NoPassword);
     }
@@ -103,7 +107,7 @@ pub(super) fn encode(contents: &Contents, service: &Name, password: &str) -> Res
     }
     let own =
         [friendly_name(service.as_str()), attribute(id::LOCAL_KEY_ID, &element(tag::OCTETS, &[LOCAL_KEY]))].concat();
-    let mut bags = bag(id::SHROUDED_KEY_BAG, &shrouded(contents.key.expose_pkcs8(), password)?, &own);
+    let mut bags = bag(id::SHROUDED_KEY_BAG, &encrypt_key(contents.key.expose_pkcs8(), password)?, &own);
     bags.extend(certificate(&contents.leaf, &own));
     // The chain must precede the roots. Java completes a chain with the first certificate that has the issuer's name,
     // and a cross-signed certificate has the same subject as a root.
@@ -121,7 +125,7 @@ pub(super) fn encode(contents: &Contents, service: &Name, password: &str) -> Res
 }
 
 /// Encrypts the private key with the password, using PBES2 (RFC 8018 section 6.2).
-fn shrouded(key: &[u8], password: &str) -> Result<Vec<u8>, Pkcs12Error> {
+fn encrypt_key(key: &[u8], password: &str) -> Result<Vec<u8>, Pkcs12Error> {
     let salt = random::<SALT_BYTES>()?;
     let mut derived = Zeroizing::new([0; KEY_BYTES]);
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, &salt, password.as_bytes(), &mut *derived);
@@ -129,7 +133,7 @@ fn shrouded(key: &[u8], password: &str) -> Result<Vec<u8>, Pkcs12Error> {
     // Reserve space for the padding, so that no reallocation leaves a copy of the key in freed memory.
     let mut encrypted = Vec::with_capacity(key.len() + KEY_BYTES);
     encrypted.extend_from_slice(key);
-    let DecryptionContext::Iv128(start) = cipher.encrypt(&mut encrypted)? else { return Err(Pkcs12Error::Refused) };
+    let DecryptionContext::Iv128(start) = cipher.encrypt(&mut encrypted)? else { return Err(Pkcs12Error::Crypto) };
     let derivation = [element(tag::OCTETS, &[&salt]), iterations(), algorithm(id::HMAC_SHA256, NULL)].concat();
     let derivation = algorithm(id::PBKDF2, &element(tag::SEQUENCE, &[&derivation]));
     let encryption = algorithm(id::AES_256_CBC, &element(tag::OCTETS, &[start.as_ref()]));
@@ -145,7 +149,7 @@ fn mac_key(password: &str, salt: &[u8]) -> Zeroizing<[u8; KEY_BYTES]> {
         let whole = bytes.len().next_multiple_of(BLOCK_BYTES);
         Zeroizing::new(bytes.iter().copied().cycle().take(whole).collect::<Vec<u8>>())
     };
-    let first = Sha256::new().chain_update([FOR_MAC; BLOCK_BYTES]).chain_update(&*repeated(salt));
+    let first = Sha256::new().chain_update([MAC_KEY_ID; BLOCK_BYTES]).chain_update(&*repeated(salt));
     let mut key: [u8; KEY_BYTES] = first.chain_update(&*repeated(&text)).finalize().into();
     for _ in 1..ITERATIONS.get() {
         key = Sha256::digest(key).into();

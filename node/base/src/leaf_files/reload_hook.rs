@@ -19,12 +19,12 @@ use tokio::{process::Command, time::timeout};
 use crate::input_file::read_text_blocking;
 
 /// Timeout for a reload command. When it expires, the command's whole process group is killed.
-const RUNS_WITHIN: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// Shell operators, which are rejected because the command runs without a shell. They are rejected even when quoted,
 /// since no command needs them as an argument.
-const OF_SHELLS: [&str; 7] = ["&&", "||", "|", "&", ">", ">>", "<"];
+const SHELL_OPERATORS: [&str; 7] = ["&&", "||", "|", "&", ">", ">>", "<"];
 /// Prefixes of the environment variables that may contain ACL tokens. They are removed from the command's environment.
-const OWN_VARIABLES: [&str; 2] = ["CARRACK_", "CONSUL_"];
+const SECRET_ENV_PREFIXES: [&str; 2] = ["CARRACK_", "CONSUL_"];
 /// Maximum size of a PID file. Some programs write more lines after the PID: `postmaster.pid` has eight lines.
 const PID_FILE_BYTES_MAX: usize = 4096;
 /// The signals that programs use to reload their files or to restart.
@@ -39,15 +39,15 @@ const SIGNALS: [(&str, Signal); 6] = [
 
 /// An invalid reload command or signal setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BadTelling {
+pub enum ParseReloadHookError {
     /// The command is empty or has an unterminated quote.
-    #[error(
-        "expected a program and its arguments; quote arguments that contain spaces, and close every quote"
-    )]
+    #[error("expected a program and its arguments; quote arguments that contain spaces, and close every quote")]
     NoCommand,
     /// The command uses a shell operator.
-    #[error("`{0}` is shell syntax, but the command runs without a shell; write sh -c '...' around the command, or use a script")]
-    ForShell(&'static str),
+    #[error(
+        "`{0}` is shell syntax, but the command runs without a shell; write sh -c '...' around the command, or use a script"
+    )]
+    ShellSyntax(&'static str),
     /// The value does not have the form `SIGNAL:PIDFILE`.
     #[error(
         "expected SIGNAL:PIDFILE, for example HUP:/run/nginx.pid; supported signals are HUP, USR1, USR2, INT, TERM and QUIT"
@@ -57,15 +57,15 @@ pub enum BadTelling {
 
 /// An error from running a reload hook.
 #[derive(Debug, thiserror::Error)]
-pub enum TellError {
+pub enum ReloadHookError {
     #[error("cannot start the command `{0}`")]
     NotStarted(String, #[source] io::Error),
     /// The command exited with a failure status.
     #[error("the command `{0}` failed with {1}")]
     Failed(String, ExitStatus),
     /// The command timed out.
-    #[error("the command `{0}` timed out after {within} s and was killed", within = RUNS_WITHIN.as_secs())]
-    TooLong(String),
+    #[error("the command `{0}` timed out after {within} s and was killed", within = COMMAND_TIMEOUT.as_secs())]
+    TimedOut(String),
     /// The PID file is unreadable or contains no valid PID.
     #[error("cannot read a process ID from {}; check that the program is running", .0.display())]
     NoProcess(PathBuf, #[source] Option<io::Error>),
@@ -82,18 +82,18 @@ pub struct CommandLine {
 }
 
 impl FromStr for CommandLine {
-    type Err = BadTelling;
+    type Err = ParseReloadHookError;
 
-    fn from_str(text: &str) -> Result<Self, BadTelling> {
-        let (words, has_more) = words_of(text).ok_or(BadTelling::NoCommand)?;
+    fn from_str(text: &str) -> Result<Self, ParseReloadHookError> {
+        let (words, has_more) = split_words(text).ok_or(ParseReloadHookError::NoCommand)?;
         if words.first().is_none_or(String::is_empty) {
-            return Err(BadTelling::NoCommand);
+            return Err(ParseReloadHookError::NoCommand);
         }
         if has_more {
-            return Err(BadTelling::ForShell(";"));
+            return Err(ParseReloadHookError::ShellSyntax(";"));
         }
-        match OF_SHELLS.into_iter().find(|mark| words.iter().any(|word| word == mark)) {
-            Some(mark) => Err(BadTelling::ForShell(mark)),
+        match SHELL_OPERATORS.into_iter().find(|mark| words.iter().any(|word| word == mark)) {
+            Some(mark) => Err(ParseReloadHookError::ShellSyntax(mark)),
             None => Ok(Self { text: text.into(), words }),
         }
     }
@@ -104,7 +104,7 @@ impl FromStr for CommandLine {
 ///
 /// Also returns whether a word ends in an unquoted `;`, after which a shell would start another command. Returns `None`
 /// if a quote is unterminated or the text ends in a backslash.
-fn words_of(text: &str) -> Option<(Vec<String>, bool)> {
+fn split_words(text: &str) -> Option<(Vec<String>, bool)> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     let (mut is_end, mut has_more) = (false, false);
     let mut characters = text.chars();
@@ -127,62 +127,64 @@ fn words_of(text: &str) -> Option<(Vec<String>, bool)> {
 }
 
 impl CommandLine {
-    async fn run(&self) -> Result<(), TellError> {
+    async fn run(&self) -> Result<(), ReloadHookError> {
         let [program, arguments @ ..] = self.words.as_slice() else { return Ok(()) };
         let mut command = Command::new(program);
         // Send the command's output to stderr, where this process also writes its log.
         command.args(arguments).stdin(Stdio::null()).stdout(io::stderr()).stderr(Stdio::inherit()).process_group(0);
-        for (name, _) in std::env::vars_os().filter(|(name, _)| is_own(name)) {
+        for (name, _) in std::env::vars_os().filter(|(name, _)| may_hold_token(name)) {
             command.env_remove(name);
         }
-        let mut child = command.spawn().map_err(|source| TellError::NotStarted(self.text.clone(), source))?;
+        let mut child = command.spawn().map_err(|source| ReloadHookError::NotStarted(self.text.clone(), source))?;
         let group = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
-        match timeout(RUNS_WITHIN, child.wait()).await {
+        match timeout(COMMAND_TIMEOUT, child.wait()).await {
             Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) => Err(TellError::Failed(self.text.clone(), status)),
-            Ok(Err(source)) => Err(TellError::NotStarted(self.text.clone(), source)),
+            Ok(Ok(status)) => Err(ReloadHookError::Failed(self.text.clone(), status)),
+            Ok(Err(source)) => Err(ReloadHookError::NotStarted(self.text.clone(), source)),
             Err(_) => {
                 // Ignore the error: the process group may have just exited on its own.
                 let _ = group.map(|group| kill_process_group(group, Signal::KILL));
                 drop(child.wait().await);
-                Err(TellError::TooLong(self.text.clone()))
+                Err(ReloadHookError::TimedOut(self.text.clone()))
             }
         }
     }
 }
 
-fn is_own(name: &OsString) -> bool {
-    name.to_str().is_some_and(|name| OWN_VARIABLES.iter().any(|beginning| name.starts_with(beginning)))
+fn may_hold_token(name: &OsString) -> bool {
+    name.to_str().is_some_and(|name| SECRET_ENV_PREFIXES.iter().any(|beginning| name.starts_with(beginning)))
 }
 
 /// A signal, and the PID file of the process that receives it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SignalTo {
+pub struct ReloadSignal {
     name: &'static str,
     signal: Signal,
     pid_file: PathBuf,
 }
 
-impl FromStr for SignalTo {
-    type Err = BadTelling;
+impl FromStr for ReloadSignal {
+    type Err = ParseReloadHookError;
 
-    fn from_str(text: &str) -> Result<Self, BadTelling> {
+    fn from_str(text: &str) -> Result<Self, ParseReloadHookError> {
         let (wanted, pid_file) =
-            text.split_once(':').filter(|(_, file)| !file.is_empty()).ok_or(BadTelling::NoSignal)?;
+            text.split_once(':').filter(|(_, file)| !file.is_empty()).ok_or(ParseReloadHookError::NoSignal)?;
         let wanted = wanted.strip_prefix("SIG").unwrap_or(wanted);
         let found = SIGNALS.into_iter().find(|(name, _)| *name == wanted);
-        found.map(|(name, signal)| Self { name, signal, pid_file: pid_file.into() }).ok_or(BadTelling::NoSignal)
+        found
+            .map(|(name, signal)| Self { name, signal, pid_file: pid_file.into() })
+            .ok_or(ParseReloadHookError::NoSignal)
     }
 }
 
-impl SignalTo {
-    fn send(&self) -> Result<(), TellError> {
+impl ReloadSignal {
+    fn send(&self) -> Result<(), ReloadHookError> {
         let read = first_line(&self.pid_file);
-        let text = read.map_err(|source| TellError::NoProcess(self.pid_file.clone(), Some(source)))?;
+        let text = read.map_err(|source| ReloadHookError::NoProcess(self.pid_file.clone(), Some(source)))?;
         // Require a positive PID, because `kill` treats zero and negative numbers as process groups.
         let id = text.trim().parse::<i32>().ok().filter(|id| *id > 0).and_then(Pid::from_raw);
-        let id = id.ok_or_else(|| TellError::NoProcess(self.pid_file.clone(), None))?;
-        kill_process(id, self.signal).map_err(|source| TellError::NotSignalled(id.as_raw_nonzero().get(), source))
+        let id = id.ok_or_else(|| ReloadHookError::NoProcess(self.pid_file.clone(), None))?;
+        kill_process(id, self.signal).map_err(|source| ReloadHookError::NotSignalled(id.as_raw_nonzero().get(), source))
     }
 }
 
@@ -193,16 +195,16 @@ fn first_line(path: &Path) -> io::Result<String> {
 
 /// The action that notifies a program that its certificate files have changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Telling {
+pub enum ReloadHook {
     /// Runs a command.
     Run(CommandLine),
     /// Sends a signal.
-    Signal(SignalTo),
+    Signal(ReloadSignal),
 }
 
-impl Telling {
+impl ReloadHook {
     /// Runs the command or sends the signal.
-    pub async fn tell(&self) -> Result<(), TellError> {
+    pub async fn run(&self) -> Result<(), ReloadHookError> {
         match self {
             Self::Run(command) => command.run().await,
             Self::Signal(signal) => signal.send(),
@@ -211,11 +213,11 @@ impl Telling {
 }
 
 /// Formats the hook in the syntax in which it is configured.
-impl fmt::Display for Telling {
+impl fmt::Display for ReloadHook {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Run(command) => f.write_str(&command.text),
-            Self::Signal(SignalTo { name, pid_file, .. }) => write!(f, "{name}:{}", pid_file.display()),
+            Self::Signal(ReloadSignal { name, pid_file, .. }) => write!(f, "{name}:{}", pid_file.display()),
         }
     }
 }
@@ -234,11 +236,11 @@ mod tests {
         assert_eq!(words("sh -c 'a; b' c;d"), read(&["sh", "-c", "a; b", "c;d"]));
         assert_eq!(words("sh -c 'a && b | c'"), read(&["sh", "-c", "a && b | c"]));
         for text in ["", "  ", "''", "a 'b", "a \"b", "a \\"] {
-            assert_eq!(words(text), Err(BadTelling::NoCommand), "{text}");
+            assert_eq!(words(text), Err(ParseReloadHookError::NoCommand), "{text}");
         }
-        assert_eq!(words("nginx -t && nginx -s reload"), Err(BadTelling::ForShell("&&")));
+        assert_eq!(words("nginx -t && nginx -s reload"), Err(ParseReloadHookError::ShellSyntax("&&")));
         for text in ["nginx -t; nginx -s reload", "nginx -t ; nginx -s reload", "nginx -s reload;"] {
-            assert_eq!(words(text), Err(BadTelling::ForShell(";")), "{text}");
+            assert_eq!(words(text), Err(ParseReloadHookError::ShellSyntax(";")), "{text}");
         }
     }
 }

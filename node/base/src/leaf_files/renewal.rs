@@ -9,32 +9,32 @@ use carrack_authority::{
     x509::{CertificateFacts, pem},
 };
 use carrack_raft::{
-    error_chain::chain_of,
+    error_chain::format_chain,
     ports::{Entropy, WallClock},
 };
 use tokio::time::{Instant, sleep, timeout_at};
 use zeroize::Zeroizing;
 
 use super::{
-    FilesSettings,
-    contents::{Contents, leaf_file},
-    directory::{FilesError, KeptDirectory},
-    errors::{Of, Troubles},
+    LeafFileSettings,
+    contents::{LeafFileContents, leaf_file},
+    directory::{FilesError, ManagedDirectory},
+    errors::{LeafFileProblemKind, LeafFileProblems},
     pkcs12::Pkcs12Error,
 };
 use crate::{input_file::read_text_blocking, jitter::up_to_half, log};
 
 /// Initial retry delay after a failure to obtain a certificate or to write its files. The delay doubles with each
 /// failure.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
 /// Maximum retry delay after a failure to obtain a certificate or to write its files.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Exponential backoff for retrying a failed reload hook. The hook is retried because the certificate that the program
 /// has loaded may expire before the next renewal.
-const TELL_AGAIN: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
+const RELOAD_BACKOFF: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
 /// Minimum interval between two runs of the reload hook. The files themselves are updated immediately. HAProxy misses a
 /// signal that arrives while it is still reloading.
-const TELL_APART: Duration = Duration::from_secs(10);
+const RELOAD_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// Maximum size of the PKCS#12 password file.
 const PASSWORD_BYTES_MAX: usize = 64 << 10;
 
@@ -45,16 +45,16 @@ pub trait LeafFeed: Send {
 
     /// Waits until the files need to be updated, and returns their new contents. Must be cancel safe: the caller may
     /// drop the future and call again later.
-    fn next(&mut self) -> impl Future<Output = Result<Contents, Self::Error>> + Send;
+    fn next(&mut self) -> impl Future<Output = Result<LeafFileContents, Self::Error>> + Send;
 
     /// Returns whether the error is transient. Transient errors are retried even before the first certificate has been
     /// obtained.
-    fn passes(error: &Self::Error) -> bool;
+    fn is_transient(error: &Self::Error) -> bool;
 }
 
 /// An error that prevented the certificate files from being written.
 #[derive(Debug, thiserror::Error)]
-pub enum KeepError<E: Error + 'static> {
+pub enum LeafFileUpdateError<E: Error + 'static> {
     /// No certificate could be obtained.
     #[error(transparent)]
     Feed(E),
@@ -67,10 +67,10 @@ pub enum KeepError<E: Error + 'static> {
 }
 
 /// Keeps one service's certificate files up to date.
-pub struct KeptFiles {
-    pub settings: FilesSettings,
+pub struct LeafFileWriter {
+    pub settings: LeafFileSettings,
     /// The problem list to which errors are reported for status output.
-    pub troubles: Arc<Troubles>,
+    pub troubles: Arc<LeafFileProblems>,
     pub clock: Arc<dyn WallClock>,
     /// Randomness for retry jitter.
     pub entropy: Arc<dyn Entropy>,
@@ -78,37 +78,37 @@ pub struct KeptFiles {
 
 /// The time of the next reload hook attempt, and the backoff to apply if it fails.
 #[derive(Clone, Copy)]
-struct TellAgain {
+struct PendingReload {
     at: Instant,
     backoff: Backoff,
 }
 
-impl KeptFiles {
+impl LeafFileWriter {
     /// Keeps the files up to date until the future is dropped. Returns only if the first certificate fails with a
     /// permanent error or cannot be written.
-    pub async fn keep<F: LeafFeed>(&self, feed: &mut F) -> KeepError<F::Error> {
-        self.go_on(feed, false).await
+    pub async fn run<F: LeafFeed>(&self, feed: &mut F) -> LeafFileUpdateError<F::Error> {
+        self.renewal_loop(feed, false).await
     }
 
     /// Keeps the files up to date and never returns, for a process that has other work. Every error is logged and
     /// retried.
-    pub async fn keep_anyway<F: LeafFeed>(&self, feed: &mut F) {
+    pub async fn run_forever<F: LeafFeed>(&self, feed: &mut F) {
         loop {
-            let error = self.go_on(feed, true).await;
-            self.say_that_files_stay(&error, self.end_of_files(), PAUSE_MAX);
-            sleep(PAUSE_MAX).await;
+            let error = self.renewal_loop(feed, true).await;
+            self.report_update_failure(&error, self.existing_leaf_expiry(), RETRY_DELAY_MAX);
+            sleep(RETRY_DELAY_MAX).await;
         }
     }
 
     /// Runs the renewal loop. If `is_patient` is set, a failure to obtain or write the first certificate is retried
     /// too.
-    async fn go_on<F: LeafFeed>(&self, feed: &mut F, mut is_patient: bool) -> KeepError<F::Error> {
-        let directory = match KeptDirectory::open(&self.settings.directory, &self.settings.access) {
+    async fn renewal_loop<F: LeafFeed>(&self, feed: &mut F, mut is_patient: bool) -> LeafFileUpdateError<F::Error> {
+        let directory = match ManagedDirectory::open(&self.settings.directory, &self.settings.access) {
             Ok(directory) => directory,
             Err(error) => return error.into(),
         };
-        let mut until = self.end_of_files();
-        let (mut again, mut backoff) = (None::<TellAgain>, Backoff::new(PAUSE_MIN, PAUSE_MAX));
+        let mut until = self.existing_leaf_expiry();
+        let (mut again, mut backoff) = (None::<PendingReload>, Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX));
         let (mut unwritten, mut told_at) = (None, None::<Instant>);
         loop {
             let next = match again {
@@ -120,7 +120,7 @@ impl KeptFiles {
                 None => Some(feed.next().await),
             };
             let Some(next) = next else {
-                again = self.tell(&directory, again).await;
+                again = self.reload_and_clean_up(&directory, again).await;
                 told_at = Some(Instant::now());
                 continue;
             };
@@ -132,22 +132,24 @@ impl KeptFiles {
                         Err(error)
                     }
                 },
-                Err(error) if is_patient || F::passes(&error) => Err(KeepError::Feed(error)),
-                Err(error) => return KeepError::Feed(error),
+                Err(error) if is_patient || F::is_transient(&error) => Err(LeafFileUpdateError::Feed(error)),
+                Err(error) => return LeafFileUpdateError::Feed(error),
             };
             match written {
                 Ok(not_after) => {
                     let (service, place) = (&self.settings.service, self.settings.directory.display());
-                    log::info!("updated the certificate files of {service} in {place}; the certificate is valid until {not_after}");
-                    self.troubles.set(&self.settings.directory, Of::Files, None);
+                    log::info!(
+                        "updated the certificate files of {service} in {place}; the certificate is valid until {not_after}"
+                    );
+                    self.troubles.set(&self.settings.directory, LeafFileProblemKind::Files, None);
                     (until, is_patient) = (Some(not_after), true);
                     backoff.reset();
-                    let at = told_at.map_or_else(Instant::now, |told_at| told_at + TELL_APART);
-                    again = Some(TellAgain { at, backoff: TELL_AGAIN });
+                    let at = told_at.map_or_else(Instant::now, |told_at| told_at + RELOAD_INTERVAL_MIN);
+                    again = Some(PendingReload { at, backoff: RELOAD_BACKOFF });
                 }
-                Err(error) if is_patient || matches!(error, KeepError::Feed(_)) => {
+                Err(error) if is_patient || matches!(error, LeafFileUpdateError::Feed(_)) => {
                     let pause = backoff.next_delay();
-                    self.say_that_files_stay(&error, until, pause);
+                    self.report_update_failure(&error, until, pause);
                     sleep(pause / 2 + up_to_half(pause, &*self.entropy)).await;
                 }
                 Err(error) => return error,
@@ -155,10 +157,14 @@ impl KeptFiles {
         }
     }
 
-    fn write<E: Error>(&self, directory: &KeptDirectory, contents: &Contents) -> Result<(), KeepError<E>> {
+    fn write<E: Error>(
+        &self,
+        directory: &ManagedDirectory,
+        contents: &LeafFileContents,
+    ) -> Result<(), LeafFileUpdateError<E>> {
         let password = self.password()?;
         let files = contents.files(&self.settings.service, password.as_ref().map(|password| password.as_str()))?;
-        Ok(directory.put(&files)?)
+        Ok(directory.replace_files(&files)?)
     }
 
     /// Reads the PKCS#12 password from the first line of the password file.
@@ -171,50 +177,54 @@ impl KeptFiles {
 
     /// Runs the reload hook and removes the previous generation of files. Returns the retry schedule if the hook
     /// failed.
-    async fn tell(&self, kept: &KeptDirectory, again: Option<TellAgain>) -> Option<TellAgain> {
-        let again = self.tell_program(again).await;
+    async fn reload_and_clean_up(
+        &self,
+        kept: &ManagedDirectory,
+        again: Option<PendingReload>,
+    ) -> Option<PendingReload> {
+        let again = self.run_reload_hook(again).await;
         // Readers of the previous files have had the duration of the reload hook to finish.
-        if let Err(error) = kept.forget_former() {
+        if let Err(error) = kept.remove_old_generations() {
             let place = self.settings.directory.display();
-            log::warn!(error = %chain_of(&error), "cannot remove the previous certificate files in {place}");
+            log::warn!(error = %format_chain(&error), "cannot remove the previous certificate files in {place}");
         }
         again
     }
 
-    async fn tell_program(&self, again: Option<TellAgain>) -> Option<TellAgain> {
+    async fn run_reload_hook(&self, again: Option<PendingReload>) -> Option<PendingReload> {
         let telling = self.settings.telling.as_ref()?;
         let directory = &self.settings.directory;
-        let Err(error) = telling.tell().await else {
-            self.troubles.set(directory, Of::Program, None);
+        let Err(error) = telling.run().await else {
+            self.troubles.set(directory, LeafFileProblemKind::ReloadHook, None);
             return None;
         };
-        let mut backoff = again.map_or(TELL_AGAIN, |again| again.backoff);
+        let mut backoff = again.map_or(RELOAD_BACKOFF, |again| again.backoff);
         let pause = backoff.next_delay();
         let trouble = format!(
             "the reload hook for the new certificate files of {} in {} failed: {}",
             self.settings.service,
             directory.display(),
-            chain_of(&error)
+            format_chain(&error)
         );
         log::error!("{trouble}; retrying in {} s", pause.as_secs());
-        self.troubles.set(directory, Of::Program, Some(trouble));
-        Some(TellAgain { at: Instant::now() + pause, backoff })
+        self.troubles.set(directory, LeafFileProblemKind::ReloadHook, Some(trouble));
+        Some(PendingReload { at: Instant::now() + pause, backoff })
     }
 
-    fn say_that_files_stay(&self, error: &(dyn Error + 'static), until: Option<Timestamp>, pause: Duration) {
+    fn report_update_failure(&self, error: &(dyn Error + 'static), until: Option<Timestamp>, pause: Duration) {
         let (service, place) = (&self.settings.service, self.settings.directory.display());
         let standing = match until {
             Some(until) if until > self.clock.now() => format!("the existing files in {place} are valid until {until}"),
             Some(until) => format!("the existing files in {place} expired at {until}"),
             None => format!("no files have been written to {place} yet"),
         };
-        let trouble = format!("cannot update the certificate files of {service}: {}; {standing}", chain_of(error));
+        let trouble = format!("cannot update the certificate files of {service}: {}; {standing}", format_chain(error));
         log::warn!("{trouble}; retrying within {} s", pause.as_secs());
-        self.troubles.set(&self.settings.directory, Of::Files, Some(trouble));
+        self.troubles.set(&self.settings.directory, LeafFileProblemKind::Files, Some(trouble));
     }
 
     /// Returns the expiry time of the certificate that is already on disk, for example from an earlier run.
-    fn end_of_files(&self) -> Option<Timestamp> {
+    fn existing_leaf_expiry(&self) -> Option<Timestamp> {
         let path = self.settings.directory.join(leaf_file(&self.settings.service));
         let text = read_text_blocking(&path, pem::PEM_BYTES_MAX).ok()?;
         let certificates = pem::decode_certificates(&text).ok()?;

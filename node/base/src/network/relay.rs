@@ -18,7 +18,7 @@ use tokio::{
     net::{TcpListener, TcpStream, lookup_host},
 };
 
-use super::lower_latency;
+use super::enable_nodelay;
 
 /// TCP keepalive settings. A dead peer on an idle connection is detected after 30 s + 3 × 10 s.
 const KEEP_ALIVE: TcpKeepalive =
@@ -94,7 +94,7 @@ impl ResettingStream {
     fn open(stream: TcpStream) -> io::Result<BoxedRelayStream> {
         stream.set_zero_linger()?;
         SockRef::from(&stream).set_tcp_keepalive(&KEEP_ALIVE)?;
-        lower_latency(&stream);
+        enable_nodelay(&stream);
         Ok(Box::new(Self(stream)))
     }
 }

@@ -29,17 +29,17 @@ pub enum ExpiryAlarm {
     /// 95 % of the lifetime has elapsed. Everything that depends on the certificate will fail soon.
     Critical,
     /// The certificate has expired.
-    Ended,
+    Expired,
 }
 
 impl ExpiryAlarm {
     /// Returns the alarm level of a certificate at `now`, or `None` if less than half of its lifetime has elapsed.
-    pub fn of(certificate: &WatchedCertificate, now: Timestamp) -> Option<Self> {
+    pub fn for_certificate(certificate: &WatchedCertificate, now: Timestamp) -> Option<Self> {
         let (not_before, not_after) = (certificate.not_before, certificate.not_after);
         let signed_at = Validity { not_before, not_after }.signed_at();
         let (life, used) = (not_after.since(signed_at).as_millis(), now.since(signed_at).as_millis());
         if now > certificate.not_after {
-            return Some(Self::Ended);
+            return Some(Self::Expired);
         }
         let has_used = |percent: u128| used * 100 >= life * percent;
         [(95, Self::Critical), (80, Self::Late), (50, Self::Due)]
@@ -65,7 +65,7 @@ impl ExpiryAlarms {
         let before = std::mem::take(&mut self.raised);
         let mut news = Vec::new();
         for certificate in certificates {
-            let Some(alarm) = ExpiryAlarm::of(certificate, now) else { continue };
+            let Some(alarm) = ExpiryAlarm::for_certificate(certificate, now) else { continue };
             let key = (certificate.kind, certificate.id.clone());
             if before.get(&key).is_none_or(|former| *former < alarm) {
                 news.push((certificate, alarm));
@@ -95,10 +95,14 @@ mod tests {
             (1420, Some(ExpiryAlarm::Late)),
             (1480, Some(ExpiryAlarm::Critical)),
             (1500, Some(ExpiryAlarm::Critical)),
-            (1501, Some(ExpiryAlarm::Ended)),
+            (1501, Some(ExpiryAlarm::Expired)),
         ];
         for (second, alarm) in table {
-            assert_eq!(ExpiryAlarm::of(&certificate("a"), Timestamp::from_seconds(second)), alarm, "{second}");
+            assert_eq!(
+                ExpiryAlarm::for_certificate(&certificate("a"), Timestamp::from_seconds(second)),
+                alarm,
+                "{second}"
+            );
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// One sample line in OpenMetrics text.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Line<'a> {
+pub struct MetricSample<'a> {
     /// The name of the metric family.
     pub metric: &'a str,
     /// The metric type, such as `gauge`, `counter` or `histogram`.
@@ -16,7 +16,7 @@ pub struct Line<'a> {
 }
 
 /// Parses all sample lines. On failure, returns the first line that cannot be parsed.
-pub fn lines(text: &str) -> Result<Vec<Line<'_>>, &str> {
+pub fn lines(text: &str) -> Result<Vec<MetricSample<'_>>, &str> {
     let mut found = Vec::new();
     let (mut metric, mut kind) = ("", "");
     for line in text.lines() {
@@ -32,7 +32,7 @@ pub fn lines(text: &str) -> Result<Vec<Line<'_>>, &str> {
     Ok(found)
 }
 
-fn read<'a>(line: &'a str, metric: &'a str, kind: &'a str) -> Option<Line<'a>> {
+fn read<'a>(line: &'a str, metric: &'a str, kind: &'a str) -> Option<MetricSample<'a>> {
     let rest = line.strip_prefix(metric)?;
     let end = rest.find(['{', ' '])?;
     let (suffix, rest) = rest.split_at(end);
@@ -40,7 +40,7 @@ fn read<'a>(line: &'a str, metric: &'a str, kind: &'a str) -> Option<Line<'a>> {
         Some(rest) => labels(rest)?,
         None => (BTreeMap::new(), rest),
     };
-    Some(Line { metric, kind, suffix, labels, value: value.trim().parse().ok()? })
+    Some(MetricSample { metric, kind, suffix, labels, value: value.trim().parse().ok()? })
 }
 
 /// Parses the labels up to the closing brace. Returns them with the remaining text.
@@ -84,7 +84,8 @@ mod tests {
                     # TYPE g gauge\ng -1.5\n# TYPE h histogram\nh_bucket{le=\"+Inf\"} 2\n# EOF\n";
         let found = lines(text).unwrap();
         let labels = [("x", "1"), ("y", "a\"b\\c\nd, e}")].map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let first = Line { metric: "a_b", kind: "counter", suffix: "_total", labels: labels.into(), value: 3.0 };
+        let first =
+            MetricSample { metric: "a_b", kind: "counter", suffix: "_total", labels: labels.into(), value: 3.0 };
         assert_eq!(found[0], first);
         assert_eq!((found[1].kind, found[1].suffix, found[1].value), ("gauge", "", -1.5));
         assert_eq!((found[2].suffix, found[2].labels["le"].as_str()), ("_bucket", "+Inf"));

@@ -165,12 +165,12 @@ label_values!(
 );
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(super) struct OfLeafRequest {
+pub(super) struct LeafRequestLabels {
     pub(super) result: LeafRequest,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(super) struct OfFlow {
+pub(super) struct FlowLabels {
     /// The client's SPIFFE ID.
     pub(super) source: String,
     /// The destination service.
@@ -179,79 +179,79 @@ pub(super) struct OfFlow {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(super) struct OfRenewal {
+pub(super) struct RenewalLabels {
     pub(super) outcome: RenewalOutcome,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(super) struct OfEviction {
+pub(super) struct EvictionLabels {
     pub(super) reason: EvictionReason,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(super) struct OfTopicKind {
+pub(super) struct TopicKindLabels {
     pub(super) kind: TopicKind,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(super) struct OfDecision {
+pub(super) struct DecisionLabels {
     pub(super) verdict: Verdict,
     /// The basis of the decision, from a fixed set of values.
     pub(super) ground: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(super) struct OfPort {
+pub(super) struct PortLabels {
     pub(super) port: Port,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(super) struct OfPortAndReason {
+pub(super) struct PortAndReasonLabels {
     pub(super) port: Port,
     /// The reason code, from a fixed set of values.
     pub(super) reason: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(super) struct OfReason {
+pub(super) struct ReasonLabels {
     /// The reason code, from a fixed set of values.
     pub(super) reason: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(super) struct OfOutcome {
+pub(super) struct OutcomeLabels {
     pub(super) outcome: IssuanceOutcome,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(super) struct OfRole {
+pub(super) struct RoleLabels {
     pub(super) role: RaftRole,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(super) struct OfQueue {
+pub(super) struct QueueLabels {
     pub(super) queue: Queue,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(super) struct OfTable {
+pub(super) struct TableLabels {
     /// The name of a table that is replicated from the primary datacenter.
     pub(super) table: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(super) struct OfDatacenter {
+pub(super) struct DatacenterLabels {
     pub(super) datacenter: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(super) struct OfNode {
+pub(super) struct NodeLabels {
     /// The Raft node ID.
     pub(super) node: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(super) struct OfCertificate {
+pub(super) struct CertificateLabels {
     pub(super) kind: CertificateKind,
     /// The certificate's key ID, or the node ID for a server certificate.
     pub(super) id: String,

@@ -33,11 +33,10 @@ pub const FILTER_VARIABLE: &str = LOG_VARIABLE;
 #[derive(Debug, thiserror::Error)]
 pub enum LogsError {
     /// The log filter is invalid.
-    #[error("`{filter}` is not a valid log filter: expected a level such as `info`, or directives such as `info,carrack_raft=debug`")]
-    BadFilter {
-        filter: String,
-        source: ParseError,
-    },
+    #[error(
+        "`{filter}` is not a valid log filter: expected a level such as `info`, or directives such as `info,carrack_raft=debug`"
+    )]
+    BadFilter { filter: String, source: ParseError },
     /// This process already has a global `tracing` subscriber.
     #[error("logging is already initialized")]
     AlreadySet(#[source] tracing_subscriber::util::TryInitError),

@@ -24,15 +24,15 @@ use prometheus_client::{
 
 use self::{
     alerts::AlertMetrics,
-    register::Register,
-    workload::{AgentMetrics, AgentsMetrics, HostMetrics},
+    register::MetricRegistry,
+    workload::{AgentMetrics, AgentStreamMetrics, HostMetrics},
 };
 pub use self::{alerts::AlertReading, workload::AgentReading};
 use super::{
     expiry::WatchedCertificate,
     labels::{
-        IssuanceOutcome, OfCertificate, OfDatacenter, OfNode, OfOutcome, OfPort, OfPortAndReason, OfQueue, OfReason,
-        OfRole, OfTable, Port, Queue, RaftRole,
+        CertificateLabels, DatacenterLabels, IssuanceOutcome, NodeLabels, OutcomeLabels, Port, PortAndReasonLabels,
+        PortLabels, Queue, QueueLabels, RaftRole, ReasonLabels, RoleLabels, TableLabels,
     },
 };
 
@@ -43,42 +43,42 @@ const LATENCY_BUCKETS: u16 = 19;
 
 /// The metrics of one server or agent. The individual counters and gauges are cheap to clone.
 pub struct Metrics {
-    registry: Register,
-    issuances: Family<OfOutcome, Counter>,
-    issuance_rejections: Family<OfReason, Counter>,
+    registry: MetricRegistry,
+    issuances: Family<OutcomeLabels, Counter>,
+    issuance_rejections: Family<ReasonLabels, Counter>,
     jwt_svids: Counter,
     sign_seconds: Histogram,
     commit_seconds: Histogram,
-    raft_role: Family<OfRole, Gauge>,
+    raft_role: Family<RoleLabels, Gauge>,
     raft_term: Gauge,
     raft_last_log_index: Gauge,
     raft_committed_index: Gauge,
     raft_applied_index: Gauge,
     raft_snapshot_index: Gauge,
-    raft_replication_lag: Family<OfNode, Gauge>,
+    raft_replication_lag: Family<NodeLabels, Gauge>,
     log_bytes: Gauge,
     disk_free: Gauge,
     disk_reserve: Gauge,
     silent_servers: Gauge,
     halted: Gauge,
-    silent_datacenters: Family<OfDatacenter, Gauge>,
+    silent_datacenters: Family<DatacenterLabels, Gauge>,
     overdue_agents: Gauge,
     log_time_ahead: Gauge,
-    followed_revision: Family<OfTable, Gauge>,
-    followed_lag: Family<OfTable, Gauge>,
-    followed_silent: Family<OfTable, Gauge>,
-    followed_open: Family<OfTable, Gauge>,
+    followed_revision: Family<TableLabels, Gauge>,
+    followed_lag: Family<TableLabels, Gauge>,
+    followed_silent: Family<TableLabels, Gauge>,
+    followed_open: Family<TableLabels, Gauge>,
     unsigned_issuers: Gauge,
-    connections: Family<OfPort, Gauge>,
-    connections_refused: Family<OfPortAndReason, Counter>,
-    handshakes_refused: Family<OfPortAndReason, Counter>,
+    connections: Family<PortLabels, Gauge>,
+    connections_refused: Family<PortAndReasonLabels, Counter>,
+    handshakes_refused: Family<PortAndReasonLabels, Counter>,
     expired_peers_accepted: Counter,
-    queue_depth: Family<OfQueue, Gauge>,
-    expiry: Expiry,
+    queue_depth: Family<QueueLabels, Gauge>,
+    expiry: ExpiryGauges,
     alerts: AlertMetrics,
     host: HostMetrics,
     agent: AgentMetrics,
-    agents: AgentsMetrics,
+    agents: AgentStreamMetrics,
 }
 
 /// A snapshot of one server's Raft status, for metrics.
@@ -127,10 +127,10 @@ pub struct StreamReading {
 
 /// The certificate expiry gauges, which are computed at scrape time. The lock stops concurrent scrapes from mixing
 /// their values.
-struct Expiry {
+struct ExpiryGauges {
     watched: Mutex<Vec<WatchedCertificate>>,
-    timestamp: Family<OfCertificate, Gauge>,
-    remaining: Family<OfCertificate, Gauge>,
+    timestamp: Family<CertificateLabels, Gauge>,
+    remaining: Family<CertificateLabels, Gauge>,
 }
 
 impl Default for Metrics {
@@ -142,31 +142,31 @@ impl Default for Metrics {
 impl Metrics {
     /// Creates a server's metrics. All start at zero and have the prefix `carrack_`.
     pub fn new() -> Self {
-        let (mut metrics, mut registry) = (Self::unregistered(), Register::default());
+        let (mut metrics, mut registry) = (Self::unregistered(), MetricRegistry::default());
         metrics.register_issuing(&mut registry);
         metrics.alerts.register(&mut registry);
         metrics.register_raft(&mut registry);
         metrics.register_federation(&mut registry);
-        metrics.register_edges(&mut registry);
+        metrics.register_listeners(&mut registry);
         registry.register("queue_depth", "Number of items waiting in a bounded queue", metrics.queue_depth.clone());
         metrics.host.register(&mut registry);
         metrics.agents.register(&mut registry);
-        metrics.take(registry);
-        metrics.show_zeros();
+        metrics.finish_registration(registry);
+        metrics.init_zero_series();
         metrics
     }
 
     /// Creates an agent's metrics.
-    pub fn of_agent() -> Self {
-        let (mut metrics, mut registry) = (Self::unregistered(), Register::default());
-        metrics.register_edges(&mut registry);
+    pub fn for_agent() -> Self {
+        let (mut metrics, mut registry) = (Self::unregistered(), MetricRegistry::default());
+        metrics.register_listeners(&mut registry);
         metrics.host.register(&mut registry);
         metrics.agent.register(&mut registry);
-        metrics.take(registry);
+        metrics.finish_registration(registry);
         metrics
     }
 
-    fn take(&mut self, mut registry: Register) {
+    fn finish_registration(&mut self, mut registry: MetricRegistry) {
         let version = vec![("version", env!("CARGO_PKG_VERSION"))];
         registry.register("build", "Version of the running carrack binary", Info::new(version));
         self.registry = registry;
@@ -175,7 +175,7 @@ impl Metrics {
     fn unregistered() -> Self {
         let latency = || Histogram::new(exponential_buckets(LATENCY_FIRST, 2.0, LATENCY_BUCKETS));
         Self {
-            registry: Register::default(),
+            registry: MetricRegistry::default(),
             issuances: Family::default(),
             issuance_rejections: Family::default(),
             jwt_svids: Counter::default(),
@@ -206,21 +206,26 @@ impl Metrics {
             handshakes_refused: Family::default(),
             expired_peers_accepted: Counter::default(),
             queue_depth: Family::default(),
-            expiry: Expiry { watched: Mutex::default(), timestamp: Family::default(), remaining: Family::default() },
+            expiry: ExpiryGauges {
+                watched: Mutex::default(),
+                timestamp: Family::default(),
+                remaining: Family::default(),
+            },
             alerts: AlertMetrics::default(),
             host: HostMetrics::default(),
             agent: AgentMetrics::default(),
-            agents: AgentsMetrics::default(),
+            agents: AgentStreamMetrics::default(),
         }
     }
 
-    fn register_issuing(&self, registry: &mut Register) {
+    fn register_issuing(&self, registry: &mut MetricRegistry) {
         registry.register("issuances", "Certificate requests, by outcome", self.issuances.clone());
         let help = "Rejected certificate requests, by reason";
         registry.register("issuance_rejections", help, self.issuance_rejections.clone());
         registry.register("jwt_svids", "JWT-SVIDs that this server has signed", self.jwt_svids.clone());
         registry.register("issuing_halted", "1 while an operator has halted certificate issuance", self.halted.clone());
-        let help = "Time to verify a request and sign its certificate, including the signing queue but not the Raft commit";
+        let help =
+            "Time to verify a request and sign its certificate, including the signing queue but not the Raft commit";
         registry.register("sign_seconds", help, self.sign_seconds.clone());
         let help = "Time from proposing a Raft command to receiving its outcome";
         registry.register("commit_seconds", help, self.commit_seconds.clone());
@@ -230,44 +235,69 @@ impl Metrics {
         registry.register("certificate_expiry_remaining_seconds", help, self.expiry.remaining.clone());
     }
 
-    fn register_raft(&self, registry: &mut Register) {
-        registry.register("raft_role", "1 for this server's current Raft role, 0 for the other roles", self.raft_role.clone());
+    fn register_raft(&self, registry: &mut MetricRegistry) {
+        registry.register(
+            "raft_role",
+            "1 for this server's current Raft role, 0 for the other roles",
+            self.raft_role.clone(),
+        );
         registry.register("raft_term", "Current Raft term", self.raft_term.clone());
-        registry.register("raft_last_log_index", "Index of the last entry in the Raft log", self.raft_last_log_index.clone());
-        registry.register("raft_committed_index", "Index of the last committed Raft log entry", self.raft_committed_index.clone());
-        registry.register("raft_applied_index", "Index of the last applied Raft log entry", self.raft_applied_index.clone());
-        registry.register("raft_snapshot_index", "Raft log index of the latest snapshot", self.raft_snapshot_index.clone());
+        registry.register(
+            "raft_last_log_index",
+            "Index of the last entry in the Raft log",
+            self.raft_last_log_index.clone(),
+        );
+        registry.register(
+            "raft_committed_index",
+            "Index of the last committed Raft log entry",
+            self.raft_committed_index.clone(),
+        );
+        registry.register(
+            "raft_applied_index",
+            "Index of the last applied Raft log entry",
+            self.raft_applied_index.clone(),
+        );
+        registry.register(
+            "raft_snapshot_index",
+            "Raft log index of the latest snapshot",
+            self.raft_snapshot_index.clone(),
+        );
         let help = "On the leader: number of Raft log entries by which another server lags";
         registry.register("raft_replication_lag_entries", help, self.raft_replication_lag.clone());
         registry.register("log_bytes", "Size of the Raft log on disk, in bytes", self.log_bytes.clone());
-        registry.register("disk_free_bytes", "Free bytes on the file system of the data directory", self.disk_free.clone());
+        registry.register(
+            "disk_free_bytes",
+            "Free bytes on the file system of the data directory",
+            self.disk_free.clone(),
+        );
         let help = "Size of the disk reserve; with fewer free bytes, this server has no space for new records";
         registry.register("disk_reserve_bytes", help, self.disk_reserve.clone());
         let help = "Servers in this datacenter that do not respond to this server";
         registry.register("silent_servers", help, self.silent_servers.clone());
-        let help = "Agents that have not renewed their own certificate in time, so their workloads' certificates will expire";
+        let help =
+            "Agents that have not renewed their own certificate in time, so their workloads' certificates will expire";
         registry.register("overdue_agents", help, self.overdue_agents.clone());
         let help = "Seconds by which cluster time is ahead of the clocks of a majority of the servers";
         registry.register("log_time_ahead_seconds", help, self.log_time_ahead.clone());
     }
 
-    fn register_federation(&self, registry: &mut Register) {
+    fn register_federation(&self, registry: &mut MetricRegistry) {
         let help = "In a secondary datacenter: the primary's revision up to which a table has been replicated";
         registry.register("federation_followed_revision", help, self.followed_revision.clone());
         let help = "In a secondary datacenter: seconds of cluster time since the last message from the primary on a table's replication stream";
         registry.register("federation_silent_seconds", help, self.followed_silent.clone());
-        let help =
-            "In the primary datacenter: seconds of cluster time since the last report from another datacenter; each reports every 20 s";
+        let help = "In the primary datacenter: seconds of cluster time since the last report from another datacenter; each reports every 20 s";
         registry.register("federation_datacenter_silent_seconds", help, self.silent_datacenters.clone());
         let help = "On a secondary datacenter's leader: revisions by which a table lagged at the last message from the primary";
         registry.register("federation_lag_revisions", help, self.followed_lag.clone());
         let help = "On a secondary datacenter's leader: 1 if a table's replication stream is receiving messages from the primary";
         registry.register("federation_stream_open", help, self.followed_open.clone());
-        let help = "On a secondary datacenter's leader: servers whose issuer the primary did not sign on the last attempt";
+        let help =
+            "On a secondary datacenter's leader: servers whose issuer the primary did not sign on the last attempt";
         registry.register("federation_unsigned_issuers", help, self.unsigned_issuers.clone());
     }
 
-    fn register_edges(&self, registry: &mut Register) {
+    fn register_listeners(&self, registry: &mut MetricRegistry) {
         registry.register("connections", "Open connections, by port", self.connections.clone());
         let help = "Connections refused before the TLS handshake, by reason";
         registry.register("connections_refused", help, self.connections_refused.clone());
@@ -281,23 +311,23 @@ impl Metrics {
     }
 
     /// Creates the series that alerts depend on at startup, so that a query returns zero instead of no data.
-    fn show_zeros(&self) {
+    fn init_zero_series(&self) {
         for outcome in IssuanceOutcome::ALL {
-            drop(self.issuances.get_or_create(&OfOutcome { outcome: *outcome }));
+            drop(self.issuances.get_or_create(&OutcomeLabels { outcome: *outcome }));
         }
         for port in Port::ALL {
-            drop(self.connections.get_or_create(&OfPort { port: *port }));
+            drop(self.connections.get_or_create(&PortLabels { port: *port }));
         }
     }
 
     /// Counts a certificate request.
     pub fn count_issuance(&self, outcome: IssuanceOutcome) {
-        self.issuances.get_or_create(&OfOutcome { outcome }).inc();
+        self.issuances.get_or_create(&OutcomeLabels { outcome }).inc();
     }
 
     /// Counts a rejected certificate request. `reason` is a stable, machine-readable code.
     pub fn count_rejection(&self, reason: &'static str) {
-        self.issuance_rejections.get_or_create(&OfReason { reason }).inc();
+        self.issuance_rejections.get_or_create(&ReasonLabels { reason }).inc();
     }
 
     /// Counts a signed JWT-SVID.
@@ -316,9 +346,9 @@ impl Metrics {
     }
 
     /// Updates the Raft gauges.
-    pub fn show_raft(&self, reading: &RaftReading) {
+    pub fn set_raft_status(&self, reading: &RaftReading) {
         for role in RaftRole::ALL {
-            self.raft_role.get_or_create(&OfRole { role: *role }).set(i64::from(*role == reading.role));
+            self.raft_role.get_or_create(&RoleLabels { role: *role }).set(i64::from(*role == reading.role));
         }
         self.raft_term.set(signed(reading.term));
         self.raft_last_log_index.set(signed(reading.last_log_index));
@@ -327,17 +357,17 @@ impl Metrics {
         self.raft_snapshot_index.set(signed(reading.snapshot_index));
         self.raft_replication_lag.clear();
         for (node, lag) in &reading.lags {
-            self.raft_replication_lag.get_or_create(&OfNode { node: node.0 }).set(signed(*lag));
+            self.raft_replication_lag.get_or_create(&NodeLabels { node: node.0 }).set(signed(*lag));
         }
     }
 
     /// Updates the gauges for a secondary datacenter's replication from the primary.
-    pub fn show_federation(&self, reading: &FederationReading) {
+    pub fn set_federation_status(&self, reading: &FederationReading) {
         for family in [&self.followed_lag, &self.followed_open] {
             family.clear();
         }
         for table in &reading.tables {
-            let of = OfTable { table: table.name };
+            let of = TableLabels { table: table.name };
             self.followed_revision.get_or_create(&of).set(signed(table.revision));
             self.followed_silent.get_or_create(&of).set(signed(table.silent_seconds));
             if let Some(stream) = table.stream {
@@ -349,62 +379,62 @@ impl Metrics {
     }
 
     /// Sets the size of the Raft log on disk.
-    pub fn show_log_bytes(&self, bytes: u64) {
+    pub fn set_log_bytes(&self, bytes: u64) {
         self.log_bytes.set(signed(bytes));
     }
 
     /// Sets the free bytes for the data directory, and the disk reserve that new records may not use.
-    pub fn show_disk(&self, free: u64, reserve: u64) {
+    pub fn set_disk_space(&self, free: u64, reserve: u64) {
         self.disk_free.set(signed(free));
         self.disk_reserve.set(signed(reserve));
     }
 
     /// Sets the number of servers that do not respond to this server.
-    pub fn show_silent_servers(&self, count: usize) {
+    pub fn set_unreachable_servers(&self, count: usize) {
         self.silent_servers.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
 
     /// Sets whether certificate issuance is halted.
-    pub fn show_halt(&self, is_halted: bool) {
+    pub fn set_halted(&self, is_halted: bool) {
         self.halted.set(i64::from(is_halted));
     }
 
     /// Sets the time since the last report from each other datacenter.
-    pub fn show_silent_datacenters(&self, silences: impl Iterator<Item = (String, Duration)>) {
+    pub fn set_datacenter_report_ages(&self, silences: impl Iterator<Item = (String, Duration)>) {
         self.silent_datacenters.clear();
         for (datacenter, silence) in silences {
-            self.silent_datacenters.get_or_create(&OfDatacenter { datacenter }).set(signed(silence.as_secs()));
+            self.silent_datacenters.get_or_create(&DatacenterLabels { datacenter }).set(signed(silence.as_secs()));
         }
     }
 
     /// Sets the number of agents that have stopped renewing certificates.
-    pub fn show_overdue_agents(&self, count: usize) {
+    pub fn set_overdue_agents(&self, count: usize) {
         self.overdue_agents.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
 
     /// Sets how far cluster time is ahead of the servers' clocks.
-    pub fn show_log_time_ahead(&self, ahead: Duration) {
+    pub fn set_cluster_time_ahead(&self, ahead: Duration) {
         self.log_time_ahead.set(signed(ahead.as_secs()));
     }
 
     /// Returns the gauge of a listener's open connections.
     pub fn connections(&self, port: Port) -> Gauge {
-        self.connections.get_or_create_owned(&OfPort { port })
+        self.connections.get_or_create_owned(&PortLabels { port })
     }
 
     /// Counts a connection that was refused before the TLS handshake.
     pub fn count_refused_connection(&self, port: Port, reason: &'static str) {
-        self.connections_refused.get_or_create(&OfPortAndReason { port, reason }).inc();
+        self.connections_refused.get_or_create(&PortAndReasonLabels { port, reason }).inc();
     }
 
     /// Counts a failed TLS handshake.
     pub fn count_refused_handshake(&self, port: Port, reason: &'static str) {
-        self.handshakes_refused.get_or_create(&OfPortAndReason { port, reason }).inc();
+        self.handshakes_refused.get_or_create(&PortAndReasonLabels { port, reason }).inc();
     }
 
     /// Returns the number of TLS handshakes that failed on `port` for `reason`.
     pub fn refused_handshakes(&self, port: Port, reason: &'static str) -> u64 {
-        self.handshakes_refused.get_or_create(&OfPortAndReason { port, reason }).get()
+        self.handshakes_refused.get_or_create(&PortAndReasonLabels { port, reason }).get()
     }
 
     /// Counts a peer that was accepted by its recorded public key although its certificate had expired.
@@ -418,8 +448,8 @@ impl Metrics {
     }
 
     /// Sets the number of items waiting in a queue.
-    pub fn show_queue(&self, queue: Queue, depth: usize) {
-        self.queue_depth.get_or_create(&OfQueue { queue }).set(i64::try_from(depth).unwrap_or(i64::MAX));
+    pub fn set_queue_depth(&self, queue: Queue, depth: usize) {
+        self.queue_depth.get_or_create(&QueueLabels { queue }).set(i64::try_from(depth).unwrap_or(i64::MAX));
     }
 
     /// Replaces the set of certificates whose expiry is exported.
@@ -438,7 +468,7 @@ impl Metrics {
     }
 }
 
-impl Expiry {
+impl ExpiryGauges {
     fn lock(&self) -> MutexGuard<'_, Vec<WatchedCertificate>> {
         self.watched.lock().expect("no code panics while it holds this lock")
     }
@@ -447,7 +477,7 @@ impl Expiry {
         self.timestamp.clear();
         self.remaining.clear();
         for certificate in watched {
-            let labels = OfCertificate { kind: certificate.kind, id: certificate.id.clone() };
+            let labels = CertificateLabels { kind: certificate.kind, id: certificate.id.clone() };
             let end = signed(certificate.not_after.seconds());
             self.timestamp.get_or_create(&labels).set(end);
             self.remaining.get_or_create(&labels).set(end.saturating_sub(signed(now.seconds())));

@@ -11,18 +11,18 @@ const PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// A metrics exposition format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Form {
+pub enum MetricsFormat {
     /// OpenMetrics 1.0.0.
     #[default]
-    Open,
+    OpenMetrics,
     /// The Prometheus text format 0.0.4.
-    Plain,
+    PrometheusText,
 }
 
-impl Form {
+impl MetricsFormat {
     /// Selects the format from a request's `Accept` header. Returns OpenMetrics unless the request prefers the older
     /// format.
-    pub fn asked(headers: &HeaderMap) -> Self {
+    pub fn negotiate(headers: &HeaderMap) -> Self {
         let values = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
         let (mut open, mut plain) = (0.0, 0.0);
         for range in values.flat_map(|value| value.split(',')) {
@@ -40,14 +40,14 @@ impl Form {
                 _ => {}
             }
         }
-        if plain > open { Self::Plain } else { Self::Open }
+        if plain > open { Self::PrometheusText } else { Self::OpenMetrics }
     }
 
     /// Converts OpenMetrics text to this format, and returns the content type with the result.
-    pub fn of(self, text: String) -> (&'static str, String) {
+    pub fn render(self, text: String) -> (&'static str, String) {
         match self {
-            Self::Open => (OPEN_METRICS, text),
-            Self::Plain => (PLAIN, plain(&text)),
+            Self::OpenMetrics => (OPEN_METRICS, text),
+            Self::PrometheusText => (PLAIN, plain(&text)),
         }
     }
 }
@@ -89,12 +89,12 @@ mod tests {
     #[test]
     fn the_older_form_is_for_who_names_it_and_prefers_it() {
         let asked = |accept: &'static str| {
-            Form::asked(&HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static(accept))]))
+            MetricsFormat::negotiate(&HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static(accept))]))
         };
         let prometheus = "application/openmetrics-text;version=1.0.0;q=0.5,application/openmetrics-text;version=0.0.1;q=0.4,\
                           text/plain;version=0.0.4;q=0.3,*/*;q=0.2";
         for accept in ["", "*/*", "text/html, */*;q=0.8", "text/plain;version=9", "text/plain;q=0", prometheus] {
-            assert_eq!(asked(accept), Form::Open, "{accept}");
+            assert_eq!(asked(accept), MetricsFormat::OpenMetrics, "{accept}");
         }
         for accept in [
             "text/plain;version=0.0.4",
@@ -102,9 +102,9 @@ mod tests {
             "Text/Plain; Version=\"0.0.4\"; q=1, */*;q=0.1",
             "application/openmetrics-text;version=2.0.0,text/plain;q=0.1",
         ] {
-            assert_eq!(asked(accept), Form::Plain, "{accept}");
+            assert_eq!(asked(accept), MetricsFormat::PrometheusText, "{accept}");
         }
-        assert_eq!(Form::asked(&HeaderMap::new()), Form::Open);
+        assert_eq!(MetricsFormat::negotiate(&HeaderMap::new()), MetricsFormat::OpenMetrics);
     }
 
     #[test]
@@ -114,7 +114,7 @@ mod tests {
                     s_seconds_sum 1.5\n# EOF\n";
         let expected = "# HELP a_b_total Some help.\n# TYPE a_b_total counter\na_b_total{x=\"# 1\"} 3\n# HELP v_info The version.\n\
                         # TYPE v_info gauge\nv_info{version=\"1\"} 1\n# HELP s_seconds Time.\n# TYPE s_seconds histogram\ns_seconds_sum 1.5\n";
-        assert_eq!(Form::Plain.of(text.into()), (PLAIN, expected.to_owned()));
-        assert_eq!(Form::Open.of(text.into()), (OPEN_METRICS, text.to_owned()));
+        assert_eq!(MetricsFormat::PrometheusText.render(text.into()), (PLAIN, expected.to_owned()));
+        assert_eq!(MetricsFormat::OpenMetrics.render(text.into()), (OPEN_METRICS, text.to_owned()));
     }
 }

@@ -7,9 +7,9 @@ use std::{
 };
 
 use carrack_authority::{
-    intention::Authorized,
+    intention::AuthorizationResult,
     spiffe::{Name, SpiffeId},
-    traffic::{DECIDER_BYTES_MAX, FLOWS_MAX, Seen},
+    traffic::{DECIDER_BYTES_MAX, FLOWS_MAX, TrafficObservation},
 };
 use tokio::sync::Notify;
 
@@ -18,33 +18,33 @@ type Pair = (Name, SpiffeId);
 /// The traffic counts accumulated since the last report.
 #[derive(Default)]
 pub struct Traffic {
-    seen: Mutex<BTreeMap<Pair, Seen>>,
+    seen: Mutex<BTreeMap<Pair, TrafficObservation>>,
     news: Notify,
 }
 
 impl Traffic {
     /// Records an authorization decision for a client and a target service.
-    pub fn see(&self, client: &SpiffeId, target: &Name, decided: &Authorized) {
+    pub fn record(&self, client: &SpiffeId, target: &Name, decided: &AuthorizationResult) {
         let (allowed, denied) = (u64::from(decided.is_allowed), u64::from(!decided.is_allowed));
         let mut all = self.lock();
         let pair = (target.clone(), client.clone());
         let Some(seen) = all.get_mut(&pair) else {
             let (source, destination, is_allowed) = (client.clone(), target.clone(), decided.is_allowed);
-            let decider = cut(&decided.reason).to_owned();
-            self.put(&mut all, Seen { source, destination, allowed, denied, is_allowed, decider });
+            let decider = truncate_decider(&decided.reason).to_owned();
+            self.put(&mut all, TrafficObservation { source, destination, allowed, denied, is_allowed, decider });
             return;
         };
         seen.allowed += allowed;
         seen.denied += denied;
         seen.is_allowed = decided.is_allowed;
         // The deciding intention rarely changes, so copy its description only when it does.
-        if seen.decider != cut(&decided.reason) {
-            cut(&decided.reason).clone_into(&mut seen.decider);
+        if seen.decider != truncate_decider(&decided.reason) {
+            truncate_decider(&decided.reason).clone_into(&mut seen.decider);
         }
     }
 
     /// Merges in counts that another node has recorded.
-    pub fn add(&self, other: Seen) {
+    pub fn add(&self, other: TrafficObservation) {
         let mut all = self.lock();
         match all.get_mut(&(other.destination.clone(), other.source.clone())) {
             Some(seen) => {
@@ -59,7 +59,7 @@ impl Traffic {
 
     /// Inserts a new client and service pair. If the map is full, the pair is dropped until the next report frees
     /// space.
-    fn put(&self, all: &mut BTreeMap<Pair, Seen>, seen: Seen) {
+    fn put(&self, all: &mut BTreeMap<Pair, TrafficObservation>, seen: TrafficObservation) {
         if all.len() < FLOWS_MAX {
             all.insert((seen.destination.clone(), seen.source.clone()), seen);
             self.news.notify_one();
@@ -67,7 +67,7 @@ impl Traffic {
     }
 
     /// Removes and returns up to `most` entries that are due to be reported.
-    pub fn take(&self, most: usize, is_due: impl Fn(&Seen) -> bool) -> Vec<Seen> {
+    pub fn take(&self, most: usize, is_due: impl Fn(&TrafficObservation) -> bool) -> Vec<TrafficObservation> {
         let mut all = self.lock();
         let due: Vec<Pair> =
             all.iter().filter(|(_, seen)| is_due(seen)).take(most).map(|(pair, _)| pair.clone()).collect();
@@ -75,7 +75,7 @@ impl Traffic {
     }
 
     /// Waits until a new client and service pair is recorded.
-    pub async fn news(&self) {
+    pub async fn wait_for_new_flow(&self) {
         self.news.notified().await;
     }
 
@@ -84,12 +84,12 @@ impl Traffic {
         self.lock().is_empty()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Pair, Seen>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Pair, TrafficObservation>> {
         // Poisoning can be ignored, because a panic cannot leave the map partially updated.
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn cut(text: &str) -> &str {
+fn truncate_decider(text: &str) -> &str {
     &text[..text.floor_char_boundary(DECIDER_BYTES_MAX)]
 }

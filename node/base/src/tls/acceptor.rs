@@ -16,17 +16,17 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
 use super::{
     HANDSHAKE_TIMEOUT,
-    agent_key::shown_key,
+    agent_key::client_key_digest,
     client::{Alpn, timed_out},
     clock::TlsClock,
     config::{agents_server, bundle_endpoint_server, mutual_server, public_server},
     connection::{Connection, Transport},
-    connection_limits::{Admitted, Connections, Place, TooMany},
+    connection_limits::{ConnectionPermit, ConnectionSlot, ConnectionTracker, ExceededLimit},
     identity::ServerIdentity,
     peer::{PeerIdentity, PeerRefusal, VerifiedServer},
     peer_policy::{LiveRule, PeerSide},
-    revocable_connection::{Guarded, PeerConnection},
-    tap::Taps,
+    revocable_connection::{PeerConnection, RevocableStream},
+    tap::TapFactory,
     trust::ServerTrust,
     verifier::MemberVerifier,
     wan_trust::WanTrust,
@@ -35,7 +35,7 @@ use super::{
 use crate::{
     log::{debug, info, warn},
     network::Listen,
-    open_files::Share,
+    open_files::FdQuota,
     telemetry::{labels::Port, metrics::Metrics},
 };
 
@@ -48,11 +48,11 @@ const HANDSHAKES_MAX: usize = 128;
 /// Default connection limit of a loopback listener.
 const LOOPBACK_CONNECTIONS_MAX: usize = 65_536;
 /// Number of extra connection slots for health checks when a listener is full. Each slot is released after one request.
-const SPARE: usize = 16;
+const HEALTH_CHECK_SLOTS: usize = 16;
 
 /// The connection limits of one listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct ConnectionLimits {
     /// Maximum number of open connections per client address.
     pub connections_per_address: usize,
     /// Maximum number of open connections in total.
@@ -64,7 +64,7 @@ pub struct Limits {
     pub handshake_timeout: Duration,
 }
 
-impl Limits {
+impl ConnectionLimits {
     /// Limits for the Raft listener. A cluster has at most eleven members, and each keeps a few connections.
     pub const RAFT: Self = Self { connections: 256, ..Self::RPC };
     /// Limits for the WAN listener. They allow for 64 other datacenters with three to five servers each. Each server
@@ -82,7 +82,7 @@ impl Limits {
     };
     /// Limits for HTTP listeners. As in Consul, each client may have 200 connections, because each blocking query
     /// occupies one.
-    pub const HTTP: Self = Self { connections_per_address: 200, spare: SPARE, ..Self::RPC };
+    pub const HTTP: Self = Self { connections_per_address: 200, spare: HEALTH_CHECK_SLOTS, ..Self::RPC };
 
     /// Returns the limits for a loopback listener. There is no separate per-address limit, because all clients have the
     /// same address. The listener may receive all blocking queries on the host, so the total is the configured value
@@ -95,7 +95,7 @@ impl Limits {
 }
 
 /// The TLS and client authentication mode of a listener.
-enum Security {
+enum ListenerSecurity {
     /// No TLS. Used only for loopback and metrics listeners.
     Plain,
     /// TLS without client authentication.
@@ -103,20 +103,20 @@ enum Security {
     /// TLS with optional client authentication, in which an agent proves possession of its key.
     Agents(TlsAcceptor),
     /// mTLS between servers. `rule` verifies the peer's certificate.
-    Mutual { tls: TlsAcceptor, rule: Arc<dyn LiveRule>, clock: TlsClock, taps: Option<Taps> },
+    Mutual { tls: TlsAcceptor, rule: Arc<dyn LiveRule>, clock: TlsClock, taps: Option<TapFactory> },
 }
 
 /// Accepts connections on one listener.
 pub struct Acceptor {
-    shared: Arc<Shared>,
-    limits: Limits,
-    share: Share,
+    shared: Arc<AcceptorShared>,
+    limits: ConnectionLimits,
+    share: FdQuota,
 }
 
-struct Shared {
+struct AcceptorShared {
     handshake_timeout: Duration,
     port: Port,
-    security: Security,
+    security: ListenerSecurity,
     metrics: Arc<Metrics>,
 }
 
@@ -126,9 +126,9 @@ impl Acceptor {
         identity: Arc<ServerIdentity>,
         trust: Arc<ServerTrust>,
         clock: TlsClock,
-        limits: Limits,
+        limits: ConnectionLimits,
         metrics: Arc<Metrics>,
-        taps: Option<Taps>,
+        taps: Option<TapFactory>,
     ) -> Self {
         Self::mutual(Port::Raft, identity, Arc::new(MemberVerifier::new(trust, None)), clock, limits, metrics, taps)
     }
@@ -138,9 +138,9 @@ impl Acceptor {
         identity: Arc<ServerIdentity>,
         trust: Arc<WanTrust>,
         clock: TlsClock,
-        limits: Limits,
+        limits: ConnectionLimits,
         metrics: Arc<Metrics>,
-        taps: Option<Taps>,
+        taps: Option<TapFactory>,
     ) -> Self {
         Self::mutual(Port::Wan, identity, Arc::new(WanVerifier::new(trust, None)), clock, limits, metrics, taps)
     }
@@ -150,12 +150,12 @@ impl Acceptor {
         identity: Arc<ServerIdentity>,
         rule: Arc<dyn LiveRule>,
         clock: TlsClock,
-        limits: Limits,
+        limits: ConnectionLimits,
         metrics: Arc<Metrics>,
-        taps: Option<Taps>,
+        taps: Option<TapFactory>,
     ) -> Self {
         let tls = TlsAcceptor::from(mutual_server(identity, rule.clone(), &clock));
-        Self::new(port, Security::Mutual { tls, rule, clock, taps }, limits, metrics)
+        Self::new(port, ListenerSecurity::Mutual { tls, rule, clock, taps }, limits, metrics)
     }
 
     /// Creates an acceptor for a client-facing port, with TLS and no client authentication.
@@ -164,37 +164,47 @@ impl Acceptor {
         identity: Arc<ServerIdentity>,
         clock: &TlsClock,
         alpn: Alpn,
-        limits: Limits,
+        limits: ConnectionLimits,
         metrics: Arc<Metrics>,
     ) -> Self {
         let config: Arc<ServerConfig> = public_server(identity, clock, alpn);
-        Self::new(port, Security::Public(TlsAcceptor::from(config)), limits, metrics)
+        Self::new(port, ListenerSecurity::Public(TlsAcceptor::from(config)), limits, metrics)
     }
 
     /// Creates the acceptor for the SPIFFE bundle endpoint, a public port that also accepts TLS 1.2.
     pub fn bundle_endpoint(identity: Arc<ServerIdentity>, clock: &TlsClock, metrics: Arc<Metrics>) -> Self {
         let tls = TlsAcceptor::from(bundle_endpoint_server(identity, clock));
-        Self::new(Port::Bundle, Security::Public(tls), Limits::HTTP, metrics)
+        Self::new(Port::Bundle, ListenerSecurity::Public(tls), ConnectionLimits::HTTP, metrics)
     }
 
     /// Creates the acceptor for the gRPC port that agents and joining nodes use. Agents authenticate with their key,
     /// and other clients present no certificate.
-    pub fn agents(identity: Arc<ServerIdentity>, clock: &TlsClock, limits: Limits, metrics: Arc<Metrics>) -> Self {
-        Self::new(Port::Grpc, Security::Agents(TlsAcceptor::from(agents_server(identity, clock))), limits, metrics)
+    pub fn agents(
+        identity: Arc<ServerIdentity>,
+        clock: &TlsClock,
+        limits: ConnectionLimits,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        Self::new(
+            Port::Grpc,
+            ListenerSecurity::Agents(TlsAcceptor::from(agents_server(identity, clock))),
+            limits,
+            metrics,
+        )
     }
 
     /// Creates an acceptor without TLS. The port must be bound to loopback or carry no secrets.
-    pub fn plain(port: Port, limits: Limits, metrics: Arc<Metrics>) -> Self {
-        Self::new(port, Security::Plain, limits, metrics)
+    pub fn plain(port: Port, limits: ConnectionLimits, metrics: Arc<Metrics>) -> Self {
+        Self::new(port, ListenerSecurity::Plain, limits, metrics)
     }
 
-    fn new(port: Port, security: Security, limits: Limits, metrics: Arc<Metrics>) -> Self {
-        let shared = Arc::new(Shared { handshake_timeout: limits.handshake_timeout, port, security, metrics });
-        Self { shared, limits, share: Share::unlimited() }
+    fn new(port: Port, security: ListenerSecurity, limits: ConnectionLimits, metrics: Arc<Metrics>) -> Self {
+        let shared = Arc::new(AcceptorShared { handshake_timeout: limits.handshake_timeout, port, security, metrics });
+        Self { shared, limits, share: FdQuota::unlimited() }
     }
 
     /// Limits the number of connections to the listener's quota of the process's file descriptors.
-    pub fn within(self, share: Share) -> Self {
+    pub fn with_fd_quota(self, share: FdQuota) -> Self {
         Self { share, ..self }
     }
 
@@ -202,7 +212,7 @@ impl Acceptor {
     /// are not sent to the receiver.
     pub async fn run(self, mut listener: Box<dyn Listen>, accepted: mpsc::Sender<io::Result<Connection<BoxedStream>>>) {
         let connections =
-            Connections::new(self.limits, self.share.clone(), self.shared.metrics.connections(self.shared.port));
+            ConnectionTracker::new(self.limits, self.share.clone(), self.shared.metrics.connections(self.shared.port));
         let mut handshakes = JoinSet::new();
         while !accepted.is_closed() {
             tokio::select! {
@@ -213,12 +223,12 @@ impl Acceptor {
                     Ok((stream, address)) => {
                         if let Some(admitted) = self.admit(&connections, address) {
                             let (shared, accepted) = (self.shared.clone(), accepted.clone());
-                            let makes_room = admitted.makes_room();
-                            handshakes.spawn(async move { shared.welcome(stream, address, admitted, accepted).await });
+                            let makes_room = admitted.caused_eviction();
+                            handshakes.spawn(async move { shared.handshake_and_forward(stream, address, admitted, accepted).await });
                             // Wait for evicted connections to close. On a busy machine, new connections arrive faster
                             // than old ones close, and the store would run out of file descriptors. The wait has a
                             // timeout, so that a connection that never closes cannot block the listener.
-                            if makes_room && timeout(ACCEPT_PAUSE, connections.room_is_free()).await.is_err() {
+                            if makes_room && timeout(ACCEPT_PAUSE, connections.wait_for_evicted_to_close()).await.is_err() {
                                 debug!(port = %self.shared.port, "evicted connections have not closed yet; continuing to accept new ones");
                             }
                         }
@@ -234,40 +244,40 @@ impl Acceptor {
 
     /// Logs a rate-limited warning that the listener is full, with the number of open connections and the limit that
     /// applies.
-    fn tell_of_closed_door(&self, connections: &Connections, too_many: TooMany) {
+    fn warn_limit_reached(&self, connections: &ConnectionTracker, too_many: ExceededLimit) {
         let bound = match too_many {
-            TooMany::OfAddress => return,
-            TooMany::InTotal if self.shared.port == Port::Http => "raise listen.http_connections to allow more",
-            TooMany::InTotal => "the limit is fixed to bound memory use",
-            TooMany::OfProcess => {
+            ExceededLimit::PerAddress => return,
+            ExceededLimit::Total if self.shared.port == Port::Http => "raise listen.http_connections to allow more",
+            ExceededLimit::Total => "the limit is fixed to bound memory use",
+            ExceededLimit::OpenFiles => {
                 "raise the open file limit to allow more (LimitNOFILE= in a systemd unit, or `ulimit -n`)"
             }
         };
-        let Some(open) = connections.closed_at() else { return };
+        let Some(open) = connections.limit_warning_due() else { return };
         warn!(port = %self.shared.port, open, "connection limit reached, so the port rejects new connections until some close: {bound}");
     }
 
     /// Logs a rate-limited warning that unauthenticated connections are being evicted.
-    fn tell_of_crowd(&self, connections: &Connections) {
-        let Some(open) = connections.crowded_at() else { return };
+    fn warn_evicting(&self, connections: &ConnectionTracker) {
+        let Some(open) = connections.eviction_warning_due() else { return };
         warn!(
             port = %self.shared.port, open,
             "connection limit reached, so each new connection evicts the oldest one that has not presented a valid token"
         );
     }
 
-    fn admit(&self, connections: &Arc<Connections>, address: SocketAddr) -> Option<Admitted> {
+    fn admit(&self, connections: &Arc<ConnectionTracker>, address: SocketAddr) -> Option<ConnectionPermit> {
         match connections.admit(address.ip()) {
             Ok(admitted) => {
-                if admitted.makes_room() {
+                if admitted.caused_eviction() {
                     self.shared.metrics.count_refused_connection(self.shared.port, "made_room");
-                    self.tell_of_crowd(connections);
+                    self.warn_evicting(connections);
                 }
-                admitted.beyond().into_iter().for_each(|bound| self.tell_of_closed_door(connections, bound));
+                admitted.exceeded_limit().into_iter().for_each(|bound| self.warn_limit_reached(connections, bound));
                 Some(admitted)
             }
             Err(too_many) => {
-                self.tell_of_closed_door(connections, too_many);
+                self.warn_limit_reached(connections, too_many);
                 debug!(port = %self.shared.port, %address, reason = too_many.code(), "connection refused");
                 self.shared.metrics.count_refused_connection(self.shared.port, too_many.code());
                 None
@@ -276,23 +286,23 @@ impl Acceptor {
     }
 }
 
-impl Shared {
-    async fn welcome<S>(
+impl AcceptorShared {
+    async fn handshake_and_forward<S>(
         &self,
         stream: S,
         address: SocketAddr,
-        admitted: Admitted,
+        admitted: ConnectionPermit,
         accepted: mpsc::Sender<io::Result<Connection<S>>>,
     ) where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        match self.connect(stream, address, admitted.place()).await {
+        match self.connect(stream, address, admitted.slot()).await {
             Ok((stream, peer)) => {
                 if accepted.send(Ok(Connection::new(stream, peer, admitted))).await.is_err() {
                     debug!(port = %self.port, %address, "the listener shut down during a TLS handshake");
                 }
             }
-            Err(error) => self.refuse(address, &error),
+            Err(error) => self.record_handshake_failure(address, &error),
         }
     }
 
@@ -300,32 +310,32 @@ impl Shared {
         &self,
         stream: S,
         address: SocketAddr,
-        place: Place,
-    ) -> io::Result<(Guarded<Transport<S>>, PeerIdentity)>
+        place: ConnectionSlot,
+    ) -> io::Result<(RevocableStream<Transport<S>>, PeerIdentity)>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let left = place.clone().left();
-        let peer = PeerIdentity { place, ..PeerIdentity::unknown(address) };
+        let left = place.clone().wait_for_eviction();
+        let peer = PeerIdentity { place, ..PeerIdentity::unauthenticated(address) };
         match &self.security {
-            Security::Plain => Ok((Guarded::new(Transport::Plain(stream), left, None), peer)),
-            Security::Public(tls) => {
+            ListenerSecurity::Plain => Ok((RevocableStream::new(Transport::Plain(stream), left, None), peer)),
+            ListenerSecurity::Public(tls) => {
                 let stream = self.handshake(tls, stream).await?;
-                Ok((Guarded::new(Transport::Tls(Box::new(stream)), left, None), peer))
+                Ok((RevocableStream::new(Transport::Tls(Box::new(stream)), left, None), peer))
             }
-            Security::Agents(tls) => {
+            ListenerSecurity::Agents(tls) => {
                 let stream = self.handshake(tls, stream).await?;
-                let peer = PeerIdentity { agent_key: shown_key(stream.get_ref().1), ..peer };
-                Ok((Guarded::new(Transport::Tls(Box::new(stream)), left, None), peer))
+                let peer = PeerIdentity { agent_key: client_key_digest(stream.get_ref().1), ..peer };
+                Ok((RevocableStream::new(Transport::Tls(Box::new(stream)), left, None), peer))
             }
-            Security::Mutual { tls, rule, clock, taps } => {
+            ListenerSecurity::Mutual { tls, rule, clock, taps } => {
                 let stream = self.handshake(tls, stream).await?;
-                let shown = PeerConnection::of(stream.get_ref().1, rule.clone(), PeerSide::Client, clock)?;
+                let shown = PeerConnection::from_session(stream.get_ref().1, rule.clone(), PeerSide::Client, clock)?;
                 self.alarm_if_expired(&shown.server, clock.now());
-                peer.place.keep();
+                peer.place.mark_authenticated();
                 let server = Some(Arc::new(shown.server.id.clone()));
                 let tap = taps.as_ref().map(|taps| taps(self.port));
-                let stream = Guarded::new(Transport::Tls(Box::new(stream)), shown.ended(), tap);
+                let stream = RevocableStream::new(Transport::Tls(Box::new(stream)), shown.wait_until_invalid(), tap);
                 Ok((stream, PeerIdentity { server, ..peer }))
             }
         }
@@ -345,8 +355,8 @@ impl Shared {
         }
     }
 
-    fn refuse(&self, address: SocketAddr, error: &io::Error) {
-        let refusal = PeerRefusal::inside(error);
+    fn record_handshake_failure(&self, address: SocketAddr, error: &io::Error) {
+        let refusal = PeerRefusal::find_in(error);
         let code = match refusal {
             Some(refusal) => refusal.code(),
             None if error.kind() == io::ErrorKind::TimedOut => "timeout",

@@ -15,21 +15,21 @@ use super::peer_policy::tls13_signatures_only;
 
 /// A client certificate verifier that only requires proof of possession of the certificate's key. Clients without a
 /// certificate are accepted too.
-pub(super) struct KeyHolder(());
+pub(super) struct AgentKeyVerifier(());
 
-impl KeyHolder {
+impl AgentKeyVerifier {
     pub(super) fn new() -> Arc<Self> {
         Arc::new(Self(()))
     }
 }
 
-impl fmt::Debug for KeyHolder {
+impl fmt::Debug for AgentKeyVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("KeyHolder")
     }
 }
 
-impl ClientCertVerifier for KeyHolder {
+impl ClientCertVerifier for AgentKeyVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -54,7 +54,7 @@ impl ClientCertVerifier for KeyHolder {
 }
 
 /// Returns the digest of the public key that the client authenticated with in a completed handshake.
-pub(super) fn shown_key(connection: &CommonState) -> Option<Digest> {
+pub(super) fn client_key_digest(connection: &CommonState) -> Option<Digest> {
     let certificate = connection.peer_certificates()?.first()?;
     let facts = CertificateFacts::read(certificate).ok()?;
     Some(facts.public_key.digest())

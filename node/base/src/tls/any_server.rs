@@ -11,7 +11,7 @@ use tokio_rustls::TlsConnector;
 
 use super::{
     CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT,
-    client::{any_name, timed_out},
+    client::{placeholder_server_name, timed_out},
     clock::TlsClock,
     config::{Alpn, client, mutual_client},
     error::explain,
@@ -30,7 +30,7 @@ use crate::network::Network;
 pub struct AnyServerDialer {
     network: Arc<dyn Network>,
     connector: TlsConnector,
-    rule: Arc<AnyServer>,
+    rule: Arc<AnyServerRule>,
     clock: TlsClock,
 }
 
@@ -44,7 +44,7 @@ impl AnyServerDialer {
     ) -> Self {
         let members = MemberVerifier::new(trust.clone(), None);
         let others = WanVerifier::new(wan_trust.clone(), None);
-        let rule = Arc::new(AnyServer { trust: trust.clone(), members, others });
+        let rule = Arc::new(AnyServerRule { trust: trust.clone(), members, others });
         let connector = TlsConnector::from(mutual_client(identity, rule.clone(), &clock));
         Self { network, connector, rule, clock }
     }
@@ -52,7 +52,7 @@ impl AnyServerDialer {
     /// Connects to `host:port`, and returns the stream with the server's verified identity.
     pub async fn dial(&self, address: &str) -> io::Result<(BoxedStream, ServerId)> {
         let stream = timeout(CONNECT_TIMEOUT, self.network.connect(address)).await.map_err(timed_out)??;
-        let connecting = self.connector.connect(any_name(), stream);
+        let connecting = self.connector.connect(placeholder_server_name(), stream);
         let stream = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out)?.map_err(explain)?;
         let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let verified = self.rule.verify(presented, self.clock.now(), PeerSide::Server);
@@ -63,11 +63,18 @@ impl AnyServerDialer {
 
 /// Returns the identity that the server at `host:port` claims, without verifying it. The caller has no CA bundle yet,
 /// and must use the result only to refuse an operation.
-pub async fn who_answers(network: &dyn Network, clock: &TlsClock, address: &str) -> io::Result<ServerId> {
-    let connector = TlsConnector::from(Arc::new(client(Verifier::new(Arc::new(AnyName)), clock, Alpn::Http2, None)));
+pub async fn probe_unverified_server_id(
+    network: &dyn Network,
+    clock: &TlsClock,
+    address: &str,
+) -> io::Result<ServerId> {
+    let connector =
+        TlsConnector::from(Arc::new(client(Verifier::new(Arc::new(UnverifiedServerRule)), clock, Alpn::Http2, None)));
     let stream = timeout(CONNECT_TIMEOUT, network.connect(address)).await.map_err(timed_out)??;
-    let stream =
-        timeout(HANDSHAKE_TIMEOUT, connector.connect(any_name(), stream)).await.map_err(timed_out)?.map_err(explain)?;
+    let stream = timeout(HANDSHAKE_TIMEOUT, connector.connect(placeholder_server_name(), stream))
+        .await
+        .map_err(timed_out)?
+        .map_err(explain)?;
     let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let named = read_server(presented, PeerSide::Server);
     named.map(|(_, id)| id).map_err(|refusal| io::Error::new(io::ErrorKind::InvalidData, refusal))
@@ -75,9 +82,9 @@ pub async fn who_answers(network: &dyn Network, clock: &TlsClock, address: &str)
 
 /// A peer rule that accepts any certificate that contains a server ID, without verifying its chain.
 #[derive(Debug)]
-struct AnyName;
+struct UnverifiedServerRule;
 
-impl PeerRule for AnyName {
+impl PeerRule for UnverifiedServerRule {
     fn verify(
         &self,
         presented: &[CertificateDer<'_>],
@@ -91,13 +98,13 @@ impl PeerRule for AnyName {
 
 /// A peer rule that uses the member verifier or the WAN verifier, depending on the cluster named in the certificate.
 #[derive(Debug)]
-struct AnyServer {
+struct AnyServerRule {
     trust: Arc<ServerTrust>,
     members: MemberVerifier,
     others: WanVerifier,
 }
 
-impl PeerRule for AnyServer {
+impl PeerRule for AnyServerRule {
     fn verify(
         &self,
         presented: &[CertificateDer<'_>],

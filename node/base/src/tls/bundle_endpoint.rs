@@ -11,7 +11,7 @@ use carrack_authority::{
         svid::{SvidError, verify_svid},
     },
 };
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 use reqwest::redirect::Policy;
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, OtherError, SignatureScheme,
@@ -119,7 +119,7 @@ impl ServerCertVerifier for EndpointVerifier {
 
 /// Builds an HTTP client for the `https_spiffe` profile. Every server, including the target of a redirect, must present
 /// `id`. `roots` are the roots of `id`'s trust domain.
-pub fn foreign_client(
+pub fn https_spiffe_client(
     roots: Vec<Der>,
     id: SpiffeUri,
     clock: &TlsClock,
@@ -128,7 +128,7 @@ pub fn foreign_client(
 ) -> Result<reqwest::Client, String> {
     let config = bundle_endpoint_client(Arc::new(EndpointVerifier { id, roots }), clock);
     let builder = reqwest::Client::builder().https_only(true).redirect(redirects).referer(false).timeout(timeout);
-    with_environment_proxy(builder).tls_backend_preconfigured(config).build().map_err(|error| chain_of(&error))
+    with_environment_proxy(builder).tls_backend_preconfigured(config).build().map_err(|error| format_chain(&error))
 }
 
 /// Explains why a request to a bundle endpoint failed, and what to do. This is needed because rustls errors print as

@@ -36,21 +36,21 @@ use crate::network::Network;
 #[derive(Clone, Debug)]
 pub enum ServerRoots {
     /// The server CA bundle.
-    Bundle(Vec<Root>),
+    Bundle(Vec<ServerCaRoot>),
     /// The SHA-256 digest of the root certificate, used on first contact. The server presents the root in its chain.
     Pinned(Digest),
 }
 
 /// A parsed root certificate of a server CA.
 #[derive(Clone)]
-pub struct Root {
+pub struct ServerCaRoot {
     anchor: TrustAnchor<'static>,
     facts: CertificateFacts,
 }
 
-impl std::fmt::Debug for Root {
+impl std::fmt::Debug for ServerCaRoot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Root({})", self.facts.public_key.id)
+        write!(f, "ServerCaRoot({})", self.facts.public_key.id)
     }
 }
 
@@ -77,7 +77,7 @@ pub enum BundleError {
     Root(#[from] BadRoot),
 }
 
-impl Root {
+impl ServerCaRoot {
     /// Parses a root certificate.
     pub fn new(der: &Der) -> Result<Self, BundleError> {
         let facts = CertificateFacts::read(der.as_bytes())?;
@@ -91,13 +91,13 @@ impl Root {
 impl ServerRoots {
     /// Parses a PEM bundle, such as the file that `CARRACK_CACERT` points to.
     pub fn from_pem(text: &str) -> Result<Self, BundleError> {
-        let roots = pem::decode_certificates(text)?.iter().map(Root::new).collect::<Result<Vec<_>, _>>()?;
+        let roots = pem::decode_certificates(text)?.iter().map(ServerCaRoot::new).collect::<Result<Vec<_>, _>>()?;
         if roots.is_empty() { Err(BundleError::Empty) } else { Ok(Self::Bundle(roots)) }
     }
 
     /// Parses the DER roots of a bundle received from a server.
     pub fn from_bundle(roots: &[Der]) -> Result<Self, BundleError> {
-        let roots = roots.iter().map(Root::new).collect::<Result<Vec<_>, _>>()?;
+        let roots = roots.iter().map(ServerCaRoot::new).collect::<Result<Vec<_>, _>>()?;
         if roots.is_empty() { Err(BundleError::Empty) } else { Ok(Self::Bundle(roots)) }
     }
 
@@ -112,14 +112,14 @@ impl ServerRoots {
             }
             Self::Pinned(pin) => presented.iter().skip(1).map(|der| Der::from(&**der)).find(|der| der.digest() == *pin),
         };
-        let root = pinned.and_then(|der| Root::new(&der).ok()).ok_or(PeerRefusal::NotPinned)?;
+        let root = pinned.and_then(|der| ServerCaRoot::new(&der).ok()).ok_or(PeerRefusal::NotPinned)?;
         Ok(vec![(root.anchor, root.facts)])
     }
 }
 
 /// Builds a rustls client configuration, for HTTP libraries that accept one.
 pub fn client_config(roots: ServerRoots, clock: &TlsClock, alpn: Alpn) -> ClientConfig {
-    client(Verifier::new(Arc::new(KnownRoots(roots))), clock, alpn, None)
+    client(Verifier::new(Arc::new(ServerRootsRule(roots))), clock, alpn, None)
 }
 
 /// Opens TLS connections to servers, either without a client certificate or with an agent's certificate.
@@ -137,20 +137,20 @@ impl ClientDialer {
     }
 
     /// Creates a dialer for an agent, which presents its certificate if it has one.
-    pub fn showing(
+    pub fn with_client_identity(
         network: Arc<dyn Network>,
         roots: ServerRoots,
         clock: &TlsClock,
         shown: Arc<ServerIdentity>,
     ) -> Self {
-        let config = client(Verifier::new(Arc::new(KnownRoots(roots))), clock, Alpn::Http2, Some(shown));
+        let config = client(Verifier::new(Arc::new(ServerRootsRule(roots))), clock, Alpn::Http2, Some(shown));
         Self { network, connector: TlsConnector::from(Arc::new(config)) }
     }
 
     /// Connects to `host:port`. If the server's certificate is rejected, the error contains a [`PeerRefusal`].
     pub async fn dial(&self, address: &str) -> io::Result<TlsStream<BoxedStream>> {
         let stream = timeout(CONNECT_TIMEOUT, self.network.connect(address)).await.map_err(timed_out)??;
-        let connecting = self.connector.connect(any_name(), stream);
+        let connecting = self.connector.connect(placeholder_server_name(), stream);
         let connected = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out)?;
         connected.map_err(explain)
     }
@@ -169,7 +169,7 @@ impl std::fmt::Debug for ClientDialer {
 }
 
 /// Returns a placeholder server name, which rustls requires. Servers are identified by their URI SAN, not by host name.
-pub(super) fn any_name() -> ServerName<'static> {
+pub(super) fn placeholder_server_name() -> ServerName<'static> {
     ServerName::try_from("server.carrack.invalid").expect("the placeholder is a valid DNS name")
 }
 
@@ -179,9 +179,9 @@ pub(super) fn timed_out(_: tokio::time::error::Elapsed) -> io::Error {
 
 /// The peer rule with which clients verify servers.
 #[derive(Debug)]
-struct KnownRoots(ServerRoots);
+struct ServerRootsRule(ServerRoots);
 
-impl PeerRule for KnownRoots {
+impl PeerRule for ServerRootsRule {
     fn verify(
         &self,
         presented: &[CertificateDer<'_>],

@@ -12,10 +12,10 @@ use rustls::{
 };
 
 use super::{
-    agent_key::KeyHolder,
+    agent_key::AgentKeyVerifier,
     clock::TlsClock,
     identity::ServerIdentity,
-    peer_policy::{Admits, Verifier},
+    peer_policy::{AdmissionRule, Verifier},
 };
 
 /// The TLS versions of SPIFFE bundle endpoints. SPIFFE Federation section 5 requires Mozilla's intermediate profile,
@@ -61,7 +61,7 @@ pub(super) fn signature_algorithms() -> &'static WebPkiSupportedAlgorithms {
 }
 
 /// Builds the server configuration for mTLS between servers. `rule` verifies the client's certificate.
-pub(super) fn mutual_server<R: Admits + ?Sized + 'static>(
+pub(super) fn mutual_server<R: AdmissionRule + ?Sized + 'static>(
     identity: Arc<ServerIdentity>,
     rule: Arc<R>,
     clock: &TlsClock,
@@ -106,7 +106,7 @@ pub(super) fn agents_server(identity: Arc<ServerIdentity>, clock: &TlsClock) -> 
     let mut config = ServerConfig::builder_with_details(provider(), Arc::new(clock.clone()))
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3")
-        .with_client_cert_verifier(KeyHolder::new())
+        .with_client_cert_verifier(AgentKeyVerifier::new())
         .with_cert_resolver(identity);
     harden(&mut config, Alpn::Http2);
     Arc::new(config)
@@ -122,7 +122,7 @@ fn harden(config: &mut Config, alpn: Alpn) {
 }
 
 /// Builds the client configuration for mTLS between servers. `rule` verifies the server's certificate.
-pub(super) fn mutual_client<R: Admits + ?Sized + 'static>(
+pub(super) fn mutual_client<R: AdmissionRule + ?Sized + 'static>(
     identity: Arc<ServerIdentity>,
     rule: Arc<R>,
     clock: &TlsClock,

@@ -10,14 +10,14 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
-use super::{connection_limits::Admitted, peer::PeerIdentity, revocable_connection::Guarded};
+use super::{connection_limits::ConnectionPermit, peer::PeerIdentity, revocable_connection::RevocableStream};
 
 /// An accepted connection with its peer's identity. It counts toward the listener's limits until it is dropped. tonic
 /// puts the [`PeerIdentity`] into the extensions of each request.
 pub struct Connection<S> {
-    stream: Guarded<Transport<S>>,
+    stream: RevocableStream<Transport<S>>,
     peer: PeerIdentity,
-    admitted: Admitted,
+    admitted: ConnectionPermit,
 }
 
 /// The byte stream of a connection, with or without TLS.
@@ -28,13 +28,13 @@ pub(super) enum Transport<S> {
 }
 
 impl<S> Connection<S> {
-    pub(super) fn new(stream: Guarded<Transport<S>>, peer: PeerIdentity, admitted: Admitted) -> Self {
+    pub(super) fn new(stream: RevocableStream<Transport<S>>, peer: PeerIdentity, admitted: ConnectionPermit) -> Self {
         Self { stream, peer, admitted }
     }
 
     /// Returns whether the listener was full and accepted this connection for health checks only.
-    pub fn is_spare(&self) -> bool {
-        self.admitted.beyond().is_some()
+    pub fn is_health_check_only(&self) -> bool {
+        self.admitted.exceeded_limit().is_some()
     }
 
     /// Returns the identity of the peer.

@@ -14,28 +14,28 @@ use std::{
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::{sync::Notify, time::Instant};
 
-use super::acceptor::Limits;
-use crate::open_files::Share;
+use super::acceptor::ConnectionLimits;
+use crate::open_files::FdQuota;
 
 /// Minimum interval between warnings that a listener is full.
-const TOLD_EVERY: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of evicted connections that may still be open before the listener pauses. Each holds its file
 /// descriptor until it has closed.
-const LEAVING_MAX: usize = 16;
+const EVICTED_OPEN_MAX: usize = 16;
 
 /// Tracks the open connections of one listener.
 #[derive(Debug)]
-pub(super) struct Connections {
-    counts: Mutex<Counts>,
-    limits: Limits,
-    share: Share,
+pub(super) struct ConnectionTracker {
+    counts: Mutex<ConnectionCounts>,
+    limits: ConnectionLimits,
+    share: FdQuota,
     gauge: Gauge,
     /// Notified when an evicted connection has closed.
     closed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Counts {
+struct ConnectionCounts {
     total: usize,
     /// The number of health-check-only connections that were accepted beyond the limit.
     spare: usize,
@@ -45,14 +45,14 @@ struct Counts {
     told_at: [Option<Instant>; 2],
     per_address: BTreeMap<IpAddr, usize>,
     /// The connections that have not authenticated yet, in order of arrival.
-    strangers: BTreeMap<u64, Arc<Seat>>,
+    strangers: BTreeMap<u64, Arc<SlotState>>,
     /// The number of connections admitted so far, used to number the slots.
     taken: u64,
 }
 
 /// The state of a connection slot, shared between the connection and its requests.
 #[derive(Debug)]
-struct Seat {
+struct SlotState {
     number: u64,
     client: IpAddr,
     is_known: AtomicBool,
@@ -63,11 +63,11 @@ struct Seat {
 /// A handle to a connection's slot on its listener. When all slots are in use, a new connection evicts the oldest
 /// unauthenticated one. Unauthenticated connections therefore cannot lock out other clients.
 #[derive(Clone, Default)]
-pub struct Place(Option<(Arc<Connections>, Arc<Seat>)>);
+pub struct ConnectionSlot(Option<(Arc<ConnectionTracker>, Arc<SlotState>)>);
 
-impl Place {
+impl ConnectionSlot {
     /// Protects the connection from eviction. Called when the client has presented a valid token or a known key.
-    pub fn keep(&self) {
+    pub fn mark_authenticated(&self) {
         let Some((connections, seat)) = &self.0 else { return };
         // The connection may have just been evicted.
         if !seat.is_known.load(Ordering::Relaxed) && connections.lock().strangers.remove(&seat.number).is_some() {
@@ -76,7 +76,7 @@ impl Place {
     }
 
     /// Waits until the connection is evicted, and returns the error with which to close it.
-    pub(super) async fn left(self) -> io::Error {
+    pub(super) async fn wait_for_eviction(self) -> io::Error {
         match &self.0 {
             Some((_, seat)) => seat.left.notified().await,
             None => std::future::pending().await,
@@ -89,15 +89,15 @@ impl Place {
 }
 
 /// All slots compare equal, because the slot is not part of a peer's identity.
-impl PartialEq for Place {
+impl PartialEq for ConnectionSlot {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Place {}
+impl Eq for ConnectionSlot {}
 
-impl fmt::Debug for Place {
+impl fmt::Debug for ConnectionSlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Place")
     }
@@ -105,54 +105,54 @@ impl fmt::Debug for Place {
 
 /// The limit that a new connection would exceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TooMany {
+pub(super) enum ExceededLimit {
     /// The limit per client address.
-    OfAddress,
+    PerAddress,
     /// The listener's total limit.
-    InTotal,
+    Total,
     /// The listener's quota of the process's open file limit.
-    OfProcess,
+    OpenFiles,
 }
 
-impl TooMany {
+impl ExceededLimit {
     /// Returns the stable reason code for metrics.
     pub(super) const fn code(self) -> &'static str {
         match self {
-            Self::OfAddress => "too_many_of_address",
-            Self::InTotal => "too_many",
-            Self::OfProcess => "too_many_open_files",
+            Self::PerAddress => "too_many_of_address",
+            Self::Total => "too_many",
+            Self::OpenFiles => "too_many_open_files",
         }
     }
 }
 
-impl Connections {
+impl ConnectionTracker {
     /// Creates an empty tracker that exports the number of open connections through `gauge`.
-    pub(super) fn new(limits: Limits, share: Share, gauge: Gauge) -> Arc<Self> {
+    pub(super) fn new(limits: ConnectionLimits, share: FdQuota, gauge: Gauge) -> Arc<Self> {
         Arc::new(Self { counts: Mutex::default(), limits, share, gauge, closed: Notify::new() })
     }
 
     /// Admits a connection if the limits allow it. The connection is counted until the returned permit is dropped.
-    pub(super) fn admit(self: &Arc<Self>, address: IpAddr) -> Result<Admitted, TooMany> {
-        let client = client_of(address);
+    pub(super) fn admit(self: &Arc<Self>, address: IpAddr) -> Result<ConnectionPermit, ExceededLimit> {
+        let client = client_key(address);
         let mut counts = self.lock();
-        let Limits { connections, connections_per_address, .. } = self.limits;
+        let ConnectionLimits { connections, connections_per_address, .. } = self.limits;
         let (is_full, mut makes_room) = (counts.total >= connections, false);
         // If one client may use all slots, report a full listener instead of an exceeded per-address limit.
         if (!is_full || connections_per_address < connections)
             && counts.per_address.get(&client).is_some_and(|open| *open >= connections_per_address)
         {
-            return Err(TooMany::OfAddress);
+            return Err(ExceededLimit::PerAddress);
         }
         if is_full {
-            makes_room = self.make_room(&mut counts);
+            makes_room = self.evict_oldest_unauthenticated(&mut counts);
             if !makes_room {
-                return self.spare(&mut counts, TooMany::InTotal);
+                return self.admit_health_check(&mut counts, ExceededLimit::Total);
             }
         }
-        if !self.share.take(counts.total) {
-            makes_room = self.make_room(&mut counts);
-            if !makes_room || !self.share.take(counts.total) {
-                return self.spare(&mut counts, TooMany::OfProcess);
+        if !self.share.try_acquire(counts.total) {
+            makes_room = self.evict_oldest_unauthenticated(&mut counts);
+            if !makes_room || !self.share.try_acquire(counts.total) {
+                return self.admit_health_check(&mut counts, ExceededLimit::OpenFiles);
             }
         }
         *counts.per_address.entry(client).or_default() += 1;
@@ -160,13 +160,13 @@ impl Connections {
         counts.taken += 1;
         self.gauge.inc();
         let (number, is_known, left) = (counts.taken, AtomicBool::new(false), Notify::new());
-        let seat = Arc::new(Seat { number, client, is_known, left });
+        let seat = Arc::new(SlotState { number, client, is_known, left });
         counts.strangers.insert(number, seat.clone());
-        Ok(Admitted { connections: self.clone(), place: Ok(seat), makes_room })
+        Ok(ConnectionPermit { connections: self.clone(), place: Ok(seat), makes_room })
     }
 
     /// Evicts the oldest unauthenticated connection. Returns `false` if there is none.
-    fn make_room(&self, counts: &mut Counts) -> bool {
+    fn evict_oldest_unauthenticated(&self, counts: &mut ConnectionCounts) -> bool {
         let Some((_, seat)) = counts.strangers.pop_first() else { return false };
         self.free(counts, seat.client);
         counts.leaving += 1;
@@ -174,43 +174,47 @@ impl Connections {
         true
     }
 
-    /// Waits until at most [`LEAVING_MAX`] evicted connections are still open.
-    pub(super) async fn room_is_free(&self) {
-        while self.lock().leaving > LEAVING_MAX {
+    /// Waits until at most [`EVICTED_OPEN_MAX`] evicted connections are still open.
+    pub(super) async fn wait_for_evicted_to_close(&self) {
+        while self.lock().leaving > EVICTED_OPEN_MAX {
             self.closed.notified().await;
         }
     }
 
     /// Admits a connection to one of the slots reserved for health checks. There are so few that they are not counted
     /// against the file descriptor quota.
-    fn spare(self: &Arc<Self>, counts: &mut Counts, beyond: TooMany) -> Result<Admitted, TooMany> {
+    fn admit_health_check(
+        self: &Arc<Self>,
+        counts: &mut ConnectionCounts,
+        beyond: ExceededLimit,
+    ) -> Result<ConnectionPermit, ExceededLimit> {
         if counts.spare >= self.limits.spare {
             return Err(beyond);
         }
         counts.spare += 1;
-        Ok(Admitted { connections: self.clone(), place: Err(beyond), makes_room: false })
+        Ok(ConnectionPermit { connections: self.clone(), place: Err(beyond), makes_room: false })
     }
 
     /// Returns the number of open connections if a warning about rejected connections is due.
-    pub(super) fn closed_at(&self) -> Option<usize> {
-        self.to_tell(1)
+    pub(super) fn limit_warning_due(&self) -> Option<usize> {
+        self.warning_due(1)
     }
 
     /// Returns the number of open connections if a warning about evictions is due.
-    pub(super) fn crowded_at(&self) -> Option<usize> {
-        self.to_tell(0)
+    pub(super) fn eviction_warning_due(&self) -> Option<usize> {
+        self.warning_due(0)
     }
 
-    fn to_tell(&self, what: usize) -> Option<usize> {
+    fn warning_due(&self, what: usize) -> Option<usize> {
         let mut counts = self.lock();
-        if counts.told_at[what].is_some_and(|at| at.elapsed() < TOLD_EVERY) {
+        if counts.told_at[what].is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
             return None;
         }
         counts.told_at[what] = Some(Instant::now());
         Some(counts.total)
     }
 
-    fn release(&self, place: &Result<Arc<Seat>, TooMany>) {
+    fn release(&self, place: &Result<Arc<SlotState>, ExceededLimit>) {
         let mut counts = self.lock();
         match place {
             Err(_) => counts.spare -= 1,
@@ -225,8 +229,8 @@ impl Connections {
         }
     }
 
-    fn free(&self, counts: &mut Counts, client: IpAddr) {
-        self.share.give_back(counts.total);
+    fn free(&self, counts: &mut ConnectionCounts, client: IpAddr) {
+        self.share.release(counts.total);
         counts.total -= 1;
         self.gauge.dec();
         if let Some(of_address) = counts.per_address.get_mut(&client) {
@@ -237,38 +241,38 @@ impl Connections {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Counts> {
+    fn lock(&self) -> MutexGuard<'_, ConnectionCounts> {
         self.counts.lock().expect("no code panics while it holds this lock")
     }
 }
 
 /// A permit for one admitted connection. Dropping it releases the connection's slot.
 #[derive(Debug)]
-pub(super) struct Admitted {
-    connections: Arc<Connections>,
+pub(super) struct ConnectionPermit {
+    connections: Arc<ConnectionTracker>,
     /// The connection's slot or, for a health-check-only connection, the limit that it exceeds.
-    place: Result<Arc<Seat>, TooMany>,
+    place: Result<Arc<SlotState>, ExceededLimit>,
     makes_room: bool,
 }
 
-impl Admitted {
+impl ConnectionPermit {
     /// Returns whether another connection was evicted to admit this one.
-    pub(super) const fn makes_room(&self) -> bool {
+    pub(super) const fn caused_eviction(&self) -> bool {
         self.makes_room
     }
 
     /// Returns the limit that this connection exceeds, if it was admitted for health checks only.
-    pub(super) fn beyond(&self) -> Option<TooMany> {
+    pub(super) fn exceeded_limit(&self) -> Option<ExceededLimit> {
         self.place.as_ref().err().copied()
     }
 
     /// Returns a handle to the slot, for the code that authenticates the client.
-    pub(super) fn place(&self) -> Place {
-        Place(self.place.as_ref().ok().map(|seat| (self.connections.clone(), seat.clone())))
+    pub(super) fn slot(&self) -> ConnectionSlot {
+        ConnectionSlot(self.place.as_ref().ok().map(|seat| (self.connections.clone(), seat.clone())))
     }
 }
 
-impl Drop for Admitted {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.connections.release(&self.place);
     }
@@ -276,7 +280,7 @@ impl Drop for Admitted {
 
 /// Maps an address to the key for per-client limits: an IPv4 address, or an IPv6 /64 network, which is the usual
 /// allocation for one host.
-fn client_of(address: IpAddr) -> IpAddr {
+fn client_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() & !u128::from(u64::MAX))),
         address => address,
@@ -287,8 +291,8 @@ fn client_of(address: IpAddr) -> IpAddr {
 mod tests {
     use super::*;
 
-    fn limits(connections_per_address: usize, connections: usize) -> Limits {
-        Limits { connections_per_address, connections, ..Limits::RPC }
+    fn limits(connections_per_address: usize, connections: usize) -> ConnectionLimits {
+        ConnectionLimits { connections_per_address, connections, ..ConnectionLimits::RPC }
     }
 
     fn address(text: &str) -> IpAddr {
@@ -298,16 +302,16 @@ mod tests {
     #[test]
     fn one_client_cannot_take_every_connection() {
         let gauge = Gauge::default();
-        let connections = Connections::new(limits(2, 3), Share::unlimited(), gauge.clone());
+        let connections = ConnectionTracker::new(limits(2, 3), FdQuota::unlimited(), gauge.clone());
         let known = |text: &str| {
             let admitted = connections.admit(address(text)).unwrap();
-            admitted.place().keep();
+            admitted.slot().mark_authenticated();
             admitted
         };
         let (first, _second) = (known("192.0.2.1"), known("::ffff:192.0.2.1"));
-        assert_eq!(connections.admit(address("192.0.2.1")).unwrap_err(), TooMany::OfAddress);
+        assert_eq!(connections.admit(address("192.0.2.1")).unwrap_err(), ExceededLimit::PerAddress);
         let _other = known("192.0.2.2");
-        assert_eq!(connections.admit(address("192.0.2.3")).unwrap_err(), TooMany::InTotal);
+        assert_eq!(connections.admit(address("192.0.2.3")).unwrap_err(), ExceededLimit::Total);
         assert_eq!(gauge.get(), 3);
         drop(first);
         assert_eq!(gauge.get(), 2);
@@ -317,40 +321,48 @@ mod tests {
 
     #[test]
     fn when_all_places_are_taken_a_few_are_left_for_monitoring() {
-        let connections = Connections::new(Limits { spare: 1, ..limits(2, 2) }, Share::unlimited(), Gauge::default());
+        let connections = ConnectionTracker::new(
+            ConnectionLimits { spare: 1, ..limits(2, 2) },
+            FdQuota::unlimited(),
+            Gauge::default(),
+        );
         let taken = [connections.admit(address("::1")).unwrap(), connections.admit(address("::1")).unwrap()];
-        taken.iter().for_each(|admitted| admitted.place().keep());
+        taken.iter().for_each(|admitted| admitted.slot().mark_authenticated());
         let spare = connections.admit(address("::1")).unwrap();
-        assert_eq!((spare.beyond(), taken[0].beyond()), (Some(TooMany::InTotal), None));
-        assert_eq!(connections.admit(address("::1")).unwrap_err(), TooMany::InTotal);
+        assert_eq!((spare.exceeded_limit(), taken[0].exceeded_limit()), (Some(ExceededLimit::Total), None));
+        assert_eq!(connections.admit(address("::1")).unwrap_err(), ExceededLimit::Total);
         drop(spare);
-        assert_eq!(connections.admit(address("::1")).unwrap().beyond(), Some(TooMany::InTotal));
-        assert_eq!((connections.closed_at(), connections.closed_at()), (Some(2), None), "it is said once");
+        assert_eq!(connections.admit(address("::1")).unwrap().exceeded_limit(), Some(ExceededLimit::Total));
+        assert_eq!(
+            (connections.limit_warning_due(), connections.limit_warning_due()),
+            (Some(2), None),
+            "it is said once"
+        );
     }
 
     #[tokio::test]
     async fn a_full_port_ends_the_oldest_connection_whose_client_is_not_known() {
-        let connections = Connections::new(limits(3, 3), Share::unlimited(), Gauge::default());
+        let connections = ConnectionTracker::new(limits(3, 3), FdQuota::unlimited(), Gauge::default());
         let [known, first, second] = [(); 3].map(|()| connections.admit(address("::1")).unwrap());
-        known.place().keep();
+        known.slot().mark_authenticated();
         let third = connections.admit(address("::1")).unwrap();
-        assert!(third.makes_room() && third.beyond().is_none());
-        assert!(first.place().left().await.to_string().contains("had shown no valid token"));
-        first.place().keep();
-        assert!(futures::poll!(Box::pin(second.place().left())).is_pending());
+        assert!(third.caused_eviction() && third.exceeded_limit().is_none());
+        assert!(first.slot().wait_for_eviction().await.to_string().contains("had shown no valid token"));
+        first.slot().mark_authenticated();
+        assert!(futures::poll!(Box::pin(second.slot().wait_for_eviction())).is_pending());
         drop(first);
         assert_eq!(connections.lock().total, 3, "its place was given away once");
-        [&second, &third].into_iter().for_each(|admitted| admitted.place().keep());
-        assert_eq!(connections.admit(address("::1")).unwrap_err(), TooMany::InTotal, "everybody is known");
+        [&second, &third].into_iter().for_each(|admitted| admitted.slot().mark_authenticated());
+        assert_eq!(connections.admit(address("::1")).unwrap_err(), ExceededLimit::Total, "everybody is known");
         drop(known);
         assert_eq!(connections.lock().total, 2);
     }
 
     #[tokio::test]
     async fn room_is_free_when_those_that_made_it_have_closed() {
-        let connections = Connections::new(limits(1, 1), Share::unlimited(), Gauge::default());
-        let mut open: Vec<_> = (0..LEAVING_MAX + 2).map(|_| connections.admit(address("::1")).unwrap()).collect();
-        let mut is_free = Box::pin(connections.room_is_free());
+        let connections = ConnectionTracker::new(limits(1, 1), FdQuota::unlimited(), Gauge::default());
+        let mut open: Vec<_> = (0..EVICTED_OPEN_MAX + 2).map(|_| connections.admit(address("::1")).unwrap()).collect();
+        let mut is_free = Box::pin(connections.wait_for_evicted_to_close());
         assert!(futures::poll!(&mut is_free).is_pending());
         drop(open.remove(0));
         assert!(futures::poll!(&mut is_free).is_ready());
@@ -361,9 +373,9 @@ mod tests {
 
     #[test]
     fn an_ipv6_network_of_one_host_is_one_client() {
-        let connections = Connections::new(limits(1, 10), Share::unlimited(), Gauge::default());
+        let connections = ConnectionTracker::new(limits(1, 10), FdQuota::unlimited(), Gauge::default());
         let _first = connections.admit(address("2001:db8::1")).unwrap();
-        assert_eq!(connections.admit(address("2001:db8::ffff:1")).unwrap_err(), TooMany::OfAddress);
+        assert_eq!(connections.admit(address("2001:db8::ffff:1")).unwrap_err(), ExceededLimit::PerAddress);
         connections.admit(address("2001:db8:0:1::1")).expect("another network");
     }
 }

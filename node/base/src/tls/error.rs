@@ -2,7 +2,7 @@
 
 use std::{error::Error, io};
 
-use carrack_raft::error_chain::{find_cause, message_of};
+use carrack_raft::error_chain::{find_cause, readable_message};
 use rustls::AlertDescription;
 
 use super::peer::PeerRefusal;
@@ -34,11 +34,11 @@ impl TlsFailure {
 /// Replaces a rustls error, which prints as `Debug` text, with a readable one. This must happen at the stream level,
 /// because the HTTP/2 layer keeps only an error's text.
 pub(super) fn explain(error: io::Error) -> io::Error {
-    if let Some(refusal) = PeerRefusal::inside(&error) {
+    if let Some(refusal) = PeerRefusal::find_in(&error) {
         return io::Error::new(error.kind(), refusal.clone());
     }
     match find_cause::<rustls::Error>(&error) {
-        Some(tls) => io::Error::new(error.kind(), TlsFailure::Protocol(message_of(tls))),
+        Some(tls) => io::Error::new(error.kind(), TlsFailure::Protocol(readable_message(tls))),
         None => error,
     }
 }

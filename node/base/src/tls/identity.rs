@@ -23,11 +23,11 @@ use crate::keys::server_keys::ServerCredential;
 /// first certificate is set.
 #[derive(Debug, Default)]
 pub struct ServerIdentity {
-    shown: ArcSwapOption<Shown>,
+    shown: ArcSwapOption<ActiveCertificate>,
 }
 
 #[derive(Debug)]
-struct Shown {
+struct ActiveCertificate {
     key: Arc<CertifiedKey>,
     facts: CertificateFacts,
 }
@@ -51,7 +51,7 @@ pub enum IdentityError {
 
 impl ServerIdentity {
     /// Sets the certificate for all later handshakes.
-    pub fn show(&self, credential: &ServerCredential) -> Result<(), IdentityError> {
+    pub fn set_credential(&self, credential: &ServerCredential) -> Result<(), IdentityError> {
         let chain = pem::decode_certificates(&credential.chain_pem)?;
         let first = chain.first().ok_or(IdentityError::Empty)?;
         let facts = CertificateFacts::read(first.as_bytes())?;
@@ -60,7 +60,7 @@ impl ServerIdentity {
         let signing = any_supported_type(&pkcs8).map_err(IdentityError::Key)?;
         let key = CertifiedKey::new(chain.iter().map(certificate).collect(), signing);
         key.keys_match().map_err(IdentityError::Key)?;
-        self.shown.store(Some(Arc::new(Shown { key: Arc::new(key), facts })));
+        self.shown.store(Some(Arc::new(ActiveCertificate { key: Arc::new(key), facts })));
         Ok(())
     }
 
@@ -107,7 +107,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker},
+        keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
         tls::testing::{ServerCa, showing},
     };
 
@@ -117,12 +117,12 @@ mod tests {
         assert!(!identity.has_certs() && identity.facts().is_none());
 
         let ca = ServerCa::new(1, "dc1");
-        identity.show(&ca.server(1)).unwrap();
+        identity.set_credential(&ca.server(1)).unwrap();
         let serial = identity.facts().unwrap().serial;
-        let other_key = ServerCredential { key: AwsLcKeyMaker.make(KeyKind::EcP256).unwrap(), ..ca.server(1) };
-        assert!(matches!(identity.show(&other_key), Err(IdentityError::Key(_))));
+        let other_key = ServerCredential { key: AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap(), ..ca.server(1) };
+        assert!(matches!(identity.set_credential(&other_key), Err(IdentityError::Key(_))));
         let empty = ServerCredential { chain_pem: String::new(), ..ca.server(1) };
-        assert!(identity.show(&empty).is_err());
+        assert!(identity.set_credential(&empty).is_err());
         assert_eq!(identity.facts().unwrap().serial, serial);
     }
 

@@ -16,16 +16,16 @@ use rustls::{ClientConfig, ServerConfig, pki_types::CertificateDer};
 use tokio::{sync::watch, time::timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use self::trust::Trust;
+use self::trust::MeshTrust;
 pub use self::trust::{MeshPeer, TrustUpdate};
 use super::{
     HANDSHAKE_TIMEOUT,
-    client::{any_name, timed_out},
+    client::{placeholder_server_name, timed_out},
     clock::TlsClock,
     config::{mutual_client, mutual_server},
     identity::{IdentityError, ServerIdentity},
     peer::PeerRefusal,
-    peer_policy::{Admits, PeerSide},
+    peer_policy::{AdmissionRule, PeerSide},
 };
 use crate::{
     keys::server_keys::ServerCredential,
@@ -42,7 +42,7 @@ pub enum ExpectedPeer {
 }
 
 impl ExpectedPeer {
-    fn check(&self, id: &SpiffeUri, trust: &Trust) -> Result<(), String> {
+    fn check(&self, id: &SpiffeUri, trust: &MeshTrust) -> Result<(), String> {
         match self {
             Self::Id(expected) if expected == id => Ok(()),
             Self::Id(expected) => Err(format!("{expected} was expected, but the peer is {id}")),
@@ -60,12 +60,12 @@ impl ExpectedPeer {
 /// Verifies the peer of a handshake against the current trust bundles and revocations.
 #[derive(Debug)]
 struct MeshVerifier {
-    trust: watch::Receiver<Trust>,
+    trust: watch::Receiver<MeshTrust>,
     /// The required peer identity. If `None`, any trusted identity is accepted.
     expected: Option<ExpectedPeer>,
 }
 
-impl Admits for MeshVerifier {
+impl AdmissionRule for MeshVerifier {
     fn admit(&self, presented: &[CertificateDer<'_>], now: Timestamp, side: PeerSide) -> Result<(), PeerRefusal> {
         let usage = if side == PeerSide::Server { Usage::Server } else { Usage::Client };
         let trust = self.trust.borrow();
@@ -82,8 +82,8 @@ fn chain(presented: &[CertificateDer<'_>]) -> Vec<Der> {
 }
 
 /// Replaces a handshake error with the verifier's reason, if the verifier caused it.
-fn plain(error: io::Error) -> io::Error {
-    match PeerRefusal::inside(&error) {
+fn extract_verifier_reason(error: io::Error) -> io::Error {
+    match PeerRefusal::find_in(&error) {
         Some(PeerRefusal::Leaf { reason }) => io::Error::other(reason.clone()),
         _ => error,
     }
@@ -102,16 +102,17 @@ async fn establish(
     usage: Usage,
     generation: u64,
 ) -> io::Result<(BoxedRelayStream, MeshPeer)> {
-    let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(timed_out)?.map_err(plain)?.into();
+    let stream =
+        timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(timed_out)?.map_err(extract_verifier_reason)?.into();
     let presented = chain(stream.get_ref().1.peer_certificates().unwrap_or_default());
     let peer = MeshPeer::read(presented, usage, generation).map_err(io::Error::other)?;
     Ok((Box::new(stream), peer))
 }
 
 /// The mTLS state of one workload: the certificate that it presents and the peers that it trusts.
-pub struct Mesh {
+pub struct MeshTls {
     shown: Arc<ServerIdentity>,
-    trust: watch::Sender<Trust>,
+    trust: watch::Sender<MeshTrust>,
     clock: TlsClock,
     accepting: Arc<ServerConfig>,
 }
@@ -120,14 +121,14 @@ pub struct Mesh {
 #[derive(Clone)]
 pub struct MeshDialer {
     config: Arc<ClientConfig>,
-    trust: watch::Receiver<Trust>,
+    trust: watch::Receiver<MeshTrust>,
 }
 
-impl Mesh {
+impl MeshTls {
     /// Creates an empty mTLS state. Handshakes fail until both [`Self::set_identity`] and [`Self::update_trust`] have
     /// been called.
     pub fn new(clock: TlsClock) -> Self {
-        let (shown, trust) = (Arc::new(ServerIdentity::default()), watch::Sender::new(Trust::default()));
+        let (shown, trust) = (Arc::new(ServerIdentity::default()), watch::Sender::new(MeshTrust::default()));
         let anybody = Arc::new(MeshVerifier { trust: trust.subscribe(), expected: None });
         let mut accepting = ServerConfig::clone(&mutual_server(shown.clone(), anybody, &clock));
         // Disable ALPN, because the client and the service choose the application protocol, not the proxy.
@@ -137,7 +138,7 @@ impl Mesh {
 
     /// Sets the certificate for later handshakes, and the trust domain that it belongs to.
     pub fn set_identity(&self, credential: &ServerCredential, trust_domain: TrustDomain) -> Result<(), IdentityError> {
-        self.shown.show(credential)?;
+        self.shown.set_credential(credential)?;
         self.trust.send_if_modified(|trust| trust.set_own(trust_domain));
         Ok(())
     }
@@ -178,6 +179,11 @@ impl MeshDialer {
     /// Completes the handshake with a server. A server that fails verification does not receive the client's certificate.
     pub async fn connect(&self, stream: BoxedRelayStream) -> io::Result<(BoxedRelayStream, MeshPeer)> {
         let generation = self.trust.borrow().generation();
-        establish(TlsConnector::from(self.config.clone()).connect(any_name(), stream), Usage::Server, generation).await
+        establish(
+            TlsConnector::from(self.config.clone()).connect(placeholder_server_name(), stream),
+            Usage::Server,
+            generation,
+        )
+        .await
     }
 }

@@ -10,7 +10,7 @@ use carrack_authority::{
 };
 use uuid::Uuid;
 
-pub use super::connection_limits::Place;
+pub use super::connection_limits::ConnectionSlot;
 
 /// The identity of a connection's peer. Handlers read it from the request's extensions.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,13 +24,13 @@ pub struct PeerIdentity {
     pub agent_key: Option<Digest>,
     /// The connection's slot on its listener. A handler marks it as authenticated once a request identifies the client,
     /// which protects the connection from eviction.
-    pub place: Place,
+    pub place: ConnectionSlot,
 }
 
 impl PeerIdentity {
     /// Returns the identity of an unauthenticated client.
-    pub fn unknown(address: SocketAddr) -> Self {
-        Self { address, server: None, agent_key: None, place: Place::default() }
+    pub fn unauthenticated(address: SocketAddr) -> Self {
+        Self { address, server: None, agent_key: None, place: ConnectionSlot::default() }
     }
 }
 
@@ -77,20 +77,13 @@ pub enum PeerRefusal {
     NoTrust,
     /// The peer's chain is longer than any chain that carrack issues.
     #[error("the peer presented {count} certificates, and the limit is {count_max}")]
-    ChainTooLong {
-        count: usize,
-        count_max: usize,
-    },
+    ChainTooLong { count: usize, count_max: usize },
     /// A workload's leaf does not chain to the trust bundle, or has the wrong key usage.
     #[error("the leaf certificate does not verify against the trust bundle: {reason}")]
-    Leaf {
-        reason: String,
-    },
+    Leaf { reason: String },
     /// The certificate does not chain to the server CA, or has the wrong key usage.
     #[error("the certificate does not verify against the server CA: {reason}")]
-    Chain {
-        reason: String,
-    },
+    Chain { reason: String },
     /// No presented certificate is the pinned root.
     #[error(
         "none of the presented certificates is the pinned server CA root: the server belongs to a different cluster than the token, or its \
@@ -111,62 +104,40 @@ pub enum PeerRefusal {
         "the peer is a server of a different cluster ({found}, expected {expected}); check the address, and whether that datacenter was \
          bootstrapped again"
     )]
-    OtherCluster {
-        found: Uuid,
-        expected: Uuid,
-    },
+    OtherCluster { found: Uuid, expected: Uuid },
     /// The peer belongs to another datacenter.
     #[error("the peer is a server of datacenter {found}, but the expected datacenter is {expected}")]
-    OtherDatacenter {
-        found: Name,
-        expected: Name,
-    },
+    OtherDatacenter { found: Name, expected: Name },
     /// The peer was removed from this cluster.
     #[error("server {node} was removed from the cluster, and its ID is never accepted again")]
-    Removed {
-        node: NodeId,
-    },
+    Removed { node: NodeId },
     /// The peer belongs to another datacenter, which has removed it.
     #[error(
         "{server} was removed from its datacenter, and its ID is never accepted again; to bring the server back, join it to that datacenter as a new member (see `carrack members list` there)"
     )]
-    RemovedElsewhere {
-        server: ServerId,
-    },
+    RemoteRemoved { server: ServerId },
     /// The peer is not the server that was dialed.
     #[error("expected server {expected} at this address, but the peer is server {found}")]
-    OtherServer {
-        found: NodeId,
-        expected: NodeId,
-    },
+    OtherServer { found: NodeId, expected: NodeId },
     /// The certificate has expired, its key is not the recorded one, and it is not newer than the recorded certificate.
     #[error(
         "the certificate of server {node} expired at {not_after} by this host's clock; correct the clock if it is wrong, otherwise run \
          `carrack status` on that server"
     )]
-    Expired {
-        node: NodeId,
-        not_after: Timestamp,
-    },
+    Expired { node: NodeId, not_after: Timestamp },
     /// The certificate expired while the connection was open.
     #[error("the connection was closed because the certificate of {server} expired at {not_after}")]
-    Ended {
-        server: ServerId,
-        not_after: Timestamp,
-    },
+    ExpiredWhileConnected { server: ServerId, not_after: Timestamp },
     /// The peer belongs to a datacenter that is not trusted.
     #[error(
         "the peer claims to be a server of datacenter {datacenter} (cluster {cluster}), which is not in this federation: it never joined, or was removed; `carrack federation list` shows the federated datacenters"
     )]
-    UnknownDatacenter {
-        datacenter: Name,
-        cluster: Uuid,
-    },
+    UnknownDatacenter { datacenter: Name, cluster: Uuid },
     /// The peer uses the name of a known datacenter, but belongs to another cluster.
     #[error(
         "the peer claims to be a server of datacenter {datacenter} in cluster {found}, but the federated datacenter with that name is cluster {expected}; if the datacenter was recreated, remove the old one (see `carrack federation list`) and join it again; otherwise give it another name"
     )]
-    OtherClusterOf {
+    DatacenterClusterMismatch {
         datacenter: Name,
         /// The peer's cluster.
         found: Uuid,
@@ -177,15 +148,12 @@ pub enum PeerRefusal {
     #[error(
         "server {node} belongs to this datacenter ({datacenter}); servers in the same datacenter connect to listen.raft, not listen.wan"
     )]
-    OwnDatacenter {
-        node: NodeId,
-        datacenter: Name,
-    },
+    OwnDatacenter { node: NodeId, datacenter: Name },
     /// The certificate does not chain to the server CA of the datacenter that it claims, or has the wrong key usage.
     #[error(
         "the peer claims to be a server of datacenter {datacenter}, but its certificate does not verify against that datacenter's server CA: {reason}; if its server CA was replaced after it expired, the datacenters must be federated again (docs/guides/servers.md)"
     )]
-    ChainElsewhere {
+    RemoteChain {
         /// The datacenter that the certificate claims.
         datacenter: Name,
         reason: String,
@@ -194,10 +162,7 @@ pub enum PeerRefusal {
     #[error(
         "the certificate of {server} expired at {not_after} by this host's clock; correct the clock if it is wrong, otherwise that server's datacenter must renew the certificate (see `carrack status` there)"
     )]
-    ExpiredElsewhere {
-        server: ServerId,
-        not_after: Timestamp,
-    },
+    RemoteExpired { server: ServerId, not_after: Timestamp },
 }
 
 impl PeerRefusal {
@@ -206,16 +171,16 @@ impl PeerRefusal {
         match self {
             Self::NoTrust => "no_trust",
             Self::ChainTooLong { .. } => "chain_too_long",
-            Self::Chain { .. } | Self::ChainElsewhere { .. } => "chain",
+            Self::Chain { .. } | Self::RemoteChain { .. } => "chain",
             Self::NotPinned => "not_pinned",
             Self::Unreadable(_) => "unreadable",
             Self::NotAServer { .. } => "not_a_server",
-            Self::OtherCluster { .. } | Self::OtherClusterOf { .. } => "other_cluster",
+            Self::OtherCluster { .. } | Self::DatacenterClusterMismatch { .. } => "other_cluster",
             Self::OtherDatacenter { .. } => "other_datacenter",
-            Self::Removed { .. } | Self::RemovedElsewhere { .. } => "removed",
+            Self::Removed { .. } | Self::RemoteRemoved { .. } => "removed",
             Self::OtherServer { .. } => "other_server",
-            Self::Expired { .. } | Self::ExpiredElsewhere { .. } => "expired",
-            Self::Ended { .. } => "ended",
+            Self::Expired { .. } | Self::RemoteExpired { .. } => "expired",
+            Self::ExpiredWhileConnected { .. } => "ended",
             Self::UnknownDatacenter { .. } => "unknown_datacenter",
             Self::OwnDatacenter { .. } => "own_datacenter",
             Self::Leaf { .. } => "leaf",
@@ -225,20 +190,20 @@ impl PeerRefusal {
     /// Creates the refusal for a server whose certificate expired while it was connected.
     pub(super) fn expired(server: &VerifiedServer) -> Self {
         let (Acceptance::Certificate { not_after } | Acceptance::RecordedKey { not_after }) = server.acceptance;
-        Self::Ended { server: server.id.clone(), not_after }
+        Self::ExpiredWhileConnected { server: server.id.clone(), not_after }
     }
 
     /// Attributes a chain error to the remote datacenter whose server CA was used. Other refusals are returned
     /// unchanged.
-    pub(super) fn of_datacenter(self, datacenter: &Name) -> Self {
+    pub(super) fn for_remote_datacenter(self, datacenter: &Name) -> Self {
         match self {
-            Self::Chain { reason } => Self::ChainElsewhere { datacenter: datacenter.clone(), reason },
+            Self::Chain { reason } => Self::RemoteChain { datacenter: datacenter.clone(), reason },
             other => other,
         }
     }
 
     /// Extracts the refusal, if any, from the I/O error of a failed handshake or a closed connection.
-    pub fn inside(error: &std::io::Error) -> Option<&Self> {
+    pub fn find_in(error: &std::io::Error) -> Option<&Self> {
         let inner = error.get_ref()?;
         if let Some(refusal) = inner.downcast_ref() {
             return Some(refusal);
@@ -257,7 +222,8 @@ impl PeerRefusal {
 /// `certificate_unknown`.
 impl From<PeerRefusal> for rustls::Error {
     fn from(refusal: PeerRefusal) -> Self {
-        let is_outside = matches!(refusal, PeerRefusal::UnknownDatacenter { .. } | PeerRefusal::OtherClusterOf { .. });
+        let is_outside =
+            matches!(refusal, PeerRefusal::UnknownDatacenter { .. } | PeerRefusal::DatacenterClusterMismatch { .. });
         let refusal = rustls::OtherError(Arc::new(refusal));
         if is_outside {
             Self::Other(refusal)

@@ -59,12 +59,12 @@ pub(super) trait PeerRule: fmt::Debug + Send + Sync {
 }
 
 /// Accepts or rejects a peer without returning its identity, which is all that rustls needs.
-pub(super) trait Admits: fmt::Debug + Send + Sync {
+pub(super) trait AdmissionRule: fmt::Debug + Send + Sync {
     /// Accepts or rejects the chain that a peer presented, leaf first.
     fn admit(&self, presented: &[CertificateDer<'_>], now: Timestamp, side: PeerSide) -> Result<(), PeerRefusal>;
 }
 
-impl<R: PeerRule + ?Sized> Admits for R {
+impl<R: PeerRule + ?Sized> AdmissionRule for R {
     fn admit(&self, presented: &[CertificateDer<'_>], now: Timestamp, side: PeerSide) -> Result<(), PeerRefusal> {
         self.verify(presented, now, side).map(drop)
     }
@@ -80,12 +80,12 @@ pub(super) trait LiveRule: PeerRule {
 #[derive(Debug)]
 pub(super) struct Verifier<R: ?Sized>(Arc<R>);
 
-impl<R: Admits + ?Sized> Verifier<R> {
+impl<R: AdmissionRule + ?Sized> Verifier<R> {
     pub(super) fn new(rule: Arc<R>) -> Arc<Self> {
         Arc::new(Self(rule))
     }
 
-    fn decide(
+    fn verify_presented(
         &self,
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
@@ -132,7 +132,7 @@ macro_rules! tls13_signatures_only {
 
 pub(super) use tls13_signatures_only;
 
-impl<R: Admits + ?Sized> ClientCertVerifier for Verifier<R> {
+impl<R: AdmissionRule + ?Sized> ClientCertVerifier for Verifier<R> {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -143,14 +143,14 @@ impl<R: Admits + ?Sized> ClientCertVerifier for Verifier<R> {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.decide(end_entity, intermediates, now, PeerSide::Client)?;
+        self.verify_presented(end_entity, intermediates, now, PeerSide::Client)?;
         Ok(ClientCertVerified::assertion())
     }
 
     tls13_signatures_only!();
 }
 
-impl<R: Admits + ?Sized> ServerCertVerifier for Verifier<R> {
+impl<R: AdmissionRule + ?Sized> ServerCertVerifier for Verifier<R> {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -159,7 +159,7 @@ impl<R: Admits + ?Sized> ServerCertVerifier for Verifier<R> {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.decide(end_entity, intermediates, now, PeerSide::Server)?;
+        self.verify_presented(end_entity, intermediates, now, PeerSide::Server)?;
         Ok(ServerCertVerified::assertion())
     }
 

@@ -24,9 +24,10 @@ impl Dialer for ServerDialer {
 
 /// A gRPC interceptor for the Raft port. It adds the sender's node ID, taken from its certificate, to the request's
 /// extensions.
-pub fn name_peer(mut request: Request<()>) -> Result<Request<()>, Status> {
+pub fn attach_peer_server(mut request: Request<()>) -> Result<Request<()>, Status> {
     let server = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.server.clone());
-    let server = server.ok_or_else(|| Status::unauthenticated("the client did not authenticate with a server certificate"))?;
+    let server =
+        server.ok_or_else(|| Status::unauthenticated("the client did not authenticate with a server certificate"))?;
     request.extensions_mut().insert(PeerServer { node: server.node });
     Ok(request)
 }
@@ -44,16 +45,16 @@ mod tests {
         let mut request = Request::new(());
         // A sender cannot set request extensions, so the identity comes only from the connection.
         request.metadata_mut().insert("carrack-node", "9".parse().unwrap());
-        assert_eq!(name_peer(request).unwrap_err().code(), tonic::Code::Unauthenticated);
+        assert_eq!(attach_peer_server(request).unwrap_err().code(), tonic::Code::Unauthenticated);
 
         let mut request = Request::new(());
         let server = Some(Arc::new(ServerCa::new(1, "dc1").id(3)));
-        request.extensions_mut().insert(PeerIdentity { server, ..PeerIdentity::unknown(address) });
-        let named = name_peer(request).unwrap();
+        request.extensions_mut().insert(PeerIdentity { server, ..PeerIdentity::unauthenticated(address) });
+        let named = attach_peer_server(request).unwrap();
         assert_eq!(named.extensions().get(), Some(&PeerServer { node: NodeId(3) }));
 
         let mut request = Request::new(());
-        request.extensions_mut().insert(PeerIdentity::unknown(address));
-        assert_eq!(name_peer(request).unwrap_err().code(), tonic::Code::Unauthenticated);
+        request.extensions_mut().insert(PeerIdentity::unauthenticated(address));
+        assert_eq!(attach_peer_server(request).unwrap_err().code(), tonic::Code::Unauthenticated);
     }
 }

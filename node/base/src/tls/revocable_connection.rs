@@ -24,14 +24,14 @@ use super::{
 
 /// A stream that fails once its termination future completes. The future is polled on each read, so termination takes
 /// effect only while the stream is being read.
-pub struct Guarded<S> {
+pub struct RevocableStream<S> {
     inner: S,
     end: Option<Pin<Box<dyn Future<Output = io::Error> + Send>>>,
     has_ended: bool,
     tap: Option<Tap>,
 }
 
-impl<S> Guarded<S> {
+impl<S> RevocableStream<S> {
     /// Wraps a stream so that it fails with the error from `end` once that future completes. Data written to the stream
     /// is also copied to `tap`.
     pub(super) fn new(inner: S, end: impl Future<Output = io::Error> + Send + 'static, tap: Option<Tap>) -> Self {
@@ -47,7 +47,7 @@ impl<S> Guarded<S> {
     }
 
     /// Copies the first `sent` bytes of `slices` to the tap.
-    fn show(&mut self, slices: &[io::IoSlice<'_>], mut sent: usize) {
+    fn write_to_tap(&mut self, slices: &[io::IoSlice<'_>], mut sent: usize) {
         let Some(tap) = &mut self.tap else { return };
         for slice in slices {
             let shown = sent.min(slice.len());
@@ -64,14 +64,14 @@ impl<S> Guarded<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Guarded<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for RevocableStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.has_ended {
-            return Poll::Ready(Err(ended()));
+            return Poll::Ready(Err(closed_error()));
         }
         if let Poll::Ready(error) = self.poll_end(context) {
             return Poll::Ready(Err(error));
@@ -80,13 +80,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for Guarded<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Guarded<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for RevocableStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if self.has_ended {
-            return Poll::Ready(Err(ended()));
+            return Poll::Ready(Err(closed_error()));
         }
         let sent = ready!(Pin::new(&mut self.inner).poll_write(context, bytes))?;
-        self.show(&[io::IoSlice::new(bytes)], sent);
+        self.write_to_tap(&[io::IoSlice::new(bytes)], sent);
         Poll::Ready(Ok(sent))
     }
 
@@ -96,10 +96,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guarded<S> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         if self.has_ended {
-            return Poll::Ready(Err(ended()));
+            return Poll::Ready(Err(closed_error()));
         }
         let sent = ready!(Pin::new(&mut self.inner).poll_write_vectored(context, slices))?;
-        self.show(slices, sent);
+        self.write_to_tap(slices, sent);
         Poll::Ready(Ok(sent))
     }
 
@@ -116,8 +116,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guarded<S> {
     }
 }
 
-fn ended() -> io::Error {
-    io::Error::new(io::ErrorKind::ConnectionAborted, "the connection was closed because the peer's certificate expired, the peer is no longer trusted, or the connection was evicted")
+fn closed_error() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::ConnectionAborted,
+        "the connection was closed because the peer's certificate expired, the peer is no longer trusted, or the connection was evicted",
+    )
 }
 
 /// A connected peer server, with the data needed to verify it again.
@@ -132,7 +135,7 @@ pub(super) struct PeerConnection {
 impl PeerConnection {
     /// Identifies the peer of a completed handshake. The rule has already accepted the peer, and runs again here to
     /// obtain its identity.
-    pub(super) fn of(
+    pub(super) fn from_session(
         session: &CommonState,
         rule: Arc<dyn LiveRule>,
         side: PeerSide,
@@ -146,11 +149,11 @@ impl PeerConnection {
 
     /// Waits until the connection must be closed, because the certificate has expired or the rule now rejects the peer.
     /// Returns the reason.
-    pub(super) async fn ended(self) -> io::Error {
+    pub(super) async fn wait_until_invalid(self) -> io::Error {
         let mut changes = self.rule.changes();
         // Verify once immediately, in case the trust data changed between the handshake and this subscription.
         changes.mark_changed();
-        let expiry = expiry_of(&self.server, &self.clock);
+        let expiry = wait_for_expiry(&self.server, &self.clock);
         tokio::pin!(expiry);
         loop {
             tokio::select! {
@@ -166,7 +169,7 @@ impl PeerConnection {
 }
 
 /// Waits until the peer's certificate expires. Never completes if the peer was accepted by its recorded key.
-async fn expiry_of(server: &VerifiedServer, clock: &TlsClock) {
+async fn wait_for_expiry(server: &VerifiedServer, clock: &TlsClock) {
     match server.acceptance {
         // `not_after` is inclusive, so the certificate is still valid during that second.
         Acceptance::Certificate { not_after } => sleep(not_after.since(clock.now()) + LAST_SECOND).await,

@@ -9,4 +9,4 @@ use crate::telemetry::labels::Port;
 pub type Tap = Box<dyn FnMut(&[u8]) + Send>;
 
 /// A factory that creates the tap for each incoming or outgoing connection on a port.
-pub type Taps = Arc<dyn Fn(Port) -> Tap + Send + Sync>;
+pub type TapFactory = Arc<dyn Fn(Port) -> Tap + Send + Sync>;

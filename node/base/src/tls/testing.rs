@@ -18,9 +18,9 @@ use carrack_authority::{
     time::Timestamp,
     x509::{
         CertificateAuthority, CertificateFacts, ServerId, VerifiedServerCsr,
-        certificate::{BridgeProfile, sign_bridge},
+        certificate::{CrossCertProfile, sign_cross_cert},
         pem,
-        server::{ServerProfile, ServerRootProfile, cluster_trust_domain, server, server_root},
+        server::{ServerProfile, ServerRootProfile, cluster_trust_domain, create_server_root, sign_server_cert},
     },
 };
 use carrack_raft::ports::BoxedStream;
@@ -42,8 +42,8 @@ use super::{
     wan_trust::{TrustedDatacenter, WanTrust},
 };
 use crate::keys::{
-    aws_lc::AwsLcKeyMaker,
-    secret::{KeyMaker, SecretKey},
+    aws_lc::AwsLcKeyFactory,
+    secret::{KeyFactory, SecretKey},
     server_keys::ServerCredential,
 };
 
@@ -89,12 +89,12 @@ pub(super) struct ServerCa {
 impl ServerCa {
     pub(super) fn new(cluster: u128, datacenter: &str) -> Self {
         let (cluster, datacenter) = (Uuid::from_u128(cluster), Name::parse("datacenter", datacenter).unwrap());
-        let key = AwsLcKeyMaker.make(KeyKind::EcP256).unwrap();
-        let signer = AwsLcKeyMaker.signer(&key).unwrap();
+        let key = AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap();
+        let signer = AwsLcKeyFactory.signer(&key).unwrap();
         let ttl = Duration::from_secs(10 * 365 * 24 * 3600);
         let profile =
             ServerRootProfile { cluster: &cluster, datacenter: &datacenter, serial: serial(), now: START, ttl };
-        let root = server_root(signer.as_ref(), &profile).unwrap().der;
+        let root = create_server_root(signer.as_ref(), &profile).unwrap().der;
         let authority = CertificateAuthority::new(root.clone(), signer).unwrap();
         Self { cluster, datacenter, root, key, authority }
     }
@@ -110,17 +110,17 @@ impl ServerCa {
 
     /// The credential of any server id, signed by this CA.
     pub(super) fn named(&self, id: &ServerId) -> ServerCredential {
-        let key = AwsLcKeyMaker.make(KeyKind::EcP256).unwrap();
-        let csr = VerifiedServerCsr::of_own_key(AwsLcKeyMaker.signer(&key).unwrap().as_ref());
+        let key = AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap();
+        let csr = VerifiedServerCsr::for_local_key(AwsLcKeyFactory.signer(&key).unwrap().as_ref());
         let (now, ttl, serial) = (START, SERVER_TTL, serial());
         let profile = ServerProfile { csr: &csr, id, dns_names: &[], ip_addresses: &[], serial, now, ttl };
-        let certificate = server(&self.authority, &profile).unwrap().der;
+        let certificate = sign_server_cert(&self.authority, &profile).unwrap().der;
         ServerCredential { key, chain_pem: pem::encode_certificates([&certificate, &self.root]) }
     }
 
     /// A certificate that the CA's key signs although no code of ours would.
     pub(super) fn forged(&self, alter: impl FnOnce(&mut CertificateParams)) -> ServerCredential {
-        let key = AwsLcKeyMaker.make(KeyKind::EcP256).unwrap();
+        let key = AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap();
         let pair = KeyPair::try_from(key.expose_pkcs8()).unwrap();
         let mut params = CertificateParams::default();
         params.not_before = START.minus(Duration::from_secs(60)).to_date_time().unwrap();
@@ -138,8 +138,9 @@ impl ServerCa {
     pub(super) fn bridge(&self, old: &Self) -> Der {
         let new_root = CertificateFacts::read(self.root.as_bytes()).unwrap();
         let trust_domain = cluster_trust_domain(&self.cluster);
-        let profile = BridgeProfile { new_root: &new_root, trust_domain: &trust_domain, serial: serial(), now: START };
-        sign_bridge(&old.authority, &profile).unwrap().der
+        let profile =
+            CrossCertProfile { new_root: &new_root, trust_domain: &trust_domain, serial: serial(), now: START };
+        sign_cross_cert(&old.authority, &profile).unwrap().der
     }
 
     fn issuer(&self) -> Issuer<'static, KeyPair> {
@@ -197,7 +198,7 @@ pub(super) fn wan_trust(own: &ServerCa, others: &[&ServerCa]) -> Arc<WanTrust> {
 /// A handle that shows this credential.
 pub(super) fn showing(credential: &ServerCredential) -> Arc<ServerIdentity> {
     let identity = ServerIdentity::default();
-    identity.show(credential).unwrap();
+    identity.set_credential(credential).unwrap();
     Arc::new(identity)
 }
 

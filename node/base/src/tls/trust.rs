@@ -39,14 +39,14 @@ pub struct TrustedServers {
 impl TrustedServers {
     /// Returns whether `key` is recorded for the member `node`. A certificate with a recorded key needs no valid chain,
     /// because the handshake proves possession of the key.
-    pub(super) fn knows(&self, node: NodeId, key: &Digest) -> bool {
+    pub(super) fn has_recorded_key(&self, node: NodeId, key: &Digest) -> bool {
         self.keys.get(&node).is_some_and(|keys| keys.contains(key))
     }
 
     /// Returns whether a server may be accepted with an expired certificate. This requires that its key is recorded, or
     /// that the server CA issued the certificate after the state that this server has applied. A server that missed its
     /// peers' renewals, and was then down with them until all certificates expired, has no other way to recognize them.
-    pub(super) fn excuses_expiry(&self, node: NodeId, key: &Digest, not_before: Timestamp) -> bool {
+    pub(super) fn allows_expired(&self, node: NodeId, key: &Digest, not_before: Timestamp) -> bool {
         if self.keys.get(&node).is_some_and(|keys| keys.contains(key)) {
             return true;
         }
@@ -72,12 +72,12 @@ pub struct BadRoot {
 
 /// A shared handle to the cluster's trust data. Verifiers read it, and the owner of the replicated state updates it.
 pub struct ServerTrust {
-    current: ArcSwapOption<Trust>,
+    current: ArcSwapOption<ClusterTrust>,
     changes: watch::Sender<u64>,
 }
 
 /// The trusted servers with their roots parsed into trust anchors, as used by verifiers.
-pub(super) struct Trust {
+pub(super) struct ClusterTrust {
     pub(super) servers: TrustedServers,
     pub(super) anchors: Vec<TrustAnchor<'static>>,
 }
@@ -96,13 +96,13 @@ impl ServerTrust {
             return Ok(());
         }
         let anchors = servers.roots.iter().map(anchor).collect::<Result<_, _>>()?;
-        self.current.store(Some(Arc::new(Trust { servers, anchors })));
+        self.current.store(Some(Arc::new(ClusterTrust { servers, anchors })));
         self.changes.send_modify(|count| *count += 1);
         Ok(())
     }
 
     /// Returns the current trust data, or `None` if none has been set.
-    pub(super) fn current(&self) -> Option<Arc<Trust>> {
+    pub(super) fn current(&self) -> Option<Arc<ClusterTrust>> {
         self.current.load_full()
     }
 

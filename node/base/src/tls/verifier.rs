@@ -19,7 +19,7 @@ use super::{
     config::signature_algorithms,
     peer::{Acceptance, PeerRefusal, VerifiedServer},
     peer_policy::{LiveRule, PeerRule, PeerSide},
-    trust::{ServerTrust, Trust},
+    trust::{ClusterTrust, ServerTrust},
 };
 
 /// Maximum number of certificates that a peer may present. It covers a leaf, a root, and the cross-signed certificates
@@ -53,17 +53,17 @@ impl MemberVerifier {
     /// `None` if the key is not recorded.
     fn verify_key(
         &self,
-        trust: &Trust,
+        trust: &ClusterTrust,
         presented: &[CertificateDer<'_>],
         side: PeerSide,
     ) -> Option<Result<VerifiedServer, PeerRefusal>> {
         let (facts, id) = read_server(presented, side).ok()?;
-        let is_known = trust.servers.knows(id.node, &facts.public_key_digest());
+        let is_known = trust.servers.has_recorded_key(id.node, &facts.public_key_digest());
         let acceptance = Acceptance::RecordedKey { not_after: facts.not_after };
         is_known.then(|| self.check_id(trust, &id).map(|()| VerifiedServer { id, acceptance }))
     }
 
-    fn check_id(&self, trust: &Trust, id: &ServerId) -> Result<(), PeerRefusal> {
+    fn check_id(&self, trust: &ClusterTrust, id: &ServerId) -> Result<(), PeerRefusal> {
         let servers = &trust.servers;
         if id.cluster != servers.cluster {
             return Err(PeerRefusal::OtherCluster { found: id.cluster, expected: servers.cluster });
@@ -100,7 +100,7 @@ impl PeerRule for MemberVerifier {
         let acceptance = match verdict {
             ChainVerdict::Valid => Acceptance::Certificate { not_after },
             ChainVerdict::ExpiredAt(not_after) => {
-                if !trust.servers.excuses_expiry(id.node, &facts.public_key_digest(), facts.not_before) {
+                if !trust.servers.allows_expired(id.node, &facts.public_key_digest(), facts.not_before) {
                     return Err(PeerRefusal::Expired { node: id.node, not_after });
                 }
                 Acceptance::RecordedKey { not_after }

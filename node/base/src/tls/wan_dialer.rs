@@ -7,8 +7,8 @@ use carrack_raft::ports::BoxedStream;
 use tokio::{io::AsyncBufReadExt, time::timeout};
 
 use super::{
-    HANDSHAKE_TIMEOUT, client::timed_out, clock::TlsClock, dialer::MutualDialing, error::explain_wan_rejection,
-    identity::ServerIdentity, tap::Taps, wan_trust::WanTrust, wan_verifier::WanVerifier,
+    HANDSHAKE_TIMEOUT, client::timed_out, clock::TlsClock, dialer::MtlsDialer, error::explain_wan_rejection,
+    identity::ServerIdentity, tap::TapFactory, wan_trust::WanTrust, wan_verifier::WanVerifier,
 };
 use crate::{
     network::Network,
@@ -18,7 +18,7 @@ use crate::{
 /// Dials the servers of other datacenters.
 #[derive(Clone)]
 pub struct WanDialer {
-    dialing: Arc<MutualDialing>,
+    dialing: Arc<MtlsDialer>,
     trust: Arc<WanTrust>,
 }
 
@@ -30,9 +30,9 @@ impl WanDialer {
         trust: Arc<WanTrust>,
         clock: TlsClock,
         metrics: Arc<Metrics>,
-        taps: Option<Taps>,
+        taps: Option<TapFactory>,
     ) -> Self {
-        Self { dialing: Arc::new(MutualDialing { port: Port::Wan, network, identity, clock, metrics, taps }), trust }
+        Self { dialing: Arc::new(MtlsDialer { port: Port::Wan, network, identity, clock, metrics, taps }), trust }
     }
 
     /// Connects to any server of `datacenter` at `host:port`. If the peer's certificate is rejected, the error contains

@@ -13,9 +13,10 @@ pub struct PeerDatacenter {
 }
 
 /// A gRPC interceptor for the WAN port. It adds the [`PeerDatacenter`] to the extensions of each request.
-pub fn name_datacenter(mut request: Request<()>) -> Result<Request<()>, Status> {
+pub fn attach_peer_datacenter(mut request: Request<()>) -> Result<Request<()>, Status> {
     let server = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.server.clone());
-    let server = server.ok_or_else(|| Status::unauthenticated("the client did not authenticate with a server certificate"))?;
+    let server =
+        server.ok_or_else(|| Status::unauthenticated("the client did not authenticate with a server certificate"))?;
     request.extensions_mut().insert(PeerDatacenter { server: (*server).clone() });
     Ok(request)
 }
@@ -33,17 +34,17 @@ mod tests {
         let mut request = Request::new(());
         // A sender cannot set request extensions, so the identity comes only from the connection.
         request.metadata_mut().insert("carrack-datacenter", "dc9".parse().unwrap());
-        assert_eq!(name_datacenter(request).unwrap_err().code(), tonic::Code::Unauthenticated);
+        assert_eq!(attach_peer_datacenter(request).unwrap_err().code(), tonic::Code::Unauthenticated);
 
         let mut request = Request::new(());
-        request.extensions_mut().insert(PeerIdentity::unknown(address));
-        assert_eq!(name_datacenter(request).unwrap_err().code(), tonic::Code::Unauthenticated);
+        request.extensions_mut().insert(PeerIdentity::unauthenticated(address));
+        assert_eq!(attach_peer_datacenter(request).unwrap_err().code(), tonic::Code::Unauthenticated);
 
         let server = ServerCa::new(2, "dc2").id(3);
         let mut request = Request::new(());
         let shown = Some(Arc::new(server.clone()));
-        request.extensions_mut().insert(PeerIdentity { server: shown, ..PeerIdentity::unknown(address) });
-        let named = name_datacenter(request).unwrap();
+        request.extensions_mut().insert(PeerIdentity { server: shown, ..PeerIdentity::unauthenticated(address) });
+        let named = attach_peer_datacenter(request).unwrap();
         assert_eq!(named.extensions().get(), Some(&PeerDatacenter { server }));
     }
 }

@@ -41,33 +41,27 @@ pub struct TrustedDatacenter {
 
 /// A recorded root or datacenter that is ignored. All other entries are still trusted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotTrusted {
+pub enum WanTrustProblem {
     /// A root is invalid.
-    #[error("ignoring an invalid root of datacenter {datacenter}; its servers are verified against its other roots only")]
-    Root {
-        datacenter: Name,
-        source: BadRoot,
-    },
+    #[error(
+        "ignoring an invalid root of datacenter {datacenter}; its servers are verified against its other roots only"
+    )]
+    Root { datacenter: Name, source: BadRoot },
     /// The datacenter has too many roots, and the excess ones are ignored.
     #[error("datacenter {datacenter} has {count} server CA roots; only the first {count_max} are trusted")]
-    TooManyRoots {
-        datacenter: Name,
-        count: usize,
-        count_max: usize,
-    },
+    TooManyRoots { datacenter: Name, count: usize, count_max: usize },
     /// Two clusters are recorded under the same datacenter name.
-    #[error("ignoring a duplicate record of datacenter {datacenter} with cluster {cluster}; only the first record is trusted")]
-    NamedTwice {
+    #[error(
+        "ignoring a duplicate record of datacenter {datacenter} with cluster {cluster}; only the first record is trusted"
+    )]
+    DuplicateName {
         datacenter: Name,
         /// The cluster that is ignored.
         cluster: Uuid,
     },
     /// The datacenter exceeds the limit on trusted datacenters.
     #[error("ignoring datacenter {datacenter}: at most {count_max} other datacenters can be trusted")]
-    TooManyDatacenters {
-        datacenter: Name,
-        count_max: usize,
-    },
+    TooManyDatacenters { datacenter: Name, count_max: usize },
 }
 
 /// A shared handle to the trust data for other datacenters. The WAN verifier reads it, and the owner of the replicated
@@ -83,10 +77,10 @@ pub struct WanTrust {
 #[derive(Default)]
 struct Datacenters {
     recorded: Vec<TrustedDatacenter>,
-    by_name: BTreeMap<Name, Anchored>,
+    by_name: BTreeMap<Name, DatacenterAnchors>,
 }
 
-struct Anchored {
+struct DatacenterAnchors {
     cluster: Uuid,
     anchors: Vec<TrustAnchor<'static>>,
     servers: Option<KnownServers>,
@@ -104,29 +98,33 @@ impl WanTrust {
     ///
     /// Returns the entries that were ignored. If the list is unchanged, does nothing and returns no entries, so each
     /// problem is reported only once.
-    pub fn replace(&self, datacenters: Vec<TrustedDatacenter>) -> Vec<NotTrusted> {
+    pub fn replace(&self, datacenters: Vec<TrustedDatacenter>) -> Vec<WanTrustProblem> {
         if self.current.load().recorded == datacenters {
             return Vec::new();
         }
         let mut problems = Vec::new();
-        let by_name = self.anchored(&datacenters, &mut problems);
+        let by_name = self.build_anchors(&datacenters, &mut problems);
         self.current.store(Arc::new(Datacenters { recorded: datacenters, by_name }));
         self.changes.send_modify(|count| *count += 1);
         problems
     }
 
-    fn anchored(&self, datacenters: &[TrustedDatacenter], problems: &mut Vec<NotTrusted>) -> BTreeMap<Name, Anchored> {
+    fn build_anchors(
+        &self,
+        datacenters: &[TrustedDatacenter],
+        problems: &mut Vec<WanTrustProblem>,
+    ) -> BTreeMap<Name, DatacenterAnchors> {
         let mut by_name = BTreeMap::new();
         for datacenter in datacenters.iter().filter(|datacenter| datacenter.name != self.own_datacenter) {
             let TrustedDatacenter { name, cluster, servers, .. } = datacenter;
             if by_name.contains_key(name) {
-                problems.push(NotTrusted::NamedTwice { datacenter: name.clone(), cluster: *cluster });
+                problems.push(WanTrustProblem::DuplicateName { datacenter: name.clone(), cluster: *cluster });
             } else if by_name.len() >= DATACENTERS_TRUSTED_MAX {
                 let count_max = DATACENTERS_TRUSTED_MAX;
-                problems.push(NotTrusted::TooManyDatacenters { datacenter: name.clone(), count_max });
+                problems.push(WanTrustProblem::TooManyDatacenters { datacenter: name.clone(), count_max });
             } else {
                 let (anchors, servers) = (anchors(datacenter, problems), servers.clone());
-                by_name.insert(name.clone(), Anchored { cluster: *cluster, anchors, servers });
+                by_name.insert(name.clone(), DatacenterAnchors { cluster: *cluster, anchors, servers });
             }
         }
         by_name
@@ -147,7 +145,7 @@ impl WanTrust {
         };
         if expected != *cluster {
             let (datacenter, found) = (datacenter.clone(), *cluster);
-            return Err(PeerRefusal::OtherClusterOf { datacenter, found, expected });
+            return Err(PeerRefusal::DatacenterClusterMismatch { datacenter, found, expected });
         }
         match known {
             Some(known) => Ok(known.anchors.clone()),
@@ -156,12 +154,12 @@ impl WanTrust {
     }
 
     /// Rejects a server that its datacenter has removed, even if its certificate is still valid.
-    pub(super) fn check_present(&self, server: &ServerId) -> Result<(), PeerRefusal> {
+    pub(super) fn check_not_removed(&self, server: &ServerId) -> Result<(), PeerRefusal> {
         let current = self.current.load();
         let known = current.by_name.get(&server.datacenter).and_then(|known| known.servers.as_ref());
         match known {
             Some(servers) if servers.is_removed(server.node) => {
-                Err(PeerRefusal::RemovedElsewhere { server: server.clone() })
+                Err(PeerRefusal::RemoteRemoved { server: server.clone() })
             }
             _ => Ok(()),
         }
@@ -179,17 +177,17 @@ impl fmt::Debug for WanTrust {
     }
 }
 
-fn anchors(datacenter: &TrustedDatacenter, problems: &mut Vec<NotTrusted>) -> Vec<TrustAnchor<'static>> {
+fn anchors(datacenter: &TrustedDatacenter, problems: &mut Vec<WanTrustProblem>) -> Vec<TrustAnchor<'static>> {
     let TrustedDatacenter { name, cluster, roots, .. } = datacenter;
     if roots.len() > ROOTS_TRUSTED_MAX {
         let (datacenter, count, count_max) = (name.clone(), roots.len(), ROOTS_TRUSTED_MAX);
-        problems.push(NotTrusted::TooManyRoots { datacenter, count, count_max });
+        problems.push(WanTrustProblem::TooManyRoots { datacenter, count, count_max });
     }
     let mut usable = Vec::new();
     for root in roots.iter().take(ROOTS_TRUSTED_MAX) {
         match root_anchor(root, cluster) {
             Ok(anchor) => usable.push(anchor),
-            Err(source) => problems.push(NotTrusted::Root { datacenter: name.clone(), source }),
+            Err(source) => problems.push(WanTrustProblem::Root { datacenter: name.clone(), source }),
         }
     }
     usable
@@ -229,7 +227,7 @@ mod tests {
         let bad: Vec<_> = problems
             .iter()
             .map(|problem| match problem {
-                NotTrusted::Root { datacenter, source } => (datacenter.as_str(), source.digest),
+                WanTrustProblem::Root { datacenter, source } => (datacenter.as_str(), source.digest),
                 other => panic!("{other}"),
             })
             .collect();
@@ -258,13 +256,13 @@ mod tests {
         };
         let many: Vec<_> = (0..=DATACENTERS_TRUSTED_MAX).map(named).collect();
         let (last, count_max) = (many[DATACENTERS_TRUSTED_MAX].name.clone(), DATACENTERS_TRUSTED_MAX);
-        assert_eq!(trust.replace(many), [NotTrusted::TooManyDatacenters { datacenter: last, count_max }]);
+        assert_eq!(trust.replace(many), [WanTrustProblem::TooManyDatacenters { datacenter: last, count_max }]);
         assert!(is_trusted(&trust, &two.id(1)));
 
         let roots = vec![two.root.clone(); ROOTS_TRUSTED_MAX + 1];
         let (count, count_max) = (roots.len(), ROOTS_TRUSTED_MAX);
         let problems = trust.replace(vec![TrustedDatacenter { roots, ..two.as_trusted() }]);
-        assert_eq!(problems, [NotTrusted::TooManyRoots { datacenter: two.datacenter.clone(), count, count_max }]);
+        assert_eq!(problems, [WanTrustProblem::TooManyRoots { datacenter: two.datacenter.clone(), count, count_max }]);
         assert_eq!(trust.anchors_for(&two.id(1)).map(|anchors| anchors.len()), Ok(ROOTS_TRUSTED_MAX));
     }
 
@@ -274,7 +272,7 @@ mod tests {
         let trust = wan_trust(&own, &[]);
         let problems = trust.replace(vec![own.as_trusted(), two.as_trusted(), twin.as_trusted()]);
         let (datacenter, cluster) = (two.datacenter.clone(), twin.cluster);
-        assert_eq!(problems, [NotTrusted::NamedTwice { datacenter, cluster }]);
+        assert_eq!(problems, [WanTrustProblem::DuplicateName { datacenter, cluster }]);
         assert!(is_trusted(&trust, &two.id(1)) && !is_trusted(&trust, &twin.id(1)) && !is_trusted(&trust, &own.id(1)));
     }
 }

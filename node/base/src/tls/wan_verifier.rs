@@ -44,13 +44,13 @@ impl PeerRule for WanVerifier {
         }
         let anchors = self.trust.anchors_for(&id)?;
         let verdict = verify_chain(presented, &anchors, now, side);
-        let verdict = verdict.map_err(|refusal| refusal.of_datacenter(&id.datacenter))?;
-        self.trust.check_present(&id)?;
+        let verdict = verdict.map_err(|refusal| refusal.for_remote_datacenter(&id.datacenter))?;
+        self.trust.check_not_removed(&id)?;
         match verdict {
             ChainVerdict::Valid => {
                 Ok(VerifiedServer { id, acceptance: Acceptance::Certificate { not_after: facts.not_after } })
             }
-            ChainVerdict::ExpiredAt(not_after) => Err(PeerRefusal::ExpiredElsewhere { server: id, not_after }),
+            ChainVerdict::ExpiredAt(not_after) => Err(PeerRefusal::RemoteExpired { server: id, not_after }),
         }
     }
 }

@@ -20,12 +20,12 @@ use tokio::io::duplex;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::{
-    client::any_name,
+    client::placeholder_server_name,
     clock::TlsClock,
     config::{mutual_client, mutual_server},
     identity::{IdentityError, ServerIdentity},
     peer::PeerRefusal,
-    peer_policy::{Admits, PeerSide},
+    peer_policy::{AdmissionRule, PeerSide},
 };
 use crate::keys::server_keys::ServerCredential;
 
@@ -45,7 +45,7 @@ pub struct Workload {
 
 /// The peer that one side of a handshake has verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verified {
+pub struct VerifiedWorkload {
     pub id: SpiffeId,
     /// The certificate chain that the peer presented, leaf first.
     pub presented: Vec<CertificateFacts>,
@@ -62,26 +62,26 @@ pub enum HandshakeError {
     Chain(#[from] ChainError),
     /// The handshake failed on the server side.
     #[error("the TLS handshake failed on the server side")]
-    Called(#[source] std::io::Error),
+    ServerSide(#[source] std::io::Error),
     /// The handshake failed on the client side.
     #[error("the TLS handshake failed on the client side")]
-    Calling(#[source] std::io::Error),
+    ClientSide(#[source] std::io::Error),
 }
 
 /// Runs an mTLS handshake between two workloads. Returns the peer that the server verified, then the peer that the
 /// client verified.
-pub async fn shake_hands(
+pub async fn run_mtls_handshake(
     server: &Workload,
     client: &Workload,
     now: Timestamp,
-) -> Result<(Verified, Verified), HandshakeError> {
+) -> Result<(VerifiedWorkload, VerifiedWorkload), HandshakeError> {
     let clock = TlsClock::new(move || now);
     let acceptor = TlsAcceptor::from(mutual_server(server.identity()?, server.rule(), &clock));
     let connector = TlsConnector::from(mutual_client(client.identity()?, client.rule(), &clock));
     let (one, other) = duplex(BUFFER_BYTES);
     let (accepted, connected) = tokio::try_join!(
-        acceptor.accept(one).map_err(HandshakeError::Called),
-        connector.connect(any_name(), other).map_err(HandshakeError::Calling),
+        acceptor.accept(one).map_err(HandshakeError::ServerSide),
+        connector.connect(placeholder_server_name(), other).map_err(HandshakeError::ClientSide),
     )?;
     let seen_by_server = accepted.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     let seen_by_client = connected.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
@@ -103,41 +103,46 @@ impl Workload {
 
     fn identity(&self) -> Result<Arc<ServerIdentity>, IdentityError> {
         let identity = ServerIdentity::default();
-        identity.show(&self.credential)?;
+        identity.set_credential(&self.credential)?;
         Ok(Arc::new(identity))
     }
 
-    fn rule(&self) -> Arc<MeshPeers> {
-        Arc::new(MeshPeers { roots: self.roots.clone(), trust_domain: self.trust_domain.clone() })
+    fn rule(&self) -> Arc<WorkloadPeerRule> {
+        Arc::new(WorkloadPeerRule { roots: self.roots.clone(), trust_domain: self.trust_domain.clone() })
     }
 }
 
 /// The peer rule for workloads. It requires a leaf in the trust domain that chains to a root in the bundle.
 #[derive(Debug)]
-struct MeshPeers {
+struct WorkloadPeerRule {
     roots: Vec<Der>,
     trust_domain: TrustDomain,
 }
 
-impl MeshPeers {
-    fn verified(&self, presented: &[CertificateDer<'_>], now: Timestamp, usage: Usage) -> Result<Verified, ChainError> {
+impl WorkloadPeerRule {
+    fn verified(
+        &self,
+        presented: &[CertificateDer<'_>],
+        now: Timestamp,
+        usage: Usage,
+    ) -> Result<VerifiedWorkload, ChainError> {
         let chain: Vec<&[u8]> = presented.iter().map(|certificate| &**certificate).collect();
         let roots: Vec<&[u8]> = self.roots.iter().map(Der::as_bytes).collect();
         let (leaf, intermediates) = chain.split_first().ok_or(ChainError::UriCount { count: 0 })?;
         let id = verify_chain(leaf, intermediates, &roots, now, usage)?;
         if id.trust_domain != self.trust_domain {
-            return Err(ChainError::Unsuited { key: facts_key(leaf)?, reason: "it is of another trust domain" });
+            return Err(ChainError::Unsuitable { key: leaf_key_id(leaf)?, reason: "it is of another trust domain" });
         }
         let presented = chain.iter().map(|der| CertificateFacts::read(der)).collect::<Result<_, _>>()?;
-        Ok(Verified { id, presented })
+        Ok(VerifiedWorkload { id, presented })
     }
 }
 
-fn facts_key(leaf: &[u8]) -> Result<KeyId, ChainError> {
+fn leaf_key_id(leaf: &[u8]) -> Result<KeyId, ChainError> {
     Ok(CertificateFacts::read(leaf)?.public_key.id)
 }
 
-impl Admits for MeshPeers {
+impl AdmissionRule for WorkloadPeerRule {
     fn admit(&self, presented: &[CertificateDer<'_>], now: Timestamp, side: PeerSide) -> Result<(), PeerRefusal> {
         let usage = match side {
             PeerSide::Server => Usage::Server,

@@ -14,49 +14,49 @@ use carrack_authority::{
 };
 use carrack_base::{
     jitter,
-    keys::{secret::KeyMaker, server_keys::ServerCredential},
+    keys::{secret::KeyFactory, server_keys::ServerCredential},
     log,
     tls::identity::ServerIdentity,
 };
-use carrack_raft::{error_chain::chain_of, ports::Entropy};
+use carrack_raft::{error_chain::format_chain, ports::Entropy};
 use tokio::time::{sleep, timeout};
 
 use super::{
     data_directory::{AgentDirectory, AgentIdentity},
-    join::{own_chain, own_request},
-    server_connection::Link,
-    state_cache::{Followed, HeldBundle},
+    join::{build_agent_csr, chain_from_response},
+    server_connection::ServerLink,
+    state_cache::{CachedBundle, StateCache},
 };
 use crate::server::reconciler::StepError;
 
 /// Maximum interval between checks while no renewal is due.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay after a successful renewal.
-const RENEWED_REST: Duration = Duration::from_secs(5);
+const DELAY_AFTER_RENEWAL: Duration = Duration::from_secs(5);
 /// Initial backoff after a failed renewal. It doubles with each failure.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Maximum backoff after a failed renewal.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// The task that renews the agent's client certificate.
-pub struct OwnCertificateTask {
+pub struct CertificateRenewalTask {
     pub identity: AgentIdentity,
     pub directory: Arc<AgentDirectory>,
     pub shown: Arc<ServerIdentity>,
-    pub link: Arc<Link>,
-    pub followed: Arc<Followed>,
-    pub key_maker: Arc<dyn KeyMaker>,
+    pub link: Arc<ServerLink>,
+    pub followed: Arc<StateCache>,
+    pub key_maker: Arc<dyn KeyFactory>,
     pub entropy: Arc<dyn Entropy>,
 }
 
-impl OwnCertificateTask {
+impl CertificateRenewalTask {
     /// Runs the renewal loop until the future is dropped.
     pub async fn run(&self) {
         let mut bundles = self.followed.bundles();
         let mut spread = jitter::spread(&*self.entropy);
-        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         let kept = self.directory.credential(&*self.key_maker);
-        let mut root = kept.ok().and_then(|kept| root_of(&kept.chain_pem));
+        let mut root = kept.ok().and_then(|kept| chain_root_id(&kept.chain_pem));
         // The time at which the certificate's root was first seen to be inactive.
         let mut left_at = None;
         // If the clock is far ahead, a new certificate is due immediately. Its renewal is deferred until this time.
@@ -64,7 +64,7 @@ impl OwnCertificateTask {
         loop {
             let bundle = bundles.borrow_and_update().clone();
             let due = bundle.as_ref().and_then(|bundle| self.due_at(bundle, root, spread, rests_until, &mut left_at));
-            let left = due.map_or(LOOK_AGAIN, |due| due.since(self.followed.now()).min(LOOK_AGAIN));
+            let left = due.map_or(CHECK_INTERVAL, |due| due.since(self.followed.now()).min(CHECK_INTERVAL));
             if due.is_none() || !left.is_zero() {
                 // Ignore the result: either the timeout elapsed or the agent is shutting down.
                 drop(timeout(left.max(Duration::from_millis(10)), bundles.changed()).await);
@@ -72,13 +72,13 @@ impl OwnCertificateTask {
             }
             match self.renew().await {
                 Ok(chain_pem) => {
-                    root = root_of(&chain_pem);
+                    root = chain_root_id(&chain_pem);
                     (spread, left_at) = (jitter::spread(&*self.entropy), None);
                     backoff.reset();
                     let now = self.followed.now();
-                    let facts = self.shown.facts().filter(|facts| in_time(facts, spread) <= now);
+                    let facts = self.shown.facts().filter(|facts| regular_renewal_time(facts, spread) <= now);
                     rests_until = facts.map_or(Timestamp::EPOCH, |facts| now.plus(facts.not_after.since(now) / 2));
-                    sleep(RENEWED_REST).await;
+                    sleep(DELAY_AFTER_RENEWAL).await;
                 }
                 Err(error) => {
                     log::warn!(error = %carrack_raft::error_chain::describe(&*error), "cannot renew the agent's client certificate; retrying");
@@ -92,7 +92,7 @@ impl OwnCertificateTask {
     /// known.
     fn due_at(
         &self,
-        bundle: &HeldBundle,
+        bundle: &CachedBundle,
         root: Option<KeyId>,
         spread: u8,
         rests_until: Timestamp,
@@ -100,7 +100,7 @@ impl OwnCertificateTask {
     ) -> Option<Timestamp> {
         let active = bundle.roots().iter().find(|root| root.phase == RootPhase::Active)?;
         let facts = self.shown.facts()?;
-        let in_time = in_time(&facts, spread);
+        let in_time = regular_renewal_time(&facts, spread);
         // Ignore the deferral if the clock has since moved back, because the regular schedule applies again.
         let in_time = if in_time <= self.followed.now() { in_time.max(rests_until) } else { in_time };
         if root == Some(active.made.id) {
@@ -115,29 +115,29 @@ impl OwnCertificateTask {
 
     /// Requests a new certificate, starts presenting it, and returns its chain.
     async fn renew(&self) -> Result<String, StepError> {
-        let key = self.directory.own_key(&*self.key_maker)?;
-        let csr = own_request(&self.identity, &key, &*self.key_maker)?;
+        let key = self.directory.load_or_generate_key(&*self.key_maker)?;
+        let csr = build_agent_csr(&self.identity, &key, &*self.key_maker)?;
         let answer = self.link.renew(&csr).await?;
-        let chain_pem = own_chain(&answer, &key, &*self.key_maker)?;
+        let chain_pem = chain_from_response(&answer, &key, &*self.key_maker)?;
         let chain_pem = chain_pem.ok_or("the certificate from the server does not match this agent's key")?;
-        self.shown.show(&ServerCredential { key, chain_pem: chain_pem.clone() })?;
+        self.shown.set_credential(&ServerCredential { key, chain_pem: chain_pem.clone() })?;
         log::info!("renewed the agent's client certificate");
         // For example, the disk is full. After a restart the agent presents its previous certificate, and the servers
         // still recognize its key.
-        if let Err(error) = self.directory.keep_certificate(&chain_pem) {
-            log::warn!(error = %chain_of(&error), "cannot save the agent's client certificate; the agent will use the previous one after a restart");
+        if let Err(error) = self.directory.save_certificate(&chain_pem) {
+            log::warn!(error = %format_chain(&error), "cannot save the agent's client certificate; the agent will use the previous one after a restart");
         }
         Ok(chain_pem)
     }
 }
 
 /// Returns the regular renewal time of a certificate whose root stays active.
-fn in_time(facts: &CertificateFacts, spread: u8) -> Timestamp {
+fn regular_renewal_time(facts: &CertificateFacts, spread: u8) -> Timestamp {
     renew_at(facts.not_before, facts.not_after, &[spread])
 }
 
 /// Returns the ID of a chain's root, taken from the authority key identifier of its issuer.
-fn root_of(chain_pem: &str) -> Option<KeyId> {
+fn chain_root_id(chain_pem: &str) -> Option<KeyId> {
     let chain = pem::decode_certificates(chain_pem).ok()?;
     CertificateFacts::read(chain.get(1)?.as_bytes()).ok()?.authority_key_id
 }

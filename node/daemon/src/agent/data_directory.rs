@@ -13,9 +13,9 @@ use carrack_authority::{
     x509::pem,
 };
 use carrack_base::{
-    data_directory::{DataDirectoryError, OpenPlace, Place},
+    data_directory::{DataDirectoryError, OpenStorageBackend, StorageBackend},
     keys::{
-        secret::{KeyError, KeyMaker, SecretKey},
+        secret::{KeyError, KeyFactory, SecretKey},
         server_keys::ServerCredential,
         store::{KeySlot, KeyStore, KeyStoreError},
     },
@@ -28,7 +28,7 @@ pub const AGENT_FILE: &str = "agent.toml";
 /// The file format version that this build reads and writes.
 const FORMAT: u32 = 1;
 /// The key type of an agent, regardless of the CA's key type. Every TLS library supports it.
-const OWN_KEY_KIND: KeyKind = KeyKind::EcP256;
+const AGENT_KEY_KIND: KeyKind = KeyKind::EcP256;
 
 /// The identity of an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl AgentIdentity {
 
 /// The addresses of an agent's servers, and the roots that authenticate them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Contacts {
+pub struct ServerContacts {
     /// The addresses at which the servers accept agents, as `host:port`.
     pub servers: Vec<String>,
     /// The trust bundle of the server CA.
@@ -61,19 +61,13 @@ pub struct Contacts {
 pub enum AgentDirectoryError {
     /// The directory cannot be opened.
     #[error(transparent)]
-    Place(#[from] DataDirectoryError),
+    Directory(#[from] DataDirectoryError),
     /// The key store failed.
     #[error("the key store of the data directory {path} cannot be used", path = path.display())]
-    Keys {
-        path: PathBuf,
-        source: KeyStoreError,
-    },
+    Keys { path: PathBuf, source: KeyStoreError },
     /// The agent's private key cannot be generated or parsed.
     #[error("the agent's private key in {path} cannot be used", path = path.display())]
-    Key {
-        path: PathBuf,
-        source: KeyError,
-    },
+    Key { path: PathBuf, source: KeyError },
     /// A file operation failed.
     #[error("cannot {what} {path}", path = path.display())]
     Io {
@@ -84,20 +78,15 @@ pub enum AgentDirectoryError {
     },
     /// The agent's identity file is invalid.
     #[error("{path} is damaged or was edited by hand: {reason}; create a new token with `carrack token agent`, and join again with an empty data directory", path = path.display())]
-    Damaged {
-        path: PathBuf,
-        reason: String,
-    },
+    Damaged { path: PathBuf, reason: String },
     /// The agent's key or certificate is missing.
     #[error("the agent's key or certificate is missing from the data directory {path}; create a new token with `carrack token agent`, and join again with an empty data directory", path = path.display())]
-    PartMissing {
-        path: PathBuf,
-    },
+    CredentialMissing { path: PathBuf },
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct File {
+struct AgentFile {
     format: u32,
     datacenter: String,
     trust_domain: String,
@@ -112,12 +101,12 @@ pub struct AgentDirectory {
     files: Arc<dyn Files>,
     keys: Arc<dyn KeyStore>,
     /// Holds the directory lock.
-    _place: Arc<dyn Place>,
+    _place: Arc<dyn StorageBackend>,
 }
 
 impl AgentDirectory {
     /// Opens and locks the directory.
-    pub fn open(root: &Path, open: &OpenPlace) -> Result<Self, AgentDirectoryError> {
+    pub fn open(root: &Path, open: &OpenStorageBackend) -> Result<Self, AgentDirectoryError> {
         let place = open(root)?;
         let keys = place.keys().map_err(|source| AgentDirectoryError::Keys { path: root.into(), source })?;
         Ok(Self { root: root.into(), files: place.files(), keys, _place: place })
@@ -129,14 +118,14 @@ impl AgentDirectory {
     }
 
     /// Reads the agent's identity and its last known servers. Returns `None` if the agent has not joined.
-    pub fn joined(&self) -> Result<Option<(AgentIdentity, Contacts)>, AgentDirectoryError> {
+    pub fn joined(&self) -> Result<Option<(AgentIdentity, ServerContacts)>, AgentDirectoryError> {
         let path = self.root.join(AGENT_FILE);
         let read = self.files.read(AGENT_FILE);
         let bytes = read.map_err(|source| AgentDirectoryError::Io { what: "read", path: path.clone(), source })?;
         let Some(bytes) = bytes else { return Ok(None) };
         let damaged = |reason: String| AgentDirectoryError::Damaged { path: path.clone(), reason };
         let text = String::from_utf8(bytes).map_err(|error| damaged(error.to_string()))?;
-        let file: File = toml::from_str(&text).map_err(|error| damaged(error.message().to_owned()))?;
+        let file: AgentFile = toml::from_str(&text).map_err(|error| damaged(error.message().to_owned()))?;
         if file.format != FORMAT {
             return Err(damaged(format!(
                 "it has format {}, but this version of carrack reads format {FORMAT}",
@@ -150,13 +139,13 @@ impl AgentDirectory {
             node: Name::parse("node name", &file.node_name).map_err(named)?,
         };
         let server_roots = pem::decode_certificates(&file.server_roots).map_err(|error| damaged(error.to_string()))?;
-        Ok(Some((identity, Contacts { servers: file.servers, server_roots })))
+        Ok(Some((identity, ServerContacts { servers: file.servers, server_roots })))
     }
 
     /// Saves the agent's identity and its servers. The first call completes the join.
-    pub fn keep(&self, identity: &AgentIdentity, contacts: &Contacts) -> Result<(), AgentDirectoryError> {
+    pub fn save(&self, identity: &AgentIdentity, contacts: &ServerContacts) -> Result<(), AgentDirectoryError> {
         let path = self.root.join(AGENT_FILE);
-        let file = File {
+        let file = AgentFile {
             format: FORMAT,
             datacenter: identity.datacenter.to_string(),
             trust_domain: identity.trust_domain.to_string(),
@@ -170,13 +159,13 @@ impl AgentDirectory {
     }
 
     /// Deletes the agent's identity, so that the agent joins again on its next start.
-    pub fn forget(&self) -> Result<(), AgentDirectoryError> {
+    pub fn delete_identity(&self) -> Result<(), AgentDirectoryError> {
         let removed = self.files.remove(AGENT_FILE);
         removed.map_err(|source| AgentDirectoryError::Io { what: "delete", path: self.root.join(AGENT_FILE), source })
     }
 
     /// Returns the private key that identifies the agent to the servers. The first call generates it.
-    pub fn own_key(&self, maker: &dyn KeyMaker) -> Result<SecretKey, AgentDirectoryError> {
+    pub fn load_or_generate_key(&self, maker: &dyn KeyFactory) -> Result<SecretKey, AgentDirectoryError> {
         if let Some(key) = self.key(maker)? {
             return Ok(key);
         }
@@ -185,21 +174,21 @@ impl AgentDirectory {
 
     /// Discards the identity and the key of an agent that the servers have rejected. The agent may have been removed
     /// because of that key, so the key must not become valid again.
-    pub fn reset(&self, maker: &dyn KeyMaker) -> Result<(), AgentDirectoryError> {
+    pub fn reset(&self, maker: &dyn KeyFactory) -> Result<(), AgentDirectoryError> {
         // This order ensures that a crash never leaves a joined directory whose certificate does not match its key.
-        self.forget()?;
+        self.delete_identity()?;
         self.generate_key(maker).map(drop)
     }
 
-    fn generate_key(&self, maker: &dyn KeyMaker) -> Result<SecretKey, AgentDirectoryError> {
-        let key = maker.make(OWN_KEY_KIND).map_err(|source| self.bad_key(source))?;
+    fn generate_key(&self, maker: &dyn KeyFactory) -> Result<SecretKey, AgentDirectoryError> {
+        let key = maker.generate(AGENT_KEY_KIND).map_err(|source| self.bad_key(source))?;
         self.keys.write(KeySlot::Agent, key.to_pem().as_bytes()).map_err(|source| self.bad_store(source))?;
         Ok(key)
     }
 
     /// Reads the agent's certificate and key.
-    pub fn credential(&self, maker: &dyn KeyMaker) -> Result<ServerCredential, AgentDirectoryError> {
-        let missing = || AgentDirectoryError::PartMissing { path: self.root.clone() };
+    pub fn credential(&self, maker: &dyn KeyFactory) -> Result<ServerCredential, AgentDirectoryError> {
+        let missing = || AgentDirectoryError::CredentialMissing { path: self.root.clone() };
         let key = self.key(maker)?.ok_or_else(missing)?;
         let chain = self.keys.read(KeySlot::AgentCertificate).map_err(|source| self.bad_store(source))?;
         let chain = chain.ok_or_else(missing)?;
@@ -208,12 +197,12 @@ impl AgentDirectory {
     }
 
     /// Saves the agent's new certificate.
-    pub fn keep_certificate(&self, chain_pem: &str) -> Result<(), AgentDirectoryError> {
+    pub fn save_certificate(&self, chain_pem: &str) -> Result<(), AgentDirectoryError> {
         let written = self.keys.write(KeySlot::AgentCertificate, chain_pem.as_bytes());
         written.map_err(|source| self.bad_store(source))
     }
 
-    fn key(&self, maker: &dyn KeyMaker) -> Result<Option<SecretKey>, AgentDirectoryError> {
+    fn key(&self, maker: &dyn KeyFactory) -> Result<Option<SecretKey>, AgentDirectoryError> {
         let Some(bytes) = self.keys.read(KeySlot::Agent).map_err(|source| self.bad_store(source))? else {
             return Ok(None);
         };

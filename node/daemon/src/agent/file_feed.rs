@@ -6,21 +6,21 @@ use std::{io, path::PathBuf, sync::Arc, time::Duration};
 use carrack_authority::{id::Serial, key::Der, spiffe::Name};
 use carrack_base::{
     input_file::read_text_blocking,
-    leaf_files::{Contents, LeafFeed, copy_of},
+    leaf_files::{LeafFeed, LeafFileContents, clone_key},
 };
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use super::{
     leaf_cache::LeafCache,
-    state_cache::{Followed, UnknownError},
+    state_cache::{CacheLookupError, StateCache},
 };
 use crate::server::issuance::service::IssueError;
 
 /// Timeout for receiving the trust bundle after startup, and for receiving a token's permissions.
-const TOLD_WITHIN: Duration = Duration::from_secs(10);
+const SERVER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum interval between checks. Each check marks the leaf and the token as still in use.
-const LOOK_AGAIN: Duration = Duration::from_secs(600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// Size limit of a token file. A secret has 36 characters; the rest allows for UTF-16 and blank lines.
 const TOKEN_BYTES_MAX: usize = 4096;
 
@@ -30,13 +30,13 @@ pub enum FileFeedError {
     #[error("{0}")]
     NotFresh(String),
     #[error("cannot read the token in {}", .0.display())]
-    NotRead(PathBuf, #[source] io::Error),
+    TokenUnreadable(PathBuf, #[source] io::Error),
     #[error("{} does not contain a token; write a token's SecretID to it", .0.display())]
     NoToken(PathBuf),
     #[error("cannot determine the permissions of the token in {}", .0.display())]
-    Unknown(PathBuf, #[source] UnknownError),
+    PermissionsUnknown(PathBuf, #[source] CacheLookupError),
     #[error("the token in {} cannot get a certificate for {}: it lacks service:write for that service", .0.display(), .1)]
-    NotEntitled(PathBuf, Name),
+    NotAuthorized(PathBuf, Name),
     #[error(transparent)]
     Issue(#[from] IssueError),
 }
@@ -45,7 +45,7 @@ pub enum FileFeedError {
 pub struct FileFeed {
     pub service: Name,
     pub token_file: PathBuf,
-    pub followed: Arc<Followed>,
+    pub followed: Arc<StateCache>,
     pub leaves: Arc<LeafCache>,
     /// The serial number and the roots that were last returned.
     pub given: Option<(Serial, Vec<Der>)>,
@@ -55,15 +55,15 @@ impl FileFeed {
     /// Reads the token's secret. The file is read on every call, so that replacing the file replaces the token.
     fn secret(&self) -> Result<Uuid, FileFeedError> {
         let text = read_text_blocking(&self.token_file, TOKEN_BYTES_MAX);
-        let text = text.map_err(|error| FileFeedError::NotRead(self.token_file.clone(), error))?;
+        let text = text.map_err(|error| FileFeedError::TokenUnreadable(self.token_file.clone(), error))?;
         Uuid::try_parse(text.trim()).map_err(|_| FileFeedError::NoToken(self.token_file.clone()))
     }
 
     /// Returns the roots, waiting until a server has sent them since this agent started.
     async fn roots(&self) -> Result<Vec<Der>, FileFeedError> {
         let mut bundles = self.followed.bundles();
-        let deadline = Instant::now() + TOLD_WITHIN;
-        while let Some(reason) = self.followed.not_fresh() {
+        let deadline = Instant::now() + SERVER_RESPONSE_TIMEOUT;
+        while let Some(reason) = self.followed.stale_reason() {
             if !matches!(tokio::time::timeout_at(deadline, bundles.changed()).await, Ok(Ok(()))) {
                 return Err(FileFeedError::NotFresh(reason));
             }
@@ -76,24 +76,24 @@ impl FileFeed {
 impl LeafFeed for FileFeed {
     type Error = FileFeedError;
 
-    async fn next(&mut self) -> Result<Contents, FileFeedError> {
+    async fn next(&mut self) -> Result<LeafFileContents, FileFeedError> {
         loop {
             let mut bundles = self.followed.bundles();
             let roots = self.roots().await?;
             let secret = self.secret()?;
-            let rights = self.followed.rights(secret, Instant::now() + TOLD_WITHIN).await;
-            let rights = rights.map_err(|error| FileFeedError::Unknown(self.token_file.clone(), error))?;
+            let rights = self.followed.permissions(secret, Instant::now() + SERVER_RESPONSE_TIMEOUT).await;
+            let rights = rights.map_err(|error| FileFeedError::PermissionsUnknown(self.token_file.clone(), error))?;
             let service = self.service.within(&rights.namespace);
             if !rights.authorizer.service_write(&service) {
-                return Err(FileFeedError::NotEntitled(self.token_file.clone(), service));
+                return Err(FileFeedError::NotAuthorized(self.token_file.clone(), service));
             }
             let leaf = self.leaves.leaf(rights.accessor, &service).await?.leaf;
             let found = Some((leaf.serial, roots));
             if found != self.given {
                 self.given = found;
                 let roots = self.given.iter().flat_map(|(_, roots)| roots.iter().cloned()).collect();
-                let (key, not_after) = (copy_of(&leaf.key), leaf.not_after);
-                return Ok(Contents {
+                let (key, not_after) = (clone_key(&leaf.key), leaf.not_after);
+                return Ok(LeafFileContents {
                     key,
                     leaf: leaf.certificate.clone(),
                     chain: leaf.chain.clone(),
@@ -101,19 +101,19 @@ impl LeafFeed for FileFeed {
                     not_after,
                 });
             }
-            let deadline = Instant::now() + LOOK_AGAIN;
+            let deadline = Instant::now() + CHECK_INTERVAL;
             tokio::select! {
                 () = self.leaves.wait_newer(rights.accessor, &service, leaf.index, deadline) => {}
-                () = self.followed.rights_change(secret) => {}
+                () = self.followed.wait_for_permission_change(secret) => {}
                 // Check again after either a change or the timeout.
-                changed = timeout(LOOK_AGAIN, bundles.changed()) => drop(changed),
+                changed = timeout(CHECK_INTERVAL, bundles.changed()) => drop(changed),
             }
         }
     }
 
     /// Treats every error as transient. The agent has other clients to serve, so it keeps running and retries the
     /// files.
-    fn passes(_error: &FileFeedError) -> bool {
+    fn is_transient(_error: &FileFeedError) -> bool {
         true
     }
 }

@@ -12,34 +12,31 @@ use carrack_authority::{
     },
 };
 use carrack_base::{
-    keys::secret::{KeyError, KeyMaker, SecretKey},
+    keys::secret::{KeyError, KeyFactory, SecretKey},
     network::Network,
     tls::clock::TlsClock,
 };
 use carrack_proto::agent::{JoinRequest, OwnCertificate, agents_client::AgentsClient};
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 
-use super::data_directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, Contacts};
+use super::data_directory::{AgentDirectory, AgentDirectoryError, AgentIdentity, ServerContacts};
 use crate::server::{
     enroll::{
         agent_token::AgentTokenText,
         first_contact::{FirstContact, FirstContactError},
     },
-    grpc_client::within,
+    grpc_client::call_with_timeout,
 };
 
 /// Timeout of the join request to one server.
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An error while joining an agent.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentJoinError {
     /// A server rejected the join permanently.
     #[error("the server {address} refused the join: {reason}")]
-    Refused {
-        address: String,
-        reason: String,
-    },
+    Refused { address: String, reason: String },
     /// No server responded.
     #[error("no server responded to the join request; tried {tried}; it is safe to run the same command again")]
     Unreachable {
@@ -54,7 +51,7 @@ pub enum AgentJoinError {
     },
     /// A server returned an invalid response.
     #[error("the join response from the server {address} contains an invalid {what}")]
-    BadAnswer {
+    InvalidResponse {
         address: String,
         /// The invalid part of the response, and what is wrong with it.
         what: &'static str,
@@ -79,59 +76,60 @@ impl From<FirstContactError> for AgentJoinError {
 pub async fn join(
     token: &AgentTokenText,
     directory: &AgentDirectory,
-    maker: &dyn KeyMaker,
+    maker: &dyn KeyFactory,
     network: &Arc<dyn Network>,
     clock: &TlsClock,
-) -> Result<(AgentIdentity, Contacts), AgentJoinError> {
+) -> Result<(AgentIdentity, ServerContacts), AgentJoinError> {
     let identity = AgentIdentity {
         datacenter: token.datacenter.clone(),
         trust_domain: token.trust_domain.clone(),
         node: token.node.clone(),
     };
-    let key = directory.own_key(maker)?;
-    let csr = own_request(&identity, &key, maker)?;
+    let key = directory.load_or_generate_key(maker)?;
+    let csr = build_agent_csr(&identity, &key, maker)?;
     let request = JoinRequest {
         secret: token.secret.to_vec().into(),
         node_name: token.node.to_string(),
         csr: csr.as_bytes().to_vec().into(),
     };
     let servers = FirstContact { addresses: &token.addresses, pin: token.pin, network, clock };
-    let joined = servers.ask(|channel| {
+    let joined = servers.try_servers(|channel| {
         let mut client = AgentsClient::new(channel);
-        within(ANSWER_WITHIN, request.clone(), |request| async move { client.join(request).await })
+        call_with_timeout(JOIN_TIMEOUT, request.clone(), |request| async move { client.join(request).await })
     });
     let (address, answer) = joined.await?;
-    let bad = |what| AgentJoinError::BadAnswer { address: address.clone(), what };
+    let bad = |what| AgentJoinError::InvalidResponse { address: address.clone(), what };
     let contacts = contacts(&answer);
     // The response need not contain the pinned root: that root authenticated the server, but may have been retired
     // since.
     if contacts.server_roots.is_empty() {
         return Err(bad("server CA: it has no roots"));
     }
-    let chain = own_chain(&answer, &key, maker)?.ok_or_else(|| bad("certificate: it does not match this agent's key"))?;
-    directory.keep_certificate(&chain)?;
-    directory.keep(&identity, &contacts)?;
+    let chain = chain_from_response(&answer, &key, maker)?
+        .ok_or_else(|| bad("certificate: it does not match this agent's key"))?;
+    directory.save_certificate(&chain)?;
+    directory.save(&identity, &contacts)?;
     Ok((identity, contacts))
 }
 
 /// Builds the CSR for the agent's client certificate.
-pub(super) fn own_request(
+pub(super) fn build_agent_csr(
     identity: &AgentIdentity,
     key: &SecretKey,
-    maker: &dyn KeyMaker,
+    maker: &dyn KeyFactory,
 ) -> Result<Der, AgentJoinError> {
-    let bad = |error: &dyn std::error::Error| AgentJoinError::Key(chain_of(error));
+    let bad = |error: &dyn std::error::Error| AgentJoinError::Key(format_chain(error));
     let signer = maker.signer(key).map_err(|error: KeyError| bad(&error))?;
     build_csr(&*signer, &RequestedName::Leaf(&identity.spiffe())).map_err(|error| bad(&error))
 }
 
 /// Returns the certificate chain from a response as PEM, or `None` if the certificate does not match the agent's key.
-pub(super) fn own_chain(
+pub(super) fn chain_from_response(
     answer: &OwnCertificate,
     key: &SecretKey,
-    maker: &dyn KeyMaker,
+    maker: &dyn KeyFactory,
 ) -> Result<Option<String>, AgentJoinError> {
-    let signer = maker.signer(key).map_err(|error| AgentJoinError::Key(chain_of(&error)))?;
+    let signer = maker.signer(key).map_err(|error| AgentJoinError::Key(format_chain(&error)))?;
     let facts = CertificateFacts::read(&answer.certificate).ok();
     let is_own = facts.is_some_and(|facts| facts.public_key.digest() == signer.public_key().digest());
     let all = std::iter::once(&answer.certificate).chain(&answer.chain).map(|der| Der::from(der.as_ref()));
@@ -140,7 +138,7 @@ pub(super) fn own_chain(
 }
 
 /// Extracts the servers' addresses and roots from a response.
-pub(super) fn contacts(answer: &OwnCertificate) -> Contacts {
+pub(super) fn contacts(answer: &OwnCertificate) -> ServerContacts {
     let server_roots = answer.server_roots.iter().map(|der| Der::from(der.as_ref())).collect();
-    Contacts { servers: answer.servers.clone(), server_roots }
+    ServerContacts { servers: answer.servers.clone(), server_roots }
 }

@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use super::{
-    leaf_source::{KeptLeaf, LeafSource, RootStanding},
+    leaf_source::{CachedLeaf, LeafSource, LeafTrust},
     log_limiter::LogLimiter,
 };
 use crate::server::issuance::service::IssueError;
@@ -33,15 +33,15 @@ use crate::server::issuance::service::IssueError;
 /// Maximum number of cached leaves. At about 4 KiB each, they take 40 MiB.
 pub const LEAVES_MAX: usize = 10_000;
 /// Maximum number of concurrent renewals. Leaves that become due together are renewed a few at a time.
-const RENEWALS_AT_ONCE: usize = 8;
+const CONCURRENT_RENEWALS_MAX: usize = 8;
 /// A leaf that has not been requested for this long is no longer renewed, as in Consul's agents.
 const IDLE_MAX: Duration = Duration::from_secs(72 * 3600);
 /// Maximum interval between checks for due renewals. No new leaf is due sooner, and cluster time may jump.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Minimum time before a new leaf is renewed, regardless of clock skew, unless a server requests an earlier renewal.
-const RENEWED_AFTER: Duration = Duration::from_secs(60);
+const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(60);
 /// Minimum interval between checks, so that a failing renewal does not cause a busy loop.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Initial backoff after a failed renewal. It doubles with each further failure.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Maximum backoff after a failed renewal.
@@ -56,15 +56,15 @@ struct LeafKey {
 
 /// A cache entry. It holds a leaf, or is empty while the first leaf is being fetched.
 struct Slot {
-    leaf: watch::Sender<Option<Arc<KeptLeaf>>>,
+    leaf: watch::Sender<Option<Arc<CachedLeaf>>>,
     /// Held while a leaf is being fetched, so that concurrent requests wait for the same result.
     fetching: tokio::sync::Mutex<()>,
-    plan: Mutex<Plan>,
+    plan: Mutex<RenewalSchedule>,
 }
 
 /// The renewal schedule of a cached leaf.
 #[derive(Clone, Copy, Debug)]
-struct Plan {
+struct RenewalSchedule {
     renew_at: Timestamp,
     /// A random byte that selects the point in the renewal window.
     spread: u8,
@@ -75,7 +75,7 @@ struct Plan {
 }
 
 #[derive(Default)]
-struct Kept {
+struct LruSlots {
     slots: BTreeMap<LeafKey, (u64, Arc<Slot>)>,
     by_use: BTreeMap<u64, LeafKey>,
     uses: u64,
@@ -83,19 +83,19 @@ struct Kept {
 
 /// The result of a cache lookup.
 #[derive(Clone, Debug)]
-pub struct Served {
-    pub leaf: Arc<KeptLeaf>,
+pub struct LeafLookup {
+    pub leaf: Arc<CachedLeaf>,
     /// Whether the leaf was already cached, rather than fetched for this request.
     pub is_hit: bool,
 }
 
 /// A cached leaf and its renewal status, for inspection.
 #[derive(Clone, Debug)]
-pub struct Listed {
+pub struct CachedLeafInfo {
     pub service: Name,
     /// The token that the leaf was issued to.
     pub token: AccessorId,
-    pub leaf: Arc<KeptLeaf>,
+    pub leaf: Arc<CachedLeaf>,
     /// The time of the next renewal.
     pub renew_at: Timestamp,
     /// The number of consecutive failed renewals.
@@ -107,18 +107,18 @@ pub struct Listed {
 /// The leaves that an agent or a server caches for local clients.
 pub struct LeafCache {
     source: Arc<dyn LeafSource>,
-    kept: Mutex<Kept>,
+    kept: Mutex<LruSlots>,
     woken: Notify,
     log_limiter: LogLimiter,
     metrics: Arc<Metrics>,
 }
 
 /// Returns the renewal time of a leaf that has just been issued. `spread` is a random byte that adds jitter.
-pub fn renewal_of(not_before: Timestamp, not_after: Timestamp, now: Timestamp, spread: u8) -> Timestamp {
+pub fn renewal_time(not_before: Timestamp, not_after: Timestamp, now: Timestamp, spread: u8) -> Timestamp {
     let in_time = renew_at(not_before, not_after, &[spread]);
     // If the clock is far ahead, a new leaf is due immediately. Use its remaining lifetime instead, to avoid a renewal
     // loop.
-    let soonest = now.plus(RENEWED_AFTER.min(not_after.since(now) / 2));
+    let soonest = now.plus(RENEWAL_INTERVAL_MIN.min(not_after.since(now) / 2));
     let by_the_rest = || renew_at(now.minus(BACKDATING), not_after, &[spread]).max(soonest);
     if in_time >= soonest { in_time } else { by_the_rest() }
 }
@@ -130,7 +130,7 @@ impl LeafCache {
 
     /// Returns a token's leaf for a service, and has one issued if necessary. The caller must have checked against the
     /// current state that the token is authorized for the service.
-    pub async fn leaf(&self, token: AccessorId, service: &Name) -> Result<Served, IssueError> {
+    pub async fn leaf(&self, token: AccessorId, service: &Name) -> Result<LeafLookup, IssueError> {
         let key = LeafKey { token, service: service.clone() };
         let slot = self.slot(&key);
         if let Some(leaf) = self.servable(&slot) {
@@ -142,9 +142,9 @@ impl LeafCache {
         }
         self.metrics.count_leaf_request(LeafRequest::Miss);
         match self.source.issue(token, service).await {
-            Ok(leaf) => Ok(Served { leaf: self.keep(&slot, leaf), is_hit: false }),
+            Ok(leaf) => Ok(LeafLookup { leaf: self.store(&slot, leaf), is_hit: false }),
             Err(error) => {
-                self.forget(&key);
+                self.remove(&key);
                 Err(error)
             }
         }
@@ -160,18 +160,18 @@ impl LeafCache {
     }
 
     /// Wakes the renewal loop, so that it immediately finds the leaves that a change of roots has made due.
-    pub fn look_again(&self) {
+    pub fn wake(&self) {
         self.woken.notify_one();
     }
 
     /// Lists the cached leaves with their service and token.
-    pub fn list(&self) -> Vec<Listed> {
+    pub fn list(&self) -> Vec<CachedLeafInfo> {
         let now = self.source.now();
         let listed = self.all().into_iter().filter_map(|(key, slot)| {
             let (leaf, plan) = (slot.leaf.borrow().clone()?, slot.plan(now));
             let LeafKey { token, service } = key;
-            let Plan { failures, told, .. } = plan;
-            Some(Listed { service, token, renew_at: plan.renew_at, leaf, failures, is_told: told.is_some() })
+            let RenewalSchedule { failures, told, .. } = plan;
+            Some(CachedLeafInfo { service, token, renew_at: plan.renew_at, leaf, failures, is_told: told.is_some() })
         });
         listed.collect()
     }
@@ -186,26 +186,26 @@ impl LeafCache {
     }
 
     /// Updates the metrics for the number of cached leaves and the time of the next renewal.
-    pub fn show(&self) {
+    pub fn update_metrics(&self) {
         let now = self.source.now();
         let due: Vec<Timestamp> = self.all().iter().filter_map(|(_, slot)| self.due_at(slot, now)).collect();
-        self.metrics.show_leaves(due.len(), due.into_iter().min());
+        self.metrics.set_leaf_cache_status(due.len(), due.into_iter().min());
     }
 
     /// Renews leaves as they become due, until the future is dropped.
-    pub async fn keep_fresh(&self) {
+    pub async fn run_renewals(&self) {
         loop {
-            self.plan_what_is_told();
+            self.schedule_early_renewals();
             let due = self.due();
             let renewals = stream::iter(due).map(|(key, slot)| async move { self.renew(&key, &slot).await });
-            renewals.for_each_concurrent(RENEWALS_AT_ONCE, |renewal| renewal).await;
+            renewals.for_each_concurrent(CONCURRENT_RENEWALS_MAX, |renewal| renewal).await;
             // A timeout only means that the next check is due.
-            drop(timeout(self.pause(), self.woken.notified()).await);
+            drop(timeout(self.next_check_delay(), self.woken.notified()).await);
         }
     }
 
     /// Schedules the early renewals that a server has requested, each at a random time within the requested window.
-    fn plan_what_is_told(&self) {
+    fn schedule_early_renewals(&self) {
         let now = self.source.now();
         for (_, slot) in self.all() {
             let within = slot.leaf.borrow().as_ref().and_then(|leaf| self.source.renew_within(leaf));
@@ -229,23 +229,23 @@ impl LeafCache {
         let leaf = slot.leaf.borrow().clone()?;
         let plan = slot.plan(now);
         let must_move = plan.failures == 0
-            && match self.source.standing(&leaf) {
-                RootStanding::Active => false,
-                RootStanding::Leaving => plan.told.is_none(),
-                RootStanding::Gone => true,
+            && match self.source.trust_status(&leaf) {
+                LeafTrust::Active => false,
+                LeafTrust::Retiring => plan.told.is_none(),
+                LeafTrust::Untrusted => true,
             };
         Some(if must_move { now } else { plan.renew_at })
     }
 
-    fn pause(&self) -> Duration {
+    fn next_check_delay(&self) -> Duration {
         let now = self.source.now();
         let next = self.all().iter().filter_map(|(_, slot)| self.due_at(slot, now)).min();
-        next.map_or(LOOK_AGAIN, |next| next.since(now)).clamp(PAUSE_MIN, LOOK_AGAIN)
+        next.map_or(CHECK_INTERVAL_MAX, |next| next.since(now)).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)
     }
 
     async fn renew(&self, key: &LeafKey, slot: &Slot) {
         let now = self.source.now();
-        if !self.source.entitled(key.token, &key.service) {
+        if !self.source.is_authorized(key.token, &key.service) {
             return self.evict(key, EvictionReason::NotEntitled);
         }
         if now.since(slot.plan(now).used_at) >= IDLE_MAX {
@@ -257,7 +257,7 @@ impl LeafCache {
         }
         match self.source.issue(key.token, &key.service).await {
             Ok(leaf) => {
-                self.keep(slot, leaf);
+                self.store(slot, leaf);
                 self.metrics.count_renewal(RenewalOutcome::Done);
             }
             Err(IssueError::PermissionDenied { .. }) => self.evict(key, EvictionReason::NotEntitled),
@@ -271,29 +271,29 @@ impl LeafCache {
         }
     }
 
-    fn keep(&self, slot: &Slot, leaf: KeptLeaf) -> Arc<KeptLeaf> {
+    fn store(&self, slot: &Slot, leaf: CachedLeaf) -> Arc<CachedLeaf> {
         let now = self.source.now();
         let spread = self.source.spread();
-        let renew_at = renewal_of(leaf.not_before, leaf.not_after, now, spread);
-        slot.change_plan(|plan| *plan = Plan { renew_at, spread, failures: 0, told: None, ..*plan });
-        self.metrics.count_leaf_made();
+        let renew_at = renewal_time(leaf.not_before, leaf.not_after, now, spread);
+        slot.change_plan(|plan| *plan = RenewalSchedule { renew_at, spread, failures: 0, told: None, ..*plan });
+        self.metrics.count_leaf_cached();
         let leaf = Arc::new(leaf);
         slot.leaf.send_replace(Some(leaf.clone()));
         leaf
     }
 
     /// Returns the entry's leaf if it is currently valid and trusted.
-    fn servable(&self, slot: &Slot) -> Option<Arc<KeptLeaf>> {
+    fn servable(&self, slot: &Slot) -> Option<Arc<CachedLeaf>> {
         let leaf = slot.leaf.borrow().clone()?;
         let now = self.source.now();
         let is_valid = leaf.not_before <= now && now < leaf.not_after;
-        let is_trusted = self.source.standing(&leaf) != RootStanding::Gone;
+        let is_trusted = self.source.trust_status(&leaf) != LeafTrust::Untrusted;
         (is_valid && is_trusted).then_some(leaf)
     }
 
-    fn hit(&self, leaf: Arc<KeptLeaf>) -> Served {
+    fn hit(&self, leaf: Arc<CachedLeaf>) -> LeafLookup {
         self.metrics.count_leaf_request(LeafRequest::Hit);
-        Served { leaf, is_hit: true }
+        LeafLookup { leaf, is_hit: true }
     }
 
     /// Returns the entry for a key and marks it as most recently used. Evicts the least recently used entry if the
@@ -310,25 +310,25 @@ impl LeafCache {
     }
 
     fn evict(&self, key: &LeafKey, reason: EvictionReason) {
-        self.forget(key);
+        self.remove(key);
         self.metrics.count_eviction(reason);
     }
 
-    fn forget(&self, key: &LeafKey) {
-        self.lock().forget(key);
+    fn remove(&self, key: &LeafKey) {
+        self.lock().remove(key);
     }
 
     fn all(&self) -> Vec<(LeafKey, Arc<Slot>)> {
         self.lock().slots.iter().map(|(key, (_, slot))| (key.clone(), slot.clone())).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Kept> {
+    fn lock(&self) -> MutexGuard<'_, LruSlots> {
         // Poisoning is harmless: at worst, a panic leaves an entry out of the LRU order.
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Kept {
+impl LruSlots {
     fn touch(&mut self, key: &LeafKey, now: Timestamp) -> Arc<Slot> {
         self.uses += 1;
         let used = self.uses;
@@ -342,11 +342,11 @@ impl Kept {
 
     fn drop_oldest(&mut self) {
         if let Some(key) = self.by_use.first_key_value().map(|(_, key)| key.clone()) {
-            self.forget(&key);
+            self.remove(&key);
         }
     }
 
-    fn forget(&mut self, key: &LeafKey) {
+    fn remove(&mut self, key: &LeafKey) {
         if let Some((used, slot)) = self.slots.remove(key) {
             self.by_use.remove(&used);
             // Wake the clients that wait for a newer leaf, so that they retry and get the actual error.
@@ -355,27 +355,27 @@ impl Kept {
     }
 }
 
-impl Plan {
+impl RenewalSchedule {
     /// Returns the latest acceptable renewal time, regardless of what the clock showed when the renewal was scheduled.
-    fn latest(&self, leaf: &KeptLeaf, now: Timestamp) -> Option<Timestamp> {
+    fn latest(&self, leaf: &CachedLeaf, now: Timestamp) -> Option<Timestamp> {
         let in_time = renew_at(leaf.not_before, leaf.not_after, &[self.spread]);
         let after_failure = (self.failures > 0).then(|| now.plus(BACKOFF_MAX));
         let as_told = self.told.map(|within| now.plus(within));
-        // A leaf with a lifetime of a few minutes would be due again immediately. See [`renewal_of`].
-        let is_long = in_time >= leaf.not_before.plus(BACKDATING + RENEWED_AFTER);
+        // A leaf with a lifetime of a few minutes would be due again immediately. See [`renewal_time`].
+        let is_long = in_time >= leaf.not_before.plus(BACKDATING + RENEWAL_INTERVAL_MIN);
         [(is_long && now < in_time).then_some(in_time), after_failure, as_told].into_iter().flatten().min()
     }
 }
 
 impl Slot {
     fn new(now: Timestamp) -> Self {
-        let plan = Plan { renew_at: now, spread: 0, failures: 0, used_at: now, told: None };
+        let plan = RenewalSchedule { renew_at: now, spread: 0, failures: 0, used_at: now, told: None };
         Self { leaf: watch::Sender::new(None), fetching: tokio::sync::Mutex::default(), plan: Mutex::new(plan) }
     }
 
     /// Returns the renewal schedule. It is corrected so that a clock that was temporarily ahead does not delay the
     /// renewal.
-    fn plan(&self, now: Timestamp) -> Plan {
+    fn plan(&self, now: Timestamp) -> RenewalSchedule {
         let leaf = self.leaf.borrow().clone();
         let mut plan = self.plan.lock().unwrap_or_else(PoisonError::into_inner);
         let latest = leaf.and_then(|leaf| plan.latest(&leaf, now));
@@ -383,7 +383,7 @@ impl Slot {
         *plan
     }
 
-    fn change_plan(&self, change: impl FnOnce(&mut Plan)) {
+    fn change_plan(&self, change: impl FnOnce(&mut RenewalSchedule)) {
         change(&mut self.plan.lock().unwrap_or_else(PoisonError::into_inner));
     }
 

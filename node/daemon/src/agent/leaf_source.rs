@@ -8,7 +8,7 @@ use carrack_authority::{
     id::{KeyId, Revision, Serial},
     issuance::{Issuance, Keeper},
     key::{Der, KeyKind},
-    plan::reissue::leaving_within,
+    plan::reissue::early_renewal_window,
     root::{Ca, RootPhase},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
@@ -18,8 +18,8 @@ use carrack_base::{jitter::spread, keys::secret::SecretKey};
 use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::{
-    context::Context,
-    issuance::service::{DnsNames, Granted, IssueError, IssueRequest, Issued},
+    context::ServerContext,
+    issuance::service::{DnsNameSelection, IssuanceCredential, IssueError, IssueRequest, RecordedLeaf},
 };
 
 /// The key type of cached leaves, regardless of the CA's key type. Consul's agents use it, and every proxy supports it.
@@ -27,11 +27,11 @@ const LEAF_KEY_KIND: KeyKind = KeyKind::EcP256;
 
 /// The window for renewing a leaf that was revoked or whose service's DNS names have changed. Each leaf is renewed at a
 /// random time within it.
-const REPLACED_WITHIN: Duration = Duration::from_secs(10);
+const REPLACEMENT_WINDOW: Duration = Duration::from_secs(10);
 
 /// A cached leaf certificate with its private key.
 #[derive(Debug)]
-pub struct KeptLeaf {
+pub struct CachedLeaf {
     pub certificate: Der,
     /// The chain that is served after the leaf.
     pub chain: Vec<Der>,
@@ -51,7 +51,7 @@ pub struct KeptLeaf {
     pub key: SecretKey,
 }
 
-impl KeptLeaf {
+impl CachedLeaf {
     /// Returns the service that the leaf identifies.
     pub fn service(&self) -> Option<&Name> {
         match &*self.identity {
@@ -69,35 +69,35 @@ impl KeptLeaf {
         leaving: Option<Duration>,
     ) -> Option<Duration> {
         let is_other = is_revoked || renamed.is_some_and(|at| at > self.named_at);
-        is_other.then_some(REPLACED_WITHIN).into_iter().chain(leaving).min()
+        is_other.then_some(REPLACEMENT_WINDOW).into_iter().chain(leaving).min()
     }
 }
 
 /// The status of a leaf's root and issuer in the trust bundle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RootStanding {
+pub enum LeafTrust {
     /// The leaf's root is the active root.
     Active,
     /// The leaf's root is still in the trust bundle, but the root is no longer active or the issuer is revoked.
-    Leaving,
+    Retiring,
     /// Verifiers reject the leaf: its root was removed from the trust bundle, its issuer is unknown, or its namespace
     /// was deleted.
-    Gone,
+    Untrusted,
 }
 
 /// The backend of the leaf cache. It issues leaves and provides the facts that decide their renewal or eviction.
 pub trait LeafSource: Send + Sync {
     /// Issues a leaf for a service on behalf of a token.
-    fn issue<'a>(&'a self, token: AccessorId, service: &'a Name) -> BoxFuture<'a, Result<KeptLeaf, IssueError>>;
+    fn issue<'a>(&'a self, token: AccessorId, service: &'a Name) -> BoxFuture<'a, Result<CachedLeaf, IssueError>>;
 
     /// Returns whether a token is still authorized to get certificates for the service.
-    fn entitled(&self, token: AccessorId, service: &Name) -> bool;
+    fn is_authorized(&self, token: AccessorId, service: &Name) -> bool;
 
     /// Returns the status of a leaf's root and issuer.
-    fn standing(&self, leaf: &KeptLeaf) -> RootStanding;
+    fn trust_status(&self, leaf: &CachedLeaf) -> LeafTrust;
 
     /// Returns the window within which a leaf must be renewed early, or `None` if it needs no early renewal.
-    fn renew_within(&self, leaf: &KeptLeaf) -> Option<Duration>;
+    fn renew_within(&self, leaf: &CachedLeaf) -> Option<Duration>;
 
     /// Returns the current time: cluster time on a server, and the host's clock on an agent.
     fn now(&self) -> Timestamp;
@@ -107,10 +107,10 @@ pub trait LeafSource: Send + Sync {
 }
 
 /// A leaf source that uses this server's own issuance service.
-pub struct DeskSource(Arc<Context>);
+pub struct LocalLeafSource(Arc<ServerContext>);
 
-impl DeskSource {
-    pub fn new(context: Arc<Context>) -> Self {
+impl LocalLeafSource {
+    pub fn new(context: Arc<ServerContext>) -> Self {
         Self(context)
     }
 
@@ -118,7 +118,7 @@ impl DeskSource {
         let unavailable = |error: &dyn std::error::Error| IssueError::Unavailable(error.to_string());
         let own = &self.0.identity;
         let identity = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
-        let key = self.0.key_maker.make(LEAF_KEY_KIND).map_err(|error| unavailable(&error))?;
+        let key = self.0.key_maker.generate(LEAF_KEY_KIND).map_err(|error| unavailable(&error))?;
         let signer = self.0.key_maker.signer(&key).map_err(|error| unavailable(&error))?;
         let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(identity)));
         let csr = csr.map_err(|error| unavailable(&error))?.as_bytes().to_vec();
@@ -128,27 +128,27 @@ impl DeskSource {
             key,
             IssueRequest {
                 csr,
-                granted: Granted::Token(token.clone()),
+                granted: IssuanceCredential::Token(token.clone()),
                 keeper,
                 slot,
                 ttl: None,
-                dns_names: DnsNames::All,
+                dns_names: DnsNameSelection::All,
             },
         ))
     }
 }
 
-impl LeafSource for DeskSource {
-    fn issue<'a>(&'a self, token: AccessorId, service: &'a Name) -> BoxFuture<'a, Result<KeptLeaf, IssueError>> {
+impl LeafSource for LocalLeafSource {
+    fn issue<'a>(&'a self, token: AccessorId, service: &'a Name) -> BoxFuture<'a, Result<CachedLeaf, IssueError>> {
         async move {
             let found = self.0.replica.state().state.acl().token(token, self.now()).cloned();
             let token = found.ok_or_else(IssueError::token_not_found)?;
             let (key, request) = self.request(&token, service)?;
             let issued = self.0.desk.issue(request).await?;
-            let Issued { issuance, certificate, chain, index, named_at, .. } = issued;
+            let RecordedLeaf { issuance, certificate, chain, index, named_at, .. } = issued;
             let Issuance { serial, identity, not_before, not_after, issuer, .. } = issuance;
             let root = self.0.replica.state().state.issuer(&issuer).map_or(issuer, |issuer| issuer.root);
-            Ok(KeptLeaf {
+            Ok(CachedLeaf {
                 certificate,
                 chain,
                 serial,
@@ -165,7 +165,7 @@ impl LeafSource for DeskSource {
         .boxed()
     }
 
-    fn entitled(&self, token: AccessorId, service: &Name) -> bool {
+    fn is_authorized(&self, token: AccessorId, service: &Name) -> bool {
         let applied = self.0.replica.state();
         let Some(token) = applied.state.acl().token(token, self.now()) else { return false };
         !applied.state.is_stale(token, self.now(), self.0.token_staleness_max)
@@ -173,30 +173,30 @@ impl LeafSource for DeskSource {
             && !applied.state.is_namespace_deleted(service.namespace())
     }
 
-    fn standing(&self, leaf: &KeptLeaf) -> RootStanding {
+    fn trust_status(&self, leaf: &CachedLeaf) -> LeafTrust {
         let applied = self.0.replica.state();
         if leaf.service().is_some_and(|service| applied.state.is_namespace_deleted(service.namespace())) {
-            return RootStanding::Gone;
+            return LeafTrust::Untrusted;
         }
         let is_revoked = applied.state.revoked_issuers().find(&leaf.issuer).is_some();
         let root =
             applied.state.issuer(&leaf.issuer).and_then(|issuer| applied.state.roots(Ca::Mesh).find(&issuer.root));
         match root.map(|root| root.phase) {
-            Some(RootPhase::Active) if !is_revoked => RootStanding::Active,
-            Some(_) => RootStanding::Leaving,
-            None => RootStanding::Gone,
+            Some(RootPhase::Active) if !is_revoked => LeafTrust::Active,
+            Some(_) => LeafTrust::Retiring,
+            None => LeafTrust::Untrusted,
         }
     }
 
-    fn renew_within(&self, leaf: &KeptLeaf) -> Option<Duration> {
+    fn renew_within(&self, leaf: &CachedLeaf) -> Option<Duration> {
         let state = &self.0.replica.state().state;
-        let renamed = leaf.service().and_then(|service| state.named_services().of(service));
-        let is_revoked = state.revocations().of_serial(&leaf.serial).is_some();
-        leaf.renew_within(is_revoked, renamed.map(|record| record.modified), leaving_within(state, &leaf.issuer))
+        let renamed = leaf.service().and_then(|service| state.named_services().for_service(service));
+        let is_revoked = state.revocations().find_by_serial(&leaf.serial).is_some();
+        leaf.renew_within(is_revoked, renamed.map(|record| record.modified), early_renewal_window(state, &leaf.issuer))
     }
 
     fn now(&self) -> Timestamp {
-        self.0.replica.log_time()
+        self.0.replica.cluster_time()
     }
 
     fn spread(&self) -> u8 {

@@ -11,40 +11,40 @@ use carrack_base::{
     },
 };
 use carrack_proto::agent::{Traffic, agents_client::AgentsClient};
-use carrack_raft::{error_chain::chain_of, ports::BoxedStream};
+use carrack_raft::{error_chain::format_chain, ports::BoxedStream};
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::data_directory::Contacts;
+use super::data_directory::ServerContacts;
 use crate::server::grpc_client::connect;
 
 /// Timeout of the probe, which limits how long unreachable servers delay startup.
-const PROBE_WITHIN: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns `true` if at least one server rejects the agent's key and none accepts it. Unreachable servers are ignored.
 pub async fn is_rejected(
-    contacts: &Contacts,
+    contacts: &ServerContacts,
     identity: &Arc<ServerIdentity>,
     network: &Arc<dyn Network>,
     clock: &TlsClock,
 ) -> bool {
     let probe = async |server: &String| {
         let roots =
-            ServerRoots::from_bundle(&contacts.server_roots).map_err(|error| Status::internal(chain_of(&error)))?;
+            ServerRoots::from_bundle(&contacts.server_roots).map_err(|error| Status::internal(format_chain(&error)))?;
         let (dialer, address) =
-            (ClientDialer::showing(network.clone(), roots, clock, identity.clone()), server.clone());
+            (ClientDialer::with_client_identity(network.clone(), roots, clock, identity.clone()), server.clone());
         let dial = move || {
             let (dialer, address) = (dialer.clone(), address.clone());
             async move { dialer.dial(&address).await.map(|stream| Box::new(stream) as BoxedStream) }
         };
         let channel =
-            connect(|endpoint| endpoint, dial).await.map_err(|error| Status::unavailable(chain_of(&error)))?;
+            connect(|endpoint| endpoint, dial).await.map_err(|error| Status::unavailable(format_chain(&error)))?;
         // An empty traffic report is authenticated like every other call, and changes nothing.
         AgentsClient::new(channel).report(Traffic::default()).await
     };
     let mut probes: FuturesUnordered<_> =
-        contacts.servers.iter().map(|server| timeout(PROBE_WITHIN, probe(server))).collect();
+        contacts.servers.iter().map(|server| timeout(PROBE_TIMEOUT, probe(server))).collect();
     let mut is_rejected = false;
     while let Some(response) = probes.next().await {
         match response {

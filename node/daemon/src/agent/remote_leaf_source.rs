@@ -22,12 +22,12 @@ use carrack_authority::{
 };
 use carrack_base::{
     jitter::spread,
-    keys::secret::{KeyMaker, SecretKey},
+    keys::secret::{KeyFactory, SecretKey},
     log,
     telemetry::metrics::Metrics,
 };
 use carrack_proto::server::{SignRequest, SignResponse, certificates_client::CertificatesClient};
-use carrack_raft::{error_chain::chain_of, ports::Entropy};
+use carrack_raft::{error_chain::format_chain, ports::Entropy};
 use futures::future::{BoxFuture, FutureExt, TryFutureExt};
 use tonic::{
     Code, Request, Status,
@@ -36,60 +36,60 @@ use tonic::{
 
 use super::{
     data_directory::AgentIdentity,
-    leaf_source::{KeptLeaf, LeafSource, RootStanding},
+    leaf_source::{CachedLeaf, LeafSource, LeafTrust},
     log_limiter::LogLimiter,
-    server_connection::Link,
-    state_cache::Followed,
+    server_connection::ServerLink,
+    state_cache::StateCache,
 };
 use crate::server::{
     error_reason::{ERROR_REASON, ErrorReason},
-    grpc_client::{reason, within},
+    grpc_client::{call_with_timeout, failure_reason},
     issuance::service::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM},
 };
 
 /// The key type of leaves, regardless of the CA's key type. Consul's agents use it, and every proxy supports it.
 const LEAF_KEY_KIND: KeyKind = KeyKind::EcP256;
 /// Timeout for a server to sign and record a leaf.
-const SIGNED_WITHIN: Duration = Duration::from_secs(10);
+const SIGN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time that a request waits for a server connection.
-const REACHED_WITHIN: Duration = Duration::from_secs(1);
+const CONNECTION_WAIT: Duration = Duration::from_secs(1);
 
 /// Maximum number of interned issuer certificates. Each server has one issuer and replaces it periodically.
 const ISSUERS_MAX: usize = 64;
 
 /// A leaf source that requests certificates from the servers.
-pub struct AgentSource {
+pub struct RemoteLeafSource {
     pub identity: AgentIdentity,
-    pub followed: Arc<Followed>,
-    pub link: Arc<Link>,
-    pub key_maker: Arc<dyn KeyMaker>,
+    pub followed: Arc<StateCache>,
+    pub link: Arc<ServerLink>,
+    pub key_maker: Arc<dyn KeyFactory>,
     pub entropy: Arc<dyn Entropy>,
     pub issuers: Mutex<BTreeSet<Der>>,
     pub metrics: Arc<Metrics>,
     pub log_limiter: LogLimiter,
 }
 
-impl AgentSource {
-    async fn sign(&self, token: AccessorId, service: &Name) -> Result<KeptLeaf, IssueError> {
-        let (secret, rights) = self.followed.of_accessor(token).ok_or_else(IssueError::token_not_found)?;
+impl RemoteLeafSource {
+    async fn sign(&self, token: AccessorId, service: &Name) -> Result<CachedLeaf, IssueError> {
+        let (secret, rights) = self.followed.token_by_accessor(token).ok_or_else(IssueError::token_not_found)?;
         // With a slow clock, every attempt would be recorded in the issuance log, but no certificate would be valid
         // here.
         self.followed.slow_clock().map_or(Ok(()), |text| Err(IssueError::Unavailable(text)))?;
         let own = &self.identity;
         let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
-        if let Err(lacks) = rights.authorizer.may_be(&id.path) {
-            return Err(IssueError::denied(lacks.of(token)));
+        if let Err(lacks) = rights.authorizer.check_identity(&id.path) {
+            return Err(IssueError::denied(lacks.message_for(token)));
         }
-        let unavailable = |error: &dyn std::error::Error| IssueError::Unavailable(chain_of(error));
-        let key = self.key_maker.make(LEAF_KEY_KIND).map_err(|error| unavailable(&error))?;
+        let unavailable = |error: &dyn std::error::Error| IssueError::Unavailable(format_chain(error));
+        let key = self.key_maker.generate(LEAF_KEY_KIND).map_err(|error| unavailable(&error))?;
         let signer = self.key_maker.signer(&key).map_err(|error| unavailable(&error))?;
         let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id.clone())));
         let csr = csr.map_err(|error| unavailable(&error))?;
         // A separate slot per token prevents one token's leaf from superseding another's.
         let request = SignRequest { csr: csr.as_bytes().to_vec().into(), slot: token.to_string() };
         let secret = MetadataValue::try_from(secret.to_string()).map_err(|error| unavailable(&error))?;
-        let signed = self.ask(&request, &secret).await?;
-        self.verified(signed, &id, key, signer.public_key().digest())
+        let signed = self.request_signature(&request, &secret).await?;
+        self.verify_response(signed, &id, key, signer.public_key().digest())
     }
 
     fn is_in_deleted_namespace(&self, service: &Name) -> bool {
@@ -97,29 +97,36 @@ impl AgentSource {
         self.followed.bundle().is_some_and(|bundle| bundle.told.deleted_namespaces.iter().any(is_own))
     }
 
-    async fn ask(&self, request: &SignRequest, secret: &MetadataValue<Ascii>) -> Result<SignResponse, IssueError> {
-        let connection = self.link.connection(REACHED_WITHIN).await.ok_or_else(|| {
-            let trouble = self.followed.heard().trouble.unwrap_or_else(|| "no server has responded".into());
+    async fn request_signature(
+        &self,
+        request: &SignRequest,
+        secret: &MetadataValue<Ascii>,
+    ) -> Result<SignResponse, IssueError> {
+        let connection = self.link.connection(CONNECTION_WAIT).await.ok_or_else(|| {
+            let trouble = self.followed.last_contact().trouble.unwrap_or_else(|| "no server has responded".into());
             IssueError::Unavailable(format!("no server is reachable to sign the certificate: {trouble}"))
         })?;
         let send = |channel| {
-            within(SIGNED_WITHIN, request.clone(), |mut request: Request<SignRequest>| {
+            call_with_timeout(SIGN_TIMEOUT, request.clone(), |mut request: Request<SignRequest>| {
                 request.metadata_mut().insert("x-consul-token", secret.clone());
-                self.link.say_process(request.metadata_mut());
+                self.link.add_process_id(request.metadata_mut());
                 async move { CertificatesClient::new(channel).sign(request).await }
             })
         };
-        self.link.request_certificate(connection, SIGNED_WITHIN, send).await.map_err(|status| of_status(&status))
+        self.link
+            .request_certificate(connection, SIGN_TIMEOUT, send)
+            .await
+            .map_err(|status| issue_error_from_status(&status))
     }
 
     /// Counts a failed issuance or renewal, and logs it at a limited rate.
     fn report_failure(&self, service: &Name, error: &IssueError) {
         let reason = match error {
-            IssueError::CallerMistake(_) => "invalid_request",
+            IssueError::InvalidRequest(_) => "invalid_request",
             IssueError::PermissionDenied { .. } => "permission_denied",
             IssueError::RateLimited { .. } => "rate_limited",
             IssueError::Halted | IssueError::HaltUnknown(_) => "halted",
-            IssueError::NoRoom(_) => NO_ROOM,
+            IssueError::NoDiskSpace(_) => NO_ROOM,
             _ => "unavailable",
         };
         self.metrics.count_agent_issuance_failure(reason);
@@ -129,7 +136,7 @@ impl AgentSource {
     }
 
     /// Interns an issuer certificate, because thousands of leaves share the same one.
-    fn shared(&self, der: Der) -> Der {
+    fn intern_issuer(&self, der: Der) -> Der {
         let mut issuers = self.issuers.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = issuers.get(&der) {
             return known.clone();
@@ -143,37 +150,41 @@ impl AgentSource {
 
     /// Verifies that a signed certificate matches the request and chains to a root in the trust bundle. Otherwise it is
     /// not cached.
-    fn verified(
+    fn verify_response(
         &self,
         signed: SignResponse,
         id: &SpiffeId,
         key: SecretKey,
         public_key: carrack_authority::id::Digest,
-    ) -> Result<KeptLeaf, IssueError> {
-        let wrong = |what: String| IssueError::Unavailable(format!("the agent discarded the certificate that a server signed: {what}"));
-        let facts = CertificateFacts::read(&signed.certificate).map_err(|error| wrong(chain_of(&error)))?;
+    ) -> Result<CachedLeaf, IssueError> {
+        let wrong = |what: String| {
+            IssueError::Unavailable(format!("the agent discarded the certificate that a server signed: {what}"))
+        };
+        let facts = CertificateFacts::read(&signed.certificate).map_err(|error| wrong(format_chain(&error)))?;
         if facts.public_key.digest() != public_key {
             return Err(wrong("it does not match the key that this agent generated".into()));
         }
-        if !self.followed.has_begun(facts.not_before) {
-            return Err(wrong(self.followed.slow_clock().unwrap_or_else(|| "it was not yet valid when it arrived".into())));
+        if !self.followed.record_leaf_validity(facts.not_before) {
+            return Err(wrong(
+                self.followed.slow_clock().unwrap_or_else(|| "it was not yet valid when it arrived".into()),
+            ));
         }
         let bundle = self.followed.bundle().ok_or_else(|| wrong("the agent has no trust bundle yet".into()))?;
         let anchors: Vec<&[u8]> = bundle.anchors().into_iter().map(Der::as_bytes).collect();
         let chain: Vec<&[u8]> = signed.chain.iter().map(|der| &**der).collect();
         let verify = |usage| verify_chain(&signed.certificate, &chain, &anchors, self.now(), usage);
         let named = verify(Usage::Client).and_then(|_| verify(Usage::Server));
-        let named = named.map_err(|error| wrong(chain_of(&error)))?;
+        let named = named.map_err(|error| wrong(format_chain(&error)))?;
         if named != *id {
             return Err(wrong(format!("it has the wrong identity `{named}`")));
         }
         let above = signed.chain.first().and_then(|issuer| CertificateFacts::read(issuer).ok());
         let signed_by = above.and_then(|above| Some((above.public_key.id, above.authority_key_id?)));
-        let (issuer, root) =
-            signed_by.ok_or_else(|| wrong("its issuer certificate is missing or has no authority key identifier".into()))?;
-        Ok(KeptLeaf {
+        let (issuer, root) = signed_by
+            .ok_or_else(|| wrong("its issuer certificate is missing or has no authority key identifier".into()))?;
+        Ok(CachedLeaf {
             certificate: Der::from(&*signed.certificate),
-            chain: signed.chain.iter().map(|der| self.shared(Der::from(&**der))).collect(),
+            chain: signed.chain.iter().map(|der| self.intern_issuer(Der::from(&**der))).collect(),
             serial: facts.serial,
             identity: Arc::new(Identity::Spiffe(named)),
             not_before: facts.not_before,
@@ -188,32 +199,32 @@ impl AgentSource {
     }
 }
 
-impl LeafSource for AgentSource {
-    fn issue<'a>(&'a self, token: AccessorId, service: &'a Name) -> BoxFuture<'a, Result<KeptLeaf, IssueError>> {
+impl LeafSource for RemoteLeafSource {
+    fn issue<'a>(&'a self, token: AccessorId, service: &'a Name) -> BoxFuture<'a, Result<CachedLeaf, IssueError>> {
         self.sign(token, service).inspect_err(|error| self.report_failure(service, error)).boxed()
     }
 
-    fn entitled(&self, token: AccessorId, service: &Name) -> bool {
-        let found = self.followed.of_accessor(token);
+    fn is_authorized(&self, token: AccessorId, service: &Name) -> bool {
+        let found = self.followed.token_by_accessor(token);
         found.is_some_and(|(_, rights)| rights.authorizer.service_write(service))
             && !self.is_in_deleted_namespace(service)
     }
 
-    fn standing(&self, leaf: &KeptLeaf) -> RootStanding {
-        let Some(bundle) = self.followed.bundle() else { return RootStanding::Gone };
+    fn trust_status(&self, leaf: &CachedLeaf) -> LeafTrust {
+        let Some(bundle) = self.followed.bundle() else { return LeafTrust::Untrusted };
         if leaf.service().is_some_and(|service| self.is_in_deleted_namespace(service)) {
-            return RootStanding::Gone;
+            return LeafTrust::Untrusted;
         }
         let is_revoked = bundle.told.revoked_issuers.find(&leaf.issuer).is_some();
         let root = bundle.roots().iter().find(|known| known.made.id == leaf.root);
         match root.map(|root| root.phase) {
-            Some(RootPhase::Active) if !is_revoked => RootStanding::Active,
-            Some(_) => RootStanding::Leaving,
-            None => RootStanding::Gone,
+            Some(RootPhase::Active) if !is_revoked => LeafTrust::Active,
+            Some(_) => LeafTrust::Retiring,
+            None => LeafTrust::Untrusted,
         }
     }
 
-    fn renew_within(&self, leaf: &KeptLeaf) -> Option<Duration> {
+    fn renew_within(&self, leaf: &CachedLeaf) -> Option<Duration> {
         let bundle = self.followed.bundle()?;
         let renamed = leaf.service().and_then(|service| bundle.told.renamed.get(service));
         let is_revoked = self.followed.is_revoked(&leaf.serial);
@@ -230,15 +241,15 @@ impl LeafSource for AgentSource {
 }
 
 /// Returns the machine-readable error code of a gRPC status.
-fn code_of(status: &Status) -> Option<&str> {
+fn error_code(status: &Status) -> Option<&str> {
     status.metadata().get(ERROR_CODE)?.to_str().ok()
 }
 
 /// Converts a server's gRPC status back to the error of its issuance service.
-fn of_status(status: &Status) -> IssueError {
+fn issue_error_from_status(status: &Status) -> IssueError {
     let text = status.message().to_owned();
     match status.code() {
-        Code::InvalidArgument => IssueError::CallerMistake(text),
+        Code::InvalidArgument => IssueError::InvalidRequest(text),
         Code::PermissionDenied | Code::Unauthenticated => {
             let header = status.metadata().get(ERROR_REASON).map(MetadataValue::as_bytes);
             // 403 is the HTTP equivalent of these gRPC codes.
@@ -247,9 +258,9 @@ fn of_status(status: &Status) -> IssueError {
         Code::ResourceExhausted => IssueError::RateLimited { reason: text, retry_after: Duration::from_secs(1) },
         Code::DeadlineExceeded => IssueError::OutcomeUnknown,
         Code::FailedPrecondition => IssueError::Halted,
-        Code::Unavailable if code_of(status) == Some(HALT_UNKNOWN) => IssueError::HaltUnknown(text),
-        Code::Unavailable if code_of(status) == Some(NO_ROOM) => IssueError::NoRoom(text),
-        _ => IssueError::Unavailable(format!("the server failed to sign the certificate: {}", reason(status))),
+        Code::Unavailable if error_code(status) == Some(HALT_UNKNOWN) => IssueError::HaltUnknown(text),
+        Code::Unavailable if error_code(status) == Some(NO_ROOM) => IssueError::NoDiskSpace(text),
+        _ => IssueError::Unavailable(format!("the server failed to sign the certificate: {}", failure_reason(status))),
     }
 }
 
@@ -264,7 +275,7 @@ mod tests {
         let released = Status::permission_denied("Permission denied: namespace `shop` not found");
         for status in [current, released] {
             let (text, reason) = (status.message().into(), Some(ErrorReason::NamespaceNotFound));
-            assert_eq!(of_status(&status), IssueError::PermissionDenied { text, reason });
+            assert_eq!(issue_error_from_status(&status), IssueError::PermissionDenied { text, reason });
         }
     }
 }

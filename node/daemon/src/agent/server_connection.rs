@@ -40,10 +40,11 @@ use carrack_proto::{
         follow_request, follow_response::Told, subscribe,
     },
     convert::agent::{
-        NODE_KEY, PROCESS_KEY, READS_KEY, bundle_from_wire, intentions_from_wire, revoked_from_wire, rights_from_wire,
+        NODE_KEY, PROCESS_KEY, READS_KEY, bundle_from_wire, intentions_from_wire, permissions_from_wire,
+        revoked_from_wire,
     },
 };
-use carrack_raft::{error_chain::chain_of, ports::Entropy};
+use carrack_raft::{error_chain::format_chain, ports::Entropy};
 use futures::{Stream, StreamExt};
 use tokio::{
     sync::{mpsc, watch},
@@ -58,39 +59,39 @@ use tonic::{
 
 use self::failover::SearchBackoff;
 use super::{
-    data_directory::Contacts,
+    data_directory::ServerContacts,
     log_limiter::LogLimiter,
-    state_cache::{Ask, Followed, Topic},
+    state_cache::{StateCache, Topic, TopicRequest},
 };
-use crate::server::grpc_client::{connect, reason, within};
+use crate::server::grpc_client::{call_with_timeout, connect, failure_reason};
 
 /// A stream that delivers no message for this long is considered broken. This is three times the servers' heartbeat
 /// interval.
-const SILENT_MAX: Duration = Duration::from_secs(10);
+const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The HTTP/2 keep-alive interval, and the timeout for each ping.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// Timeout for opening the stream.
-const OPEN_WITHIN: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Initial backoff after all servers have failed. It doubles with each round.
-const PAUSE_MIN: Duration = Duration::from_millis(250);
+const RECONNECT_BACKOFF_MIN: Duration = Duration::from_millis(250);
 /// Maximum backoff. Agents reconnect within this time after a server recovers.
-const PAUSE_MAX: Duration = Duration::from_secs(15);
+const RECONNECT_BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// Capacity of the queue of requests to the server.
-const ASKS_MAX: usize = 64;
+const PENDING_REQUESTS_MAX: usize = 64;
 /// The subscription number of the trust bundle on every stream.
-const BUNDLE: u32 = 1;
+const BUNDLE_SUBSCRIPTION: u32 = 1;
 /// Size limit of a message from a server. The largest one holds the intentions of the largest destination plus the
 /// wildcard intentions, each twice while a secondary datacenter resynchronizes them. The permissions of a token with
 /// the maximum number of policies are smaller.
-pub(super) const ANSWER_BYTES_MAX: usize = 4 * DESTINATION_BYTES_MAX + 64 * 1024;
+pub(super) const RESPONSE_BYTES_MAX: usize = 4 * DESTINATION_BYTES_MAX + 64 * 1024;
 /// The approximate interval at which a server reports its revision.
-const BEHIND_FOR: Duration = Duration::from_secs(4);
+const REVISION_REPORT_INTERVAL: Duration = Duration::from_secs(4);
 /// Advice for the operator when no server is reachable at any known address.
-const ELSEWHERE: &str = "if the servers have moved, specify one of them with --server-address HOST[:8503]";
+const SERVERS_MOVED_HINT: &str = "if the servers have moved, specify one of them with --server-address HOST[:8503]";
 /// Timeout for deregistering the agent. Process supervisors kill a process that takes more than 30 seconds to stop.
-const LEFT_WITHIN: Duration = Duration::from_secs(5);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for renewing the agent's client certificate.
-const RENEWED_WITHIN: Duration = Duration::from_secs(20);
+const RENEW_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An open connection to a server.
 #[derive(Clone)]
@@ -100,14 +101,14 @@ pub(super) struct Connection {
 }
 
 /// The agent's client for its servers. It holds their addresses and the connection to the current one.
-pub struct Link {
+pub struct ServerLink {
     network: Arc<dyn Network>,
     entropy: Arc<dyn Entropy>,
     clock: TlsClock,
     shown: Arc<ServerIdentity>,
-    followed: Arc<Followed>,
+    followed: Arc<StateCache>,
     metrics: Arc<Metrics>,
-    contacts: Mutex<Contacts>,
+    contacts: Mutex<ServerContacts>,
     /// The node name of this host.
     node: String,
     /// A random ID that distinguishes this process from a cloned agent with the same key.
@@ -121,15 +122,15 @@ pub struct Link {
     slept: watch::Sender<u64>,
 }
 
-impl Link {
+impl ServerLink {
     pub fn new(
         network: Arc<dyn Network>,
         entropy: Arc<dyn Entropy>,
         clock: TlsClock,
         shown: Arc<ServerIdentity>,
-        followed: Arc<Followed>,
+        followed: Arc<StateCache>,
         metrics: Arc<Metrics>,
-        contacts: Contacts,
+        contacts: ServerContacts,
     ) -> Self {
         let (contacts, current, slept) = (Mutex::new(contacts), watch::Sender::new(None), watch::Sender::new(0));
         let (node, configured) = (String::new(), Vec::new());
@@ -155,17 +156,17 @@ impl Link {
     }
 
     /// Sets the node name to report, and additional server addresses to try.
-    pub fn of_node(self, node: &Name, configured: Vec<String>) -> Self {
+    pub fn with_node(self, node: &Name, configured: Vec<String>) -> Self {
         Self { node: node.to_string(), configured, ..self }
     }
 
     /// Returns the addresses and roots that the servers last reported.
-    pub fn contacts(&self) -> Contacts {
+    pub fn contacts(&self) -> ServerContacts {
         self.contacts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Adds this process's ID to the metadata of a request.
-    pub(super) fn say_process(&self, metadata: &mut MetadataMap) {
+    pub(super) fn add_process_id(&self, metadata: &mut MetadataMap) {
         metadata.insert(PROCESS_KEY, self.process.clone());
     }
 
@@ -182,45 +183,50 @@ impl Link {
     }
 
     /// Marks the cached state as stale after a suspension, and opens a new stream to fetch it again.
-    pub fn sleep_is_over(&self) {
-        self.followed.doubt();
+    pub fn resync_after_suspend(&self) {
+        self.followed.mark_stale();
         self.slept.send_modify(|count| *count += 1);
     }
 
     /// Requests a new client certificate for the agent.
     pub(super) async fn renew(&self, csr: &Der) -> Result<OwnCertificate, Status> {
-        let connection = self.connection(RENEWED_WITHIN).await;
+        let connection = self.connection(RENEW_TIMEOUT).await;
         let connection = connection.ok_or_else(|| Status::unavailable("no server is reachable"))?;
         let send = |channel| {
             let request = RenewRequest { csr: csr.as_bytes().to_vec().into() };
-            within(RENEWED_WITHIN, request, |request| async move { AgentsClient::new(channel).renew(request).await })
+            call_with_timeout(RENEW_TIMEOUT, request, |request| async move {
+                AgentsClient::new(channel).renew(request).await
+            })
         };
-        self.request_certificate(connection, RENEWED_WITHIN, send).await
+        self.request_certificate(connection, RENEW_TIMEOUT, send).await
     }
 
     /// Deregisters this agent from the servers.
     pub async fn leave(&self) -> Result<(), Status> {
-        let channel = self.channel(LEFT_WITHIN).await;
+        let channel = self.channel(LEAVE_TIMEOUT).await;
         let channel = channel.ok_or_else(|| Status::unavailable("no server is reachable"))?;
         let mut client = AgentsClient::new(channel);
-        within(LEFT_WITHIN, Nothing {}, |request| async move { client.leave(request).await }).await.map(drop)
+        call_with_timeout(LEAVE_TIMEOUT, Nothing {}, |request| async move { client.leave(request).await })
+            .await
+            .map(drop)
     }
 
     /// Streams updates from one server, and reconnects to another when the stream ends, until the future is dropped.
     pub async fn run(&self) {
-        let (mut backoff, mut logged_refusal) = (Backoff::new(PAUSE_MIN, PAUSE_MAX), String::new());
+        let (mut backoff, mut logged_refusal) =
+            (Backoff::new(RECONNECT_BACKOFF_MIN, RECONNECT_BACKOFF_MAX), String::new());
         loop {
             let (mut troubles, mut behind) = (Vec::new(), Vec::new());
             let (mut is_any_there, mut has_any_expired) = (false, false);
-            let servers = self.in_random_order();
+            let servers = self.shuffled_servers();
             for first in &servers {
                 let began = Instant::now();
-                let (server, ended) = self.follow(first).await;
-                let is_expired = matches!(ended, Ended::Expired(_));
+                let (server, ended) = self.stream_from(first).await;
+                let is_expired = matches!(ended, StreamEnd::Expired(_));
                 has_any_expired |= is_expired;
-                is_any_there |= !is_expired && !matches!(ended, Ended::Unreached(_));
+                is_any_there |= !is_expired && !matches!(ended, StreamEnd::Unreachable(_));
                 let ended = match ended {
-                    Ended::Behind(is_at) => {
+                    StreamEnd::Behind(is_at) => {
                         // Count each server only once. Otherwise the agent could accept an old state while another
                         // server has the current one.
                         behind.extend((server == *first).then_some(is_at));
@@ -229,17 +235,17 @@ impl Link {
                             "the server is at revision {is_at}, but another server has already sent revision {level}"
                         ))
                     }
-                    Ended::By(status) | Ended::Unreached(status) | Ended::Expired(status) => status,
+                    StreamEnd::Failed(status) | StreamEnd::Unreachable(status) | StreamEnd::Expired(status) => status,
                 };
                 self.current.send_replace(None);
-                let reason = reason(&ended);
+                let reason = failure_reason(&ended);
                 log::info!(%server, %reason, "disconnected from the server");
                 if ended.code() == Code::PermissionDenied {
-                    self.followed.note_removal(format!("server {server} reports: {reason}"));
+                    self.followed.record_removal(format!("server {server} reports: {reason}"));
                 }
                 if ended.code() == Code::PermissionDenied || ended.code() == Code::Unauthenticated {
                     // The servers no longer accept this agent, so it must not use the state that they sent earlier.
-                    self.followed.doubt();
+                    self.followed.mark_stale();
                     // A new reason is always logged, because it may name the cause.
                     let admitted = self.log_limiter.admit("serves_nothing");
                     if let Some(suppressed) = admitted.or((reason != logged_refusal).then_some(0)) {
@@ -251,8 +257,8 @@ impl Link {
                     true => format!("{server}: the server's certificate has expired according to this host's clock"),
                     false => format!("{server}: {reason}"),
                 });
-                self.followed.lose(troubles.join("; "));
-                if began.elapsed() > SILENT_MAX && behind.is_empty() {
+                self.followed.record_disconnect(troubles.join("; "));
+                if began.elapsed() > STREAM_IDLE_TIMEOUT && behind.is_empty() {
                     backoff.reset();
                     troubles.clear();
                 }
@@ -260,7 +266,7 @@ impl Link {
             if let Some(newest) = behind.iter().max().filter(|_| behind.len() == servers.len()) {
                 let (level, newest) = (self.followed.newest(), *newest);
                 log::warn!(%level, %newest, "every server has an older state than this agent has already received; fetching all state again");
-                self.followed.go_back_to(newest);
+                self.followed.roll_back_to(newest);
             }
             if !is_any_there && has_any_expired {
                 let now = self.followed.now();
@@ -268,24 +274,27 @@ impl Link {
                     "this host's clock shows {now}; if that is wrong, correct it (`timedatectl` shows whether it is synchronised)"
                 ));
             } else if !is_any_there && self.configured.is_empty() {
-                troubles.push(ELSEWHERE.into());
+                troubles.push(SERVERS_MOVED_HINT.into());
             }
-            self.followed.lose(troubles.join("; "));
-            sleep(self.spread(backoff.next_delay())).await;
+            self.followed.record_disconnect(troubles.join("; "));
+            sleep(self.with_jitter(backoff.next_delay())).await;
         }
     }
 
     /// Streams updates from a server, and from each server that the agent fails over to. Returns the last server and
     /// the reason why its stream ended.
-    async fn follow(&self, server: &str) -> (String, Ended) {
+    async fn stream_from(&self, server: &str) -> (String, StreamEnd) {
         let mut connection = match self.dial(server).await {
             Ok(channel) => Connection { server: server.to_owned(), channel },
             Err(ended) => return (server.to_owned(), ended),
         };
         loop {
-            match self.follow_stream(&connection).await {
+            match self.run_stream(&connection).await {
                 Ok(next) => {
-                    self.followed.lose(format!("{} cannot sign; failing over to {}", connection.server, next.server));
+                    self.followed.record_disconnect(format!(
+                        "{} cannot sign; failing over to {}",
+                        connection.server, next.server
+                    ));
                     connection = next;
                 }
                 Err(ended) => return (connection.server, ended),
@@ -294,28 +303,30 @@ impl Link {
     }
 
     /// Processes one stream. Returns the next connection after a failover.
-    async fn follow_stream(&self, connection: &Connection) -> Result<Connection, Ended> {
+    async fn run_stream(&self, connection: &Connection) -> Result<Connection, StreamEnd> {
         let Connection { server, channel } = connection;
-        let (asks, asked) = mpsc::channel(ASKS_MAX);
-        let mut client = AgentsClient::new(channel.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
+        let (asks, asked) = mpsc::channel(PENDING_REQUESTS_MAX);
+        let mut client = AgentsClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
         let mut stream = Request::new(ReceiverStream::new(asked));
         stream.metadata_mut().insert(READS_KEY, MetadataValue::from(FeatureLevel::SUPPORTED.0));
-        self.say_process(stream.metadata_mut());
+        self.add_process_id(stream.metadata_mut());
         if let Ok(node) = self.node.parse() {
             stream.metadata_mut().insert(NODE_KEY, node);
         }
-        let opened = timeout(OPEN_WITHIN, client.follow(stream)).await;
-        let told = match opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("the server did not open the stream in time"))) {
+        let opened = timeout(OPEN_TIMEOUT, client.follow(stream)).await;
+        let told = match opened
+            .unwrap_or_else(|_| Err(Status::deadline_exceeded("the server did not open the stream in time")))
+        {
             Ok(opened) => {
                 let date = opened.metadata().get(http_date::HEADER).and_then(|date| date.to_str().ok());
-                date.and_then(http_date::read).into_iter().for_each(|time| self.followed.hear_time(time));
+                date.and_then(http_date::read).into_iter().for_each(|time| self.followed.record_server_time(time));
                 opened.into_inner()
             }
             Err(status) => {
                 let is_rejected = matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated);
                 let code = if is_rejected { "rejected" } else { "unavailable" };
-                self.report_connection_failure(server, code, &reason(&status));
-                return Err(Ended::By(status));
+                self.report_connection_failure(server, code, &failure_reason(&status));
+                return Err(StreamEnd::Failed(status));
             }
         };
         self.metrics.count_stream_opened();
@@ -326,23 +337,23 @@ impl Link {
             asks,
             numbers: BTreeMap::new(),
             by_topic: BTreeMap::new(),
-            next: BUNDLE,
+            next: BUNDLE_SUBSCRIPTION,
             outgoing: VecDeque::new(),
         };
         session.run(told).await
     }
 
-    async fn dial(&self, server: &str) -> Result<Channel, Ended> {
+    async fn dial(&self, server: &str) -> Result<Channel, StreamEnd> {
         let roots = ServerRoots::from_bundle(&self.contacts().server_roots);
-        let roots = roots.map_err(|error| Ended::Unreached(Status::internal(chain_of(&error))))?;
-        let dialer = ClientDialer::showing(self.network.clone(), roots, &self.clock, self.shown.clone());
+        let roots = roots.map_err(|error| StreamEnd::Unreachable(Status::internal(format_chain(&error))))?;
+        let dialer = ClientDialer::with_client_identity(self.network.clone(), roots, &self.clock, self.shown.clone());
         let (address, has_expired) = (server.to_owned(), Arc::new(AtomicBool::new(false)));
         let seen = has_expired.clone();
         let dial = move || {
             let (dialer, address, seen) = (dialer.clone(), address.clone(), seen.clone());
             async move {
                 let dialled = dialer.dial(&address).await;
-                let refusal = dialled.as_ref().err().and_then(PeerRefusal::inside);
+                let refusal = dialled.as_ref().err().and_then(PeerRefusal::find_in);
                 seen.store(matches!(refusal, Some(PeerRefusal::Expired { .. })), Ordering::Release);
                 dialled.map(|stream| Box::new(stream) as carrack_raft::ports::BoxedStream)
             }
@@ -351,17 +362,17 @@ impl Link {
             endpoint.http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE).keep_alive_while_idle(true)
         };
         connect(settings, dial).await.map_err(|error| {
-            let status = Status::unavailable(chain_of(&error));
+            let status = Status::unavailable(format_chain(&error));
             let is_expired = has_expired.load(Ordering::Acquire);
             let code = if is_expired { "certificate_expired" } else { "unreachable" };
             self.report_connection_failure(server, code, status.message());
-            if is_expired { Ended::Expired(status) } else { Ended::Unreached(status) }
+            if is_expired { StreamEnd::Expired(status) } else { StreamEnd::Unreachable(status) }
         })
     }
 
     /// Returns the server addresses in random order, to spread agents across the servers. Addresses that only the
     /// operator configured come last.
-    fn in_random_order(&self) -> Vec<String> {
+    fn shuffled_servers(&self) -> Vec<String> {
         let mut servers = self.contacts().servers;
         let configured = self.configured.iter().filter(|server| !servers.contains(server)).cloned();
         let configured: Vec<String> = configured.collect();
@@ -376,7 +387,7 @@ impl Link {
     }
 
     /// Adds jitter over half of a delay, so that agents that lost the same server do not reconnect at the same time.
-    fn spread(&self, pause: Duration) -> Duration {
+    fn with_jitter(&self, pause: Duration) -> Duration {
         pause / 2 + up_to_half(pause, &*self.entropy)
     }
 }
@@ -385,7 +396,7 @@ impl Link {
 struct Session<'a> {
     server: &'a str,
     channel: Channel,
-    link: &'a Link,
+    link: &'a ServerLink,
     asks: mpsc::Sender<FollowRequest>,
     numbers: BTreeMap<u32, Topic>,
     by_topic: BTreeMap<Topic, u32>,
@@ -396,40 +407,40 @@ struct Session<'a> {
 }
 
 /// The reason why a stream ended.
-enum Ended {
+enum StreamEnd {
     /// The server is behind the state that other servers have sent. Contains the server's revision.
     Behind(Revision),
     /// The agent could not connect to the server.
-    Unreached(Status),
+    Unreachable(Status),
     /// The server's certificate has expired according to this host's clock.
     Expired(Status),
     /// Any other error.
-    By(Status),
+    Failed(Status),
 }
 
-impl From<Status> for Ended {
+impl From<Status> for StreamEnd {
     fn from(status: Status) -> Self {
-        Self::By(status)
+        Self::Failed(status)
     }
 }
 
 impl Session<'_> {
-    async fn run(&mut self, mut told: Streaming<FollowResponse>) -> Result<Connection, Ended> {
+    async fn run(&mut self, mut told: Streaming<FollowResponse>) -> Result<Connection, StreamEnd> {
         let followed = &self.link.followed;
         let (mut slept, mut current) = (self.link.slept.subscribe(), self.link.current.subscribe());
         // A failover may have happened while the stream was being opened.
         current.mark_changed();
-        wait_until_level(&mut told, followed.newest(), self.server).await?;
-        let bundle = Subscribe { number: BUNDLE, what: Some(subscribe::What::Bundle(Nothing {})), by: 0 };
+        wait_until_caught_up(&mut told, followed.newest(), self.server).await?;
+        let bundle = Subscribe { number: BUNDLE_SUBSCRIPTION, what: Some(subscribe::What::Bundle(Nothing {})), by: 0 };
         self.outgoing.push_back(follow_request::Ask::Subscribe(bundle));
-        followed.ask_all();
+        followed.resubscribe_all();
         let asks = self.asks.clone();
         let (mut heard_at, mut sent_at) = (Instant::now(), Instant::now());
         loop {
             while self.outgoing.is_empty()
-                && let Some(ask) = followed.next_ask()
+                && let Some(ask) = followed.next_request()
             {
-                self.put(ask)?;
+                self.enqueue(ask)?;
             }
             let is_asking = !self.outgoing.is_empty();
             if !is_asking {
@@ -445,28 +456,31 @@ impl Session<'_> {
                         return Ok(next);
                     }
                 }
-                response = next_of(&mut told, heard_at + SILENT_MAX) => {
+                response = next_response(&mut told, heard_at + STREAM_IDLE_TIMEOUT) => {
                     heard_at = Instant::now();
-                    self.take(response?)?;
+                    self.handle_response(response?)?;
                 }
                 place = asks.reserve(), if is_asking => {
                     let place = place.map_err(|_| Status::unavailable("the server closed the stream"))?;
                     place.send(FollowRequest { ask: self.outgoing.pop_front() });
                     sent_at = Instant::now();
                 }
-                () = sleep_until(sent_at + SILENT_MAX), if is_asking => {
+                () = sleep_until(sent_at + STREAM_IDLE_TIMEOUT), if is_asking => {
                     return Err(Status::deadline_exceeded("the server stopped reading requests").into());
                 }
-                () = followed.asked(), if !is_asking => {}
+                () = followed.wait_for_request(), if !is_asking => {}
             }
         }
     }
 
-    fn put(&mut self, ask: Ask) -> Result<(), Status> {
+    fn enqueue(&mut self, ask: TopicRequest) -> Result<(), Status> {
         match ask {
-            Ask::Follow(topic, secret) => {
-                self.leave(&topic);
-                self.next = self.next.checked_add(1).ok_or_else(|| Status::aborted("the stream has run out of subscription numbers"))?;
+            TopicRequest::Subscribe(topic, secret) => {
+                self.unsubscribe(&topic);
+                self.next = self
+                    .next
+                    .checked_add(1)
+                    .ok_or_else(|| Status::aborted("the stream has run out of subscription numbers"))?;
                 let number = self.next;
                 let asks_by = secret.filter(|_| matches!(topic, Topic::Destination(_)));
                 let by = asks_by.and_then(|secret| self.by_topic.get(&Topic::Token(secret_digest(&secret))).copied());
@@ -482,31 +496,32 @@ impl Session<'_> {
                 let subscribe = Subscribe { number, what: Some(what), by: by.unwrap_or_default() };
                 self.outgoing.push_back(follow_request::Ask::Subscribe(subscribe));
             }
-            Ask::Leave(topic) => self.leave(&topic),
+            TopicRequest::Unsubscribe(topic) => self.unsubscribe(&topic),
         }
         Ok(())
     }
 
-    fn leave(&mut self, topic: &Topic) {
+    fn unsubscribe(&mut self, topic: &Topic) {
         if let Some(number) = self.by_topic.remove(topic) {
             self.numbers.remove(&number);
             self.outgoing.push_back(follow_request::Ask::Leave(number));
         }
     }
 
-    fn take(&mut self, response: FollowResponse) -> Result<(), Status> {
-        let unreadable = |error: &dyn std::error::Error| Status::internal(chain_of(error));
+    fn handle_response(&mut self, response: FollowResponse) -> Result<(), Status> {
+        let unreadable = |error: &dyn std::error::Error| Status::internal(format_chain(error));
         let followed = self.link.followed.clone();
         let revision = Revision(response.revision);
-        followed.hear(self.server, revision);
+        followed.record_contact(self.server, revision);
         let Some(told) = response.told else { return Ok(()) };
         let topic = self.numbers.get(&response.number).cloned();
         match (told, topic) {
             (Told::Alive(_), _) => {}
             (Told::Bundle(bundle), _) => {
                 let bundle = bundle_from_wire(bundle).map_err(|error| unreadable(&error))?;
-                let contacts = Contacts { servers: bundle.servers.clone(), server_roots: bundle.server_roots.clone() };
-                if followed.told_bundle(revision, bundle) {
+                let contacts =
+                    ServerContacts { servers: bundle.servers.clone(), server_roots: bundle.server_roots.clone() };
+                if followed.update_bundle(revision, bundle) {
                     *self.link.contacts.lock().unwrap_or_else(PoisonError::into_inner) = contacts;
                     self.outgoing.push_front(follow_request::Ask::HasBundle(revision.0));
                     // Request leaves from a server only after it has sent the trust bundle that verifies them.
@@ -517,32 +532,32 @@ impl Session<'_> {
             // The subscription was cancelled in the meantime.
             (_, None) => {}
             (Told::Rights(rights), Some(topic)) => {
-                followed.told_rights(&topic, rights_from_wire(rights).map_err(|error| unreadable(&error))?);
+                followed.update_permissions(&topic, permissions_from_wire(rights).map_err(|error| unreadable(&error))?);
             }
             (Told::Intentions(told), Some(topic)) => {
-                followed.told_intentions(&topic, intentions_from_wire(&told).map_err(|error| unreadable(&error))?);
+                followed.update_intentions(&topic, intentions_from_wire(&told).map_err(|error| unreadable(&error))?);
             }
             (Told::Revoked(told), Some(topic)) => {
-                followed.told_revoked(&topic, revoked_from_wire(&told).map_err(|error| unreadable(&error))?);
+                followed.update_revoked(&topic, revoked_from_wire(&told).map_err(|error| unreadable(&error))?);
             }
             (Told::NoToken(_), Some(topic)) => {
-                self.end(response.number, &topic);
-                followed.told_nobody(&topic);
+                self.remove_subscription(response.number, &topic);
+                followed.on_token_not_found(&topic);
             }
             (Told::Refused(reason), Some(topic)) => {
-                self.end(response.number, &topic);
-                followed.told_refused(&topic, reason);
+                self.remove_subscription(response.number, &topic);
+                followed.on_refused(&topic, reason);
             }
             (Told::Unavailable(reason), Some(topic)) => {
-                self.end(response.number, &topic);
-                followed.told_unavailable(&topic, reason);
+                self.remove_subscription(response.number, &topic);
+                followed.on_unavailable(&topic, reason);
             }
         }
         Ok(())
     }
 
     /// Removes a subscription that the server has ended.
-    fn end(&mut self, number: u32, topic: &Topic) {
+    fn remove_subscription(&mut self, number: u32, topic: &Topic) {
         self.numbers.remove(&number);
         self.by_topic.remove(topic);
     }
@@ -551,30 +566,32 @@ impl Session<'_> {
 /// Waits until the server has reached the revision that other servers have sent. A lagging server could send an
 /// intention or a permission that has since been revoked. Each server reports its revision immediately, and then every
 /// few seconds.
-async fn wait_until_level(
+async fn wait_until_caught_up(
     told: &mut (impl Stream<Item = Result<FollowResponse, Status>> + Unpin),
     level: Revision,
     server: &str,
-) -> Result<(), Ended> {
-    let until = Instant::now() + SILENT_MAX;
+) -> Result<(), StreamEnd> {
+    let until = Instant::now() + STREAM_IDLE_TIMEOUT;
     loop {
-        let is_at = Revision(next_of(told, until).await?.revision);
+        let is_at = Revision(next_response(told, until).await?.revision);
         if is_at >= level {
             return Ok(());
         }
         log::debug!(%server, %is_at, %level, "a server has an older state than other servers have sent");
         // The server reports again in a few seconds. Give up if that would be past the deadline.
-        if Instant::now() + BEHIND_FOR > until {
-            return Err(Ended::Behind(is_at));
+        if Instant::now() + REVISION_REPORT_INTERVAL > until {
+            return Err(StreamEnd::Behind(is_at));
         }
     }
 }
 
-async fn next_of(
+async fn next_response(
     told: &mut (impl Stream<Item = Result<FollowResponse, Status>> + Unpin),
     until: Instant,
 ) -> Result<FollowResponse, Status> {
-    let silent = || Status::deadline_exceeded(format!("the server sent no usable message for {} s", SILENT_MAX.as_secs()));
+    let silent = || {
+        Status::deadline_exceeded(format!("the server sent no usable message for {} s", STREAM_IDLE_TIMEOUT.as_secs()))
+    };
     let message = timeout_at(until, told.next()).await.map_err(|_| silent())?;
     message.ok_or_else(|| Status::unavailable("the server ended the stream"))?
 }

@@ -27,8 +27,8 @@ use carrack_authority::{
     stable_text::ACL_NOT_FOUND,
     time::Timestamp,
 };
-use carrack_base::{leaf_files::Troubles, telemetry::labels::TopicKind};
-use carrack_proto::convert::agent::{BundleTold, RightsTold};
+use carrack_base::{leaf_files::LeafFileProblems, telemetry::labels::TopicKind};
+use carrack_proto::convert::agent::{BundleUpdate, TokenPermissions};
 use carrack_raft::ports::WallClock;
 use tokio::{
     sync::{Notify, watch},
@@ -36,26 +36,26 @@ use tokio::{
 };
 use uuid::Uuid;
 
-pub use self::last_contact::Heard;
-use self::{not_yet_valid::EarlyLeaf, server_time::ServersTime};
+pub use self::last_contact::LastContact;
+use self::{not_yet_valid::NotYetValidLeaf, server_time::ServersTime};
 
 /// Maximum number of topics that an agent subscribes to, at about 2 KiB each. This is enough for every service with a
 /// leaf on one host. A server's per-agent limit is slightly higher.
 pub const TOPICS_MAX: usize = 24_000;
 /// An agent that was stopped or suspended for longer than this fetches the trust bundle before it serves requests,
 /// because it may have missed a rotation.
-const SLEEP_MAX: Duration = Duration::from_secs(60);
+const SUSPEND_MAX: Duration = Duration::from_secs(60);
 /// The agent unsubscribes from a topic that no client has requested for this long, as Consul's agents do.
 const IDLE_MAX: Duration = Duration::from_secs(72 * 3600);
 
 /// The trust bundle that a server sent, with its revision.
 #[derive(Debug)]
-pub struct HeldBundle {
+pub struct CachedBundle {
     pub revision: Revision,
-    pub told: BundleTold,
+    pub told: BundleUpdate,
 }
 
-impl HeldBundle {
+impl CachedBundle {
     pub fn roots(&self) -> &[Root] {
         &self.told.roots
     }
@@ -79,32 +79,32 @@ pub(super) enum Topic {
 
 /// The cached state of a topic.
 #[derive(Clone, Debug)]
-enum Known {
+enum TopicState {
     /// No server has responded yet.
-    Asked,
-    Rights(Arc<RightsTold>),
+    Pending,
+    Permissions(Arc<TokenPermissions>),
     Intentions(Arc<IntentionsBySource>),
     Revoked(Arc<BTreeSet<Serial>>),
     /// No token has this secret.
-    Nobody,
+    TokenNotFound,
     /// The server rejected the subscription, for this reason.
     Refused(String),
     /// The server cannot serve the topic at the moment, for this reason.
     Unavailable(String),
 }
 
-impl Known {
-    const fn is_told(&self) -> bool {
-        matches!(self, Self::Rights(_) | Self::Intentions(_) | Self::Revoked(_))
+impl TopicState {
+    const fn has_data(&self) -> bool {
+        matches!(self, Self::Permissions(_) | Self::Intentions(_) | Self::Revoked(_))
     }
 }
 
 /// The reason why an agent lacks the data for a decision.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum UnknownError {
+pub enum CacheLookupError {
     /// No token has this secret.
     #[error("{ACL_NOT_FOUND}")]
-    Nobody,
+    TokenNotFound,
     /// The server rejected the request.
     #[error("{0}")]
     Refused(String),
@@ -113,13 +113,13 @@ pub enum UnknownError {
     Unavailable(String),
     /// No server responded in time.
     #[error("no server responded in time: {0}")]
-    NoAnswer(String),
+    NoResponse(String),
 }
 
 struct Slot {
     /// The token's secret. For a destination, the secret of the token with which a client requested it.
     secret: Option<Uuid>,
-    known: watch::Sender<Known>,
+    known: watch::Sender<TopicState>,
     /// Whether the entry is stale, for example after a suspension. A stale entry is not used until a server has sent it
     /// again.
     is_doubted: bool,
@@ -137,22 +137,22 @@ struct Topics {
     uses: u64,
     /// The requests that are queued for the connected server. `None` while disconnected, because the agent resubscribes
     /// to every topic when it reconnects.
-    asks: Option<VecDeque<Ask>>,
+    asks: Option<VecDeque<TopicRequest>>,
 }
 
 /// A request to the connected server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Ask {
+pub(super) enum TopicRequest {
     /// Subscribes to a topic. Contains the secret of the token itself, or of a token that may read the destination's
     /// intentions.
-    Follow(Topic, Option<Uuid>),
+    Subscribe(Topic, Option<Uuid>),
     /// Unsubscribes from a topic.
-    Leave(Topic),
+    Unsubscribe(Topic),
 }
 
 /// The state that an agent has received from its servers.
-pub struct Followed {
-    bundle: watch::Sender<Option<Arc<HeldBundle>>>,
+pub struct StateCache {
+    bundle: watch::Sender<Option<Arc<CachedBundle>>>,
     topics: Mutex<Topics>,
     asked: Notify,
     /// Whether the agent has received the trust bundle since it started or resumed. It serves no requests until then.
@@ -160,19 +160,19 @@ pub struct Followed {
     /// The time at which the agent was last seen running, in milliseconds since the Unix epoch. Zero means never.
     awake_at: AtomicU64,
     /// The last contact with a server, and the last failure.
-    heard: watch::Sender<Heard>,
+    heard: watch::Sender<LastContact>,
     /// The newest revision that any server has sent.
     newest: AtomicU64,
     /// Tracks whether the latest leaf shows that this host's clock is behind.
-    early: EarlyLeaf,
+    early: NotYetValidLeaf,
     /// The time that the servers last reported.
     servers_time: ServersTime,
     /// Problems with the certificate files that this agent writes.
-    files: Arc<Troubles>,
+    files: Arc<LeafFileProblems>,
     clock: Arc<dyn WallClock>,
 }
 
-impl Followed {
+impl StateCache {
     pub fn new(clock: Arc<dyn WallClock>) -> Self {
         Self {
             bundle: watch::Sender::new(None),
@@ -180,31 +180,31 @@ impl Followed {
             asked: Notify::new(),
             is_fresh: AtomicBool::new(false),
             awake_at: AtomicU64::new(0),
-            heard: watch::Sender::new(Heard::default()),
+            heard: watch::Sender::new(LastContact::default()),
             newest: AtomicU64::new(0),
-            early: EarlyLeaf::default(),
+            early: NotYetValidLeaf::default(),
             servers_time: ServersTime::default(),
             files: Arc::default(),
             clock,
         }
     }
 
-    pub fn bundle(&self) -> Option<Arc<HeldBundle>> {
+    pub fn bundle(&self) -> Option<Arc<CachedBundle>> {
         self.bundle.borrow().clone()
     }
 
     /// Subscribes to updates of the trust bundle.
-    pub fn bundles(&self) -> watch::Receiver<Option<Arc<HeldBundle>>> {
+    pub fn bundles(&self) -> watch::Receiver<Option<Arc<CachedBundle>>> {
         self.bundle.subscribe()
     }
 
     /// Returns the last contact with a server. While a server is connected, the error describes any problem with the
     /// certificate files.
-    pub fn heard(&self) -> Heard {
-        self.heard.borrow().clone().or_of_files(&self.files)
+    pub fn last_contact(&self) -> LastContact {
+        self.heard.borrow().clone().with_file_errors(&self.files)
     }
 
-    pub fn file_troubles(&self) -> &Arc<Troubles> {
+    pub fn file_errors(&self) -> &Arc<LeafFileProblems> {
         &self.files
     }
 
@@ -223,11 +223,11 @@ impl Followed {
     }
 
     /// Returns the reason why the agent must not serve requests, or `None` if its state is fresh.
-    pub fn not_fresh(&self) -> Option<String> {
-        if self.is_fresh.load(Ordering::Acquire) && !self.has_slept() {
+    pub fn stale_reason(&self) -> Option<String> {
+        if self.is_fresh.load(Ordering::Acquire) && !self.was_suspended() {
             return None;
         }
-        let Heard { trouble, removal, .. } = self.heard();
+        let LastContact { trouble, removal, .. } = self.last_contact();
         if let Some(removal) = removal {
             return Some(format!("this agent was removed or replaced, and no longer serves requests; {removal}"));
         }
@@ -238,8 +238,8 @@ impl Followed {
     }
 
     /// Records a new leaf's `not_before`, and returns whether the leaf is valid by this host's clock.
-    pub(super) fn has_begun(&self, not_before: Timestamp) -> bool {
-        self.early.has_begun(not_before, self.now())
+    pub(super) fn record_leaf_validity(&self, not_before: Timestamp) -> bool {
+        self.early.record_leaf(not_before, self.now())
     }
 
     /// Returns an error message if the latest leaf shows that this host's clock is behind.
@@ -248,44 +248,48 @@ impl Followed {
     }
 
     /// Records the time that a server has just reported.
-    pub(super) fn hear_time(&self, time: Timestamp) {
-        self.servers_time.hear(time);
+    pub(super) fn record_server_time(&self, time: Timestamp) {
+        self.servers_time.record(time);
     }
 
     /// Returns an error message if this host's clock is behind, based on the latest leaf or on the time that a server
     /// reported.
-    pub fn clock_trouble(&self) -> Option<String> {
+    pub fn clock_problem(&self) -> Option<String> {
         self.slow_clock().or_else(|| self.servers_time.slow_clock(self.now()))
     }
 
-    /// Returns whether the agent was suspended for longer than [`SLEEP_MAX`]. The first request after a suspension can
+    /// Returns whether the agent was suspended for longer than [`SUSPEND_MAX`]. The first request after a suspension can
     /// arrive before any background task runs.
-    fn has_slept(&self) -> bool {
+    fn was_suspended(&self) -> bool {
         match self.awake_at.load(Ordering::Acquire) {
             0 => false,
-            awake_at => self.now().since(Timestamp(awake_at)) > SLEEP_MAX,
+            awake_at => self.now().since(Timestamp(awake_at)) > SUSPEND_MAX,
         }
     }
 
     /// Records that the agent is running, and returns whether it had been suspended for too long.
-    pub fn is_awake(&self) -> bool {
-        let has_slept = self.has_slept();
+    pub fn detect_suspend(&self) -> bool {
+        let has_slept = self.was_suspended();
         if has_slept {
-            self.doubt();
+            self.mark_stale();
         }
         self.awake_at.store(self.now().0.max(1), Ordering::Release);
         has_slept
     }
 
     /// Returns the permissions of a token. Waits for a server's response if the token is not cached yet.
-    pub async fn rights(&self, secret: Uuid, deadline: Instant) -> Result<Arc<RightsTold>, UnknownError> {
+    pub async fn permissions(
+        &self,
+        secret: Uuid,
+        deadline: Instant,
+    ) -> Result<Arc<TokenPermissions>, CacheLookupError> {
         let topic = Topic::Token(secret_digest(&secret));
-        match self.know(&topic, Some(secret), deadline).await? {
-            Known::Rights(rights) if rights.expires_at.is_none_or(|end| self.now() < end) => Ok(rights),
+        match self.fetch_topic(&topic, Some(secret), deadline).await? {
+            TopicState::Permissions(rights) if rights.expires_at.is_none_or(|end| self.now() < end) => Ok(rights),
             _ => {
-                self.lock().leave(&topic);
+                self.lock().unsubscribe(&topic);
                 self.asked.notify_one();
-                Err(UnknownError::Nobody)
+                Err(CacheLookupError::TokenNotFound)
             }
         }
     }
@@ -296,50 +300,60 @@ impl Followed {
         target: &Name,
         secret: Option<Uuid>,
         deadline: Instant,
-    ) -> Result<Arc<IntentionsBySource>, UnknownError> {
-        match self.know(&Topic::Destination(target.clone()), secret, deadline).await? {
-            Known::Intentions(intentions) => Ok(intentions),
-            _ => Err(UnknownError::Refused("a server sent an unexpected response for a destination".into())),
+    ) -> Result<Arc<IntentionsBySource>, CacheLookupError> {
+        match self.fetch_topic(&Topic::Destination(target.clone()), secret, deadline).await? {
+            TopicState::Intentions(intentions) => Ok(intentions),
+            _ => Err(CacheLookupError::Refused("a server sent an unexpected response for a destination".into())),
         }
     }
 
-    pub async fn revoked(&self, deadline: Instant) -> Result<Arc<BTreeSet<Serial>>, UnknownError> {
-        match self.know(&Topic::Revoked, None, deadline).await? {
-            Known::Revoked(revoked) => Ok(revoked),
-            _ => Err(UnknownError::Refused("a server sent an unexpected response for the revoked leaves".into())),
+    pub async fn revoked(&self, deadline: Instant) -> Result<Arc<BTreeSet<Serial>>, CacheLookupError> {
+        match self.fetch_topic(&Topic::Revoked, None, deadline).await? {
+            TopicState::Revoked(revoked) => Ok(revoked),
+            _ => Err(CacheLookupError::Refused("a server sent an unexpected response for the revoked leaves".into())),
         }
     }
 
-    async fn know(&self, topic: &Topic, secret: Option<Uuid>, deadline: Instant) -> Result<Known, UnknownError> {
-        let mut known = self.look_at(topic, secret);
+    async fn fetch_topic(
+        &self,
+        topic: &Topic,
+        secret: Option<Uuid>,
+        deadline: Instant,
+    ) -> Result<TopicState, CacheLookupError> {
+        let mut known = self.subscribe(topic, secret);
         // If clients disconnect before the response arrives, the last one cancels the subscription.
-        let _unanswered = Waiting { followed: self, topic };
+        let _unanswered = PendingLookup { followed: self, topic };
         loop {
             known.mark_unchanged();
             // The order matters: a change since `mark_unchanged` is read below, and a later one wakes this task.
-            let is_doubted = self.is_doubted(topic);
+            let is_doubted = self.is_stale(topic);
             let now = known.borrow().clone();
             match now {
                 // The topic has already been removed, so the next request queries a server again.
-                Known::Nobody => return Err(UnknownError::Nobody),
-                Known::Refused(reason) => return Err(UnknownError::Refused(reason)),
-                Known::Unavailable(reason) => return Err(UnknownError::Unavailable(reason)),
-                known if known.is_told() && !is_doubted => return Ok(known),
+                TopicState::TokenNotFound => return Err(CacheLookupError::TokenNotFound),
+                TopicState::Refused(reason) => return Err(CacheLookupError::Refused(reason)),
+                TopicState::Unavailable(reason) => return Err(CacheLookupError::Unavailable(reason)),
+                known if known.has_data() && !is_doubted => return Ok(known),
                 _ => {}
             }
             match timeout_at(deadline, known.changed()).await {
                 Ok(Ok(())) => {}
                 // The topic was evicted, or no server responded.
                 Ok(Err(_)) | Err(_) => {
-                    let trouble = self.heard.borrow().trouble.clone().unwrap_or_else(|| "no connection error was recorded".into());
-                    return Err(UnknownError::NoAnswer(trouble));
+                    let trouble = self
+                        .heard
+                        .borrow()
+                        .trouble
+                        .clone()
+                        .unwrap_or_else(|| "no connection error was recorded".into());
+                    return Err(CacheLookupError::NoResponse(trouble));
                 }
             }
         }
     }
 
     /// Waits until the token's permissions change or the agent unsubscribes from the token.
-    pub async fn rights_change(&self, secret: Uuid) {
+    pub async fn wait_for_permission_change(&self, secret: Uuid) {
         let topic = Topic::Token(secret_digest(&secret));
         let known = self.lock().slots.get(&topic).map(|slot| slot.known.subscribe());
         if let Some(mut known) = known {
@@ -349,11 +363,11 @@ impl Followed {
     }
 
     /// Returns the secret and the permissions of a cached token, by its accessor ID.
-    pub fn of_accessor(&self, accessor: AccessorId) -> Option<(Uuid, Arc<RightsTold>)> {
+    pub fn token_by_accessor(&self, accessor: AccessorId) -> Option<(Uuid, Arc<TokenPermissions>)> {
         let topics = self.lock();
         let slot = topics.slots.get(topics.by_accessor.get(&accessor)?)?;
         let rights = match &*slot.known.borrow() {
-            Known::Rights(rights) => rights.clone(),
+            TopicState::Permissions(rights) => rights.clone(),
             _ => return None,
         };
         let secret = slot.secret?;
@@ -375,7 +389,7 @@ impl Followed {
         ]
     }
 
-    fn look_at(&self, topic: &Topic, secret: Option<Uuid>) -> watch::Receiver<Known> {
+    fn subscribe(&self, topic: &Topic, secret: Option<Uuid>) -> watch::Receiver<TopicState> {
         let now = Instant::now();
         let mut topics = self.lock();
         topics.uses += 1;
@@ -391,63 +405,65 @@ impl Followed {
         if topics.slots.len() >= TOPICS_MAX
             && let Some(oldest) = topics.by_use.first_key_value().map(|(_, topic)| topic.clone())
         {
-            topics.leave(&oldest);
+            topics.unsubscribe(&oldest);
         }
-        let known = watch::Sender::new(Known::Asked);
+        let known = watch::Sender::new(TopicState::Pending);
         let receiver = known.subscribe();
         topics
             .slots
             .insert(topic.clone(), Slot { secret, known, is_doubted: false, accessor: None, used, used_at: now });
         topics.by_use.insert(used, topic.clone());
-        topics.ask(Ask::Follow(topic.clone(), secret));
+        topics.enqueue(TopicRequest::Subscribe(topic.clone(), secret));
         drop(topics);
         self.asked.notify_one();
         receiver
     }
 
     /// Cancels a pending subscription when its last waiting client has gone away.
-    fn forget_unanswered(&self, topic: &Topic) {
+    fn cancel_pending(&self, topic: &Topic) {
         let mut topics = self.lock();
-        let is_last = |slot: &Slot| matches!(*slot.known.borrow(), Known::Asked) && slot.known.receiver_count() <= 1;
+        let is_last =
+            |slot: &Slot| matches!(*slot.known.borrow(), TopicState::Pending) && slot.known.receiver_count() <= 1;
         if topics.slots.get(topic).is_some_and(is_last) {
-            topics.leave(topic);
+            topics.unsubscribe(topic);
         }
     }
 
     /// Unsubscribes from topics that no client has requested recently.
-    pub fn leave_idle(&self) {
+    pub fn unsubscribe_idle(&self) {
         let now = Instant::now();
         let mut topics = self.lock();
         let idle = topics.slots.iter().filter(|(_, slot)| now.duration_since(slot.used_at) >= IDLE_MAX);
         let idle: Vec<Topic> = idle.map(|(topic, _)| topic.clone()).collect();
         for topic in &idle {
-            topics.leave(topic);
+            topics.unsubscribe(topic);
         }
     }
 
     /// Queues a subscription to every topic for a newly connected server.
-    pub(super) fn ask_all(&self) {
+    pub(super) fn resubscribe_all(&self) {
         let mut topics = self.lock();
-        let all = topics.slots.iter().map(|(topic, slot)| Ask::Follow(topic.clone(), slot.secret)).collect();
+        let all =
+            topics.slots.iter().map(|(topic, slot)| TopicRequest::Subscribe(topic.clone(), slot.secret)).collect();
         topics.asks = Some(all);
     }
 
-    pub(super) fn next_ask(&self) -> Option<Ask> {
+    pub(super) fn next_request(&self) -> Option<TopicRequest> {
         self.lock().asks.as_mut()?.pop_front()
     }
 
     /// Waits until another request may have been queued.
-    pub(super) async fn asked(&self) {
+    pub(super) async fn wait_for_request(&self) {
         self.asked.notified().await;
     }
 
     /// Stores a trust bundle from a server, and returns `true`. Ignores a bundle that is older than the cached one,
     /// because that server is lagging.
-    pub(super) fn told_bundle(&self, revision: Revision, told: BundleTold) -> bool {
+    pub(super) fn update_bundle(&self, revision: Revision, told: BundleUpdate) -> bool {
         self.bundle.send_if_modified(|held| {
             let is_older = held.as_ref().is_some_and(|held| held.revision > revision);
             if !is_older {
-                *held = Some(Arc::new(HeldBundle { revision, told }));
+                *held = Some(Arc::new(CachedBundle { revision, told }));
                 // Set this before waking the subscribers. Otherwise they would wait for the next bundle.
                 self.is_fresh.store(true, Ordering::Release);
             }
@@ -455,62 +471,62 @@ impl Followed {
         })
     }
 
-    pub(super) fn told_rights(&self, topic: &Topic, rights: RightsTold) {
+    pub(super) fn update_permissions(&self, topic: &Topic, rights: TokenPermissions) {
         let mut topics = self.lock();
         let Topics { slots, by_accessor, .. } = &mut *topics;
         if let Some(slot) = slots.get_mut(topic) {
             slot.accessor = Some(rights.accessor);
             by_accessor.insert(rights.accessor, topic.clone());
             slot.is_doubted = false;
-            slot.known.send_replace(Known::Rights(Arc::new(rights)));
+            slot.known.send_replace(TopicState::Permissions(Arc::new(rights)));
         }
     }
 
-    pub(super) fn told_intentions(&self, topic: &Topic, intentions: Vec<Intention>) {
-        self.tell(topic, Known::Intentions(Arc::new(IntentionsBySource::new(intentions))));
+    pub(super) fn update_intentions(&self, topic: &Topic, intentions: Vec<Intention>) {
+        self.update_topic(topic, TopicState::Intentions(Arc::new(IntentionsBySource::new(intentions))));
     }
 
-    pub(super) fn told_revoked(&self, topic: &Topic, revoked: BTreeSet<Serial>) {
-        self.tell(topic, Known::Revoked(Arc::new(revoked)));
+    pub(super) fn update_revoked(&self, topic: &Topic, revoked: BTreeSet<Serial>) {
+        self.update_topic(topic, TopicState::Revoked(Arc::new(revoked)));
     }
 
     /// Handles the server's report that no token has this secret. Its permissions are dropped immediately.
-    pub(super) fn told_nobody(&self, topic: &Topic) {
-        self.tell_end(topic, Known::Nobody);
+    pub(super) fn on_token_not_found(&self, topic: &Topic) {
+        self.close_topic(topic, TopicState::TokenNotFound);
     }
 
-    pub(super) fn told_refused(&self, topic: &Topic, reason: String) {
-        self.tell_end(topic, Known::Refused(reason));
+    pub(super) fn on_refused(&self, topic: &Topic, reason: String) {
+        self.close_topic(topic, TopicState::Refused(reason));
     }
 
     /// Drops a topic that the server cannot send at the moment. The agent must not use old state that no server
     /// updates.
-    pub(super) fn told_unavailable(&self, topic: &Topic, reason: String) {
-        self.tell_end(topic, Known::Unavailable(reason));
+    pub(super) fn on_unavailable(&self, topic: &Topic, reason: String) {
+        self.close_topic(topic, TopicState::Unavailable(reason));
     }
 
     /// Rolls back to an older revision, because every server has an older state. Either the datacenter was restored
     /// from a backup, or a server had sent state that was never committed. Every topic is fetched again before it is
     /// used.
-    pub(super) fn go_back_to(&self, revision: Revision) {
+    pub(super) fn roll_back_to(&self, revision: Revision) {
         self.newest.store(revision.0, Ordering::Release);
         self.bundle.send_modify(|held| {
             // Reset the revision to zero, so that the next bundle is accepted.
             *held = held
                 .as_ref()
-                .map(|held| Arc::new(HeldBundle { revision: Revision::default(), told: held.told.clone() }));
+                .map(|held| Arc::new(CachedBundle { revision: Revision::default(), told: held.told.clone() }));
         });
-        self.doubt();
+        self.mark_stale();
     }
 
-    fn tell(&self, topic: &Topic, known: Known) {
+    fn update_topic(&self, topic: &Topic, known: TopicState) {
         if let Some(slot) = self.lock().slots.get_mut(topic) {
             slot.is_doubted = false;
             slot.known.send_replace(known);
         }
     }
 
-    fn tell_end(&self, topic: &Topic, end: Known) {
+    fn close_topic(&self, topic: &Topic, end: TopicState) {
         let mut topics = self.lock();
         if let Some(slot) = topics.slots.get(topic) {
             slot.known.send_replace(end);
@@ -525,19 +541,19 @@ impl Followed {
     }
 
     /// Records a contact with a server, and the revision of its state.
-    pub(super) fn hear(&self, server: &str, revision: Revision) {
+    pub(super) fn record_contact(&self, server: &str, revision: Revision) {
         self.newest.fetch_max(revision.0, Ordering::AcqRel);
         let at = Some(Instant::now());
-        self.heard.send_replace(Heard { at, server: Some(server.to_owned()), ..Heard::default() });
+        self.heard.send_replace(LastContact { at, server: Some(server.to_owned()), ..LastContact::default() });
     }
 
     /// Records that a server no longer accepts this agent's key.
-    pub(super) fn note_removal(&self, message: String) {
+    pub(super) fn record_removal(&self, message: String) {
         self.heard.send_modify(|heard| heard.removal = Some(message));
     }
 
     /// Records that no server is connected.
-    pub(super) fn lose(&self, trouble: String) {
+    pub(super) fn record_disconnect(&self, trouble: String) {
         self.lock().asks = None;
         self.heard.send_modify(|heard| {
             heard.server = None;
@@ -547,13 +563,13 @@ impl Followed {
 
     /// Marks all cached state as stale, after the agent was suspended or removed. The agent serves no requests until a
     /// server has sent the state again.
-    pub(super) fn doubt(&self) {
+    pub(super) fn mark_stale(&self) {
         self.is_fresh.store(false, Ordering::Release);
         self.lock().slots.values_mut().for_each(|slot| slot.is_doubted = true);
     }
 
     /// Returns whether a topic is stale or no longer subscribed.
-    fn is_doubted(&self, topic: &Topic) -> bool {
+    fn is_stale(&self, topic: &Topic) -> bool {
         self.lock().slots.get(topic).is_none_or(|slot| slot.is_doubted)
     }
 
@@ -564,25 +580,25 @@ impl Followed {
 }
 
 /// A guard for a client that waits for the first response on a topic.
-struct Waiting<'a> {
-    followed: &'a Followed,
+struct PendingLookup<'a> {
+    followed: &'a StateCache,
     topic: &'a Topic,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for PendingLookup<'_> {
     fn drop(&mut self) {
-        self.followed.forget_unanswered(self.topic);
+        self.followed.cancel_pending(self.topic);
     }
 }
 
 impl Topics {
-    fn leave(&mut self, topic: &Topic) {
+    fn unsubscribe(&mut self, topic: &Topic) {
         if self.remove(topic) {
-            self.ask(Ask::Leave(topic.clone()));
+            self.enqueue(TopicRequest::Unsubscribe(topic.clone()));
         }
     }
 
-    fn ask(&mut self, ask: Ask) {
+    fn enqueue(&mut self, ask: TopicRequest) {
         if let Some(asks) = &mut self.asks {
             asks.push_back(ask);
         }

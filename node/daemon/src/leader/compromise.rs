@@ -6,9 +6,9 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{
     Command, State, WatchKey,
     compromise::CompromisedServer,
-    plan::compromise::{Response, respond},
+    plan::compromise::{CompromiseStep, respond},
     root::Ca,
-    rotation::{ACK_TIMEOUT, RotationCause, RotationRequest, WantedRoot},
+    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
 };
 use carrack_base::log;
 use carrack_integrations::provider::BuiltinProvider;
@@ -16,10 +16,10 @@ use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
 use super::server_ca::replacement;
-use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
+use crate::server::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose};
 
 /// Interval between checks while a step is blocked.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The leader task that responds to compromised servers.
 pub struct CompromiseTask {
@@ -32,8 +32,8 @@ impl Task for CompromiseTask {
         "respond to compromised servers"
     }
 
-    fn runs(&self) -> Runs {
-        Runs::OnLeader
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -58,7 +58,7 @@ impl Task for CompromiseTask {
                     return Ok(Step::Acted);
                 }
             }
-            failures.into_result(Step::Idle(LOOK_AGAIN))
+            failures.into_result(Step::Idle(CHECK_INTERVAL))
         }
         .boxed()
     }
@@ -66,7 +66,7 @@ impl Task for CompromiseTask {
 
 impl CompromiseTask {
     async fn advance(&self, state: &State, server: &CompromisedServer) -> Result<Step, StepError> {
-        let Some(command) = self.command(state, server)? else { return Ok(Step::Idle(LOOK_AGAIN)) };
+        let Some(command) = self.command(state, server)? else { return Ok(Step::Idle(CHECK_INTERVAL)) };
         propose(&self.replica, command).await?;
         Ok(Step::Acted)
     }
@@ -75,37 +75,41 @@ impl CompromiseTask {
     fn command(&self, state: &State, server: &CompromisedServer) -> Result<Option<Command>, StepError> {
         let CompromisedServer { datacenter, node, reason, .. } = server;
         Ok(Some(match respond(state, server) {
-            Response::RevokeIssuer(issuer) => Command::RevokeIssuer { issuer, reason: reason.clone(), is_forced: true },
-            Response::Remove(node) => Command::RequestRemoval { node },
-            Response::ReplaceServerRoot => replacement(&self.builtin, state, self.replica.log_time())?,
-            Response::DiscardRequest(key) => {
+            CompromiseStep::RevokeIssuer(issuer) => {
+                Command::RevokeIssuer { issuer, reason: reason.clone(), is_forced: true }
+            }
+            CompromiseStep::Remove(node) => Command::RequestRemoval { node },
+            CompromiseStep::ReplaceServerRoot => replacement(&self.builtin, state, self.replica.cluster_time())?,
+            CompromiseStep::DiscardRequest(key) => {
                 log::warn!(%key, %node, "discarding the pending root request, because a compromised server could decrypt its key");
                 Command::DeleteRequestedRoot { key }
             }
-            Response::Taint(root) => Command::TaintRoot { root, reason: RotationCause::Compromise.as_str().to_owned() },
-            Response::MakeRoom(root) => {
+            CompromiseStep::Taint(root) => {
+                Command::TaintRoot { root, reason: RotationCause::Compromise.as_str().to_owned() }
+            }
+            CompromiseStep::EvictRetiredRoot(root) => {
                 log::warn!(%root, "revoking a retired root that no leaf in use depends on, to make room for a root whose key the compromised server never had");
                 Command::RevokeRoot { root, reason: reason.clone(), is_forced: false }
             }
-            Response::Rotate => leading_away(state)?,
-            Response::Close => {
+            CompromiseStep::Rotate => compromise_rotation(state)?,
+            CompromiseStep::Close => {
                 log::warn!(%datacenter, %node, "every root that the compromised server can sign under is retired; each is removed from the trust bundle once no leaf in use depends on it");
                 Command::CloseCompromise { datacenter: datacenter.clone(), node: *node }
             }
-            Response::Wait(_) => return Ok(None),
+            CompromiseStep::Wait(_) => return Ok(None),
         }))
     }
 }
 
 /// Returns the command that starts a rotation without cross-signing, so that no chain leads from the current root to
 /// the new one.
-pub fn leading_away(state: &State) -> Result<Command, StepError> {
+pub fn compromise_rotation(state: &State) -> Result<Command, StepError> {
     let active = state.roots(Ca::Mesh).active().ok_or("there is no active root")?;
     let (provider, key_kind) = (active.made.provider.clone(), state.ca_config().config.key_kind);
     Ok(Command::StartRotation(Box::new(RotationRequest {
         cause: RotationCause::Compromise,
         expected_active: active.made.id,
-        wanted: WantedRoot::Made { provider, key_kind },
+        wanted: RootSource::Generated { provider, key_kind },
         is_bridged: false,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use carrack_authority::{
     Command, State, WatchKey,
     key::Der,
-    plan::renew::LOOK_AGAIN,
+    plan::renew::RECHECK_INTERVAL,
     root::Ca,
     spiffe::{SpiffeUri, TrustDomain},
     trust::{BundleEndpoint, BundleProfile, FederatedBundle},
@@ -20,11 +20,11 @@ use carrack_base::{
     },
     log,
     tls::{
-        bundle_endpoint::{explain_request_error, foreign_client},
+        bundle_endpoint::{explain_request_error, https_spiffe_client},
         clock::TlsClock,
     },
 };
-use carrack_integrations::auth::endpoint::{Remote, body_of, bundle_redirects};
+use carrack_integrations::auth::endpoint::{RemoteEndpoint, bundle_redirects, read_body};
 use carrack_raft::{AppliedState, Replica};
 use futures::{
     StreamExt,
@@ -34,8 +34,8 @@ use futures::{
 use tokio::time::{Instant, timeout};
 
 use crate::server::{
-    federation::bundle_fetch_status::{BundleTroubles, LastFetch},
-    reconciler::{Runs, Step, StepError, Task, propose},
+    federation::bundle_fetch_status::{BundleFetchStatus, LastFetch},
+    reconciler::{Step, StepError, Task, TaskScope, propose},
 };
 
 /// Timeout of one fetch, including its redirects.
@@ -53,7 +53,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub struct FederatedBundlesTask {
     pub replica: Replica,
     pub clock: TlsClock,
-    pub troubles: Arc<BundleTroubles>,
+    pub troubles: Arc<BundleFetchStatus>,
 }
 
 impl Task for FederatedBundlesTask {
@@ -61,8 +61,8 @@ impl Task for FederatedBundlesTask {
         "fetch federated bundles"
     }
 
-    fn runs(&self) -> Runs {
-        Runs::Everywhere
+    fn scope(&self) -> TaskScope {
+        TaskScope::Everywhere
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -77,7 +77,7 @@ impl Task for FederatedBundlesTask {
                 let state = &observed.state;
                 self.troubles.forget_deleted(state);
                 let (has_leader, is_leader) = self.leadership();
-                let mut pause = LOOK_AGAIN;
+                let mut pause = RECHECK_INTERVAL;
                 for bundle in state.federated_bundles().filter(|_| state.primary().is_none()) {
                     let Some(endpoint) = &bundle.endpoint else { continue };
                     pause = pause.min(CHECK_INTERVAL);
@@ -134,7 +134,7 @@ impl FederatedBundlesTask {
         let (current, interval, error) = match result.await {
             Ok((current, interval)) => (current, interval, None),
             Err(error) => {
-                if self.troubles.of(&bundle).as_ref() != Some(&error) {
+                if self.troubles.last_error(&bundle).as_ref() != Some(&error) {
                     log::warn!(%trust_domain, url = endpoint.url, error, "a federated bundle cannot be refreshed");
                 }
                 (bundle.clone(), poll_interval(stored.refresh_hint).min(RETRY_INTERVAL_MAX), Some(error))
@@ -151,13 +151,15 @@ impl FederatedBundlesTask {
 
     async fn fetch(&self, state: &State, endpoint: &BundleEndpoint) -> Result<Bundle, String> {
         let client = match &endpoint.profile {
-            BundleProfile::Web => Remote { url: endpoint.url.clone(), ca: None }.bundle_client(FETCH_TIMEOUT)?,
+            BundleProfile::Web => {
+                RemoteEndpoint { url: endpoint.url.clone(), ca: None }.bundle_client(FETCH_TIMEOUT)?
+            }
             BundleProfile::Spiffe(id) => {
                 let id: SpiffeUri = id.parse().map_err(|error| {
                     format!("the endpoint's SPIFFE ID is invalid: {error}; correct it with `carrack bundle federate`")
                 })?;
                 let roots = endpoint_roots(state, id.trust_domain())?;
-                foreign_client(roots, id, &self.clock, bundle_redirects(), FETCH_TIMEOUT)?
+                https_spiffe_client(roots, id, &self.clock, bundle_redirects(), FETCH_TIMEOUT)?
             }
         };
         let response = client.get(&endpoint.url).send().await.map_err(explain_request_error)?;
@@ -166,7 +168,7 @@ impl FederatedBundlesTask {
         }
         let unusable =
             |reason: String| format!("the endpoint's response is not a usable bundle: {reason}; check the URL");
-        let body = body_of(response, SOURCE_BYTES_MAX).await.map_err(unusable)?;
+        let body = read_body(response, SOURCE_BYTES_MAX).await.map_err(unusable)?;
         let text = String::from_utf8(body).map_err(|_| unusable("it is not UTF-8".into()))?;
         document::read_fetched(&text).map_err(unusable)
     }

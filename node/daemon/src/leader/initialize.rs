@@ -6,8 +6,8 @@ use std::sync::Arc;
 use carrack_authority::{
     Command, State, WatchKey,
     plan::{
-        initialize::{Initialize, plan},
-        renew::LOOK_AGAIN,
+        initialize::{InitializeStep, plan},
+        renew::RECHECK_INTERVAL,
     },
     root::Ca,
 };
@@ -16,7 +16,7 @@ use carrack_integrations::provider::{Providers, RootRequest, builtin::BUILTIN};
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::reconciler::{Runs, Step, StepError, Task, propose};
+use crate::server::reconciler::{Step, StepError, Task, TaskScope, propose};
 
 /// The name of this task in `status`.
 pub const INITIALIZE: &str = "initialize the CA";
@@ -32,8 +32,8 @@ impl Task for InitializeTask {
         INITIALIZE
     }
 
-    fn runs(&self) -> Runs {
-        Runs::OnLeader
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -43,9 +43,9 @@ impl Task for InitializeTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             match plan(&observed.state) {
-                None => Ok(Step::Idle(LOOK_AGAIN)),
-                Some(Initialize::MakeRoot) => self.make_root(&observed.state).await,
-                Some(Initialize::Activate { root, expected }) => {
+                None => Ok(Step::Idle(RECHECK_INTERVAL)),
+                Some(InitializeStep::GenerateRoot) => self.create_root(&observed.state).await,
+                Some(InitializeStep::Activate { root, expected }) => {
                     let command = Command::ActivateRoot { ca: Ca::Mesh, root, expected, expected_active: None };
                     propose(&self.replica, command).await?;
                     log::info!(%root, "the mesh CA now has an active root");
@@ -58,10 +58,10 @@ impl Task for InitializeTask {
 }
 
 impl InitializeTask {
-    async fn make_root(&self, state: &State) -> Result<Step, StepError> {
+    async fn create_root(&self, state: &State) -> Result<Step, StepError> {
         let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
-        let request = RootRequest::new(state, cluster, self.replica.log_time(), "first");
-        let root = self.providers.named(state, BUILTIN)?.make_root(request).await?;
+        let request = RootRequest::new(state, cluster, self.replica.cluster_time(), "first");
+        let root = self.providers.by_name(state, BUILTIN)?.create_root(request).await?;
         propose(&self.replica, Command::PublishRoot { ca: Ca::Mesh, root }).await?;
         Ok(Step::Acted)
     }

@@ -14,19 +14,19 @@ use futures::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
 use crate::server::{
-    cluster::quorum_check::{Staying, name},
-    reconciler::{Runs, Step, StepError, Task, propose},
+    cluster::quorum_check::{RemainingVoters, name},
+    reconciler::{Step, StepError, Task, TaskScope, propose},
 };
 
 /// Interval for polling replication lag while nothing else changes. No event signals that a learner has caught up.
-const LOOK_AT_LAG: Duration = Duration::from_millis(500);
+const LAG_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A server that has not responded for this long is considered down. As a voter it would count toward the quorum size
 /// without voting.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout of one membership change.
-const CHANGE_WITHIN: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The leader task that keeps the Raft membership in sync with the server records.
 pub struct MembersTask {
@@ -38,8 +38,8 @@ impl Task for MembersTask {
         "members"
     }
 
-    fn runs(&self) -> Runs {
-        Runs::OnLeader
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -50,7 +50,7 @@ impl Task for MembersTask {
         async move {
             let status = self.replica.status();
             match plan(&observed.state, &membership(&status)) {
-                None => Ok(Step::Idle(LOOK_AT_LAG)),
+                None => Ok(Step::Idle(LAG_POLL_INTERVAL)),
                 Some(action) => {
                     if !matches!(action, MemberAction::Hold { .. }) {
                         let node = match &action {
@@ -77,7 +77,7 @@ impl Task for MembersTask {
 impl MembersTask {
     async fn act(&self, action: MemberAction, state: &State, status: &Status) -> Result<(), StepError> {
         let seen = status.leadership.membership.id;
-        let deadline = Instant::now() + CHANGE_WITHIN;
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
         match action {
             MemberAction::FinishJoint => self.replica.finish_joint(seen, deadline).await?,
             MemberAction::AddLearner { node, address } => {
@@ -91,19 +91,23 @@ impl MembersTask {
             MemberAction::RemoveFromRaft { node } => {
                 // Probe the voters now. If one has just gone down, the change could never commit and the cluster would
                 // lose its leader.
-                let answering = self.replica.answering().await;
+                let answering = self.replica.reachable_voters().await;
                 let voters = &status.leadership.membership.voters;
-                if let Some(reason) = Staying::without(node, state, voters, |voter| answering.contains(voter)).hold() {
-                    return Err(not_yet(state, node, &reason));
+                if let Some(reason) =
+                    RemainingVoters::without(node, state, voters, |voter| answering.contains(voter)).removal_blocker()
+                {
+                    return Err(removal_blocked(state, node, &reason));
                 }
                 self.replica.remove(node, seen, deadline).await?;
             }
             MemberAction::Hold { node, .. } => {
                 let voters = &status.leadership.membership.voters;
-                let staying = Staying::without(node, state, voters, |voter| answers(status, *voter));
+                let staying = RemainingVoters::without(node, state, voters, |voter| is_reachable(status, *voter));
                 // The plan may be outdated. If the voters respond by now, the next step removes the server.
-                let reason = staying.hold().unwrap_or_else(|| "a majority of the remaining voters was unreachable a moment ago".into());
-                return Err(not_yet(state, node, &reason));
+                let reason = staying
+                    .removal_blocker()
+                    .unwrap_or_else(|| "a majority of the remaining voters was unreachable a moment ago".into());
+                return Err(removal_blocked(state, node, &reason));
             }
             MemberAction::RemoveServer { node, expected } => {
                 drop(propose(&self.replica, Command::RemoveServer { node, expected }).await?);
@@ -113,12 +117,12 @@ impl MembersTask {
     }
 }
 
-fn not_yet(state: &State, node: NodeId, reason: &str) -> StepError {
+fn removal_blocked(state: &State, node: NodeId, reason: &str) -> StepError {
     format!("{} is not removed yet, keep it running: {reason}", name(state, node)).into()
 }
 
 /// Returns whether the plan counts a voter as reachable.
-fn answers(status: &Status, voter: NodeId) -> bool {
+fn is_reachable(status: &Status, voter: NodeId) -> bool {
     let known = || known_lag(status.replication.get(&voter)?);
     voter == status.leadership.node || known().is_some()
 }
@@ -126,7 +130,7 @@ fn answers(status: &Status, voter: NodeId) -> bool {
 /// Returns how many log entries a server is behind. Returns `None` if it has not responded recently or has not
 /// replicated any entry.
 fn known_lag(replication: &Replication) -> Option<u64> {
-    let is_there = replication.answered.is_some_and(|ago| ago <= ANSWERED_WITHIN);
+    let is_there = replication.answered.is_some_and(|ago| ago <= LIVENESS_TIMEOUT);
     (is_there && replication.matched.is_some()).then_some(replication.behind)
 }
 

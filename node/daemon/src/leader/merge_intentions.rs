@@ -7,15 +7,15 @@ use carrack_authority::{
     Command, WatchKey,
     intention::Party,
     plan::{
-        merge_intentions::{Merge, plan},
-        renew::LOOK_AGAIN,
+        merge_intentions::{DestinationMerge, plan},
+        renew::RECHECK_INTERVAL,
     },
 };
 use carrack_base::log;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::reconciler::{Runs, Step, StepError, Task, propose};
+use crate::server::reconciler::{Step, StepError, Task, TaskScope, propose};
 
 /// The leader task that merges duplicate destinations, one per step.
 pub struct MergeIntentionsTask {
@@ -27,8 +27,8 @@ impl Task for MergeIntentionsTask {
         "merge intentions of one destination"
     }
 
-    fn runs(&self) -> Runs {
-        Runs::OnLeader
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -37,7 +37,7 @@ impl Task for MergeIntentionsTask {
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            let Some(merge) = plan(&observed.state) else { return Ok(Step::Idle(LOOK_AGAIN)) };
+            let Some(merge) = plan(&observed.state) else { return Ok(Step::Idle(RECHECK_INTERVAL)) };
             self.merge(merge).await?;
             Ok(Step::Acted)
         }
@@ -46,7 +46,10 @@ impl Task for MergeIntentionsTask {
 }
 
 impl MergeIntentionsTask {
-    async fn merge(&self, Merge { name, others, put, contradictions }: Merge) -> Result<(), StepError> {
+    async fn merge(
+        &self,
+        DestinationMerge { name, others, put, contradictions }: DestinationMerge,
+    ) -> Result<(), StepError> {
         for (expected, intention) in put {
             propose(&self.replica, Command::PutIntention { expected, intention: Box::new(intention) }).await?;
         }

@@ -4,16 +4,16 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, WatchKey,
-    plan::{namespaces::plan, renew::LOOK_AGAIN},
+    plan::{namespaces::plan, renew::RECHECK_INTERVAL},
 };
 use carrack_base::log;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
+use crate::server::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose};
 
 /// Minimum interval between checks.
-const LOOK_SOON: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// The leader task that makes the names of deleted namespaces available again.
 pub struct NamespacesTask {
@@ -25,8 +25,8 @@ impl Task for NamespacesTask {
         "free the names of deleted namespaces"
     }
 
-    fn runs(&self) -> Runs {
-        Runs::OnLeader
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -38,7 +38,7 @@ impl Task for NamespacesTask {
             let now = observed.state.now();
             let (commands, look_again) = plan(&observed.state, now);
             if commands.is_empty() {
-                let pause = look_again.map_or(LOOK_AGAIN, |at| at.since(now).clamp(LOOK_SOON, LOOK_AGAIN));
+                let pause = look_again.map_or(RECHECK_INTERVAL, |at| at.since(now).clamp(CHECK_INTERVAL_MIN, RECHECK_INTERVAL));
                 return Ok(Step::Idle(pause));
             }
             let mut failures = ItemFailures::default();

@@ -6,21 +6,21 @@ use carrack_authority::{
     Command, State, WatchKey,
     id::KeyId,
     plan::{
-        renew::LOOK_AGAIN,
-        rotate::{Prune, compromised, prune},
+        renew::RECHECK_INTERVAL,
+        rotate::{PrunableRoot, drained_compromised_roots, prune},
     },
     root::Ca,
     rotation::RotationCause,
 };
 use carrack_base::log;
 use carrack_integrations::provider::Providers;
-use carrack_raft::{AppliedState, Replica, error_chain::chain_of};
+use carrack_raft::{AppliedState, Replica, error_chain::format_chain};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
+use crate::server::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose};
 
 /// Minimum interval between checks. Certificates expire on whole seconds.
-const LOOK_SOON: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// The leader task that removes retired roots from the trust bundle.
 pub struct PruneTask {
@@ -31,14 +31,14 @@ pub struct PruneTask {
 impl PruneTask {
     /// Releases the provider's resources for a root. A provider failure does not prevent the root's removal from the
     /// trust bundle.
-    async fn leave(&self, state: &State, id: &KeyId) {
+    async fn release_root(&self, state: &State, id: &KeyId) {
         let Some(root) = state.roots(Ca::Mesh).find(id) else { return };
-        let left = match self.providers.of(state, root) {
-            Ok(provider) => provider.leave(root).await,
+        let left = match self.providers.for_root(state, root) {
+            Ok(provider) => provider.release_root(root).await,
             Err(error) => Err(error),
         };
         if let Err(error) = left {
-            let (root, error) = (id, chain_of(&error));
+            let (root, error) = (id, format_chain(&error));
             log::warn!(%root, error, "the CA provider could not release a root that is being removed from the trust bundle; delete the root in the provider manually");
         }
     }
@@ -49,8 +49,8 @@ impl Task for PruneTask {
         "prune retired roots"
     }
 
-    fn runs(&self) -> Runs {
-        Runs::OnLeader
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -62,14 +62,14 @@ impl Task for PruneTask {
             let now = observed.state.now();
             let (prunes, look_again) = prune(&observed.state, now);
             let mut failures = ItemFailures::default();
-            for Prune { root, expected } in &prunes {
-                self.leave(&observed.state, root).await;
+            for PrunableRoot { root, expected } in &prunes {
+                self.release_root(&observed.state, root).await;
                 let result = propose(&self.replica, Command::PruneRoot { root: *root, expected: *expected }).await;
                 if failures.check(format_args!("root {root}"), result).is_some() {
                     log::info!(%root, "removed the retired root from the trust bundle, because nothing depends on it any longer");
                 }
             }
-            let (drained, is_draining) = compromised(&observed.state);
+            let (drained, is_draining) = drained_compromised_roots(&observed.state);
             for root in &drained {
                 let (root, reason) = (*root, RotationCause::Compromise.as_str().to_owned());
                 let result = propose(&self.replica, Command::RevokeRoot { root, reason, is_forced: false }).await;
@@ -79,9 +79,9 @@ impl Task for PruneTask {
             }
             if is_draining {
                 // Poll, because no watch fires when a leaf is reissued.
-                return failures.into_result(Step::Idle(LOOK_SOON));
+                return failures.into_result(Step::Idle(CHECK_INTERVAL_MIN));
             }
-            let pause = look_again.map_or(LOOK_AGAIN, |at| at.since(now).clamp(LOOK_SOON, LOOK_AGAIN));
+            let pause = look_again.map_or(RECHECK_INTERVAL, |at| at.since(now).clamp(CHECK_INTERVAL_MIN, RECHECK_INTERVAL));
             failures.into_result(if prunes.is_empty() && drained.is_empty() { Step::Idle(pause) } else { Step::Acted })
         }
         .boxed()

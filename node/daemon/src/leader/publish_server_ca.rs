@@ -17,21 +17,21 @@ use futures::{
 };
 use tokio::time::Instant;
 
-use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task};
+use crate::server::reconciler::{ItemFailures, Step, StepError, Task, TaskScope};
 
 /// Interval at which unchanged roots are published again.
-const AGAIN: Duration = Duration::from_secs(600);
+const REPUBLISH_INTERVAL: Duration = Duration::from_secs(600);
 /// Interval between checks.
-const REST: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of concurrent requests to one cluster. Logins share the same connections, so this is well below their
 /// concurrency limit.
-const NAMESPACES_AT_ONCE: usize = 16;
+const CONCURRENT_REQUESTS_MAX: usize = 16;
 
 /// The name of this task in `status`.
 pub const NAME: &str = "publish the server CA in Kubernetes";
 
 /// The roots that were last published to one namespace of one cluster, and the time of that.
-struct Sent {
+struct PublishedRoots {
     roots: String,
     at: Instant,
 }
@@ -39,7 +39,7 @@ struct Sent {
 /// The leader task that keeps the server CA ConfigMaps up to date.
 pub struct PublishServerCaTask {
     kubernetes: Arc<Kubernetes>,
-    sent: Mutex<BTreeMap<(Name, String), Sent>>,
+    sent: Mutex<BTreeMap<(Name, String), PublishedRoots>>,
 }
 
 impl PublishServerCaTask {
@@ -49,21 +49,21 @@ impl PublishServerCaTask {
 
     fn is_due(&self, place: &(Name, String), roots: &str) -> bool {
         let sent = self.sent.lock().unwrap_or_else(PoisonError::into_inner);
-        sent.get(place).is_none_or(|sent| sent.roots != roots || sent.at.elapsed() >= AGAIN)
+        sent.get(place).is_none_or(|sent| sent.roots != roots || sent.at.elapsed() >= REPUBLISH_INTERVAL)
     }
 
     /// Publishes the roots to each of the auth method's namespaces that is due. Returns the items that failed, each
     /// with its error.
     async fn publish_all(&self, method: &AuthMethod, roots: &str) -> Vec<(String, String)> {
         let name = &method.name;
-        let settings = match Settings::stored(&method.config) {
+        let settings = match Settings::from_stored(&method.config) {
             Ok(settings) => settings,
             Err(error) => return vec![(format!("auth method `{name}`"), error)],
         };
         let places = settings.server_ca_namespaces.iter().map(|namespace| (name.clone(), namespace.clone()));
         let due = places.filter(|place| self.is_due(place, roots));
         let requests: Vec<_> = due.map(|place| self.publish(place, &settings, roots).boxed()).collect();
-        let failures: Vec<_> = stream::iter(requests).buffer_unordered(NAMESPACES_AT_ONCE).collect().await;
+        let failures: Vec<_> = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS_MAX).collect().await;
         let mut failures: Vec<_> = failures.into_iter().flatten().collect();
         failures.sort();
         failures
@@ -74,7 +74,7 @@ impl PublishServerCaTask {
         if let Err(error) = self.kubernetes.publish_server_ca(method, settings, namespace, roots).await {
             return Some((format!("namespace {namespace}"), format!("auth method `{method}`: {error}")));
         }
-        let sent = Sent { roots: roots.into(), at: Instant::now() };
+        let sent = PublishedRoots { roots: roots.into(), at: Instant::now() };
         self.sent.lock().unwrap_or_else(PoisonError::into_inner).insert(place, sent);
         None
     }
@@ -85,8 +85,8 @@ impl Task for PublishServerCaTask {
         NAME
     }
 
-    fn runs(&self) -> Runs {
-        Runs::OnLeader
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -98,14 +98,17 @@ impl Task for PublishServerCaTask {
             let state = &observed.state;
             let roots: Vec<_> = state.roots(Ca::Server).bundle().iter().map(|it| it.made.certificate.clone()).collect();
             let roots = pem::encode_certificates(&roots);
-            self.sent.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, sent| sent.at.elapsed() < AGAIN);
+            self.sent
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .retain(|_, sent| sent.at.elapsed() < REPUBLISH_INTERVAL);
             let methods = state.logins().methods().filter(|method| method.kind == KUBERNETES);
             let requests: Vec<_> = methods.map(|method| self.publish_all(method, &roots)).collect();
             let mut failures = ItemFailures::default();
             for (item, error) in join_all(requests).await.into_iter().flatten() {
                 failures.add(item, error);
             }
-            let Some(summary) = failures.summary() else { return Ok(Step::Idle(REST)) };
+            let Some(summary) = failures.summary() else { return Ok(Step::Idle(CHECK_INTERVAL)) };
             Err(format!("pods may not have the current server CA: {summary}").into())
         }
         .boxed()

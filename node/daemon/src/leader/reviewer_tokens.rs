@@ -3,29 +3,29 @@
 
 use std::sync::Arc;
 
-use carrack_authority::{Command, WatchKey, login::AuthMethod, plan::renew::LOOK_AGAIN};
+use carrack_authority::{Command, WatchKey, login::AuthMethod, plan::renew::RECHECK_INTERVAL};
 use carrack_integrations::auth::kubernetes::{KUBERNETES, Kubernetes, settings::Settings};
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
+use crate::server::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose};
 
 /// The name of this task in `status`.
 pub const NAME: &str = "maintain reviewer tokens";
 
 /// The leader task that keeps every reviewer token sealed to exactly the current servers.
-pub struct ReviewersTask {
+pub struct ReviewerTokensTask {
     pub replica: Replica,
     pub kubernetes: Arc<Kubernetes>,
 }
 
-impl Task for ReviewersTask {
+impl Task for ReviewerTokensTask {
     fn name(&self) -> &'static str {
         NAME
     }
 
-    fn runs(&self) -> Runs {
-        Runs::OnLeader
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -44,17 +44,19 @@ impl Task for ReviewersTask {
                     return Ok(Step::Acted);
                 }
             }
-            failures.into_result(Step::Idle(LOOK_AGAIN))
+            failures.into_result(Step::Idle(RECHECK_INTERVAL))
         }
         .boxed()
     }
 }
 
-impl ReviewersTask {
+impl ReviewerTokensTask {
     async fn maintain(&self, method: &AuthMethod, recipients: &[String]) -> Result<Step, StepError> {
-        let settings = Settings::stored(&method.config)?;
-        settings.check_token_file(self.replica.log_time()).await?;
-        let Some(method) = self.resealed(method, settings, recipients)? else { return Ok(Step::Idle(LOOK_AGAIN)) };
+        let settings = Settings::from_stored(&method.config)?;
+        settings.check_token_file(self.replica.cluster_time()).await?;
+        let Some(method) = self.resealed(method, settings, recipients)? else {
+            return Ok(Step::Idle(RECHECK_INTERVAL));
+        };
         propose(&self.replica, Command::PutAuthMethod { expected: method.modified, method: Box::new(method) }).await?;
         Ok(Step::Acted)
     }
@@ -70,7 +72,10 @@ impl ReviewersTask {
             return Ok(None);
         }
         let of = |why: String| format!("its ServiceAccountJWT: {why}");
-        let token = self.kubernetes.unsealed(&method.name, &settings).map_err(|trouble| of(trouble.to_string()))?;
+        let token = self
+            .kubernetes
+            .unseal_reviewer_token(&method.name, &settings)
+            .map_err(|trouble| of(trouble.to_string()))?;
         let token = token.ok_or("the settings contain no reviewer token")?;
         let sealed = self.kubernetes.seal(&token, recipients.to_vec()).map_err(of)?;
         let config = serde_json::to_string(&Settings { token: Some(sealed), ..settings })?;

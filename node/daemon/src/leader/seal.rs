@@ -5,18 +5,18 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command, WatchKey,
-    external_ca::{OutsideProvider, RequestedRoot},
+    external_ca::{ExternalProvider, RequestedRoot},
     plan::{
-        renew::LOOK_AGAIN,
-        seal::{Reseal, Sealed, plan},
+        renew::RECHECK_INTERVAL,
+        seal::{Reseal, SealedRecord, plan},
     },
     root::Ca,
 };
-use carrack_integrations::provider::{BuiltinProvider, SealTo};
+use carrack_integrations::provider::{BuiltinProvider, SealRecipients};
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
+use crate::server::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose};
 
 /// The leader task that keeps root keys and CA provider settings sealed to exactly the current servers.
 pub struct SealTask {
@@ -29,8 +29,8 @@ impl Task for SealTask {
         "seal root keys"
     }
 
-    fn runs(&self) -> Runs {
-        Runs::OnLeader
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -47,7 +47,7 @@ impl Task for SealTask {
         async move {
             let reseals = plan(&observed.state);
             if reseals.is_empty() {
-                return Ok(Step::Idle(LOOK_AGAIN));
+                return Ok(Step::Idle(RECHECK_INTERVAL));
             }
             let mut failures = ItemFailures::default();
             for reseal in reseals {
@@ -63,18 +63,18 @@ impl Task for SealTask {
 impl SealTask {
     async fn reseal(&self, reseal: Reseal) -> Result<(), StepError> {
         let Some(former) = reseal.sealed.key() else { return Ok(()) };
-        let seal_to = SealTo { slots: reseal.slots, recovery: reseal.recovery };
+        let seal_to = SealRecipients { slots: reseal.slots, recovery: reseal.recovery };
         let anew = self.builtin.reseal(former, &seal_to).map_err(|error| error.to_string())?;
         let command = match reseal.sealed {
-            Sealed::Root(ca, root) => {
+            SealedRecord::Root(ca, root) => {
                 Command::ResealRoot { ca, root: root.made.id, expected: root.modified, sealed: anew }
             }
-            Sealed::Provider(provider) => {
-                let (expected, provider) = (provider.modified, OutsideProvider::clone(&provider));
-                let provider = Box::new(OutsideProvider { settings: anew, ..provider });
-                Command::PutOutsideProvider { expected, provider }
+            SealedRecord::Provider(provider) => {
+                let (expected, provider) = (provider.modified, ExternalProvider::clone(&provider));
+                let provider = Box::new(ExternalProvider { settings: anew, ..provider });
+                Command::PutExternalProvider { expected, provider }
             }
-            Sealed::RequestedRoot(requested) => {
+            SealedRecord::RequestedRoot(requested) => {
                 let (expected, requested) = (requested.modified, RequestedRoot::clone(&requested));
                 let requested = Box::new(RequestedRoot { sealed_key: Some(anew), ..requested });
                 Command::PutRequestedRoot { expected, requested }

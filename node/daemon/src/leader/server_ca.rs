@@ -5,30 +5,30 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
-    plan::server_ca::{ServerCa, expired_at, server_ca},
+    plan::server_ca::{ServerCaStep, expired_at, server_ca},
     root::Ca,
     time::Timestamp,
 };
 use carrack_base::log;
-use carrack_integrations::provider::{BuiltinProvider, SealTo};
+use carrack_integrations::provider::{BuiltinProvider, SealRecipients};
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::{
-    cluster::absent_servers::Presence,
-    reconciler::{Runs, Step, StepError, Task, propose},
+    cluster::absent_servers::ServerPresence,
+    reconciler::{Step, StepError, Task, TaskScope, propose},
 };
 
 /// Interval for polling which servers are reachable.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The shorter polling interval while a previous root is still in the trust bundle.
-const LOOK_SOON: Duration = Duration::from_secs(5);
+const DRAIN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The leader task that replaces the server CA's root before it expires.
 pub struct ServerCaTask {
     pub replica: Replica,
     pub builtin: Arc<BuiltinProvider>,
-    pub presence: Arc<Presence>,
+    pub presence: Arc<ServerPresence>,
 }
 
 impl Task for ServerCaTask {
@@ -36,8 +36,8 @@ impl Task for ServerCaTask {
         "replace the server CA's root"
     }
 
-    fn runs(&self) -> Runs {
-        Runs::OnLeader
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -46,19 +46,19 @@ impl Task for ServerCaTask {
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            let (state, now) = (&observed.state, self.replica.log_time());
+            let (state, now) = (&observed.state, self.replica.cluster_time());
             match server_ca(state, now, &self.presence.absent(&self.replica)) {
-                Some(ServerCa::Replace) => {
+                Some(ServerCaStep::Replace) => {
                     propose(&self.replica, replacement(&self.builtin, state, now)?).await?;
                     log::info!("replaced the server CA's root, which was about to expire");
                 }
-                Some(ServerCa::Prune { root, expected }) => {
+                Some(ServerCaStep::Prune { root, expected }) => {
                     propose(&self.replica, Command::PruneServerRoot { root, expected }).await?;
                     log::info!(%root, "removed the server CA's retired root from the trust bundle, because no server uses a certificate issued under it");
                 }
                 None => {
                     let is_draining = state.roots(Ca::Server).bundle().len() > 1;
-                    return Ok(Step::Idle(if is_draining { LOOK_SOON } else { LOOK_AGAIN }));
+                    return Ok(Step::Idle(if is_draining { DRAIN_CHECK_INTERVAL } else { CHECK_INTERVAL }));
                 }
             }
             Ok(Step::Acted)
@@ -82,11 +82,11 @@ pub fn replacement(builtin: &BuiltinProvider, state: &State, now: Timestamp) -> 
 pub fn operator_replacement(builtin: &BuiltinProvider, state: &State, now: Timestamp) -> Result<Command, StepError> {
     let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
     let former = state.roots(Ca::Server).active().ok_or("the server CA has no root")?;
-    let seal_to = SealTo { slots: state.sealing_slots(), recovery: cluster.recovery.clone() };
+    let seal_to = SealRecipients { slots: state.sealing_slots(), recovery: cluster.recovery.clone() };
     let root = if expired_at(state, now).is_some() {
-        builtin.make_server_root(&cluster.id, &cluster.datacenter, now, &seal_to)?
+        builtin.generate_server_root(&cluster.id, &cluster.datacenter, now, &seal_to)?
     } else {
-        builtin.make_next_server_root(&cluster.id, &cluster.datacenter, now, &seal_to, former)?
+        builtin.generate_next_server_root(&cluster.id, &cluster.datacenter, now, &seal_to, former)?
     };
     Ok(Command::ReplaceServerRoot { expected_active: former.made.id, root: Box::new(root) })
 }

@@ -8,7 +8,7 @@ use carrack_authority::{
     issuer::SignedIssuer,
     member::ServerCertificate,
     plan::{
-        renew::LOOK_AGAIN,
+        renew::RECHECK_INTERVAL,
         sign::{SignIssuer, SignServerCertificate, issuers, server_certificates},
     },
     root::Ca,
@@ -19,7 +19,7 @@ use carrack_integrations::provider::{BuiltinProvider, IssuerToSign, Providers, b
 use carrack_raft::{AppliedState, Replica, ports::Entropy};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::reconciler::{ItemFailures, Runs, Step, StepError, Task, propose};
+use crate::server::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose};
 
 /// The lifetime of a server certificate. It is renewed after half of this time.
 pub const SERVER_CERTIFICATE_TTL: Duration = Duration::from_secs(30 * 86_400);
@@ -38,8 +38,8 @@ impl Task for SignTask {
         "sign requests of servers"
     }
 
-    fn runs(&self) -> Runs {
-        Runs::OnLeader
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -56,7 +56,7 @@ impl SignTask {
     async fn sign_all(&self, state: &State) -> Result<Step, StepError> {
         let (certificates, issuers) = (server_certificates(state), issuers(state));
         if certificates.is_empty() && issuers.is_empty() {
-            return Ok(Step::Idle(LOOK_AGAIN));
+            return Ok(Step::Idle(RECHECK_INTERVAL));
         }
         let mut failures = ItemFailures::default();
         for request in certificates {
@@ -77,7 +77,7 @@ impl SignTask {
             csr,
             cluster,
             member: &wanted.member,
-            now: self.replica.log_time(),
+            now: self.replica.cluster_time(),
             ttl: self.server_certificate_ttl,
             serial: random_serial(&*self.entropy),
         };
@@ -99,10 +99,12 @@ impl SignTask {
         let csr = VerifiedIssuerCsr::verify(wanted.request.csr.as_bytes(), &CsrLimits::default())?;
         if *csr.trust_domain() != cluster.trust_domain {
             let (theirs, ours) = (csr.trust_domain(), &cluster.trust_domain);
-            return Err(format!("its CSR is for the trust domain {theirs}, but this cluster's trust domain is {ours}").into());
+            return Err(
+                format!("its CSR is for the trust domain {theirs}, but this cluster's trust domain is {ours}").into()
+            );
         }
         let ttl = state.ca_config().config.intermediate_ttl;
-        let (now, ttl) = state.clock().life_of_ca(self.replica.log_time(), ttl);
+        let (now, ttl) = state.clock().ca_validity(self.replica.cluster_time(), ttl);
         let to_sign = IssuerToSign {
             csr,
             datacenter: cluster.datacenter.clone(),
@@ -111,7 +113,7 @@ impl SignTask {
             ttl,
             serial: random_serial(&*self.entropy),
         };
-        let signed = self.providers.of(state, &wanted.root)?.sign_issuer(&wanted.root, to_sign).await?;
+        let signed = self.providers.for_root(state, &wanted.root)?.sign_issuer(&wanted.root, to_sign).await?;
         let answer = SignedIssuer {
             node: wanted.request.node,
             expected: wanted.request.revision,

@@ -8,10 +8,10 @@ use carrack_base::{data_directory::DataDirectory, log};
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
-use crate::server::reconciler::{Runs, Step, StepError, Task, propose};
+use crate::server::reconciler::{Step, StepError, Task, TaskScope, propose};
 
 /// Interval between checks once the data directory no longer requests a recovery.
-const LOOK_AGAIN: Duration = Duration::from_secs(3600);
+const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The leader task that removes lost servers. It runs only after an operator has started the server as the sole
 /// survivor, and only until the other servers are removed.
@@ -26,8 +26,8 @@ impl Task for SurvivorTask {
         "remove lost servers"
     }
 
-    fn runs(&self) -> Runs {
-        Runs::OnLeader
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -36,13 +36,13 @@ impl Task for SurvivorTask {
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            if !self.data.goes_on_alone()? {
-                return Ok(Step::Idle(LOOK_AGAIN));
+            if !self.data.is_recovery_requested()? {
+                return Ok(Step::Idle(IDLE_INTERVAL));
             }
             let mut others = observed.state.members().filter(|member| member.node != self.me && !member.is_leaving);
             let Some(other) = others.next() else {
                 // New servers may join from now on, and must not be mistaken for lost ones after a restart.
-                self.data.has_gone_on_alone()?;
+                self.data.clear_recovery_request()?;
                 return Ok(Step::Acted);
             };
             log::warn!(name = %other.name, node = %other.node, "removing a lost server");

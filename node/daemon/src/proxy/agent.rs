@@ -17,14 +17,14 @@ use carrack_authority::{
 };
 use carrack_base::{
     keys::{
-        aws_lc::AwsLcKeyMaker,
-        secret::{KeyMaker, SecretKey},
+        aws_lc::AwsLcKeyFactory,
+        secret::{KeyFactory, SecretKey},
         server_keys::ServerCredential,
     },
     log,
     tls::{
         clock::TlsClock,
-        mesh::{Mesh, MeshPeer},
+        mesh::{MeshPeer, MeshTls},
     },
 };
 use carrack_proto::{
@@ -32,32 +32,32 @@ use carrack_proto::{
     socket::{Change, ChangesRequest, connections_client::ConnectionsClient},
     workload::{X509svid, X509svidRequest, spiffe_workload_api_client::SpiffeWorkloadApiClient},
 };
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 use tokio::{sync::watch, time::sleep};
 use tonic::{Request, Status, Streaming, metadata::MetadataValue, transport::Channel};
 
 use super::ProxyPorts;
-use crate::server::grpc_client::{connect, reason, within};
+use crate::server::grpc_client::{call_with_timeout, connect, failure_reason};
 
 /// The context extension that names the destination service in an authorization request, for a proxy that serves
 /// several.
-pub const SERVICE: &str = "carrack.service";
+pub const SERVICE_EXTENSION: &str = "carrack.service";
 /// The context extension that marks the recheck of an open connection, so that it is not counted as a new one.
-pub const AGAIN: &str = "carrack.again";
+pub const RECHECK_EXTENSION: &str = "carrack.again";
 /// Delay before retrying a failed request to the agent.
-pub(super) const RETRY: Duration = Duration::from_millis(500);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Timeout of an authorization request. It is longer than the agent's own timeout for querying its server.
-const DECIDED_WITHIN: Duration = Duration::from_secs(8);
+const AUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A proxy's client for the local agent.
-pub(super) struct Agent {
+pub(super) struct AgentClient {
     socket: PathBuf,
     /// The service to represent, if the agent provides several identities.
     wanted: Option<Name>,
     /// The namespace that the user specified, unless it is `default`.
     namespace: Option<Name>,
     ports: ProxyPorts,
-    mesh: Mesh,
+    mesh: MeshTls,
     /// The service that the proxy represents, once it has a leaf.
     service: watch::Sender<Option<Name>>,
     /// The connection to the agent, while the agent is reachable.
@@ -72,15 +72,15 @@ pub(super) struct Verdict {
     pub(super) reason: String,
 }
 
-impl Agent {
+impl AgentClient {
     pub(super) fn new(socket: PathBuf, wanted: Option<Name>, namespace: Option<Name>, ports: ProxyPorts) -> Self {
         let clock = ports.wall_clock.clone();
-        let mesh = Mesh::new(TlsClock::new(move || clock.now()));
+        let mesh = MeshTls::new(TlsClock::new(move || clock.now()));
         let (service, channel) = (watch::Sender::new(None), watch::Sender::new(None));
         Self { socket, wanted, namespace, ports, mesh, service, channel, trouble: Mutex::default() }
     }
 
-    pub(super) fn mesh(&self) -> &Mesh {
+    pub(super) fn mesh(&self) -> &MeshTls {
         &self.mesh
     }
 
@@ -97,24 +97,24 @@ impl Agent {
     }
 
     /// Watches the proxy's certificate. While the agent is unreachable, the proxy keeps using the last one.
-    pub(super) async fn follow(&self) {
+    pub(super) async fn watch_certificate(&self) {
         let mut said = String::new();
         loop {
-            let why = match self.follow_once(&mut said).await {
+            let why = match self.watch_certificate_once(&mut said).await {
                 Ok(()) => "the agent ended the stream".to_owned(),
-                Err(status) => reason(&status),
+                Err(status) => failure_reason(&status),
             };
-            self.trouble().clone_from(&why);
+            self.last_error().clone_from(&why);
             if why != said {
                 let socket = self.socket.display();
                 log::warn!("cannot get a certificate from the agent at {socket}; retrying: {why}");
                 said = why;
             }
-            sleep(RETRY).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    fn trouble(&self) -> MutexGuard<'_, String> {
+    fn last_error(&self) -> MutexGuard<'_, String> {
         self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -122,10 +122,10 @@ impl Agent {
     pub(super) async fn connect(&self) -> Result<Channel, Status> {
         let (path, sockets) = (self.socket.clone(), self.ports.sockets.clone());
         let channel = connect(|endpoint| endpoint, move || sockets.connect(&path)).await;
-        channel.map_err(|error| Status::unavailable(chain_of(&error)))
+        channel.map_err(|error| Status::unavailable(format_chain(&error)))
     }
 
-    async fn follow_once(&self, said: &mut String) -> Result<(), Status> {
+    async fn watch_certificate_once(&self, said: &mut String) -> Result<(), Status> {
         // Authorization must not depend on issuance: open connections must be deniable even while the agent cannot
         // provide a certificate.
         let connected = self.connect().await;
@@ -133,7 +133,7 @@ impl Agent {
         let (channel, request) = (connected?, workload_request(X509svidRequest {}));
         let mut answers = SpiffeWorkloadApiClient::new(channel).fetch_x509svid(request).await?.into_inner();
         while let Some(answer) = answers.message().await? {
-            self.take(answer.svids)?;
+            self.install_svid(answer.svids)?;
             said.clear();
         }
         Ok(())
@@ -158,9 +158,9 @@ impl Agent {
     }
 
     /// Installs the leaf of the requested service.
-    fn take(&self, svids: Vec<X509svid>) -> Result<(), Status> {
+    fn install_svid(&self, svids: Vec<X509svid>) -> Result<(), Status> {
         let is_it = |svid: &X509svid| {
-            let service = service_of(&svid.spiffe_id);
+            let service = service_from_id(&svid.spiffe_id);
             service.filter(|service| self.is_wanted(service))
         };
         let names: Vec<String> = svids.iter().map(|svid| svid.spiffe_id.clone()).collect();
@@ -181,7 +181,7 @@ impl Agent {
                 )));
             }
         };
-        let wrong = |error: &dyn std::error::Error| Status::internal(chain_of(error));
+        let wrong = |error: &dyn std::error::Error| Status::internal(format_chain(error));
         let id: SpiffeId = svid.spiffe_id.parse().map_err(|error| wrong(&error))?;
         let chain_pem = encode_certificates(&certificates(&svid.x509_svid)?);
         let credential = ServerCredential { key: key(&svid)?, chain_pem };
@@ -192,12 +192,13 @@ impl Agent {
 
     /// Requests a decision on whether a client may connect to the service. `is_open` marks the recheck of an open
     /// connection.
-    pub(super) async fn decide(&self, service: &Name, peer: &MeshPeer, is_open: bool) -> Result<Verdict, Status> {
-        let away = || Status::unavailable(format!("the agent is unreachable: {}", self.trouble()));
+    pub(super) async fn authorize(&self, service: &Name, peer: &MeshPeer, is_open: bool) -> Result<Verdict, Status> {
+        let away = || Status::unavailable(format!("the agent is unreachable: {}", self.last_error()));
         let channel = self.channel.borrow().clone().ok_or_else(away)?;
-        let certificate = in_url(&encode_certificates(&peer.chain));
-        let again = is_open.then(|| (AGAIN.to_owned(), String::new()));
-        let context_extensions = again.into_iter().chain([(SERVICE.to_owned(), service.to_string())]).collect();
+        let certificate = percent_encode(&encode_certificates(&peer.chain));
+        let again = is_open.then(|| (RECHECK_EXTENSION.to_owned(), String::new()));
+        let context_extensions =
+            again.into_iter().chain([(SERVICE_EXTENSION.to_owned(), service.to_string())]).collect();
         let attributes = AttributeContext {
             source: Some(Peer { principal: peer.id.to_string(), certificate }),
             context_extensions,
@@ -205,7 +206,7 @@ impl Agent {
         };
         let question = CheckRequest { attributes: Some(attributes) };
         let mut client = AuthorizationClient::new(channel);
-        let answer = within(DECIDED_WITHIN, question, |request| client.check(request)).await?;
+        let answer = call_with_timeout(AUTHORIZATION_TIMEOUT, question, |request| client.check(request)).await?;
         let status = answer.status.unwrap_or_default();
         Ok(Verdict { is_allowed: status.code == 0, reason: status.message })
     }
@@ -233,7 +234,7 @@ pub(super) fn workload_request<T>(message: T) -> Request<T> {
     request
 }
 
-fn service_of(id: &str) -> Option<Name> {
+fn service_from_id(id: &str) -> Option<Name> {
     match id.parse::<SpiffeId>().ok()?.path {
         SpiffePath::Service { service, .. } => Some(service),
         _ => None,
@@ -246,11 +247,11 @@ pub(super) fn certificates(joined: &[u8]) -> Result<Vec<Der>, Status> {
 
 fn key(svid: &X509svid) -> Result<SecretKey, Status> {
     let pem = zeroize::Zeroizing::new(encode("PRIVATE KEY", &Der::from(&*svid.x509_svid_key)));
-    AwsLcKeyMaker.import(&pem).map_err(|error| Status::internal(error.to_string()))
+    AwsLcKeyFactory.import(&pem).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// Percent-encodes text, as Envoy does when it forwards certificates.
-fn in_url(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     let mut encoded = String::with_capacity(text.len() + text.len() / 8);
     for byte in text.bytes() {
         match byte {
@@ -263,4 +264,4 @@ fn in_url(text: &str) -> String {
 }
 
 /// An agent client that the proxy's tasks share.
-pub(super) type SharedAgent = Arc<Agent>;
+pub(super) type SharedAgent = Arc<AgentClient>;

@@ -32,10 +32,10 @@ use super::{
 };
 
 /// Delay before retrying after a failed request to the agent, or after an `accept` error.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A client connection that is established or waiting for authorization.
-struct Open {
+struct OpenConnection {
     peer: MeshPeer,
     /// The reason for closing the connection. Empty while it may stay open.
     ended: watch::Sender<String>,
@@ -47,18 +47,18 @@ pub(super) struct Inbound {
     service: Name,
     to: String,
     program: Arc<Endpoints>,
-    open: Mutex<BTreeMap<u64, Arc<Open>>>,
+    open: Mutex<BTreeMap<u64, Arc<OpenConnection>>>,
     numbers: AtomicU64,
     metrics: Arc<ProxyMetrics>,
 }
 
 /// A guard that removes a connection from the set of open connections when dropped.
-struct Entered<'a> {
+struct ConnectionGuard<'a> {
     inbound: &'a Inbound,
     number: u64,
 }
 
-impl Drop for Entered<'_> {
+impl Drop for ConnectionGuard<'_> {
     fn drop(&mut self) {
         self.inbound.lock().remove(&self.number);
     }
@@ -76,13 +76,13 @@ impl Inbound {
         Arc::new(Self { agent, service, to, program, open: Mutex::default(), numbers: AtomicU64::new(0), metrics })
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Open>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<OpenConnection>>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Serves clients until the future is dropped.
     pub(super) async fn run(self: Arc<Self>, listener: Box<dyn RelayListener>) {
-        tokio::join!(self.accept(listener), self.ask_again());
+        tokio::join!(self.accept(listener), self.reauthorize_on_change());
     }
 
     async fn accept(self: &Arc<Self>, mut listener: Box<dyn RelayListener>) {
@@ -102,7 +102,7 @@ impl Inbound {
                 }
                 Err(error) => {
                     log::warn!(%error, "cannot accept a connection");
-                    sleep(RETRY).await;
+                    sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -112,12 +112,12 @@ impl Inbound {
         let accepted = self.agent.mesh().accept(stream).await;
         let (mut client, peer) = accepted.inspect_err(|_| self.metrics.count(Direction::In, "", Outcome::Refused))?;
         let name = peer.id.to_string();
-        let open = Arc::new(Open { peer, ended: watch::Sender::new(String::new()) });
+        let open = Arc::new(OpenConnection { peer, ended: watch::Sender::new(String::new()) });
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
         // Register the connection before authorizing it, so that a concurrent change is not missed.
         self.lock().insert(number, open.clone());
-        let _entered = Entered { inbound: self, number };
-        match self.agent.decide(&self.service, &open.peer, false).await {
+        let _entered = ConnectionGuard { inbound: self, number };
+        match self.agent.authorize(&self.service, &open.peer, false).await {
             Ok(verdict) if verdict.is_allowed => self.metrics.count(Direction::In, &name, Outcome::Allowed),
             Ok(verdict) => {
                 self.metrics.count(Direction::In, &name, Outcome::Denied);
@@ -139,7 +139,7 @@ impl Inbound {
         })?;
         let mut program = Metered::new(program, self.metrics.bytes(Direction::In, &name));
         let mut ended = open.ended.subscribe();
-        let _open = self.metrics.opened(Direction::In, &name);
+        let _open = self.metrics.track_open(Direction::In, &name);
         let reason = tokio::select! {
             // A denial that arrived while the proxy was connecting must be seen before the first byte is relayed.
             biased;
@@ -160,30 +160,30 @@ impl Inbound {
     }
 
     /// Authorizes all open connections again whenever the agent reports a change.
-    async fn ask_again(&self) {
+    async fn reauthorize_on_change(&self) {
         loop {
             if let Ok(mut changes) = self.agent.changes(&self.service).await {
                 while let Ok(Some(_)) = changes.message().await {
-                    while !self.review().await {
-                        sleep(RETRY).await;
+                    while !self.reauthorize_all().await {
+                        sleep(RETRY_DELAY).await;
                     }
                 }
             }
-            sleep(RETRY).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
     /// Closes the connections that are now denied. Returns whether the agent made a decision for every connection.
-    async fn review(&self) -> bool {
+    async fn reauthorize_all(&self) -> bool {
         // Connections with the same leaf get the same decision.
-        let mut by_leaf: BTreeMap<Vec<u8>, Vec<Arc<Open>>> = BTreeMap::new();
+        let mut by_leaf: BTreeMap<Vec<u8>, Vec<Arc<OpenConnection>>> = BTreeMap::new();
         for open in self.lock().values() {
             let leaf = open.peer.chain.first().map(|leaf| leaf.as_bytes().to_vec()).unwrap_or_default();
             by_leaf.entry(leaf).or_default().push(open.clone());
         }
         let mut is_whole = true;
         for all in by_leaf.into_values() {
-            match self.agent.decide(&self.service, &all[0].peer, true).await {
+            match self.agent.authorize(&self.service, &all[0].peer, true).await {
                 Ok(verdict) if verdict.is_allowed => {}
                 Ok(verdict) => all.iter().for_each(|open| drop(open.ended.send_replace(verdict.reason.clone()))),
                 Err(_) => is_whole = false,

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Maximum number of bytes that accumulate before the counter is updated. It is also updated whenever a read would
 /// block.
-const UNTOLD_BYTES_MAX: u64 = 1 << 20;
+const UNREPORTED_BYTES_MAX: u64 = 1 << 20;
 
 /// A byte-counting connection to the local program.
 pub(super) struct Metered {
@@ -28,14 +28,14 @@ impl Metered {
         Self { stream, bytes, untold: 0 }
     }
 
-    fn carried(&mut self, bytes: usize) {
+    fn add_bytes(&mut self, bytes: usize) {
         self.untold += bytes as u64;
-        if self.untold >= UNTOLD_BYTES_MAX {
-            self.tell();
+        if self.untold >= UNREPORTED_BYTES_MAX {
+            self.flush_count();
         }
     }
 
-    fn tell(&mut self) {
+    fn flush_count(&mut self) {
         if self.untold > 0 {
             self.bytes.inc_by(std::mem::take(&mut self.untold));
         }
@@ -44,7 +44,7 @@ impl Metered {
 
 impl Drop for Metered {
     fn drop(&mut self) {
-        self.tell();
+        self.flush_count();
     }
 }
 
@@ -63,8 +63,8 @@ impl AsyncRead for Metered {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         match read.is_pending() {
-            true => self.tell(),
-            false => self.carried(buffer.filled().len() - before),
+            true => self.flush_count(),
+            false => self.add_bytes(buffer.filled().len() - before),
         }
         read
     }
@@ -74,7 +74,7 @@ impl AsyncWrite for Metered {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
         if let Poll::Ready(Ok(count)) = written {
-            self.carried(count);
+            self.add_bytes(count);
         }
         written
     }

@@ -10,7 +10,7 @@ use axum::{
     http::{HeaderMap, header},
     routing::get,
 };
-use carrack_base::{log, telemetry::prometheus_text::Form};
+use carrack_base::{log, telemetry::prometheus_text::MetricsFormat};
 use prometheus_client::{
     encoding::{EncodeLabelSet, text::encode},
     metrics::{counter::Counter, family::Family, gauge::Gauge},
@@ -22,7 +22,7 @@ use tokio::net::TcpListener;
 /// domain can connect.
 const PEERS_MAX: usize = 1000;
 /// The label for all peers beyond that limit.
-const OTHERS: &str = "other";
+const OVERFLOW_LABEL: &str = "other";
 
 /// The direction of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,13 +48,13 @@ pub(super) enum Outcome {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OfPeer {
+struct PeerLabels {
     direction: &'static str,
     peer: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OfOutcome {
+struct OutcomeLabels {
     direction: &'static str,
     peer: String,
     outcome: &'static str,
@@ -62,27 +62,27 @@ struct OfOutcome {
 
 #[derive(Default)]
 pub(super) struct ProxyMetrics {
-    connections: Family<OfOutcome, Counter>,
-    open: Family<OfPeer, Gauge>,
-    bytes: Family<OfPeer, Counter>,
+    connections: Family<OutcomeLabels, Counter>,
+    open: Family<PeerLabels, Gauge>,
+    bytes: Family<PeerLabels, Counter>,
     peers: Mutex<BTreeSet<String>>,
 }
 
 /// A guard that counts a connection as open until it is dropped.
-pub(super) struct Opened(Gauge);
+pub(super) struct OpenConnectionGuard(Gauge);
 
-impl Drop for Opened {
+impl Drop for OpenConnectionGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
 }
 
 impl ProxyMetrics {
-    fn of(&self, direction: Direction, peer: &str) -> OfPeer {
+    fn peer_labels(&self, direction: Direction, peer: &str) -> PeerLabels {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         let is_known = peers.contains(peer) || (peers.len() < PEERS_MAX && peers.insert(peer.to_owned()));
         let direction = if direction == Direction::In { "in" } else { "out" };
-        OfPeer { direction, peer: if is_known { peer } else { OTHERS }.to_owned() }
+        PeerLabels { direction, peer: if is_known { peer } else { OVERFLOW_LABEL }.to_owned() }
     }
 
     /// Counts a connection by its outcome.
@@ -94,19 +94,19 @@ impl ProxyMetrics {
             Outcome::Ended => "ended",
             Outcome::Refused => "refused",
         };
-        let OfPeer { direction, peer } = self.of(direction, peer);
-        self.connections.get_or_create(&OfOutcome { direction, peer, outcome }).inc();
+        let PeerLabels { direction, peer } = self.peer_labels(direction, peer);
+        self.connections.get_or_create(&OutcomeLabels { direction, peer, outcome }).inc();
     }
 
     /// Returns the counter for the bytes that are sent to and received from a peer.
     pub(super) fn bytes(&self, direction: Direction, peer: &str) -> Counter {
-        self.bytes.get_or_create_owned(&self.of(direction, peer))
+        self.bytes.get_or_create_owned(&self.peer_labels(direction, peer))
     }
 
-    pub(super) fn opened(&self, direction: Direction, peer: &str) -> Opened {
-        let gauge = self.open.get_or_create_owned(&self.of(direction, peer));
+    pub(super) fn track_open(&self, direction: Direction, peer: &str) -> OpenConnectionGuard {
+        let gauge = self.open.get_or_create_owned(&self.peer_labels(direction, peer));
         gauge.inc();
-        Opened(gauge)
+        OpenConnectionGuard(gauge)
     }
 
     fn text(&self) -> String {
@@ -125,7 +125,7 @@ impl ProxyMetrics {
 /// Serves `/metrics`.
 pub(super) async fn serve(listener: TcpListener, metrics: Arc<ProxyMetrics>) {
     let answer = async move |headers: HeaderMap| {
-        let (media_type, text) = Form::asked(&headers).of(metrics.text());
+        let (media_type, text) = MetricsFormat::negotiate(&headers).render(metrics.text());
         ([(header::CONTENT_TYPE, media_type)], text)
     };
     let router = Router::new().route("/metrics", get(answer));
@@ -144,7 +144,7 @@ mod tests {
         for number in 0..PEERS_MAX + 5 {
             metrics.count(Direction::In, &format!("peer-{number}"), Outcome::Denied);
         }
-        let open = metrics.opened(Direction::Out, "peer-1");
+        let open = metrics.track_open(Direction::Out, "peer-1");
         let text = metrics.text();
         assert!(text.contains(r#"connections_total{direction="in",peer="other",outcome="denied"} 5"#), "{text}");
         assert!(text.contains(r#"open_connections{direction="out",peer="peer-1"} 1"#));

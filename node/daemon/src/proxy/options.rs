@@ -6,7 +6,8 @@ use carrack_authority::spiffe::{Name, SpiffeUri};
 
 /// Maximum number of addresses in one `--upstream` argument, from one DNS lookup, and tried for one connection.
 pub const REMOTES_MAX: usize = 64;
-const FORM: &str = "expected SERVICE=LISTEN@REMOTE[,REMOTE...], such as db=127.0.0.1:5433@10.0.0.7:8443,10.0.0.8:8443";
+const SYNTAX_HINT: &str =
+    "expected SERVICE=LISTEN@REMOTE[,REMOTE...], such as db=127.0.0.1:5433@10.0.0.7:8443,10.0.0.8:8443";
 
 /// The identity that an upstream must present.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,12 +58,13 @@ impl FromStr for Upstream {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let parts = text.split_once('=').and_then(|(target, rest)| Some((target, rest.split_once('@')?)));
-        let (target, (listen, list)) = parts.ok_or(FORM)?;
-        let listen = listen.parse().map_err(|_| format!("`{listen}` is not an IP address with a port: {FORM}"))?;
+        let (target, (listen, list)) = parts.ok_or(SYNTAX_HINT)?;
+        let listen =
+            listen.parse().map_err(|_| format!("`{listen}` is not an IP address with a port: {SYNTAX_HINT}"))?;
         let mut remotes: Vec<String> = Vec::new();
         for remote in list.split(',').map(str::trim) {
             if !has_port(remote) {
-                return Err(format!("`{remote}` is not a host with a port: {FORM}"));
+                return Err(format!("`{remote}` is not a host with a port: {SYNTAX_HINT}"));
             }
             if !remotes.iter().any(|known| known == remote) {
                 remotes.push(remote.into());
@@ -71,7 +73,7 @@ impl FromStr for Upstream {
                 return Err(format!("an upstream can have at most {REMOTES_MAX} addresses"));
             }
         }
-        let target = target.parse().map_err(|error| format!("{error}: {FORM}"))?;
+        let target = target.parse().map_err(|error| format!("{error}: {SYNTAX_HINT}"))?;
         Ok(Self { target, listen, remotes })
     }
 }

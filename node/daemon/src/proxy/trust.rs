@@ -17,14 +17,14 @@ use carrack_proto::{
 use tokio::{sync::watch, time::sleep};
 use tonic::{Code, Status, transport::Channel};
 
-use super::agent::{Agent, RETRY, certificates, workload_request};
-use crate::server::grpc_client::reason;
+use super::agent::{AgentClient, RETRY_DELAY, certificates, workload_request};
+use crate::server::grpc_client::failure_reason;
 
 /// Size limit of an update. The maximum number of revocations in a datacenter takes 4.4 MB.
 const UPDATE_BYTES_MAX: usize = 32 << 20;
 
 /// Applies trust updates until the future is dropped. Sets `has_trust` after the first update.
-pub(super) async fn watch(agent: &Agent, has_trust: watch::Sender<bool>) {
+pub(super) async fn watch(agent: &AgentClient, has_trust: watch::Sender<bool>) {
     let mut logged = None;
     loop {
         let mut apply = |update| {
@@ -34,17 +34,17 @@ pub(super) async fn watch(agent: &Agent, has_trust: watch::Sender<bool>) {
         };
         let reason = match watch_once(agent, &mut apply).await {
             Ok(()) => "the agent closed the stream".to_owned(),
-            Err(status) => reason(&status),
+            Err(status) => failure_reason(&status),
         };
         if logged.as_ref() != Some(&reason) {
             log::warn!(reason, "cannot receive trust bundles and revocations from the agent; retrying");
             logged = Some(reason);
         }
-        sleep(RETRY).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
-async fn watch_once(agent: &Agent, apply: &mut (impl FnMut(TrustUpdate) + Send)) -> Result<(), Status> {
+async fn watch_once(agent: &AgentClient, apply: &mut (impl FnMut(TrustUpdate) + Send)) -> Result<(), Status> {
     let channel = agent.connect().await?;
     let mut client = ConnectionsClient::new(channel.clone()).max_decoding_message_size(UPDATE_BYTES_MAX);
     let mut updates = match client.watch_trust(WatchTrustRequest {}).await {

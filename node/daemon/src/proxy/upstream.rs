@@ -21,7 +21,7 @@ use super::{
 };
 
 /// Delay before retrying after an `accept` error.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The listener of one upstream.
 pub(super) struct Outbound {
@@ -65,7 +65,7 @@ impl Outbound {
                 }
                 Err(error) => {
                     log::warn!(%error, "cannot accept a connection");
-                    sleep(PAUSE).await;
+                    sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -82,7 +82,7 @@ impl Outbound {
             }
         };
         metrics.count(Direction::Out, name, Outcome::Allowed);
-        let _open = metrics.opened(Direction::Out, name);
+        let _open = metrics.track_open(Direction::Out, name);
         let mut program = Metered::new(program, metrics.bytes(Direction::Out, name));
         tokio::select! {
             // A revocation that arrived during the handshake must be seen before the first byte is relayed.

@@ -16,7 +16,7 @@ use carrack_authority::{
 };
 use carrack_base::{
     data_directory::DataDirectory,
-    keys::secret::KeyMaker,
+    keys::secret::KeyFactory,
     telemetry::{metrics::Metrics, traffic::Traffic},
 };
 use carrack_federation::secondary::SecondaryStatus;
@@ -30,18 +30,18 @@ use uuid::Uuid;
 
 use super::{
     agent_feed::{
-        connections::ConnectedAgents, overdue_agents::OverdueAgents, shared_messages::ToldToAll, topics::Topics,
+        connections::ConnectedAgents, overdue_agents::OverdueAgents, shared_messages::SharedMessages, topics::Topics,
     },
-    cluster::{absent_servers::Presence, discovery::Search, peer_health::Silence},
-    federation::{bundle_fetch_status::BundleTroubles, forwarding::OtherDatacenters},
+    cluster::{absent_servers::ServerPresence, discovery::PeerDiscovery, peer_health::PeerHealth},
+    federation::{bundle_fetch_status::BundleFetchStatus, forwarding::DatacenterForwarder},
     issuance::{
-        halt_timer::HaltSeen,
-        linkerd_identity::Linkerd,
-        listener_leaf::OwnLeaf,
-        service::{IssuingDesk, jwt_svid::SvidDesk},
+        halt_timer::HaltTimer,
+        linkerd_identity::LinkerdListener,
+        listener_leaf::ListenerLeaf,
+        service::{IssuanceService, jwt_svid::JwtSvidIssuer},
     },
     monitoring::reports::Reports,
-    reconciler::Troubles,
+    reconciler::TaskErrors,
 };
 
 /// The identity of this server and of its cluster.
@@ -56,43 +56,43 @@ pub struct ServerIdentityInfo {
 }
 
 /// The state and services that the HTTP and gRPC handlers of one server share.
-pub struct Context {
+pub struct ServerContext {
     /// The handle for reading the replicated state and proposing commands.
     pub replica: Replica,
     pub entropy: Arc<dyn Entropy>,
     /// Generates the private keys of the leaves that this server caches for local clients.
-    pub key_maker: Arc<dyn KeyMaker>,
+    pub key_maker: Arc<dyn KeyFactory>,
     /// The `builtin` CA provider, which also imports a root that an operator supplies.
     pub builtin: Arc<BuiltinProvider>,
     /// The Kubernetes client that verifies logins of Kubernetes workloads.
     pub kubernetes: Arc<Kubernetes>,
     pub providers: Providers,
     /// The settings and certificate of the Linkerd identity listener. `None` if that listener is disabled.
-    pub linkerd: Option<Arc<Linkerd>>,
+    pub linkerd: Option<Arc<LinkerdListener>>,
     pub metrics: Arc<Metrics>,
     /// The service that issues leaf certificates.
-    pub desk: Arc<IssuingDesk>,
+    pub desk: Arc<IssuanceService>,
     /// The keys and the issuer URL for signing JWT-SVIDs.
-    pub svids: SvidDesk,
+    pub svids: JwtSvidIssuer,
     /// The result of the last fetch of each federated trust domain's bundle.
-    pub bundle_troubles: Arc<BundleTroubles>,
+    pub bundle_troubles: Arc<BundleFetchStatus>,
     /// The certificate of the SPIFFE bundle endpoint. `None` if that listener is disabled.
-    pub bundle_leaf: Option<Arc<OwnLeaf>>,
+    pub bundle_leaf: Option<Arc<ListenerLeaf>>,
     /// The `spiffe_refresh_hint` that this server publishes.
     pub refresh_hint: Duration,
     /// Equal to `refresh_hint` if federated trust domains poll this server for its bundle, otherwise `None`.
     pub polled_refresh_hint: Option<Duration>,
     pub identity: ServerIdentityInfo,
     /// The current error of each failing background task.
-    pub troubles: Troubles,
+    pub troubles: TaskErrors,
     /// The client that forwards API requests to other datacenters.
-    pub others: Arc<dyn OtherDatacenters>,
+    pub others: Arc<dyn DatacenterForwarder>,
     /// Address discovery: queries other servers for addresses and announces this server's own.
-    pub search: Arc<Search>,
+    pub search: Arc<PeerDiscovery>,
     /// The status of replication from the primary. `Some` only while this server is the leader of a secondary.
     pub secondary: watch::Receiver<Option<SecondaryStatus>>,
     /// The messages that this server streams to all agents.
-    pub told: watch::Receiver<Arc<ToldToAll>>,
+    pub told: watch::Receiver<Arc<SharedMessages>>,
     /// The topics that individual agents subscribe to, in addition to the messages for all agents.
     pub topics: Arc<Topics>,
     /// The service-to-service traffic that agents have reported since traffic was last committed to the log.
@@ -113,18 +113,18 @@ pub struct Context {
     /// The data directory, which holds this server's files other than the Raft log.
     pub data: Arc<DataDirectory>,
     /// The servers that have been unreachable for some time. Tracked only while this server is the leader.
-    pub presence: Arc<Presence>,
+    pub presence: Arc<ServerPresence>,
     /// The results of this server's health probes of its peers.
-    pub silence: Silence,
+    pub silence: PeerHealth,
     /// The time at which this server first observed the current halt.
-    pub halt_seen: HaltSeen,
+    pub halt_seen: HaltTimer,
     /// The agents that have stopped renewing their certificates.
     pub overdue_agents: OverdueAgents,
     /// Whether this server has caught up with the leader since the process started.
     pub has_caught_up: AtomicBool,
 }
 
-impl Context {
+impl ServerContext {
     /// Returns the reports that other servers and datacenters have sent to this server.
     pub fn reports(&self) -> &Reports {
         &self.search.peers.reports
@@ -132,12 +132,12 @@ impl Context {
 
     /// Returns the expiry time of the certificate that `node` presents, if that certificate has expired and a newer one
     /// was issued. Such a server runs from an old backup of its data directory.
-    pub fn outdated(&self, node: NodeId) -> Option<Timestamp> {
+    pub fn outdated_certificate_expiry(&self, node: NodeId) -> Option<Timestamp> {
         self.search.peers.outdated(node)
     }
 
     /// Returns the reason why this server no longer serves requests, if it was removed from the cluster.
-    pub fn removal(&self) -> Option<&str> {
+    pub fn removal_reason(&self) -> Option<&str> {
         self.search.peers.removal()
     }
 
@@ -148,7 +148,7 @@ impl Context {
     /// denied and certificates may have expired since then.
     pub async fn catch_up(&self, deadline: Instant) -> Result<(), ReadError> {
         // A removed or refused server receives no log entries, so it can never catch up.
-        if self.removal().is_some() || self.replica.refusal().is_some() {
+        if self.removal_reason().is_some() || self.replica.exclusion_reason().is_some() {
             return Err(ReadError::NoLeader);
         }
         if !self.has_caught_up.load(Ordering::Acquire) {

@@ -2,7 +2,7 @@
 
 use std::{io, time::Duration};
 
-use carrack_authority::time::readable;
+use carrack_authority::time::format_short_duration;
 use carrack_raft::{error_chain::describe, ports::BoxedStream};
 use futures::{TryFutureExt, future::BoxFuture};
 use hyper_util::rt::TokioIo;
@@ -13,7 +13,7 @@ use tonic::{
 };
 
 /// A placeholder URI for tonic. It is never resolved, because the dialer has the real address and verifies the peer.
-const ANY_SERVER: &str = "https://server.carrack.invalid";
+const PLACEHOLDER_URI: &str = "https://server.carrack.invalid";
 
 /// Opens a gRPC channel over a connection from `dial`. `settings` configures the endpoint.
 pub async fn connect<D, F>(
@@ -24,20 +24,24 @@ where
     D: Fn() -> F + Send + 'static,
     F: Future<Output = io::Result<BoxedStream>> + Send + 'static,
 {
-    connect_by(settings(Endpoint::from_static(ANY_SERVER)), Box::new(move || Box::pin(dial()))).await
+    connect_boxed(settings(Endpoint::from_static(PLACEHOLDER_URI)), Box::new(move || Box::pin(dial()))).await
 }
 
 type Dial = Box<dyn Fn() -> BoxFuture<'static, io::Result<BoxedStream>> + Send>;
 
 /// Opens the channel. This function is not generic, so that tonic's client is not compiled once for each dialer type.
-fn connect_by(endpoint: Endpoint, dial: Dial) -> BoxFuture<'static, Result<Channel, tonic::transport::Error>> {
+fn connect_boxed(endpoint: Endpoint, dial: Dial) -> BoxFuture<'static, Result<Channel, tonic::transport::Error>> {
     let connect = tower::service_fn(move |_: Uri| dial().map_ok(TokioIo::new));
     Box::pin(async move { endpoint.connect_with_connector(connect).await })
 }
 
 /// Sends a gRPC request with a client-side timeout. The timeout in the request metadata only informs the server, and
 /// does not abort a partially received response.
-pub async fn within<T, R, F>(duration: Duration, message: T, call: impl FnOnce(Request<T>) -> F) -> Result<R, Status>
+pub async fn call_with_timeout<T, R, F>(
+    duration: Duration,
+    message: T,
+    call: impl FnOnce(Request<T>) -> F,
+) -> Result<R, Status>
 where
     F: Future<Output = Result<Response<R>, Status>>,
 {
@@ -45,13 +49,13 @@ where
     request.set_timeout(duration);
     match timeout(duration, call(request)).await {
         Ok(answered) => answered.map(Response::into_inner),
-        Err(_) => Err(Status::deadline_exceeded(format!("no response within {}", readable(duration)))),
+        Err(_) => Err(Status::deadline_exceeded(format!("no response within {}", format_short_duration(duration)))),
     }
 }
 
 /// Returns a human-readable reason for a failed request. For a connection failure this is the source of the status,
 /// because the status message only repeats it.
-pub fn reason(status: &Status) -> String {
+pub fn failure_reason(status: &Status) -> String {
     std::error::Error::source(status).map_or_else(|| status.message().into(), describe)
 }
 
@@ -65,10 +69,11 @@ mod tests {
             assert!(request.metadata().contains_key("grpc-timeout"), "the server is told");
             std::future::pending::<Result<Response<()>, Status>>()
         };
-        let ended = within(Duration::from_secs(7), (), never).await.unwrap_err();
+        let ended = call_with_timeout(Duration::from_secs(7), (), never).await.unwrap_err();
         assert_eq!((ended.code(), ended.message()), (tonic::Code::DeadlineExceeded, "no answer within 7s"));
-        let answered =
-            within(Duration::from_secs(7), 3, |request| async move { Ok(Response::new(request.into_inner() + 1)) });
+        let answered = call_with_timeout(Duration::from_secs(7), 3, |request| async move {
+            Ok(Response::new(request.into_inner() + 1))
+        });
         assert_eq!(answered.await.unwrap(), 4);
     }
 }

@@ -4,23 +4,23 @@ use std::sync::Arc;
 
 use carrack_authority::id::FeatureLevel;
 use carrack_base::{
-    data_directory::{LocalDirectory, OpenPlace, Place},
+    data_directory::{LocalDirectory, OpenStorageBackend, StorageBackend},
     keys::{
-        aws_lc::AwsLcKeyMaker,
+        aws_lc::AwsLcKeyFactory,
         pool::{Executor, SigningThreads},
         sealing::{AgeSealer, Sealer},
-        secret::KeyMaker,
+        secret::KeyFactory,
     },
     network::{Network, Tcp},
-    open_files::OpenFiles,
-    system::{MachineClock, MachineEntropy},
-    tls::tap::Taps,
+    open_files::OpenFileLimit,
+    system::{SystemClock, SystemEntropy},
+    tls::tap::TapFactory,
 };
 use carrack_integrations::{
-    auth::http_client::{ApiServers, Https},
+    auth::http_client::{ApiClientFactory, HttpsClientFactory},
     provider::CaProvider,
 };
-use carrack_raft::ports::{ApplyObserver, Entropy, Fatal, NamedThreads, WallClock, Workers, exit_process};
+use carrack_raft::ports::{ApplyObserver, Entropy, FatalHook, NamedThreads, WallClock, Workers, exit_process};
 
 /// The host interfaces of one server: clock, randomness, keys, network and disk.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ pub struct ServerPorts {
     pub wall_clock: Arc<dyn WallClock>,
     pub entropy: Arc<dyn Entropy>,
     /// Generates private keys.
-    pub key_maker: Arc<dyn KeyMaker>,
+    pub key_maker: Arc<dyn KeyFactory>,
     /// Encrypts root keys to their recipients.
     pub sealer: Arc<dyn Sealer>,
     /// Runs signing work outside the async runtime.
@@ -41,36 +41,36 @@ pub struct ServerPorts {
     /// Opens and accepts network connections.
     pub network: Arc<dyn Network>,
     /// The client for Kubernetes API servers.
-    pub api_servers: Arc<dyn ApiServers>,
+    pub api_servers: Arc<dyn ApiClientFactory>,
     /// The limit on open files and connections.
-    pub open_files: OpenFiles,
+    pub open_files: OpenFileLimit,
     /// Opens the data directory.
-    pub place: OpenPlace,
+    pub place: OpenStorageBackend,
     /// Runs blocking file I/O outside the async runtime.
     pub workers: Arc<dyn Workers>,
     /// An observer that is called when log entries are applied.
     pub observer: Option<Arc<dyn ApplyObserver>>,
     /// Hooks that observe the traffic to other servers.
-    pub taps: Option<Taps>,
+    pub taps: Option<TapFactory>,
     /// The handler that is called when the Raft store can no longer be trusted.
-    pub fatal: Fatal,
+    pub fatal: FatalHook,
 }
 
 impl ServerPorts {
     /// Returns the production implementations, which use the real host.
-    pub fn of_machine() -> std::io::Result<Self> {
+    pub fn for_host() -> std::io::Result<Self> {
         Ok(Self {
             supports: FeatureLevel::SUPPORTED,
-            wall_clock: Arc::new(MachineClock),
-            entropy: Arc::new(MachineEntropy),
-            key_maker: Arc::new(AwsLcKeyMaker),
+            wall_clock: Arc::new(SystemClock),
+            entropy: Arc::new(SystemEntropy),
+            key_maker: Arc::new(AwsLcKeyFactory),
             sealer: Arc::new(AgeSealer),
             executor: Arc::new(SigningThreads::start_default()?),
             providers: Vec::new(),
             network: Arc::new(Tcp),
-            api_servers: Arc::new(Https),
-            open_files: OpenFiles::of_process(),
-            place: Arc::new(|path| Ok(Arc::new(LocalDirectory::open(path)?) as Arc<dyn Place>)),
+            api_servers: Arc::new(HttpsClientFactory),
+            open_files: OpenFileLimit::for_process(),
+            place: Arc::new(|path| Ok(Arc::new(LocalDirectory::open(path)?) as Arc<dyn StorageBackend>)),
             workers: Arc::new(NamedThreads),
             observer: None,
             taps: None,

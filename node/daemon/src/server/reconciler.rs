@@ -1,7 +1,7 @@
 //! The control loop of the leader's reconcilers and of the tasks that maintain this server's certificates: observe,
 //! decide, act, wait.
 //!
-//! A failure never ends the loop or blocks leadership. The error is stored in [`Troubles`] for `carrack status`, and
+//! A failure never ends the loop or blocks leadership. The error is stored in [`TaskErrors`] for `carrack status`, and
 //! the step is retried.
 
 use std::{
@@ -18,15 +18,15 @@ use futures::future::{BoxFuture, FutureExt, select_all};
 use tokio::{sync::watch, time::Instant};
 
 /// Timeout for committing a command that a background task proposes.
-pub const PROPOSE_WITHIN: Duration = Duration::from_secs(10);
+pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first delay after a failure. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 /// The maximum delay between retries. It is short, so that an operator who fixes the cause sees the effect soon.
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// The minimum delay before a change of watched state retries a failed task. Changes can arrive in quick succession.
-const AFTER_CHANGE: Duration = Duration::from_secs(1);
+const RETRY_AFTER_CHANGE_MIN: Duration = Duration::from_secs(1);
 /// Timeout of the linearizable read that precedes a leader task's step.
-const OBSERVE_WITHIN: Duration = Duration::from_secs(5);
+const OBSERVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of failed items that one task names in `carrack status`. The rest are only counted.
 const FAILURES_NAMED_MAX: usize = 64;
 
@@ -78,7 +78,7 @@ impl ItemFailures {
 
 /// The servers on which a task runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Runs {
+pub enum TaskScope {
     /// Only the leader, on state from a linearizable read.
     OnLeader,
     /// Every server, on its local applied state.
@@ -90,15 +90,15 @@ pub trait Task: Send + Sync + 'static {
     /// Returns the task's name for logs and `carrack status`.
     fn name(&self) -> &'static str;
     /// Returns the servers on which the task runs.
-    fn runs(&self) -> Runs;
+    fn scope(&self) -> TaskScope;
     /// Returns the parts of the state whose changes wake the task.
     fn watches(&self) -> &'static [WatchKey];
     /// Returns the part of the state that the task's errors refer to. A change to that part clears the stored error.
-    fn troubled_by(&self) -> Option<WatchKey> {
+    fn error_watch_key(&self) -> Option<WatchKey> {
         None
     }
     /// Returns errors to report after a successful step. Unlike a failed step, they do not delay the next one.
-    fn lasting_errors(&self) -> Option<String> {
+    fn persistent_errors(&self) -> Option<String> {
         None
     }
     /// Examines the observed state and performs at most one action.
@@ -107,16 +107,16 @@ pub trait Task: Send + Sync + 'static {
 
 /// The current error of each failing task, by task name.
 #[derive(Clone, Debug, Default)]
-pub struct Troubles(Arc<Mutex<BTreeMap<&'static str, String>>>);
+pub struct TaskErrors(Arc<Mutex<BTreeMap<&'static str, String>>>);
 
-impl Troubles {
+impl TaskErrors {
     /// Returns the name and the error of every failing task.
     pub fn list(&self) -> Vec<(&'static str, String)> {
         self.lock().iter().map(|(task, text)| (*task, text.clone())).collect()
     }
 
     /// Returns the current error of `task`.
-    pub fn of(&self, task: &str) -> Option<String> {
+    pub fn error_for(&self, task: &str) -> Option<String> {
         self.lock().get(task).cloned()
     }
 
@@ -133,12 +133,12 @@ impl Troubles {
 }
 
 /// Runs a task until `stop` becomes `true`.
-pub async fn run(task: Arc<dyn Task>, replica: Replica, troubles: Troubles, mut stop: watch::Receiver<bool>) {
+pub async fn run(task: Arc<dyn Task>, replica: Replica, troubles: TaskErrors, mut stop: watch::Receiver<bool>) {
     let mut stopped = stop.clone();
     let work = async {
         loop {
-            wait_for_turn(&*task, &replica).await;
-            take_turn(&*task, &replica, &troubles).await;
+            wait_until_eligible(&*task, &replica).await;
+            run_while_eligible(&*task, &replica, &troubles).await;
         }
     };
     tokio::select! {
@@ -148,8 +148,8 @@ pub async fn run(task: Arc<dyn Task>, replica: Replica, troubles: Troubles, mut 
     stop.mark_unchanged();
 }
 
-async fn wait_for_turn(task: &dyn Task, replica: &Replica) {
-    if task.runs() == Runs::OnLeader {
+async fn wait_until_eligible(task: &dyn Task, replica: &Replica) {
+    if task.scope() == TaskScope::OnLeader {
         let mut status = replica.subscribe();
         // The sender is dropped only with the replica. In that case, wait for the stop signal to end this task.
         if status.wait_for(Leadership::is_ready_leader).await.is_err() {
@@ -159,9 +159,9 @@ async fn wait_for_turn(task: &dyn Task, replica: &Replica) {
 }
 
 /// Runs steps until this server loses leadership. Never returns for a task that runs on every server.
-async fn take_turn(task: &dyn Task, replica: &Replica, troubles: &Troubles) {
+async fn run_while_eligible(task: &dyn Task, replica: &Replica, troubles: &TaskErrors) {
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
-    while task.runs() == Runs::Everywhere || leads(replica) {
+    while task.scope() == TaskScope::Everywhere || is_ready_leader(replica) {
         let seen = replica.state();
         let result = match observe(task, replica).await {
             Ok(observed) => task.step(observed).await,
@@ -169,7 +169,7 @@ async fn take_turn(task: &dyn Task, replica: &Replica, troubles: &Troubles) {
         };
         let pause = match result {
             Ok(step) => {
-                troubles.set(task.name(), task.lasting_errors());
+                troubles.set(task.name(), task.persistent_errors());
                 backoff.reset();
                 match step {
                     Step::Acted => continue,
@@ -178,35 +178,35 @@ async fn take_turn(task: &dyn Task, replica: &Replica, troubles: &Troubles) {
             }
             Err(error) => {
                 let text = describe(&*error);
-                if troubles.of(task.name()).as_ref() != Some(&text) {
+                if troubles.error_for(task.name()).as_ref() != Some(&text) {
                     log::warn!(task = task.name(), error = %text, "a background task failed and will be retried");
                 }
                 troubles.set(task.name(), Some(text));
                 let (failed_at, pause) = (Instant::now(), backoff.next_delay());
                 wait_for_change(task, replica, &seen, pause).await;
                 let is_about_another = |key| replica.state().state.modified(&key) != seen.state.modified(&key);
-                if task.troubled_by().is_some_and(is_about_another) {
+                if task.error_watch_key().is_some_and(is_about_another) {
                     troubles.set(task.name(), None);
                 }
-                tokio::time::sleep_until(failed_at + pause.min(AFTER_CHANGE)).await;
+                tokio::time::sleep_until(failed_at + pause.min(RETRY_AFTER_CHANGE_MIN)).await;
                 continue;
             }
         };
         wait_for_change(task, replica, &seen, pause).await;
     }
-    if task.runs() == Runs::OnLeader {
+    if task.scope() == TaskScope::OnLeader {
         troubles.set(task.name(), None);
     }
 }
 
-fn leads(replica: &Replica) -> bool {
+fn is_ready_leader(replica: &Replica) -> bool {
     replica.subscribe().borrow().is_ready_leader()
 }
 
 async fn observe(task: &dyn Task, replica: &Replica) -> Result<Arc<AppliedState>, StepError> {
-    match task.runs() {
-        Runs::OnLeader => Ok(replica.read_linearizable(Instant::now() + OBSERVE_WITHIN).await?),
-        Runs::Everywhere => Ok(replica.state()),
+    match task.scope() {
+        TaskScope::OnLeader => Ok(replica.read_linearizable(Instant::now() + OBSERVE_TIMEOUT).await?),
+        TaskScope::Everywhere => Ok(replica.state()),
     }
 }
 
@@ -224,7 +224,7 @@ async fn wait_for_change(task: &dyn Task, replica: &Replica, seen: &AppliedState
     });
     let mut waits: Vec<BoxFuture<'_, ()>> = changes.collect();
     waits.push(tokio::time::sleep_until(deadline).boxed());
-    if task.runs() == Runs::OnLeader {
+    if task.scope() == TaskScope::OnLeader {
         let mut status = replica.subscribe();
         waits.push(async move { drop(status.wait_for(|status| !status.is_ready_leader()).await) }.boxed());
     }
@@ -234,8 +234,8 @@ async fn wait_for_change(task: &dyn Task, replica: &Replica, seen: &AppliedState
 /// Proposes a planned command. A rejection is returned as an error, so it appears in `carrack status` and the next step
 /// plans again.
 pub(crate) async fn propose(replica: &Replica, command: Command) -> Result<Outcome, StepError> {
-    let proposed = replica.propose(command, Instant::now() + PROPOSE_WITHIN).await?;
-    Ok(proposed.outcome.accepted()?)
+    let proposed = replica.propose(command, Instant::now() + PROPOSE_TIMEOUT).await?;
+    Ok(proposed.outcome.into_result()?)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use carrack_authority::{
         policy::GLOBAL_MANAGEMENT,
     },
     login::{BindKind, BindingRule},
-    redacted::Given,
+    redacted::Redacted,
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
 use serde_json::Value;
@@ -18,14 +18,14 @@ use super::selector_cache::SelectorCache;
 
 /// The identity, role or policy that one binding rule grants to a login.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Granted {
+pub enum BindingGrant {
     Service(ServiceIdentity),
     Node(NodeIdentity),
     Role(RoleId, String),
     Policy(PolicyId, String),
 }
 
-impl Granted {
+impl BindingGrant {
     /// Returns the namespace that the login's ACL token must belong to.
     pub fn namespace(&self) -> &str {
         match self {
@@ -37,7 +37,7 @@ impl Granted {
 
     /// Returns whether the grant's name equals `role`, with or without its namespace. Vault-compatible logins select
     /// grants by role name.
-    pub fn is_called(&self, role: &str) -> bool {
+    pub fn matches_role_name(&self, role: &str) -> bool {
         let name = match self {
             Self::Service(identity) => identity.service.as_str(),
             Self::Node(identity) => identity.node.as_str(),
@@ -47,7 +47,7 @@ impl Granted {
     }
 
     /// Describes the grant for messages.
-    pub fn text(&self, state: &State) -> String {
+    pub fn describe(&self, state: &State) -> String {
         match self {
             // A bare name is ambiguous once there are other namespaces.
             Self::Service(ServiceIdentity { service, .. }) if state.namespaces().next().is_some() => {
@@ -69,12 +69,12 @@ pub fn grant(
     state: &State,
     selectors: &SelectorCache,
     [datacenter, namespace]: [&Name; 2],
-) -> Result<Option<Granted>, String> {
+) -> Result<Option<BindingGrant>, String> {
     let is_match = selectors.matches(&rule.selector, fields, state);
     if !is_match.map_err(|error| format!("Selector is invalid: {error}"))? {
         return Ok(None);
     }
-    let name = interpolated(&rule.name, fields).map_err(|why| format!("its BindName cannot be expanded: {why}"))?;
+    let name = expand_bind_name(&rule.name, fields).map_err(|why| format!("its BindName cannot be expanded: {why}"))?;
     let identity = |what| Name::parse(what, &name).map_err(|error| error.to_string());
     let stored = match name.split_once('/') {
         Some((DEFAULT_NAMESPACE, local)) if !local.contains('/') => local.to_owned(),
@@ -88,21 +88,23 @@ pub fn grant(
             let service = Name::parse_service("service", &stored).map_err(|error| error.to_string())?;
             let within = service.namespace();
             if !state.has_namespace(within) {
-                return Err(format!("there is no namespace `{within}`; create it with `carrack namespace create {within}`"));
+                return Err(format!(
+                    "there is no namespace `{within}`; create it with `carrack namespace create {within}`"
+                ));
             }
-            Granted::Service(ServiceIdentity { service, datacenters: Vec::new() })
+            BindingGrant::Service(ServiceIdentity { service, datacenters: Vec::new() })
         }
-        BindKind::Node => Granted::Node(NodeIdentity { node: identity("node")?, datacenter: datacenter.clone() }),
+        BindKind::Node => BindingGrant::Node(NodeIdentity { node: identity("node")?, datacenter: datacenter.clone() }),
         BindKind::Role => {
-            let role = state.acl().role_of_name(&stored).filter(|role| role.of_namespace.is_none());
-            let role = role.ok_or_else(|| format!("there is no role named `{}`", Given::new(&name)))?;
-            Granted::Role(role.id, stored)
+            let role = state.acl().role_by_name(&stored).filter(|role| role.of_namespace.is_none());
+            let role = role.ok_or_else(|| format!("there is no role named `{}`", Redacted::new(&name)))?;
+            BindingGrant::Role(role.id, stored)
         }
-        BindKind::Policy if stored == GLOBAL_MANAGEMENT => Granted::Policy(PolicyId::GLOBAL_MANAGEMENT, stored),
+        BindKind::Policy if stored == GLOBAL_MANAGEMENT => BindingGrant::Policy(PolicyId::GLOBAL_MANAGEMENT, stored),
         BindKind::Policy => {
-            let policy = state.acl().policy_of_name(&stored);
-            let policy = policy.ok_or_else(|| format!("there is no policy named `{}`", Given::new(&name)))?;
-            Granted::Policy(policy.id, stored)
+            let policy = state.acl().policy_by_name(&stored);
+            let policy = policy.ok_or_else(|| format!("there is no policy named `{}`", Redacted::new(&name)))?;
+            BindingGrant::Policy(policy.id, stored)
         }
     }))
 }
@@ -120,19 +122,19 @@ pub fn variables(name: &str) -> Result<Vec<&str>, &'static str> {
 }
 
 /// Expands the variables in a bind name with the login's fields.
-pub fn interpolated(name: &str, fields: &Value) -> Result<String, String> {
+pub fn expand_bind_name(name: &str, fields: &Value) -> Result<String, String> {
     let (mut done, mut rest) = (String::new(), name);
     while let Some((before, after)) = rest.split_once("${") {
         let (variable, after) = after.split_once('}').ok_or("a variable starts with ${ but has no closing brace")?;
         let value = variable.trim().split('.').try_fold(fields, |value, name| value.get(name));
         let value = value.and_then(Value::as_str).filter(|value| !value.is_empty());
-        let value = value.ok_or_else(|| format!("the login has no value for `{}`", Given::new(variable)))?;
+        let value = value.ok_or_else(|| format!("the login has no value for `{}`", Redacted::new(variable)))?;
         // Reject `/`, because otherwise a caller's name could select the namespace when the rule specifies none.
         if value.contains('/') {
             return Err(format!(
                 "the login has the value `{}` for `{}`, but a name must not contain `/`",
-                Given::new(value),
-                Given::new(variable)
+                Redacted::new(value),
+                Redacted::new(variable)
             ));
         }
         done.push_str(before);
@@ -152,13 +154,13 @@ mod tests {
     #[test]
     fn variables_are_replaced_by_what_was_proven() {
         let fields = json!({ "value": { "ns": "shop", "sa": "web", "none": "" } });
-        assert_eq!(interpolated("${value.ns}-${ value.sa }", &fields), Ok("shop-web".into()));
-        assert_eq!(interpolated("web", &fields), Ok("web".into()));
+        assert_eq!(expand_bind_name("${value.ns}-${ value.sa }", &fields), Ok("shop-web".into()));
+        assert_eq!(expand_bind_name("web", &fields), Ok("web".into()));
         let slash = json!({ "value": { "sa": "team-b/web" } });
-        assert!(interpolated("${value.sa}", &slash).unwrap_err().contains("no name has a `/`"));
-        assert_eq!(interpolated("${value.ns}/${value.sa}", &fields), Ok("shop/web".into()));
+        assert!(expand_bind_name("${value.sa}", &slash).unwrap_err().contains("no name has a `/`"));
+        assert_eq!(expand_bind_name("${value.ns}/${value.sa}", &fields), Ok("shop/web".into()));
         for bad in ["${value.none}", "${value.absent}", "${value", "x${}"] {
-            assert!(interpolated(bad, &fields).is_err(), "{bad}");
+            assert!(expand_bind_name(bad, &fields).is_err(), "{bad}");
         }
         assert_eq!(variables("${value.ns}-${value.sa}"), Ok(vec!["value.ns", "value.sa"]));
     }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::x509::pem;
 use carrack_base::http_proxy::with_environment_proxy;
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 use reqwest::{Url, redirect::Policy};
 use rustls_pki_types::CertificateDer;
 
@@ -13,12 +13,12 @@ const REDIRECTS_MAX: usize = 10;
 
 /// An external endpoint: its URL, and an optional CA certificate that replaces the system trust store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Remote {
+pub struct RemoteEndpoint {
     pub url: String,
     pub ca: Option<String>,
 }
 
-impl Remote {
+impl RemoteEndpoint {
     /// Validates the URL and the CA certificate. Plain HTTP is allowed only on loopback, because responses from a
     /// remote host could be forged.
     pub fn check(&self) -> Result<(), String> {
@@ -74,7 +74,7 @@ impl Remote {
                 builder
             }
         };
-        builder.build().map_err(|error| chain_of(&error))
+        builder.build().map_err(|error| format_chain(&error))
     }
 }
 
@@ -131,14 +131,14 @@ fn check_redirect(previous: &[Url], target: &Url) -> Result<(), String> {
 
 /// Describes a failed request without its URL. Callers either report the URL themselves or must not reveal it to the
 /// client.
-pub fn failed(error: reqwest::Error) -> String {
-    chain_of(&error.without_url())
+pub fn describe_request_error(error: reqwest::Error) -> String {
+    format_chain(&error.without_url())
 }
 
 /// Reads a response body, and fails if it exceeds `bytes_max`.
-pub async fn body_of(mut answer: reqwest::Response, bytes_max: usize) -> Result<Vec<u8>, String> {
+pub async fn read_body(mut answer: reqwest::Response, bytes_max: usize) -> Result<Vec<u8>, String> {
     let mut body = Vec::new();
-    while let Some(part) = answer.chunk().await.map_err(failed)? {
+    while let Some(part) = answer.chunk().await.map_err(describe_request_error)? {
         body.extend_from_slice(&part);
         if body.len() > bytes_max {
             return Err(format!("the response has more than {bytes_max} bytes"));

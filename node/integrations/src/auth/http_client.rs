@@ -6,15 +6,15 @@ use std::time::Duration;
 use futures::future::{BoxFuture, FutureExt};
 use reqwest::header::CONTENT_TYPE;
 
-use super::endpoint::{Remote, body_of, failed};
+use super::endpoint::{RemoteEndpoint, describe_request_error, read_body};
 
 /// Maximum size of an API server response. A TokenReview echoes its request, and a ServiceAccount includes its
 /// annotations.
-const ANSWER_BYTES_MAX: usize = 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// The method and body of a request to a Kubernetes API server.
 #[derive(Clone, Debug)]
-pub enum Asked {
+pub enum KubeApiRequest {
     /// A GET request.
     Read,
     /// A POST request with this JSON body.
@@ -24,7 +24,7 @@ pub enum Asked {
 }
 
 /// A response from a Kubernetes API server.
-pub struct ApiAnswer {
+pub struct KubeApiResponse {
     pub status: u16,
     pub body: Vec<u8>,
 }
@@ -32,11 +32,16 @@ pub struct ApiAnswer {
 /// A client for one Kubernetes API server.
 pub trait ApiClient: Send + Sync {
     /// Sends a request to `path` with `token` as the bearer token. Fails with a reason if no response is received.
-    fn send<'a>(&'a self, path: &'a str, asked: Asked, token: &'a str) -> BoxFuture<'a, Result<ApiAnswer, String>>;
+    fn send<'a>(
+        &'a self,
+        path: &'a str,
+        asked: KubeApiRequest,
+        token: &'a str,
+    ) -> BoxFuture<'a, Result<KubeApiResponse, String>>;
 }
 
 /// Creates clients for Kubernetes API servers.
-pub trait ApiServers: Send + Sync {
+pub trait ApiClientFactory: Send + Sync {
     /// Creates a client for the API server at `url`. The server's certificate is verified against `ca` (PEM), or
     /// against the system trust store if `ca` is `None`. Requests time out after `within`.
     fn client(&self, url: &str, ca: Option<&str>, within: Duration) -> Result<Box<dyn ApiClient>, String>;
@@ -44,11 +49,11 @@ pub trait ApiServers: Send + Sync {
 
 /// The production client factory, which connects over HTTPS.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Https;
+pub struct HttpsClientFactory;
 
-impl ApiServers for Https {
+impl ApiClientFactory for HttpsClientFactory {
     fn client(&self, url: &str, ca: Option<&str>, within: Duration) -> Result<Box<dyn ApiClient>, String> {
-        let remote = Remote { url: url.into(), ca: ca.map(Into::into) };
+        let remote = RemoteEndpoint { url: url.into(), ca: ca.map(Into::into) };
         remote.check()?;
         Ok(Box::new(HttpsClient { client: remote.client(within)?, url: remote.url }))
     }
@@ -60,20 +65,25 @@ struct HttpsClient {
 }
 
 impl ApiClient for HttpsClient {
-    fn send<'a>(&'a self, path: &'a str, asked: Asked, token: &'a str) -> BoxFuture<'a, Result<ApiAnswer, String>> {
+    fn send<'a>(
+        &'a self,
+        path: &'a str,
+        asked: KubeApiRequest,
+        token: &'a str,
+    ) -> BoxFuture<'a, Result<KubeApiResponse, String>> {
         async move {
             let url = format!("{}{path}", self.url);
             let request = match asked {
-                Asked::Read => self.client.get(url),
-                Asked::Post(body) => self.client.post(url).header(CONTENT_TYPE, "application/json").body(body),
+                KubeApiRequest::Read => self.client.get(url),
+                KubeApiRequest::Post(body) => self.client.post(url).header(CONTENT_TYPE, "application/json").body(body),
                 // This content type makes the PATCH a server-side apply. The JSON body is valid YAML.
-                Asked::Apply(body) => {
+                KubeApiRequest::Apply(body) => {
                     self.client.patch(url).header(CONTENT_TYPE, "application/apply-patch+yaml").body(body)
                 }
             };
-            let answer = request.bearer_auth(token).send().await.map_err(failed)?;
+            let answer = request.bearer_auth(token).send().await.map_err(describe_request_error)?;
             let status = answer.status().as_u16();
-            Ok(ApiAnswer { status, body: body_of(answer, ANSWER_BYTES_MAX).await? })
+            Ok(KubeApiResponse { status, body: read_body(answer, RESPONSE_BYTES_MAX).await? })
         }
         .boxed()
     }

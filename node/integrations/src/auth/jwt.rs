@@ -19,7 +19,7 @@ use serde_json::Value;
 
 pub(crate) use self::settings::static_keys;
 use self::{
-    key_cache::{KeyEndpoint, PlatformKeys, VerifyError},
+    key_cache::{JwksCache, KeyEndpoint, VerifyError},
     mappings::ClaimMappings,
 };
 
@@ -64,7 +64,7 @@ impl JwtMethod {
     pub async fn verify(
         &self,
         token: &UnverifiedToken<'_>,
-        cache: &PlatformKeys,
+        cache: &JwksCache,
         now: impl FnOnce() -> Timestamp,
     ) -> Result<Value, VerifyError> {
         let token = self.check_header(token).map_err(VerifyError::Refused)?;

@@ -18,12 +18,12 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 pub use carrack_authority::login::KUBERNETES;
-use carrack_authority::{redacted::Given, spiffe::Name};
+use carrack_authority::{redacted::Redacted, spiffe::Name};
 use carrack_base::{
     keys::{sealed_text::SealedText, server_keys::ServerKeys},
     log,
 };
-use carrack_raft::{error_chain::chain_of, ports::Entropy};
+use carrack_raft::{error_chain::format_chain, ports::Entropy};
 use reqwest::StatusCode;
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::time::Instant;
@@ -32,14 +32,14 @@ use zeroize::Zeroizing;
 pub use self::pod::Pod;
 use self::{
     account::Account,
-    bodies::{Reviewed, ServiceAccount, Status, TokenReview},
+    bodies::{ServiceAccount, Status, TokenReview, TokenReviewResponse},
     mesh::Meshes,
     server::{ApiServer, post},
     settings::{Settings, base_url},
 };
 use crate::auth::{
-    endpoint::Remote,
-    http_client::{ApiServers, Asked},
+    endpoint::RemoteEndpoint,
+    http_client::{ApiClientFactory, KubeApiRequest},
 };
 
 /// Size limit of a token that a client presents or that is read from a file. Kubernetes tokens are about 1 KiB.
@@ -47,7 +47,7 @@ pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
 /// The annotation that sets the service name of a service account.
 pub const ANNOTATION: &str = "consul.hashicorp.com/service-name";
 /// Capacity of the API server client cache and of the reviewer token cache. Each auth method uses one entry.
-const KEPT_MAX: usize = 256;
+const CACHE_ENTRIES_MAX: usize = 256;
 /// Maximum number of characters that an error message quotes from a TokenReview's error.
 const REASON_CHARACTERS_MAX: usize = 512;
 /// Minimum length of a token segment that is redacted from a TokenReview's error. Shorter segments could match ordinary
@@ -56,16 +56,16 @@ const TOKEN_PART_BYTES_MIN: usize = 8;
 
 /// A failed Kubernetes authentication or API request. The variant identifies the component that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Trouble {
+pub enum KubernetesError {
     /// The token that the client presented was rejected.
     #[error("{0}")]
-    Shown(String),
+    TokenRejected(String),
     /// The reviewer token, which this server uses to call the API server, is missing or was rejected.
     #[error("{0}")]
-    Reviewer(String),
+    ReviewerToken(String),
     /// The API server is unreachable or returned an unusable response.
     #[error("{0}")]
-    Away(String),
+    Unavailable(String),
     /// Too many requests are waiting for the API server.
     #[error("too many concurrent logins are waiting for the API server")]
     Busy,
@@ -73,10 +73,10 @@ pub enum Trouble {
 
 /// The identity that Kubernetes confirmed for a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proven {
+pub struct ReviewedIdentity {
     pub account: Account,
     /// The pod that the token is bound to.
-    pub place: Place,
+    pub place: BoundPod,
     /// The service name from the service account's annotation.
     pub annotated: Option<String>,
 }
@@ -84,7 +84,7 @@ pub struct Proven {
 /// The pod that a token is bound to. A field is empty if Kubernetes does not report it, because the token is not bound
 /// to a pod or is too old.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Place {
+pub struct BoundPod {
     pub pod: String,
     pub pod_uid: String,
     /// The Kubernetes node that runs the pod.
@@ -96,14 +96,14 @@ pub struct Kubernetes {
     keys: Arc<ServerKeys>,
     entropy: Arc<dyn Entropy>,
     pod: Pod,
-    way: Arc<dyn ApiServers>,
-    servers: Mutex<BTreeMap<Remote, Arc<ApiServer>>>,
-    tokens: Mutex<BTreeMap<Name, Unsealed>>,
+    way: Arc<dyn ApiClientFactory>,
+    servers: Mutex<BTreeMap<RemoteEndpoint, Arc<ApiServer>>>,
+    tokens: Mutex<BTreeMap<Name, CachedReviewerToken>>,
     meshes: Meshes,
 }
 
 /// The decrypted reviewer token of an auth method. It is reused while the method's sealed token is unchanged.
-struct Unsealed {
+struct CachedReviewerToken {
     sealed: SealedText,
     token: Arc<Zeroizing<String>>,
 }
@@ -116,7 +116,7 @@ struct Reviewer {
 }
 
 impl Kubernetes {
-    pub fn new(keys: Arc<ServerKeys>, entropy: Arc<dyn Entropy>, pod: Pod, way: Arc<dyn ApiServers>) -> Self {
+    pub fn new(keys: Arc<ServerKeys>, entropy: Arc<dyn Entropy>, pod: Pod, way: Arc<dyn ApiClientFactory>) -> Self {
         Self { keys, entropy, pod, way, servers: Mutex::default(), tokens: Mutex::default(), meshes: Meshes::default() }
     }
 
@@ -137,64 +137,73 @@ impl Kubernetes {
     }
 
     /// Decrypts the reviewer token in the settings. Returns `None` if they do not contain one.
-    pub fn unsealed(&self, method: &Name, settings: &Settings) -> Result<Option<Arc<Zeroizing<String>>>, Trouble> {
+    pub fn unseal_reviewer_token(
+        &self,
+        method: &Name,
+        settings: &Settings,
+    ) -> Result<Option<Arc<Zeroizing<String>>>, KubernetesError> {
         let Some(sealed) = &settings.token else { return Ok(None) };
         let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = tokens.get(method).filter(|known| known.sealed == *sealed) {
             return Ok(Some(known.token.clone()));
         }
         let token = self.keys.unseal_text(sealed).map_err(|error| {
-            log::warn!(method = method.as_str(), error = %chain_of(&error), "cannot decrypt the reviewer token");
+            log::warn!(method = method.as_str(), error = %format_chain(&error), "cannot decrypt the reviewer token");
             let text = "the reviewer token is not sealed to this server yet; the leader reseals it within seconds after a server joins; if this persists, update the auth method with its ServiceAccountJWT again";
-            Trouble::Reviewer(text.into())
+            KubernetesError::ReviewerToken(text.into())
         })?;
         let token = Arc::new(token);
-        if tokens.len() >= KEPT_MAX {
+        if tokens.len() >= CACHE_ENTRIES_MAX {
             tokens.clear();
         }
-        tokens.insert(method.clone(), Unsealed { sealed: sealed.clone(), token: token.clone() });
+        tokens.insert(method.clone(), CachedReviewerToken { sealed: sealed.clone(), token: token.clone() });
         Ok(Some(token))
     }
 
     /// Encrypts a reviewer token to the given recipients.
     pub fn seal(&self, token: &str, recipients: Vec<String>) -> Result<SealedText, String> {
-        self.keys.seal_text(token, recipients).map_err(|error| chain_of(&error))
+        self.keys.seal_text(token, recipients).map_err(|error| format_chain(&error))
     }
 
-    async fn reviewer(&self, method: &Name, settings: &Settings) -> Result<Reviewer, Trouble> {
+    async fn reviewer(&self, method: &Name, settings: &Settings) -> Result<Reviewer, KubernetesError> {
         let deadline = Instant::now() + settings.timeout();
-        let token = match (self.unsealed(method, settings)?, &settings.token_file) {
+        let token = match (self.unseal_reviewer_token(method, settings)?, &settings.token_file) {
             (Some(token), _) => token,
             (None, Some(file)) => Arc::new(pod::read_token(file.as_ref()).await?),
             (None, None) if settings.host.is_none() => Arc::new(self.pod.token().await?),
-            (None, None) => return Err(Trouble::Reviewer("no reviewer token is configured; set ServiceAccountJWT".into())),
+            (None, None) => {
+                return Err(KubernetesError::ReviewerToken(
+                    "no reviewer token is configured; set ServiceAccountJWT".into(),
+                ));
+            }
         };
         let remote = self.remote(settings).await?;
         Ok(Reviewer { server: self.server(remote)?, token, deadline })
     }
 
-    async fn remote(&self, settings: &Settings) -> Result<Remote, Trouble> {
+    async fn remote(&self, settings: &Settings) -> Result<RemoteEndpoint, KubernetesError> {
         let url = match &settings.host {
-            Some(host) => base_url(host).map_err(|why| Trouble::Away(format!("the Host setting is invalid: {why}")))?,
+            Some(host) => base_url(host)
+                .map_err(|why| KubernetesError::Unavailable(format!("the Host setting is invalid: {why}")))?,
             None => self.pod.url()?,
         };
         let ca = match &settings.ca {
-            Some(ca) => Some(ca_text(ca)),
+            Some(ca) => Some(decode_ca_pem(ca)),
             None if settings.host.is_none() => self.pod.ca().await?,
             None => None,
         };
-        Ok(Remote { url, ca })
+        Ok(RemoteEndpoint { url, ca })
     }
 
     /// Returns the cached client for an API server, so that logins reuse its connections.
-    fn server(&self, remote: Remote) -> Result<Arc<ApiServer>, Trouble> {
+    fn server(&self, remote: RemoteEndpoint) -> Result<Arc<ApiServer>, KubernetesError> {
         let mut servers = self.servers.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(server) = servers.get(&remote) {
             return Ok(server.clone());
         }
         let server = ApiServer::new(&*self.way, &remote, self.entropy.clone());
-        let server = Arc::new(server.map_err(Trouble::Away)?);
-        if servers.len() >= KEPT_MAX {
+        let server = Arc::new(server.map_err(KubernetesError::Unavailable)?);
+        if servers.len() >= CACHE_ENTRIES_MAX {
             // Requests in flight keep their own reference to the client.
             servers.clear();
         }
@@ -203,87 +212,113 @@ impl Kubernetes {
     }
 
     /// Authenticates a service account token, and returns its identity.
-    pub async fn prove(&self, method: &Name, settings: &Settings, shown: &str) -> Result<Proven, Trouble> {
+    pub async fn authenticate(
+        &self,
+        method: &Name,
+        settings: &Settings,
+        shown: &str,
+    ) -> Result<ReviewedIdentity, KubernetesError> {
         let reviewer = self.reviewer(method, settings).await?;
-        let _turn = reviewer.server.turn(reviewer.deadline).await?;
+        let _turn = reviewer.server.acquire_permit(reviewer.deadline).await?;
         let (account, place) = reviewer.review(shown, &settings.audiences).await?;
         let found = reviewer.account(&account).await?;
-        let found = found.ok_or_else(|| Trouble::Shown(format!("{account} has been deleted")))?;
+        let found = found.ok_or_else(|| KubernetesError::TokenRejected(format!("{account} has been deleted")))?;
         if found.metadata.uid != account.uid {
-            return Err(Trouble::Shown(format!("{account} was deleted and recreated after this token was issued")));
+            return Err(KubernetesError::TokenRejected(format!(
+                "{account} was deleted and recreated after this token was issued"
+            )));
         }
         let annotated = found.metadata.annotations.and_then(|mut annotations| annotations.remove(ANNOTATION));
-        Ok(Proven { account, place, annotated: annotated.filter(|name| !name.is_empty()) })
+        Ok(ReviewedIdentity { account, place, annotated: annotated.filter(|name| !name.is_empty()) })
     }
 
     /// Returns whether the service account still exists with the same UID.
-    pub async fn stands(&self, method: &Name, settings: &Settings, account: &Account) -> Result<bool, Trouble> {
+    pub async fn account_exists(
+        &self,
+        method: &Name,
+        settings: &Settings,
+        account: &Account,
+    ) -> Result<bool, KubernetesError> {
         let reviewer = self.reviewer(method, settings).await?;
-        let _turn = reviewer.server.turn(reviewer.deadline).await?;
+        let _turn = reviewer.server.acquire_permit(reviewer.deadline).await?;
         Ok(reviewer.account(account).await?.is_some_and(|found| found.metadata.uid == account.uid))
     }
 }
 
 impl Reviewer {
-    async fn review(&self, shown: &str, audiences: &[String]) -> Result<(Account, Place), Trouble> {
-        let body = TokenReview::of(shown, audiences);
+    async fn review(&self, shown: &str, audiences: &[String]) -> Result<(Account, BoundPod), KubernetesError> {
+        let body = TokenReview::new(shown, audiences);
         let path = "/apis/authentication.k8s.io/v1/tokenreviews";
-        let answer = self.server.ask((path, post(&body)?), &self.token, self.deadline).await?;
-        self.expect(answer.status, "create tokenreviews")?;
-        let Reviewed { status } = answer.read("TokenReview")?;
+        let answer = self.server.request((path, post(&body)?), &self.token, self.deadline).await?;
+        self.check_status(answer.status, "create tokenreviews")?;
+        let TokenReviewResponse { status } = answer.read("TokenReview")?;
         if !status.authenticated {
             let why = status.error.map(|why| redact_reason(&why, [shown, &self.token])).unwrap_or_default();
             let why = if why.is_empty() { why } else { format!(": {why}") };
-            return Err(Trouble::Shown(format!("Kubernetes does not accept it{why}")));
+            return Err(KubernetesError::TokenRejected(format!("Kubernetes does not accept it{why}")));
         }
         // An API server without audience support returns no audiences.
         let confirmed = status.audiences.unwrap_or_default();
         let is_ours = confirmed.iter().any(|audience| audiences.contains(audience));
         if !audiences.is_empty() && !is_ours {
             let wanted = audiences.join(", ");
-            return Err(Trouble::Shown(format!("Kubernetes did not confirm that the token is valid for the audience {wanted}")));
+            return Err(KubernetesError::TokenRejected(format!(
+                "Kubernetes did not confirm that the token is valid for the audience {wanted}"
+            )));
         }
         let user = status.user.unwrap_or_default();
-        let account = Account::of_user(&user.username, &user.uid);
-        let account = account.ok_or_else(|| Trouble::Shown("the token does not belong to a service account".into()))?;
+        let account = Account::from_username(&user.username, &user.uid);
+        let account = account
+            .ok_or_else(|| KubernetesError::TokenRejected("the token does not belong to a service account".into()))?;
         // Another kind of user could have a name of this form, or the response could be for a different token.
         if subject(shown).as_deref() != Some(&*user.username) {
-            return Err(Trouble::Shown(format!(
+            return Err(KubernetesError::TokenRejected(format!(
                 "Kubernetes attributes the token to {account}, but the token's `sub` claim does not match"
             )));
         }
-        let (pod, pod_uid, node) = (user.known("pod-name"), user.known("pod-uid"), user.known("node-name"));
-        Ok((account, Place { pod, pod_uid, node }))
+        let (pod, pod_uid, node) =
+            (user.extra_value("pod-name"), user.extra_value("pod-uid"), user.extra_value("node-name"));
+        Ok((account, BoundPod { pod, pod_uid, node }))
     }
 
     /// Fetches a service account by namespace and name. Returns `None` if it does not exist.
-    async fn account(&self, account: &Account) -> Result<Option<ServiceAccount>, Trouble> {
+    async fn account(&self, account: &Account) -> Result<Option<ServiceAccount>, KubernetesError> {
         let path = format!("/api/v1/namespaces/{}/serviceaccounts/{}", account.namespace, account.name);
-        let answer = self.server.ask((&path, Asked::Read), &self.token, self.deadline).await?;
+        let answer = self.server.request((&path, KubeApiRequest::Read), &self.token, self.deadline).await?;
         if answer.status == StatusCode::NOT_FOUND {
             // Make sure that the 404 comes from Kubernetes, and not from another server at this address.
             let status: Status = answer.read("Kubernetes Status")?;
             let is_account = status.details.is_some_and(|details| details.kind == "serviceaccounts");
             let is_gone = status.reason == "NotFound" && is_account;
-            return if is_gone { Ok(None) } else { Err(Trouble::Away("the API server does not serve the serviceaccounts resource".into())) };
+            return if is_gone {
+                Ok(None)
+            } else {
+                Err(KubernetesError::Unavailable("the API server does not serve the serviceaccounts resource".into()))
+            };
         }
-        self.expect(answer.status, "get serviceaccounts")?;
+        self.check_status(answer.status, "get serviceaccounts")?;
         let found: ServiceAccount = answer.read("ServiceAccount")?;
         let is_asked = found.metadata.namespace == account.namespace && found.metadata.name == account.name;
-        if is_asked { Ok(Some(found)) } else { Err(Trouble::Away("the API server returned a different service account than requested".into())) }
+        if is_asked {
+            Ok(Some(found))
+        } else {
+            Err(KubernetesError::Unavailable(
+                "the API server returned a different service account than requested".into(),
+            ))
+        }
     }
 
-    fn expect(&self, status: StatusCode, right: &str) -> Result<(), Trouble> {
+    fn check_status(&self, status: StatusCode, right: &str) -> Result<(), KubernetesError> {
         match status {
             status if status.is_success() => Ok(()),
             StatusCode::UNAUTHORIZED => {
-                Err(Trouble::Reviewer("Kubernetes does not accept it: the reviewer token has expired, its service account was deleted, or it belongs to another cluster".into()))
+                Err(KubernetesError::ReviewerToken("Kubernetes does not accept it: the reviewer token has expired, its service account was deleted, or it belongs to another cluster".into()))
             }
-            StatusCode::FORBIDDEN => Err(Trouble::Reviewer(format!(
+            StatusCode::FORBIDDEN => Err(KubernetesError::ReviewerToken(format!(
                 "{} may not {right} in Kubernetes; update the auth method again, and the response will contain the RBAC manifest to apply",
-                subject(&self.token).as_deref().map_or("the reviewer's service account".into(), |user| Given::new(user).to_string())
+                subject(&self.token).as_deref().map_or("the reviewer's service account".into(), |user| Redacted::new(user).to_string())
             ))),
-            status => Err(Trouble::Away(format!(
+            status => Err(KubernetesError::Unavailable(format!(
                 "the server responded with HTTP status {}: is it a Kubernetes API server?",
                 status.as_u16()
             ))),
@@ -292,7 +327,7 @@ impl Reviewer {
 }
 
 /// Returns a CA certificate as PEM. Also accepts base64-encoded PEM, as found in kubeconfig files.
-pub fn ca_text(given: &str) -> String {
+pub fn decode_ca_pem(given: &str) -> String {
     let decoded = || base64::engine::general_purpose::STANDARD.decode(given.trim()).ok();
     let decoded = if given.contains("-----BEGIN") { None } else { decoded() };
     decoded.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_else(|| given.to_owned())

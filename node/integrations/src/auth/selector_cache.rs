@@ -7,7 +7,7 @@ use std::{
 };
 
 use carrack_authority::{State, WatchKey, id::Revision, levels::SELECTOR_ESCAPES, login::AuthMethod};
-use carrack_base::expression::{BadExpression, Expression};
+use carrack_base::expression::{Expression, ParseExpressionError};
 use serde_json::Value;
 
 /// Maximum number of replaced or deleted selectors that the cache may hold in addition to the stored ones.
@@ -15,7 +15,7 @@ const UNUSED_MAX: usize = 64;
 /// Maximum number of selectors that `status` lists.
 const REPORTED_MAX: usize = 50;
 
-type Compiled = Result<Arc<Expression>, BadExpression>;
+type Compiled = Result<Arc<Expression>, ParseExpressionError>;
 
 /// Compiled selectors, keyed by their source text. The number of selectors in the replicated state bounds the size.
 #[derive(Default)]
@@ -30,8 +30,8 @@ struct Entries {
 
 impl SelectorCache {
     /// Returns whether a stored selector matches a login's fields. An empty selector matches every login.
-    pub fn matches(&self, selector: &str, fields: &Value, state: &State) -> Result<bool, BadExpression> {
-        Ok(selector.is_empty() || self.get(selector, state)?.holds(fields))
+    pub fn matches(&self, selector: &str, fields: &Value, state: &State) -> Result<bool, ParseExpressionError> {
+        Ok(selector.is_empty() || self.get(selector, state)?.matches(fields))
     }
 
     fn get(&self, selector: &str, state: &State) -> Compiled {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::external::OutsidePorts;
+use super::external::ExternalProviderPorts;
 use crate::provider::CaProvider;
 
 /// The settings of Consul's `aws-pca` provider. Each server gets its credentials from the standard AWS credential
@@ -27,8 +27,8 @@ pub struct AwsSettings {
 }
 
 impl AwsSettings {
-    /// See [`super::Settings::place`].
-    pub fn place(&self) -> String {
+    /// See [`super::Settings::location`].
+    pub fn location(&self) -> String {
         let of_account = || format!("AWS {}", self.region.as_deref().unwrap_or("in the servers' region"));
         self.existing_arn.clone().unwrap_or_else(of_account)
     }
@@ -46,47 +46,48 @@ impl AwsSettings {
             .is_some_and(|arn| !arn.starts_with("arn:") || arn.split(':').nth(2) != Some("acm-pca"))
         {
             return Err(
-                "ExistingARN is not the ARN of a CA; expected arn:aws:acm-pca:REGION:ACCOUNT:certificate-authority/ID".into(),
+                "ExistingARN is not the ARN of a CA; expected arn:aws:acm-pca:REGION:ACCOUNT:certificate-authority/ID"
+                    .into(),
             );
         }
         Ok(())
     }
 
     #[cfg(feature = "aws-pca")]
-    pub(crate) fn provider(&self, id: &str, ports: &OutsidePorts) -> Arc<dyn CaProvider> {
+    pub(crate) fn provider(&self, id: &str, ports: &ExternalProviderPorts) -> Arc<dyn CaProvider> {
         Arc::new(provider::AwsProvider::new(id, self.clone(), ports))
     }
 
     #[cfg(not(feature = "aws-pca"))]
-    pub(crate) fn provider(&self, id: &str, _: &OutsidePorts) -> Arc<dyn CaProvider> {
-        Arc::new(NotBuilt(id.to_owned()))
+    pub(crate) fn provider(&self, id: &str, _: &ExternalProviderPorts) -> Arc<dyn CaProvider> {
+        Arc::new(UnsupportedAwsProvider(id.to_owned()))
     }
 }
 
 /// A stub that replaces the AWS provider in a build without `aws-pca`. It is used if another build has configured the
 /// provider.
 #[cfg(not(feature = "aws-pca"))]
-struct NotBuilt(String);
+struct UnsupportedAwsProvider(String);
 
 #[cfg(not(feature = "aws-pca"))]
 mod not_built {
     use carrack_authority::{
-        root::{Bridge, NewRoot, Root},
+        root::{CrossCert, NewRoot, Root},
         x509::SignedCertificate,
     };
     use futures::future::{BoxFuture, FutureExt, ready};
 
-    use super::NotBuilt;
-    use crate::provider::{BridgeToSign, CaProvider, IssuerToSign, ProviderError, RootRequest};
+    use super::UnsupportedAwsProvider;
+    use crate::provider::{CaProvider, CrossCertToSign, IssuerToSign, ProviderError, RootRequest};
 
-    impl NotBuilt {
+    impl UnsupportedAwsProvider {
         fn refused<T: Send + 'static>(&self) -> BoxFuture<'static, Result<T, ProviderError>> {
             let reason = "this server's build does not support AWS Private CA; install a carrack package, or build with `--features aws-pca`";
             ready(Err(ProviderError::Refused { provider: self.0.clone(), reason: reason.into() })).boxed()
         }
     }
 
-    impl CaProvider for NotBuilt {
+    impl CaProvider for UnsupportedAwsProvider {
         fn name(&self) -> &str {
             &self.0
         }
@@ -107,7 +108,7 @@ mod not_built {
             true
         }
 
-        fn cross_sign<'a>(&'a self, _: &'a Root, _: BridgeToSign) -> BoxFuture<'a, Result<Bridge, ProviderError>> {
+        fn cross_sign<'a>(&'a self, _: &'a Root, _: CrossCertToSign) -> BoxFuture<'a, Result<Bridge, ProviderError>> {
             self.refused()
         }
     }

@@ -11,7 +11,7 @@ use carrack_authority::{
     id::{Revision, Serial},
     key::{Der, KeyKind, Signer},
     member::{Addresses, Member},
-    root::{Bridge, NewRoot, ROOT_CHAIN_MAX, Root, SealedKey},
+    root::{CrossCert, NewRoot, ROOT_CHAIN_MAX, Root, SealedKey},
     spiffe::{Name, TrustDomain},
     state::Cluster,
     time::Timestamp,
@@ -19,16 +19,18 @@ use carrack_authority::{
         RequestedName,
         authority::{CertificateAuthority, SignedCertificate},
         build_csr,
-        certificate::{BridgeProfile, sign_bridge},
+        certificate::{CrossCertProfile, sign_cross_cert},
         csr::VerifiedServerCsr,
         dns_name::DnsName,
         facts::CertificateFacts,
-        server::{ServerId, ServerProfile, ServerRootProfile, cluster_trust_domain, server, server_root},
+        server::{
+            ServerId, ServerProfile, ServerRootProfile, cluster_trust_domain, create_server_root, sign_server_cert,
+        },
     },
 };
 use carrack_base::keys::{
     sealing::{Recipient, Sealer},
-    secret::{KeyMaker, SecretKey},
+    secret::{KeyFactory, SecretKey},
     serial::random_serial,
     server_keys::ServerKeys,
 };
@@ -37,7 +39,9 @@ use futures::future::{BoxFuture, FutureExt};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use super::{BridgeToSign, CaProvider, IssuerToSign, ProviderError, RootRequest, SealTo, certificate_error, signing};
+use super::{
+    CaProvider, CrossCertToSign, IssuerToSign, ProviderError, RootRequest, SealRecipients, certificate_error, signing,
+};
 
 /// The provider's name in root records.
 pub const BUILTIN: &str = "builtin";
@@ -47,7 +51,7 @@ pub const SERVER_ROOT_TTL: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// The provider that generates, seals and uses root keys on the servers themselves.
 pub struct BuiltinProvider {
-    pub(super) maker: Arc<dyn KeyMaker>,
+    pub(super) maker: Arc<dyn KeyFactory>,
     sealer: Arc<dyn Sealer>,
     keys: Arc<ServerKeys>,
     entropy: Arc<dyn Entropy>,
@@ -69,7 +73,7 @@ pub struct ServerToSign<'a> {
 impl BuiltinProvider {
     /// Creates the provider from this server's keys.
     pub fn new(
-        maker: Arc<dyn KeyMaker>,
+        maker: Arc<dyn KeyFactory>,
         sealer: Arc<dyn Sealer>,
         keys: Arc<ServerKeys>,
         entropy: Arc<dyn Entropy>,
@@ -78,36 +82,36 @@ impl BuiltinProvider {
     }
 
     /// Generates a root for the server CA.
-    pub fn make_server_root(
+    pub fn generate_server_root(
         &self,
         cluster: &Uuid,
         datacenter: &Name,
         now: Timestamp,
-        seal_to: &SealTo,
+        seal_to: &SealRecipients,
     ) -> Result<NewRoot, ProviderError> {
-        let key = self.maker.make(KeyKind::EcP256)?;
+        let key = self.maker.generate(KeyKind::EcP256)?;
         let signer = self.maker.signer(&key)?;
         let profile = ServerRootProfile { cluster, datacenter, serial: self.serial(), now, ttl: SERVER_ROOT_TTL };
-        let signed = server_root(&*signer, &profile).map_err(certificate_error)?;
+        let signed = create_server_root(&*signer, &profile).map_err(certificate_error)?;
         self.new_root(&key, &*signer, signed, seal_to)
     }
 
     /// Generates the next root of the server CA. Its chain contains a certificate cross-signed by the previous root,
     /// followed by the previous root. A peer that has only the previous root, or its digest, can therefore verify the
     /// new root.
-    pub fn make_next_server_root(
+    pub fn generate_next_server_root(
         &self,
         cluster: &Uuid,
         datacenter: &Name,
         now: Timestamp,
-        seal_to: &SealTo,
+        seal_to: &SealRecipients,
         former: &Root,
     ) -> Result<NewRoot, ProviderError> {
-        let mut root = self.make_server_root(cluster, datacenter, now, seal_to)?;
+        let mut root = self.generate_server_root(cluster, datacenter, now, seal_to)?;
         let new_root = CertificateFacts::read(root.certificate.as_bytes()).map_err(certificate_error)?;
         let trust_domain = &cluster_trust_domain(cluster);
-        let profile = BridgeProfile { new_root: &new_root, trust_domain, serial: self.serial(), now };
-        let bridge = sign_bridge(&self.open(former)?, &profile).map_err(certificate_error)?;
+        let profile = CrossCertProfile { new_root: &new_root, trust_domain, serial: self.serial(), now };
+        let bridge = sign_cross_cert(&self.open(former)?, &profile).map_err(certificate_error)?;
         let behind = [bridge.der, former.made.certificate.clone()].into_iter().chain(former.made.chain.iter().cloned());
         root.chain = behind.take(ROOT_CHAIN_MAX).collect();
         Ok(root)
@@ -118,7 +122,7 @@ impl BuiltinProvider {
         let authority = self.open(root)?;
         let (cluster, member) = (wanted.cluster, wanted.member);
         let id = ServerId { cluster: cluster.id, datacenter: cluster.datacenter.clone(), node: member.node };
-        let (dns_names, ip_addresses) = names_of(cluster, member);
+        let (dns_names, ip_addresses) = server_alt_names(cluster, member);
         let profile = ServerProfile {
             csr: &wanted.csr,
             id: &id,
@@ -128,16 +132,16 @@ impl BuiltinProvider {
             now: wanted.now,
             ttl: wanted.ttl,
         };
-        server(&authority, &profile).map_err(certificate_error)
+        sign_server_cert(&authority, &profile).map_err(certificate_error)
     }
 
     /// Decrypts sealed data and seals it again to another set of recipients.
-    pub fn reseal(&self, sealed: &SealedKey, seal_to: &SealTo) -> Result<SealedKey, ProviderError> {
-        self.seal_bytes(&self.open_bytes(sealed)?, seal_to)
+    pub fn reseal(&self, sealed: &SealedKey, seal_to: &SealRecipients) -> Result<SealedKey, ProviderError> {
+        self.seal_bytes(&self.unseal_bytes(sealed)?, seal_to)
     }
 
     /// Encrypts data to every server and to the recovery recipient.
-    pub(crate) fn seal_bytes(&self, bytes: &[u8], seal_to: &SealTo) -> Result<SealedKey, ProviderError> {
+    pub(crate) fn seal_bytes(&self, bytes: &[u8], seal_to: &SealRecipients) -> Result<SealedKey, ProviderError> {
         let texts = seal_to.slots.iter().map(|(_, recipient)| recipient).chain(&seal_to.recovery);
         let recipients = texts.map(|text| text.parse::<Recipient>()).collect::<Result<Vec<_>, _>>();
         let recipients = recipients.map_err(ProviderError::Seal)?;
@@ -147,7 +151,7 @@ impl BuiltinProvider {
     }
 
     /// Decrypts data that is sealed to this server.
-    pub(crate) fn open_bytes(&self, sealed: &SealedKey) -> Result<Zeroizing<Vec<u8>>, ProviderError> {
+    pub(crate) fn unseal_bytes(&self, sealed: &SealedKey) -> Result<Zeroizing<Vec<u8>>, ProviderError> {
         let identity = self.keys.sealing()?;
         self.sealer.unseal(sealed.ciphertext.as_bytes(), &identity).map_err(ProviderError::Open)
     }
@@ -157,7 +161,7 @@ impl BuiltinProvider {
         key: &SecretKey,
         signer: &dyn Signer,
         signed: SignedCertificate,
-        seal_to: &SealTo,
+        seal_to: &SealRecipients,
     ) -> Result<NewRoot, ProviderError> {
         Ok(NewRoot {
             id: signed.facts.key_id.unwrap_or(signer.public_key().id),
@@ -171,7 +175,7 @@ impl BuiltinProvider {
         })
     }
 
-    pub(super) fn seal(&self, key: &SecretKey, seal_to: &SealTo) -> Result<SealedKey, ProviderError> {
+    pub(super) fn seal(&self, key: &SecretKey, seal_to: &SealRecipients) -> Result<SealedKey, ProviderError> {
         self.seal_bytes(key.to_pem().as_bytes(), seal_to)
     }
 
@@ -203,9 +207,9 @@ impl CaProvider for BuiltinProvider {
         BUILTIN
     }
 
-    fn make_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
+    fn create_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
         async move {
-            let key = self.maker.make(request.key_kind)?;
+            let key = self.maker.generate(request.key_kind)?;
             let signer = self.maker.signer(&key)?;
             let signed = signing::self_signed(&*signer, self.serial(), &request)?;
             self.new_root(&key, &*signer, signed, &request.seal_to)
@@ -225,13 +229,17 @@ impl CaProvider for BuiltinProvider {
         true
     }
 
-    fn cross_sign<'a>(&'a self, root: &'a Root, wanted: BridgeToSign) -> BoxFuture<'a, Result<Bridge, ProviderError>> {
-        async move { signing::bridge(&self.open(root)?, root, &wanted) }.boxed()
+    fn cross_sign<'a>(
+        &'a self,
+        root: &'a Root,
+        wanted: CrossCertToSign,
+    ) -> BoxFuture<'a, Result<CrossCert, ProviderError>> {
+        async move { signing::cross_cert(&self.open(root)?, root, &wanted) }.boxed()
     }
 
     fn request_root(&self, request: RootRequest) -> BoxFuture<'_, Result<RequestedRoot, ProviderError>> {
         async move {
-            let key = self.maker.make(request.key_kind)?;
+            let key = self.maker.generate(request.key_kind)?;
             let signer = self.maker.signer(&key)?;
             let csr = build_csr(&*signer, &RequestedName::Root(&request.trust_domain)).map_err(certificate_error)?;
             Ok(RequestedRoot {
@@ -257,31 +265,32 @@ impl CaProvider for BuiltinProvider {
     ) -> BoxFuture<'a, Result<NewRoot, ProviderError>> {
         async move {
             let sealed = requested.sealed_key.as_ref().ok_or(ProviderError::NoSealedKey(requested.key))?;
-            let key = self.import_key(&self.open_bytes(sealed)?)?;
+            let key = self.import_key(&self.unseal_bytes(sealed)?)?;
             let signer = self.maker.signer(&key)?;
-            let (root, chain) = signing::certified(&signer, self.serial(), pem, &request, without_cross_signing)?;
+            let (root, chain) =
+                signing::import_signed_root(&signer, self.serial(), pem, &request, without_cross_signing)?;
             Ok(NewRoot { chain, ..self.new_root(&key, &*signer, root, &request.seal_to)? })
         }
         .boxed()
     }
 
-    fn requests_bridges(&self) -> bool {
+    fn supports_cross_sign_csr(&self) -> bool {
         true
     }
 
-    fn request_bridge<'a>(
+    fn create_cross_sign_csr<'a>(
         &'a self,
         root: &'a Root,
         trust_domain: &'a TrustDomain,
     ) -> BoxFuture<'a, Result<Option<Der>, ProviderError>> {
-        async move { signing::bridge_request(root, trust_domain, &*self.maker.signer(&self.unseal(root)?)?).map(Some) }
+        async move { signing::cross_sign_csr(root, trust_domain, &*self.maker.signer(&self.unseal(root)?)?).map(Some) }
             .boxed()
     }
 }
 
 /// Returns the subject alternative names of a server: its own name, its datacenter's name, loopback, and the hosts of
 /// its addresses.
-fn names_of(cluster: &Cluster, member: &Member) -> (Vec<DnsName>, Vec<IpAddr>) {
+fn server_alt_names(cluster: &Cluster, member: &Member) -> (Vec<DnsName>, Vec<IpAddr>) {
     let mut dns = vec![
         "localhost".to_owned(),
         member.name.to_string(),
@@ -342,14 +351,14 @@ mod tests {
             created: Revision::default(),
             modified: Revision::default(),
         };
-        let (dns, ips) = names_of(&cluster, &told(None));
+        let (dns, ips) = server_alt_names(&cluster, &told(None));
         let own = ["a", "a.internal", "a.server.dc1.example.org", "localhost", "server.dc1.example.org"];
         assert_eq!(dns.iter().map(ToString::to_string).collect::<Vec<_>>(), own);
         assert_eq!(ips.iter().map(ToString::to_string).collect::<Vec<_>>(), ["10.0.0.1", "127.0.0.1", "::1"]);
 
-        let (named, _) = names_of(&cluster, &told(Some("wan.example.org:443")));
+        let (named, _) = server_alt_names(&cluster, &told(Some("wan.example.org:443")));
         assert_eq!((named.len(), named.last().map(ToString::to_string)), (6, Some("wan.example.org".into())));
-        let (_, numbered) = names_of(&cluster, &told(Some("[2001:db8::1]:8302")));
+        let (_, numbered) = server_alt_names(&cluster, &told(Some("[2001:db8::1]:8302")));
         assert!(numbered.contains(&"2001:db8::1".parse().unwrap()), "{numbered:?}");
     }
 }

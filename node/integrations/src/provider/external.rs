@@ -6,15 +6,15 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use carrack_authority::{external_ca::OutsideProvider, id::Revision, time::Timestamp};
-use carrack_base::keys::secret::KeyMaker;
+use carrack_authority::{external_ca::ExternalProvider, id::Revision, time::Timestamp};
+use carrack_base::keys::secret::KeyFactory;
 use carrack_raft::ports::{Entropy, Workers};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
 use super::{
-    BuiltinProvider, CaProvider, ProviderError, SealTo,
+    BuiltinProvider, CaProvider, ProviderError, SealRecipients,
     aws::AwsSettings,
     pkcs11::{HsmProvider, HsmSettings},
     vault::{VaultProvider, settings::VaultSettings},
@@ -43,16 +43,16 @@ impl Settings {
 
     /// Returns the human-readable location of the roots. Providers of the same kind at different locations are
     /// distinct.
-    pub fn place(&self) -> String {
+    pub fn location(&self) -> String {
         match self {
-            Self::Vault(settings) => settings.place(),
-            Self::Hsm(settings) => settings.place(),
-            Self::Aws(settings) => settings.place(),
+            Self::Vault(settings) => settings.location(),
+            Self::Hsm(settings) => settings.location(),
+            Self::Aws(settings) => settings.location(),
         }
     }
 
     /// Returns whether the settings select a key for the next root. That key may not exist.
-    pub const fn name_next_key(&self) -> bool {
+    pub const fn selects_next_key(&self) -> bool {
         matches!(self, Self::Hsm(HsmSettings { key: Some(_), .. }))
     }
 
@@ -79,35 +79,35 @@ impl Settings {
 
 /// The host facilities that external providers need.
 #[derive(Clone)]
-pub struct OutsidePorts {
+pub struct ExternalProviderPorts {
     /// The generator for private keys.
-    pub maker: Arc<dyn KeyMaker>,
+    pub maker: Arc<dyn KeyFactory>,
     pub entropy: Arc<dyn Entropy>,
     /// Threads for blocking calls.
     pub workers: Arc<dyn Workers>,
 }
 
 /// This server's cache of external provider instances.
-pub struct Opener {
+pub struct ExternalProviders {
     builtin: Arc<BuiltinProvider>,
-    ports: OutsidePorts,
-    opened: Mutex<BTreeMap<String, Opened>>,
+    ports: ExternalProviderPorts,
+    opened: Mutex<BTreeMap<String, CachedProvider>>,
 }
 
-struct Opened {
+struct CachedProvider {
     /// The revision of the provider record that the settings were read from.
     revision: Revision,
     settings: Settings,
     provider: Arc<dyn CaProvider>,
 }
 
-impl Opener {
-    pub(super) fn new(builtin: Arc<BuiltinProvider>, ports: OutsidePorts) -> Self {
+impl ExternalProviders {
+    pub(super) fn new(builtin: Arc<BuiltinProvider>, ports: ExternalProviderPorts) -> Self {
         Self { builtin, ports, opened: Mutex::default() }
     }
 
     /// Returns the provider for a record. The instance and its session are reused until the settings change.
-    pub(super) fn open(&self, record: &OutsideProvider) -> Result<Arc<dyn CaProvider>, ProviderError> {
+    pub(super) fn open(&self, record: &ExternalProvider) -> Result<Arc<dyn CaProvider>, ProviderError> {
         let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(found) = opened.get(&record.id).filter(|found| found.revision == record.modified) {
             return Ok(found.provider.clone());
@@ -116,7 +116,7 @@ impl Opener {
         // Resealing a record to other servers changes its revision but not its settings.
         let same = opened.remove(&record.id).filter(|found| found.settings == settings);
         let provider = same.map_or_else(|| self.connect(&record.id, &settings), |found| found.provider);
-        let found = Opened { revision: record.modified, settings, provider: provider.clone() };
+        let found = CachedProvider { revision: record.modified, settings, provider: provider.clone() };
         opened.insert(record.id.clone(), found);
         Ok(provider)
     }
@@ -131,8 +131,8 @@ impl Opener {
     }
 
     /// Decrypts and parses the settings of a provider record.
-    pub fn settings(&self, record: &OutsideProvider) -> Result<Settings, ProviderError> {
-        let text = self.builtin.open_bytes(&record.settings)?;
+    pub fn settings(&self, record: &ExternalProvider) -> Result<Settings, ProviderError> {
+        let text = self.builtin.unseal_bytes(&record.settings)?;
         // Omit the parse error, because it could contain a secret.
         serde_json::from_slice(&text).map_err(|_| ProviderError::Refused {
             provider: record.id.clone(),
@@ -144,20 +144,20 @@ impl Opener {
     pub fn record(
         &self,
         settings: &Settings,
-        former: Option<&OutsideProvider>,
-        seal_to: &SealTo,
+        former: Option<&ExternalProvider>,
+        seal_to: &SealRecipients,
         now: Timestamp,
-    ) -> Result<OutsideProvider, ProviderError> {
+    ) -> Result<ExternalProvider, ProviderError> {
         let text = serde_json::to_vec(settings).map(Zeroizing::new);
         let text = text.map_err(|error| ProviderError::Certificate(Box::new(error)))?;
         let (id, created) = match former {
             Some(former) => (former.id.clone(), former.created),
             None => (self.new_id(settings.kind()), Revision::default()),
         };
-        Ok(OutsideProvider {
+        Ok(ExternalProvider {
             id,
             kind: settings.kind().into(),
-            place: settings.place(),
+            place: settings.location(),
             settings: self.builtin.seal_bytes(&text, seal_to)?,
             written_at: now,
             created,

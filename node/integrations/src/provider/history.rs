@@ -59,7 +59,7 @@ impl RootHistory {
     /// trust bundle.
     pub fn is_former_root(&self, ca: &CertificateFacts) -> bool {
         let id = root_id(ca);
-        let rolled_back = self.state.taken_back().filter(|last| last.end == RotationEnd::RolledBack);
+        let rolled_back = self.state.last_rolled_back().filter(|last| last.end == RotationEnd::RolledBack);
         // Without the list of banned keys, a pruned root is indistinguishable from a revoked one.
         let unknown_fate = self.state.last_rotation().filter(|_| !self.state.supports(BANNED_ROOT_KEYS));
         self.is_banned(ca)

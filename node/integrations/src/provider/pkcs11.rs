@@ -7,7 +7,7 @@ use carrack_authority::{
     external_ca::RequestedRoot,
     id::Revision,
     key::{Der, PublicKey, Signer},
-    root::{Bridge, NewRoot, Root},
+    root::{CrossCert, NewRoot, Root},
     spiffe::TrustDomain,
     x509::{CertificateFacts, RequestedName, SignedCertificate, build_csr, chain_file},
 };
@@ -15,9 +15,9 @@ use carrack_base::{
     input_file::{read_text, trim_trailing_blank_lines},
     keys::serial::random_serial,
 };
-use carrack_pkcs11::{Hsm, HsmError, HsmKey, Place};
+use carrack_pkcs11::{Hsm, HsmError, HsmKey, HsmTokenConfig};
 use carrack_raft::{
-    error_chain::chain_of,
+    error_chain::format_chain,
     ports::{Entropy, Workers},
 };
 use futures::future::{BoxFuture, FutureExt};
@@ -25,9 +25,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};
 use zeroize::Zeroizing;
 
-use super::{external::OutsidePorts, secret::Secret};
+use super::{external::ExternalProviderPorts, secret::Secret};
 use crate::provider::{
-    BridgeToSign, CaProvider, IssuerToSign, ProviderError, RootRequest, SuppliedRootError, certificate_error, signing,
+    CaProvider, CrossCertToSign, IssuerToSign, ProviderError, RootRequest, SuppliedRootError, certificate_error,
+    signing,
 };
 
 /// Maximum number of HSM calls in flight. Each call to a hung HSM blocks a thread.
@@ -64,8 +65,8 @@ pub enum Pin {
 }
 
 impl HsmSettings {
-    /// See [`super::Settings::place`].
-    pub fn place(&self) -> String {
+    /// See [`super::Settings::location`].
+    pub fn location(&self) -> String {
         format!("{} {}", self.module, self.token)
     }
 
@@ -102,7 +103,7 @@ pub struct HsmProvider {
 }
 
 impl HsmProvider {
-    pub(crate) fn new(id: &str, settings: HsmSettings, ports: &OutsidePorts) -> Self {
+    pub(crate) fn new(id: &str, settings: HsmSettings, ports: &ExternalProviderPorts) -> Self {
         let (entropy, workers) = (ports.entropy.clone(), ports.workers.clone());
         Self {
             id: id.into(),
@@ -134,13 +135,13 @@ impl HsmProvider {
     }
 
     /// Runs `work` against the HSM on a dedicated thread, because PKCS#11 calls block and cannot be interrupted.
-    async fn with<T: Send + 'static>(
+    async fn with_hsm<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Hsm) -> Result<T, ProviderError> + Send + 'static,
     ) -> Result<T, ProviderError> {
         let call = self.calls.clone().try_acquire_owned();
         let call = call.map_err(|_| self.refused("too many earlier calls to the HSM are still pending".into()))?;
-        let place = Place {
+        let place = HsmTokenConfig {
             module: self.settings.module.clone().into(),
             token: self.settings.token.clone(),
             pin: self.pin().await?,
@@ -148,7 +149,7 @@ impl HsmProvider {
         let (answer, answered) = oneshot::channel();
         let id = self.id.clone();
         let work = async move {
-            let refused = |error: HsmError| ProviderError::Refused { provider: id, reason: chain_of(&error) };
+            let refused = |error: HsmError| ProviderError::Refused { provider: id, reason: format_chain(&error) };
             let done = Hsm::open(&place).map_err(refused).and_then(|hsm| work(&hsm));
             drop(call);
             // The caller may have timed out.
@@ -156,20 +157,22 @@ impl HsmProvider {
         };
         let started = self.workers.run("hsm", work.boxed());
         started.map_err(|error| self.refused(format!("cannot start a thread for the HSM call: {error}")))?;
-        answered.await.map_err(|_| self.refused("the thread that called the HSM's library exited unexpectedly".into()))?
+        answered
+            .await
+            .map_err(|_| self.refused("the thread that called the HSM's library exited unexpectedly".into()))?
     }
 
     /// Returns the key for the next root. That is the key that `KeyLabel` selects, unless a root in the trust bundle
     /// already uses it. Otherwise, a key is generated.
     async fn next_key(&self, request: &RootRequest) -> Result<Arc<dyn Signer>, ProviderError> {
         let (named, made, kind) = (self.named_key(request)?, request.name.clone(), request.key_kind);
-        self.with(move |hsm| {
+        self.with_hsm(move |hsm| {
             if let Some(key) = named.find(hsm)? {
                 return Ok(Arc::new(key) as Arc<dyn Signer>);
             }
             let refused = |error| named.refused(&error);
             let found = hsm.find(&made).map_err(refused)?;
-            let key = found.map_or_else(|| hsm.make(&made, kind), Ok).map_err(refused)?;
+            let key = found.map_or_else(|| hsm.generate(&made, kind), Ok).map_err(refused)?;
             Ok(Arc::new(key) as Arc<dyn Signer>)
         })
         .await
@@ -187,9 +190,9 @@ impl HsmProvider {
         work: impl FnOnce(Arc<dyn Signer>) -> Result<T, ProviderError> + Send + 'static,
     ) -> Result<T, ProviderError> {
         let id = self.id.clone();
-        self.with(move |hsm| {
-            let key = hsm.of(&key);
-            let key = key.map_err(|error| ProviderError::Refused { provider: id, reason: chain_of(&error) })?;
+        self.with_hsm(move |hsm| {
+            let key = hsm.find_by_public_key(&key);
+            let key = key.map_err(|error| ProviderError::Refused { provider: id, reason: format_chain(&error) })?;
             work(Arc::new(key))
         })
         .await
@@ -220,7 +223,7 @@ struct NamedKey {
 
 impl NamedKey {
     fn refused(&self, error: &HsmError) -> ProviderError {
-        ProviderError::Refused { provider: self.provider.clone(), reason: chain_of(error) }
+        ProviderError::Refused { provider: self.provider.clone(), reason: format_chain(error) }
     }
 
     /// Looks up the key without generating one. Returns `None` if no label is set, or if a root in the trust bundle
@@ -238,7 +241,7 @@ impl NamedKey {
     }
 }
 
-fn key_of(certificate: &Der) -> Result<PublicKey, ProviderError> {
+fn certificate_public_key(certificate: &Der) -> Result<PublicKey, ProviderError> {
     CertificateFacts::read(certificate.as_bytes()).map(|facts| facts.public_key).map_err(certificate_error)
 }
 
@@ -247,10 +250,10 @@ impl CaProvider for HsmProvider {
         &self.id
     }
 
-    fn make_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
+    fn create_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
         async move {
             let (key, serial) = (self.next_key(&request).await?, random_serial(&*self.entropy));
-            let root = self.with(move |_| signing::self_signed(&*key, serial, &request)).await?;
+            let root = self.with_hsm(move |_| signing::self_signed(&*key, serial, &request)).await?;
             Ok(self.new_root(root, Vec::new()))
         }
         .boxed()
@@ -262,7 +265,7 @@ impl CaProvider for HsmProvider {
         wanted: IssuerToSign,
     ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>> {
         async move {
-            let (key, root) = (key_of(&root.made.certificate)?, root.clone());
+            let (key, root) = (certificate_public_key(&root.made.certificate)?, root.clone());
             self.with_key(key, move |signer| signing::issuer(&signing::authority(&root, signer)?, &wanted)).await
         }
         .boxed()
@@ -272,18 +275,23 @@ impl CaProvider for HsmProvider {
         true
     }
 
-    fn cross_sign<'a>(&'a self, root: &'a Root, wanted: BridgeToSign) -> BoxFuture<'a, Result<Bridge, ProviderError>> {
+    fn cross_sign<'a>(
+        &'a self,
+        root: &'a Root,
+        wanted: CrossCertToSign,
+    ) -> BoxFuture<'a, Result<CrossCert, ProviderError>> {
         async move {
-            let (key, root) = (key_of(&root.made.certificate)?, root.clone());
-            self.with_key(key, move |signer| signing::bridge(&signing::authority(&root, signer)?, &root, &wanted)).await
+            let (key, root) = (certificate_public_key(&root.made.certificate)?, root.clone());
+            self.with_key(key, move |signer| signing::cross_cert(&signing::authority(&root, signer)?, &root, &wanted))
+                .await
         }
         .boxed()
     }
 
-    fn try_next<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {
+    fn check_next_root<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {
         async move {
             let (named, label) = (self.named_key(request)?, self.settings.key.as_deref());
-            let found = self.with(move |hsm| Ok(named.find(hsm)?.map(|key| key.public_key().kind))).await?;
+            let found = self.with_hsm(move |hsm| Ok(named.find(hsm)?.map(|key| key.public_key().kind))).await?;
             let why = label.map(|label| format!(", because a root in the trust bundle already uses the key `{label}`"));
             let next = match (found, label) {
                 (Some(kind), Some(label)) => format!("a new root with the existing key `{label}` ({kind}) in the HSM"),
@@ -296,31 +304,34 @@ impl CaProvider for HsmProvider {
                 }
                 _ => String::new(),
             };
-            Ok(format!("{next} {}{why}{needed}", self.settings.place()))
+            Ok(format!("{next} {}{why}{needed}", self.settings.location()))
         }
         .boxed()
     }
 
-    fn holds<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<bool, ProviderError>> {
+    fn holds_key<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<bool, ProviderError>> {
         async move {
-            let (key, id) = (key_of(&root.made.certificate)?, self.id.clone());
-            self.with(move |hsm| match hsm.of(&key) {
+            let (key, id) = (certificate_public_key(&root.made.certificate)?, self.id.clone());
+            self.with_hsm(move |hsm| match hsm.find_by_public_key(&key) {
                 Ok(_) => Ok(true),
                 Err(HsmError::NoKey { .. }) => Ok(false),
-                Err(error) => Err(ProviderError::Refused { provider: id, reason: chain_of(&error) }),
+                Err(error) => Err(ProviderError::Refused { provider: id, reason: format_chain(&error) }),
             })
             .await
         }
         .boxed()
     }
 
-    fn watch<'a>(&'a self, active: Option<&'a Root>) -> BoxFuture<'a, Result<super::Outlook, ProviderError>> {
+    fn check_health<'a>(
+        &'a self,
+        active: Option<&'a Root>,
+    ) -> BoxFuture<'a, Result<super::ProviderCheck, ProviderError>> {
         async move {
             match active {
-                Some(active) => self.with_key(key_of(&active.made.certificate)?, |_| Ok(())).await?,
-                None => self.with(|_| Ok(())).await?,
+                Some(active) => self.with_key(certificate_public_key(&active.made.certificate)?, |_| Ok(())).await?,
+                None => self.with_hsm(|_| Ok(())).await?,
             }
-            Ok(super::Outlook::default())
+            Ok(super::ProviderCheck::default())
         }
         .boxed()
     }
@@ -329,8 +340,8 @@ impl CaProvider for HsmProvider {
         async move {
             let key = self.next_key(&request).await?;
             let (public_key, trust_domain) = (key.public_key().clone(), request.trust_domain.clone());
-            let csr =
-                self.with(move |_| build_csr(&*key, &RequestedName::Root(&trust_domain)).map_err(certificate_error));
+            let csr = self
+                .with_hsm(move |_| build_csr(&*key, &RequestedName::Root(&trust_domain)).map_err(certificate_error));
             Ok(RequestedRoot {
                 key: public_key.id,
                 provider: self.id.clone(),
@@ -353,16 +364,21 @@ impl CaProvider for HsmProvider {
         without_cross_signing: bool,
     ) -> BoxFuture<'a, Result<NewRoot, ProviderError>> {
         async move {
-            let certificates = chain_file::decode_text(pem).map_err(|error| SuppliedRootError::Certificates(error.into()))?;
-            let keys = certificates.iter().map(key_of);
+            let certificates =
+                chain_file::decode_text(pem).map_err(|error| SuppliedRootError::Certificates(error.into()))?;
+            let keys = certificates.iter().map(certificate_public_key);
             let (keys, unreadable): (Vec<_>, Vec<_>) = keys.partition(Result::is_ok);
             let Some(key) = keys.into_iter().flatten().find(|key| key.id == requested.key) else {
-                let missing = "no certificate matches the key of the CSR; include the certificate that was issued for that key";
-                return Err(unreadable.into_iter().find_map(Result::err).unwrap_or_else(|| self.refused(missing.into())));
+                let missing =
+                    "no certificate matches the key of the CSR; include the certificate that was issued for that key";
+                return Err(unreadable
+                    .into_iter()
+                    .find_map(Result::err)
+                    .unwrap_or_else(|| self.refused(missing.into())));
             };
             let (serial, pem) = (random_serial(&*self.entropy), pem.to_owned());
             let certified = self.with_key(key, move |signer| {
-                signing::certified(&signer, serial, &pem, &request, without_cross_signing)
+                signing::import_signed_root(&signer, serial, &pem, &request, without_cross_signing)
             });
             let (root, chain) = certified.await?;
             Ok(self.new_root(root, chain))
@@ -370,18 +386,19 @@ impl CaProvider for HsmProvider {
         .boxed()
     }
 
-    fn requests_bridges(&self) -> bool {
+    fn supports_cross_sign_csr(&self) -> bool {
         true
     }
 
-    fn request_bridge<'a>(
+    fn create_cross_sign_csr<'a>(
         &'a self,
         root: &'a Root,
         trust_domain: &'a TrustDomain,
     ) -> BoxFuture<'a, Result<Option<Der>, ProviderError>> {
         async move {
-            let (key, root, trust_domain) = (key_of(&root.made.certificate)?, root.clone(), trust_domain.clone());
-            let request = self.with_key(key, move |signer| signing::bridge_request(&root, &trust_domain, &*signer));
+            let (key, root, trust_domain) =
+                (certificate_public_key(&root.made.certificate)?, root.clone(), trust_domain.clone());
+            let request = self.with_key(key, move |signer| signing::cross_sign_csr(&root, &trust_domain, &*signer));
             request.await.map(Some)
         }
         .boxed()

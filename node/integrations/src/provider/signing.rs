@@ -7,14 +7,17 @@ use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use carrack_authority::{
     id::{KeyId, Serial},
     key::{Der, PublicKey, Signer},
-    root::{Bridge, Root},
+    root::{CrossCert, Root},
     spiffe::TrustDomain,
     x509::{
         authority::{CertificateAuthority, SignedCertificate},
-        build_bridge_csr,
-        certificate::{BridgeProfile, IssuerProfile, RootProfile, make_root_as, sign_anchor, sign_bridge, sign_issuer},
+        build_cross_cert_csr,
+        certificate::{
+            CrossCertProfile, IssuerProfile, RootProfile, create_root_with_key_id, sign_anchor, sign_cross_cert,
+            sign_issuer,
+        },
         facts::CertificateFacts,
-        supplied::{SuppliedCertificates, SuppliedFor, check_beside, check_supplied},
+        supplied::{SuppliedCertificates, SuppliedRootRequirements, check_distinct_from_bundle, check_supplied},
     },
 };
 use x509_parser::{
@@ -22,7 +25,7 @@ use x509_parser::{
     prelude::{FromDer, X509Certificate},
 };
 
-use super::{BridgeToSign, IssuerToSign, ProviderError, RootRequest, SuppliedRootError, certificate_error};
+use super::{CrossCertToSign, IssuerToSign, ProviderError, RootRequest, SuppliedRootError, certificate_error};
 
 /// Combines a root's certificate with the signer for its key.
 pub fn authority(root: &Root, signer: Arc<dyn Signer>) -> Result<CertificateAuthority, ProviderError> {
@@ -35,10 +38,10 @@ pub fn self_signed(
     serial: Serial,
     request: &RootRequest,
 ) -> Result<SignedCertificate, ProviderError> {
-    let (trust_domain, (now, ttl)) = (&request.trust_domain, request.life());
+    let (trust_domain, (now, ttl)) = (&request.trust_domain, request.validity());
     let key = signer.public_key();
     let key_id = if request.is_named_by_sha1 { sha1_key_id(key) } else { key.id };
-    make_root_as(signer, &RootProfile { trust_domain, serial, now, ttl }, key_id).map_err(certificate_error)
+    create_root_with_key_id(signer, &RootProfile { trust_domain, serial, now, ttl }, key_id).map_err(certificate_error)
 }
 
 /// Computes the key identifier of RFC 5280 section 4.2.1.2, method 1, which most CAs use.
@@ -64,24 +67,28 @@ pub fn issuer(authority: &CertificateAuthority, wanted: &IssuerToSign) -> Result
 }
 
 /// Cross-signs the next root.
-pub fn bridge(authority: &CertificateAuthority, root: &Root, wanted: &BridgeToSign) -> Result<Bridge, ProviderError> {
+pub fn cross_cert(
+    authority: &CertificateAuthority,
+    root: &Root,
+    wanted: &CrossCertToSign,
+) -> Result<CrossCert, ProviderError> {
     let new_root = CertificateFacts::read(wanted.next_root.as_bytes()).map_err(certificate_error)?;
-    let BridgeToSign { trust_domain, now, serial, .. } = wanted;
-    let profile = BridgeProfile { new_root: &new_root, trust_domain, serial: *serial, now: *now };
-    let signed = sign_bridge(authority, &profile).map_err(certificate_error)?;
+    let CrossCertToSign { trust_domain, now, serial, .. } = wanted;
+    let profile = CrossCertProfile { new_root: &new_root, trust_domain, serial: *serial, now: *now };
+    let signed = sign_cross_cert(authority, &profile).map_err(certificate_error)?;
     let SignedCertificate { der: certificate, facts: CertificateFacts { not_before, not_after, .. } } = signed;
-    Ok(Bridge { certificate, signed_by: root.made.id, not_before, not_after })
+    Ok(CrossCert { certificate, signed_by: root.made.id, not_before, not_after })
 }
 
 /// Creates the CSR with which another root can cross-sign this root.
-pub fn bridge_request(root: &Root, trust_domain: &TrustDomain, signer: &dyn Signer) -> Result<Der, ProviderError> {
+pub fn cross_sign_csr(root: &Root, trust_domain: &TrustDomain, signer: &dyn Signer) -> Result<Der, ProviderError> {
     let facts = CertificateFacts::read(root.made.certificate.as_bytes()).map_err(certificate_error)?;
-    build_bridge_csr(signer, &facts, trust_domain).map_err(certificate_error)
+    build_cross_cert_csr(signer, &facts, trust_domain).map_err(certificate_error)
 }
 
 /// Validates the certificate that a company CA has issued for a key, and returns the root and its chain. `pem` contains
 /// that certificate, followed by its chain.
-pub fn certified(
+pub fn import_signed_root(
     signer: &Arc<dyn Signer>,
     serial: Serial,
     pem: &str,
@@ -90,7 +97,7 @@ pub fn certified(
 ) -> Result<(SignedCertificate, Vec<Der>), ProviderError> {
     let bundle = request.bundle_facts().map_err(certificate_error)?;
     let (leaf_ttl, intermediate_ttl) = request.lives_below;
-    let wanted = SuppliedFor {
+    let wanted = SuppliedRootRequirements {
         key: signer.public_key(),
         trust_domain: &request.trust_domain,
         leaf_ttl,
@@ -111,7 +118,7 @@ pub fn certified(
         let anchor = sign_anchor(&own, &request.trust_domain, serial, constraints);
         (anchor.map_err(certificate_error)?, above)
     };
-    check_beside(&root.facts, &bundle).map_err(SuppliedRootError::Certificates)?;
+    check_distinct_from_bundle(&root.facts, &bundle).map_err(SuppliedRootError::Certificates)?;
     Ok((root, chain))
 }
 

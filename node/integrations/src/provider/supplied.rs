@@ -4,14 +4,14 @@
 use std::{fmt, time::Duration};
 
 use carrack_authority::{
-    redacted::Given,
+    redacted::Redacted,
     root::NewRoot,
-    time::span,
-    x509::supplied::{SuppliedError, check_beside},
+    time::format_go_duration,
+    x509::supplied::{SuppliedError, check_distinct_from_bundle},
 };
 use carrack_base::keys::{
     aws_lc::KEY_PEM_BYTES_MAX,
-    secret::{KeyError, KeyMaker, SecretKey},
+    secret::{KeyError, KeyFactory, SecretKey},
 };
 use zeroize::Zeroizing;
 
@@ -54,7 +54,7 @@ pub enum SuppliedRootError {
     #[error(
         "neither PrivateKey nor RootCert has a value; omit both to generate a root, or provide a private key in PEM"
     )]
-    Nothing,
+    Empty,
     #[error(
         "PrivateKey does not contain a PEM block; provide the contents of the key file, which begin with `-----BEGIN PRIVATE KEY-----`, not its path"
     )]
@@ -70,9 +70,7 @@ pub enum SuppliedRootError {
     #[error(
         "PrivateKey contains {count} private keys, but exactly one is expected; provide the key that matches the first certificate in RootCert"
     )]
-    SeveralKeys {
-        count: usize,
-    },
+    SeveralKeys { count: usize },
     /// Text outside the PEM block, or an unterminated block.
     #[error(
         "line {line} of PrivateKey is outside the PEM block, or the block is not terminated correctly; provide only the PEM block"
@@ -93,7 +91,7 @@ pub enum SuppliedRootError {
     Certificates(#[from] SuppliedError),
     /// The TTL of the self-signed root is too short.
     #[error(
-        "the root for PrivateKey would be valid for {} (RootCertTTL), which is less than the TTL of an issuer (IntermediateCertTTL, {}) plus that of a leaf (LeafCertTTL, {}); set a longer RootCertTTL", span(*.root_ttl), span(*.intermediate_ttl), span(*.leaf_ttl)
+        "the root for PrivateKey would be valid for {} (RootCertTTL), which is less than the TTL of an issuer (IntermediateCertTTL, {}) plus that of a leaf (LeafCertTTL, {}); set a longer RootCertTTL", format_go_duration(*.root_ttl), format_go_duration(*.intermediate_ttl), format_go_duration(*.leaf_ttl)
     )]
     TooShort {
         /// `RootCertTTL`
@@ -118,12 +116,12 @@ impl BuiltinProvider {
             }
             let root = signing::self_signed(&*signer, self.serial(), request)?;
             let bundle = request.bundle_facts().map_err(certificate_error)?;
-            check_beside(&root.facts, &bundle).map_err(SuppliedRootError::Certificates)?;
+            check_distinct_from_bundle(&root.facts, &bundle).map_err(SuppliedRootError::Certificates)?;
             (root, Vec::new())
         } else {
             let request = RootRequest { lives_below: (leaf_ttl, intermediate_ttl), ..request.clone() };
             let without_cross_signing = supplied.force_without_cross_signing;
-            signing::certified(&signer, self.serial(), &supplied.root_cert, &request, without_cross_signing)?
+            signing::import_signed_root(&signer, self.serial(), &supplied.root_cert, &request, without_cross_signing)?
         };
         Ok(NewRoot { chain, ..self.new_root(&key, &*signer, root, &request.seal_to)? })
     }
@@ -134,11 +132,11 @@ fn is_blank(text: &str) -> bool {
 }
 
 /// Parses `PrivateKey`, which must contain exactly one PEM key and nothing else.
-fn read_key(maker: &dyn KeyMaker, supplied: &SuppliedRoot) -> Result<SecretKey, SuppliedRootError> {
+fn read_key(maker: &dyn KeyFactory, supplied: &SuppliedRoot) -> Result<SecretKey, SuppliedRootError> {
     let text: &str = &supplied.private_key;
     if is_blank(text) {
         let is_alone = is_blank(&supplied.root_cert);
-        return Err(if is_alone { SuppliedRootError::Nothing } else { SuppliedRootError::CertificateWithoutKey });
+        return Err(if is_alone { SuppliedRootError::Empty } else { SuppliedRootError::CertificateWithoutKey });
     }
     if text.len() > KEY_PEM_BYTES_MAX {
         return Err(KeyError::TooLarge { bytes: text.len(), bytes_max: KEY_PEM_BYTES_MAX }.into());
@@ -151,11 +149,11 @@ fn read_key(maker: &dyn KeyMaker, supplied: &SuppliedRoot) -> Result<SecretKey, 
 }
 
 /// PEM labels of the supported private key formats.
-const KEYS: [&str; 3] = ["PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY"];
+const PRIVATE_KEY_LABELS: [&str; 3] = ["PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY"];
 /// The PEM label of the block that `openssl ecparam -genkey` writes before the key. The block is ignored, because the
 /// key itself identifies its curve.
-const CURVE: &str = "EC PARAMETERS";
-const ENCRYPTED: &str = "ENCRYPTED PRIVATE KEY";
+const EC_PARAMETERS_LABEL: &str = "EC PARAMETERS";
+const ENCRYPTED_KEY_LABEL: &str = "ENCRYPTED PRIVATE KEY";
 
 /// Counts the private keys in PEM text. Fails if the text contains anything else.
 fn count_keys(text: &str) -> Result<usize, SuppliedRootError> {
@@ -168,7 +166,7 @@ fn count_keys(text: &str) -> Result<usize, SuppliedRootError> {
         match (open, boundary(line)) {
             (None, Some(("BEGIN", label))) => {
                 expect_key(label)?;
-                count += usize::from(KEYS.contains(&label));
+                count += usize::from(PRIVATE_KEY_LABELS.contains(&label));
                 open = Some(label);
             }
             (None, None) if line.is_empty() => {}
@@ -192,13 +190,13 @@ fn boundary(line: &str) -> Option<(&str, &str)> {
 }
 
 fn expect_key(label: &str) -> Result<(), SuppliedRootError> {
-    if label == ENCRYPTED {
+    if label == ENCRYPTED_KEY_LABEL {
         return Err(SuppliedRootError::Encrypted);
     }
-    if KEYS.contains(&label) || label == CURVE {
+    if PRIVATE_KEY_LABELS.contains(&label) || label == EC_PARAMETERS_LABEL {
         return Ok(());
     }
-    Err(SuppliedRootError::OtherBlock { label: Given::new(label).to_string() })
+    Err(SuppliedRootError::OtherBlock { label: Redacted::new(label).to_string() })
 }
 
 #[cfg(test)]

@@ -16,10 +16,10 @@ use carrack_authority::{
 };
 use carrack_base::{
     keys::{
-        aws_lc::AwsLcKeyMaker, sealing::AgeSealer, secret::KeyMaker as _, server_keys::ServerKeys,
+        aws_lc::AwsLcKeyFactory, sealing::AgeSealer, secret::KeyFactory as _, server_keys::ServerKeys,
         store::MemoryKeyStore,
     },
-    system::MachineEntropy,
+    system::SystemEntropy,
 };
 use carrack_raft::ports::Entropy as _;
 use rustls::{
@@ -27,7 +27,7 @@ use rustls::{
     server::WebPkiClientVerifier,
 };
 
-use super::{BuiltinProvider, CaProvider as _, IssuerToSign, RootHistory, RootRequest, SealTo};
+use super::{BuiltinProvider, CaProvider as _, IssuerToSign, RootHistory, RootRequest, SealRecipients};
 
 /// When everything is signed: 2026-11-22T12:00:00.500Z.
 pub(in crate::provider) const NOW: Timestamp = Timestamp(1_795_348_800_500);
@@ -43,23 +43,23 @@ pub(in crate::provider) fn name(text: &str) -> Name {
 
 pub(in crate::provider) fn serial() -> Serial {
     let mut bytes = [0; 20];
-    MachineEntropy.fill(&mut bytes);
+    SystemEntropy.fill(&mut bytes);
     Serial::from_random(bytes)
 }
 
 /// The provider of one server, and to whom it seals.
 pub(in crate::provider) struct Fixture {
     pub(in crate::provider) provider: BuiltinProvider,
-    pub(in crate::provider) seal_to: SealTo,
+    pub(in crate::provider) seal_to: SealRecipients,
 }
 
 impl Fixture {
     pub(in crate::provider) fn new() -> Self {
-        let (maker, sealer) = (Arc::new(AwsLcKeyMaker), Arc::new(AgeSealer));
+        let (maker, sealer) = (Arc::new(AwsLcKeyFactory), Arc::new(AgeSealer));
         let keys = ServerKeys::new(Arc::new(MemoryKeyStore::default()), maker.clone(), sealer.clone());
         let own = keys.sealing().unwrap().recipient().to_string();
-        let provider = BuiltinProvider::new(maker, sealer, Arc::new(keys), Arc::new(MachineEntropy));
-        Self { provider, seal_to: SealTo { slots: vec![(NodeId(1), own)], recovery: None } }
+        let provider = BuiltinProvider::new(maker, sealer, Arc::new(keys), Arc::new(SystemEntropy));
+        Self { provider, seal_to: SealRecipients { slots: vec![(NodeId(1), own)], recovery: None } }
     }
 
     pub(in crate::provider) fn request(&self, key_kind: KeyKind, ttl: Duration) -> RootRequest {
@@ -80,7 +80,7 @@ impl Fixture {
     }
 
     pub(in crate::provider) async fn root(&self, kind: KeyKind, ttl: Duration) -> Root {
-        published(self.provider.make_root(self.request(kind, ttl)).await.unwrap())
+        published(self.provider.create_root(self.request(kind, ttl)).await.unwrap())
     }
 }
 
@@ -118,7 +118,7 @@ pub(in crate::provider) struct Below {
 }
 
 pub(in crate::provider) async fn below(fixture: &Fixture, root: &Root) -> Below {
-    let key = AwsLcKeyMaker.signer(&AwsLcKeyMaker.make(KeyKind::EcP256).unwrap()).unwrap();
+    let key = AwsLcKeyFactory.signer(&AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap()).unwrap();
     let csr = build_csr(&*key, &RequestedName::Issuer(&trust_domain())).unwrap();
     let wanted = IssuerToSign {
         csr: VerifiedIssuerCsr::verify(csr.as_bytes(), &CsrLimits::default()).unwrap(),
@@ -131,7 +131,7 @@ pub(in crate::provider) async fn below(fixture: &Fixture, root: &Root) -> Below 
     let issuer = fixture.provider.sign_issuer(root, wanted).await.unwrap();
     let root_facts = facts(&root.made.certificate);
     let leaf_issuer = LeafIssuer::new(issuer.der.clone(), &root_facts, key, trust_domain(), name("dc1")).unwrap();
-    let key = AwsLcKeyMaker.signer(&AwsLcKeyMaker.make(KeyKind::EcP256).unwrap()).unwrap();
+    let key = AwsLcKeyFactory.signer(&AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap()).unwrap();
     let web = Identity::Spiffe(SpiffeId::service(trust_domain(), name("dc1"), name("web")));
     let csr = build_csr(&*key, &RequestedName::Leaf(&web)).unwrap();
     let csr = VerifiedCsr::verify(csr.as_bytes(), &CsrLimits::default()).unwrap();

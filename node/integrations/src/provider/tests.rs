@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use carrack_authority::{
     key::{Der, KeyKind},
-    root::{Bridge, Root},
+    root::{CrossCert, Root},
 };
 
 use super::{
@@ -14,9 +14,9 @@ use super::{
 
 const ROOT_TTL: Duration = Duration::from_secs(3650 * 86_400);
 
-async fn cross(fixture: &Fixture, old: &Root, new: &Root) -> Result<Bridge, ProviderError> {
+async fn cross(fixture: &Fixture, old: &Root, new: &Root) -> Result<CrossCert, ProviderError> {
     let next_root = new.made.certificate.clone();
-    let wanted = BridgeToSign { next_root, request: None, trust_domain: trust_domain(), now: NOW, serial: serial() };
+    let wanted = CrossCertToSign { next_root, request: None, trust_domain: trust_domain(), now: NOW, serial: serial() };
     fixture.provider.cross_sign(old, wanted).await
 }
 
@@ -35,7 +35,7 @@ fn algorithm_of(kind: KeyKind) -> &'static str {
     }
 }
 
-fn expect_bridge(bridge: &Bridge, old: &Root, new: &Root) {
+fn expect_bridge(bridge: &CrossCert, old: &Root, new: &Root) {
     let (old_facts, new_facts, read) =
         (facts(&old.made.certificate), facts(&new.made.certificate), facts(&bridge.certificate));
     assert_eq!(
@@ -109,6 +109,6 @@ async fn a_root_that_this_provider_has_not_made_signs_nothing() {
     assert!(matches!(cross(&fixture, &root, &next).await, Err(ProviderError::NoSealedKey(id)) if id == root.made.id));
     let elsewhere = Fixture::new().root(KeyKind::EcP256, ROOT_TTL).await;
     assert!(matches!(cross(&fixture, &elsewhere, &next).await, Err(ProviderError::Unseal { .. })));
-    let own = fixture.provider.make_root(fixture.request(KeyKind::EcP256, ROOT_TTL)).await.unwrap();
+    let own = fixture.provider.create_root(fixture.request(KeyKind::EcP256, ROOT_TTL)).await.unwrap();
     assert!(cross(&fixture, &published(own), &elsewhere).await.is_ok(), "whoever keeps the next root's key");
 }

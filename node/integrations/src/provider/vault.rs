@@ -17,48 +17,48 @@ use std::{
 use carrack_authority::{
     id::{KeyId, Serial},
     key::Der,
-    root::{Bridge, NewRoot, Root},
+    root::{CrossCert, NewRoot, Root},
     time::Timestamp,
     x509::{
         CertificateFacts,
         authority::SignedCertificate,
         ca_common_name,
-        certificate::BridgeProfile,
-        chain::{check_bridge, check_issuer},
+        certificate::CrossCertProfile,
+        chain::{check_cross_cert, check_issuer},
         name_text, pem,
-        supplied::{SuppliedCertificates, SuppliedError, SuppliedFor, check_supplied},
-        template::{anchor_template, bridge_template},
+        supplied::{SuppliedCertificates, SuppliedError, SuppliedRootRequirements, check_supplied},
+        template::{anchor_template, cross_cert_template},
     },
 };
 use carrack_base::keys::serial::random_serial;
-use carrack_raft::{error_chain::chain_of, ports::Entropy};
+use carrack_raft::{error_chain::format_chain, ports::Entropy};
 use futures::future::{BoxFuture, FutureExt};
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use self::{
-    connection::{Asked, Connection, Trouble},
+    connection::{Connection, VaultError, VaultRequest},
     next_root::{NextRoot, backdating},
-    permissions::Needs,
+    permissions::RequiredPermissions,
     session::Session,
     settings::VaultSettings,
 };
 use crate::provider::{
-    BridgeToSign, CaProvider, IssuerToSign, Outlook, ProviderError, RootRequest, certificate_error,
-    external::OutsidePorts, history::root_id, signing::name_constraints,
+    CaProvider, CrossCertToSign, IssuerToSign, ProviderCheck, ProviderError, RootRequest, certificate_error,
+    external::ExternalProviderPorts, history::root_id, signing::name_constraints,
 };
 
 /// Margin before the root's expiry. A certificate must not outlive its root, and Vault checks that in whole seconds
 /// against its own clock.
-const BEFORE_THE_END: Duration = Duration::from_secs(60);
+const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
 /// The name prefix of the roots that carrack generates.
-const MADE_HERE: &str = "carrack-";
+const GENERATED_NAME_PREFIX: &str = "carrack-";
 /// Vault's error text for a path where no secrets engine is mounted.
 const NO_MOUNT: &str = "no handler for route";
 /// Interval between checks of the token's permissions. Reading a certificate does not test them, because Vault serves
 /// certificates without authentication.
-const TRY_AGAIN: Duration = Duration::from_secs(60);
+const PERMISSION_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of a mount's issuers that are searched for a root.
 const ISSUERS_MAX: usize = 200;
 
@@ -76,7 +76,7 @@ pub struct VaultProvider {
 }
 
 /// An issuer in a Vault PKI mount. Vault also calls a root an issuer.
-struct Found {
+struct VaultIssuer {
     reference: String,
     /// The `issuer_name`, which may be empty.
     name: String,
@@ -85,15 +85,15 @@ struct Found {
     facts: CertificateFacts,
 }
 
-impl Found {
+impl VaultIssuer {
     /// Returns whether carrack generated this issuer. Only the rotation that generated it may use it.
     fn is_generated(&self) -> bool {
-        self.name.starts_with(MADE_HERE)
+        self.name.starts_with(GENERATED_NAME_PREFIX)
     }
 }
 
 impl VaultProvider {
-    pub(crate) fn new(id: &str, settings: VaultSettings, ports: &OutsidePorts) -> Self {
+    pub(crate) fn new(id: &str, settings: VaultSettings, ports: &ExternalProviderPorts) -> Self {
         let settings = Arc::new(settings);
         let connection = Arc::new(Connection::new(settings.clone()));
         let session = Session::new(settings.clone(), connection.clone());
@@ -108,16 +108,16 @@ impl VaultProvider {
         }
     }
 
-    async fn ask(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, Trouble> {
+    async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, VaultError> {
         let namespace = self.settings.root_namespace();
         let mut is_first = true;
         loop {
             let token = self.session.token().await?;
-            let asked = Asked { method: method.clone(), path, namespace, token: Some(token.expose()), body };
-            match self.connection.ask(&asked).await {
+            let asked = VaultRequest { method: method.clone(), path, namespace, token: Some(token.expose()), body };
+            match self.connection.request(&asked).await {
                 // Vault rejects an expired token in the same way as a token that lacks the permission.
-                Err(Trouble::Unknown { .. } | Trouble::Forbidden { .. })
-                    if is_first && self.session.forget(&token).await =>
+                Err(VaultError::Unauthenticated { .. } | VaultError::Forbidden { .. })
+                    if is_first && self.session.invalidate(&token).await =>
                 {
                     is_first = false;
                 }
@@ -132,15 +132,18 @@ impl VaultProvider {
 
     /// Converts a Vault error to a provider error. A suggested policy comes last, on separate lines, so that it can be
     /// copied.
-    fn failed(&self, trouble: &Trouble) -> ProviderError {
-        let place = self.settings.place();
-        let Trouble::Forbidden { needs_mount, .. } = trouble else {
+    fn failed(&self, trouble: &VaultError) -> ProviderError {
+        let place = self.settings.location();
+        let VaultError::Forbidden { needs_mount, .. } = trouble else {
             return self.refused(format!("{trouble} (Vault mount: {place})"));
         };
         // Until a root is known in this mount, carrack may need to generate one.
         let makes_root = self.references.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
-        let needs = Needs { mount: &self.settings.root_path, makes_root, makes_mount: *needs_mount };
-        self.refused(format!("{trouble} (Vault mount: {place}); this policy grants the required permissions:\n{}\n", needs.policy()))
+        let needs = RequiredPermissions { mount: &self.settings.root_path, makes_root, makes_mount: *needs_mount };
+        self.refused(format!(
+            "{trouble} (Vault mount: {place}); this policy grants the required permissions:\n{}\n",
+            needs.policy()
+        ))
     }
 
     fn refused(&self, reason: String) -> ProviderError {
@@ -148,19 +151,19 @@ impl VaultProvider {
     }
 
     /// Fetches an issuer by ID, by name, or as `default`. Returns `None` if it does not exist.
-    async fn issuer(&self, reference: &str) -> Result<Option<Found>, ProviderError> {
+    async fn issuer(&self, reference: &str) -> Result<Option<VaultIssuer>, ProviderError> {
         self.fetch_issuer(reference).await?.map(|data| self.parse_issuer(reference, &data)).transpose()
     }
 
     async fn fetch_issuer(&self, reference: &str) -> Result<Option<Value>, ProviderError> {
-        match self.ask(Method::GET, &self.mount(&format!("issuer/{reference}/json")), None).await {
+        match self.request(Method::GET, &self.mount(&format!("issuer/{reference}/json")), None).await {
             Ok(answer) => Ok(Some(answer["data"].clone())),
-            Err(Trouble::Refused { why, .. }) if is_absent(&why) => Ok(None),
+            Err(VaultError::Refused { why, .. }) if is_absent(&why) => Ok(None),
             Err(trouble) => Err(self.failed(&trouble)),
         }
     }
 
-    fn parse_issuer(&self, reference: &str, data: &Value) -> Result<Found, ProviderError> {
+    fn parse_issuer(&self, reference: &str, data: &Value) -> Result<VaultIssuer, ProviderError> {
         let chain = data["ca_chain"].as_array().into_iter().flatten().filter_map(Value::as_str);
         let chain: Vec<&str> = chain.collect();
         let own = data["certificate"].as_str().unwrap_or_default();
@@ -168,7 +171,7 @@ impl VaultProvider {
         let reference = data["issuer_id"].as_str().unwrap_or(reference).to_owned();
         let name = data["issuer_name"].as_str().unwrap_or_default().to_owned();
         let facts = self.read(own)?;
-        Ok(Found { reference, name, chain, facts })
+        Ok(VaultIssuer { reference, name, chain, facts })
     }
 
     fn read(&self, text: &str) -> Result<CertificateFacts, ProviderError> {
@@ -180,10 +183,10 @@ impl VaultProvider {
     }
 
     /// Lists the IDs of the mount's issuers, and whether the mount has the key of each.
-    async fn issuers(&self) -> Result<Vec<(String, bool)>, Trouble> {
+    async fn issuers(&self) -> Result<Vec<(String, bool)>, VaultError> {
         // Many load balancers reject the `LIST` method.
-        let listed = match self.ask(Method::GET, &self.mount("issuers?list=true"), None).await {
-            Err(Trouble::Refused { why, is_empty_list, .. }) if is_empty_list || is_absent(&why) => {
+        let listed = match self.request(Method::GET, &self.mount("issuers?list=true"), None).await {
+            Err(VaultError::Refused { why, is_empty_list, .. }) if is_empty_list || is_absent(&why) => {
                 return Ok(Vec::new());
             }
             listed => listed?,
@@ -194,16 +197,16 @@ impl VaultProvider {
     }
 
     /// Returns whether the mount has an issuer's key. A certificate can be imported without its key.
-    async fn has_key(&self, found: &Found) -> Result<bool, ProviderError> {
+    async fn has_key(&self, found: &VaultIssuer) -> Result<bool, ProviderError> {
         match self.issuers().await {
             Ok(issuers) => Ok(issuers.iter().all(|(id, has_key)| *id != found.reference || *has_key)),
             // The permission check reports all missing permissions together.
-            Err(Trouble::Forbidden { .. }) => Ok(true),
+            Err(VaultError::Forbidden { .. }) => Ok(true),
             Err(trouble) => Err(self.failed(&trouble)),
         }
     }
 
-    async fn new_root(&self, found: &Found, request: &RootRequest) -> Result<NewRoot, ProviderError> {
+    async fn new_root(&self, found: &VaultIssuer, request: &RootRequest) -> Result<NewRoot, ProviderError> {
         let SuppliedCertificates { root, chain } = self.check_root(found, request)?;
         let (root, chain) = match root.facts.is_self_issued() {
             true => (root, chain),
@@ -226,10 +229,10 @@ impl VaultProvider {
         })
     }
 
-    fn check_root(&self, found: &Found, request: &RootRequest) -> Result<SuppliedCertificates, ProviderError> {
+    fn check_root(&self, found: &VaultIssuer, request: &RootRequest) -> Result<SuppliedCertificates, ProviderError> {
         let bundle = request.bundle_facts().map_err(certificate_error)?;
         let (leaf_ttl, intermediate_ttl) = request.lives_below;
-        let wanted = SuppliedFor {
+        let wanted = SuppliedRootRequirements {
             key: &found.facts.public_key,
             trust_domain: &request.trust_domain,
             leaf_ttl,
@@ -240,14 +243,14 @@ impl VaultProvider {
         };
         let checked = check_supplied(&found.chain, &wanted);
         checked.and_then(|supplied| request.dns_names.check(&supplied).map(|()| supplied)).map_err(|error| {
-            let (subject, place) = (name_text(&found.facts.subject), self.settings.place());
+            let (subject, place) = (name_text(&found.facts.subject), self.settings.location());
             let reason = match error {
-                SuppliedError::AlreadyHere { what: "subject", other } => format!(
+                SuppliedError::ConflictsWithBundle { what: "subject", other } => format!(
                     "root {other} in the trust bundle has the same subject, and verifiers cannot build a path between two roots with \
                      one name; create an issuer with a different common name and make it the mount's default, or restore the previous \
                      default and run `carrack ca rotate`"
                 ),
-                error => of_mount(&error),
+                error => describe_mount_error(&error),
             };
             self.refused(format!("the root `{subject}` at {place} cannot be used: {reason}"))
         })
@@ -257,7 +260,7 @@ impl VaultProvider {
     /// trust anchor.
     async fn anchor(
         &self,
-        found: &Found,
+        found: &VaultIssuer,
         own: &SignedCertificate,
         request: &RootRequest,
     ) -> Result<SignedCertificate, ProviderError> {
@@ -275,11 +278,11 @@ impl VaultProvider {
     async fn sign_template(&self, reference: &str, template: &Der) -> Result<Der, ProviderError> {
         let body = json!({ "certificate": pem::encode(pem::CERTIFICATE, template) });
         let path = self.mount(&format!("issuer/{reference}/sign-self-issued"));
-        let answer = self.ask(Method::POST, &path, Some(&body)).await.map_err(|trouble| self.failed(&trouble))?;
-        self.certificate_of(&answer)
+        let answer = self.request(Method::POST, &path, Some(&body)).await.map_err(|trouble| self.failed(&trouble))?;
+        self.certificate_from_response(&answer)
     }
 
-    fn certificate_of(&self, answer: &Value) -> Result<Der, ProviderError> {
+    fn certificate_from_response(&self, answer: &Value) -> Result<Der, ProviderError> {
         let text = answer["data"]["certificate"].as_str().unwrap_or_default();
         let found = pem::decode_certificates(text).ok().and_then(|found| found.into_iter().next());
         found.ok_or_else(|| self.refused("Vault's signing response does not contain a certificate".into()))
@@ -289,7 +292,7 @@ impl VaultProvider {
     async fn reference(&self, root: &Root) -> Result<String, ProviderError> {
         let found = self.find(root).await?;
         found.ok_or_else(|| {
-            let (id, place) = (root.made.id, self.settings.place());
+            let (id, place) = (root.made.id, self.settings.location());
             self.refused(format!("the key of root {id} is no longer at {place}; restore the mount, or rotate with `carrack ca rotate --without-cross-signing`"))
         })
     }
@@ -315,7 +318,7 @@ impl VaultProvider {
                 }
             }
         }
-        let Some(Found { reference, .. }) = found else { return Ok(None) };
+        let Some(VaultIssuer { reference, .. }) = found else { return Ok(None) };
         self.references.lock().unwrap_or_else(PoisonError::into_inner).insert(root.made.id, reference.clone());
         Ok(Some(reference))
     }
@@ -325,12 +328,12 @@ impl VaultProvider {
     }
 
     /// Checks that the token has every permission that a rotation needs, without changing anything in Vault.
-    async fn try_permissions(&self, makes_root: bool, makes_mount: bool) -> Result<(), ProviderError> {
-        let needs = Needs { mount: &self.settings.root_path, makes_root, makes_mount };
+    async fn check_permissions(&self, makes_root: bool, makes_mount: bool) -> Result<(), ProviderError> {
+        let needs = RequiredPermissions { mount: &self.settings.root_path, makes_root, makes_mount };
         let body = json!({ "paths": needs.paths() });
-        let answer = match self.ask(Method::POST, "sys/capabilities-self", Some(&body)).await {
-            Err(Trouble::Forbidden { what, why, .. }) if !self.session.knows_itself().await => {
-                Err(Trouble::Unknown { what, why })
+        let answer = match self.request(Method::POST, "sys/capabilities-self", Some(&body)).await {
+            Err(VaultError::Forbidden { what, why, .. }) if !self.session.can_look_up_self().await => {
+                Err(VaultError::Unauthenticated { what, why })
             }
             answer => answer,
         };
@@ -340,33 +343,33 @@ impl VaultProvider {
         }
         Err(self.refused(format!(
             "the Vault token for {} may not {}; this policy grants the required permissions and nothing more:\n{}\n",
-            self.settings.place(),
+            self.settings.location(),
             missing.join(", "),
             needs.policy()
         )))
     }
 
     /// Checks the permissions that an existing root needs, unless a check succeeded recently.
-    async fn try_permissions_again(&self) -> Result<(), ProviderError> {
+    async fn recheck_permissions(&self) -> Result<(), ProviderError> {
         let tried_at = || self.tried_at.lock().unwrap_or_else(PoisonError::into_inner);
-        if tried_at().is_some_and(|at| at.elapsed() < TRY_AGAIN) {
+        if tried_at().is_some_and(|at| at.elapsed() < PERMISSION_CHECK_INTERVAL) {
             return Ok(());
         }
-        self.try_permissions(false, false).await?;
+        self.check_permissions(false, false).await?;
         *tried_at() = Some(Instant::now());
         Ok(())
     }
 
     /// Returns whether a secrets engine is mounted at `RootPKIPath`.
     async fn is_mounted(&self) -> bool {
-        let answer = self.ask(Method::GET, &self.mount("issuer/default/json"), None).await;
-        !matches!(answer, Err(Trouble::Refused { why, .. }) if why.contains(NO_MOUNT))
+        let answer = self.request(Method::GET, &self.mount("issuer/default/json"), None).await;
+        !matches!(answer, Err(VaultError::Refused { why, .. }) if why.contains(NO_MOUNT))
     }
 }
 
 /// Formats a validation error for a mount's certificates. They are validated like `RootCert`, so the message must not
 /// name that setting.
-fn of_mount(error: &SuppliedError) -> String {
+fn describe_mount_error(error: &SuppliedError) -> String {
     error.to_string().replace("RootCert", "its chain")
 }
 
@@ -381,7 +384,7 @@ impl CaProvider for VaultProvider {
         &self.id
     }
 
-    fn make_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
+    fn create_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
         async move {
             let found = match self.select_next_root(&request).await? {
                 NextRoot::Existing(found) => *found,
@@ -401,7 +404,7 @@ impl CaProvider for VaultProvider {
             let reference = self.reference(root).await?;
             let key = wanted.csr.public_key();
             let trust_domain = wanted.csr.trust_domain();
-            let left = root.made.not_after.since(wanted.now).saturating_sub(BEFORE_THE_END);
+            let left = root.made.not_after.since(wanted.now).saturating_sub(EXPIRY_MARGIN);
             let place = format!("{}/{}", wanted.datacenter, wanted.server);
             let body = json!({
                 "csr": pem::encode(pem::CERTIFICATE_REQUEST, wanted.csr.der()),
@@ -415,15 +418,19 @@ impl CaProvider for VaultProvider {
                 "ttl": format!("{}s", wanted.ttl.min(left).as_secs()),
             });
             let path = self.mount(&format!("issuer/{reference}/sign-intermediate"));
-            let answer = self.ask(Method::POST, &path, Some(&body)).await.map_err(|trouble| self.failed(&trouble))?;
-            let der = self.certificate_of(&answer)?;
+            let answer =
+                self.request(Method::POST, &path, Some(&body)).await.map_err(|trouble| self.failed(&trouble))?;
+            let der = self.certificate_from_response(&answer)?;
             let root_facts = CertificateFacts::read(root.made.certificate.as_bytes()).map_err(certificate_error)?;
             // Vault's clock may be ahead of ours. The server that gets the issuer waits until the certificate is valid.
             let now =
                 CertificateFacts::read(der.as_bytes()).map_or(wanted.now, |facts| facts.not_before.max(wanted.now));
             let facts = check_issuer(der.as_bytes(), key, &root_facts, trust_domain, now);
             let facts = facts.map_err(|error| {
-                self.refused(format!("the issuer certificate that Vault signed cannot be used: {}", chain_of(&error)))
+                self.refused(format!(
+                    "the issuer certificate that Vault signed cannot be used: {}",
+                    format_chain(&error)
+                ))
             })?;
             Ok(SignedCertificate { der, facts })
         }
@@ -434,44 +441,51 @@ impl CaProvider for VaultProvider {
         true
     }
 
-    fn cross_sign<'a>(&'a self, root: &'a Root, wanted: BridgeToSign) -> BoxFuture<'a, Result<Bridge, ProviderError>> {
+    fn cross_sign<'a>(
+        &'a self,
+        root: &'a Root,
+        wanted: CrossCertToSign,
+    ) -> BoxFuture<'a, Result<CrossCert, ProviderError>> {
         async move {
             let read = |der: &Der| CertificateFacts::read(der.as_bytes()).map_err(certificate_error);
             let (old_root, new_root) = (read(&root.made.certificate)?, read(&wanted.next_root)?);
-            let BridgeToSign { trust_domain, now, serial, .. } = &wanted;
-            let profile = BridgeProfile { new_root: &new_root, trust_domain, serial: *serial, now: *now };
-            let template = bridge_template(&old_root, &profile).map_err(certificate_error)?;
+            let CrossCertToSign { trust_domain, now, serial, .. } = &wanted;
+            let profile = CrossCertProfile { new_root: &new_root, trust_domain, serial: *serial, now: *now };
+            let template = cross_cert_template(&old_root, &profile).map_err(certificate_error)?;
             let certificate = self.sign_template(&self.reference(root).await?, &template).await?;
-            let facts = check_bridge(certificate.as_bytes(), &old_root, &new_root).map_err(|error| {
-                self.refused(format!("the cross-signed certificate from Vault cannot be used: {}", chain_of(&error)))
+            let facts = check_cross_cert(certificate.as_bytes(), &old_root, &new_root).map_err(|error| {
+                self.refused(format!(
+                    "the cross-signed certificate from Vault cannot be used: {}",
+                    format_chain(&error)
+                ))
             })?;
             let (not_before, not_after): (Timestamp, Timestamp) = (facts.not_before, facts.not_after);
-            Ok(Bridge { certificate, signed_by: root.made.id, not_before, not_after })
+            Ok(CrossCert { certificate, signed_by: root.made.id, not_before, not_after })
         }
         .boxed()
     }
 
-    fn holds<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<bool, ProviderError>> {
+    fn holds_key<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<bool, ProviderError>> {
         async move { Ok(self.find(root).await?.is_some()) }.boxed()
     }
 
-    fn try_bridge<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<(), ProviderError>> {
+    fn check_cross_signing<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<(), ProviderError>> {
         async move {
             self.reference(root).await?;
-            self.try_permissions(false, false).await
+            self.check_permissions(false, false).await
         }
         .boxed()
     }
 
-    fn try_next<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {
+    fn check_next_root<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {
         async move {
-            let place = self.settings.place();
+            let place = self.settings.location();
             let found = match self.select_next_root(request).await? {
                 NextRoot::Existing(found) => Some(found),
                 NextRoot::Generate { .. } => None,
             };
             let makes_mount = found.is_none() && !self.is_mounted().await;
-            self.try_permissions(found.is_none(), makes_mount).await?;
+            self.check_permissions(found.is_none(), makes_mount).await?;
             let Some(found) = found else {
                 self.check_mount(request).await?;
                 return Ok(format!(
@@ -485,13 +499,13 @@ impl CaProvider for VaultProvider {
         .boxed()
     }
 
-    fn watch<'a>(&'a self, active: Option<&'a Root>) -> BoxFuture<'a, Result<Outlook, ProviderError>> {
+    fn check_health<'a>(&'a self, active: Option<&'a Root>) -> BoxFuture<'a, Result<ProviderCheck, ProviderError>> {
         async move {
-            self.session.keep().await.map_err(|trouble| self.failed(&trouble))?;
+            self.session.renew_if_due().await.map_err(|trouble| self.failed(&trouble))?;
             let warning = self.session.expiry_warning().await;
-            let Some(active) = active else { return Ok(Outlook { newer_root: None, warning }) };
+            let Some(active) = active else { return Ok(ProviderCheck { newer_root: None, warning }) };
             self.reference(active).await?;
-            self.try_permissions_again().await?;
+            self.recheck_permissions().await?;
             let found = self.issuer("default").await?;
             let key = CertificateFacts::read(active.made.certificate.as_bytes()).map_err(certificate_error)?.public_key;
             let newer = found.filter(|found| {
@@ -499,7 +513,7 @@ impl CaProvider for VaultProvider {
                     && found.facts.not_before > active.made.not_before
                     && found.facts.public_key != key
             });
-            Ok(Outlook { newer_root: newer.map(|found| root_id(&found.facts)), warning })
+            Ok(ProviderCheck { newer_root: newer.map(|found| root_id(&found.facts)), warning })
         }
         .boxed()
     }

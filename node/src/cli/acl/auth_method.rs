@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::cli::{
-    acl::deleted,
-    api::segment,
+    acl::print_deleted,
+    api::encode_path_segment,
     client::Client,
     error::CliError,
     files,
-    output::{Fact, Format, Output, or_dash},
+    output::{Format, LabeledValue, Output, or_dash},
     token::duration_text,
 };
 
@@ -102,7 +102,7 @@ pub struct MethodArgs {
 impl MethodArgs {
     /// Returns the HTTP API fields that the flags set. `Config` is always present.
     fn to_fields(&self) -> Result<Value, CliError> {
-        let mut config = self.config.as_deref().map_or_else(|| Ok(json!({})), settings)?;
+        let mut config = self.config.as_deref().map_or_else(|| Ok(json!({})), read_settings)?;
         self.cluster.add_to(&mut config)?;
         if !self.keys.is_empty() {
             config["JWTValidationPubKeys"] = json!(public_keys(&self.keys)?);
@@ -177,7 +177,7 @@ impl ClusterArgs {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Method {
+struct AuthMethodResponse {
     name: String,
     #[serde(rename = "Type")]
     kind: String,
@@ -193,10 +193,10 @@ struct Method {
 }
 
 fn method_route(name: &str) -> String {
-    format!("/v1/acl/auth-method/{}", segment(name))
+    format!("/v1/acl/auth-method/{}", encode_path_segment(name))
 }
 
-fn settings(path: &Path) -> Result<Value, CliError> {
+fn read_settings(path: &Path) -> Result<Value, CliError> {
     let text = files::text(path)?;
     let settings = serde_json::from_str::<serde_json::Map<_, _>>(&text).map_err(|error| {
         let what = format!("the settings in {} are not a JSON object: {error}", path.display());
@@ -237,7 +237,7 @@ impl MethodCommand {
                 if output.format() == Format::Json {
                     return output.json(&answer);
                 }
-                let methods: Vec<Method> = client.typed(METHODS, &answer)?;
+                let methods: Vec<AuthMethodResponse> = client.typed(METHODS, &answer)?;
                 let rows = methods.into_iter().map(|it| [it.name, it.kind, or_dash(it.max_token_ttl), it.description]);
                 output.table(["Name", "Type", "MaxTokenTTL", "Description"], rows)
             }
@@ -246,7 +246,7 @@ impl MethodCommand {
                 // Read first to report a missing method, because the delete route succeeds even if it does not exist.
                 client.read(&route, &[]).await?;
                 client.delete(&route).await?;
-                deleted("auth method", name, output)
+                print_deleted("auth method", name, output)
             }
         }
     }
@@ -282,7 +282,7 @@ async fn create(
     }
     print_method(&written, client, output)?;
     if kind == KUBERNETES && former.is_null() && output.format() == Format::Table {
-        offer_rule(name, output)
+        suggest_binding_rule(name, output)
     } else {
         Ok(())
     }
@@ -344,7 +344,7 @@ fn print_method(answer: &Value, client: &Client, output: &mut Output<'_>) -> Res
     if output.format() == Format::Json {
         return output.json(answer);
     }
-    let method: Method = client.typed("/v1/acl/auth-method", answer)?;
+    let method: AuthMethodResponse = client.typed("/v1/acl/auth-method", answer)?;
     let settings = method.config.as_object().into_iter().flatten();
     // The reviewer token is hidden because it is a secret. Certificates and keys are hidden because they are long.
     let shown = |name: &str, value: &Value| match value.to_string() {
@@ -355,14 +355,14 @@ fn print_method(answer: &Value, client: &Client, output: &mut Output<'_>) -> Res
     };
     let settings: Vec<String> = settings.map(|(name, value)| format!("{name}: {}", shown(name, value))).collect();
     let rules: Vec<String> = method.namespace_rules.iter().map(NamespaceRule::describe).collect();
-    output.facts([
-        Fact::new("Name", Some(method.name)),
-        Fact::new("Type", Some(method.kind)),
-        Fact::new("Description", Some(method.description).filter(|text| !text.is_empty())),
-        Fact::new("MaxTokenTTL", method.max_token_ttl),
-        Fact::list("NamespaceRules", rules),
-        Fact::list("Config", settings),
-        Fact::list(
+    output.labeled_values([
+        LabeledValue::new("Name", Some(method.name)),
+        LabeledValue::new("Type", Some(method.kind)),
+        LabeledValue::new("Description", Some(method.description).filter(|text| !text.is_empty())),
+        LabeledValue::new("MaxTokenTTL", method.max_token_ttl),
+        LabeledValue::list("NamespaceRules", rules),
+        LabeledValue::list("Config", settings),
+        LabeledValue::list(
             "Warning",
             method.warning.iter().flat_map(|text| text.lines()).map(str::to_owned).collect::<Vec<_>>(),
         ),
@@ -370,7 +370,7 @@ fn print_method(answer: &Value, client: &Client, output: &mut Output<'_>) -> Res
 }
 
 /// Suggests a binding rule, because every login fails until the method has one.
-fn offer_rule(method: &str, output: &mut Output<'_>) -> Result<(), CliError> {
+fn suggest_binding_rule(method: &str, output: &mut Output<'_>) -> Result<(), CliError> {
     output.line("")?;
     output.line("Logins need a binding rule. This one maps each service account in the namespace `default` to the service with the same name:")?;
     output.line(&format!(

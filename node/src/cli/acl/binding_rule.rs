@@ -7,14 +7,14 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 pub(crate) use super::auth_method::MethodCommand;
-use super::{deleted, grants::change};
+use super::{grants::update_record, print_deleted};
 use crate::cli::{
-    api::segment,
+    api::encode_path_segment,
     client::Client,
     error::CliError,
     files,
-    namespace::scope::{NamespaceSelection, is_listed, outside_namespace},
-    output::{Fact, Format, Output, or_dash},
+    namespace::scope::{NamespaceSelection, is_in_selected_namespace, outside_namespace},
+    output::{Format, LabeledValue, Output, or_dash},
 };
 
 /// The subcommands of `carrack acl binding-rule`.
@@ -74,7 +74,7 @@ pub struct RuleArgs {
 pub struct TestArgs {
     /// Auth method and bearer token of the workload
     #[command(flatten)]
-    shown: ShownArgs,
+    shown: LoginCredentialArgs,
     /// Identity attributes to test instead of a bearer token, such as serviceaccount.namespace=shop
     /// serviceaccount.name=web
     #[arg(long, value_name = "NAME=TEXT", num_args = 1.., value_parser = attribute, conflicts_with = "bearer_token_file")]
@@ -108,7 +108,7 @@ impl TestArgs {
 
 /// The credentials that a workload presents to log in: an auth method and a bearer token.
 #[derive(Clone, Debug, Args)]
-pub(crate) struct ShownArgs {
+pub(crate) struct LoginCredentialArgs {
     /// Name of the auth method
     #[arg(long, value_name = "NAME")]
     pub(crate) method: String,
@@ -120,7 +120,7 @@ pub(crate) struct ShownArgs {
 /// The path at which Kubernetes mounts a pod's service account token.
 pub(crate) const SERVICE_ACCOUNT_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
-impl ShownArgs {
+impl LoginCredentialArgs {
     pub(crate) fn body(&self) -> Result<Value, CliError> {
         let token = files::text(&self.bearer_token_file)?;
         Ok(json!({ "AuthMethod": self.method, "BearerToken": token.trim() }))
@@ -129,7 +129,7 @@ impl ShownArgs {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Rule {
+struct BindingRuleResponse {
     #[serde(rename = "ID")]
     id: String,
     auth_method: String,
@@ -142,15 +142,15 @@ struct Rule {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Tested {
+struct BindingTestResponse {
     proven: Value,
-    rules: Vec<TestedRule>,
+    rules: Vec<BindingRuleTestResult>,
     note: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct TestedRule {
+struct BindingRuleTestResult {
     #[serde(rename = "ID")]
     id: String,
     gives: Option<String>,
@@ -160,7 +160,7 @@ struct TestedRule {
 const RULES: &str = "/v1/acl/binding-rules";
 
 fn rule_route(id: &str) -> String {
-    format!("/v1/acl/binding-rule/{}", segment(id))
+    format!("/v1/acl/binding-rule/{}", encode_path_segment(id))
 }
 
 impl RuleArgs {
@@ -197,7 +197,8 @@ impl RuleArgs {
 /// matches every namespace.
 fn is_rule_listed(rule: &Value, client: &Client) -> bool {
     let name = rule["BindName"].as_str().unwrap_or_default();
-    name.split_once('/').is_some_and(|(namespace, _)| namespace.contains("${")) || is_listed(name, client)
+    name.split_once('/').is_some_and(|(namespace, _)| namespace.contains("${"))
+        || is_in_selected_namespace(name, client)
 }
 
 /// Fails if the rule does not exist or binds a name outside the selected namespace.
@@ -226,7 +227,7 @@ impl RuleCommand {
                 if client.listed_namespace().is_some() {
                     check_rule(&route, client).await?;
                 }
-                print_rule(&change(client, &route, changes).await?, client, output)
+                print_rule(&update_record(client, &route, changes).await?, client, output)
             }
             Self::Test(asked) => test(asked, client, output).await,
             Self::List => {
@@ -237,7 +238,7 @@ impl RuleCommand {
                 if output.format() == Format::Json {
                     return output.json(&answer);
                 }
-                let rules: Vec<Rule> = client.typed(RULES, &answer)?;
+                let rules: Vec<BindingRuleResponse> = client.typed(RULES, &answer)?;
                 let rows = rules.into_iter().map(|rule| {
                     let gives = format!("{} {}", rule.bind_type, rule.bind_name);
                     [rule.id, rule.auth_method, or_dash(Some(rule.selector)), gives, rule.description]
@@ -249,7 +250,7 @@ impl RuleCommand {
                 // Check that the rule exists, because the delete route succeeds even if it does not.
                 check_rule(&route, client).await?;
                 client.delete(&route).await?;
-                deleted("binding rule", id, output)
+                print_deleted("binding rule", id, output)
             }
         }
     }
@@ -259,8 +260,8 @@ fn print_rule(answer: &Value, client: &Client, output: &mut Output<'_>) -> Resul
     if output.format() == Format::Json {
         return output.json(answer);
     }
-    let rule: Rule = client.typed("/v1/acl/binding-rule", answer)?;
-    output.facts([
+    let rule: BindingRuleResponse = client.typed("/v1/acl/binding-rule", answer)?;
+    output.labeled_values([
         ("ID", Some(rule.id)),
         ("Auth method", Some(rule.auth_method)),
         ("Selector", Some(rule.selector).filter(|text| !text.is_empty())),
@@ -276,13 +277,13 @@ async fn test(asked: &TestArgs, client: &Client, output: &mut Output<'_>) -> Res
     if output.format() == Format::Json {
         return output.json(&answer);
     }
-    let tested: Tested = client.typed(route, &answer)?;
+    let tested: BindingTestResponse = client.typed(route, &answer)?;
     let mut lines = Vec::new();
     for (kind, fields) in tested.proven.as_object().into_iter().flatten() {
         let fields = fields.as_object().into_iter().flatten();
         lines.extend(fields.map(|(name, value)| format!("{kind}.{name} = {value}")));
     }
-    output.facts([Fact::list("Attributes", lines), Fact::new("Note", tested.note)])?;
+    output.labeled_values([LabeledValue::list("Attributes", lines), LabeledValue::new("Note", tested.note)])?;
     output.line("")?;
     let rows = tested.rules.into_iter().map(|rule| [rule.id, or_dash(rule.gives), or_dash(rule.why_not)]);
     output.table(["Rule", "Binds", "Reason not applied"], rows)

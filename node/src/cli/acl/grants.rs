@@ -8,7 +8,7 @@ use crate::cli::{
     api::{AclLink, AclNodeIdentity, AclServiceIdentity},
     client::Client,
     error::CliError,
-    namespace::scope::{ServiceArg, Spelling},
+    namespace::scope::{ServiceArg, ServiceNameFormat},
 };
 
 /// The flags that grant permissions to a token or role.
@@ -61,7 +61,7 @@ impl GrantArgs {
         let nodes = self.node_identities.iter();
         let nodes = nodes.map(|of| json!({ "NodeName": of.node.as_str(), "Datacenter": of.datacenter.as_str() }));
         let lists = [
-            ("Policies", by_name(&self.policies)),
+            ("Policies", links_by_name(&self.policies)),
             ("ServiceIdentities", services.collect::<Value>()),
             ("NodeIdentities", nodes.collect::<Value>()),
         ];
@@ -70,14 +70,21 @@ impl GrantArgs {
 }
 
 /// Builds a JSON list of links that refer to policies or roles by name.
-pub(crate) fn by_name(names: &[String]) -> Value {
+pub(crate) fn links_by_name(names: &[String]) -> Value {
     names.iter().map(|name| json!({ "Name": name })).collect()
 }
 
 /// Reads the record at `route`, replaces the given fields, and writes the record back.
-pub(crate) async fn change(client: &Client, route: &str, changes: Vec<(&str, Value)>) -> Result<Value, CliError> {
+pub(crate) async fn update_record(
+    client: &Client,
+    route: &str,
+    changes: Vec<(&str, Value)>,
+) -> Result<Value, CliError> {
     if changes.is_empty() {
-        return Err(CliError::usage("there is nothing to change", "pass at least one flag to update; `--help` lists them"));
+        return Err(CliError::usage(
+            "there is nothing to change",
+            "pass at least one flag to update; `--help` lists them",
+        ));
     }
     let mut record = client.read(route, &[]).await?;
     for (field, value) in changes {
@@ -93,10 +100,10 @@ pub(crate) fn link_names(links: Option<&[AclLink]>) -> Vec<String> {
 }
 
 /// Formats the service identities of a token or role. The server sends their names without the owner's `namespace`.
-pub(crate) fn services(
+pub(crate) fn format_service_identities(
     identities: Option<&[AclServiceIdentity]>,
     namespace: Option<&str>,
-    spelling: Spelling,
+    spelling: ServiceNameFormat,
 ) -> Vec<String> {
     let text = |identity: &AclServiceIdentity| {
         let service = spelling.format_in(namespace.unwrap_or_default(), &identity.service_name);
@@ -109,7 +116,7 @@ pub(crate) fn services(
 }
 
 /// Formats the node identities of a token or role.
-pub(crate) fn nodes(identities: Option<&[AclNodeIdentity]>) -> Vec<String> {
+pub(crate) fn format_node_identities(identities: Option<&[AclNodeIdentity]>) -> Vec<String> {
     let identities = identities.unwrap_or_default().iter();
     identities.map(|identity| format!("{} in {}", identity.node_name, identity.datacenter)).collect()
 }

@@ -4,16 +4,15 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 
 use super::{
-    deleted,
-    grants::{GrantArgs, change, link_names, nodes, services},
-    print_list,
+    grants::{GrantArgs, format_node_identities, format_service_identities, link_names, update_record},
+    print_deleted, print_list,
 };
 use crate::cli::{
-    api::{AclRole, segment},
+    api::{AclRole, encode_path_segment},
     client::Client,
     error::CliError,
-    namespace::scope::Spelling,
-    output::{Fact, Format, Output, or_dash},
+    namespace::scope::ServiceNameFormat,
+    output::{Format, LabeledValue, Output, or_dash},
 };
 
 /// The subcommands of `carrack acl role`.
@@ -72,13 +71,13 @@ impl RoleCommand {
                 }
                 print(&client.write("/v1/acl/role", &body).await?, client, output).await
             }
-            Self::Read { role } => print(&client.read(&by_name_or_id(role), &[]).await?, client, output).await,
+            Self::Read { role } => print(&client.read(&role_route(role), &[]).await?, client, output).await,
             Self::Update { role, name, description, grants } => {
-                let route = by_id(role, client).await?;
+                let route = resolve_id_route(role, client).await?;
                 let texts = [("Name", name), ("Description", description)];
                 let texts = texts.into_iter().filter_map(|(field, text)| Some((field, json!(text.as_ref()?))));
                 print(
-                    &change(client, &route, grants.changes().into_iter().chain(texts).collect()).await?,
+                    &update_record(client, &route, grants.changes().into_iter().chain(texts).collect()).await?,
                     client,
                     output,
                 )
@@ -86,25 +85,25 @@ impl RoleCommand {
             }
             Self::List => list(client, output).await,
             Self::Delete { role } => {
-                client.delete(&by_id(role, client).await?).await?;
-                deleted("role", role, output)
+                client.delete(&resolve_id_route(role, client).await?).await?;
+                print_deleted("role", role, output)
             }
         }
     }
 }
 
-fn by_name_or_id(role: &str) -> String {
+fn role_route(role: &str) -> String {
     match uuid::Uuid::try_parse(role) {
         Ok(id) => format!("/v1/acl/role/{id}"),
-        Err(_) => format!("/v1/acl/role/name/{}", segment(role)),
+        Err(_) => format!("/v1/acl/role/name/{}", encode_path_segment(role)),
     }
 }
 
 /// Looks up a role and returns its route by ID. The API, like Consul's, updates and deletes roles only by ID.
-async fn by_id(role: &str, client: &Client) -> Result<String, CliError> {
-    let route = by_name_or_id(role);
+async fn resolve_id_route(role: &str, client: &Client) -> Result<String, CliError> {
+    let route = role_route(role);
     let found: AclRole = client.typed(&route, &client.read(&route, &[]).await?)?;
-    Ok(format!("/v1/acl/role/{}", segment(&found.id)))
+    Ok(format!("/v1/acl/role/{}", encode_path_segment(&found.id)))
 }
 
 async fn print(answer: &Value, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
@@ -112,14 +111,17 @@ async fn print(answer: &Value, client: &Client, output: &mut Output<'_>) -> Resu
         return output.json(answer);
     }
     let role: AclRole = client.typed("/v1/acl/role", answer)?;
-    let spelling = Spelling::for_user(client).await;
-    output.facts([
-        Fact::new("ID", Some(role.id)),
-        Fact::new("Name", Some(role.name)),
-        Fact::new("Description", Some(role.description).filter(|text| !text.is_empty())),
-        Fact::list("Policies", link_names(role.policies.as_deref())),
-        Fact::list("Services", services(role.service_identities.as_deref(), role.namespace.as_deref(), spelling)),
-        Fact::list("Nodes", nodes(role.node_identities.as_deref())),
+    let spelling = ServiceNameFormat::for_user(client).await;
+    output.labeled_values([
+        LabeledValue::new("ID", Some(role.id)),
+        LabeledValue::new("Name", Some(role.name)),
+        LabeledValue::new("Description", Some(role.description).filter(|text| !text.is_empty())),
+        LabeledValue::list("Policies", link_names(role.policies.as_deref())),
+        LabeledValue::list(
+            "Services",
+            format_service_identities(role.service_identities.as_deref(), role.namespace.as_deref(), spelling),
+        ),
+        LabeledValue::list("Nodes", format_node_identities(role.node_identities.as_deref())),
     ])
 }
 
@@ -129,11 +131,13 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
         return output.json(&answer);
     }
     let roles: Vec<AclRole> = client.typed("/v1/acl/roles", &answer)?;
-    let spelling = Spelling::for_selection(&client.selection());
+    let spelling = ServiceNameFormat::for_selection(&client.selection());
     let rows = roles.into_iter().map(|role| {
         let policies = or_dash(Some(link_names(role.policies.as_deref()).join(", ")));
-        let services =
-            or_dash(Some(services(role.service_identities.as_deref(), role.namespace.as_deref(), spelling).join(", ")));
+        let services = or_dash(Some(
+            format_service_identities(role.service_identities.as_deref(), role.namespace.as_deref(), spelling)
+                .join(", "),
+        ));
         (role.namespace, [role.id, role.name, policies, services, role.description])
     });
     print_list(["ID", "Name", "Policies", "Services", "Description"], rows, client, output)

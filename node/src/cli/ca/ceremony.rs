@@ -8,7 +8,7 @@ use clap::Args;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::config::{is_key, key_value, refuse_secret, value_of};
+use super::config::{is_key, key_value, refuse_secret, resolve_value};
 use crate::cli::{
     client::Client,
     error::CliError,
@@ -53,7 +53,7 @@ pub struct ImportArguments {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Requested {
+struct PendingRootCsr {
     #[serde(rename = "KeyID")]
     key: String,
     key_type: String,
@@ -67,7 +67,7 @@ struct Requested {
     provider: String,
 }
 
-impl Requested {
+impl PendingRootCsr {
     fn is_on_servers(&self) -> bool {
         matches!(self.provider.as_str(), "" | BUILTIN)
     }
@@ -77,14 +77,14 @@ impl Requested {
 async fn discard(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     // Read the request first, because the servers forget the key ID when it is deleted.
     let requested =
-        client.read(REQUEST, &[]).await.ok().and_then(|answer| client.typed::<Requested>(REQUEST, &answer).ok());
+        client.read(REQUEST, &[]).await.ok().and_then(|answer| client.typed::<PendingRootCsr>(REQUEST, &answer).ok());
     client.delete(REQUEST).await?;
     match (output.format(), requested.filter(|requested| !requested.is_on_servers())) {
         (Format::Json, _) => output.json(&json!({ "Discarded": true })),
         (Format::Table, None) => {
             output.line("The CSR and its private key were discarded. Any certificate signed from that CSR is unusable.")
         }
-        (Format::Table, Some(Requested { key, .. })) => output.line(&format!(
+        (Format::Table, Some(PendingRootCsr { key, .. })) => output.line(&format!(
             "The CSR was discarded, but its private key is still in the HSM with the CKA_ID {}. Delete the key with the HSM's own tools.",
             visible(&key.replace(':', ""))
         )),
@@ -104,7 +104,7 @@ pub(crate) async fn request(
     let mut provider = None;
     for (key, value) in &arguments.settings {
         refuse_secret(key, value)?;
-        let value = value_of(key, value)?;
+        let value = resolve_value(key, value)?;
         match is_key(key, "Provider") {
             true => provider = Some(value),
             false => drop(config.insert(key.clone(), value.into())),
@@ -116,7 +116,7 @@ pub(crate) async fn request(
     put("Provider", provider.map(Value::from));
     put("Config", (!config.is_empty()).then_some(Value::Object(config)));
     let answer = client.write(REQUEST, &Value::Object(body)).await?;
-    let requested: Requested = client.typed(REQUEST, &answer)?;
+    let requested: PendingRootCsr = client.typed(REQUEST, &answer)?;
     write(&arguments.out, &requested.csr)?;
     if output.format() == Format::Json {
         return output.json(&answer);
@@ -133,9 +133,7 @@ pub(crate) async fn request(
         "\nHave your company's CA sign it as a CA certificate with:",
         "  basic constraints   CA:TRUE, critical; path length 2 or more, or none",
         "  key usage           keyCertSign and cRLSign, critical; no extended key usage",
-        &format!(
-            "  names               the subject from the CSR; spiffe://{trust_domain} as a URI SAN, or no SAN"
-        ),
+        &format!("  names               the subject from the CSR; spiffe://{trust_domain} as a URI SAN, or no SAN"),
         "  identifiers         a subject key identifier",
         &format!(
             "  validity            until at least {}; several years postpone the next signing ceremony",
@@ -151,7 +149,12 @@ pub(crate) async fn request(
 
 fn write(path: &Path, text: &str) -> Result<(), CliError> {
     let name = path.file_name().and_then(|name| name.to_str());
-    let name = name.ok_or_else(|| CliError::usage(format!("{} is not a valid file name", path.display()), "pass the path of a file with --out FILE"))?;
+    let name = name.ok_or_else(|| {
+        CliError::usage(
+            format!("{} is not a valid file name", path.display()),
+            "pass the path of a file with --out FILE",
+        )
+    })?;
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     files::write_all(directory, &[(name.to_owned(), text.as_bytes())]).map(drop)
 }

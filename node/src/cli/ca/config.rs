@@ -19,7 +19,7 @@ pub(crate) const CONFIGURATION: &str = "/v1/connect/ca/configuration";
 const FILE: &str = "@";
 
 /// Parses a `KEY=VALUE` or `@FILE` argument.
-pub(crate) fn change(text: &str) -> Result<(String, String), String> {
+pub(crate) fn parse_change(text: &str) -> Result<(String, String), String> {
     match text.strip_prefix('@').filter(|path| !path.is_empty()) {
         Some(path) => Ok((FILE.into(), path.into())),
         None => key_value(text),
@@ -39,7 +39,7 @@ pub(crate) fn show_configuration(answer: &Value, output: &mut Output<'_>) -> Res
     }
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let provider = answer.get("Provider").map(|provider| ["Provider".to_owned(), text(provider)]);
-    let config = in_effect(answer).as_object().into_iter().flatten();
+    let config = effective_config(answer).as_object().into_iter().flatten();
     // A multi-line PEM value continues in rows with an empty key column.
     let rows = config.flat_map(|(key, value)| {
         let keys = std::iter::once(key.clone()).chain(std::iter::repeat(String::new()));
@@ -51,16 +51,16 @@ pub(crate) fn show_configuration(answer: &Value, output: &mut Output<'_>) -> Res
 }
 
 /// Returns the effective configuration, including defaults. `Config` contains only the keys that were set explicitly.
-pub(crate) fn in_effect(answer: &Value) -> &Value {
+pub(crate) fn effective_config(answer: &Value) -> &Value {
     answer.get("Effective").unwrap_or(&answer["Config"])
 }
 
 /// The settings that control the root. They are written only if the user changes them, because writing back the old
 /// values could undo a rotation that started after the read.
-const OF_ROOTS: [&str; 3] = ["PrivateKeyType", "PrivateKeyBits", "RotationPeriod"];
+const ROOT_SETTINGS: [&str; 3] = ["PrivateKeyType", "PrivateKeyBits", "RotationPeriod"];
 
 /// For each TTL setting, a note on how a change affects new and existing certificates.
-const EFFECTS: [(&str, &str); 3] = [
+const TTL_CHANGE_NOTES: [(&str, &str); 3] = [
     (
         "LeafCertTTL",
         "the new TTL applies to certificates issued from now on, capped at their issuer's expiry. Existing certificates keep their expiry.",
@@ -73,19 +73,19 @@ const EFFECTS: [(&str, &str); 3] = [
 ];
 
 /// Returns a note for each TTL setting that differs between two configurations.
-fn effects(before: &Value, after: &Value) -> Vec<String> {
-    let changed = EFFECTS.iter().filter(|(key, _)| before[key] != after[key]);
+fn ttl_change_notes(before: &Value, after: &Value) -> Vec<String> {
+    let changed = TTL_CHANGE_NOTES.iter().filter(|(key, _)| before[key] != after[key]);
     changed.map(|(key, effect)| format!("\n{key}: {effect}")).collect()
 }
 
 /// The settings with which the servers authenticate to a CA provider.
-const LOGINS: [&str; 6] = ["Token", "TokenFile", "AuthMethod", "Pin", "PinFile", "PinVariable"];
+const PROVIDER_CREDENTIAL_SETTINGS: [&str; 6] = ["Token", "TokenFile", "AuthMethod", "Pin", "PinFile", "PinVariable"];
 
 /// Maximum number of retries after a concurrent update of the configuration.
-const CHANGED_MEANWHILE_MAX: usize = 20;
+const CAS_RETRIES_MAX: usize = 20;
 
 /// The settings that apply to every provider. All others are dropped when the provider changes.
-const OF_ALL_PROVIDERS: [&str; 8] = [
+const GENERAL_SETTINGS: [&str; 8] = [
     "CSRMaxConcurrent",
     "CSRMaxPerSecond",
     "IntermediateCertTTL",
@@ -97,7 +97,7 @@ const OF_ALL_PROVIDERS: [&str; 8] = [
 ];
 /// The remaining settings. They are listed so that error messages do not redact their names, which can look like random
 /// secrets.
-const OF_ONE_PROVIDER: [&str; 29] = [
+const PROVIDER_SPECIFIC_SETTINGS: [&str; 29] = [
     "Address",
     "AuthMethod",
     "CAFile",
@@ -130,8 +130,8 @@ const OF_ONE_PROVIDER: [&str; 29] = [
 ];
 
 /// Returns whether `text` is the name of a CA configuration setting.
-pub(crate) fn is_key_of_configuration(text: &str) -> bool {
-    OF_ALL_PROVIDERS.iter().chain(&OF_ONE_PROVIDER).any(|key| is_key(text, key))
+pub(crate) fn is_ca_config_key(text: &str) -> bool {
+    GENERAL_SETTINGS.iter().chain(&PROVIDER_SPECIFIC_SETTINGS).any(|key| is_key(text, key))
 }
 
 /// The settings that hold secrets. Other users of the host could see them on a command line.
@@ -153,7 +153,7 @@ pub(crate) fn read_changes(given: &[(String, String)], yes: bool) -> Result<Vec<
             ));
         }
         refuse_secret(key, value)?;
-        changes.push((key.clone(), value_of(key, value)?.into()));
+        changes.push((key.clone(), resolve_value(key, value)?.into()));
     }
     let asks_for = |key: &str, wanted: &str| {
         changes
@@ -161,7 +161,10 @@ pub(crate) fn read_changes(given: &[(String, String)], yes: bool) -> Result<Vec<
             .any(|(found, value)| is_key(found, key) && value.as_str().is_some_and(|value| value.trim() == wanted))
     };
     if asks_for("LeafCertTTL", "0") {
-        return Err(CliError::usage("LeafCertTTL must be greater than 0", "use a duration, for example LeafCertTTL=24h"));
+        return Err(CliError::usage(
+            "LeafCertTTL must be greater than 0",
+            "use a duration, for example LeafCertTTL=24h",
+        ));
     }
     if asks_for("PrivateKeyType", "ed25519") && !yes {
         return Err(rotation::ed25519_needs_yes());
@@ -195,7 +198,7 @@ const SECRET_PARAMETERS: [&str; 4] = ["password", "secret_id", "jwt", "token"];
 /// The server's preview of how a configuration change would affect the root.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Planned {
+struct ConfigChangePreview {
     rotates: bool,
     bridged: bool,
     next_root: Option<String>,
@@ -208,11 +211,11 @@ pub(crate) async fn plan_changes(
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     let before = client.read(CONFIGURATION, &[]).await?;
-    let answer = client.write(&format!("{CONFIGURATION}?plan=true"), &changed(&before, changes)?).await?;
+    let answer = client.write(&format!("{CONFIGURATION}?plan=true"), &apply_changes(&before, changes)?).await?;
     if output.format() == Format::Json {
         return output.json(&answer);
     }
-    let planned: Planned = client.typed(CONFIGURATION, &answer)?;
+    let planned: ConfigChangePreview = client.typed(CONFIGURATION, &answer)?;
     if !planned.rotates {
         return output.line("This change would not rotate the root. Nothing was changed.");
     }
@@ -236,12 +239,12 @@ pub(crate) async fn change_configuration(
     let primary = rotation::primary(client).await?;
     let of_primary: Vec<(&str, String)> = primary.map(|primary| ("dc", primary)).into_iter().collect();
     let mut before = client.read(CONFIGURATION, &of_primary).await?;
-    for tries_left in (0..=CHANGED_MEANWHILE_MAX).rev() {
+    for tries_left in (0..=CAS_RETRIES_MAX).rev() {
         let path = format!("{CONFIGURATION}?cas={}", before["ModifyIndex"].as_u64().unwrap_or_default());
-        match client.write(&path, &changed(&before, changes)?).await {
+        match client.write(&path, &apply_changes(&before, changes)?).await {
             Ok(_) => break,
             Err(error)
-                if tries_left > 0 && is_outdated(&error) && {
+                if tries_left > 0 && is_revision_mismatch(&error) && {
                     let now = client.read(CONFIGURATION, &of_primary).await?;
                     let is_other = now["ModifyIndex"] != before["ModifyIndex"];
                     before = now;
@@ -250,34 +253,35 @@ pub(crate) async fn change_configuration(
             Err(error) => return Err(error),
         }
     }
-    let read = in_effect(&before).clone();
+    let read = effective_config(&before).clone();
     let written = client.read(CONFIGURATION, &of_primary).await?;
     show_configuration(&written, output)?;
     if output.format() == Format::Table {
-        effects(&read, in_effect(&written)).iter().try_for_each(|line| output.line(line))?;
+        ttl_change_notes(&read, effective_config(&written)).iter().try_for_each(|line| output.line(line))?;
     }
-    rotation::tell_under_way(client, output).await
+    rotation::print_rotation_in_progress(client, output).await
 }
 
 /// Returns whether the write failed because of a concurrent update. Other conflicts must not be retried: after a
 /// rollback, the same change would start another rotation.
-fn is_outdated(error: &CliError) -> bool {
+fn is_revision_mismatch(error: &CliError) -> bool {
     matches!(error, CliError::Refused { reason: Some(ErrorReason::RevisionMismatch), .. })
 }
 
 /// Builds the request body: the configuration that was read, with the changes applied.
-fn changed(before: &Value, changes: &[(String, Value)]) -> Result<Value, CliError> {
-    let (read, mut config) = (in_effect(before), in_effect(before).clone());
+fn apply_changes(before: &Value, changes: &[(String, Value)]) -> Result<Value, CliError> {
+    let (read, mut config) = (effective_config(before), effective_config(before).clone());
     let provider = changes.iter().rev().find(|(key, _)| is_key(key, "Provider")).and_then(|(_, value)| value.as_str());
     let provider =
         provider.map_or_else(|| before["Provider"].clone(), |provider| provider.trim().to_lowercase().into());
     if let Some(config) = config.as_object_mut() {
         let stays = provider == before["Provider"];
-        config
-            .retain(|key, _| !OF_ROOTS.contains(&key.as_str()) && (stays || OF_ALL_PROVIDERS.contains(&key.as_str())));
+        config.retain(|key, _| {
+            !ROOT_SETTINGS.contains(&key.as_str()) && (stays || GENERAL_SETTINGS.contains(&key.as_str()))
+        });
         // The ways to authenticate to a provider are mutually exclusive, so setting one removes the others.
-        if changes.iter().any(|(key, _)| LOGINS.iter().any(|login| is_key(key, login))) {
-            config.retain(|key, _| !LOGINS.contains(&key.as_str()));
+        if changes.iter().any(|(key, _)| PROVIDER_CREDENTIAL_SETTINGS.iter().any(|login| is_key(key, login))) {
+            config.retain(|key, _| !PROVIDER_CREDENTIAL_SETTINGS.contains(&key.as_str()));
         }
     }
     for (key, value) in changes.iter().filter(|(key, _)| !is_key(key, "Provider")) {
@@ -298,12 +302,12 @@ fn changed(before: &Value, changes: &[(String, Value)]) -> Result<Value, CliErro
 }
 
 /// Returns `value`, or the contents of the file if `value` has the form `@FILE`.
-pub(crate) fn value_of(key: &str, value: &str) -> Result<String, CliError> {
-    value.strip_prefix('@').map_or_else(|| Ok(value.to_owned()), |path| text_of_file(key, path))
+pub(crate) fn resolve_value(key: &str, value: &str) -> Result<String, CliError> {
+    value.strip_prefix('@').map_or_else(|| Ok(value.to_owned()), |path| read_value_file(key, path))
 }
 
 /// Reads the value of a setting from a file. Fails if the file is empty.
-fn text_of_file(key: &str, path: &str) -> Result<String, CliError> {
+fn read_value_file(key: &str, path: &str) -> Result<String, CliError> {
     let text = match is_key(key, "RootCert") {
         true => files::pem(path.as_ref(), CERTIFICATE)?,
         false => files::text(path.as_ref())?,
@@ -330,9 +334,9 @@ mod tests {
     fn a_changed_life_says_what_it_means_for_what_is_out() {
         let before = json!({ "LeafCertTTL": "72h", "RootCertTTL": "87600h", "CSRMaxPerSecond": 0 });
         let after = json!({ "LeafCertTTL": "24h", "RootCertTTL": "87600h", "CSRMaxPerSecond": 9 });
-        let said = effects(&before, &after);
+        let said = ttl_change_notes(&before, &after);
         assert!(said.len() == 1 && said[0].contains("LeafCertTTL: leaves that are issued from now on"), "{said:?}");
-        assert_eq!(effects(&before, &before), Vec::<String>::new());
+        assert_eq!(ttl_change_notes(&before, &before), Vec::<String>::new());
     }
 
     #[test]
@@ -363,7 +367,7 @@ mod tests {
             ("csr_max_per_second", json!(9)),
             ("address", json!("https://v:8200")),
         ];
-        let written = changed(&before, &file.map(|(key, value)| (key.to_owned(), value))).unwrap();
+        let written = apply_changes(&before, &file.map(|(key, value)| (key.to_owned(), value))).unwrap();
         let config = json!({ "LeafCertTTL": "24h", "CSRMaxPerSecond": 9, "address": "https://v:8200" });
         assert_eq!(written, json!({ "Provider": "vault", "Config": config }));
     }
@@ -372,7 +376,7 @@ mod tests {
     fn a_change_is_tried_again_after_another_change_and_not_after_a_rollback() {
         let is_retried = |reason| {
             let (address, request) = ("http://server".into(), format!("PUT {CONFIGURATION}"));
-            is_outdated(&CliError::Refused { address, request, status: 409, reason, text: String::new() })
+            is_revision_mismatch(&CliError::Refused { address, request, status: 409, reason, text: String::new() })
         };
         assert!(is_retried(Some(ErrorReason::RevisionMismatch)));
         assert!(!is_retried(None));

@@ -27,8 +27,9 @@ fn parse(text: &str) -> Result<Vec<(String, Value)>, String> {
             // Ignore the other items of an agent configuration. They are unrelated to the CA, and may be repeated or
             // have block labels.
             let mut items = hcl::parse(text).map_err(|error| error.to_string())?;
-            let is_of_ca =
-                |item: &hcl::Item| item.keys.first().is_some_and(|key| OF_FILES.iter().any(|of| is(&key.text, of)));
+            let is_of_ca = |item: &hcl::Item| {
+                item.keys.first().is_some_and(|key| TOP_LEVEL_KEYS.iter().any(|of| matches_key(&key.text, of)))
+            };
             items.retain(is_of_ca);
             object(items)?
         }
@@ -43,7 +44,7 @@ fn parse(text: &str) -> Result<Vec<(String, Value)>, String> {
     }
     let config = match config {
         None | Some(Value::Null) => Map::new(),
-        Some(config) => single(config).as_object().cloned().ok_or("its Config field is not an object")?,
+        Some(config) => unwrap_block(config).as_object().cloned().ok_or("its Config field is not an object")?,
     };
     let beside = [("Provider", provider), ("ForceWithoutCrossSigning", field(connect, "forcewithoutcrosssigning"))];
     let beside = beside.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?.clone())));
@@ -52,18 +53,19 @@ fn parse(text: &str) -> Result<Vec<(String, Value)>, String> {
 }
 
 /// The top-level keys of a file that configure the CA.
-const OF_FILES: [&str; 6] = ["connect", "caprovider", "caconfig", "provider", "config", "forcewithoutcrosssigning"];
+const TOP_LEVEL_KEYS: [&str; 6] =
+    ["connect", "caprovider", "caconfig", "provider", "config", "forcewithoutcrosssigning"];
 
-fn is(text: &str, name: &str) -> bool {
+fn matches_key(text: &str, name: &str) -> bool {
     text.replace('_', "").eq_ignore_ascii_case(name)
 }
 
 fn field<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
-    single(value).as_object()?.iter().find(|(key, _)| is(key, name)).map(|(_, value)| value)
+    unwrap_block(value).as_object()?.iter().find(|(key, _)| matches_key(key, name)).map(|(_, value)| value)
 }
 
 /// Unwraps a one-element list, which is one way to write an HCL block in JSON.
-fn single(value: &Value) -> &Value {
+fn unwrap_block(value: &Value) -> &Value {
     match value.as_array().map(Vec::as_slice) {
         Some([only]) => only,
         _ => value,

@@ -51,14 +51,14 @@ impl Change {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Datacenters {
-    unconfirmed: Vec<Unconfirmed>,
+struct ConfirmationResponse {
+    unconfirmed: Vec<UnconfirmedDatacenter>,
     halted: Vec<String>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Unconfirmed {
+struct UnconfirmedDatacenter {
     name: String,
     last_contact: Option<String>,
 }
@@ -67,7 +67,7 @@ struct Unconfirmed {
 /// is reported but does not fail the command.
 pub(crate) struct Confirmation {
     change: Change,
-    datacenters: Result<Datacenters, CliError>,
+    datacenters: Result<ConfirmationResponse, CliError>,
 }
 
 impl Confirmation {
@@ -80,7 +80,7 @@ impl Confirmation {
 
     /// Returns the result for a change that affects no other datacenter.
     pub(crate) fn local(change: Change) -> Self {
-        Self { change, datacenters: Ok(Datacenters::default()) }
+        Self { change, datacenters: Ok(ConfirmationResponse::default()) }
     }
 
     /// Returns a phrase that says where the change is known to be in effect.
@@ -117,17 +117,20 @@ impl Confirmation {
                 ));
             }
         };
-        for Unconfirmed { name, last_contact } in &datacenters.unconfirmed {
+        for UnconfirmedDatacenter { name, last_contact } in &datacenters.unconfirmed {
             let (name, contact) = (visible(name), visible(last_contact.as_deref().unwrap_or("never")));
-            output
-                .line(&format!("Warning: datacenter {name} has not confirmed the change (last contact: {contact}). It {risk}."))?;
+            output.line(&format!(
+                "Warning: datacenter {name} has not confirmed the change (last contact: {contact}). It {risk}."
+            ))?;
         }
         if !datacenters.unconfirmed.is_empty() {
             output.line("A datacenter applies the change as soon as it reaches the primary; `carrack federation list` shows its last contact.")?;
         }
         for name in datacenters.halted.iter().filter(|_| matches!(self.change, Change::Unhalt)) {
-            output
-                .line(&format!("Datacenter {} was also halted locally: run `carrack ca unhalt` there too.", visible(name)))?;
+            output.line(&format!(
+                "Datacenter {} was also halted locally: run `carrack ca unhalt` there too.",
+                visible(name)
+            ))?;
         }
         Ok(())
     }

@@ -24,12 +24,12 @@ struct SealedRoot {
     #[serde(rename = "ID")]
     id: String,
     root_cert: String,
-    #[serde(deserialize_with = "of_base64")]
+    #[serde(deserialize_with = "deserialize_base64")]
     sealed_key: Vec<u8>,
     recipient: String,
 }
 
-fn of_base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+fn deserialize_base64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
     STANDARD.decode(String::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
@@ -44,7 +44,10 @@ pub(crate) async fn export(directory: &Path, client: &Client, output: &mut Outpu
     }
     let directory = directory.display();
     output.line(&format!("Wrote {directory}/{CERTIFICATE}: the certificate of root {}.", visible(&sealed.id)))?;
-    output.line(&format!("Wrote {directory}/{KEY}: the root's private key, encrypted to the recovery recipient {}.", visible(&sealed.recipient)))?;
+    output.line(&format!(
+        "Wrote {directory}/{KEY}: the root's private key, encrypted to the recovery recipient {}.",
+        visible(&sealed.recipient)
+    ))?;
     output.line(
         "Store both files away from the servers and separately from the recovery key. Export them again after each rotation. docs/operations/recovery.md explains how to restore the root from them.",
     )

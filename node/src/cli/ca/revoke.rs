@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::redacted::Given;
+use carrack_authority::redacted::Redacted;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -11,7 +11,7 @@ use super::confirmation::{Change, Confirmation};
 use crate::cli::{
     ca::{
         rotation::revoked_issuer_advice,
-        rotation_status::{fetch, fetch_of_primary},
+        rotation_status::{fetch, fetch_from_primary},
     },
     client::Client,
     error::CliError,
@@ -25,9 +25,9 @@ const MEMBERS: &str = "/v1/carrack/members";
 const SERVER_CA_ROTATION: &str = "/v1/carrack/ca/server-ca-rotation";
 /// Time after which a rotation is reported as blocked. If all servers and agents are reachable, a rotation activates
 /// its root sooner.
-const HELD_UP_AFTER: Duration = Duration::from_secs(15);
+const BLOCKED_AFTER: Duration = Duration::from_secs(15);
 /// Interval between polls of the rotation.
-const LOOK_AGAIN: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// `carrack ca taint`
 pub(super) async fn taint(root: &str, reason: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
@@ -92,7 +92,7 @@ pub(super) async fn revoke_server(
     let node = match reported {
         // The server may already have been removed, so that the member list no longer has its name.
         Some(server) => Some(server.node),
-        None if is_own => id_of_member(text, client).await?,
+        None if is_own => resolve_node_id(text, client).await?,
         None => text.parse().ok(),
     };
     let body = match node {
@@ -101,13 +101,13 @@ pub(super) async fn revoke_server(
     };
     let revoke = async || -> Result<(RevokedServer, Value), CliError> {
         let answer = client.write(SERVER_REVOCATION, &body).await.map_err(|error| match error {
-            CliError::Refused { status: 404, .. } if node.is_none() && is_own => no_id(datacenter),
+            CliError::Refused { status: 404, .. } if node.is_none() && is_own => unknown_server_error(datacenter),
             error => error,
         })?;
         Ok((client.typed(SERVER_REVOCATION, &answer)?, answer))
     };
     let (mut revoked, mut answer) = revoke().await?;
-    let node = node.or(revoked.node).ok_or_else(|| no_id(datacenter))?;
+    let node = node.or(revoked.node).ok_or_else(|| unknown_server_error(datacenter))?;
     let issuers = std::mem::take(&mut revoked.issuers);
     let mut is_left = Ok(());
     if revoked.is_member && is_own {
@@ -150,7 +150,7 @@ pub(super) async fn revoke_server(
             output.line(&format!(
                 "Rotation {id} moves to a new root whose key the compromised server never had. The new root is not cross-signed, so TLS peers without an agent must fetch the trust bundle. The retired root is removed from the bundle as soon as no certificate under it is in use. Monitor progress with `carrack ca status --watch`."
             ))?;
-            tell_who_holds_it_up(id, client, output).await
+            print_rotation_blockers(id, client, output).await
         }
         None if !revoked.waits.is_empty() => {
             output.line("An attacker who controls the server can still sign certificates under a root in the trust bundle. The leader will replace that root automatically, but is waiting for the following:")?;
@@ -171,15 +171,15 @@ pub(super) async fn revoke_server(
 
 /// Prints what blocks the new rotation and the consequences of skipping the wait.
 /// After a server is compromised, the operator must be able to decide immediately.
-async fn tell_who_holds_it_up(id: u64, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let until = Instant::now() + HELD_UP_AFTER;
+async fn print_rotation_blockers(id: u64, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let until = Instant::now() + BLOCKED_AFTER;
     let rotation = loop {
-        let (status, _) = fetch_of_primary(client).await?;
+        let (status, _) = fetch_from_primary(client).await?;
         let waiting = status.rotation.filter(|it| it.id == id && it.activated_at.is_none());
         match waiting {
             None => return Ok(()),
             Some(rotation) if Instant::now() >= until => break rotation,
-            Some(_) => sleep(LOOK_AGAIN).await,
+            Some(_) => sleep(POLL_INTERVAL).await,
         }
     };
     if rotation.waits.is_empty() {
@@ -196,15 +196,15 @@ async fn tell_who_holds_it_up(id: u64, client: &Client, output: &mut Output<'_>)
 
 /// Resolves a server name or numeric ID to a node ID. Returns `None` if `text` is neither, although it may be the name
 /// of a removed server.
-async fn id_of_member(text: &str, client: &Client) -> Result<Option<u64>, CliError> {
+async fn resolve_node_id(text: &str, client: &Client) -> Result<Option<u64>, CliError> {
     let members = client.read(MEMBERS, &[]).await?;
     let found = members.as_array().into_iter().flatten().find(|member| member["NodeName"] == text);
     Ok(found.and_then(|member| member["NodeId"].as_u64()).or_else(|| text.parse().ok()))
 }
 
-fn no_id(datacenter: &str) -> CliError {
+fn unknown_server_error(datacenter: &str) -> CliError {
     CliError::Usage {
-        what: format!("no server in datacenter {} has this name or ID", Given::new(datacenter)),
+        what: format!("no server in datacenter {} has this name or ID", Redacted::new(datacenter)),
         next: "run `carrack members list` in that datacenter to see the IDs".into(),
     }
 }

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::rotation_status::{CaStatus, Rotation, fetch_of_primary};
+use super::rotation_status::{CaStatus, Rotation, fetch_from_primary};
 use crate::cli::{
     client::Client,
     error::CliError,
@@ -12,18 +12,20 @@ use crate::cli::{
 const ROLLBACK: &str = "/v1/carrack/ca/rollback";
 
 /// The action that `carrack ca rollback` takes.
-enum Wish<'a> {
+enum RollbackAction<'a> {
     /// Roll back this rotation.
-    Back(&'a Rotation),
+    RollBack(&'a Rotation),
     /// The rollback has already happened. Holds the number of the latest rotation and an explanation for the user.
-    Done(u64, String),
+    AlreadyRolledBack(u64, String),
     /// There is no rotation to roll back.
-    Nothing,
+    NoRotation,
 }
 
-impl<'a> Wish<'a> {
-    fn of(status: &'a CaStatus) -> Self {
-        let Some(rotation) = status.rotation.as_ref().or(status.last_rotation.as_ref()) else { return Self::Nothing };
+impl<'a> RollbackAction<'a> {
+    fn from_status(status: &'a CaStatus) -> Self {
+        let Some(rotation) = status.rotation.as_ref().or(status.last_rotation.as_ref()) else {
+            return Self::NoRotation;
+        };
         let id = rotation.id;
         let becomes = rotation.root.as_deref().unwrap_or("the previous root");
         if rotation.rolls_back {
@@ -39,15 +41,16 @@ impl<'a> Wish<'a> {
                     visible(&rotation.former_root)
                 ),
             };
-            return Self::Done(id, text);
+            return Self::AlreadyRolledBack(id, text);
         }
         match status.taken_back.as_ref().filter(|taken| taken.id >= id && status.rotation.is_none()) {
             Some(taken) if taken.id == id => {
-                let text =
-                    format!("Rotation {id} was already rolled back before it activated its new root. There is no other rotation to roll back.");
-                Self::Done(id, text)
+                let text = format!(
+                    "Rotation {id} was already rolled back before it activated its new root. There is no other rotation to roll back."
+                );
+                Self::AlreadyRolledBack(id, text)
             }
-            Some(taken) => Self::Done(
+            Some(taken) => Self::AlreadyRolledBack(
                 id,
                 format!(
                     "Rotation {} was rolled back at {}, before it activated its new root. Run `carrack ca rollback {id}` to also roll back rotation {id} and make {} active again.",
@@ -56,7 +59,7 @@ impl<'a> Wish<'a> {
                     visible(&rotation.former_root)
                 ),
             ),
-            None => Self::Back(rotation),
+            None => Self::RollBack(rotation),
         }
     }
 }
@@ -64,26 +67,26 @@ impl<'a> Wish<'a> {
 /// `carrack ca rollback`: rolls back the rotation with the given number. Without a number, rolls back the current or
 /// most recent rotation, unless that has already been done.
 pub(crate) async fn run(number: Option<u64>, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let (status, _) = fetch_of_primary(client).await?;
+    let (status, _) = fetch_from_primary(client).await?;
     let wish = match number {
         Some(id) => match status.rotation.iter().chain(&status.last_rotation).find(|rotation| rotation.id == id) {
-            Some(rotation) => Wish::Back(rotation),
+            Some(rotation) => RollbackAction::RollBack(rotation),
             // Send the request anyway, so that the server explains why this rotation cannot be rolled back.
-            None => return take_back(id, client).await,
+            None => return request_rollback(id, client).await,
         },
-        None => Wish::of(&status),
+        None => RollbackAction::from_status(&status),
     };
     match wish {
-        Wish::Nothing => Err(CliError::Usage {
+        RollbackAction::NoRotation => Err(CliError::Usage {
             what: "there is no rotation to roll back".into(),
             next: "`carrack ca status` shows the roots".into(),
         }),
-        Wish::Done(id, text) => match output.format() {
+        RollbackAction::AlreadyRolledBack(id, text) => match output.format() {
             Format::Json => output.json(&json!({ "ID": id, "Changed": false })),
             Format::Table => output.line(&format!("{text} Nothing was changed.")),
         },
-        Wish::Back(rotation) => {
-            take_back(rotation.id, client).await?;
+        RollbackAction::RollBack(rotation) => {
+            request_rollback(rotation.id, client).await?;
             let (id, root) = (rotation.id, &rotation.former_root);
             match output.format() {
                 Format::Json => output.json(&json!({ "ID": id, "Changed": true, "RootID": root })),
@@ -100,6 +103,6 @@ pub(crate) async fn run(number: Option<u64>, client: &Client, output: &mut Outpu
     }
 }
 
-async fn take_back(id: u64, client: &Client) -> Result<(), CliError> {
+async fn request_rollback(id: u64, client: &Client) -> Result<(), CliError> {
     client.write(ROLLBACK, &json!({ "ID": id, "GiveUp": true })).await.map(drop)
 }

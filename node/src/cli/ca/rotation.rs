@@ -7,8 +7,8 @@ use serde_json::{Map, Value, json};
 
 use super::{
     rotation_plan,
-    rotation_status::{Rotation, fetch, fetch_of_primary, scheduled},
-    rotation_watch::{ProbeArguments, Watch},
+    rotation_status::{Rotation, describe_schedule, fetch, fetch_from_primary},
+    rotation_watch::{ProbeArguments, RotationWatch},
 };
 use crate::cli::{
     client::Client,
@@ -76,8 +76,8 @@ pub(crate) async fn rotate(
         return rotate_server_ca(client, output).await;
     }
     if arguments.force_activate {
-        let rotation = under_way(client).await?;
-        control(rotation.id, "force", client, output).await?;
+        let rotation = fetch_current_rotation(client).await?;
+        send_action(rotation.id, "force", client, output).await?;
         if output.format() == Format::Json {
             return Ok(());
         }
@@ -106,13 +106,13 @@ pub(crate) async fn rotate(
     }
     // Start the probes before the rotation, so that their setup errors are reported first and they hold certificates
     // under the old root.
-    let watch = if arguments.watch { Some(Watch::start(&arguments.probes, client).await?) } else { None };
+    let watch = if arguments.watch { Some(RotationWatch::start(&arguments.probes, client).await?) } else { None };
     // If the user passed options for a new rotation, do not silently drop them. Send the request, and let the server
     // reject a second concurrent rotation.
     if arguments.skip_partner_wait && !is_customized {
-        let (status, _) = fetch_of_primary(client).await?;
+        let (status, _) = fetch_from_primary(client).await?;
         if let Some(waiting) = status.rotation.filter(|rotation| rotation.partner_wait_until.is_some()) {
-            control(waiting.id, SKIP_PARTNER_WAIT, client, output).await?;
+            send_action(waiting.id, SKIP_PARTNER_WAIT, client, output).await?;
             return match watch {
                 Some(watch) => watch.run(output).await,
                 None => Ok(()),
@@ -174,11 +174,11 @@ pub(crate) async fn primary(client: &Client) -> Result<Option<String>, CliError>
 }
 
 /// Prints a note if a rotation is in progress. Called after a change that may have started one.
-pub(crate) async fn tell_under_way(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+pub(crate) async fn print_rotation_in_progress(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     if output.format() == Format::Json {
         return Ok(());
     }
-    let (status, _) = fetch_of_primary(client).await?;
+    let (status, _) = fetch_from_primary(client).await?;
     let Some(rotation) = status.rotation else { return Ok(()) };
     output.line(&format!(
         "\nRotation {} is in progress ({}). Monitor it with `carrack ca status --watch`.",
@@ -187,22 +187,24 @@ pub(crate) async fn tell_under_way(client: &Client, output: &mut Output<'_>) -> 
     ))
 }
 
-async fn under_way(client: &Client) -> Result<Rotation, CliError> {
-    let (status, _) = fetch_of_primary(client).await?;
+async fn fetch_current_rotation(client: &Client) -> Result<Rotation, CliError> {
+    let (status, _) = fetch_from_primary(client).await?;
     status.rotation.ok_or_else(|| CliError::Usage {
         what: "no rotation is in progress".into(),
         next: "`carrack ca status` shows the most recent rotation; `carrack ca rotate` starts a new one".into(),
     })
 }
 
-async fn control(id: u64, action: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+async fn send_action(id: u64, action: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     client.write(&format!("{ROTATION}/{id}"), &json!({ "Action": action })).await?;
     match (output.format(), action) {
         (Format::Json, _) => output.json(&json!({ "ID": id, "Action": action })),
-        (_, "pause") => output.line(&format!("Rotation {id} is paused before activating the new root. Run `carrack ca resume` to continue.")),
-        (_, "force") => {
-            output.line(&format!("Rotation {id} will activate the new root without waiting for servers and agents that do not have it yet."))
-        }
+        (_, "pause") => output.line(&format!(
+            "Rotation {id} is paused before activating the new root. Run `carrack ca resume` to continue."
+        )),
+        (_, "force") => output.line(&format!(
+            "Rotation {id} will activate the new root without waiting for servers and agents that do not have it yet."
+        )),
         (_, SKIP_PARTNER_WAIT) => output.line(&format!("Rotation {id} no longer waits for federated trust domains.")),
         _ => output.line(&format!("Rotation {id} continues.")),
     }
@@ -210,21 +212,21 @@ async fn control(id: u64, action: &str, client: &Client, output: &mut Output<'_>
 
 /// `carrack ca pause`
 pub(crate) async fn pause(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    control(under_way(client).await?.id, "pause", client, output).await
+    send_action(fetch_current_rotation(client).await?.id, "pause", client, output).await
 }
 
 /// `carrack ca resume`
 pub(crate) async fn resume(skip_partner_wait: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let rotation = under_way(client).await?;
+    let rotation = fetch_current_rotation(client).await?;
     if !skip_partner_wait {
-        return control(rotation.id, "resume", client, output).await;
+        return send_action(rotation.id, "resume", client, output).await;
     }
     // A rotation that is not paused may finish as soon as its wait is skipped, so only a paused one is resumed.
     if rotation.paused {
         client.write(&format!("{ROTATION}/{}", rotation.id), &json!({ "Action": SKIP_PARTNER_WAIT })).await?;
-        return control(rotation.id, "resume", client, output).await;
+        return send_action(rotation.id, "resume", client, output).await;
     }
-    control(rotation.id, SKIP_PARTNER_WAIT, client, output).await
+    send_action(rotation.id, SKIP_PARTNER_WAIT, client, output).await
 }
 
 /// Returns the steps that the operator must still take after revoking an issuer.
@@ -232,7 +234,9 @@ pub(crate) async fn revoked_issuer_advice(client: &Client) -> Vec<String> {
     // The revocation has succeeded, so a failure to read the status must not fail the command.
     match fetch(client).await {
         Ok((status, _)) => status.revoked_issuer_lines(),
-        Err(error) => vec![format!("Run `carrack ca status` for the remaining steps. Failed to read the CA status: {error}")],
+        Err(error) => {
+            vec![format!("Run `carrack ca status` for the remaining steps. Failed to read the CA status: {error}")]
+        }
     }
 }
 
@@ -246,8 +250,8 @@ pub(crate) async fn schedule(period: &str, client: &Client, output: &mut Output<
         (Format::Json, _) => output.json(&json!({ "RotationPeriod": period })),
         (_, "") => output.line("Automatic rotation is disabled. Only an operator rotates the root."),
         (_, period) => {
-            let (status, _) = fetch_of_primary(client).await?;
-            output.line(&scheduled(period, status.schedule_held.as_deref()))
+            let (status, _) = fetch_from_primary(client).await?;
+            output.line(&describe_schedule(period, status.schedule_held.as_deref()))
         }
     }
 }

@@ -1,12 +1,12 @@
 //! `carrack ca rotate --plan`: a dry run that prints the steps of a root rotation from the cluster's current state.
 
-use carrack_authority::plan::reissue::per_second;
+use carrack_authority::plan::reissue::reissue_rate;
 use serde_json::{Value, json};
 
 use super::{
-    config::in_effect,
+    config::effective_config,
     rotation::{ROTATION, RotateArguments},
-    rotation_status::{CaStatus, Root, fetch_of_primary},
+    rotation_status::{CaStatus, Root, fetch_from_primary},
 };
 use crate::cli::{
     client::Client,
@@ -19,7 +19,7 @@ pub(crate) async fn show(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    let (status, answer) = fetch_of_primary(client).await?;
+    let (status, answer) = fetch_from_primary(client).await?;
     let preview = fetch_preview(arguments, &status, client).await?;
     let is_bridged = preview["Bridged"].as_bool().unwrap_or(!arguments.without_cross_signing);
     let partner_wait = preview["PartnerWait"].as_str();
@@ -27,8 +27,8 @@ pub(crate) async fn show(
     let is_company_signed = preview["FormerRootCompanySigned"] == true;
     let servers = client.read("/v1/carrack/members", &[]).await?.as_array().map_or(0, Vec::len);
     let configuration = client.read("/v1/connect/ca/configuration", &[]).await?;
-    let set = in_effect(&configuration)["CSRMaxPerSecond"].as_u64().unwrap_or_default();
-    let per_second = per_second(u32::try_from(set).unwrap_or(u32::MAX));
+    let set = effective_config(&configuration)["CSRMaxPerSecond"].as_u64().unwrap_or_default();
+    let per_second = reissue_rate(u32::try_from(set).unwrap_or(u32::MAX));
     let key = arguments.key_type.clone().unwrap_or_else(|| "the configured key".into());
     let active = status.roots.iter().find(|root| root.phase == "active");
     if output.format() == Format::Json {
@@ -84,7 +84,10 @@ impl Plan<'_> {
         let mut lines = Vec::new();
         let datacenters: Vec<&str> = self.status.datacenters.iter().map(|it| it.name.as_str()).collect();
         let (key, servers, all) = (visible(&self.key), self.servers, visible(&datacenters.join(", ")));
-        lines.push(format!("Rotation plan from root {}:", self.active.map_or_else(|| "-".into(), |root| visible(&root.id))));
+        lines.push(format!(
+            "Rotation plan from root {}:",
+            self.active.map_or_else(|| "-".into(), |root| visible(&root.id))
+        ));
         if let Some(next_root) = self.next_root {
             lines.push(format!("  1. The next root is {}.", visible(next_root.trim_end_matches('.'))));
             lines.push(format!("     It is published in {all}."));
@@ -100,7 +103,7 @@ impl Plan<'_> {
         }
         .to_owned());
         lines.push("  3. Every connected agent receives the new root in its trust bundle, and its server reports this. No workload has to reload.".into());
-        lines.extend(self.without_agent());
+        lines.extend(self.agentless_peer_warning());
         lines.push(format!(
             "  4. The {servers} servers in this datacenter, and those in every other datacenter, each send a CSR for an issuer under the new root, with the same key type."
         ));
@@ -110,15 +113,18 @@ impl Plan<'_> {
                 visible(wait)
             )
         }));
-        lines.push("  5. The new root becomes active in the primary, and then in each secondary datacenter when it is ready.".into());
+        lines.push(
+            "  5. The new root becomes active in the primary, and then in each secondary datacenter when it is ready."
+                .into(),
+        );
         lines.push("  6. Agents gradually renew the certificates in use:".into());
-        lines.extend(self.reissued());
+        lines.extend(self.renewal_estimates());
         lines.push("  7. The retired root is removed from the trust bundle when the last certificate under it has expired. `carrack ca rollback` works until then.".into());
         lines
     }
 
     /// Returns a warning about TLS peers without an agent, which the servers cannot track.
-    fn without_agent(&self) -> Option<String> {
+    fn agentless_peer_warning(&self) -> Option<String> {
         let since = &self.active.filter(|_| self.is_bridged)?.since;
         Some(format!(
             "     TLS peers without an agent rely on the cross-signed certificate. Those that have not fetched the trust bundle since {} fail from step 5 on.",
@@ -126,7 +132,7 @@ impl Plan<'_> {
         ))
     }
 
-    fn reissued(&self) -> Vec<String> {
+    fn renewal_estimates(&self) -> Vec<String> {
         let leaves = self.active.into_iter().flat_map(|root| &root.leaves);
         let line = |(name, current): (String, u64)| {
             let seconds = current.div_ceil(self.per_second);

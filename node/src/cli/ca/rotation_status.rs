@@ -7,12 +7,12 @@ use carrack_authority::spiffe::{SpiffeId, SpiffePath};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::rotation_watch::{ProbeArguments, Watch};
+use super::rotation_watch::{ProbeArguments, RotationWatch};
 use crate::cli::{
     client::Client,
     error::CliError,
-    namespace::scope::Spelling,
-    output::{Format, Output, for_shell, visible},
+    namespace::scope::ServiceNameFormat,
+    output::{Format, Output, shell_quote, visible},
 };
 
 const STATUS: &str = "/v1/carrack/ca";
@@ -26,7 +26,7 @@ pub(crate) struct CaStatus {
     #[serde(default)]
     halt_unknown: Option<String>,
     #[serde(default)]
-    following: Option<Following>,
+    following: Option<PendingActivation>,
     #[serde(default)]
     leader: Option<String>,
     pub(crate) rotation: Option<Rotation>,
@@ -40,7 +40,7 @@ pub(crate) struct CaStatus {
     pub(crate) datacenters: Vec<Datacenter>,
     /// Older releases send neither this field nor `server_roots`.
     #[serde(default)]
-    pub(crate) compromised_servers: Vec<Compromised>,
+    pub(crate) compromised_servers: Vec<CompromisedServerStatus>,
     /// The roots of the server CA.
     #[serde(default)]
     server_roots: Vec<ServerRoot>,
@@ -49,7 +49,7 @@ pub(crate) struct CaStatus {
 /// A server that an operator has reported as compromised.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Compromised {
+pub(crate) struct CompromisedServerStatus {
     pub(crate) datacenter: String,
     #[serde(rename = "NodeID")]
     pub(crate) node: u64,
@@ -59,11 +59,14 @@ pub(crate) struct Compromised {
     waits: Option<String>,
 }
 
-impl Compromised {
+impl CompromisedServerStatus {
     fn lines(&self) -> Vec<String> {
         let (datacenter, since, reason) = (visible(&self.datacenter), visible(&self.since), visible(&self.reason));
         let name = self.node_name.as_ref().map(|name| format!("{} ", visible(name))).unwrap_or_default();
-        let first = format!("Server {name}({}) in datacenter {datacenter} has been marked as compromised since {since}: {reason}", self.node);
+        let first = format!(
+            "Server {name}({}) in datacenter {datacenter} has been marked as compromised since {since}: {reason}",
+            self.node
+        );
         let waits = self.waits.as_deref().unwrap_or("the keys that it had access to are being replaced");
         vec![first.trim_end_matches([':', ' ']).to_owned(), format!("  {}", visible(waits))]
     }
@@ -87,7 +90,10 @@ impl ServerRoot {
             ("active", _) => format!("Server CA {id}: expires {not_after}"),
             (_, true) => format!("  retired root {id} is about to be removed from the bundle"),
             (_, false) => {
-                format!("  retired root {id} is still the issuer of the certificates of these servers: {}", servers.join(", "))
+                format!(
+                    "  retired root {id} is still the issuer of the certificates of these servers: {}",
+                    servers.join(", ")
+                )
             }
         }
     }
@@ -95,7 +101,7 @@ impl ServerRoot {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Following {
+struct PendingActivation {
     activation: u64,
     #[serde(rename = "RootID")]
     root: String,
@@ -141,10 +147,10 @@ pub(crate) struct Root {
     bridge: Option<Value>,
     tainted: Option<String>,
     revoked_issuer_advice: Option<String>,
-    pub(crate) leaves: Vec<Leaves>,
+    pub(crate) leaves: Vec<DatacenterLeafCounts>,
     waits: Vec<String>,
     #[serde(default)]
-    unattended: Vec<Unattended>,
+    unattended: Vec<UnmanagedLeaf>,
     #[serde(default)]
     unattended_leaves: u64,
 }
@@ -152,7 +158,7 @@ pub(crate) struct Root {
 /// A leaf certificate that was requested manually, and that no agent renews.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Unattended {
+struct UnmanagedLeaf {
     identity: String,
     serial_number: String,
     #[serde(default)]
@@ -161,13 +167,13 @@ struct Unattended {
     #[serde(default)]
     abandoned: bool,
     #[serde(skip)]
-    spelling: Spelling,
+    spelling: ServiceNameFormat,
 }
 
-impl Unattended {
+impl UnmanagedLeaf {
     /// Describes how to replace the certificate. `carrack leaf get` stores the host and directory in the slot name; a
     /// certificate without such a slot was requested in another way.
-    fn again(&self) -> String {
+    fn replacement_advice(&self) -> String {
         let service = match self.identity.parse::<SpiffeId>() {
             Ok(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => service,
             _ => return "requesting it again".into(),
@@ -175,7 +181,7 @@ impl Unattended {
         match self.slot.split_once(':').filter(|(_, directory)| directory.starts_with('/')) {
             Some((host, directory)) => {
                 let service = self.spelling.format(service.as_str());
-                let command = format!("carrack leaf get {service} --out {}", for_shell(directory));
+                let command = format!("carrack leaf get {service} --out {}", shell_quote(directory));
                 format!("`{}` on {}", visible(&command), visible(host))
             }
             None => "requesting it again in the original way, such as with `carrack sign`,".into(),
@@ -185,7 +191,7 @@ impl Unattended {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Leaves {
+pub(crate) struct DatacenterLeafCounts {
     pub(crate) datacenter: String,
     pub(crate) current: u64,
     unexpired: u64,
@@ -204,7 +210,7 @@ pub(crate) struct Datacenter {
 
 impl CaStatus {
     /// Returns the number of in-use certificates under retired roots, and the total number in use.
-    pub(crate) fn to_drain(&self) -> (u64, u64) {
+    pub(crate) fn drain_counts(&self) -> (u64, u64) {
         let current = |root: &Root| root.leaves.iter().fold(0, |sum: u64, left| sum.saturating_add(left.current));
         let sum = |of: &mut dyn Iterator<Item = &Root>| of.map(current).fold(0, u64::saturating_add);
         let left = sum(&mut self.roots.iter().filter(|root| root.phase == "retired"));
@@ -212,9 +218,9 @@ impl CaStatus {
     }
 
     /// Returns whether no rotation is in progress and no automatically renewed certificate is under a retired root.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn is_rotation_complete(&self) -> bool {
         let unattended = self.roots.iter().map(|root| root.unattended_leaves).fold(0, u64::saturating_add);
-        self.rotation.is_none() && self.to_drain().0 <= unattended
+        self.rotation.is_none() && self.drain_counts().0 <= unattended
     }
 
     /// Returns lines that list the certificates under retired roots that are not renewed automatically, with advice for
@@ -230,7 +236,7 @@ impl CaStatus {
     }
 
     /// Returns the other datacenters that still use certificates under a retired root.
-    fn left_elsewhere(&self) -> Vec<String> {
+    fn draining_datacenters(&self) -> Vec<String> {
         let retired = self.roots.iter().filter(|root| root.phase == "retired");
         let left = retired.flat_map(|root| &root.leaves).filter(|left| left.current > 0);
         let names = left.map(|left| left.datacenter.clone()).filter(|name| *name != self.datacenter);
@@ -249,7 +255,7 @@ impl CaStatus {
 }
 
 fn unattended_lines(root: &Root) -> Vec<String> {
-    let line = |leaf: &Unattended| {
+    let line = |leaf: &UnmanagedLeaf| {
         let (identity, serial) = (visible(&leaf.identity), visible(&leaf.serial_number));
         if leaf.abandoned {
             return format!(
@@ -257,15 +263,19 @@ fn unattended_lines(root: &Root) -> Vec<String> {
                 visible(&leaf.not_after)
             );
         }
-        let again = leaf.again();
+        let again = leaf.replacement_advice();
         format!(
             "  the certificate for {identity} is not renewed automatically and expires {}: {again} replaces it, or `carrack leaf revoke {serial}` revokes it",
             visible(&leaf.not_after)
         )
     };
     let more = root.unattended_leaves.saturating_sub(root.unattended.len() as u64);
-    let more =
-        (more > 0).then(|| format!("  {more} more certificates are not renewed automatically: `carrack leaf list --root {}`", visible(&root.id)));
+    let more = (more > 0).then(|| {
+        format!(
+            "  {more} more certificates are not renewed automatically: `carrack leaf list --root {}`",
+            visible(&root.id)
+        )
+    });
     root.unattended.iter().map(line).chain(more).collect()
 }
 
@@ -273,7 +283,7 @@ fn unattended_lines(root: &Root) -> Vec<String> {
 async fn parse(answer: &Value, client: &Client) -> Result<CaStatus, CliError> {
     let mut status: CaStatus = client.typed(STATUS, answer)?;
     if status.roots.iter().any(|root| !root.unattended.is_empty()) {
-        let spelling = Spelling::for_user(client).await;
+        let spelling = ServiceNameFormat::for_user(client).await;
         status.roots.iter_mut().flat_map(|root| &mut root.unattended).for_each(|leaf| leaf.spelling = spelling);
     }
     Ok(status)
@@ -286,7 +296,7 @@ pub(crate) async fn fetch(client: &Client) -> Result<(CaStatus, Value), CliError
 
 /// Fetches the CA status of the primary datacenter, which runs rotations, even if the client is connected to a
 /// secondary.
-pub(crate) async fn fetch_of_primary(client: &Client) -> Result<(CaStatus, Value), CliError> {
+pub(crate) async fn fetch_from_primary(client: &Client) -> Result<(CaStatus, Value), CliError> {
     let (status, answer) = fetch(client).await?;
     if status.datacenter == status.primary {
         return Ok((status, answer));
@@ -295,12 +305,12 @@ pub(crate) async fn fetch_of_primary(client: &Client) -> Result<(CaStatus, Value
     Ok((parse(&answer, client).await?, answer))
 }
 
-/// Like [`fetch_of_primary`]. While the old root drains, also fetches the manually requested certificates of the other
+/// Like [`fetch_from_primary`]. While the old root drains, also fetches the manually requested certificates of the other
 /// datacenters.
 pub(crate) async fn fetch_draining(client: &Client) -> Result<(CaStatus, Value), CliError> {
-    let (mut status, answer) = fetch_of_primary(client).await?;
+    let (mut status, answer) = fetch_from_primary(client).await?;
     if status.rotation.is_none() {
-        for name in status.left_elsewhere() {
+        for name in status.draining_datacenters() {
             // Skip an unreachable datacenter. Its certificate count is already known, and the details are added once it
             // responds.
             if let Ok(other) = client.read(STATUS, &[("dc", name)]).await {
@@ -319,7 +329,7 @@ pub(crate) async fn status(
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     if watch {
-        return Watch::start(probes, client).await?.run(output).await;
+        return RotationWatch::start(probes, client).await?.run(output).await;
     }
     let (status, answer) = fetch(client).await?;
     if output.format() == Format::Json {
@@ -347,9 +357,12 @@ fn lines(status: &CaStatus) -> Vec<String> {
             // Only the leader knows why a step fails.
             let leader = status.leader.as_ref().filter(|_| rotation.waits.is_empty());
             lines.extend(leader.map(|leader| {
-                format!("  if the rotation makes no progress, query the leader {} with --http-addr to see why", visible(leader))
+                format!(
+                    "  if the rotation makes no progress, query the leader {} with --http-addr to see why",
+                    visible(leader)
+                )
             }));
-            lines.extend(ways(rotation));
+            lines.extend(suggested_commands(rotation));
         }
         (None, Some(last)) => {
             let ended = last.ended_at.as_deref().unwrap_or_default();
@@ -373,7 +386,7 @@ fn lines(status: &CaStatus) -> Vec<String> {
             visible(ended)
         ));
     }
-    if let Some(Following { activation, root, waits }) = &status.following {
+    if let Some(PendingActivation { activation, root, waits }) = &status.following {
         let (primary, root) = (visible(&status.primary), visible(root));
         lines.push(format!(
             "The primary {primary} has activated root {root} (activation {activation}), but this datacenter does not issue under it yet."
@@ -388,19 +401,21 @@ fn lines(status: &CaStatus) -> Vec<String> {
             visible(leader)
         ));
     }
-    lines.extend(status.rotation_period.iter().map(|period| scheduled(period, status.schedule_held.as_deref())));
+    lines
+        .extend(status.rotation_period.iter().map(|period| describe_schedule(period, status.schedule_held.as_deref())));
     for root in &status.roots {
         lines.extend(root_lines(root));
     }
     lines.extend(status.revoked_issuer_lines().iter().map(|line| format!("\n{line}")));
-    lines.extend(status.compromised_servers.iter().flat_map(Compromised::lines));
+    lines.extend(status.compromised_servers.iter().flat_map(CompromisedServerStatus::lines));
     lines.extend(status.server_roots.iter().map(ServerRoot::line));
     for other in status.datacenters.iter().filter(|it| it.lagging_agents > 0 || it.absent_servers > 0) {
         let (name, lagging, absent) = (visible(&other.name), other.lagging_agents, other.absent_servers);
         lines.push(format!("Datacenter {name}: {lagging} agents are behind, {absent} servers are unreachable."));
     }
     for halted in status.datacenters.iter().filter(|it| it.halted && !status.halted) {
-        lines.push(format!("Datacenter {} is halted: it issues no issuer or leaf certificates.", visible(&halted.name)));
+        lines
+            .push(format!("Datacenter {} is halted: it issues no issuer or leaf certificates.", visible(&halted.name)));
     }
     for silent in status.datacenters.iter().filter(|it| it.heard_at.is_none()) {
         lines.push(format!("Datacenter {} has never reported its servers.", visible(&silent.name)));
@@ -409,23 +424,27 @@ fn lines(status: &CaStatus) -> Vec<String> {
 }
 
 /// Describes the rotation schedule. `held` is the reason why the schedule is suspended, if it is.
-pub(crate) fn scheduled(period: &str, held: Option<&str>) -> String {
+pub(crate) fn describe_schedule(period: &str, held: Option<&str>) -> String {
     let period = visible(period);
     match held {
         None => format!("The root is rotated every {period}."),
-        Some(held) => format!("The root is scheduled to rotate every {period}, but the schedule is suspended: {}.", visible(held)),
+        Some(held) => {
+            format!("The root is scheduled to rotate every {period}, but the schedule is suspended: {}.", visible(held))
+        }
     }
 }
 
 /// Returns the commands that the operator can run in the rotation's current phase.
-fn ways(rotation: &Rotation) -> Vec<String> {
+fn suggested_commands(rotation: &Rotation) -> Vec<String> {
     let (id, former) = (rotation.id, visible(&rotation.former_root));
     let is_activated = rotation.activated_at.is_some();
     let mut ways = Vec::new();
     match &*rotation.phase {
         "paused" => ways.push("  to continue: `carrack ca resume`".to_owned()),
         "halted" => ways.push("  to continue: `carrack ca unhalt`, which resumes all issuing".to_owned()),
-        _ if is_activated => ways.push("  the rotation finishes automatically when the other datacenters have activated the new root".to_owned()),
+        _ if is_activated => ways.push(
+            "  the rotation finishes automatically when the other datacenters have activated the new root".to_owned(),
+        ),
         _ => {}
     }
     let waits_for_partners = rotation.partner_wait_until.is_some();

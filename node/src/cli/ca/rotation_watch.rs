@@ -3,7 +3,7 @@
 
 use std::{io::IsTerminal, sync::Arc, time::Duration};
 
-use carrack_base::system::MachineClock;
+use carrack_base::system::SystemClock;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::Value;
@@ -14,16 +14,16 @@ use crate::cli::{
     client::Client,
     error::CliError,
     output::{Format, Output, visible},
-    probe::{Prober, Target, View},
+    probe::{ProbeReporter, Prober, Target},
 };
 
 /// How long `--watch` keeps retrying while status requests fail.
-const PATIENCE: Duration = Duration::from_secs(30);
+const ERROR_GRACE_PERIOD: Duration = Duration::from_secs(30);
 /// Interval between status polls.
-const WATCH_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for the first handshake of every pair of workloads. A reachable agent returns a certificate within a
 /// second.
-const FIRST_ROUND_WITHIN: Duration = Duration::from_secs(5);
+const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The flags that select workloads for mTLS handshake probes during a rotation.
 #[derive(Args, Clone, Debug, Default)]
@@ -50,34 +50,34 @@ impl ProbeArguments {
         if targets.is_empty() {
             return Ok(None);
         }
-        let with_client = |target: Target| Ok((target.clone(), client.at(target.agent().to_owned())?));
+        let with_client = |target: Target| Ok((target.clone(), client.with_address(target.agent().to_owned())?));
         let workloads = targets.into_iter().map(with_client).collect::<Result<_, CliError>>()?;
-        Ok(Some(Prober::start(workloads, Arc::new(MachineClock))))
+        Ok(Some(Prober::start(workloads, Arc::new(SystemClock))))
     }
 }
 
 /// The state of a `--watch` session.
-pub(crate) struct Watch<'a> {
+pub(crate) struct RotationWatch<'a> {
     client: &'a Client,
-    probing: Option<(Prober, View)>,
+    probing: Option<(Prober, ProbeReporter)>,
 }
 
-impl<'a> Watch<'a> {
+impl<'a> RotationWatch<'a> {
     /// Starts the handshake probes, if any, and waits for their first round.
     pub(crate) async fn start(probes: &ProbeArguments, client: &'a Client) -> Result<Self, CliError> {
         let prober = probes.start(client)?;
         if let Some(prober) = &prober {
-            prober.wait_for_round(FIRST_ROUND_WITHIN).await;
+            prober.wait_for_round(FIRST_ROUND_TIMEOUT).await;
         }
-        Ok(Self { client, probing: prober.map(|prober| (prober, View::default())) })
+        Ok(Self { client, probing: prober.map(|prober| (prober, ProbeReporter::default())) })
     }
 
     /// Prints the rotation's progress whenever it changes, until the rotation has finished. Then prints a summary of
     /// the handshake probes.
     pub(crate) async fn run(mut self, output: &mut Output<'_>) -> Result<(), CliError> {
-        let ended = self.look_on(output).await;
+        let ended = self.poll_until_complete(output).await;
         let Some((prober, view)) = self.probing else { return ended };
-        let seen = prober.seen();
+        let seen = prober.results();
         prober.stop().await;
         if output.format() == Format::Table {
             view.summary(&seen).iter().try_for_each(|line| output.line(line))?;
@@ -85,17 +85,19 @@ impl<'a> Watch<'a> {
         ended
     }
 
-    async fn look_on(&mut self, output: &mut Output<'_>) -> Result<(), CliError> {
+    async fn poll_until_complete(&mut self, output: &mut Output<'_>) -> Result<(), CliError> {
         let (mut shown, mut before) = (Vec::new(), None::<(Instant, u64)>);
         let mut failing_since = None::<Instant>;
-        let mut bar = (output.format() == Format::Table && std::io::stderr().is_terminal()).then(Bar::new);
+        let mut bar = (output.format() == Format::Table && std::io::stderr().is_terminal()).then(DrainProgressBar::new);
         loop {
             let (status, answer) = match fetch_draining(self.client).await {
                 Ok(fetched) => fetched,
                 // Tolerate temporary errors, because watching a rotation through a leader failure is an intended use.
-                Err(error) if failing_since.get_or_insert_with(Instant::now).elapsed() > PATIENCE => return Err(error),
+                Err(error) if failing_since.get_or_insert_with(Instant::now).elapsed() > ERROR_GRACE_PERIOD => {
+                    return Err(error);
+                }
                 Err(_) => {
-                    sleep(WATCH_EVERY).await;
+                    sleep(POLL_INTERVAL).await;
                     continue;
                 }
             };
@@ -104,17 +106,18 @@ impl<'a> Watch<'a> {
             if output.format() == Format::Json {
                 output.json(&with_handshakes(answer, of_program))?;
             } else {
-                let (left, all) = status.to_drain();
+                let (left, all) = status.drain_counts();
                 let now = Instant::now();
                 let rate = before
                     .map_or(0.0, |(at, was)| was.saturating_sub(left) as f64 / now.duration_since(at).as_secs_f64());
                 before = Some((now, left));
-                let lines: Vec<String> = [progress(&status, rate)].into_iter().chain(left_lines(&status)).collect();
+                let lines: Vec<String> =
+                    [progress(&status, rate)].into_iter().chain(remaining_leaf_lines(&status)).collect();
                 if let Some(bar) = &bar {
                     bar.show(left, all, &[&lines[..], &handshakes].concat());
                     bar.0.suspend(|| news.drain(..).try_for_each(|line| output.line(&line)))?;
                 }
-                if status.is_over() {
+                if status.is_rotation_complete() {
                     bar = None;
                 }
                 if bar.is_none() && lines != shown {
@@ -125,18 +128,18 @@ impl<'a> Watch<'a> {
                 }
                 shown = lines;
             }
-            if status.is_over() {
+            if status.is_rotation_complete() {
                 return Ok(());
             }
-            sleep(WATCH_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Returns the handshake status line, messages about new failures, and the same information as JSON.
     fn handshakes(&mut self) -> (Vec<String>, Vec<String>, Option<Value>) {
         let Some((prober, view)) = &mut self.probing else { return Default::default() };
-        let seen = prober.seen();
-        let look = view.look(&seen, Instant::now());
+        let seen = prober.results();
+        let look = view.sample(&seen, Instant::now());
         (vec![look.line()], look.news.clone(), Some(look.json(&seen)))
     }
 }
@@ -150,9 +153,9 @@ fn with_handshakes(mut answer: Value, handshakes: Option<Value>) -> Value {
 }
 
 /// A terminal progress bar that shows the share of in-use certificates under the active root.
-struct Bar(ProgressBar);
+struct DrainProgressBar(ProgressBar);
 
-impl Bar {
+impl DrainProgressBar {
     fn new() -> Self {
         let bar = ProgressBar::new(0);
         let style = ProgressStyle::with_template("{bar:24} {pos} of {len} certificates  {msg}");
@@ -167,7 +170,7 @@ impl Bar {
     }
 }
 
-impl Drop for Bar {
+impl Drop for DrainProgressBar {
     fn drop(&mut self) {
         self.0.finish_and_clear();
     }
@@ -176,7 +179,7 @@ impl Drop for Bar {
 /// Formats the rotation's progress as one line. `rate` is the number of certificates per second that move off the
 /// retired roots.
 pub(crate) fn progress(status: &CaStatus, rate: f64) -> String {
-    let (left, all) = status.to_drain();
+    let (left, all) = status.drain_counts();
     match &status.rotation {
         Some(rotation) if rotation.waits.is_empty() => {
             format!("rotation {}: {}", rotation.id, visible(&rotation.phase))
@@ -184,12 +187,16 @@ pub(crate) fn progress(status: &CaStatus, rate: f64) -> String {
         Some(rotation) => {
             format!("rotation {}: {}: {}", rotation.id, visible(&rotation.phase), visible(&rotation.waits.join("; ")))
         }
-        None if left > 0 && status.is_over() => {
-            format!("all automatically renewed certificates are under the active root; {left} of {all} certificates need manual renewal")
+        None if left > 0 && status.is_rotation_complete() => {
+            format!(
+                "all automatically renewed certificates are under the active root; {left} of {all} certificates need manual renewal"
+            )
         }
         None if left > 0 && rate > 0.0 => {
             let eta = left as f64 / rate;
-            format!("draining: {left} of {all} certificates still under retired roots; {rate:.0}/s, about {eta:.0} s remaining")
+            format!(
+                "draining: {left} of {all} certificates still under retired roots; {rate:.0}/s, about {eta:.0} s remaining"
+            )
         }
         None if left > 0 => format!("draining: {left} of {all} certificates still under retired roots"),
         None => {
@@ -202,14 +209,14 @@ pub(crate) fn progress(status: &CaStatus, rate: f64) -> String {
 }
 
 /// Returns one line for each retired root and datacenter, with the number of certificates still in use.
-pub(crate) fn left_lines(status: &CaStatus) -> Vec<String> {
+pub(crate) fn remaining_leaf_lines(status: &CaStatus) -> Vec<String> {
     let retired = status.roots.iter().filter(|root| root.phase == "retired");
     let left = retired.flat_map(|root| root.leaves.iter().map(move |left| (root, left)));
     let left = left.filter(|(_, left)| left.current > 0);
     let left = left.map(|(root, left)| {
         format!("{}: {} certificates in use under {}", visible(&left.datacenter), left.current, visible(&root.id))
     });
-    let advice = if status.is_over() { status.revoked_issuer_lines() } else { Vec::new() };
+    let advice = if status.is_rotation_complete() { status.revoked_issuer_lines() } else { Vec::new() };
     left.chain(status.unattended_lines()).chain(advice).collect()
 }
 
@@ -240,10 +247,10 @@ mod tests {
     #[test]
     fn what_is_left_is_told_of_each_retired_root_in_each_datacenter() {
         let draining = status(Value::Null, [0, 14]);
-        assert_eq!(left_lines(&draining), ["dc2?: 14 leaves in use under bb"]);
-        assert!(!draining.is_over());
+        assert_eq!(remaining_leaf_lines(&draining), ["dc2?: 14 leaves in use under bb"]);
+        assert!(!draining.is_rotation_complete());
         assert_eq!(progress(&draining, 0.0), "draining: 14 of 25 leaves still under retired roots");
-        assert_eq!(left_lines(&status(Value::Null, [3, 14])).len(), 2);
-        assert_eq!(left_lines(&status(Value::Null, [0, 0])), Vec::<String>::new());
+        assert_eq!(remaining_leaf_lines(&status(Value::Null, [3, 14])).len(), 2);
+        assert_eq!(remaining_leaf_lines(&status(Value::Null, [0, 0])), Vec::<String>::new());
     }
 }

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
 
-use carrack_authority::{redacted::Given, spiffe::Name};
+use carrack_authority::{redacted::Redacted, spiffe::Name};
 
 use crate::cli::{error::CliError, files, namespace::scope::NamespaceSelection};
 
@@ -57,7 +57,7 @@ impl ConnectionArgs {
         let set = |name: &str| environment.get(name).map(|value| value.trim()).filter(|value| !value.is_empty());
         let variable = |ours: &str, consuls: &str| set(ours).or_else(|| set(consuls)).map(str::to_owned);
         let own = self.http_addr.clone().or_else(|| set("CARRACK_HTTP_ADDR").map(str::to_owned));
-        let is_tls = set("CONSUL_HTTP_SSL").map(truth).transpose()?.unwrap_or_default();
+        let is_tls = set("CONSUL_HTTP_SSL").map(parse_consul_http_ssl).transpose()?.unwrap_or_default();
         // As in Consul's clients, `CONSUL_HTTP_SSL` forces HTTPS even if `CONSUL_HTTP_ADDR` starts with `http://`.
         let consuls = set("CONSUL_HTTP_ADDR").map(|text| match text.strip_prefix("http://").filter(|_| is_tls) {
             Some(rest) => format!("https://{rest}"),
@@ -72,7 +72,7 @@ impl ConnectionArgs {
             (token, _) => token,
         };
         let namespace = self.validated_namespace(environment)?;
-        let address = normalised(address.as_deref().unwrap_or(DEFAULT_ADDRESS), is_tls)?;
+        let address = normalize_address(address.as_deref().unwrap_or(DEFAULT_ADDRESS), is_tls)?;
         // `CONSUL_CAPATH` may be left over from a Consul installation, so it is read only for HTTPS addresses.
         let directory = || set("CONSUL_CAPATH").filter(|_| address.starts_with("https://")).map(str::to_owned);
         let cacert = variable("CARRACK_CACERT", "CONSUL_CACERT").or_else(directory);
@@ -99,12 +99,12 @@ pub(crate) fn namespace_variable(environment: &BTreeMap<String, String>) -> Opti
 
 /// Parses the value of `CONSUL_HTTP_SSL`. Go tools treat an unknown word such as `yes` as false and print a warning.
 /// This function accepts the common spellings and rejects the rest.
-fn truth(text: &str) -> Result<bool, CliError> {
+fn parse_consul_http_ssl(text: &str) -> Result<bool, CliError> {
     match text.to_ascii_lowercase().as_str() {
         "1" | "t" | "true" | "y" | "yes" | "on" => Ok(true),
         "0" | "f" | "false" | "n" | "no" | "off" => Ok(false),
         _ => Err(CliError::usage(
-            format!("CONSUL_HTTP_SSL is `{}`, which is not a boolean", Given::new(text)),
+            format!("CONSUL_HTTP_SSL is `{}`, which is not a boolean", Redacted::new(text)),
             "set it to true or false",
         )),
     }
@@ -122,12 +122,16 @@ fn checked_namespace(text: &str) -> Result<String, CliError> {
 
 /// Validates an address and returns it with a scheme and without a trailing slash. Accepts a bare `host:port`, as
 /// Consul's tools do.
-pub(crate) fn normalised(text: &str, is_tls: bool) -> Result<String, CliError> {
+pub(crate) fn normalize_address(text: &str, is_tls: bool) -> Result<String, CliError> {
     if let Some((before, host)) = text.rsplit_once('@') {
         // The text before the `@` may be a user name and password, so the error omits it.
         let scheme = before.split_once("://").map(|(scheme, _)| format!("{scheme}://")).unwrap_or_default();
-        let what = format!("the address `{scheme}...@{host}` contains credentials before the `@`, which are not supported");
-        return Err(CliError::usage(what, "remove them from the address, and pass a token with --token or CARRACK_TOKEN"));
+        let what =
+            format!("the address `{scheme}...@{host}` contains credentials before the `@`, which are not supported");
+        return Err(CliError::usage(
+            what,
+            "remove them from the address, and pass a token with --token or CARRACK_TOKEN",
+        ));
     }
     let (scheme, rest) = match text.split_once("://") {
         Some((scheme @ ("http" | "https"), rest)) => (scheme, rest),
@@ -224,23 +228,23 @@ mod tests {
             ("http://[::1]:8500", "http://[::1]:8500"),
             ("https://10.0.0.1:8501", "https://10.0.0.1:8501"),
         ] {
-            assert_eq!(normalised(text, false).expect("it is valid"), expected);
+            assert_eq!(normalize_address(text, false).expect("it is valid"), expected);
         }
-        assert_eq!(normalised("10.0.0.1:8501", true).expect("it is valid"), "https://10.0.0.1:8501");
+        assert_eq!(normalize_address("10.0.0.1:8501", true).expect("it is valid"), "https://10.0.0.1:8501");
     }
 
     #[test]
     fn a_token_is_never_sent_in_clear_to_another_machine() {
         for text in ["10.0.0.1:8500", "http://server.example:8500", "http://127.0.0.1.example:8500"] {
-            assert_eq!(normalised(text, false).expect_err("it is refused").exit_code(), 2, "{text}");
+            assert_eq!(normalize_address(text, false).expect_err("it is refused").exit_code(), 2, "{text}");
         }
         for text in ["unix:///run/a.sock", "", "http://", "http://127.0.0.1:8500/v1", "http://a@127.0.0.1:8500"] {
-            assert!(normalised(text, false).is_err(), "{text}");
+            assert!(normalize_address(text, false).is_err(), "{text}");
         }
         for text in
             ["http://user:hunter2@127.0.0.1:8500", "user:hunter2@127.0.0.1:8500", "http://user:hunter2/@127.0.0.1:8500"]
         {
-            let refused = normalised(text, false).expect_err("it is refused").report();
+            let refused = normalize_address(text, false).expect_err("it is refused").report();
             assert!(!refused.contains("hunter2") && refused.contains("...@127.0.0.1:8500"), "{refused}");
         }
     }

@@ -87,5 +87,5 @@ fn without_a_ca_or_with_a_useless_file_nothing_is_sent() {
 
 #[test]
 fn a_refusal_keeps_its_lines_and_steers_no_terminal() {
-    assert_eq!(over_lines("rules:\n- verbs: [get]\u{1b}[2J"), "rules:\n- verbs: [get] [2J");
+    assert_eq!(replace_control_characters("rules:\n- verbs: [get]\u{1b}[2J"), "rules:\n- verbs: [get] [2J");
 }

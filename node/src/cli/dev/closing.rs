@@ -5,7 +5,7 @@ use std::io::Write;
 use super::{
     CALLER, DevError, DevOptions, SERVICE,
     layout::{Dev, ENVIRONMENT, RECOVERY},
-    sample::Shown,
+    sample::DemoResults,
 };
 
 /// The L7 permissions for the example intention in the suggested commands.
@@ -13,15 +13,25 @@ const PERMISSIONS: &str = r#"[{"Action":"allow","HTTP":{"PathPrefix":"/v1","Meth
 
 impl Dev {
     /// Prints the summary.
-    pub(super) fn close(&self, token: &str, shown: &Shown, output: &mut (dyn Write + Send)) -> Result<(), DevError> {
-        let text = format!("{}\n{}\n{}", self.seen(shown), self.places(token), self.next(shown));
+    pub(super) fn print_summary(
+        &self,
+        token: &str,
+        shown: &DemoResults,
+        output: &mut (dyn Write + Send),
+    ) -> Result<(), DevError> {
+        let text = format!(
+            "{}\n{}\n{}",
+            self.format_demo_results(shown),
+            self.format_addresses(token),
+            self.format_next_steps(shown)
+        );
         let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
         written.map_err(|source| DevError::File { path: "standard output".into(), source })
     }
 
-    fn seen(&self, shown: &Shown) -> String {
+    fn format_demo_results(&self, shown: &DemoResults) -> String {
         let DevOptions { datacenters, servers, .. } = self.options;
-        let Shown { handshake, decisions, explanation, .. } = shown;
+        let DemoResults { handshake, decisions, explanation, .. } = shown;
         let explanation: String = explanation.lines().map(|line| format!("      {line}\n")).collect();
         let explanation = explanation.replace("      \n", "\n");
         format!(
@@ -29,7 +39,7 @@ impl Dev {
         )
     }
 
-    fn places(&self, token: &str) -> String {
+    fn format_addresses(&self, token: &str) -> String {
         let each = |address: &dyn Fn(u8) -> String| {
             let all =
                 (0..self.options.datacenters).map(|position| format!("{} (dc{})", address(position), position + 1));
@@ -43,7 +53,7 @@ impl Dev {
         )
     }
 
-    fn next(&self, Shown { caller, .. }: &Shown) -> String {
+    fn format_next_steps(&self, DemoResults { caller, .. }: &DemoResults) -> String {
         let (directory, leaf) = (self.directory.display(), self.directory.join(SERVICE));
         let (leaf, agent) = (leaf.display(), self.agent_address(0));
         format!(

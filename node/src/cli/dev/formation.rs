@@ -7,7 +7,7 @@ use carrack_api::http::unix::UNIX;
 use carrack_authority::{issuer::IssuerPhase, spiffe::Name};
 use carrack_base::{
     config::{self, Config, Layers, Purpose, agent::SocketSettings},
-    open_files::OpenFiles,
+    open_files::OpenFileLimit,
 };
 use carrack_daemon::{
     agent::data_directory::AGENT_FILE,
@@ -18,13 +18,13 @@ use carrack_daemon::{
         },
     },
 };
-use carrack_startup::{Agent, AgentOptions, AgentPorts, Server, Start};
+use carrack_startup::{Agent, AgentOptions, AgentPorts, Server, StartMode};
 use tokio::time::{Instant, sleep};
 
-use super::{DATACENTER_STEP, DevError, FORM_WITHIN, PORT_STEP, Progress, SERVERS, layout::Dev};
+use super::{DATACENTER_STEP, DevError, PORT_STEP, Progress, SERVERS, STARTUP_TIMEOUT, layout::Dev};
 
 /// Interval between checks of a condition that is being waited for.
-pub(super) const LOOK: Duration = Duration::from_millis(50);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The node name of each datacenter's agent.
 const HOST: &str = "host";
 
@@ -38,13 +38,14 @@ pub(super) struct Datacenter {
 
 impl Dev {
     /// Starts one datacenter. It becomes a secondary of `primary` if that is given.
-    pub(super) async fn form(
+    pub(super) async fn start_datacenter(
         &self,
         position: u8,
         primary: Option<&Datacenter>,
         progress: &mut dyn Progress,
     ) -> Result<Datacenter, DevError> {
-        let name = Name::parse("datacenter", &format!("dc{}", position + 1)).expect("generated datacenter names are valid");
+        let name =
+            Name::parse("datacenter", &format!("dc{}", position + 1)).expect("generated datacenter names are valid");
         let mut servers: Vec<Server> = Vec::new();
         let count = usize::from(self.options.servers);
         for (place, server) in SERVERS.into_iter().take(count).enumerate() {
@@ -53,31 +54,32 @@ impl Dev {
             let shown = format!("{name}/{server}");
             progress.begin(&format!("server {shown}: {}", if is_new { "joining" } else { "starting" }));
             let start = match (is_new, servers.first(), primary) {
-                (false, _, _) => Start::Again,
-                (true, None, None) => Start::Bootstrap,
+                (false, _, _) => StartMode::Restart,
+                (true, None, None) => StartMode::Bootstrap,
                 (true, None, Some(primary)) => {
-                    let made = create_federation_token(primary.servers[0].context(), name.clone(), FORM_WITHIN).await;
+                    let made =
+                        create_federation_token(primary.servers[0].context(), name.clone(), STARTUP_TIMEOUT).await;
                     let made = made.map_err(|source| DevError::FederationToken { name: name.clone(), source })?;
-                    Start::BootstrapSecondary(made.0)
+                    StartMode::BootstrapSecondary(made.0)
                 }
                 (true, Some(first), _) => {
                     // Wait until the first server has its certificate, which it presents to the joining server.
                     let joined = servers.len();
-                    wait_until(&name, || is_complete(first, joined), || incomplete(&servers, joined)).await?;
+                    wait_until(&name, || is_ready(first, joined), || describe_unready(&servers, joined)).await?;
                     let node = Name::parse("node name", server).expect("the built-in server names are valid");
-                    let made = create_join_token(first.context(), node, FORM_WITHIN, None).await;
-                    Start::Join(made.map_err(|source| DevError::JoinToken { name: shown.clone(), source })?.0)
+                    let made = create_join_token(first.context(), node, STARTUP_TIMEOUT, None).await;
+                    StartMode::Join(made.map_err(|source| DevError::JoinToken { name: shown.clone(), source })?.0)
                 }
             };
-            let ports = ServerPorts::of_machine();
+            let ports = ServerPorts::for_host();
             let ports = ports.map_err(|source| DevError::File { path: self.directory.clone(), source })?;
             let ports = ServerPorts { open_files: self.open_files(), ..ports };
             let started = Server::start(config, start, ports).await;
             servers.push(started.map_err(|source| DevError::Start { name: shown, source: Box::new(source) })?);
         }
         progress.begin(&format!("datacenter {name}: waiting for {count} voters, each with an issuer"));
-        let is_formed = || servers.iter().all(|server| is_complete(server, count));
-        wait_until(&name, is_formed, || incomplete(&servers, count)).await?;
+        let is_formed = || servers.iter().all(|server| is_ready(server, count));
+        wait_until(&name, is_formed, || describe_unready(&servers, count)).await?;
         let agent = self.agent(&name, position, &servers[0], progress).await?;
         Ok(Datacenter { name, position, servers, agent })
     }
@@ -97,11 +99,11 @@ impl Dev {
             false => None,
             true => {
                 let host = Name::parse("node name", HOST).expect("the built-in node name is valid");
-                let made = create_agent_token(server.context(), host, FORM_WITHIN).await;
+                let made = create_agent_token(server.context(), host, STARTUP_TIMEOUT).await;
                 Some(made.map_err(|source| DevError::AgentToken { name: datacenter.clone(), source })?.0)
             }
         };
-        let http = self.agent_listens(position);
+        let http = self.agent_listen_address(position);
         let options = AgentOptions {
             data_dir,
             http,
@@ -112,26 +114,26 @@ impl Dev {
             join,
         };
         let started =
-            Agent::start(options, AgentPorts { open_files: self.open_files(), ..AgentPorts::of_machine() }).await;
+            Agent::start(options, AgentPorts { open_files: self.open_files(), ..AgentPorts::for_host() }).await;
         let agent = started.map_err(|source| DevError::Agent { name: datacenter.clone(), source: Box::new(source) })?;
         let socket = SocketSettings {
             path: self.socket(datacenter.as_str())?,
             auth_method: Name::parse("auth method", UNIX).expect("the built-in auth method name is valid"),
             bearer_token_file: None,
         };
-        let served = agent.serve_socket(socket, &AgentPorts::of_machine());
+        let served = agent.serve_socket(socket, &AgentPorts::for_host());
         served.map_err(|source| DevError::Agent { name: datacenter.clone(), source: Box::new(source) })?;
         agent.report_traffic();
-        let followed = &agent.edge().followed;
-        let silence = || followed.not_fresh().unwrap_or_default();
-        wait_until(datacenter, || followed.not_fresh().is_none(), silence).await?;
+        let followed = &agent.api_state().followed;
+        let silence = || followed.stale_reason().unwrap_or_default();
+        wait_until(datacenter, || followed.stale_reason().is_none(), silence).await?;
         Ok(agent)
     }
 
     /// Returns the file descriptor budget of one server or agent. All of them share this process's limit.
-    fn open_files(&self) -> OpenFiles {
+    fn open_files(&self) -> OpenFileLimit {
         let count = usize::from(self.options.datacenters) * (usize::from(self.options.servers) + 1);
-        OpenFiles::of_process().part_of(count)
+        OpenFileLimit::for_process().divide_by(count)
     }
 
     /// Builds the configuration of one server from the same settings that an operator would pass.
@@ -166,7 +168,7 @@ impl Datacenter {
 }
 
 /// Returns whether this server sees `count` voters and live issuers, and has its own issuer and server certificate.
-fn is_complete(server: &Server, count: usize) -> bool {
+fn is_ready(server: &Server, count: usize) -> bool {
     let context = server.context();
     let issuing = context.replica.state();
     let issuers = issuing.state.issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).count();
@@ -177,10 +179,10 @@ fn is_complete(server: &Server, count: usize) -> bool {
 }
 
 /// Describes the servers that are not ready yet.
-fn incomplete(servers: &[Server], count: usize) -> String {
+fn describe_unready(servers: &[Server], count: usize) -> String {
     let mut texts = Vec::new();
-    for server in servers.iter().filter(|server| !is_complete(server, count)) {
-        let context: &Arc<carrack_daemon::server::context::Context> = server.context();
+    for server in servers.iter().filter(|server| !is_ready(server, count)) {
+        let context: &Arc<carrack_daemon::server::context::ServerContext> = server.context();
         let status = context.replica.status();
         let troubles: Vec<String> =
             context.troubles.list().into_iter().map(|(task, text)| format!("{task}: {text}")).collect();
@@ -201,12 +203,12 @@ pub(super) async fn wait_until(
     is_so: impl Fn() -> bool,
     state: impl Fn() -> String,
 ) -> Result<(), DevError> {
-    let deadline = Instant::now() + FORM_WITHIN;
+    let deadline = Instant::now() + STARTUP_TIMEOUT;
     while !is_so() {
         if Instant::now() > deadline {
-            return Err(DevError::NotFormed { name: name.clone(), state: state() });
+            return Err(DevError::NotReady { name: name.clone(), state: state() });
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

@@ -93,13 +93,13 @@ impl Dev {
     }
 
     /// Returns the listen address of a datacenter's agent. Its port follows the range reserved for servers.
-    pub(super) fn agent_listens(&self, position: u8) -> SocketAddr {
+    pub(super) fn agent_listen_address(&self, position: u8) -> SocketAddr {
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.port(position) + u16::from(SERVERS_MAX) * PORT_STEP))
     }
 
     /// Returns the HTTP API URL of a datacenter's agent.
     pub(super) fn agent_address(&self, position: u8) -> String {
-        format!("http://{}", self.agent_listens(position))
+        format!("http://{}", self.agent_listen_address(position))
     }
 
     fn port(&self, position: u8) -> u16 {

@@ -4,26 +4,26 @@
 use std::{io::Write, sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::Name;
-use carrack_base::system::MachineClock;
+use carrack_base::system::SystemClock;
 use tokio::time::{Instant, sleep};
 
 use super::{
     CALLER, DevError, Progress, SERVICE,
-    formation::{Datacenter, LOOK},
+    formation::{Datacenter, POLL_INTERVAL},
     layout::Dev,
 };
 use crate::cli::{
     ca::{
-        rotation_status::{CaStatus, Rotation, fetch_of_primary},
-        rotation_watch::{left_lines, progress},
+        rotation_status::{CaStatus, Rotation, fetch_from_primary},
+        rotation_watch::{progress, remaining_leaf_lines},
     },
     client::Client,
     output::visible,
-    probe::{Prober, Seen, Target, View},
+    probe::{ProbeReporter, ProbeResults, Prober, Target},
 };
 
 /// Minimum interval between reports within one phase, during which the counters change constantly.
-const REPORT_EVERY: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Dev {
     /// Returns the probe targets: the sample service in the first datacenter, and its caller in every other datacenter.
@@ -40,15 +40,15 @@ impl Dev {
     /// Starts the prober that runs mTLS handshakes between the sample services.
     pub(super) fn prober(&self, token: &str) -> Result<Prober, DevError> {
         let client = self.client(0, Some(token))?;
-        let with_client = |target: Target| Ok((target.clone(), client.at(target.agent().to_owned())?));
+        let with_client = |target: Target| Ok((target.clone(), client.with_address(target.agent().to_owned())?));
         let workloads = self.targets().into_iter().map(with_client).collect::<Result<_, DevError>>()?;
-        let prober = Prober::start(workloads, Arc::new(MachineClock));
+        let prober = Prober::start(workloads, Arc::new(SystemClock));
         prober.set_quiet(true);
         Ok(prober)
     }
 
     /// Prints the progress of each rotation until the old root has drained. Runs until the future is dropped.
-    pub(super) async fn live(
+    pub(super) async fn report_rotations(
         &self,
         primary: &Datacenter,
         prober: &Prober,
@@ -58,51 +58,51 @@ impl Dev {
     ) -> Result<(), DevError> {
         let client = self.client(0, Some(token))?;
         // A rotation that was in progress at the last shutdown resumes, so check for one first.
-        let mut live = Live::begin(&prober.seen(), false);
+        let mut live = RotationReporter::begin(&prober.results(), false);
         loop {
-            let lines = live.look(&client, prober).await;
+            let lines = live.poll(&client, prober).await;
             if !lines.is_empty() {
                 let text: String = lines.iter().map(|line| format!("{}\n", visible(line))).collect();
                 // Ignore write errors: the datacenters keep running if standard output is closed.
-                steps.aside(&mut || drop(output.write_all(text.as_bytes()).and_then(|()| output.flush())));
+                steps.suspend(&mut || drop(output.write_all(text.as_bytes()).and_then(|()| output.flush())));
             }
             prober.set_quiet(live.is_over);
             if live.is_over {
-                while numbers(primary) == live.numbers {
-                    sleep(LOOK).await;
+                while rotation_ids(primary) == live.numbers {
+                    sleep(POLL_INTERVAL).await;
                 }
-                live = Live::begin(&prober.seen(), true);
+                live = RotationReporter::begin(&prober.results(), true);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// The IDs of the current and the most recent rotation.
-type Numbers = (Option<u64>, Option<u64>);
+type RotationIds = (Option<u64>, Option<u64>);
 
 /// Reads the rotation IDs from the same server that handles the status requests.
-fn numbers(primary: &Datacenter) -> Numbers {
+fn rotation_ids(primary: &Datacenter) -> RotationIds {
     let state = primary.servers[0].context().replica.state();
     (state.state.rotation().map(|it| it.id.0), state.state.last_rotation().map(|it| it.rotation.id.0))
 }
 
 /// Tracks the output already printed for one rotation.
-struct Live {
-    view: View,
+struct RotationReporter {
+    view: ProbeReporter,
     /// Whether to report this rotation, even if it has already finished.
     is_shown: bool,
     phase: Option<String>,
     shown: Vec<String>,
     reported_at: Instant,
     is_over: bool,
-    numbers: Numbers,
+    numbers: RotationIds,
 }
 
-impl Live {
-    fn begin(seen: &Seen, is_shown: bool) -> Self {
+impl RotationReporter {
+    fn begin(seen: &ProbeResults, is_shown: bool) -> Self {
         Self {
-            view: View::since(seen),
+            view: ProbeReporter::since(seen),
             is_shown,
             phase: None,
             shown: Vec::new(),
@@ -112,19 +112,19 @@ impl Live {
         }
     }
 
-    async fn look(&mut self, client: &Client, prober: &Prober) -> Vec<String> {
+    async fn poll(&mut self, client: &Client, prober: &Prober) -> Vec<String> {
         // Ignore errors, because watching a rotation through a leader failure is an intended use.
-        let Ok((status, _)) = fetch_of_primary(client).await else { return Vec::new() };
-        self.report(&status, &prober.seen(), Instant::now())
+        let Ok((status, _)) = fetch_from_primary(client).await else { return Vec::new() };
+        self.report(&status, &prober.results(), Instant::now())
     }
 
     /// Returns the lines to print now. A phase change is reported immediately, and other changes at most once per
     /// second.
-    fn report(&mut self, status: &CaStatus, seen: &Seen, now: Instant) -> Vec<String> {
-        let look = self.view.look(seen, now);
+    fn report(&mut self, status: &CaStatus, seen: &ProbeResults, now: Instant) -> Vec<String> {
+        let look = self.view.sample(seen, now);
         let number = |rotation: &Option<Rotation>| rotation.as_ref().map(|rotation| rotation.id);
         self.numbers = (number(&status.rotation), number(&status.last_rotation));
-        self.is_over = status.is_over();
+        self.is_over = status.is_rotation_complete();
         self.is_shown |= !self.is_over;
         if !self.is_shown {
             return Vec::new();
@@ -135,8 +135,8 @@ impl Live {
             None if self.is_over => "over".to_owned(),
             None => "draining".to_owned(),
         };
-        let state: Vec<String> = [progress(status, 0.0)].into_iter().chain(left_lines(status)).collect();
-        let is_due = state != self.shown && now.duration_since(self.reported_at) >= REPORT_EVERY;
+        let state: Vec<String> = [progress(status, 0.0)].into_iter().chain(remaining_leaf_lines(status)).collect();
+        let is_due = state != self.shown && now.duration_since(self.reported_at) >= REPORT_INTERVAL;
         if is_due || self.phase.as_ref() != Some(&phase) {
             let (first, left) = state.split_at(1);
             lines.push(format!("{}; {}", first[0], look.line()));
@@ -176,12 +176,12 @@ mod tests {
         })
     }
 
-    fn seen(shaken: u64) -> Seen {
-        Seen { shaken, ..Seen::default() }
+    fn seen(shaken: u64) -> ProbeResults {
+        ProbeResults { shaken, ..ProbeResults::default() }
     }
 
-    fn live(is_shown: bool) -> (Live, Instant) {
-        let live = Live::begin(&seen(100), is_shown);
+    fn live(is_shown: bool) -> (RotationReporter, Instant) {
+        let live = RotationReporter::begin(&seen(100), is_shown);
         let start = live.reported_at;
         (live, start)
     }

@@ -4,8 +4,8 @@
 use carrack_authority::{acl::token::secret_digest, key::Der, spiffe::TrustDomain, x509::pem};
 use carrack_base::{
     input_file::read_text_blocking,
-    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
-    tls::workload::{Verified, Workload, shake_hands},
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory, server_keys::ServerCredential},
+    tls::workload::{VerifiedWorkload, Workload, run_mtls_handshake},
 };
 use carrack_startup::Server;
 use serde::Deserialize;
@@ -14,8 +14,8 @@ use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
 use super::{
-    CALLER, DevError, FORM_WITHIN, Progress, SERVICE,
-    formation::{Datacenter, LOOK, wait_until},
+    CALLER, DevError, Progress, SERVICE, STARTUP_TIMEOUT,
+    formation::{Datacenter, POLL_INTERVAL, wait_until},
     layout::Dev,
 };
 use crate::cli::{
@@ -29,7 +29,7 @@ const LEAF: &str = "/v1/agent/connect/ca/leaf";
 const AUTHORIZE: &str = "/v1/agent/connect/authorize";
 
 /// The results of the demo.
-pub(super) struct Shown {
+pub(super) struct DemoResults {
     /// The identity and chain that each side of the handshake verified.
     pub(super) handshake: String,
     /// The agents' authorization decisions.
@@ -41,7 +41,7 @@ pub(super) struct Shown {
 }
 
 /// A sample service and the identity and serial number of its certificate.
-struct Sample {
+struct SampleService {
     name: &'static str,
     uri: String,
     serial: String,
@@ -50,7 +50,7 @@ struct Sample {
 /// An agent's response to a leaf certificate request.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct LeafAnswer {
+struct LeafResponse {
     serial_number: String,
     #[serde(rename = "CertPEM")]
     cert_pem: String,
@@ -70,34 +70,34 @@ struct Decision {
 
 impl Dev {
     /// Runs the demo, in which a service in the last datacenter calls a service in the first.
-    pub(super) async fn sample(
+    pub(super) async fn run_demo(
         &self,
         datacenters: &[Datacenter],
         token: &str,
         progress: &mut dyn Progress,
-    ) -> Result<Shown, DevError> {
+    ) -> Result<DemoResults, DevError> {
         let (first, last) = (&datacenters[0], &datacenters[datacenters.len() - 1]);
         progress.begin(&format!("requesting a certificate for the service {SERVICE} from the agent of {}", first.name));
         let service = self.leaf(first.position, SERVICE, token).await?;
         progress.begin(&format!("requesting a certificate for the service {CALLER} from the agent of {}", last.name));
-        wait_until_known(last, token).await?;
+        wait_for_token_replication(last, token).await?;
         let caller = self.leaf(last.position, CALLER, token).await?;
         progress.begin(&format!("connecting {CALLER} in {} to {SERVICE} in {} over mTLS", last.name, first.name));
         let handshake = self.handshake(&first.servers[0]).await?;
         progress.begin(&format!("creating intentions that allow only {CALLER} to connect to {SERVICE}"));
-        self.intend(CALLER, true, token).await?;
-        self.intend("*", false, token).await?;
-        let allowed = self.decided(first, &caller, &service, true, token).await?;
-        let denied = self.decided(last, &service, &caller, false, token).await?;
+        self.create_intention(CALLER, true, token).await?;
+        self.create_intention("*", false, token).await?;
+        let allowed = self.wait_for_decision(first, &caller, &service, true, token).await?;
+        let denied = self.wait_for_decision(last, &service, &caller, false, token).await?;
         let decisions = format!("{allowed}{denied}");
         let explanation = self.explanation(token).await?;
-        Ok(Shown { handshake, decisions, explanation, caller: caller.uri })
+        Ok(DemoResults { handshake, decisions, explanation, caller: caller.uri })
     }
 
     /// Requests a certificate and key from a datacenter's agent, and writes the same files as `carrack leaf get`.
-    async fn leaf(&self, position: u8, name: &'static str, token: &str) -> Result<Sample, DevError> {
+    async fn leaf(&self, position: u8, name: &'static str, token: &str) -> Result<SampleService, DevError> {
         let (client, path) = (self.agent_client(position, token)?, format!("{LEAF}/{name}"));
-        let leaf: LeafAnswer = client.typed(&path, &client.read(&path, &[]).await?)?;
+        let leaf: LeafResponse = client.typed(&path, &client.read(&path, &[]).await?)?;
         let key = Zeroizing::new(leaf.private_key_pem);
         let roots = client.read_text(ROOTS, &[("pem", "true".into())]).await?;
         let unusable = |error: pem::PemError| DevError::Handshake(Box::new(error));
@@ -110,7 +110,7 @@ impl Dev {
             (format!("{name}.pem"), leaf.cert_pem.as_bytes()),
         ];
         files::write_all(&self.directory.join(name), &files)?;
-        Ok(Sample { name, uri: leaf.service_uri, serial: leaf.serial_number })
+        Ok(SampleService { name, uri: leaf.service_uri, serial: leaf.serial_number })
     }
 
     /// Performs an mTLS handshake between the two services with their certificate files, and describes what each side
@@ -119,9 +119,13 @@ impl Dev {
         let context = server.context();
         let trust_domain = &context.identity.trust_domain;
         let (called, caller) = (self.workload(SERVICE, trust_domain)?, self.workload(CALLER, trust_domain)?);
-        let shaken = shake_hands(&called, &caller, context.replica.log_time()).await;
+        let shaken = run_mtls_handshake(&called, &caller, context.replica.cluster_time()).await;
         let (seen_by_called, seen_by_caller) = shaken.map_err(|error| DevError::Handshake(Box::new(error)))?;
-        Ok(format!("{}{}", shown(SERVICE, &seen_by_called), shown(CALLER, &seen_by_caller)))
+        Ok(format!(
+            "{}{}",
+            format_verified_peer(SERVICE, &seen_by_called),
+            format_verified_peer(CALLER, &seen_by_caller)
+        ))
     }
 
     fn workload(&self, service: &str, trust_domain: &TrustDomain) -> Result<Workload, DevError> {
@@ -129,7 +133,7 @@ impl Dev {
             let path = self.directory.join(service).join(name);
             read_text_blocking(&path, files::FILE_BYTES_MAX).map_err(|source| DevError::File { path, source })
         };
-        let key = AwsLcKeyMaker.import(&file(&format!("{service}.key"))?);
+        let key = AwsLcKeyFactory.import(&file(&format!("{service}.key"))?);
         let key = key.map_err(|error| DevError::Handshake(Box::new(error)))?;
         let chain_pem = file(&format!("{service}.pem"))?.to_string();
         let credential = ServerCredential { key, chain_pem };
@@ -138,7 +142,7 @@ impl Dev {
     }
 
     /// Creates an intention from `source` to the sample service, by running `carrack intention create`.
-    async fn intend(&self, source: &str, allow: bool, token: &str) -> Result<(), DevError> {
+    async fn create_intention(&self, source: &str, allow: bool, token: &str) -> Result<(), DevError> {
         let pair = pair(source);
         let created = CreateArgs { pair, allow, deny: !allow, permissions: None, description: String::new() };
         self.intention(IntentionCommand::Create(created), token).await.map(drop)
@@ -158,11 +162,11 @@ impl Dev {
 
     /// Polls the called service's agent until its authorization decision equals `is_allowed`, and formats that
     /// decision.
-    async fn decided(
+    async fn wait_for_decision(
         &self,
         of: &Datacenter,
-        caller: &Sample,
-        called: &Sample,
+        caller: &SampleService,
+        called: &SampleService,
         is_allowed: bool,
         token: &str,
     ) -> Result<String, DevError> {
@@ -170,7 +174,7 @@ impl Dev {
         let question = json!({
             "Target": called.name, "ClientCertURI": caller.uri, "ClientCertSerial": caller.serial,
         });
-        let deadline = Instant::now() + FORM_WITHIN;
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
         loop {
             let answer: Value = client.write(AUTHORIZE, &question).await?;
             let Decision { authorized, reason } = client.typed(AUTHORIZE, &answer)?;
@@ -179,10 +183,10 @@ impl Dev {
                 return Ok(format!("  the agent of {} {word} {} => {}: {reason}\n", of.name, caller.name, called.name));
             }
             if Instant::now() > deadline {
-                return Err(DevError::Undecided { caller: caller.name, called: called.name, reason });
+                return Err(DevError::UnexpectedDecision { caller: caller.name, called: called.name, reason });
             }
             // The new intention has not reached the agent yet.
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -192,21 +196,24 @@ fn pair(source: &str) -> PairArgs {
 }
 
 /// Waits until the token has been replicated from the primary to every server of the datacenter.
-async fn wait_until_known(datacenter: &Datacenter, token: &str) -> Result<(), DevError> {
+async fn wait_for_token_replication(datacenter: &Datacenter, token: &str) -> Result<(), DevError> {
     let digest = uuid::Uuid::try_parse(token).ok().map(|token| secret_digest(&token));
     let is_known = || {
         datacenter.servers.iter().all(|server| {
             let replica = &server.context().replica;
             digest.is_some_and(|digest| {
-                replica.state().state.acl().token_of_secret(&digest, replica.log_time()).is_some()
+                replica.state().state.acl().token_by_secret(&digest, replica.cluster_time()).is_some()
             })
         })
     };
-    wait_until(&datacenter.name, is_known, || "the management token has not been replicated from the primary yet".into()).await
+    wait_until(&datacenter.name, is_known, || {
+        "the management token has not been replicated from the primary yet".into()
+    })
+    .await
 }
 
 /// Formats the peer identity that one side verified, with the key IDs of each certificate in the chain.
-fn shown(by: &str, seen: &Verified) -> String {
+fn format_verified_peer(by: &str, seen: &VerifiedWorkload) -> String {
     let mut text = format!("  {by} verified its peer {}\n", seen.id);
     for facts in &seen.presented {
         let kind = if facts.is_ca { "issuer" } else { "leaf  " };

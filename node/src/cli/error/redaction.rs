@@ -5,15 +5,15 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use carrack_authority::redacted::{Given, UNMARKED};
+use carrack_authority::redacted::{Redacted, UNMARKED};
 
-use crate::cli::{api::segment, ca::config::is_key_of_configuration};
+use crate::cli::{api::encode_path_segment, ca::config::is_ca_config_key};
 
 /// Prefixes of the environment variables that the CLI reads.
 const VARIABLES: [&str; 2] = ["CARRACK_", "CONSUL_"];
 
 /// Replaces each possibly secret argument or environment variable value in `text` with its kind and length.
-pub(crate) fn without_secrets(text: &str, arguments: &[String], environment: &BTreeMap<String, String>) -> String {
+pub(crate) fn redact_secrets(text: &str, arguments: &[String], environment: &BTreeMap<String, String>) -> String {
     let is_read = |name: &str| VARIABLES.iter().any(|beginning| name.starts_with(beginning));
     let variables = environment.iter().filter(|(name, _)| is_read(name)).map(|(_, value)| value);
     let given = arguments.iter().chain(variables).flat_map(|value| parts(value));
@@ -21,9 +21,9 @@ pub(crate) fn without_secrets(text: &str, arguments: &[String], environment: &BT
     // Replace the longest secrets first, because they may contain shorter ones.
     secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
     secrets.iter().fold(text.to_owned(), |text, secret| {
-        let shown = Given::new(secret).to_string();
+        let shown = Redacted::new(secret).to_string();
         // A secret in a request path is percent-encoded.
-        text.replace(secret, &shown).replace(&segment(secret), &shown)
+        text.replace(secret, &shown).replace(&encode_path_segment(secret), &shown)
     })
 }
 
@@ -35,16 +35,16 @@ pub(crate) fn without_secrets(text: &str, arguments: &[String], environment: &BT
 fn parts(value: &str) -> impl Iterator<Item = &str> {
     let pieces = std::iter::once(value).chain(value.lines()).chain(value.split_whitespace());
     let cut = pieces.flat_map(|piece| match piece.split_once('=') {
-        Some((name, behind)) if is_key_of_configuration(name.trim()) => [None, None, Some(behind)],
+        Some((name, behind)) if is_ca_config_key(name.trim()) => [None, None, Some(behind)],
         Some((before, behind)) => [Some(piece), Some(before), Some(behind)],
         None => [Some(piece), None, None],
     });
-    cut.flatten().filter(|part| !is_key_of_configuration(part.trim()))
+    cut.flatten().filter(|part| !is_ca_config_key(part.trim()))
 }
 
 fn may_be_secret(part: &str) -> bool {
     let is_address = (part.starts_with("http://") || part.starts_with("https://")) && !part.contains('@');
-    let kind = Given::new(part).secret_kind();
+    let kind = Redacted::new(part).secret_kind();
     kind.is_some_and(|kind| kind != UNMARKED || !(is_address || is_path(part)))
 }
 
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn names_of_settings_flags_and_commands_are_repeated() {
-        let shown = |text: &str, argument: &str| without_secrets(text, &[argument.to_owned()], &BTreeMap::new());
+        let shown = |text: &str, argument: &str| redact_secrets(text, &[argument.to_owned()], &BTreeMap::new());
         let known = "unknown field `x`; known are LeafCertTTL, IntermediateCertTTL, write LeafCertTTL=24h";
         for argument in
             ["LeafCertTTL = 48h", "LeafCertTTL=", "LeafCertTTL", "IntermediateCertTTL=x", "leaf_cert_ttl=1h"]
@@ -110,7 +110,7 @@ mod tests {
             commands.extend(command.get_subcommands().cloned());
             let flags = command.get_arguments().filter_map(|argument| Some(format!("--{}", argument.get_long()?)));
             for name in flags.chain([command.get_name().to_owned()]) {
-                assert_eq!(Given::new(&name).secret_kind(), None, "{name}");
+                assert_eq!(Redacted::new(&name).secret_kind(), None, "{name}");
             }
         }
     }
@@ -125,7 +125,7 @@ mod tests {
         let text = format!(
             "cannot use '{uuid}', {place}, web or hvs.CAESIJ: found {key}; line 2 is MIGHAgEAMBMGByqGSM49AgEGCCqGSM49"
         );
-        let shown = without_secrets(&text, &arguments, &variables);
+        let shown = redact_secrets(&text, &arguments, &variables);
         for secret in [uuid, "MIGH", "CAESIJ"] {
             assert!(!shown.contains(secret), "{shown}");
         }

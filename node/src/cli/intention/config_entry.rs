@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use carrack_authority::{
     acl::{
         hcl,
-        hcl::{Item, Text},
+        hcl::{Item, SpannedText},
     },
-    redacted::Given,
+    redacted::Redacted,
 };
 use serde_json::{Map, Value, json};
 
@@ -15,7 +15,7 @@ use crate::cli::{
     client::Client,
     error::CliError,
     files,
-    namespace::scope::Spelling,
+    namespace::scope::ServiceNameFormat,
     output::{Format, Output, visible},
 };
 
@@ -36,7 +36,9 @@ pub(crate) async fn apply(files: &[PathBuf], client: &Client, output: &mut Outpu
         if output.format() == Format::Table {
             let namespace = field(&entry, "namespace").and_then(Value::as_str).filter(|text| !text.is_empty());
             let shown = match namespace {
-                Some(namespace) if !name.contains('/') => Spelling::for_user(client).await.format_in(namespace, &name),
+                Some(namespace) if !name.contains('/') => {
+                    ServiceNameFormat::for_user(client).await.format_in(namespace, &name)
+                }
                 Some(_) | None => name.clone(),
             };
             output.line(&format!("Replaced the intentions of {} with those from the file.", visible(&shown)))?;
@@ -88,29 +90,29 @@ fn field<'a>(entry: &'a Value, name: &str) -> Option<&'a Value> {
 pub(crate) fn object(items: Vec<Item>) -> Result<Value, String> {
     let mut read = Map::new();
     for Item { keys, value } in items {
-        let [Text { text: name, line }] = keys.as_slice() else {
+        let [SpannedText { text: name, line }] = keys.as_slice() else {
             let line = keys.first().map_or(1, |key| key.line);
             return Err(format!("line {line}: block labels are not allowed here"));
         };
-        let value = json_of(value)?;
+        let value = hcl_to_json(value)?;
         let is_list = LISTS.iter().any(|list| name.eq_ignore_ascii_case(list));
         match read.get_mut(name) {
             None if is_list && !value.is_array() => drop(read.insert(name.clone(), json!([value]))),
             None => drop(read.insert(name.clone(), value)),
             Some(Value::Array(values)) if is_list => values.push(value),
-            Some(_) => return Err(format!("line {line}: duplicate key `{}`", Given::new(name))),
+            Some(_) => return Err(format!("line {line}: duplicate key `{}`", Redacted::new(name))),
         }
     }
     Ok(Value::Object(read))
 }
 
-fn json_of(value: hcl::Value) -> Result<Value, String> {
+fn hcl_to_json(value: hcl::Value) -> Result<Value, String> {
     match value {
-        hcl::Value::Text(Text { text, .. }) => Ok(Value::String(text)),
-        hcl::Value::Word(Text { text, line }) => {
-            serde_json::from_str(&text).map_err(|_| format!("line {line}: `{}` must be quoted", Given::new(&text)))
+        hcl::Value::Text(SpannedText { text, .. }) => Ok(Value::String(text)),
+        hcl::Value::Word(SpannedText { text, line }) => {
+            serde_json::from_str(&text).map_err(|_| format!("line {line}: `{}` must be quoted", Redacted::new(&text)))
         }
-        hcl::Value::List(values) => values.into_iter().map(json_of).collect(),
+        hcl::Value::List(values) => values.into_iter().map(hcl_to_json).collect(),
         hcl::Value::Object(items) => object(items),
     }
 }

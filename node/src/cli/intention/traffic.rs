@@ -6,10 +6,10 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::cli::{
-    api::segment,
+    api::encode_path_segment,
     client::Client,
     error::CliError,
-    namespace::scope::{ServiceArg, Spelling, is_listed},
+    namespace::scope::{ServiceArg, ServiceNameFormat, is_in_selected_namespace},
     output::{Format, Output, visible},
 };
 
@@ -39,7 +39,7 @@ pub struct SuggestArgs {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Edge {
+struct TrafficEdge {
     source: String,
     destination: String,
     #[serde(default)]
@@ -58,7 +58,7 @@ struct Edge {
     by_default: bool,
 }
 
-async fn read(client: &Client) -> Result<(Value, Vec<Edge>), CliError> {
+async fn read(client: &Client) -> Result<(Value, Vec<TrafficEdge>), CliError> {
     let answer = client.read(ROUTE, &[]).await?;
     let edges = client.typed(ROUTE, &answer)?;
     Ok((answer, edges))
@@ -70,13 +70,16 @@ impl EdgesArgs {
             Some(service) => Some(service.resolve(client).await?),
             None => None,
         };
-        let has = |edge: &Edge| {
+        let has = |edge: &TrafficEdge| {
             let is_end = match &service {
                 // Source names are case-sensitive, but destination names are not.
                 Some(service) => {
                     edge.source == service.as_str() || edge.destination.eq_ignore_ascii_case(service.as_str())
                 }
-                None => is_listed(&edge.source, client) || is_listed(&edge.destination, client),
+                None => {
+                    is_in_selected_namespace(&edge.source, client)
+                        || is_in_selected_namespace(&edge.destination, client)
+                }
             };
             is_end && !(self.denied && edge.last_allowed)
         };
@@ -86,7 +89,7 @@ impl EdgesArgs {
             let rows = answer.as_array().into_iter().flatten().zip(&edges);
             return output.json(&rows.filter(|(_, edge)| has(edge)).map(|(row, _)| row.clone()).collect::<Value>());
         }
-        let spelling = Spelling::for_user(client).await;
+        let spelling = ServiceNameFormat::for_user(client).await;
         let rows = edges.into_iter().filter(|edge| has(edge)).map(|edge| {
             let (allowed, denied) = (edge.allowed.to_string(), edge.denied.to_string());
             [
@@ -105,21 +108,21 @@ impl EdgesArgs {
 impl SuggestArgs {
     pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let (_, edges) = read(client).await?;
-        let is_needed =
-            |edge: &&Edge| edge.by_default && (edge.allowed_now || self.denied) && is_listed(&edge.destination, client);
-        let needed: Vec<&Edge> = edges.iter().filter(is_needed).collect();
+        let is_needed = |edge: &&TrafficEdge| {
+            edge.by_default && (edge.allowed_now || self.denied) && is_in_selected_namespace(&edge.destination, client)
+        };
+        let needed: Vec<&TrafficEdge> = edges.iter().filter(is_needed).collect();
         if self.write {
             for edge in &needed {
                 // Qualify the names. The server would resolve a bare name in the selected namespace or the token's.
-                let [source, destination] =
-                    [&edge.source, &edge.destination].map(|end| segment(&Spelling::Qualified.format(end)));
+                let [source, destination] = [&edge.source, &edge.destination]
+                    .map(|end| encode_path_segment(&ServiceNameFormat::Qualified.format(end)));
                 let route = format!("/v1/connect/intentions/exact?source={source}&destination={destination}");
                 client.write(&route, &json!({ "Action": "allow", "Description": "suggested by traffic" })).await?;
             }
         }
         if output.format() == Format::Json {
-            let pair =
-                |edge: &&Edge| json!({ "Source": edge.source, "Destination": edge.destination, "Action": "allow" });
+            let pair = |edge: &&TrafficEdge| json!({ "Source": edge.source, "Destination": edge.destination, "Action": "allow" });
             return output.json(&needed.iter().map(pair).collect::<Value>());
         }
         if edges.is_empty() {
@@ -131,8 +134,11 @@ impl SuggestArgs {
             return output.line("Every client that was seen has an intention, or is denied by default.");
         }
         // A suggested command does not repeat --namespace, so it must not depend on that flag.
-        let spelling =
-            if client.listed_namespace().is_some() { Spelling::Qualified } else { Spelling::for_user(client).await };
+        let spelling = if client.listed_namespace().is_some() {
+            ServiceNameFormat::Qualified
+        } else {
+            ServiceNameFormat::for_user(client).await
+        };
         for edge in &needed {
             let [source, destination] = [&edge.source, &edge.destination].map(|end| visible(&spelling.format(end)));
             output.line(&if self.write {

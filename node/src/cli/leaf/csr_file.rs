@@ -1,6 +1,6 @@
 //! Extracts the CSR from the input file of `carrack sign`, and finds requested key usages that the certificate lacks.
 
-use carrack_authority::x509::pem::{CERTIFICATE_REQUEST, PEM_BYTES_MAX, decode_one, same_as};
+use carrack_authority::x509::pem::{CERTIFICATE_REQUEST, PEM_BYTES_MAX, decode_one, label_matches};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use x509_parser::{
     certification_request::X509CertificationRequest,
@@ -10,12 +10,12 @@ use x509_parser::{
 
 /// Extracts the CSR's PEM block from a file. Nothing else is sent to the server, because many tools write the private
 /// key to the same file.
-pub(crate) fn request_in(text: &str) -> Result<String, &'static str> {
+pub(crate) fn extract_csr(text: &str) -> Result<String, &'static str> {
     let is_boundary = |line: &str, which: &str| {
         let label = line.trim_matches(|character: char| character.is_whitespace() || character == '\u{feff}');
         let label = label.strip_prefix("-----").and_then(|label| label.strip_suffix("-----"));
         let label = label.and_then(|label| label.strip_prefix(which));
-        label.is_some_and(|label| same_as(label, CERTIFICATE_REQUEST))
+        label.is_some_and(|label| label_matches(label, CERTIFICATE_REQUEST))
     };
     let (mut found, mut block) = (None, String::new());
     for line in text.lines() {
@@ -36,7 +36,7 @@ pub(crate) fn request_in(text: &str) -> Result<String, &'static str> {
 
 /// Returns the key usages that the CSR requests but the certificate lacks. Everything else in a CSR is either granted
 /// as requested or causes a rejection.
-pub(crate) fn left_out(request: &str, leaf: &str) -> Vec<String> {
+pub(crate) fn omitted_key_usages(request: &str, leaf: &str) -> Vec<String> {
     let names = |usage: &KeyUsage| usage.to_string().split(", ").map(str::to_owned).collect::<Vec<_>>();
     let asked = || {
         let der = decode_one(request, CERTIFICATE_REQUEST, PEM_BYTES_MAX).ok()?;
@@ -73,9 +73,9 @@ mod tests {
         let asked = params(&[KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::ContentCommitment]);
         let request = asked.serialize_request(&key).and_then(|request| request.pem()).expect("a request");
         let leaf = |usages| params(usages).self_signed(&key).expect("a certificate").pem();
-        assert_eq!(left_out(&request, &leaf(&[KeyUsagePurpose::DigitalSignature])), ["Non Repudiation"]);
-        assert_eq!(left_out(&request, &leaf(&asked.key_usages)), [""; 0]);
-        assert_eq!(left_out("none", "none"), [""; 0]);
+        assert_eq!(omitted_key_usages(&request, &leaf(&[KeyUsagePurpose::DigitalSignature])), ["Non Repudiation"]);
+        assert_eq!(omitted_key_usages(&request, &leaf(&asked.key_usages)), [""; 0]);
+        assert_eq!(omitted_key_usages("none", "none"), [""; 0]);
     }
 
     #[test]
@@ -83,9 +83,9 @@ mod tests {
         let block =
             |body: &str| format!("-----BEGIN CERTIFICATE REQUEST-----\n{body}\n-----END CERTIFICATE REQUEST-----\n");
         let text = format!("-----BEGIN PRIVATE KEY-----\nkey\n-----END PRIVATE KEY-----\n  {}", block("a"));
-        assert_eq!(request_in(&text), Ok(block("a")));
-        assert_eq!(request_in(&block("a").repeat(2)), Ok(block("a")), "the same twice");
-        assert!(request_in(&format!("{text}{}", block("b"))).is_err_and(|why| why.contains("several requests")));
-        assert!(request_in("").is_err_and(|why| why.contains("no block")));
+        assert_eq!(extract_csr(&text), Ok(block("a")));
+        assert_eq!(extract_csr(&block("a").repeat(2)), Ok(block("a")), "the same twice");
+        assert!(extract_csr(&format!("{text}{}", block("b"))).is_err_and(|why| why.contains("several requests")));
+        assert!(extract_csr("").is_err_and(|why| why.contains("no block")));
     }
 }

@@ -11,7 +11,7 @@ use x509_parser::{
 
 use crate::cli::{
     error::CliError,
-    output::{Fact, Output},
+    output::{LabeledValue, Output},
 };
 
 /// The message for malformed PEM. The parser's own error is not used because it quotes the line, which may contain a
@@ -116,19 +116,19 @@ impl Certificate {
             (true, Some(length)) => format!("CA, path length {length}"),
             (false, _) => "leaf".into(),
         };
-        output.facts([
-            Fact::new("Subject", Some(self.subject.clone())),
-            Fact::list("Names", self.names.clone()),
-            Fact::new("Role", Some(role)),
-            Fact::new("Issuer", Some(self.issuer.clone())),
-            Fact::new("Serial", Some(self.serial_number.clone())),
-            Fact::new("Valid from", Some(self.not_before.clone())),
-            Fact::new("Valid until", Some(self.not_after.clone())),
-            Fact::new("Key", Some(self.key.clone())),
-            Fact::new("Key usage", Some(self.key_usage.join(", ")).filter(|usage| !usage.is_empty())),
-            Fact::new("Subject key ID", self.subject_key_id.clone()),
-            Fact::new("Authority key ID", self.authority_key_id.clone()),
-            Fact::new("SHA-256", Some(self.sha256.clone())),
+        output.labeled_values([
+            LabeledValue::new("Subject", Some(self.subject.clone())),
+            LabeledValue::list("Names", self.names.clone()),
+            LabeledValue::new("Role", Some(role)),
+            LabeledValue::new("Issuer", Some(self.issuer.clone())),
+            LabeledValue::new("Serial", Some(self.serial_number.clone())),
+            LabeledValue::new("Valid from", Some(self.not_before.clone())),
+            LabeledValue::new("Valid until", Some(self.not_after.clone())),
+            LabeledValue::new("Key", Some(self.key.clone())),
+            LabeledValue::new("Key usage", Some(self.key_usage.join(", ")).filter(|usage| !usage.is_empty())),
+            LabeledValue::new("Subject key ID", self.subject_key_id.clone()),
+            LabeledValue::new("Authority key ID", self.authority_key_id.clone()),
+            LabeledValue::new("SHA-256", Some(self.sha256.clone())),
         ])
     }
 }

@@ -13,7 +13,7 @@ use crate::cli::{
     client::Client,
     error::CliError,
     issuance,
-    namespace::scope::{ServiceArg, is_identity_listed, outside_namespace},
+    namespace::scope::{ServiceArg, is_identity_in_selected_namespace, outside_namespace},
     output::{Format, Output, or_dash, visible},
 };
 
@@ -70,14 +70,14 @@ pub struct LeafRevokeArgs {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Leaves {
-    leaves: Vec<Leaf>,
+struct LeafListResponse {
+    leaves: Vec<LeafListEntry>,
     is_cut: bool,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Leaf {
+struct LeafListEntry {
     serial_number: String,
     identity: String,
     grant: String,
@@ -90,7 +90,7 @@ struct Leaf {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Revoked {
+struct RevocationEntry {
     serial_number: String,
     until: String,
     reason: String,
@@ -119,7 +119,7 @@ pub(crate) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Ou
     if output.format() == Format::Json {
         return output.json(&answer["Leaves"]);
     }
-    let found: Leaves = client.typed(LEAVES, &answer)?;
+    let found: LeafListResponse = client.typed(LEAVES, &answer)?;
     let rows = found.leaves.into_iter().map(|leaf| {
         let standing = match (leaf.revoked, leaf.superseded) {
             (true, _) => "revoked",
@@ -155,14 +155,16 @@ pub(crate) async fn revoke(
         (Some(serial), ..) => revoke_one(serial, arguments, client, output).await,
         (None, Some(id), _) => {
             let id = id.to_string();
-            if !is_identity_listed(&id, client) {
+            if !is_identity_in_selected_namespace(&id, client) {
                 return Err(outside_namespace(&id, client));
             }
             revoke_all(|record| record.identity == id, arguments, client, output).await
         }
         (None, None, accessor) => {
             let grant = Grant::Token(AccessorId(accessor.unwrap_or_default())).to_string();
-            let fits = |record: &IssuanceEntry| record.grant == grant && is_identity_listed(&record.identity, client);
+            let fits = |record: &IssuanceEntry| {
+                record.grant == grant && is_identity_in_selected_namespace(&record.identity, client)
+            };
             if let Some(namespace) = client.listed_namespace() {
                 output.note(&format!("only certificates in the namespace `{namespace}` are revoked"));
             }
@@ -180,12 +182,12 @@ async fn revoke_one(
 ) -> Result<(), CliError> {
     let leaf = if arguments.until.is_none() || client.listed_namespace().is_some() {
         let answer = client.read(LEAVES, &[("serial", serial.to_owned())]).await?;
-        client.typed::<Leaves>(LEAVES, &answer)?.leaves.into_iter().next()
+        client.typed::<LeafListResponse>(LEAVES, &answer)?.leaves.into_iter().next()
     } else {
         None
     };
     match (&leaf, client.selection().non_default()) {
-        (Some(leaf), _) if !is_identity_listed(&leaf.identity, client) => {
+        (Some(leaf), _) if !is_identity_in_selected_namespace(&leaf.identity, client) => {
             return Err(outside_namespace(&format!("the certificate of {}", visible(&leaf.identity)), client));
         }
         (None, Some(namespace)) => {
@@ -205,7 +207,10 @@ async fn revoke_one(
         return output.json(&confirmation.added_to(json!({ "Revoked": serial })));
     }
     let serial = visible(serial);
-    output.line(&format!("The certificate {serial} is revoked. The `authorize` endpoint rejects it {}.", confirmation.scope()))?;
+    output.line(&format!(
+        "The certificate {serial} is revoked. The `authorize` endpoint rejects it {}.",
+        confirmation.scope()
+    ))?;
     confirmation.print(output)?;
     output.line(
         "TLS peers that do not call `authorize` trust the certificate until it expires. An agent or `carrack leaf get --renew` replaces it within a minute, unless you delete its token.",
@@ -232,7 +237,9 @@ async fn revoke_all(
     if found.is_empty() {
         let within = client.listed_namespace().map(|name| format!(" for the namespace `{name}`")).unwrap_or_default();
         return Err(CliError::usage(
-            format!("this datacenter's issuance log has no unexpired leaf certificate with that identity or token{within}"),
+            format!(
+                "this datacenter's issuance log has no unexpired leaf certificate with that identity or token{within}"
+            ),
             "check with `carrack leaf list`, or run the command in the datacenter that issued the certificate",
         ));
     }
@@ -259,7 +266,7 @@ async fn revoke_all(
         let text = format!(
             "revoked {REVOKED_AT_ONCE_MAX} certificates, the limit for one command, and more may match; to revoke this many, revoke their issuers with `carrack ca revoke --issuer`"
         );
-        return Err(CliError::NotYet { text });
+        return Err(CliError::Pending { text });
     }
     output.line(
         "\nAgents and `leaf get --renew` replace their revoked certificates within a minute. Anyone who has the token can request new ones, so delete it if access should stop. TLS peers that do not call `authorize` trust the revoked certificates until they expire.",
@@ -273,7 +280,7 @@ pub(crate) async fn revoked(client: &Client, output: &mut Output<'_>) -> Result<
     if output.format() == Format::Json {
         return output.json(&answer);
     }
-    let revoked: Vec<Revoked> = client.typed(REVOCATIONS, &answer)?;
+    let revoked: Vec<RevocationEntry> = client.typed(REVOCATIONS, &answer)?;
     let rows = revoked.into_iter().map(|it| [it.serial_number, it.revoked_at, it.until, it.reason]);
     output.table(["Serial", "Revoked", "Expires", "Reason"], rows)
 }

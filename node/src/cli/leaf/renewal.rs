@@ -3,7 +3,7 @@
 
 use std::{error::Error, path::PathBuf, sync::Arc, time::Duration};
 
-use carrack_api::http::bodies::ca::Roots;
+use carrack_api::http::bodies::ca::RootsResponse;
 use carrack_authority::{
     id::Serial,
     key::Der,
@@ -16,13 +16,13 @@ use carrack_base::{
     jitter::spread,
     keys::secret::SecretKey,
     leaf_files::{
-        Access, CommandLine, Contents, FilesSettings, KeepError, KeptFiles, LeafFeed, Mode, Owner, SignalTo, Telling,
-        Troubles, copy_of,
+        CommandLine, FileAccess, LeafFeed, LeafFileContents, LeafFileProblems, LeafFileSettings, LeafFileUpdateError,
+        LeafFileWriter, Mode, Owner, ReloadHook, ReloadSignal, clone_key,
     },
-    system::{MachineClock, MachineEntropy},
+    system::{SystemClock, SystemEntropy},
     telemetry::hardening::harden_process,
 };
-use carrack_daemon::agent::leaf_cache::renewal_of;
+use carrack_daemon::agent::leaf_cache::renewal_time;
 use carrack_raft::{error_chain::find_cause, ports::WallClock};
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
@@ -40,12 +40,12 @@ const ROOTS: &str = "/v1/agent/connect/ca/roots";
 const REVOCATION: &str = "/v1/carrack/revocation";
 /// Maximum interval between checks whether renewal is due. It is bounded because the clock may jump or the host may
 /// suspend.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Minimum interval between checks whether renewal is due.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Delay before renewing a new certificate that is not under the active root. The server that signed it has not learned
 /// of the new root yet.
-const REST: Duration = Duration::from_secs(10);
+const STALE_ROOT_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The flags for automatic renewal.
 #[derive(Clone, Debug, Args)]
@@ -56,11 +56,17 @@ pub struct RenewalArgs {
     /// Command to run after the files are updated, such as 'nginx -s reload'. It is split at whitespace; quote
     /// arguments that contain spaces. No shell is used: for variables, pipes or &&, write sh -c '...'. The time limit
     /// is 60 s
-    #[arg(long, value_name = "COMMAND", requires = "renew", conflicts_with = "signal", help_heading = "Automatic renewal")]
+    #[arg(
+        long,
+        value_name = "COMMAND",
+        requires = "renew",
+        conflicts_with = "signal",
+        help_heading = "Automatic renewal"
+    )]
     pub exec: Option<CommandLine>,
     /// Signal to send after the files are updated, and the PID file of the target process, such as HUP:/run/nginx.pid
     #[arg(long, value_name = "SIGNAL:PIDFILE", requires = "renew", help_heading = "Automatic renewal")]
-    pub signal: Option<SignalTo>,
+    pub signal: Option<ReloadSignal>,
     /// Owner of the files; default: the current user
     #[arg(long, value_name = "USER[:GROUP]", requires = "renew", help_heading = "Automatic renewal")]
     pub owner: Option<Owner>,
@@ -79,17 +85,17 @@ pub(crate) async fn run(arguments: &LeafGetArgs, client: &Client) -> Result<(), 
     start_logs(&LogSettings { format: LogFormat::Auto, level: "info".into() })?;
     harden_process();
     let wanted = &arguments.renewal;
-    let command = wanted.exec.clone().map(Telling::Run);
-    let settings = FilesSettings {
+    let command = wanted.exec.clone().map(ReloadHook::Run);
+    let settings = LeafFileSettings {
         service: arguments.service.unresolved().clone(),
         directory: arguments.out.clone(),
-        access: Access { owner: wanted.owner.clone(), mode: wanted.mode.unwrap_or_default() },
-        telling: command.or_else(|| wanted.signal.clone().map(Telling::Signal)),
+        access: FileAccess { owner: wanted.owner.clone(), mode: wanted.mode.unwrap_or_default() },
+        telling: command.or_else(|| wanted.signal.clone().map(ReloadHook::Signal)),
         pkcs12_password_file: wanted.pkcs12_password_file.clone(),
     };
-    let troubles = Arc::<Troubles>::default();
-    let (clock, entropy) = (Arc::new(MachineClock), Arc::new(MachineEntropy));
-    let kept = KeptFiles { settings, troubles: troubles.clone(), clock, entropy };
+    let troubles = Arc::<LeafFileProblems>::default();
+    let (clock, entropy) = (Arc::new(SystemClock), Arc::new(SystemEntropy));
+    let kept = LeafFileWriter { settings, troubles: troubles.clone(), clock, entropy };
     let mut feed = ServerFeed {
         client,
         arguments,
@@ -101,16 +107,16 @@ pub(crate) async fn run(arguments: &LeafGetArgs, client: &Client) -> Result<(), 
     };
     let mut terminate = signal(SignalKind::terminate()).map_err(setup)?;
     tokio::select! {
-        error = kept.keep(&mut feed) => return Err(of_keeping(error)),
+        error = kept.run(&mut feed) => return Err(convert_renewal_error(error)),
         result = tokio::signal::ctrl_c() => result.map_err(setup)?,
         _ = terminate.recv() => {}
     }
-    troubles.text().map_or(Ok(()), |trouble| Err(CliError::NotFresh(trouble)))
+    troubles.text().map_or(Ok(()), |trouble| Err(CliError::Renewal(trouble)))
 }
 
-fn of_keeping(error: KeepError<CliError>) -> CliError {
+fn convert_renewal_error(error: LeafFileUpdateError<CliError>) -> CliError {
     match error {
-        KeepError::Feed(error) => error,
+        LeafFileUpdateError::Feed(error) => error,
         error => CliError::Setup { what: "the certificate files", source: error.into() },
     }
 }
@@ -120,7 +126,7 @@ struct ServerFeed<'a> {
     client: &'a Client,
     arguments: &'a LeafGetArgs,
     identity: Option<SpiffeId>,
-    held: Option<Held>,
+    held: Option<CurrentLeaf>,
     /// The key ID of the most recently seen active root.
     active: String,
     /// The roots that were last returned to the caller.
@@ -130,7 +136,7 @@ struct ServerFeed<'a> {
 }
 
 /// The current certificate and its private key.
-struct Held {
+struct CurrentLeaf {
     key: SecretKey,
     serial: Serial,
     leaf: Der,
@@ -142,15 +148,15 @@ struct Held {
     renew_at: Timestamp,
 }
 
-impl Held {
+impl CurrentLeaf {
     /// Returns the time at which renewal is due, given the key ID of the active root.
     fn due_at(&self, active: &str) -> Timestamp {
-        if self.root == active { self.renew_at } else { self.renew_at.min(self.signed_at.plus(REST)) }
+        if self.root == active { self.renew_at } else { self.renew_at.min(self.signed_at.plus(STALE_ROOT_RETRY_DELAY)) }
     }
 }
 
 impl ServerFeed<'_> {
-    async fn sign(&mut self) -> Result<Held, CliError> {
+    async fn sign(&mut self) -> Result<CurrentLeaf, CliError> {
         let identity = match &self.identity {
             Some(identity) => identity.clone(),
             None => self.identity.insert(self.arguments.identity(self.client).await?).clone(),
@@ -159,11 +165,14 @@ impl ServerFeed<'_> {
         let unusable = |why: String| CliError::Certificate { what: "the server's response".into(), why };
         let served = pem::decode_certificates(&served).map_err(|error| unusable(error.to_string()))?;
         let read = |der: &Der| CertificateFacts::read(der.as_bytes()).map_err(|error| unusable(error.to_string()));
-        let [leaf, chain @ ..] = served.as_slice() else { return Err(unusable("it contains no leaf certificate".into())) };
-        let issuer = chain.first().ok_or_else(|| unusable("the leaf certificate is not followed by its issuer".into()))?;
+        let [leaf, chain @ ..] = served.as_slice() else {
+            return Err(unusable("it contains no leaf certificate".into()));
+        };
+        let issuer =
+            chain.first().ok_or_else(|| unusable("the leaf certificate is not followed by its issuer".into()))?;
         let (facts, root) = (read(leaf)?, read(issuer)?.authority_key_id);
-        let now = MachineClock.now();
-        Ok(Held {
+        let now = SystemClock.now();
+        Ok(CurrentLeaf {
             key,
             serial: facts.serial,
             leaf: leaf.clone(),
@@ -171,7 +180,7 @@ impl ServerFeed<'_> {
             root: root.map(|root| root.to_string()).unwrap_or_default(),
             not_after: facts.not_after,
             signed_at: now,
-            renew_at: renewal_of(facts.not_before, facts.not_after, now, spread(&MachineEntropy)),
+            renew_at: renewal_time(facts.not_before, facts.not_after, now, spread(&SystemEntropy)),
         })
     }
 
@@ -184,9 +193,9 @@ impl ServerFeed<'_> {
     }
 
     /// Fetches the roots with a blocking query, which returns when they change or when renewal is due.
-    async fn roots(&self) -> Result<(Roots, Option<String>), CliError> {
-        let due = self.held.as_ref().map(|held| held.due_at(&self.active).since(MachineClock.now()));
-        let wait = due.unwrap_or(LOOK_AGAIN).clamp(PAUSE_MIN, LOOK_AGAIN);
+    async fn roots(&self) -> Result<(RootsResponse, Option<String>), CliError> {
+        let due = self.held.as_ref().map(|held| held.due_at(&self.active).since(SystemClock.now()));
+        let wait = due.unwrap_or(POLL_INTERVAL_MAX).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
         self.client.read_changed(ROOTS, self.known.as_deref(), wait).await
     }
 }
@@ -194,11 +203,11 @@ impl ServerFeed<'_> {
 impl LeafFeed for ServerFeed<'_> {
     type Error = CliError;
 
-    async fn next(&mut self) -> Result<Contents, CliError> {
+    async fn next(&mut self) -> Result<LeafFileContents, CliError> {
         loop {
             let (told, hash) = self.roots().await?;
             self.active = told.active_root_id;
-            let is_due = self.held.as_ref().is_none_or(|held| held.due_at(&self.active) <= MachineClock.now());
+            let is_due = self.held.as_ref().is_none_or(|held| held.due_at(&self.active) <= SystemClock.now());
             let is_due = is_due || self.is_revoked().await;
             if !is_due && hash == self.known {
                 continue;
@@ -206,16 +215,18 @@ impl LeafFeed for ServerFeed<'_> {
             if is_due {
                 self.held = Some(self.sign().await?);
             }
-            let unusable =
-                |error: pem::PemError| CliError::Certificate { what: "a root certificate".into(), why: error.to_string() };
+            let unusable = |error: pem::PemError| CliError::Certificate {
+                what: "a root certificate".into(),
+                why: error.to_string(),
+            };
             let roots = told.roots.iter().map(|root| pem::decode_certificates(&root.root_cert));
             let roots = roots.collect::<Result<Vec<_>, _>>().map_err(unusable)?.concat();
             self.known = hash;
             // A new cross-signed certificate changes the response but not the files.
             let Some(held) = self.held.as_ref().filter(|_| is_due || roots != self.roots) else { continue };
-            let (key, leaf, chain) = (copy_of(&held.key), held.leaf.clone(), held.chain.clone());
+            let (key, leaf, chain) = (clone_key(&held.key), held.leaf.clone(), held.chain.clone());
             self.roots.clone_from(&roots);
-            return Ok(Contents { key, leaf, chain, roots, not_after: held.not_after });
+            return Ok(LeafFileContents { key, leaf, chain, roots, not_after: held.not_after });
         }
     }
 
@@ -223,10 +234,10 @@ impl LeafFeed for ServerFeed<'_> {
     ///
     /// This is consulted only until the first certificate arrives. After that the settings are known to work, so every
     /// error is retried.
-    fn passes(error: &CliError) -> bool {
+    fn is_transient(error: &CliError) -> bool {
         match error {
-            CliError::Unreachable { source, .. } => !source.is_builder() && !is_of_settings(source),
-            CliError::NotYet { .. } => true,
+            CliError::Unreachable { source, .. } => !source.is_builder() && !is_configuration_error(source),
+            CliError::Pending { .. } => true,
             CliError::Refused { status, .. } => *status == 429 || *status >= 500,
             _ => false,
         }
@@ -238,7 +249,7 @@ impl LeafFeed for ServerFeed<'_> {
 ///
 /// An expired or not yet valid certificate does not count. It indicates clock skew, which is usually corrected shortly
 /// after boot.
-fn is_of_settings(error: &(dyn Error + 'static)) -> bool {
+fn is_configuration_error(error: &(dyn Error + 'static)) -> bool {
     use rustls::CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
     match find_cause(error) {
         Some(rustls::Error::InvalidCertificate(invalid)) => {
@@ -268,8 +279,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_wrong_setting_ends_the_command_and_a_server_that_is_away_does_not() {
-        assert!(!ServerFeed::passes(&refusal(Some("a\nb")).await), "no header has a line end");
-        assert!(ServerFeed::passes(&refusal(Some("a")).await));
+        assert!(!ServerFeed::is_transient(&refusal(Some("a\nb")).await), "no header has a line end");
+        assert!(ServerFeed::is_transient(&refusal(Some("a")).await));
         let tls = |error: rustls::Error| io::Error::other(io::Error::new(io::ErrorKind::InvalidData, error));
         for (error, is_wrong) in [
             (tls(CertificateError::UnknownIssuer.into()), true),
@@ -280,7 +291,7 @@ mod tests {
             (io::Error::other("invalid HTTP version parsed"), true),
             (io::ErrorKind::ConnectionRefused.into(), false),
         ] {
-            assert_eq!(is_of_settings(&error), is_wrong, "{error}");
+            assert_eq!(is_configuration_error(&error), is_wrong, "{error}");
         }
     }
 }

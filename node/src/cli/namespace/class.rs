@@ -47,7 +47,7 @@ pub(crate) enum NamespaceClass {
 use NamespaceClass::{DatacenterWide, Scoped, Shared};
 
 impl NamespaceClass {
-    pub(crate) fn of(command: &Command) -> Self {
+    pub(crate) fn for_command(command: &Command) -> Self {
         match command {
             Command::Dev(_) | Command::Server(_) => DatacenterWide,
             Command::Agent(arguments) => match &arguments.command {
@@ -102,12 +102,12 @@ impl NamespaceClass {
             | Command::Proxy(_)
             | Command::Envoy(EnvoyCommand::Bootstrap(_))
             | Command::Issuance(IssuanceCommand::Export(_)) => Scoped,
-            Command::Ca(command) => Self::of_ca(command),
-            Command::Acl(command) => Self::of_acl(command),
+            Command::Ca(command) => Self::for_ca_command(command),
+            Command::Acl(command) => Self::for_acl_command(command),
         }
     }
 
-    fn of_ca(command: &CaCommand) -> Self {
+    fn for_ca_command(command: &CaCommand) -> Self {
         match command {
             CaCommand::Status { probes, .. } if !probes.is_empty() => Scoped,
             CaCommand::Config { changes, plan, .. } if changes.is_empty() || *plan => Shared,
@@ -131,7 +131,7 @@ impl NamespaceClass {
         }
     }
 
-    const fn of_acl(command: &AclCommand) -> Self {
+    const fn for_acl_command(command: &AclCommand) -> Self {
         match command {
             AclCommand::Bootstrap { .. }
             | AclCommand::AuthMethod(

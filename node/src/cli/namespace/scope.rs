@@ -2,7 +2,7 @@
 //!
 //! Servers use the canonical form, in which a bare `web` always means `default/web`. On the command line, a bare name
 //! belongs to the user's namespace: the one from `--namespace` or the environment, otherwise the token's.
-//! [`ServiceArg`] and [`Spelling`] convert between the two forms.
+//! [`ServiceArg`] and [`ServiceNameFormat`] convert between the two forms.
 
 use std::{fmt, str::FromStr};
 
@@ -126,7 +126,7 @@ async fn token_namespace(client: &Client) -> Result<Name, CliError> {
 
 /// How human-readable output prints services of the `default` namespace. Other services always include their namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Spelling {
+pub(crate) enum ServiceNameFormat {
     /// `web`, for users whose namespace is `default`.
     #[default]
     Bare,
@@ -134,7 +134,7 @@ pub(crate) enum Spelling {
     Qualified,
 }
 
-impl Spelling {
+impl ServiceNameFormat {
     /// Returns the name format for this user. Looks up the token's namespace if none was selected.
     pub(crate) async fn for_user(client: &Client) -> Self {
         let selection = client.selection();
@@ -175,15 +175,17 @@ impl Spelling {
 
 /// Returns whether a canonical service name is in the selected namespace. Always true if no single namespace is
 /// selected.
-pub(crate) fn is_listed(service: &str, client: &Client) -> bool {
+pub(crate) fn is_in_selected_namespace(service: &str, client: &Client) -> bool {
     let own = service.split_once('/').map_or(DEFAULT_NAMESPACE, |(namespace, _)| namespace);
     client.listed_namespace().is_none_or(|namespace| namespace.as_str() == own)
 }
 
-/// Like [`is_listed`], for the identity in a certificate. Identities that are not services count as `default`.
-pub(crate) fn is_identity_listed(identity: &str, client: &Client) -> bool {
+/// Like [`is_in_selected_namespace`], for the identity in a certificate. Identities that are not services count as `default`.
+pub(crate) fn is_identity_in_selected_namespace(identity: &str, client: &Client) -> bool {
     match identity.parse() {
-        Ok(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => is_listed(service.as_str(), client),
+        Ok(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => {
+            is_in_selected_namespace(service.as_str(), client)
+        }
         Ok(_) | Err(_) => client.selection().non_default().is_none(),
     }
 }

@@ -4,12 +4,12 @@ use std::fmt;
 
 use carrack_authority::spiffe::Name;
 
-use crate::cli::{client::connection::normalised, error::CliError, namespace::scope::ServiceArg};
+use crate::cli::{client::connection::normalize_address, error::CliError, namespace::scope::ServiceArg};
 
 /// Maximum number of workloads. Every workload connects to every other, and this limit keeps a round under two seconds.
 pub const WORKLOADS_MAX: usize = 16;
 /// The usage hint for a malformed target.
-const FORM: &str = "use SERVICE@AGENT_URL, for example web@http://127.0.0.1:8500";
+const USAGE_HINT: &str = "use SERVICE@AGENT_URL, for example web@http://127.0.0.1:8500";
 
 /// A service to probe, and the agent that supplies its certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,9 +28,9 @@ impl Target {
     pub fn parse(text: &str) -> Result<Self, CliError> {
         let (service, agent) = text
             .split_once('@')
-            .ok_or_else(|| CliError::usage(format!("the probe target `{text}` has no agent address"), FORM))?;
-        let service = service.parse::<ServiceArg>().map_err(|error| CliError::usage(error.to_string(), FORM))?;
-        Ok(Self { service, agent: normalised(agent, false)? })
+            .ok_or_else(|| CliError::usage(format!("the probe target `{text}` has no agent address"), USAGE_HINT))?;
+        let service = service.parse::<ServiceArg>().map_err(|error| CliError::usage(error.to_string(), USAGE_HINT))?;
+        Ok(Self { service, agent: normalize_address(agent, false)? })
     }
 
     /// Parses a list of targets, skipping empty entries. The result must be empty or have at least two targets.

@@ -10,7 +10,7 @@ use axum::{
     routing::get,
 };
 use carrack_api::http::response::CONTENT_HASH;
-use carrack_base::system::MachineClock;
+use carrack_base::system::SystemClock;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     KeyUsagePurpose, SanType,
@@ -135,24 +135,24 @@ async fn leaf_of(State(agent): State<Agent>, Path(service): Path<String>, Query(
 }
 
 /// Looks until it is so, and answers what was seen then.
-async fn until(prober: &Prober, is_so: impl Fn(&Seen) -> bool) -> Seen {
+async fn until(prober: &Prober, is_so: impl Fn(&ProbeResults) -> bool) -> ProbeResults {
     let looks = async {
         loop {
-            let seen = prober.seen();
+            let seen = prober.results();
             if is_so(&seen) {
                 return seen;
             }
             sleep(LOOK).await;
         }
     };
-    timeout(PATIENCE, looks).await.unwrap_or_else(|_| panic!("it is not so: {:?}", prober.seen()))
+    timeout(PATIENCE, looks).await.unwrap_or_else(|_| panic!("it is not so: {:?}", prober.results()))
 }
 
 #[tokio::test]
 async fn workloads_connect_until_a_bundle_lacks_a_root_and_again_when_it_has_it() {
     let (ca, other) = (Ca::new(), Ca::new());
     let (one, two) = (Agent::start(ca.leaf("web"), &[&ca]).await, Agent::start(ca.leaf("api"), &[&ca]).await);
-    let prober = Prober::start(vec![one.workload("web"), two.workload("api")], Arc::new(MachineClock));
+    let prober = Prober::start(vec![one.workload("web"), two.workload("api")], Arc::new(SystemClock));
     prober.wait_for_round(PATIENCE).await;
     let seen = until(&prober, |seen| seen.shaken >= 4).await;
     assert_eq!((seen.failed, seen.failures.len(), seen.troubles.len()), (0, 0, 0), "{seen:?}");
@@ -171,14 +171,14 @@ async fn workloads_connect_until_a_bundle_lacks_a_root_and_again_when_it_has_it(
 
     // A leaf under the other root, and bundles with both: as after the activation of a root.
     [&one, &two].iter().for_each(|agent| agent.trust(&[&ca, &other]));
-    let (shaken, before) = (prober.seen().shaken, ca.leaf("web"));
+    let (shaken, before) = (prober.results().shaken, ca.leaf("web"));
     until(&prober, |seen| seen.shaken > shaken + 4).await;
     one.answers.send_modify(|answers| answers.leaf = other.leaf("web"));
     assert_ne!(one.answers.borrow().leaf, before);
-    let shaken = prober.seen().shaken;
+    let shaken = prober.results().shaken;
     until(&prober, |seen| seen.shaken > shaken + 4).await;
     // Only who follows the new leaf notices that the root of before is gone.
-    let failed = prober.seen().failed;
+    let failed = prober.results().failed;
     [&one, &two].iter().for_each(|agent| agent.trust(&[&ca]));
     until(&prober, |seen| seen.failed > failed).await;
     prober.stop().await;
@@ -189,7 +189,7 @@ async fn workloads_connect_until_a_bundle_lacks_a_root_and_again_when_it_has_it(
 async fn a_workload_of_another_trust_domain_or_with_the_leaf_of_another_service_is_refused() {
     let ca = Ca::new();
     let (one, two) = (Agent::start(ca.leaf("web"), &[&ca]).await, Agent::start(ca.leaf("db"), &[&ca]).await);
-    let prober = Prober::start(vec![one.workload("web"), two.workload("api")], Arc::new(MachineClock));
+    let prober = Prober::start(vec![one.workload("web"), two.workload("api")], Arc::new(SystemClock));
     let seen = until(&prober, |seen| seen.failed >= 2).await;
     assert_eq!(seen.shaken, 0);
     let why = "the service api was expected, and the leaf is that of spiffe://example.org/ns/default/dc/dc1/svc/db";
@@ -205,11 +205,11 @@ async fn a_workload_of_another_trust_domain_or_with_the_leaf_of_another_service_
 async fn an_agent_that_gives_no_leaf_is_told_with_its_reason_and_nothing_is_counted() {
     let ca = Ca::new();
     let agent = Agent::start(ca.leaf("web"), &[&ca]).await;
-    let prober = Prober::start(vec![agent.workload("web"), agent.workload("forbidden")], Arc::new(MachineClock));
+    let prober = Prober::start(vec![agent.workload("web"), agent.workload("forbidden")], Arc::new(SystemClock));
     let seen = until(&prober, |seen| !seen.troubles.is_empty()).await;
     assert!(seen.troubles[0].starts_with(&format!("forbidden@http://{}: ", agent.address)), "{seen:?}");
     assert!(seen.troubles[0].contains("with status 403: Permission denied"), "{seen:?}");
     // It is known that this pair cannot have its turn: nobody waits for it.
     prober.wait_for_round(PATIENCE).await;
-    assert_eq!((prober.seen().shaken, prober.seen().failed), (0, 0));
+    assert_eq!((prober.results().shaken, prober.results().failed), (0, 0));
 }

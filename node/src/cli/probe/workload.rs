@@ -6,13 +6,13 @@ use std::{
     time::Duration,
 };
 
-use carrack_api::http::bodies::ca::Roots;
+use carrack_api::http::bodies::ca::RootsResponse;
 use carrack_authority::spiffe::TrustDomain;
 use carrack_base::{
-    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory, server_keys::ServerCredential},
     tls::workload::Workload,
 };
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use tokio::{task::JoinSet, time::sleep};
 use zeroize::Zeroizing;
@@ -30,15 +30,15 @@ const PAUSE: Duration = Duration::from_millis(20);
 const RETRY: Duration = Duration::from_millis(500);
 
 /// A workload whose certificate and trust bundle are being watched.
-pub(super) struct Followed {
+pub(super) struct WatchedWorkload {
     target: Target,
-    told: Mutex<Told>,
+    told: Mutex<WorkloadState>,
 }
 
 #[derive(Default)]
-struct Told {
-    leaf: Option<Leaf>,
-    roots: Option<Roots>,
+struct WorkloadState {
+    leaf: Option<AgentLeafResponse>,
+    roots: Option<RootsResponse>,
     /// The TLS configuration built from `leaf` and `roots`.
     workload: Option<Arc<Workload>>,
     leaf_trouble: Option<String>,
@@ -50,7 +50,7 @@ struct Told {
 /// An agent's response to a leaf certificate request.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Leaf {
+struct AgentLeafResponse {
     #[serde(rename = "CertPEM")]
     cert_pem: String,
     #[serde(rename = "PrivateKeyPEM", deserialize_with = "wiped")]
@@ -61,7 +61,7 @@ fn wiped<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Zeroizing<String>
     String::deserialize(deserializer).map(Zeroizing::new)
 }
 
-impl Followed {
+impl WatchedWorkload {
     /// Starts watching a workload's certificate and trust bundle through a client for its agent.
     pub(super) fn start(target: Target, client: Client, tasks: &mut JoinSet<()>) -> Arc<Self> {
         let leaf_path = format!("{LEAF}/{}", target.service().unresolved().local());
@@ -72,9 +72,9 @@ impl Followed {
         };
         let (followed, client) = (Arc::new(Self { target, told: Mutex::default() }), Arc::new(client));
         let (of_roots, asking) = (followed.clone(), client.clone());
-        tasks.spawn(async move { of_roots.follow(&asking, ROOTS, Told::take_roots).await });
+        tasks.spawn(async move { of_roots.watch_route(&asking, ROOTS, WorkloadState::update_roots).await });
         let of_leaf = followed.clone();
-        tasks.spawn(async move { of_leaf.follow(&client, &leaf_path, Told::take_leaf).await });
+        tasks.spawn(async move { of_leaf.watch_route(&client, &leaf_path, WorkloadState::update_leaf).await });
         followed
     }
 
@@ -84,29 +84,34 @@ impl Followed {
 
     /// Returns the workload's TLS configuration, or `None` until it has both a certificate and a trust bundle.
     pub(super) fn workload(&self) -> Option<Arc<Workload>> {
-        self.told(|told| told.workload.clone())
+        self.with_state(|told| told.workload.clone())
     }
 
     /// Returns the error that prevents the workload from getting or updating its certificate or trust bundle, if any.
-    pub(super) fn trouble(&self) -> Option<String> {
-        let trouble = self.told(|told| {
+    pub(super) fn error(&self) -> Option<String> {
+        let trouble = self.with_state(|told| {
             let troubles = [&told.leaf_trouble, &told.roots_trouble, &told.unusable];
             troubles.into_iter().flatten().next().cloned()
         });
         trouble.map(|why| format!("{}: {why}", self.target))
     }
 
-    fn told<T>(&self, look: impl FnOnce(&mut Told) -> T) -> T {
+    fn with_state<T>(&self, look: impl FnOnce(&mut WorkloadState) -> T) -> T {
         look(&mut self.told.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    async fn follow<T: DeserializeOwned>(&self, client: &Client, path: &str, take: fn(&mut Told, Result<T, String>)) {
+    async fn watch_route<T: DeserializeOwned>(
+        &self,
+        client: &Client,
+        path: &str,
+        take: fn(&mut WorkloadState, Result<T, String>),
+    ) {
         let mut known = None;
         loop {
             let pause = match client.read_changed(path, known.as_deref(), WAIT).await {
                 Ok((answer, hash)) => {
                     let is_new = hash.is_some() && hash != known;
-                    self.told(|told| take(told, Ok(answer)));
+                    self.with_state(|told| take(told, Ok(answer)));
                     known = hash;
                     if is_new { PAUSE } else { RETRY }
                 }
@@ -114,7 +119,7 @@ impl Followed {
                     // Forget the hash so that the next query returns immediately, even with unchanged content, and
                     // clears the error.
                     known = None;
-                    self.told(|told| take(told, Err(chain_of(&error))));
+                    self.with_state(|told| take(told, Err(format_chain(&error))));
                     RETRY
                 }
             };
@@ -123,23 +128,23 @@ impl Followed {
     }
 }
 
-impl Told {
-    fn take_leaf(&mut self, answer: Result<Leaf, String>) {
+impl WorkloadState {
+    fn update_leaf(&mut self, answer: Result<AgentLeafResponse, String>) {
         self.leaf_trouble = match answer {
             Ok(leaf) => {
                 self.leaf = Some(leaf);
-                self.unusable = self.make().err();
+                self.unusable = self.rebuild().err();
                 None
             }
             Err(why) => Some(why),
         };
     }
 
-    fn take_roots(&mut self, answer: Result<Roots, String>) {
+    fn update_roots(&mut self, answer: Result<RootsResponse, String>) {
         self.roots_trouble = match answer {
             Ok(roots) => {
                 self.roots = Some(roots);
-                self.unusable = self.make().err();
+                self.unusable = self.rebuild().err();
                 None
             }
             Err(why) => Some(why),
@@ -147,11 +152,11 @@ impl Told {
     }
 
     /// Rebuilds the TLS configuration. On error, the previous configuration stays in use.
-    fn make(&mut self) -> Result<(), String> {
+    fn rebuild(&mut self) -> Result<(), String> {
         let (Some(leaf), Some(roots)) = (&self.leaf, &self.roots) else { return Ok(()) };
-        let text = |error: &dyn std::error::Error| chain_of(error);
+        let text = |error: &dyn std::error::Error| format_chain(error);
         let trust_domain = roots.trust_domain.parse::<TrustDomain>().map_err(|error| text(&error))?;
-        let key = AwsLcKeyMaker.import(&leaf.private_key_pem).map_err(|error| text(&error))?;
+        let key = AwsLcKeyFactory.import(&leaf.private_key_pem).map_err(|error| text(&error))?;
         let credential = ServerCredential { key, chain_pem: leaf.cert_pem.clone() };
         let bundle: String = roots.roots.iter().map(|root| format!("{}\n", root.root_cert.trim_end())).collect();
         let workload = Workload::new(credential, &bundle, trust_domain).map_err(|error| text(&error))?;

@@ -11,8 +11,8 @@ use carrack_daemon::proxy::{Upstream, UpstreamTarget};
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
-use self::clusters::{Endpoints, by_http_2, keepalive_socket_options};
-use super::mesh_args::PlaceArgs;
+use self::clusters::{Endpoints, keepalive_socket_options, with_http2};
+use super::mesh_args::MeshArgs;
 use crate::cli::{
     error::CliError,
     namespace::scope::{NamespaceSelection, ServiceArg},
@@ -24,7 +24,7 @@ const PROGRAM: &str = "local_program";
 /// The cluster for gRPC requests to the local application.
 const GRPC_PROGRAM: &str = "local_program_grpc";
 /// Idle timeout for HTTP streams. It matches the default idle timeout of Envoy's TCP proxy.
-const SILENT_FOR: &str = "3600s";
+const STREAM_IDLE_TIMEOUT: &str = "3600s";
 /// Maximum amount of client data that Envoy buffers while it connects to the application. Beyond that, Envoy stops
 /// reading until the connection is established.
 const EARLY_DATA_BYTES_MAX: u32 = 64 * 1024;
@@ -51,7 +51,8 @@ pub enum Protocol {
 /// Help for `--listen`. The inbound listener is exposed to the network, so it is omitted if the user specifies only
 /// upstreams.
 const LISTEN_HELP: &str = "Address on which to accept mTLS connections from other services [default: 0.0.0.0:8443, or no listener if only --upstream is given]";
-const TO_HELP: &str = "Address of the local application, to which the proxy forwards traffic in plaintext [default: 127.0.0.1:8080]";
+const TO_HELP: &str =
+    "Address of the local application, to which the proxy forwards traffic in plaintext [default: 127.0.0.1:8080]";
 
 /// The arguments of `carrack envoy bootstrap`.
 #[derive(Clone, Debug, Args)]
@@ -62,7 +63,7 @@ pub struct BootstrapArgs {
     pub service: ServiceArg,
     /// The proxy's listener, upstreams and agent socket.
     #[command(flatten)]
-    pub place: PlaceArgs,
+    pub place: MeshArgs,
     /// Protocol of the application behind the proxy
     #[arg(long, value_enum, default_value = "http")]
     pub protocol: Protocol,
@@ -112,7 +113,7 @@ fn listener(name: &str, address: SocketAddr, filter_chain: &Value) -> Value {
 
 /// Returns an upstream's name in Envoy's configuration and metrics. The name is based on the service, plus the listen
 /// address if several upstreams would otherwise share it.
-fn name_of(upstream: &Upstream, all: &[Upstream]) -> String {
+fn upstream_name(upstream: &Upstream, all: &[Upstream]) -> String {
     let name = |upstream: &Upstream| match &upstream.target {
         UpstreamTarget::Service(service) => format!("upstream_{}", service.as_str().replace('/', "_")),
         UpstreamTarget::Id(id) => {
@@ -127,7 +128,7 @@ fn name_of(upstream: &Upstream, all: &[Upstream]) -> String {
     }
 }
 
-fn asked_of_agent() -> Value {
+fn agent_grpc_service() -> Value {
     json!({ "envoy_grpc": { "cluster_name": AGENT }, "timeout": "5s" })
 }
 
@@ -203,7 +204,7 @@ impl BootstrapArgs {
         let mut listeners = Vec::new();
         let mut clusters = vec![agent(&place.socket(environment)?.display().to_string())];
         if self.has_inbound_listener() {
-            let program = Endpoints::of_program(place.to.as_deref().unwrap_or("127.0.0.1:8080"));
+            let program = Endpoints::for_program(place.to.as_deref().unwrap_or("127.0.0.1:8080"));
             listeners.push(self.inbound(
                 service,
                 place.listen.unwrap_or_else(|| ([0, 0, 0, 0], 8443).into()),
@@ -211,11 +212,11 @@ impl BootstrapArgs {
             ));
             clusters.push(program.cluster(PROGRAM));
             if self.protocol == Protocol::Http {
-                clusters.push(by_http_2(program.cluster(GRPC_PROGRAM), json!({})));
+                clusters.push(with_http2(program.cluster(GRPC_PROGRAM), json!({})));
             }
         }
         for upstream in &upstreams {
-            let (name, endpoints) = (name_of(upstream, &upstreams), Endpoints::of_upstream(&upstream.remotes));
+            let (name, endpoints) = (upstream_name(upstream, &upstreams), Endpoints::for_upstream(&upstream.remotes));
             let filter_chain = json!({ "filters": [tcp_proxy(&name, &name, &endpoints, false)] });
             listeners.push(listener(&name, upstream.listen, &filter_chain));
             let mut cluster = endpoints.cluster(&name);
@@ -255,7 +256,7 @@ impl BootstrapArgs {
             Protocol::Http => vec![http(program)],
             Protocol::Tcp => {
                 let asked = json!({
-                    "stat_prefix": "inbound", "grpc_service": asked_of_agent(), "transport_api_version": "V3", "include_peer_certificate": true,
+                    "stat_prefix": "inbound", "grpc_service": agent_grpc_service(), "transport_api_version": "V3", "include_peer_certificate": true,
                 });
                 let kind = "envoy.extensions.filters.network.ext_authz.v3.ExtAuthz";
                 // The `ext_authz` network filter checks a connection only when the client first sends data, and never
@@ -278,13 +279,13 @@ fn agent(socket: &str) -> Value {
         "connect_timeout": "1s",
         "load_assignment": { "cluster_name": AGENT, "endpoints": [{ "lb_endpoints": [{ "endpoint": endpoint }] }] },
     });
-    by_http_2(cluster, json!({ "connection_keepalive": { "interval": "30s", "timeout": "5s" } }))
+    with_http2(cluster, json!({ "connection_keepalive": { "interval": "30s", "timeout": "5s" } }))
 }
 
 /// Builds the HTTP connection manager, which normalizes each request's path and authorizes the request with the agent.
 fn http(program: &Endpoints<'_>) -> Value {
     let asked = json!({
-        "grpc_service": asked_of_agent(),
+        "grpc_service": agent_grpc_service(),
         "transport_api_version": "V3",
         "include_peer_certificate": true,
         "encode_raw_headers": true,
@@ -295,7 +296,7 @@ fn http(program: &Endpoints<'_>) -> Value {
     let asked = extension("envoy.filters.http.ext_authz", "envoy.extensions.filters.http.ext_authz.v3.ExtAuthz", asked);
     let router = extension("envoy.filters.http.router", "envoy.extensions.filters.http.router.v3.Router", json!({}));
     let route = |cluster: &str| {
-        let mut route = json!({ "cluster": cluster, "timeout": "0s", "idle_timeout": SILENT_FOR });
+        let mut route = json!({ "cluster": cluster, "timeout": "0s", "idle_timeout": STREAM_IDLE_TIMEOUT });
         program.add_request_retries(&mut route);
         route
     };

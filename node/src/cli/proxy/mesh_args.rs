@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, str::FromStr};
 
 use carrack_authority::spiffe::{DEFAULT_NAMESPACE, Name};
-use carrack_base::config::agent::path_of_socket;
+use carrack_base::config::agent::socket_path;
 use carrack_daemon::proxy::{Upstream, UpstreamTarget, has_port};
 use clap::Args;
 
@@ -20,7 +20,7 @@ const SOCKET: &str = "/run/carrack/agent.sock";
 
 /// A sidecar proxy's inbound listener, upstreams and agent socket.
 #[derive(Clone, Debug, Args)]
-pub struct PlaceArgs {
+pub struct MeshArgs {
     /// Address on which to accept mTLS connections from other services
     #[arg(long, value_name = "IP:PORT")]
     pub listen: Option<SocketAddr>,
@@ -63,7 +63,7 @@ fn host_with_port(text: &str) -> Result<String, &'static str> {
     has_port(text).then(|| text.to_owned()).ok_or("expected HOST:PORT, such as 127.0.0.1:8080 or localhost:8080")
 }
 
-impl PlaceArgs {
+impl MeshArgs {
     /// Returns the upstreams with canonical service names.
     pub(crate) fn resolve_upstreams(&self, selection: &NamespaceSelection) -> Result<Vec<Upstream>, CliError> {
         let resolve = |typed: &UpstreamArg| {
@@ -102,10 +102,13 @@ impl PlaceArgs {
     pub(crate) fn socket(&self, environment: &BTreeMap<String, String>) -> Result<PathBuf, CliError> {
         let given = self.socket.as_ref().or_else(|| environment.get(SOCKET_VARIABLE)).filter(|text| !text.is_empty());
         let text = given.map_or(SOCKET, String::as_str);
-        let path = path_of_socket(text);
+        let path = socket_path(text);
         if !path.is_absolute() {
             let what = format!("the agent's socket `{text}` is not an absolute path");
-            return Err(CliError::usage(what, "use an absolute path such as /run/carrack/agent.sock, or a URI such as unix:///run/carrack/agent.sock"));
+            return Err(CliError::usage(
+                what,
+                "use an absolute path such as /run/carrack/agent.sock, or a URI such as unix:///run/carrack/agent.sock",
+            ));
         }
         Ok(path.into())
     }
@@ -117,7 +120,7 @@ mod tests {
 
     #[test]
     fn the_socket_is_a_path_or_an_address_as_spiffe_has_it() {
-        let place = |socket: Option<&str>| PlaceArgs {
+        let place = |socket: Option<&str>| MeshArgs {
             listen: None,
             to: None,
             upstreams: Vec::new(),

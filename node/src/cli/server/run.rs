@@ -10,20 +10,20 @@ use std::{
 use carrack_authority::spiffe::Name;
 use carrack_base::{
     config::{LogFormat, LogSettings, Source, log_level},
-    open_files::OpenFiles,
+    open_files::OpenFileLimit,
     telemetry::{hardening::harden_process, logs},
 };
 use carrack_daemon::{
     proxy::{self, ProxyOptions, ProxyPorts},
     server::ServerPorts,
 };
-use carrack_startup::{Agent, AgentPorts, Server, Start, StartError};
+use carrack_startup::{Agent, AgentPorts, Server, StartError, StartMode};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::timeout;
 
 use super::{
     DevArgs, ServerArgs,
-    signals::{Ends, HangUps, Reloaded},
+    signals::{ConfigReloader, ReloadSignal, ShutdownSignals},
 };
 use crate::cli::{
     agent::{AgentArgs, AgentLogin},
@@ -35,40 +35,40 @@ use crate::cli::{
 
 /// How long the first server waits for its datacenter to initialize before it logs the errors. Initialization continues
 /// afterwards.
-const BEGIN_WITHIN: Duration = Duration::from_secs(20);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs a server until SIGINT or SIGTERM.
 pub(crate) fn server(arguments: &ServerArgs, output: &mut (dyn Write + Send)) -> Result<(), CliError> {
     let (loaded, start) = arguments.resolve()?;
-    let reloaded = Reloaded { started: loaded.clone(), read: &|| arguments.reload(), log: |config| &config.log };
+    let reloaded = ConfigReloader { started: loaded.clone(), read: &|| arguments.reload(), log: |config| &config.log };
     start_logs(&loaded.config.log)?;
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
     harden_process();
-    OpenFiles::raise();
+    OpenFileLimit::raise();
     runtime()?.block_on(async {
-        let hang_ups = HangUps::new().map_err(|source| setup("the signal handlers", source))?;
-        let is_first = matches!(start, Start::Bootstrap);
-        let ports = ServerPorts::of_machine().map_err(|source| setup("the signing threads", source))?;
+        let hang_ups = ReloadSignal::new().map_err(|source| setup("the signal handlers", source))?;
+        let is_first = matches!(start, StartMode::Bootstrap);
+        let ports = ServerPorts::for_host().map_err(|source| setup("the signing threads", source))?;
         // Persist an address that was derived from the join token, because later starts may not have the token.
-        let found =
-            (loaded.source("advertise.address") == Source::Found).then(|| loaded.config.advertise.raft.host.clone());
-        let creates_datacenter = matches!(start, Start::Bootstrap | Start::BootstrapSecondary(_));
+        let found = (loaded.source("advertise.address") == Source::JoinToken)
+            .then(|| loaded.config.advertise.raft.host.clone());
+        let creates_datacenter = matches!(start, StartMode::Bootstrap | StartMode::BootstrapSecondary(_));
         let server = Server::start(loaded.config.clone(), start, ports).await?;
         let data = &server.context().data;
         match found {
             Some(address) => data.remember_address(&address).map_err(StartError::Data)?,
-            None if loaded.is_given("advertise.address") => data.forget_address().map_err(StartError::Data)?,
+            None if loaded.is_explicitly_set("advertise.address") => data.forget_address().map_err(StartError::Data)?,
             None => {}
         }
         let warnings = tokio::spawn(ignored_settings::warn(loaded, server.context().clone(), creates_datacenter));
         if is_first {
-            wait_for_beginning(&server).await;
+            wait_for_bootstrap(&server).await;
         }
-        let ends = Ends::new().map_err(|source| setup("the signal handlers", source))?;
+        let ends = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
         announce(&server, is_first, output)?;
-        hang_ups.until_stopped(ends, &reloaded).await;
+        hang_ups.reload_until_shutdown(ends, &reloaded).await;
         tracing::info!("stopping");
         warnings.abort();
         server.stop().await;
@@ -83,7 +83,8 @@ pub(in crate::cli) fn agent(
     output: &mut (dyn Write + Send),
 ) -> Result<(), CliError> {
     let (loaded, options) = arguments.resolve(login.map(|login| &login.token))?;
-    let reloaded = Reloaded { started: loaded.clone(), read: &|| arguments.config.load(), log: |config| &config.log };
+    let reloaded =
+        ConfigReloader { started: loaded.clone(), read: &|| arguments.config.load(), log: |config| &config.log };
     start_logs(&loaded.config.log)?;
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
@@ -92,17 +93,17 @@ pub(in crate::cli) fn agent(
         tracing::warn!("{warning}");
     }
     harden_process();
-    OpenFiles::raise();
+    OpenFileLimit::raise();
     runtime()?.block_on(async {
-        let hang_ups = HangUps::new().map_err(|source| setup("the signal handlers", source))?;
-        let ports = AgentPorts::of_machine();
+        let hang_ups = ReloadSignal::new().map_err(|source| setup("the signal handlers", source))?;
+        let ports = AgentPorts::for_host();
         let agent = Agent::start(options, ports.clone()).await?;
-        agent.keep_files(loaded.config.files.clone(), &ports);
+        agent.start_leaf_files(loaded.config.files.clone(), &ports);
         agent.report_traffic();
         if let Some(socket) = loaded.config.socket.clone() {
             agent.serve_socket(socket, &ports)?;
         }
-        let ends = Ends::new().map_err(|source| setup("the signal handlers", source))?;
+        let ends = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
         let (identity, http) = (agent.identity(), loaded.config.http);
         let text = format!(
             "agent of {} in datacenter {}, trust domain {}\nHTTP API on http://{http}\n{}",
@@ -118,7 +119,7 @@ pub(in crate::cli) fn agent(
         );
         let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
         written.map_err(|source| setup("standard output", source))?;
-        hang_ups.until_stopped(ends, &reloaded).await;
+        hang_ups.reload_until_shutdown(ends, &reloaded).await;
         tracing::info!("stopping");
         agent.stop().await;
         if arguments.leave_on_stop {
@@ -136,16 +137,16 @@ pub(crate) fn proxy(
 ) -> Result<(), CliError> {
     start_logs(&LogSettings { format: LogFormat::Auto, level: "info".into() })?;
     harden_process();
-    OpenFiles::raise();
+    OpenFileLimit::raise();
     runtime()?.block_on(async {
-        let mut ends = Ends::new().map_err(|source| setup("the signal handlers", source))?;
+        let mut ends = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
         let mut written = Ok(());
         let announce = |service: &_| written = on_ready(service);
         let running =
-            proxy::run_in_namespace(options.clone(), namespace.cloned(), ProxyPorts::of_machine(), Box::new(announce));
+            proxy::run_in_namespace(options.clone(), namespace.cloned(), ProxyPorts::for_host(), Box::new(announce));
         tokio::select! {
             ended = running => ended.map_err(CliError::Proxy)?,
-            () = ends.come() => {}
+            () = ends.recv() => {}
         }
         written.map_err(|source| setup("standard output", source))
     })
@@ -155,7 +156,7 @@ pub(crate) fn proxy(
 pub(crate) fn dev(arguments: &DevArgs, output: &mut (dyn Write + Send)) -> Result<(), CliError> {
     start_logs(&LogSettings { format: LogFormat::Auto, level: "error".into() })?;
     harden_process();
-    OpenFiles::raise();
+    OpenFileLimit::raise();
     let options = DevOptions {
         data_dir: arguments.data_dir.clone(),
         port_offset: arguments.port_offset,
@@ -163,7 +164,7 @@ pub(crate) fn dev(arguments: &DevArgs, output: &mut (dyn Write + Send)) -> Resul
         servers: arguments.servers,
     };
     let mut progress: Box<dyn Progress> =
-        if std::io::stderr().is_terminal() { Box::new(Spinner::new()) } else { Box::new(Lines) };
+        if std::io::stderr().is_terminal() { Box::new(Spinner::new()) } else { Box::new(LineProgress) };
     Ok(runtime()?.block_on(dev::run(options, &mut *progress, output))?)
 }
 
@@ -183,14 +184,14 @@ fn setup(what: &'static str, source: std::io::Error) -> CliError {
     CliError::Setup { what, source: source.into() }
 }
 
-async fn wait_for_beginning(server: &Server) {
+async fn wait_for_bootstrap(server: &Server) {
     let context = server.context();
     let begun = async {
         while context.desk.issuer().is_none() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    if timeout(BEGIN_WITHIN, begun).await.is_err() {
+    if timeout(BOOTSTRAP_TIMEOUT, begun).await.is_err() {
         for (task, trouble) in context.troubles.list() {
             tracing::error!(task, trouble, "the datacenter has not finished initializing");
         }
@@ -239,15 +240,15 @@ impl Progress for Spinner {
         self.0.set_message("");
     }
 
-    fn aside(&mut self, write: &mut dyn FnMut()) {
+    fn suspend(&mut self, write: &mut dyn FnMut()) {
         self.0.suspend(write);
     }
 }
 
 /// Shows progress as one line per step, for use when standard error is not a terminal.
-struct Lines;
+struct LineProgress;
 
-impl Progress for Lines {
+impl Progress for LineProgress {
     fn begin(&mut self, step: &str) {
         write_line(step);
     }
@@ -256,7 +257,7 @@ impl Progress for Lines {
         write_line(result);
     }
 
-    fn aside(&mut self, write: &mut dyn FnMut()) {
+    fn suspend(&mut self, write: &mut dyn FnMut()) {
         write();
     }
 }

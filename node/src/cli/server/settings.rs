@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use carrack_base::config::{
-    ConfigError, Layers, Loaded, Purpose,
+    ConfigError, Layers, LoadedConfig, Purpose,
     agent::{AgentConfig, load_agent},
     key::{AGENT, Key, SEPARATOR, SERVER, Schema},
     load,
@@ -24,27 +24,27 @@ pub struct ConfigArgs<F: Args> {
 impl ConfigArgs<ServerFlags> {
     /// Loads the configuration from the file, environment and flags. `found` holds derived values, which have lower
     /// precedence than all three.
-    pub fn load(&self, purpose: Purpose, found: BTreeMap<&'static str, String>) -> Result<Loaded, ConfigError> {
+    pub fn load(&self, purpose: Purpose, found: BTreeMap<&'static str, String>) -> Result<LoadedConfig, ConfigError> {
         load(&Layers { found, ..self.layers() }, purpose)
     }
 
     /// Returns the configuration layers: file, environment and flags.
     pub fn layers(&self) -> Layers {
-        Layers::of_process(self.config.clone(), self.settings.0.clone())
+        Layers::from_environment(self.config.clone(), self.settings.0.clone())
     }
 }
 
 impl ConfigArgs<AnyFlags> {
     /// Returns the configuration layers: file, environment and flags.
     pub fn layers(&self) -> Layers {
-        Layers::of_process(self.config.clone(), self.settings.0.clone())
+        Layers::from_environment(self.config.clone(), self.settings.0.clone())
     }
 }
 
 impl ConfigArgs<AgentFlags> {
     /// Loads the configuration from the file, environment and flags.
-    pub fn load(&self) -> Result<Loaded<AgentConfig>, ConfigError> {
-        load_agent(&Layers::of_process(self.config.clone(), self.settings.0.clone()))
+    pub fn load(&self) -> Result<LoadedConfig<AgentConfig>, ConfigError> {
+        load_agent(&Layers::from_environment(self.config.clone(), self.settings.0.clone()))
     }
 }
 
@@ -74,24 +74,24 @@ macro_rules! flags_of {
 
         impl FromArgMatches for $flags {
             fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-                Ok(Self(given(matches, $keys)))
+                Ok(Self(values_from_matches(matches, $keys)))
             }
 
             fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-                self.0.extend(given(matches, $keys));
+                self.0.extend(values_from_matches(matches, $keys));
                 Ok(())
             }
         }
     };
 }
 
-flags_of!(ServerFlags, of(&SERVER));
-flags_of!(AgentFlags, of(&AGENT));
+flags_of!(ServerFlags, schema_keys(&SERVER));
+flags_of!(AgentFlags, schema_keys(&AGENT));
 // A setting that servers and agents share has the same name and flag in both, so it is added only once.
-flags_of!(AnyFlags, of(&SERVER).chain(of(&AGENT).filter(|(_, key)| SERVER.find(key.name).is_none())));
+flags_of!(AnyFlags, schema_keys(&SERVER).chain(schema_keys(&AGENT).filter(|(_, key)| SERVER.find(key.name).is_none())));
 
 /// Returns the keys of a schema, each paired with the schema.
-fn of(schema: &'static Schema) -> impl Iterator<Item = (&'static Schema, &'static Key)> {
+fn schema_keys(schema: &'static Schema) -> impl Iterator<Item = (&'static Schema, &'static Key)> {
     schema.keys.iter().map(move |key| (schema, key))
 }
 
@@ -113,7 +113,7 @@ fn augment(command: Command, keys: impl Iterator<Item = (&'static Schema, &'stat
     })
 }
 
-fn given(
+fn values_from_matches(
     matches: &ArgMatches,
     keys: impl Iterator<Item = (&'static Schema, &'static Key)>,
 ) -> BTreeMap<&'static str, String> {

@@ -1,29 +1,29 @@
 //! Signal handling: SIGTERM and SIGINT shut the process down, and SIGHUP reloads its configuration.
 
 use carrack_base::{
-    config::{ConfigError, Loaded, LogSettings},
+    config::{ConfigError, LoadedConfig, LogSettings},
     telemetry::logs,
 };
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The only setting that takes effect without a restart.
-const CHANGES_NOW: &str = "log.level";
+const RELOADABLE_SETTING: &str = "log.level";
 
 /// The configuration that the process started with, and the function that reloads it.
-pub(crate) struct Reloaded<'a, C> {
-    pub(crate) started: Loaded<C>,
-    pub(crate) read: &'a (dyn Fn() -> Result<Loaded<C>, ConfigError> + Send + Sync),
+pub(crate) struct ConfigReloader<'a, C> {
+    pub(crate) started: LoadedConfig<C>,
+    pub(crate) read: &'a (dyn Fn() -> Result<LoadedConfig<C>, ConfigError> + Send + Sync),
     pub(crate) log: fn(&C) -> &LogSettings,
 }
 
-impl<C> Reloaded<'_, C> {
+impl<C> ConfigReloader<'_, C> {
     /// Reloads the configuration and applies the log level. Logs the changed settings that require a restart.
     fn reload(&self) {
         let loaded = match (self.read)() {
             Ok(loaded) => loaded,
             Err(error) => {
-                tracing::error!(error = %chain_of(&error), "SIGHUP: the configuration cannot be read; keeping the current settings");
+                tracing::error!(error = %format_chain(&error), "SIGHUP: the configuration cannot be read; keeping the current settings");
                 return;
             }
         };
@@ -34,34 +34,39 @@ impl<C> Reloaded<'_, C> {
             }
             Err(_) => match logs::set_level(level) {
                 Ok(()) => tracing::info!(%level, "SIGHUP: reloaded the configuration"),
-                Err(error) => tracing::error!(error = %chain_of(&error), "SIGHUP: failed to change the log level; keeping the current one"),
+                Err(error) => {
+                    tracing::error!(error = %format_chain(&error), "SIGHUP: failed to change the log level; keeping the current one")
+                }
             },
         }
         let later = self.started.changed(&loaded);
-        let later: Vec<&str> = later.into_iter().filter(|name| *name != CHANGES_NOW).collect();
+        let later: Vec<&str> = later.into_iter().filter(|name| *name != RELOADABLE_SETTING).collect();
         if !later.is_empty() {
-            tracing::warn!(settings = later.join(", "), "these settings have changed, but take effect only after a restart");
+            tracing::warn!(
+                settings = later.join(", "),
+                "these settings have changed, but take effect only after a restart"
+            );
         }
     }
 }
 
 /// The SIGHUP handler. Once it is installed, SIGHUP no longer terminates the process.
-pub(crate) struct HangUps(Signal);
+pub(crate) struct ReloadSignal(Signal);
 
 /// The SIGINT and SIGTERM handlers for graceful shutdown. Install them before announcing that the process is ready, or
 /// a signal sent right after the announcement could be missed.
-pub(crate) struct Ends {
+pub(crate) struct ShutdownSignals {
     interrupt: Signal,
     terminate: Signal,
 }
 
-impl Ends {
+impl ShutdownSignals {
     pub(crate) fn new() -> std::io::Result<Self> {
         Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
     }
 
     /// Waits for SIGINT or SIGTERM.
-    pub(crate) async fn come(&mut self) {
+    pub(crate) async fn recv(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
@@ -69,16 +74,20 @@ impl Ends {
     }
 }
 
-impl HangUps {
+impl ReloadSignal {
     pub(crate) fn new() -> std::io::Result<Self> {
         signal(SignalKind::hangup()).map(Self)
     }
 
     /// Reloads the configuration on each SIGHUP, until SIGINT or SIGTERM arrives.
-    pub(crate) async fn until_stopped<C>(mut self, mut ends: Ends, reloaded: &Reloaded<'_, C>) {
+    pub(crate) async fn reload_until_shutdown<C>(
+        mut self,
+        mut ends: ShutdownSignals,
+        reloaded: &ConfigReloader<'_, C>,
+    ) {
         loop {
             tokio::select! {
-                () = ends.come() => return,
+                () = ends.recv() => return,
                 Some(()) = self.0.recv() => reloaded.reload(),
             }
         }

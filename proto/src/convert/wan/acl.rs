@@ -7,14 +7,17 @@ use carrack_authority::{
     acl::{
         AccessorId, Namespace, NodeIdentity, Policy, PolicyId, Role, RoleId, Rule, ServiceIdentity, Token,
         namespace::Deletion,
-        rules::{Access, Names, Resource, Scope},
+        rules::{Access, NamePattern, Resource, Scope},
     },
     id::{Digest, Revision},
     spiffe::Name,
     time::Timestamp,
 };
 
-use super::{BadMessage, bad, name_from_wire, names, service_from_wire, uuid_from_wire, uuid_to_wire, uuids};
+use super::{
+    MalformedMessage, malformed_field, name_from_wire, names, service_from_wire, uuid_from_wire, uuid_to_wire,
+    uuids_from_wire,
+};
 use crate::wan;
 
 pub(super) fn policy_to_wire(policy: &Policy) -> wan::Policy {
@@ -28,7 +31,7 @@ pub(super) fn policy_to_wire(policy: &Policy) -> wan::Policy {
     }
 }
 
-pub(super) fn policy_from_wire(policy: wan::Policy) -> Result<Policy, BadMessage> {
+pub(super) fn policy_from_wire(policy: wan::Policy) -> Result<Policy, MalformedMessage> {
     let rules = policy.rules.into_iter().map(rule_from_wire).collect::<Result<Arc<[Rule]>, _>>()?;
     Ok(Policy {
         id: PolicyId(uuid_from_wire("policy", &policy.id)?),
@@ -76,12 +79,12 @@ pub(in crate::convert) fn rule_to_wire(rule: &Rule) -> wan::Rule {
     wan::Rule { resource: resource.into(), scope: Some(scope), access: rule.access.to_string() }
 }
 
-pub(in crate::convert) fn rule_from_wire(rule: wan::Rule) -> Result<Rule, BadMessage> {
+pub(in crate::convert) fn rule_from_wire(rule: wan::Rule) -> Result<Rule, MalformedMessage> {
     let resource = RESOURCES.iter().find(|(_, name)| *name == rule.resource).map(|(resource, _)| *resource);
     let access = ACCESSES.into_iter().find(|access| access.to_string() == rule.access);
     Ok(Rule {
         resource: resource
-            .ok_or_else(|| bad("rule", format!("unknown resource `{}`", rule.resource.escape_debug())))?,
+            .ok_or_else(|| malformed_field("rule", format!("unknown resource `{}`", rule.resource.escape_debug())))?,
         scope: match rule.scope {
             Some(wan::rule::Scope::All(_)) => Scope::All,
             Some(wan::rule::Scope::Exact(name)) => Scope::Exact(name),
@@ -89,25 +92,26 @@ pub(in crate::convert) fn rule_from_wire(rule: wan::Rule) -> Result<Rule, BadMes
             Some(wan::rule::Scope::Within(within)) => {
                 Scope::In { namespaces: names_from_rule(within.namespaces)?, names: names_from_rule(within.names)? }
             }
-            None => return Err(bad("rule", "the scope is missing")),
+            None => return Err(malformed_field("rule", "the scope is missing")),
         },
-        access: access.ok_or_else(|| bad("rule", format!("unknown access level `{}`", rule.access.escape_debug())))?,
+        access: access
+            .ok_or_else(|| malformed_field("rule", format!("unknown access level `{}`", rule.access.escape_debug())))?,
     })
 }
 
-fn names_to_wire(names: &Names) -> wan::Names {
+fn names_to_wire(names: &NamePattern) -> wan::Names {
     let names = match names {
-        Names::Exact(name) => wan::names::Names::Exact(name.clone()),
-        Names::Prefix(prefix) => wan::names::Names::Prefix(prefix.clone()),
+        NamePattern::Exact(name) => wan::names::Names::Exact(name.clone()),
+        NamePattern::Prefix(prefix) => wan::names::Names::Prefix(prefix.clone()),
     };
     wan::Names { names: Some(names) }
 }
 
-fn names_from_rule(names: Option<wan::Names>) -> Result<Names, BadMessage> {
+fn names_from_rule(names: Option<wan::Names>) -> Result<NamePattern, MalformedMessage> {
     match names.and_then(|names| names.names) {
-        Some(wan::names::Names::Exact(name)) => Ok(Names::Exact(name)),
-        Some(wan::names::Names::Prefix(prefix)) => Ok(Names::Prefix(prefix)),
-        None => Err(bad("rule", "the namespace scope lacks an exact name or a prefix to match")),
+        Some(wan::names::Names::Exact(name)) => Ok(NamePattern::Exact(name)),
+        Some(wan::names::Names::Prefix(prefix)) => Ok(NamePattern::Prefix(prefix)),
+        None => Err(malformed_field("rule", "the namespace scope lacks an exact name or a prefix to match")),
     }
 }
 
@@ -126,16 +130,17 @@ pub(super) fn token_to_wire(token: &Token) -> wan::Token {
     }
 }
 
-pub(super) fn token_from_wire(token: wan::Token) -> Result<Token, BadMessage> {
-    let secret = <[u8; 32]>::try_from(&*token.secret_digest).map_err(|error| bad("token secret digest", error))?;
+pub(super) fn token_from_wire(token: wan::Token) -> Result<Token, MalformedMessage> {
+    let secret =
+        <[u8; 32]>::try_from(&*token.secret_digest).map_err(|error| malformed_field("token secret digest", error))?;
     Ok(Token {
         accessor: AccessorId(uuid_from_wire("token", &token.accessor)?),
         secret: Digest(secret),
         description: token.description,
-        policies: uuids("policy of a token", &token.policies)?.into_iter().map(PolicyId).collect(),
+        policies: uuids_from_wire("policy of a token", &token.policies)?.into_iter().map(PolicyId).collect(),
         service_identities: token.service_identities.iter().map(identity_from_wire).collect::<Result<_, _>>()?,
         node_identities: token.node_identities.iter().map(node_from_wire).collect::<Result<_, _>>()?,
-        roles: uuids("role of a token", &token.roles)?.into_iter().map(RoleId).collect(),
+        roles: uuids_from_wire("role of a token", &token.roles)?.into_iter().map(RoleId).collect(),
         auth_method: match token.auth_method.as_str() {
             "" => None,
             method => Some(name_from_wire("auth method", method)?),
@@ -173,7 +178,7 @@ fn namespace_to_wire(namespace: &Namespace) -> wan::Namespace {
     }
 }
 
-fn namespace_from_wire(namespace: &wan::Namespace) -> Result<Namespace, BadMessage> {
+fn namespace_from_wire(namespace: &wan::Namespace) -> Result<Namespace, MalformedMessage> {
     let deletion = namespace.deletion.as_ref().map(|deletion| {
         Ok(Deletion {
             at: Timestamp(deletion.at_ms),
@@ -182,18 +187,18 @@ fn namespace_from_wire(namespace: &wan::Namespace) -> Result<Namespace, BadMessa
         })
     });
     Ok(Namespace {
-        roles: uuids("role of a namespace", &namespace.roles)?.into_iter().map(RoleId).collect(),
+        roles: uuids_from_wire("role of a namespace", &namespace.roles)?.into_iter().map(RoleId).collect(),
         meta: namespace.meta.iter().map(|pair| (pair.key.clone(), pair.value.clone())).collect(),
         deletion: deletion.transpose()?,
     })
 }
 
-pub(super) fn role_from_wire(role: &wan::Role) -> Result<Role, BadMessage> {
+pub(super) fn role_from_wire(role: &wan::Role) -> Result<Role, MalformedMessage> {
     Ok(Role {
         id: RoleId(uuid_from_wire("role", &role.id)?),
         name: role.name.clone(),
         description: role.description.clone(),
-        policies: uuids("policy of a role", &role.policies)?.into_iter().map(PolicyId).collect(),
+        policies: uuids_from_wire("policy of a role", &role.policies)?.into_iter().map(PolicyId).collect(),
         service_identities: role.service_identities.iter().map(identity_from_wire).collect::<Result<_, _>>()?,
         node_identities: role.node_identities.iter().map(node_from_wire).collect::<Result<_, _>>()?,
         of_namespace: role.namespace.as_ref().map(namespace_from_wire).transpose()?,
@@ -207,7 +212,7 @@ fn service_to_wire(identity: &ServiceIdentity) -> wan::ServiceIdentity {
     wan::ServiceIdentity { service: identity.service.to_string(), datacenters }
 }
 
-fn identity_from_wire(identity: &wan::ServiceIdentity) -> Result<ServiceIdentity, BadMessage> {
+fn identity_from_wire(identity: &wan::ServiceIdentity) -> Result<ServiceIdentity, MalformedMessage> {
     let service = service_from_wire("service identity", &identity.service)?;
     Ok(ServiceIdentity { service, datacenters: names("service identity", &identity.datacenters)? })
 }
@@ -216,7 +221,7 @@ fn node_to_wire(identity: &NodeIdentity) -> wan::NodeIdentity {
     wan::NodeIdentity { node: identity.node.to_string(), datacenter: identity.datacenter.to_string() }
 }
 
-fn node_from_wire(identity: &wan::NodeIdentity) -> Result<NodeIdentity, BadMessage> {
+fn node_from_wire(identity: &wan::NodeIdentity) -> Result<NodeIdentity, MalformedMessage> {
     let node = name_from_wire("node identity", &identity.node)?;
     Ok(NodeIdentity { node, datacenter: name_from_wire("node identity", &identity.datacenter)? })
 }

@@ -17,15 +17,15 @@ use super::{
     bundle_to_wire, intentions::intention_to_wire, jwt_key_to_wire, policy_to_wire, revocation_to_wire, role_to_wire,
     service_names_to_wire, token_to_wire,
 };
-use crate::stored::Sum;
+use crate::stored::UnorderedDigest;
 
 /// Returns the digest of the non-expiring records that a fully caught-up datacenter at feature level `reads` has in
 /// `table`.
 ///
 /// Returns `None` if the table cannot be compared this way: its records expire by each datacenter's own cluster time,
 /// or can be in a different phase in each datacenter.
-pub fn followed_digest(state: &State, table: Table, reads: FeatureLevel) -> Option<Digest> {
-    let mut sum = Sum::default();
+pub fn replicated_table_digest(state: &State, table: Table, reads: FeatureLevel) -> Option<Digest> {
+    let mut sum = UnorderedDigest::default();
     match table {
         Table::Policies => {
             let policies = state.acl().policies().filter(|policy| is_readable(&***policy, reads));
@@ -49,12 +49,12 @@ pub fn followed_digest(state: &State, table: Table, reads: FeatureLevel) -> Opti
     Some(sum.digest())
 }
 
-/// Returns the digest of the expiring records, which [`followed_digest`] omits. Only records that expire later than
+/// Returns the digest of the expiring records, which [`replicated_table_digest`] omits. Only records that expire later than
 /// `after` are included.
 ///
 /// Returns `None` if the table has no expiring records, or if every replication stream sends the table in full.
-pub fn ending_digest(state: &State, table: Table, reads: FeatureLevel, after: Timestamp) -> Option<Digest> {
-    let mut sum = Sum::default();
+pub fn expiring_records_digest(state: &State, table: Table, reads: FeatureLevel, after: Timestamp) -> Option<Digest> {
+    let mut sum = UnorderedDigest::default();
     match table {
         Table::Tokens => add_tokens(&mut sum, state, reads, &|end| end.is_some_and(|end| end > after)),
         Table::Revocations => {
@@ -66,8 +66,8 @@ pub fn ending_digest(state: &State, table: Table, reads: FeatureLevel, after: Ti
     Some(sum.digest())
 }
 
-fn add_tokens(sum: &mut Sum, state: &State, reads: FeatureLevel, ends: &dyn Fn(Option<Timestamp>) -> bool) {
-    let tokens = state.acl().tokens().filter(|token| !token.is_local).chain(state.hidden_tokens());
+fn add_tokens(sum: &mut UnorderedDigest, state: &State, reads: FeatureLevel, ends: &dyn Fn(Option<Timestamp>) -> bool) {
+    let tokens = state.acl().tokens().filter(|token| !token.is_local).chain(state.shadowed_tokens());
     let tokens = tokens.filter(|token| ends(token.expires_at) && is_token_readable(token, reads));
     tokens.for_each(|token| sum.add(&token_to_wire(token).encode_to_vec()));
 }

@@ -13,7 +13,7 @@ use carrack_authority::{
     time::Timestamp,
 };
 
-use super::{BadMessage, bad, uuid_from_wire, uuid_to_wire};
+use super::{MalformedMessage, malformed_field, uuid_from_wire, uuid_to_wire};
 use crate::wan;
 
 pub(in crate::convert) fn intention_to_wire(intention: &Intention) -> wan::Intention {
@@ -36,14 +36,14 @@ pub(in crate::convert) fn intention_to_wire(intention: &Intention) -> wan::Inten
     }
 }
 
-pub(in crate::convert) fn intention_from_wire(intention: wan::Intention) -> Result<Intention, BadMessage> {
+pub(in crate::convert) fn intention_from_wire(intention: wan::Intention) -> Result<Intention, MalformedMessage> {
     let effect = match (intention.action.as_str(), intention.permissions.is_empty()) {
         ("", false) => {
             let permissions = intention.permissions.into_iter().map(permission_from_wire);
             Effect::Permissions(permissions.collect::<Result<_, _>>()?)
         }
         (action, true) => Effect::Action(action_from_wire(action)?),
-        (_, false) => return Err(bad("intention", "it has both an action and permissions")),
+        (_, false) => return Err(malformed_field("intention", "it has both an action and permissions")),
     };
     let legacy_id = match intention.legacy_id.is_empty() {
         true => None,
@@ -65,13 +65,13 @@ pub(in crate::convert) fn intention_from_wire(intention: wan::Intention) -> Resu
     })
 }
 
-fn party_from_wire(what: &'static str, text: &str) -> Result<Party, BadMessage> {
-    Party::parse(what, text).map_err(|error| bad(what, error))
+fn party_from_wire(what: &'static str, text: &str) -> Result<Party, MalformedMessage> {
+    Party::parse(what, text).map_err(|error| malformed_field(what, error))
 }
 
-fn action_from_wire(text: &str) -> Result<Action, BadMessage> {
+fn action_from_wire(text: &str) -> Result<Action, MalformedMessage> {
     let action = [Action::Allow, Action::Deny].into_iter().find(|action| action.as_str() == text);
-    action.ok_or_else(|| bad("intention", format!("unknown action `{}`", text.escape_debug())))
+    action.ok_or_else(|| malformed_field("intention", format!("unknown action `{}`", text.escape_debug())))
 }
 
 fn permission_to_wire(permission: &Permission) -> wan::Permission {
@@ -90,7 +90,7 @@ fn permission_to_wire(permission: &Permission) -> wan::Permission {
     }
 }
 
-fn permission_from_wire(permission: wan::Permission) -> Result<Permission, BadMessage> {
+fn permission_from_wire(permission: wan::Permission) -> Result<Permission, MalformedMessage> {
     let path = match permission.path {
         None => PathTest::Any,
         Some(wan::permission::Path::PathExact(path)) => PathTest::Exact(path),
@@ -98,7 +98,8 @@ fn permission_from_wire(permission: wan::Permission) -> Result<Permission, BadMe
         Some(wan::permission::Path::PathRegex(text)) => PathTest::Regex(Pattern::new(&text)),
     };
     let method = |name: &String| {
-        Method::of(name).ok_or_else(|| bad("permission", format!("unknown HTTP method `{}`", name.escape_debug())))
+        Method::from_name(name)
+            .ok_or_else(|| malformed_field("permission", format!("unknown HTTP method `{}`", name.escape_debug())))
     };
     Ok(Permission {
         action: action_from_wire(&permission.action)?,
@@ -126,7 +127,7 @@ fn header_to_wire(test: &HeaderTest) -> wan::HeaderTest {
     }
 }
 
-fn header_from_wire(test: wan::HeaderTest) -> Result<HeaderTest, BadMessage> {
+fn header_from_wire(test: wan::HeaderTest) -> Result<HeaderTest, MalformedMessage> {
     let value = match test.value {
         Some(wan::header_test::Value::Present(_)) => ValueTest::Present,
         Some(wan::header_test::Value::Exact(text)) => ValueTest::Exact(text),
@@ -134,7 +135,7 @@ fn header_from_wire(test: wan::HeaderTest) -> Result<HeaderTest, BadMessage> {
         Some(wan::header_test::Value::Suffix(text)) => ValueTest::Suffix(text),
         Some(wan::header_test::Value::Contains(text)) => ValueTest::Contains(text),
         Some(wan::header_test::Value::Regex(text)) => ValueTest::Regex(Pattern::new(&text)),
-        None => return Err(bad("permission", "a header condition has no value to match")),
+        None => return Err(malformed_field("permission", "a header condition has no value to match")),
     };
     Ok(HeaderTest { name: test.name, value, is_inverted: test.is_inverted, ignores_case: test.ignores_case })
 }

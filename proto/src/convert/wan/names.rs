@@ -2,7 +2,7 @@
 
 use carrack_authority::{id::Revision, service_names::ServiceNames, time::Timestamp, x509::dns_name::DnsName};
 
-use super::{BadMessage, bad, service_from_wire};
+use super::{MalformedMessage, malformed_field, service_from_wire};
 use crate::wan;
 
 pub(super) fn service_names_to_wire(record: &ServiceNames) -> wan::ServiceNames {
@@ -16,8 +16,8 @@ pub(super) fn service_names_to_wire(record: &ServiceNames) -> wan::ServiceNames 
     }
 }
 
-pub(super) fn service_names_from_wire(record: &wan::ServiceNames) -> Result<ServiceNames, BadMessage> {
-    let name = |text: &String| text.parse::<DnsName>().map_err(|error| bad("DNS name", error));
+pub(super) fn service_names_from_wire(record: &wan::ServiceNames) -> Result<ServiceNames, MalformedMessage> {
+    let name = |text: &String| text.parse::<DnsName>().map_err(|error| malformed_field("DNS name", error));
     Ok(ServiceNames {
         service: service_from_wire("service name in a DNS name record", &record.service)?,
         names: record.names.iter().map(name).collect::<Result<_, _>>()?,

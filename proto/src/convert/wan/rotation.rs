@@ -7,7 +7,7 @@ use carrack_authority::{
     time::Timestamp,
 };
 
-use super::{BadMessage, bad, key_id_from_wire};
+use super::{MalformedMessage, key_id_from_wire, malformed_field};
 use crate::wan;
 
 pub(super) fn tainted_to_wire(tainted: &TaintedRoot) -> wan::TaintedRoot {
@@ -16,13 +16,13 @@ pub(super) fn tainted_to_wire(tainted: &TaintedRoot) -> wan::TaintedRoot {
     wan::TaintedRoot { root, reason, tainted_at_ms: tainted.tainted_at.0, is_compromised }
 }
 
-pub(super) fn tainted_from_wire(tainted: &wan::TaintedRoot) -> Result<TaintedRoot, BadMessage> {
+pub(super) fn tainted_from_wire(tainted: &wan::TaintedRoot) -> Result<TaintedRoot, MalformedMessage> {
     let (root, tainted_at) = (key_id_from_wire("tainted root", &tainted.root)?, Timestamp(tainted.tainted_at_ms));
     Ok(TaintedRoot { root, reason: tainted.reason.clone(), tainted_at, is_compromised: tainted.is_compromised })
 }
 
 /// Converts a datacenter's report of its root rotation progress to its protobuf form.
-pub fn standing_to_wire(standing: &Standing) -> wan::StandRequest {
+pub fn rotation_progress_to_wire(standing: &Standing) -> wan::StandRequest {
     let roots = standing.roots.iter().map(|root| wan::RootStanding {
         root: Bytes::copy_from_slice(&root.root.0),
         is_acknowledged: root.is_acknowledged,
@@ -41,9 +41,12 @@ pub fn standing_to_wire(standing: &Standing) -> wan::StandRequest {
 }
 
 /// Parses a datacenter's report of its root rotation progress.
-pub fn standing_from_wire(request: wan::StandRequest) -> Result<Standing, BadMessage> {
+pub fn rotation_progress_from_wire(request: wan::StandRequest) -> Result<Standing, MalformedMessage> {
     if request.roots.len() > ROOTS_MAX {
-        return Err(bad("standing", format!("it lists {} roots, but a trust bundle has at most {ROOTS_MAX}", request.roots.len())));
+        return Err(malformed_field(
+            "standing",
+            format!("it lists {} roots, but a trust bundle has at most {ROOTS_MAX}", request.roots.len()),
+        ));
     }
     let roots = request.roots.into_iter().map(|root| {
         Ok(RootStanding {
@@ -58,7 +61,7 @@ pub fn standing_from_wire(request: wan::StandRequest) -> Result<Standing, BadMes
     Ok(Standing {
         activation: request.activation,
         is_halted: request.is_halted,
-        roots: roots.collect::<Result<_, BadMessage>>()?,
+        roots: roots.collect::<Result<_, MalformedMessage>>()?,
         absent: request.absent,
         lagging: request.lagging,
     })

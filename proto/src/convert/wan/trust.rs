@@ -7,7 +7,7 @@ use carrack_authority::{
     trust::{BundleEndpoint, BundleProfile, FederatedBundle, JwtKey},
 };
 
-use super::{BadMessage, bad, der_to_wire, name_from_wire, public_key_from_wire};
+use super::{MalformedMessage, der_to_wire, malformed_field, name_from_wire, public_key_from_wire};
 use crate::wan;
 
 pub(super) fn jwt_key_to_wire(key: &JwtKey) -> wan::JwtKey {
@@ -21,7 +21,7 @@ pub(super) fn jwt_key_to_wire(key: &JwtKey) -> wan::JwtKey {
     }
 }
 
-pub(super) fn jwt_key_from_wire(key: &wan::JwtKey) -> Result<JwtKey, BadMessage> {
+pub(super) fn jwt_key_from_wire(key: &wan::JwtKey) -> Result<JwtKey, MalformedMessage> {
     let unconfirmed = key.unconfirmed.iter().map(|name| name_from_wire("datacenter", name));
     Ok(JwtKey {
         datacenter: name_from_wire("datacenter", &key.datacenter)?,
@@ -50,13 +50,13 @@ pub(super) fn bundle_to_wire(bundle: &FederatedBundle) -> wan::FederatedBundle {
     }
 }
 
-pub(super) fn bundle_from_wire(bundle: &wan::FederatedBundle) -> Result<FederatedBundle, BadMessage> {
+pub(super) fn bundle_from_wire(bundle: &wan::FederatedBundle) -> Result<FederatedBundle, MalformedMessage> {
     let profile = match bundle.endpoint_id.as_str() {
         "" => BundleProfile::Web,
         id => BundleProfile::Spiffe(id.into()),
     };
     Ok(FederatedBundle {
-        trust_domain: bundle.trust_domain.parse().map_err(|error| bad("trust domain", error))?,
+        trust_domain: bundle.trust_domain.parse().map_err(|error| malformed_field("trust domain", error))?,
         document: bundle.document.clone(),
         endpoint: (!bundle.url.is_empty()).then(|| BundleEndpoint { url: bundle.url.clone(), profile }),
         came_at: Timestamp(bundle.came_at_ms),

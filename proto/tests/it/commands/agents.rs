@@ -5,7 +5,7 @@ use std::sync::Arc;
 use carrack_authority::{
     Command, WatchKey,
     agent::{Acknowledgement, Agent, AgentToken, LaggingAgents},
-    federation::{Change, Cursor, Followed, Table},
+    federation::{Change, Cursor, ReplicationUpdate, Table},
     id::{Digest, KeyId, NodeId, Revision, Serial},
     revocation::{Revocation, RevokedIssuer},
     state::StateRecord,
@@ -40,7 +40,14 @@ pub(crate) fn revocations() -> [Command; 2] {
     let change = Change::Revocations { page: None, put: vec![revocation()] };
     [
         Command::RevokeLeaf { serial, until, reason },
-        Command::FollowPrimary(Box::new(Followed { primary, table, from: at, to: at, change, is_all: true })),
+        Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
+            primary,
+            table,
+            from: at,
+            to: at,
+            change,
+            is_all: true,
+        })),
     ]
 }
 
@@ -78,7 +85,14 @@ pub(crate) fn revoked_issuers() -> [Command; 2] {
     let change = Change::RevokedIssuers(vec![revoked_issuer()]);
     [
         Command::RevokeIssuer { issuer, reason, is_forced: true },
-        Command::FollowPrimary(Box::new(Followed { primary, table, from: at, to: at, change, is_all: true })),
+        Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
+            primary,
+            table,
+            from: at,
+            to: at,
+            change,
+            is_all: true,
+        })),
     ]
 }
 

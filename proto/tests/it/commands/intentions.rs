@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{
     Command, WatchKey,
-    federation::{Change, Cursor, Followed, Page, Table},
+    federation::{Change, Cursor, Page, ReplicationUpdate, Table},
     id::Revision,
     intention::{
         Action, DestinationKey, Effect, Intention, IntentionKey, Party, Pattern, Permission,
@@ -90,7 +90,14 @@ fn followed() -> Command {
     let page = Some(Page { after: None, upto: Some(key) });
     let (table, deleted) = (Table::Intentions, vec![IntentionKey(key)]);
     let change = Change::Intentions { page, put: intentions().to_vec(), deleted };
-    Command::FollowPrimary(Box::new(Followed { primary, table, from: at, to: at, change, is_all: true }))
+    Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
+        primary,
+        table,
+        from: at,
+        to: at,
+        change,
+        is_all: true,
+    }))
 }
 
 pub(crate) fn records() -> Vec<StateRecord> {

@@ -6,10 +6,10 @@ use carrack_authority::{
     Command,
     acl::{AccessorId, Namespace, NodeIdentity, PolicyId, Role, RoleId, ServiceIdentity, namespace::Deletion},
     ca_config::WrittenCaConfig,
-    clock::{Jump, LogClock},
+    clock::{ClusterClock, TimeJump},
     compromise::CompromisedServer,
-    external_ca::{OutsideProvider, RequestedRoot},
-    federation::{Change, Cursor, Followed, Table},
+    external_ca::{ExternalProvider, RequestedRoot},
+    federation::{Change, Cursor, ReplicationUpdate, Table},
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision},
     intention::Party,
     key::{KeyKind, PublicKey},
@@ -21,7 +21,7 @@ use carrack_authority::{
     spiffe::Name,
     state::StateRecord,
     time::Timestamp,
-    traffic::{Flow, Seen},
+    traffic::{Flow, TrafficObservation},
     trust::{BundleEndpoint, BundleProfile, BundleVersion, FederatedBundle, JwtKey},
 };
 use uuid::Uuid;
@@ -97,8 +97,8 @@ fn service_names() -> ServiceNames {
     }
 }
 
-fn provider() -> OutsideProvider {
-    OutsideProvider {
+fn provider() -> ExternalProvider {
+    ExternalProvider {
         id: "vault-1".into(),
         kind: "vault".into(),
         place: "https://vault:8200 pki".into(),
@@ -147,8 +147,8 @@ fn bundles() -> [FederatedBundle; 2] {
     })
 }
 
-fn seen() -> Seen {
-    Seen {
+fn seen() -> TrafficObservation {
+    TrafficObservation {
         source: "spiffe://td/ns/default/dc/dc1/svc/web".parse().unwrap(),
         destination: Name::parse_service("service", "team-a/db").unwrap(),
         allowed: 52,
@@ -169,7 +169,14 @@ fn followed_roles() -> Command {
         bundles: bundles().into(),
         deleted: Vec::new(),
     };
-    Command::FollowPrimary(Box::new(Followed { primary, table, from: at, to: at, change, is_all: false }))
+    Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
+        primary,
+        table,
+        from: at,
+        to: at,
+        change,
+        is_all: false,
+    }))
 }
 
 pub(crate) fn commands() -> Vec<Command> {
@@ -200,7 +207,7 @@ pub(crate) fn commands() -> Vec<Command> {
             names: service_names().names,
             takes_over: true,
         },
-        Command::PutOutsideProvider { expected: Revision(34), provider: Box::new(provider()) },
+        Command::PutExternalProvider { expected: Revision(34), provider: Box::new(provider()) },
         Command::PutRequestedRoot { expected: Revision(35), requested: Box::new(requested()) },
         Command::DeleteRequestedRoot { key: requested().key },
         Command::PublishJwtKey(Box::new(jwt_key())),
@@ -224,10 +231,10 @@ pub(crate) fn commands() -> Vec<Command> {
 
 pub(crate) fn records() -> Vec<StateRecord> {
     let readers = readers().map(|reader| StateRecord::Reader(reader, FeatureLevel(247)));
-    let clock = LogClock {
+    let clock = ClusterClock {
         ahead: Duration::from_millis(250),
         set_back_by: Duration::from_millis(251),
-        jumps: vec![Jump { from: Timestamp(252), to: Timestamp(253) }],
+        jumps: vec![TimeJump { from: Timestamp(252), to: Timestamp(253) }],
     };
     let compromised = CompromisedServer {
         datacenter: name("dc2"),
@@ -248,7 +255,7 @@ pub(crate) fn records() -> Vec<StateRecord> {
         StateRecord::SourceOrder(Party::Service(name("db")), [Party::Any, Party::Service(name("web"))].into()),
         StateRecord::NamesOfIssuance(33, service_names().names),
         StateRecord::ServiceNames(Arc::new(service_names())),
-        StateRecord::OutsideProvider(Arc::new(provider())),
+        StateRecord::ExternalProvider(Arc::new(provider())),
         StateRecord::RequestedRoot(Arc::new(requested())),
         StateRecord::JwtKey(Arc::new(jwt_key())),
         StateRecord::FederatedBundle(Arc::new(bundles()[1].clone())),

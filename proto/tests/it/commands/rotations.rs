@@ -4,13 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, WatchKey,
-    federation::{CaTable, Change, Cursor, Followed, Switches, Table},
+    federation::{CaTable, Change, Cursor, EmergencyControls, ReplicationUpdate, Table},
     id::{KeyId, Revision},
     key::KeyKind,
-    root::Bridge,
+    root::CrossCert,
     rotation::{
-        Fence, HeardActivation, HeardStanding, LastRotation, RootStanding, Rotation, RotationCause, RotationControl,
-        RotationEnd, RotationRequest, Standing, TaintedRoot, WantedRoot,
+        Fence, LastRotation, PendingActivation, ReportedStanding, RootSource, RootStanding, Rotation, RotationCause,
+        RotationControl, RotationEnd, RotationRequest, Standing, TaintedRoot,
     },
     state::StateRecord,
     time::Timestamp,
@@ -30,7 +30,7 @@ const CAUSES: [RotationCause; 8] = [
     RotationCause::FollowsProvider,
 ];
 
-pub(crate) fn request(cause: RotationCause, wanted: WantedRoot) -> RotationRequest {
+pub(crate) fn request(cause: RotationCause, wanted: RootSource) -> RotationRequest {
     RotationRequest {
         cause,
         expected_active: KeyId([206; 20]),
@@ -41,12 +41,12 @@ pub(crate) fn request(cause: RotationCause, wanted: WantedRoot) -> RotationReque
     }
 }
 
-fn start(cause: RotationCause, wanted: WantedRoot) -> Command {
+fn start(cause: RotationCause, wanted: RootSource) -> Command {
     Command::StartRotation(Box::new(request(cause, wanted)))
 }
 
-pub(crate) fn made() -> WantedRoot {
-    WantedRoot::Made { provider: "builtin".into(), key_kind: KeyKind::Ed25519 }
+pub(crate) fn made() -> RootSource {
+    RootSource::Generated { provider: "builtin".into(), key_kind: KeyKind::Ed25519 }
 }
 
 fn standing() -> Standing {
@@ -68,13 +68,13 @@ fn tainted() -> TaintedRoot {
 pub(crate) fn commands() -> Vec<Command> {
     let (rotation, expected, root) = (Revision(217), Revision(218), KeyId([219; 20]));
     let (not_before, not_after) = (Timestamp(220), Timestamp(221));
-    let bridge = Bridge { certificate: der("bridge"), signed_by: KeyId([222; 20]), not_before, not_after };
+    let bridge = CrossCert { certificate: der("bridge"), signed_by: KeyId([222; 20]), not_before, not_after };
     let reason = || "stolen".to_owned();
     let mut commands: Vec<Command> = CAUSES.map(|cause| start(cause, made())).into();
-    commands.push(start(RotationCause::Operator, WantedRoot::Supplied(Box::new(new_root()))));
+    commands.push(start(RotationCause::Operator, RootSource::Supplied(Box::new(new_root()))));
     commands.extend([
         Command::PublishRotationRoot { rotation, expected, root: Box::new(new_root()) },
-        Command::BridgeRoot { root, expected, bridge: Box::new(bridge) },
+        Command::CrossSignRoot { root, expected, bridge: Box::new(bridge) },
         Command::RollBack { rotation },
         Command::FinishRotation { rotation, expected },
         Command::PruneRoot { root, expected },
@@ -92,10 +92,10 @@ pub(crate) fn commands() -> Vec<Command> {
     commands.extend(controls.map(|control| Command::ControlRotation { rotation, control }));
     let trust_domain = "example.org".parse().unwrap();
     let ca = CaTable { trust_domain, config: config(), roots: vec![super::root()], activation: 226 };
-    let change = Change::CaAndSwitches(Box::new(ca), Switches { is_halted: true, tainted: vec![tainted()] });
+    let change = Change::CaAndSwitches(Box::new(ca), EmergencyControls { is_halted: true, tainted: vec![tainted()] });
     let (primary, table, at) = (Uuid::from_u128(227), Table::Ca, Cursor::default());
-    let followed = Followed { primary, table, from: at, to: at, change, is_all: true };
-    commands.push(Command::FollowPrimary(Box::new(followed)));
+    let followed = ReplicationUpdate { primary, table, from: at, to: at, change, is_all: true };
+    commands.push(Command::ReplicateFromPrimary(Box::new(followed)));
     commands
 }
 
@@ -119,14 +119,14 @@ fn rotation() -> Rotation {
 pub(crate) fn records() -> Vec<StateRecord> {
     let ends = [RotationEnd::Finished, RotationEnd::Abandoned, RotationEnd::RolledBack];
     let last = ends.map(|end| LastRotation { rotation: rotation(), end, ended_at: Timestamp(235) });
-    let heard = HeardStanding { standing: standing(), heard_at: Timestamp(236) };
+    let heard = ReportedStanding { standing: standing(), heard_at: Timestamp(236) };
     let mut records = vec![StateRecord::Rotation(Arc::new(rotation()))];
     records.extend(last.map(|last| StateRecord::LastRotation(Arc::new(last))));
     records.extend([
         StateRecord::Fence(Fence { root: KeyId([237; 20]), activation: 238, last_not_after: Timestamp(239) }),
         StateRecord::TaintedRoot(tainted()),
         StateRecord::Standing(name("dc2"), Arc::new(heard)),
-        StateRecord::HeardActivation(HeardActivation { activation: 240, root: KeyId([241; 20]) }),
+        StateRecord::PendingActivation(PendingActivation { activation: 240, root: KeyId([241; 20]) }),
         StateRecord::PrimaryHalted(true),
         StateRecord::RotationPeriod(Duration::from_secs(242)),
         StateRecord::Modified(WatchKey::Rotation, Revision(243)),

@@ -19,14 +19,14 @@ pub(super) static IS_DONE: Mutex<bool> = Mutex::new(false);
 pub(super) fn sync_each_write() -> Result<(), seccompiler::Error> {
     let mut is_done = IS_DONE.lock().unwrap_or_else(PoisonError::into_inner);
     if !*is_done {
-        refuse(libc::SYS_sync_file_range, Errno::NOSYS)?;
+        block_system_call(libc::SYS_sync_file_range, Errno::NOSYS)?;
         *is_done = true;
     }
     Ok(())
 }
 
 /// Installs a seccomp filter that makes `system_call` fail with `error` in all threads of this process.
-fn refuse(system_call: i64, error: Errno) -> Result<(), seccompiler::Error> {
+fn block_system_call(system_call: i64, error: Errno) -> Result<(), seccompiler::Error> {
     let answer = SeccompAction::Errno(error.raw_os_error().unsigned_abs());
     let rules = BTreeMap::from([(system_call, Vec::new())]);
     let architecture: TargetArch = ARCH.try_into()?;
@@ -61,7 +61,7 @@ mod tests {
             database.insert("key", value).unwrap();
             database.flush()
         };
-        refuse(libc::SYS_fsync, Errno::IO).unwrap();
+        block_system_call(libc::SYS_fsync, Errno::IO).unwrap();
         write("with sync_file_range alone").unwrap();
         sync_each_write().unwrap();
         sync_each_write().unwrap();

@@ -11,11 +11,11 @@ use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 /// Sets `FS_SYNC_FL` on the directory, so that new files inherit it, and on everything in the directory. Also syncs
 /// data that was written before the flag was set.
 pub(super) fn write_synchronously(directory: &Path) -> io::Result<()> {
-    set(directory)?;
+    set_sync_flag(directory)?;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         // sled's only subdirectory holds values that are larger than any that carrack stores.
-        if entry.file_type()?.is_dir() { write_synchronously(&entry.path())? } else { set(&entry.path())? }
+        if entry.file_type()?.is_dir() { write_synchronously(&entry.path())? } else { set_sync_flag(&entry.path())? }
     }
     Ok(())
 }
@@ -25,7 +25,7 @@ pub(super) fn is_synchronous(path: &Path) -> io::Result<bool> {
     Ok(ioctl_getflags(File::open(path)?)?.contains(IFlags::SYNC))
 }
 
-fn set(path: &Path) -> io::Result<()> {
+fn set_sync_flag(path: &Path) -> io::Result<()> {
     let file = File::open(path)?;
     let flags = ioctl_getflags(&file)?;
     if !flags.contains(IFlags::SYNC) {

@@ -10,7 +10,7 @@ fn engine() -> (tempfile::TempDir, SledEngine) {
     (place, engine)
 }
 
-fn entry(index: u64, length: usize) -> Indexed {
+fn entry(index: u64, length: usize) -> IndexedEntry {
     (index, (0..length).map(|byte| u8::try_from((byte as u64 + index) % 251).unwrap()).collect())
 }
 
@@ -18,7 +18,7 @@ fn entry(index: u64, length: usize) -> Indexed {
 fn entries_of_every_size_come_back_as_they_were() {
     let (_place, mut engine) = engine();
     let lengths = [0, 1, PART_BYTES_MAX, PART_BYTES_MAX + 1, 3 * PART_BYTES_MAX, 1 << 20];
-    let entries: Vec<Indexed> = (5..).zip(lengths).map(|(index, length)| entry(index, length)).collect();
+    let entries: Vec<IndexedEntry> = (5..).zip(lengths).map(|(index, length)| entry(index, length)).collect();
     engine.append(&entries).unwrap();
     assert_eq!(engine.recover(Some(4)).unwrap(), entries);
     let too_large = engine.log.iter().find(|pair| pair.as_ref().unwrap().1.len() > VALUE_BYTES_MAX);
@@ -56,7 +56,7 @@ fn a_database_opens_after_an_interrupted_open() {
 #[test]
 fn truncating_and_purging_leave_what_is_between() {
     let (_place, mut engine) = engine();
-    let entries: Vec<Indexed> = (1..=300).map(|index| entry(index, 5000)).collect();
+    let entries: Vec<IndexedEntry> = (1..=300).map(|index| entry(index, 5000)).collect();
     engine.append(&entries).unwrap();
     engine.truncate_after(Some(250)).unwrap();
     engine.purge(100, b"to 100").unwrap();
@@ -89,7 +89,7 @@ fn a_hole_is_an_error() {
     let (_place, mut engine) = engine();
     engine.append(&(1..=5).map(|index| entry(index, 9)).collect::<Vec<_>>()).unwrap();
     engine.log.remove(part_key(3, 0)).unwrap();
-    assert!(matches!(engine.recover(None).unwrap_err(), EngineError::Hole { missing: 3, found: 4 }));
+    assert!(matches!(engine.recover(None).unwrap_err(), EngineError::Gap { missing: 3, found: 4 }));
     assert!(matches!(engine.recover(Some(3)), Ok(entries) if entries.len() == 2));
 }
 
@@ -97,7 +97,7 @@ fn a_hole_is_an_error() {
 fn a_hole_after_the_purged_part_is_an_error() {
     let (_place, mut engine) = engine();
     engine.append(&[entry(7, 9)]).unwrap();
-    assert!(matches!(engine.recover(Some(4)).unwrap_err(), EngineError::Hole { missing: 5, found: 7 }));
+    assert!(matches!(engine.recover(Some(4)).unwrap_err(), EngineError::Gap { missing: 5, found: 7 }));
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn every_file_is_written_synchronously_or_the_engine_knows_why_not() {
     assert!(are_synchronous.len() > 1);
     if !are_synchronous.iter().all(|is| *is) {
         let kind = file_system::kind(place.path()).unwrap();
-        let weakness = engine.weakness();
+        let weakness = engine.durability_warning();
         assert_eq!(weakness.is_some(), file_system::is_in_memory(&kind), "{kind} {are_synchronous:?} {weakness:?}");
         if weakness.is_none() {
             assert!(

@@ -10,7 +10,7 @@ use openraft::BasicNode;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::*;
-use crate::network::{Spoken, decode};
+use crate::network::{WireEncoding, decode};
 
 fn id(index: u64) -> LogId {
     LogId { leader_id: LeaderId { term: 3, node_id: 2 }, index }
@@ -28,11 +28,14 @@ fn membership() -> Membership {
 
 /// Goes through both forms; the envelope's payload is what it was.
 fn check<T: Wire + Serialize + DeserializeOwned + Debug>(value: &T, payload: Expect) {
-    let envelope = Spoken::Envelopes.encode(value).unwrap();
+    let envelope = WireEncoding::Envelopes.encode(value).unwrap();
     let hex: String = envelope.envelope[14..].iter().map(|byte| format!("{byte:02x}")).collect();
     payload.assert_eq(&hex);
-    let message = Spoken::Messages.encode(value).unwrap();
-    assert_eq!((Spoken::of(&envelope), Spoken::of(&message)), (Spoken::Envelopes, Spoken::Messages));
+    let message = WireEncoding::Protobuf.encode(value).unwrap();
+    assert_eq!(
+        (WireEncoding::from_message(&envelope), WireEncoding::from_message(&message)),
+        (WireEncoding::Envelopes, WireEncoding::Protobuf)
+    );
     for message in [envelope, message] {
         assert_eq!(format!("{:?}", decode::<T>(message).unwrap()), format!("{value:?}"));
     }

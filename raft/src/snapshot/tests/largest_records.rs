@@ -13,8 +13,8 @@ use carrack_authority::{
         token::{ServiceIdentity, TOKEN_LINKS_MAX},
     },
     federation::{
-        self, Cursor, DATACENTERS_MAX, Datacenter, Followed, Next, REMOTE_ISSUERS_MAX, RemoteIssuer,
-        SERVER_ROOTS_BYTES_MAX, Table, WAN_ADDRESSES_MAX,
+        self, Cursor, DATACENTERS_MAX, Datacenter, REMOTE_ISSUERS_MAX, RemoteIssuer, ReplicationUpdate,
+        SERVER_ROOTS_BYTES_MAX, Table, TableUpdate, WAN_ADDRESSES_MAX,
     },
     id::{Digest, KeyId, NodeId, Revision, Serial},
     intention::{
@@ -27,7 +27,7 @@ use carrack_authority::{
     login::AuthMethod,
     member::ADDRESS_BYTES_MAX,
     revocation::{REASON_BYTES_MAX, Revocation},
-    root::{Bridge, Ca, NewRoot, ROOT_CHAIN_MAX, ROOTS_MAX, Root, RootPhase, SEALED_KEY_BYTES_MAX, SealedKey},
+    root::{Ca, CrossCert, NewRoot, ROOT_CHAIN_MAX, ROOTS_MAX, Root, RootPhase, SEALED_KEY_BYTES_MAX, SealedKey},
     spiffe::{NAME_BYTES_MAX, Name},
     state::{Cluster, StateHead, StateRecord},
     time::Timestamp,
@@ -37,7 +37,7 @@ use uuid::Uuid;
 
 use super::{built_of, file_of, meta, open, records, send};
 use crate::{
-    proposer::{COMMAND_BYTES_MAX, FOLLOWED_BYTES_MAX},
+    proposer::{COMMAND_BYTES_MAX, REPLICATED_COMMAND_BYTES_MAX},
     snapshot::*,
 };
 
@@ -110,7 +110,7 @@ fn root(ca: Ca, number: u32) -> StateRecord {
         sealed_key: Some(sealed),
     };
     let (signed_by, not_before, not_after) = (key(0), Timestamp(0), Timestamp(1));
-    let bridge = Some(Bridge { certificate: certificate(), signed_by, not_before, not_after });
+    let bridge = Some(CrossCert { certificate: certificate(), signed_by, not_before, not_after });
     let (phase, phase_since) = (RootPhase::Retired, Timestamp(0));
     let root = Root { made, phase, activation: 1, bridge, phase_since, created: Revision(1), modified: Revision(1) };
     StateRecord::Root(ca, Arc::new(root))
@@ -284,7 +284,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::BindingRule(..)
         | StateRecord::NamesOfIssuance(..)
         | StateRecord::ServiceNames(..)
-        | StateRecord::OutsideProvider(..)
+        | StateRecord::ExternalProvider(..)
         | StateRecord::RequestedRoot(..)
         | StateRecord::JwtKey(..)
         | StateRecord::PartnerPolling(..)
@@ -297,7 +297,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::Modified(..)
         | StateRecord::Primary(..)
         | StateRecord::FederationToken(..)
-        | StateRecord::Followed(..)
+        | StateRecord::ReplicationProgress(..)
         | StateRecord::Changed(..)
         | StateRecord::Forgotten(..)
         | StateRecord::ServersOf(..)
@@ -312,12 +312,12 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::TaintedRoot(..)
         | StateRecord::BannedRootKey(..)
         | StateRecord::Standing(..)
-        | StateRecord::HeardActivation(..)
+        | StateRecord::PendingActivation(..)
         | StateRecord::PrimaryHalted(..)
         | StateRecord::RotationPeriod(..)
         | StateRecord::Reader(..)
         | StateRecord::Clock(..)
-        | StateRecord::TakenBack(..)
+        | StateRecord::RolledBack(..)
         | StateRecord::CompromisedServer(..)
         | StateRecord::JoinTokenBy(..)
         | StateRecord::AdmittedBy(..)
@@ -341,7 +341,7 @@ async fn comes_back_everywhere(table: Vec<StateRecord>) {
     assert!(loaded.unwrap().1.to_records().eq(state.to_records()), "after a restart");
     let (receiver, _) = open(to.path()).await.unwrap();
     let received = send(&sender, &receiver, meta(9)).await.unwrap();
-    let (_, installed) = receiver.keep(received).await.unwrap();
+    let (_, installed) = receiver.commit_received(received).await.unwrap();
     assert!(installed.to_records().eq(state.to_records()), "on another server");
     assert_eq!(records(&installed).len(), count);
     assert!(file_of(to.path(), 9).exists());
@@ -398,10 +398,10 @@ fn the_largest_records_of_the_primary_fit_in_the_commands_of_those_that_follow_i
     let mut largest = 0;
     for table in Table::ALL {
         let mut from = Cursor::default();
-        while let Some(Next { change, to, is_all }) = federation::next(&state, table, &from) {
-            let followed = Followed { primary: Uuid::from_u128(1), table, from, to, change, is_all };
-            let bytes = stored::encoded_length(&Command::FollowPrimary(Box::new(followed))).unwrap();
-            assert!(bytes <= FOLLOWED_BYTES_MAX, "{table}: {bytes}");
+        while let Some(TableUpdate { change, to, is_all }) = federation::next_update(&state, table, &from) {
+            let followed = ReplicationUpdate { primary: Uuid::from_u128(1), table, from, to, change, is_all };
+            let bytes = stored::encoded_length(&Command::ReplicateFromPrimary(Box::new(followed))).unwrap();
+            assert!(bytes <= REPLICATED_COMMAND_BYTES_MAX, "{table}: {bytes}");
             largest = largest.max(bytes);
             from = to;
         }

@@ -5,17 +5,17 @@ use aws_lc_rs::signature::{
 };
 
 use super::*;
-use crate::crypto::registry::{Finding, Form};
+use crate::crypto::registry::{SecretEncoding, SecretOccurrence};
 
-fn maker(seed: u64, host: &str, start: u64) -> (SeededKeyMaker, KeyRegistry) {
+fn maker(seed: u64, host: &str, start: u64) -> (SeededKeyFactory, KeyRegistry) {
     let registry = KeyRegistry::default();
-    (SeededKeyMaker::new(Seed(seed), &ProcessStart::new(host, start), registry.clone()), registry)
+    (SeededKeyFactory::new(Seed(seed), &ProcessIncarnation::new(host, start), registry.clone()), registry)
 }
 
 fn keys_and_signatures(seed: u64, host: &str, start: u64) -> Vec<(Vec<u8>, Vec<u8>)> {
     let (maker, _) = maker(seed, host, start);
     let made = KeyKind::ALL.into_iter().map(|kind| {
-        let key = maker.make(kind).unwrap();
+        let key = maker.generate(kind).unwrap();
         let signer = maker.signer(&key).unwrap();
         assert_eq!(signer.sign(b"message").unwrap(), signer.sign(b"message").unwrap(), "{kind}");
         (key.expose_pkcs8().to_vec(), signer.sign(b"message").unwrap())
@@ -23,7 +23,7 @@ fn keys_and_signatures(seed: u64, host: &str, start: u64) -> Vec<(Vec<u8>, Vec<u
     made.collect()
 }
 
-fn owners(found: &[Finding]) -> Vec<String> {
+fn owners(found: &[SecretOccurrence]) -> Vec<String> {
     found.iter().map(|finding| finding.owner.to_string()).collect()
 }
 
@@ -46,7 +46,7 @@ fn other_seeds_hosts_and_starts_make_other_keys() {
 fn aws_lc_verifies_the_signatures_of_every_kind() {
     let (maker, _) = maker(1, "a", 1);
     for kind in KeyKind::ALL {
-        let key = maker.make(kind).unwrap();
+        let key = maker.generate(kind).unwrap();
         let signer = maker.signer(&key).unwrap();
         assert_eq!((key.kind(), signer.public_key().kind), (kind, kind));
         let spki = signer.public_key().spki.as_bytes();
@@ -73,11 +73,11 @@ fn aws_lc_verify(kind: KeyKind, spki: &[u8], message: &[u8], signature: &[u8]) -
 fn the_real_key_maker_reads_the_keys_and_an_imported_key_signs() {
     let (maker, _) = maker(1, "a", 1);
     for kind in KeyKind::ALL {
-        let real = AwsLcKeyMaker.import(&maker.make(kind).unwrap().to_pem()).unwrap();
+        let real = AwsLcKeyFactory.import(&maker.generate(kind).unwrap().to_pem()).unwrap();
         assert_eq!(real.kind(), kind);
-        let imported = maker.import(&AwsLcKeyMaker.make(kind).unwrap().to_pem()).unwrap();
+        let imported = maker.import(&AwsLcKeyFactory.generate(kind).unwrap().to_pem()).unwrap();
         let signer = maker.signer(&imported).unwrap();
-        assert_eq!(signer.public_key(), AwsLcKeyMaker.signer(&imported).unwrap().public_key());
+        assert_eq!(signer.public_key(), AwsLcKeyFactory.signer(&imported).unwrap().public_key());
         assert_eq!(signer.sign(b"message").unwrap(), signer.sign(b"message").unwrap());
     }
     assert_eq!(maker.import("no key").unwrap_err(), KeyError::NoPem);
@@ -96,7 +96,7 @@ fn a_damaged_key_has_no_signer() {
 fn a_made_key_is_found_in_der_in_pem_and_in_json_and_nothing_is_found_in_public_bytes() {
     let (maker, registry) = maker(1, "dc1/a", 1);
     for kind in KeyKind::ALL {
-        let key = maker.make(kind).unwrap();
+        let key = maker.generate(kind).unwrap();
         let pem = key.to_pem();
         let json = serde_json::json!({ "key": pem.as_str() }).to_string();
         let debug = format!("{:?}", key.expose_pkcs8());
@@ -116,15 +116,15 @@ fn a_made_key_is_found_in_der_in_pem_and_in_json_and_nothing_is_found_in_public_
 #[test]
 fn a_file_may_have_the_keys_of_its_host_and_of_the_pool() {
     let registry = KeyRegistry::default();
-    let maker = |host: &str| SeededKeyMaker::new(Seed(1), &ProcessStart::new(host, 1), registry.clone());
-    let own = maker("a").make(KeyKind::EcP256).unwrap();
-    let shared = maker("a").make(KeyKind::Rsa2048).unwrap();
+    let maker = |host: &str| SeededKeyFactory::new(Seed(1), &ProcessIncarnation::new(host, 1), registry.clone());
+    let own = maker("a").generate(KeyKind::EcP256).unwrap();
+    let shared = maker("a").generate(KeyKind::Rsa2048).unwrap();
     for key in [&own, &shared] {
         assert_eq!(registry.search_strangers(key.to_pem().as_bytes(), "a"), []);
     }
     assert_eq!(registry.search_strangers(shared.expose_pkcs8(), "b"), []);
     let found = registry.search_strangers(own.expose_pkcs8(), "b");
     assert_eq!(owners(&found), ["a"]);
-    assert_eq!((found[0].form, &*found[0].what), (Form::Raw, "scalar of ec-p256"));
+    assert_eq!((found[0].form, &*found[0].what), (SecretEncoding::Raw, "scalar of ec-p256"));
     assert!(found[0].to_string().starts_with("the scalar of ec-p256 of a, as Raw at byte "));
 }

@@ -63,7 +63,7 @@ fn change(engine: &mut Box<dyn Engine>, model: &mut Model, dice: &mut crate::ran
         }
         _ => {
             let count = dice.random_range(1..=5);
-            let new: Vec<Indexed> =
+            let new: Vec<IndexedEntry> =
                 (last + 1..=last + count).map(|i| (i, dice.random::<[u8; 16]>().to_vec())).collect();
             engine.append(&new).unwrap();
             for (index, bytes) in new {

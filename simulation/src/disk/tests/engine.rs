@@ -8,7 +8,7 @@ use super::*;
 fn entries_of_every_size_come_back_as_they_were() {
     let disk = disk(1);
     let mut engine = opened(&disk);
-    let entries: Vec<Indexed> =
+    let entries: Vec<IndexedEntry> =
         (5..).zip([0, 1, 4086, 4087, 1 << 20]).map(|(index, size)| entry(index, size)).collect();
     engine.append(&entries).unwrap();
     assert_eq!(engine.recover(Some(4)).unwrap(), entries);
@@ -45,7 +45,7 @@ fn a_hole_is_an_error() {
     let mut engine = opened(&disk(1));
     engine.append(&entries(1..=2)).unwrap();
     engine.append(&entries(4..=5)).unwrap();
-    assert!(matches!(engine.recover(None).unwrap_err(), EngineError::Hole { missing: 3, found: 4 }));
+    assert!(matches!(engine.recover(None).unwrap_err(), EngineError::Gap { missing: 3, found: 4 }));
     assert!(matches!(engine.recover(Some(3)), Ok(entries) if entries.len() == 2));
 }
 
@@ -53,7 +53,7 @@ fn a_hole_is_an_error() {
 fn a_hole_after_the_purged_part_is_an_error() {
     let mut engine = opened(&disk(1));
     engine.append(&[entry(7, 9)]).unwrap();
-    assert!(matches!(engine.recover(Some(4)).unwrap_err(), EngineError::Hole { missing: 5, found: 7 }));
+    assert!(matches!(engine.recover(Some(4)).unwrap_err(), EngineError::Gap { missing: 5, found: 7 }));
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn each_damage_of_the_log_is_found() {
             assert!(disk.once(fault));
             let error = opened(&disk).recover(Some(10)).unwrap_err();
             match fault {
-                DiskFault::LostWrite => assert!(matches!(error, EngineError::Hole { .. }), "{fault:?}: {error}"),
+                DiskFault::LostWrite => assert!(matches!(error, EngineError::Gap { .. }), "{fault:?}: {error}"),
                 _ => assert!(matches!(&error, EngineError::Damaged { place, .. } if place.starts_with("entry "))),
             }
             disk.crash();

@@ -10,7 +10,7 @@ use carrack_authority::{
 use carrack_raft::{
     HighWaterError, Leadership, LogError, OpenError, Replica, ReplicaOptions, ReplicaPorts, Tuning,
     engine::EngineError,
-    ports::{BoxedStream, Dialer, Entropy, PeerDirectory, Refusal, WallClock, Workers},
+    ports::{BoxedStream, Dialer, Entropy, PeerDirectory, PeerRejection, WallClock, Workers},
 };
 use futures::future::BoxFuture;
 use tokio::runtime::{Builder, Runtime};
@@ -27,8 +27,8 @@ impl Dialer for Alone {
 }
 
 impl PeerDirectory for Alone {
-    fn check(&self, node: NodeId, _store: StoreId, _cluster: Uuid) -> Result<(), Refusal> {
-        Err(Refusal::NotMember { node, reason: "there is one server".to_owned() })
+    fn check(&self, node: NodeId, _store: StoreId, _cluster: Uuid) -> Result<(), PeerRejection> {
+        Err(PeerRejection::NotMember { node, reason: "there is one server".to_owned() })
     }
 
     fn address(&self, _node: NodeId) -> Option<String> {
@@ -126,11 +126,13 @@ fn a_replica_refuses_a_disk_that_is_damaged_or_has_forgotten() {
     let disk = used(1);
     let image = disk.copy();
     disk.once(DiskFault::FlipBit);
-    let Some(OpenError::Lost { lost, .. }) = runtime().block_on(open(&disk, false)).err() else { panic!("no loss") };
+    let Some(OpenError::DataLost { lost, .. }) = runtime().block_on(open(&disk, false)).err() else {
+        panic!("no loss")
+    };
     assert!(matches!(lost.downcast_ref::<LogError>(), Some(LogError::Engine(EngineError::Damaged { .. }))));
     disk.restore(&image);
     disk.once(DiskFault::CutTail(image.log.entries.len() as u64 - 1));
-    assert!(matches!(refusal(&disk), LogError::HighWater(HighWaterError::Behind { .. })));
+    assert!(matches!(refusal(&disk), LogError::HighWater(HighWaterError::LogTruncated { .. })));
     disk.restore(&image);
     disk.once(DiskFault::RemoveHighWater);
     assert!(matches!(refusal(&disk), LogError::HighWater(HighWaterError::FileLost { .. })));

@@ -2,33 +2,33 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use carrack_proto::stored::v1::Starts;
+use carrack_proto::stored::v1::StoredIncarnations;
 
-use super::{Cure, Injector, Sim};
+use super::{FaultInjector, FaultRecovery, Sim};
 use crate::{
     disk::{DiskFault, DiskFaults, DiskImage, Rate},
-    faults::{Damage, DiskTrouble, Target},
+    faults::{DiskDamageKind, DiskErrorKind, FaultTarget},
     trace::Kind,
     world::server::{Phase, Server},
 };
 
-impl Injector {
+impl FaultInjector {
     pub(super) fn trouble(
         &self,
         datacenter: usize,
-        target: Target,
-        trouble: DiskTrouble,
-    ) -> Option<(String, Option<Cure>)> {
+        target: FaultTarget,
+        trouble: DiskErrorKind,
+    ) -> Option<(String, Option<FaultRecovery>)> {
         let host = self.host(datacenter, target)?;
         let disk = &self.shared.servers[&host].disk;
         match trouble {
-            DiskTrouble::Sync => drop(disk.once(DiskFault::SyncError)),
-            DiskTrouble::Write => drop(disk.once(DiskFault::WriteError)),
-            DiskTrouble::Read => drop(disk.once(DiskFault::ReadError)),
-            DiskTrouble::File => drop(disk.once(DiskFault::FileWriteError)),
-            DiskTrouble::Full => disk.set_faults(DiskFaults { capacity_bytes: Some(0), ..healthy() }),
+            DiskErrorKind::Sync => drop(disk.once(DiskFault::SyncError)),
+            DiskErrorKind::Write => drop(disk.once(DiskFault::WriteError)),
+            DiskErrorKind::Read => drop(disk.once(DiskFault::ReadError)),
+            DiskErrorKind::File => drop(disk.once(DiskFault::FileWriteError)),
+            DiskErrorKind::Full => disk.set_faults(DiskFaults { capacity_bytes: Some(0), ..healthy() }),
         }
-        Some((format!("disk of {host}: {trouble:?} fails"), Some(Cure::HealDisk(host))))
+        Some((format!("disk of {host}: {trouble:?} fails"), Some(FaultRecovery::HealDisk(host))))
     }
 
     /// Damage is for one server at a time, while every other one is sound: more would be a loss of data that nothing could survive.
@@ -36,9 +36,9 @@ impl Injector {
         &mut self,
         sim: &mut Sim,
         datacenter: usize,
-        target: Target,
-        damage: Damage,
-    ) -> Option<(String, Option<Cure>)> {
+        target: FaultTarget,
+        damage: DiskDamageKind,
+    ) -> Option<(String, Option<FaultRecovery>)> {
         let host = self.host(datacenter, target)?;
         if !self.may_lose_one(datacenter) {
             return None;
@@ -51,7 +51,7 @@ impl Injector {
         }
         Some((
             format!("disk of {host}: {damage:?}{}", if is_done { "" } else { " (nothing to damage)" }),
-            Some(Cure::StartServers(vec![host])),
+            Some(FaultRecovery::StartServers(vec![host])),
         ))
     }
 
@@ -101,7 +101,7 @@ impl Injector {
 }
 
 /// What a server has written down of starts.
-fn starts(server: &Server) -> Option<Starts> {
+fn starts(server: &Server) -> Option<StoredIncarnations> {
     server.disk.copy().starts()
 }
 
@@ -115,13 +115,13 @@ pub(in crate::faults) fn healthy() -> DiskFaults {
     }
 }
 
-fn inflict_damage(server: &Server, damage: Damage) -> bool {
+fn inflict_damage(server: &Server, damage: DiskDamageKind) -> bool {
     let disk = &server.disk;
     match damage {
-        Damage::FlippedBit => disk.once(DiskFault::FlipBit),
-        Damage::MisdirectedWrite => disk.once(DiskFault::MisdirectedWrite),
-        Damage::LostWrite => disk.once(DiskFault::LostWrite),
-        Damage::CutTail(entries) => {
+        DiskDamageKind::FlippedBit => disk.once(DiskFault::FlipBit),
+        DiskDamageKind::MisdirectedWrite => disk.once(DiskFault::MisdirectedWrite),
+        DiskDamageKind::LostWrite => disk.once(DiskFault::LostWrite),
+        DiskDamageKind::CutTail(entries) => {
             // The high-water file is at most a second old: an end that was lost since then is not noticed, and not promised to be.
             let is_cut = disk.once(DiskFault::CutTail(entries));
             if !server.log_is_behind_high_water() {
@@ -130,11 +130,11 @@ fn inflict_damage(server: &Server, damage: Damage) -> bool {
             server.set_forgetful();
             is_cut
         }
-        Damage::HighWater => forget(server, DiskFault::RemoveHighWater),
-        Damage::HighWaterBit => forget(server, DiskFault::FlipBitInHighWater),
-        Damage::OldSnapshot => disk.once(DiskFault::RestoreOldSnapshotFile),
-        Damage::SnapshotBit => disk.once(DiskFault::FlipBitInSnapshot),
-        Damage::All => {
+        DiskDamageKind::HighWater => forget(server, DiskFault::RemoveHighWater),
+        DiskDamageKind::HighWaterBit => forget(server, DiskFault::FlipBitInHighWater),
+        DiskDamageKind::OldSnapshot => disk.once(DiskFault::RestoreOldSnapshotFile),
+        DiskDamageKind::SnapshotBit => disk.once(DiskFault::FlipBitInSnapshot),
+        DiskDamageKind::All => {
             disk.wipe();
             true
         }

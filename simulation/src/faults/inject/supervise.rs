@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use rand::RngExt;
 
-use super::{Active, Cure, Injector, Sim, disks::healthy};
+use super::{ActiveFault, FaultInjector, FaultRecovery, Sim, disks::healthy};
 use crate::{
-    coverage::Mark,
-    trace::{Detail, Kind},
+    coverage::CoveragePoint,
+    trace::{EventDetail, Kind},
     world,
     world::{
-        PRIMARY, Power,
+        HostPower, PRIMARY,
         server::{Phase, Server},
-        shared::Job,
+        shared::OperatorJob,
     },
 };
 
@@ -23,7 +23,7 @@ const AWAKE_AGAIN_AFTER: Duration = Duration::from_secs(61);
 /// How long a process that ended itself stays away: what a service manager waits.
 const RESTART_AFTER: Duration = Duration::from_millis(800);
 
-impl Injector {
+impl FaultInjector {
     pub(super) fn come_back(&mut self, sim: &mut Sim, host: &str) {
         let Some(count) = self.away.get_mut(host) else { return };
         *count -= 1;
@@ -53,7 +53,7 @@ impl Injector {
             let stays_away = self.stays_away(&server);
             let is_copy = server.is_refused_copy() || self.is_outdated_copy(&server);
             if is_copy && !server.is_rejoining() && !stays_away {
-                self.shared.mark(Mark::OldCopyRefused);
+                self.shared.mark(CoveragePoint::OldCopyRefused);
                 self.ask_to_rejoin(&server);
             }
             if server.is_up() || !server.belongs() || self.away.contains_key(&host) || stays_away {
@@ -86,7 +86,7 @@ impl Injector {
             return false;
         };
         let mut others = self.shared.servers_of(server.datacenter).filter_map(|other| other.context());
-        others.any(|other| other.identity.node != node && other.outdated(node).is_some())
+        others.any(|other| other.identity.node != node && other.outdated_certificate_expiry(node).is_some())
     }
 
     /// Starts again every agent that is away although nothing says so. One that refuses to start is a defect: nothing is done to its disk.
@@ -117,16 +117,16 @@ impl Injector {
             let text = format!("{} refuses to start though its disk was not damaged: {reason}", server.host);
             return self.shared.violate("sound_data_is_accepted", text);
         }
-        self.shared.mark(Mark::DamageDetected);
+        self.shared.mark(CoveragePoint::DamageDetected);
         if !server.has_identity() {
-            self.shared.mark(Mark::OldIdRefused);
+            self.shared.mark(CoveragePoint::OldIdRefused);
         }
         self.ask_to_rejoin(server);
     }
 
     fn ask_to_rejoin(&self, server: &Server) {
         server.set_rejoining(true);
-        self.shared.ask_operator(Job::Rejoin(server.host.clone()));
+        self.shared.ask_operator(OperatorJob::Rejoin(server.host.clone()));
     }
 
     /// Ends every fault; all servers are off for so long, and those of the primary stay off.
@@ -134,7 +134,7 @@ impl Injector {
         self.end_all(sim);
         self.is_primary_lost = true;
         let members = self.all_members();
-        members.iter().for_each(|host| world::kill(sim, &self.shared, host, Power::Goes));
+        members.iter().for_each(|host| world::kill(sim, &self.shared, host, HostPower::Goes));
         if asleep > AWAKE_AGAIN_AFTER {
             // Those that were off are started again like whatever ended itself.
             drop(self.let_agents_sleep(sim));
@@ -157,8 +157,8 @@ impl Injector {
     }
 
     fn end_all(&mut self, sim: &mut Sim) {
-        for Active { cure, .. } in std::mem::take(&mut self.active) {
-            if !matches!(cure, Cure::StartServers(_) | Cure::PutDiskBack(..)) {
+        for ActiveFault { cure, .. } in std::mem::take(&mut self.active) {
+            if !matches!(cure, FaultRecovery::StartServers(_) | FaultRecovery::PutDiskBack(..)) {
                 self.cure(sim, cure);
             }
         }
@@ -178,7 +178,7 @@ impl Injector {
             agent.clock.heal();
         }
         self.away.clear();
-        self.shared.note_detail("world", Kind::Heal, Detail::AllEnded, "every fault has ended");
+        self.shared.note_detail("world", Kind::Heal, EventDetail::AllEnded, "every fault has ended");
     }
 
     fn heal_datacenter(&mut self, sim: &mut Sim, datacenter: usize, is_whole: bool) {
@@ -196,7 +196,7 @@ impl Injector {
                 self.shared.servers[&host].set_core(true);
                 self.start_again(sim, &host);
             } else {
-                world::kill(sim, &self.shared, &host, Power::Goes);
+                world::kill(sim, &self.shared, &host, HostPower::Goes);
             }
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use carrack_authority::{
     State,
     ca_config::CaConfig,
-    federation::{CaTable, Cursor, RemoteIssuer, Switches},
+    federation::{CaTable, Cursor, EmergencyControls, RemoteIssuer},
     id::{KeyId, NodeId},
     key::Der,
     root::RootPhase,
@@ -14,7 +14,7 @@ use carrack_authority::{
 
 use super::*;
 use crate::invariants::testing::{
-    Trial, applied, issuance, received,
+    InvariantFixture, applied, issuance, received,
     roots::{root, state},
     stamped,
 };
@@ -28,13 +28,13 @@ const EACH: Duration = Duration::from_secs(1);
 
 /// A test fixture that applies entries in several datacenters, one at a time.
 struct Story {
-    trial: Trial,
+    trial: InvariantFixture,
     invariant: HaltHalts,
 }
 
 impl Story {
     fn new(halt_staleness_max: Option<Duration>) -> Self {
-        let mut trial = Trial::new();
+        let mut trial = InvariantFixture::new();
         trial.shared.scenario.federation.halt_staleness_max = halt_staleness_max;
         Self { trial, invariant: HaltHalts::default() }
     }
@@ -85,12 +85,12 @@ fn hear(revision: u64, halted: Option<bool>) -> (Command, Outcome) {
     let change = halted.map_or(Change::Nothing, |is_halted| {
         let trust_domain = "x.example".parse().unwrap();
         let ca = CaTable { trust_domain, config: CaConfig::default(), roots: Vec::new(), activation: 0 };
-        Change::CaAndSwitches(Box::new(ca), Switches { is_halted, tainted: Vec::new() })
+        Change::CaAndSwitches(Box::new(ca), EmergencyControls { is_halted, tainted: Vec::new() })
     });
     let to = Cursor { revision: Revision(revision), ..Cursor::default() };
     let (primary, from) = (uuid::Uuid::nil(), Cursor::default());
-    let followed = Followed { primary, table: Table::Ca, from, to, change, is_all: true };
-    (Command::FollowPrimary(Box::new(followed)), Outcome::Done)
+    let followed = ReplicationUpdate { primary, table: Table::Ca, from, to, change, is_all: true };
+    (Command::ReplicateFromPrimary(Box::new(followed)), Outcome::Done)
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn an_issuer_for_another_datacenter_in_a_halt_is_found() {
 #[test]
 fn a_leaf_that_was_asked_for_in_a_halt_is_found() {
     let Story { trial, mut invariant } = decide(&[halt(true)]);
-    invariant.told(&trial.scene(), &Told::HaltAcknowledged { datacenter: 0, is_halted: true });
+    invariant.told(&trial.scene(), &ClientEvent::HaltAcknowledged { datacenter: 0, is_halted: true });
     invariant.told(&trial.scene(), &received(0));
     trial.expect_good();
     invariant.told(&trial.scene(), &received(1));
@@ -137,7 +137,7 @@ fn a_secondary_records_nothing_from_the_entry_on_that_tells_it_of_a_halt_until_o
 
 #[test]
 fn a_secondary_records_within_the_bound_after_it_has_heard_the_primary_and_not_beyond() {
-    let bound = (MOST + ISSUE_WITHIN).as_secs();
+    let bound = (MOST + ISSUE_TIMEOUT).as_secs();
     let cut_off = |most, recorded_at| {
         let mut story = Story::new(most);
         story.decide(SECONDARY, 1, hear(0, Some(false))).decide(PRIMARY, 2, halt(true));

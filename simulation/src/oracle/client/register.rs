@@ -3,13 +3,15 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use crate::oracle::history::{Answer, Begun, Expected, Moment, Operation, OperationId, Outcome, Revision, Value};
+use crate::oracle::history::{
+    CasPrecondition, Invocation, Moment, Operation, OperationId, Outcome, RegisterResponse, Revision, Value,
+};
 
 /// An attempt to write a value to a register.
 #[derive(Clone, Debug)]
 pub(super) struct Write {
     /// What was asked.
-    pub(super) begun: Begun,
+    pub(super) begun: Invocation,
     /// The answer that it has no effect.
     pub(super) without_effect: Option<String>,
     /// The first operation that found the value.
@@ -20,7 +22,7 @@ pub(super) struct Write {
 
 /// The evidence that a write took effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Known {
+pub(super) enum WriteEvidence {
     /// Its client was told.
     Acknowledged,
     /// A client has found its value.
@@ -29,13 +31,13 @@ pub(super) enum Known {
 
 /// A write or delete that definitely took effect.
 #[derive(Clone, Debug)]
-pub(super) struct Certain {
+pub(super) struct ConfirmedWrite {
     /// When it began: what had certainly happened before is older.
     begin: Moment,
     /// Whether it is a delete.
     pub(super) is_delete: bool,
     /// How that is known.
-    pub(super) known: Known,
+    pub(super) known: WriteEvidence,
     /// The operation that shows it.
     pub(super) shown_by: String,
 }
@@ -49,15 +51,15 @@ pub(super) struct Register {
     /// The latest end of a delete that was done.
     deleted_at: Option<Moment>,
     /// What had certainly happened from a moment on, of it only what began later than all that happened earlier.
-    certain: BTreeMap<Moment, Certain>,
-    winners: BTreeMap<Expected, String>,
+    certain: BTreeMap<Moment, ConfirmedWrite>,
+    winners: BTreeMap<CasPrecondition, String>,
     values: BTreeMap<Revision, Value>,
     revisions: BTreeMap<Value, Revision>,
 }
 
 impl Register {
     /// Notes that a write begins. Answers the earlier write of the same value.
-    pub(super) fn begin_write(&mut self, value: Value, begun: &Begun) -> Option<&Begun> {
+    pub(super) fn begin_write(&mut self, value: Value, begun: &Invocation) -> Option<&Invocation> {
         let is_first = !self.writes.contains_key(&value);
         let write = self.writes.entry(value).or_insert_with(|| Write {
             begun: begun.clone(),
@@ -69,16 +71,16 @@ impl Register {
     }
 
     /// Notes that a delete begins.
-    pub(super) fn begin_delete(&mut self, begun: &Begun) {
+    pub(super) fn begin_delete(&mut self, begun: &Invocation) {
         self.deletes_open.insert(begun.id, begun.begin);
     }
 
     /// Notes how a delete ended, if that is known.
     pub(super) fn end_delete(&mut self, id: OperationId, outcome: Outcome, operation: &Operation) {
         self.deletes_open.remove(&id);
-        if matches!(outcome, Outcome::Ok(Answer::Done { .. })) {
+        if matches!(outcome, Outcome::Ok(RegisterResponse::Done { .. })) {
             self.deleted_at = self.deleted_at.max(Some(operation.end));
-            self.ascertain(operation, operation.begun.begin, true, Known::Acknowledged);
+            self.ascertain(operation, operation.begun.begin, true, WriteEvidence::Acknowledged);
         }
     }
 
@@ -89,17 +91,17 @@ impl Register {
 
     /// Notes that the write of a value was acknowledged.
     pub(super) fn acknowledge(&mut self, value: Value, operation: &Operation) {
-        self.happen(value, operation, Known::Acknowledged);
+        self.happen(value, operation, WriteEvidence::Acknowledged);
     }
 
     /// Notes that an operation that looks at the newest value has found this one.
     pub(super) fn observe(&mut self, value: Value, operation: &Operation) {
-        self.happen(value, operation, Known::FoundBy(operation.begun.client.clone()));
+        self.happen(value, operation, WriteEvidence::FoundBy(operation.begun.client.clone()));
     }
 
     /// What had certainly happened before `moment`, and certainly after `found` had: a value's write, or for `None` the
     /// beginning and every delete.
-    pub(super) fn newer(&self, found: Option<Value>, moment: Moment) -> Option<&Certain> {
+    pub(super) fn newer(&self, found: Option<Value>, moment: Moment) -> Option<&ConfirmedWrite> {
         let (_, newest) = self.certain.range(..moment).next_back()?;
         let older_until = match found {
             Some(value) => Some(self.writes.get(&value)?.happened_at?),
@@ -110,10 +112,10 @@ impl Register {
     }
 
     /// Notes who has replaced a state by compare-and-set. Answers who had done so before.
-    pub(super) fn win(&mut self, expected: Expected, operation: &Operation) -> Option<String> {
+    pub(super) fn win(&mut self, expected: CasPrecondition, operation: &Operation) -> Option<String> {
         let replaced = match expected {
-            Expected::Revision(revision) => self.value_of(revision).map_or(expected, Expected::Value),
-            Expected::Absent | Expected::Value(_) => expected,
+            CasPrecondition::Revision(revision) => self.value_of(revision).map_or(expected, CasPrecondition::Value),
+            CasPrecondition::Absent | CasPrecondition::Value(_) => expected,
         };
         self.winners.insert(replaced, operation.to_string())
     }
@@ -133,7 +135,7 @@ impl Register {
         (known_revision != revision).then_some((value, known_revision))
     }
 
-    fn happen(&mut self, value: Value, operation: &Operation, known: Known) {
+    fn happen(&mut self, value: Value, operation: &Operation, known: WriteEvidence) {
         let Some(write) = self.writes.get_mut(&value) else { return };
         write.happened_at = Some(write.happened_at.map_or(operation.end, |at| at.min(operation.end)));
         let begin = write.begun.begin;
@@ -141,15 +143,15 @@ impl Register {
     }
 
     /// Keeps `certain` a staircase: later moments have later begins.
-    fn ascertain(&mut self, operation: &Operation, begin: Moment, is_delete: bool, known: Known) {
+    fn ascertain(&mut self, operation: &Operation, begin: Moment, is_delete: bool, known: WriteEvidence) {
         let at = operation.end;
         if self.certain.range(..=at).next_back().is_some_and(|(_, before)| before.begin >= begin) {
             return;
         }
-        let is_older = |(moment, later): (&Moment, &Certain)| (later.begin <= begin).then_some(*moment);
+        let is_older = |(moment, later): (&Moment, &ConfirmedWrite)| (later.begin <= begin).then_some(*moment);
         while let Some(moment) = self.certain.range(at..).next().and_then(is_older) {
             self.certain.remove(&moment);
         }
-        self.certain.insert(at, Certain { begin, is_delete, known, shown_by: operation.to_string() });
+        self.certain.insert(at, ConfirmedWrite { begin, is_delete, known, shown_by: operation.to_string() });
     }
 }

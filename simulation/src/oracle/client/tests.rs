@@ -2,20 +2,20 @@
 
 use super::*;
 use crate::oracle::{
-    correct_register::{Event, Shape, key, run},
+    correct_register::{Event, HistoryParameters, key, run},
     history::History,
     linearizability::tests::with_a_stale_read,
 };
 
-const DONE: Outcome = Outcome::Ok(Answer::Done { revision: None });
-const ABSENT: Outcome = Outcome::Ok(Answer::Read(None));
+const DONE: Outcome = Outcome::Ok(RegisterResponse::Done { revision: None });
+const ABSENT: Outcome = Outcome::Ok(RegisterResponse::Read(None));
 
 fn found(value: u64) -> Outcome {
-    Outcome::Ok(Answer::Read(Some(Observed { value: Value(value), revision: None })))
+    Outcome::Ok(RegisterResponse::Read(Some(ObservedValue { value: Value(value), revision: None })))
 }
 
 fn found_at(value: u64, revision: u64) -> Outcome {
-    Outcome::Ok(Answer::Read(Some(Observed { value: Value(value), revision: Some(Revision(revision)) })))
+    Outcome::Ok(RegisterResponse::Read(Some(ObservedValue { value: Value(value), revision: Some(Revision(revision)) })))
 }
 
 fn write(value: u64) -> Action {
@@ -23,7 +23,7 @@ fn write(value: u64) -> Action {
 }
 
 fn replace(expected: u64, new: u64) -> Action {
-    Action::CompareAndSet { expected: Expected::Value(Value(expected)), new: Value(new) }
+    Action::CompareAndSet { expected: CasPrecondition::Value(Value(expected)), new: Value(new) }
 }
 
 /// A client's name, its request and the request's outcome.
@@ -84,7 +84,7 @@ fn what_can_have_happened_is_no_anomaly() {
         &[("a", write(1), DONE), ("a", write(2), DONE), ("b", Action::StaleRead, found(1))],
         &[("a", write(1), DONE), ("a", Action::Delete, DONE), ("b", read, ABSENT), ("b", write(2), DONE)],
         &[("a", write(1), Outcome::Refused), ("b", read, ABSENT)],
-        &[("a", write(1), DONE), ("b", replace(1, 2), Outcome::Ok(Answer::Conflict)), ("b", read, found(1))],
+        &[("a", write(1), DONE), ("b", replace(1, 2), Outcome::Ok(RegisterResponse::Conflict)), ("b", read, found(1))],
     ];
     for steps in cases {
         assert_eq!(last_of(steps), None, "{steps:?}");
@@ -116,7 +116,7 @@ fn first_violation(events: &[Event]) -> Option<Violation> {
 fn a_correct_register_shows_no_anomaly_and_a_read_of_a_replaced_value_is_one() {
     let mut changed_count = 0;
     for seed in 0..300_u64 {
-        let shape = Shape {
+        let shape = HistoryParameters {
             clients: 1 + usize::try_from(seed % 12).unwrap(),
             operations: 300,
             unknown_percent: [0, 10, 30][usize::try_from(seed / 4 % 3).unwrap()],

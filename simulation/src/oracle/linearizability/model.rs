@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::oracle::history::{Action, Answer, Expected, Moment, Observed, Operation, Outcome, Revision, Value};
+use crate::oracle::history::{
+    Action, CasPrecondition, Moment, ObservedValue, Operation, Outcome, RegisterResponse, Revision, Value,
+};
 
 /// The state of the register: empty, a value that no request or response refers to, or one of the referenced values.
 pub(super) type State = usize;
@@ -13,7 +15,7 @@ pub(super) const UNNAMED: State = 1;
 
 /// The register state that a step requires in order to produce its observed result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Needs {
+pub(super) enum StepPrecondition {
     /// Any state.
     Anything,
     /// This state.
@@ -34,13 +36,13 @@ pub(super) struct Step {
     /// When it had happened, if its outcome is known.
     pub(super) end: Moment,
     /// What it needs.
-    pub(super) needs: Needs,
+    pub(super) needs: StepPrecondition,
     /// What it leaves behind; nothing if it changes nothing.
     pub(super) gives: Option<State>,
 }
 
 /// The input of the linearizability search: all steps on one register.
-pub(super) struct Problem {
+pub(super) struct SearchProblem {
     /// The steps that must happen, in the order of their begins.
     pub(super) known: Vec<Step>,
     /// The steps that may happen, in the order of their begins.
@@ -52,10 +54,10 @@ pub(super) struct Problem {
     unseen: BTreeSet<State>,
 }
 
-impl Problem {
+impl SearchProblem {
     /// The steps of the operations; an operation whose answer is not one to its question is answered back.
     pub(super) fn new(operations: &[Operation]) -> Result<Self, &Operation> {
-        let names = Names::new(operations);
+        let names = ValueIndex::new(operations);
         let (has_unseen_revisions, unseen) = (names.has_unseen, names.unseen());
         let mut problem = Self {
             known: vec![],
@@ -65,10 +67,12 @@ impl Problem {
             unseen,
         };
         for (position, operation) in operations.iter().enumerate() {
-            let Some((needs, gives)) = names.meaning(operation).map_err(|WrongAnswer| operation)? else { continue };
+            let Some((needs, gives)) = names.meaning(operation).map_err(|MismatchedResponse| operation)? else {
+                continue;
+            };
             let (begin, end) = (operation.begun.begin, operation.end);
             let step = Step { operation: position, begin, end, needs, gives };
-            problem.has_vague_needs |= matches!(needs, Needs::OtherThan(_));
+            problem.has_vague_needs |= matches!(needs, StepPrecondition::OtherThan(_));
             let steps = if operation.outcome == Outcome::Unknown { &mut problem.unknown } else { &mut problem.known };
             steps.push(step);
         }
@@ -78,37 +82,37 @@ impl Problem {
     }
 
     /// Whether a step with such needs can happen in a state.
-    pub(super) fn is_met(&self, needs: Needs, state: State) -> bool {
+    pub(super) fn is_met(&self, needs: StepPrecondition, state: State) -> bool {
         match needs {
-            Needs::Anything => true,
-            Needs::Exactly(needed) => state == needed,
-            Needs::OtherThan(refused) => state != refused,
-            Needs::UnseenRevision => self.unseen.contains(&state),
+            StepPrecondition::Anything => true,
+            StepPrecondition::Exactly(needed) => state == needed,
+            StepPrecondition::OtherThan(refused) => state != refused,
+            StepPrecondition::UnseenRevision => self.unseen.contains(&state),
         }
     }
 }
 
 /// Whether an operation, once it has taken effect, has changed the register.
 pub(super) fn has_changed(operation: &Operation) -> bool {
-    !operation.begun.action.is_read() && operation.outcome != Outcome::Ok(Answer::Conflict)
+    !operation.begun.action.is_read() && operation.outcome != Outcome::Ok(RegisterResponse::Conflict)
 }
 
-struct WrongAnswer;
+struct MismatchedResponse;
 
 /// The mapping from referenced values to states, and from revisions to values.
-struct Names {
+struct ValueIndex {
     states: BTreeMap<Value, State>,
     revisions: BTreeMap<Revision, Value>,
     has_unseen: bool,
 }
 
-impl Names {
+impl ValueIndex {
     fn new(operations: &[Operation]) -> Self {
         let mut revisions = BTreeMap::new();
         for operation in operations {
             match (operation.begun.action.value(), operation.outcome) {
-                (_, Outcome::Ok(Answer::Read(Some(Observed { value, revision: Some(revision) }))))
-                | (Some(value), Outcome::Ok(Answer::Done { revision: Some(revision) })) => {
+                (_, Outcome::Ok(RegisterResponse::Read(Some(ObservedValue { value, revision: Some(revision) }))))
+                | (Some(value), Outcome::Ok(RegisterResponse::Done { revision: Some(revision) })) => {
                     revisions.insert(revision, value);
                 }
                 _ => {}
@@ -129,14 +133,14 @@ impl Names {
     }
 
     fn note(&mut self, operation: &Operation) {
-        if let Outcome::Ok(Answer::Read(Some(observed))) = operation.outcome {
+        if let Outcome::Ok(RegisterResponse::Read(Some(observed))) = operation.outcome {
             self.name(observed.value);
         }
         if let Action::CompareAndSet { expected, .. } = operation.begun.action {
             match expected {
-                Expected::Absent => {}
-                Expected::Value(value) => self.name(value),
-                Expected::Revision(revision) => match self.revisions.get(&revision).copied() {
+                CasPrecondition::Absent => {}
+                CasPrecondition::Value(value) => self.name(value),
+                CasPrecondition::Revision(revision) => match self.revisions.get(&revision).copied() {
                     Some(value) => self.name(value),
                     None => self.has_unseen = true,
                 },
@@ -159,34 +163,40 @@ impl Names {
     }
 
     /// What the operation needs and gives; `None` if it has no effect and saw nothing that binds.
-    fn meaning(&self, operation: &Operation) -> Result<Option<(Needs, Option<State>)>, WrongAnswer> {
+    fn meaning(&self, operation: &Operation) -> Result<Option<(StepPrecondition, Option<State>)>, MismatchedResponse> {
         let (action, outcome) = (operation.begun.action, operation.outcome);
         Ok(Some(match (action, outcome) {
             (_, Outcome::Refused)
             | (Action::Read | Action::StaleRead, Outcome::Unknown)
-            | (Action::StaleRead, Outcome::Ok(Answer::Read(_))) => return Ok(None),
-            (Action::Read, Outcome::Ok(Answer::Read(found))) => {
-                (Needs::Exactly(found.map_or(ABSENT, |observed| self.state(observed.value))), None)
+            | (Action::StaleRead, Outcome::Ok(RegisterResponse::Read(_))) => return Ok(None),
+            (Action::Read, Outcome::Ok(RegisterResponse::Read(found))) => {
+                (StepPrecondition::Exactly(found.map_or(ABSENT, |observed| self.state(observed.value))), None)
             }
-            (Action::Write(value), Outcome::Unknown | Outcome::Ok(Answer::Done { .. })) => {
-                (Needs::Anything, Some(self.state(value)))
+            (Action::Write(value), Outcome::Unknown | Outcome::Ok(RegisterResponse::Done { .. })) => {
+                (StepPrecondition::Anything, Some(self.state(value)))
             }
-            (Action::Delete, Outcome::Unknown | Outcome::Ok(Answer::Done { .. })) => (Needs::Anything, Some(ABSENT)),
-            (Action::CompareAndSet { expected, new }, Outcome::Unknown | Outcome::Ok(Answer::Done { .. })) => {
-                (self.expected(expected).map_or(Needs::UnseenRevision, Needs::Exactly), Some(self.state(new)))
+            (Action::Delete, Outcome::Unknown | Outcome::Ok(RegisterResponse::Done { .. })) => {
+                (StepPrecondition::Anything, Some(ABSENT))
             }
-            (Action::CompareAndSet { expected, .. }, Outcome::Ok(Answer::Conflict)) => {
-                (self.expected(expected).map_or(Needs::Anything, Needs::OtherThan), None)
+            (
+                Action::CompareAndSet { expected, new },
+                Outcome::Unknown | Outcome::Ok(RegisterResponse::Done { .. }),
+            ) => (
+                self.expected(expected).map_or(StepPrecondition::UnseenRevision, StepPrecondition::Exactly),
+                Some(self.state(new)),
+            ),
+            (Action::CompareAndSet { expected, .. }, Outcome::Ok(RegisterResponse::Conflict)) => {
+                (self.expected(expected).map_or(StepPrecondition::Anything, StepPrecondition::OtherThan), None)
             }
-            _ => return Err(WrongAnswer),
+            _ => return Err(MismatchedResponse),
         }))
     }
 
-    fn expected(&self, expected: Expected) -> Option<State> {
+    fn expected(&self, expected: CasPrecondition) -> Option<State> {
         match expected {
-            Expected::Absent => Some(ABSENT),
-            Expected::Value(value) => Some(self.state(value)),
-            Expected::Revision(revision) => self.revisions.get(&revision).map(|value| self.state(*value)),
+            CasPrecondition::Absent => Some(ABSENT),
+            CasPrecondition::Value(value) => Some(self.state(value)),
+            CasPrecondition::Revision(revision) => self.revisions.get(&revision).map(|value| self.state(*value)),
         }
     }
 }

@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::model::{ABSENT, Needs, Problem, State, UNNAMED};
+use super::model::{ABSENT, SearchProblem, State, StepPrecondition, UNNAMED};
 
 /// The result of a linearizability search.
-pub(super) enum Ending {
+pub(super) enum SearchOutcome {
     /// There is an order.
     Found,
     /// There is none.
@@ -23,7 +23,7 @@ pub(super) enum Ending {
 
 /// A reference to a known or unknown step, by its index in the search problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Name {
+enum StepId {
     Known(usize),
     Unknown(usize),
 }
@@ -40,10 +40,10 @@ struct Configuration {
 }
 
 impl Configuration {
-    fn has(&self, name: Name) -> bool {
+    fn has(&self, name: StepId) -> bool {
         match name {
-            Name::Known(step) => step < self.first_open || self.beyond.binary_search(&step).is_ok(),
-            Name::Unknown(step) => self.used.binary_search(&step).is_ok(),
+            StepId::Known(step) => step < self.first_open || self.beyond.binary_search(&step).is_ok(),
+            StepId::Unknown(step) => self.used.binary_search(&step).is_ok(),
         }
     }
 
@@ -51,10 +51,10 @@ impl Configuration {
         self.first_open + self.beyond.len()
     }
 
-    fn apply(&mut self, name: Name, gives: Option<State>) {
+    fn apply(&mut self, name: StepId, gives: Option<State>) {
         let (list, step) = match name {
-            Name::Known(step) => (&mut self.beyond, step),
-            Name::Unknown(step) => (&mut self.used, step),
+            StepId::Known(step) => (&mut self.beyond, step),
+            StepId::Unknown(step) => (&mut self.used, step),
         };
         let place = list.binary_search(&step).unwrap_or_else(|place| place);
         list.insert(place, step);
@@ -66,13 +66,13 @@ impl Configuration {
 }
 
 /// The steps with unknown outcomes that have been applied. Interchangeable steps are only counted.
-struct Spent {
+struct UsedUnknownSteps {
     deletes: usize,
     needless_writes: usize,
     others: Vec<usize>,
 }
 
-impl Spent {
+impl UsedUnknownSteps {
     /// Whether whatever can follow on `more` can follow on this, because what is unknown need not happen.
     fn is_within(&self, more: &Self) -> bool {
         self.deletes <= more.deletes
@@ -83,11 +83,11 @@ impl Spent {
 
 /// The set of configurations that the search has already visited.
 #[derive(Default)]
-struct Tried(BTreeMap<(usize, Vec<usize>, State), Vec<Spent>>);
+struct VisitedConfigurations(BTreeMap<(usize, Vec<usize>, State), Vec<UsedUnknownSteps>>);
 
-impl Tried {
+impl VisitedConfigurations {
     /// Adds a configuration, unless one from which as much can follow was tried.
-    fn insert(&mut self, next: &Configuration, spent: Spent) -> bool {
+    fn insert(&mut self, next: &Configuration, spent: UsedUnknownSteps) -> bool {
         let tried = self.0.entry((next.first_open, next.beyond.clone(), next.state)).or_default();
         let is_new = !tried.iter().any(|less| less.is_within(&spent));
         if is_new {
@@ -102,52 +102,52 @@ struct Node {
     configuration: Configuration,
     /// The node before it and the steps from there.
     parent: usize,
-    steps: Vec<Name>,
+    steps: Vec<StepId>,
     /// A state that open steps need and that cannot come again: nothing is tried from here.
     lost: Option<State>,
 }
 
 /// The state of one linearizability search.
 pub(super) struct Search<'a> {
-    problem: &'a Problem,
-    writers: BTreeMap<State, Vec<Name>>,
+    problem: &'a SearchProblem,
+    writers: BTreeMap<State, Vec<StepId>>,
     /// The known steps that need a state.
     needers: BTreeMap<State, Vec<usize>>,
     /// The steps for which it makes a difference whether a state is there.
-    carers: BTreeMap<State, Vec<Name>>,
+    carers: BTreeMap<State, Vec<StepId>>,
     nodes: Vec<Node>,
-    tried: Tried,
+    tried: VisitedConfigurations,
 }
 
 impl<'a> Search<'a> {
     /// A search for an order of the problem's steps.
-    pub(super) fn new(problem: &'a Problem) -> Self {
+    pub(super) fn new(problem: &'a SearchProblem) -> Self {
         let (mut writers, mut needers, mut carers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let known = problem.known.iter().enumerate().map(|(step, known)| (Name::Known(step), known));
-        let unknown = problem.unknown.iter().enumerate().map(|(step, unknown)| (Name::Unknown(step), unknown));
+        let known = problem.known.iter().enumerate().map(|(step, known)| (StepId::Known(step), known));
+        let unknown = problem.unknown.iter().enumerate().map(|(step, unknown)| (StepId::Unknown(step), unknown));
         for (name, step) in known.chain(unknown) {
             if let Some(state) = step.gives {
                 writers.entry(state).or_insert_with(Vec::new).push(name);
             }
-            if let Needs::Exactly(state) | Needs::OtherThan(state) = step.needs {
+            if let StepPrecondition::Exactly(state) | StepPrecondition::OtherThan(state) = step.needs {
                 carers.entry(state).or_insert_with(Vec::new).push(name);
             }
-            if let (Needs::Exactly(state), Name::Known(known)) = (step.needs, name) {
+            if let (StepPrecondition::Exactly(state), StepId::Known(known)) = (step.needs, name) {
                 needers.entry(state).or_insert_with(Vec::new).push(known);
             }
         }
-        Self { problem, writers, needers, carers, nodes: Vec::new(), tried: Tried::default() }
+        Self { problem, writers, needers, carers, nodes: Vec::new(), tried: VisitedConfigurations::default() }
     }
 
     /// Searches depth first.
-    pub(super) fn run(mut self, configurations_max: usize) -> Ending {
+    pub(super) fn run(mut self, configurations_max: usize) -> SearchOutcome {
         let start = Configuration { first_open: 0, beyond: vec![], used: vec![], state: ABSENT };
         self.nodes.push(Node { configuration: start, parent: 0, steps: vec![], lost: None });
         let mut stack = vec![0];
         while let Some(node) = stack.pop() {
             let configuration = self.nodes[node].configuration.clone();
             if configuration.first_open == self.problem.known.len() {
-                return Ending::Found;
+                return SearchOutcome::Found;
             }
             // The likeliest successor comes last, so that it is tried first.
             for steps in self.successors(&configuration).into_iter().rev() {
@@ -161,13 +161,13 @@ impl<'a> Search<'a> {
                 self.nodes.push(Node { configuration: next, parent: node, steps, lost });
             }
             if self.nodes.len() > configurations_max {
-                return Ending::GaveUp;
+                return SearchOutcome::GaveUp;
             }
         }
         self.explain()
     }
 
-    fn explain(&self) -> Ending {
+    fn explain(&self) -> SearchOutcome {
         let happened = |node: &usize| (self.nodes[*node].configuration.happened(), std::cmp::Reverse(*node));
         let best = (0..self.nodes.len()).max_by_key(happened).expect("the search has a first node");
         let (mut prefix, mut node) = (Vec::new(), best);
@@ -181,13 +181,16 @@ impl<'a> Search<'a> {
             Some(state) => self.open_needers(*state, configuration).collect(),
             None => self.candidates(configuration),
         };
-        Ending::Impossible { prefix, stuck: stuck.iter().map(|step| self.problem.known[*step].operation).collect() }
+        SearchOutcome::Impossible {
+            prefix,
+            stuck: stuck.iter().map(|step| self.problem.known[*step].operation).collect(),
+        }
     }
 
-    fn step(&self, name: Name) -> &super::model::Step {
+    fn step(&self, name: StepId) -> &super::model::Step {
         match name {
-            Name::Known(step) => &self.problem.known[step],
-            Name::Unknown(step) => &self.problem.unknown[step],
+            StepId::Known(step) => &self.problem.known[step],
+            StepId::Unknown(step) => &self.problem.unknown[step],
         }
     }
 
@@ -198,7 +201,7 @@ impl<'a> Search<'a> {
             if horizon.is_some_and(|horizon| horizon < known.begin) {
                 break;
             }
-            if !configuration.has(Name::Known(step)) {
+            if !configuration.has(StepId::Known(step)) {
                 horizon = Some(horizon.map_or(known.end, |horizon| known.end.min(horizon)));
                 found.push(step);
             }
@@ -209,7 +212,7 @@ impl<'a> Search<'a> {
     }
 
     /// The ways to go on, each ending with one known step.
-    fn successors(&self, configuration: &Configuration) -> Vec<Vec<Name>> {
+    fn successors(&self, configuration: &Configuration) -> Vec<Vec<StepId>> {
         let candidates = self.candidates(configuration);
         let state = configuration.state;
         let needs = |step: &usize| self.problem.known[*step].needs;
@@ -217,20 +220,20 @@ impl<'a> Search<'a> {
         // A step that changes nothing and can happen now need not wait.
         let free = candidates.iter().find(|step| self.problem.known[**step].gives.is_none() && is_met(step));
         if let Some(free) = free {
-            return vec![vec![Name::Known(*free)]];
+            return vec![vec![StepId::Known(*free)]];
         }
         let (ready, waiting): (Vec<usize>, Vec<usize>) = candidates.iter().partition(|step| is_met(step));
         let (hidden, ready) = self.split_hidden(&ready, candidates.first().copied());
-        let mut ways: Vec<Vec<Name>> =
-            ready.iter().map(|step| self.with_hidden(&[Name::Known(*step)], &hidden)).collect();
+        let mut ways: Vec<Vec<StepId>> =
+            ready.iter().map(|step| self.with_hidden(&[StepId::Known(*step)], &hidden)).collect();
         let horizon = candidates.first().map(|first| self.problem.known[*first].end);
         let available: Vec<usize> = (0..self.problem.unknown.len())
             .take_while(|unknown| horizon.is_some_and(|horizon| self.problem.unknown[*unknown].begin < horizon))
-            .filter(|unknown| !configuration.has(Name::Unknown(*unknown)))
+            .filter(|unknown| !configuration.has(StepId::Unknown(*unknown)))
             .collect();
         for step in waiting {
             for chain in self.chains(needs(&step), configuration, &available) {
-                let chain: Vec<Name> = chain.into_iter().map(Name::Unknown).chain([Name::Known(step)]).collect();
+                let chain: Vec<StepId> = chain.into_iter().map(StepId::Unknown).chain([StepId::Known(step)]).collect();
                 ways.push(self.with_hidden(&chain, &hidden));
             }
         }
@@ -239,7 +242,7 @@ impl<'a> Search<'a> {
 
     /// The configuration after more steps, and a state that was left although an open step needs it and every step that
     /// gives it has happened.
-    fn after(&self, configuration: &Configuration, steps: &[Name]) -> (Configuration, Option<State>) {
+    fn after(&self, configuration: &Configuration, steps: &[StepId]) -> (Configuration, Option<State>) {
         let mut next = configuration.clone();
         let mut left = Vec::with_capacity(steps.len());
         for step in steps {
@@ -258,7 +261,7 @@ impl<'a> Search<'a> {
 
     fn open_needers(&self, state: State, configuration: &Configuration) -> impl Iterator<Item = usize> {
         let needers = self.needers.get(&state).into_iter().flatten().copied();
-        needers.filter(|needer| !configuration.has(Name::Known(*needer)))
+        needers.filter(|needer| !configuration.has(StepId::Known(*needer)))
     }
 
     /// The state that does for this one: a value that no step cares for any more is as good as one that nobody names.
@@ -268,12 +271,12 @@ impl<'a> Search<'a> {
         if is_needless && !self.problem.has_unseen_revisions { UNNAMED } else { state }
     }
 
-    fn spent(&self, configuration: &Configuration) -> Spent {
-        let mut spent = Spent { deletes: 0, needless_writes: 0, others: Vec::new() };
+    fn spent(&self, configuration: &Configuration) -> UsedUnknownSteps {
+        let mut spent = UsedUnknownSteps { deletes: 0, needless_writes: 0, others: Vec::new() };
         for &used in &configuration.used {
             let step = &self.problem.unknown[used];
             let gives = step.gives.map(|gives| self.plain(gives, configuration));
-            match gives.filter(|_| step.needs == Needs::Anything) {
+            match gives.filter(|_| step.needs == StepPrecondition::Anything) {
                 Some(ABSENT) => spent.deletes += 1,
                 Some(UNNAMED) => spent.needless_writes += 1,
                 _ => spent.others.push(used),
@@ -288,22 +291,22 @@ impl<'a> Search<'a> {
     fn split_hidden(&self, ready: &[usize], first: Option<usize>) -> (Vec<usize>, Vec<usize>) {
         let is_hidden = |step: usize| {
             let known = &self.problem.known[step];
-            !self.problem.has_vague_needs && known.needs == Needs::Anything && known.gives == Some(UNNAMED)
+            !self.problem.has_vague_needs && known.needs == StepPrecondition::Anything && known.gives == Some(UNNAMED)
         };
         let hidden = ready.iter().copied().filter(|step| is_hidden(*step)).collect();
         (hidden, ready.iter().copied().filter(|step| !is_hidden(*step) || Some(*step) == first).collect())
     }
 
     /// The steps, after those that they overwrite.
-    fn with_hidden(&self, steps: &[Name], hidden: &[usize]) -> Vec<Name> {
-        let is_overwriting = steps.first().is_some_and(|first| self.step(*first).needs == Needs::Anything);
-        let hidden = hidden.iter().map(|step| Name::Known(*step));
+    fn with_hidden(&self, steps: &[StepId], hidden: &[usize]) -> Vec<StepId> {
+        let is_overwriting = steps.first().is_some_and(|first| self.step(*first).needs == StepPrecondition::Anything);
+        let hidden = hidden.iter().map(|step| StepId::Known(*step));
         let before = hidden.filter(|hidden| is_overwriting && !steps.contains(hidden));
         before.chain(steps.iter().copied()).collect()
     }
 
     /// The shortest sequences of unknown steps that lead from a configuration to a state that meets `needs`.
-    fn chains(&self, needs: Needs, from: &Configuration, available: &[usize]) -> Vec<Vec<usize>> {
+    fn chains(&self, needs: StepPrecondition, from: &Configuration, available: &[usize]) -> Vec<Vec<usize>> {
         let mut chains = Vec::new();
         let mut interchangeable = BTreeSet::new();
         for &last in available {
@@ -314,13 +317,13 @@ impl<'a> Search<'a> {
             }
             // Of deletes, and of writes of values that nobody cares for, the one that began first stands for the others.
             let plain = self.plain(gives, from);
-            let is_like_others = step.needs == Needs::Anything && matches!(plain, ABSENT | UNNAMED);
+            let is_like_others = step.needs == StepPrecondition::Anything && matches!(plain, ABSENT | UNNAMED);
             if is_like_others && !interchangeable.insert(plain) {
                 continue;
             }
             if self.problem.is_met(step.needs, from.state) {
                 chains.push(vec![last]);
-            } else if !matches!(needs, Needs::OtherThan(_)) {
+            } else if !matches!(needs, StepPrecondition::OtherThan(_)) {
                 // One step is enough to leave a state; to reach one, the last step can need others before it.
                 let others: Vec<usize> = available.iter().copied().filter(|other| *other != last).collect();
                 let before = self.chains(step.needs, from, &others).into_iter();

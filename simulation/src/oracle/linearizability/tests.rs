@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::oracle::{
-    correct_register::{Event, Shape, key, operations, run},
-    history::{Action, Answer, Begun, Expected, Observed, Revision},
+    correct_register::{Event, HistoryParameters, key, operations, run},
+    history::{Action, CasPrecondition, Invocation, ObservedValue, RegisterResponse, Revision},
 };
 
 /// A builder for an explicit history of one register.
@@ -11,11 +11,11 @@ use crate::oracle::{
 struct Story(History);
 
 impl Story {
-    fn begin(&mut self, client: &str, action: Action, at: u64) -> Begun {
+    fn begin(&mut self, client: &str, action: Action, at: u64) -> Invocation {
         self.0.begin(&client.into(), &key(), action, at)
     }
 
-    fn end(&mut self, begun: &Begun, outcome: Outcome, at: u64) {
+    fn end(&mut self, begun: &Invocation, outcome: Outcome, at: u64) {
         self.0.finish(begun.id, outcome, at).unwrap();
     }
 
@@ -27,21 +27,21 @@ impl Story {
         self
     }
 
-    fn check(&self) -> Result<(), Failure> {
+    fn check(&self) -> Result<(), LinearizabilityFailure> {
         check(&self.0)
     }
 }
 
-const DONE: Outcome = Outcome::Ok(Answer::Done { revision: None });
-const CONFLICT: Outcome = Outcome::Ok(Answer::Conflict);
-const ABSENT: Outcome = Outcome::Ok(Answer::Read(None));
+const DONE: Outcome = Outcome::Ok(RegisterResponse::Done { revision: None });
+const CONFLICT: Outcome = Outcome::Ok(RegisterResponse::Conflict);
+const ABSENT: Outcome = Outcome::Ok(RegisterResponse::Read(None));
 
 fn found(value: u64) -> Outcome {
-    Outcome::Ok(Answer::Read(Some(Observed { value: Value(value), revision: None })))
+    Outcome::Ok(RegisterResponse::Read(Some(ObservedValue { value: Value(value), revision: None })))
 }
 
 fn found_at(value: u64, revision: u64) -> Outcome {
-    Outcome::Ok(Answer::Read(Some(Observed { value: Value(value), revision: Some(Revision(revision)) })))
+    Outcome::Ok(RegisterResponse::Read(Some(ObservedValue { value: Value(value), revision: Some(Revision(revision)) })))
 }
 
 fn write(value: u64) -> Action {
@@ -49,12 +49,12 @@ fn write(value: u64) -> Action {
 }
 
 fn replace(expected: u64, new: u64) -> Action {
-    Action::CompareAndSet { expected: Expected::Value(Value(expected)), new: Value(new) }
+    Action::CompareAndSet { expected: CasPrecondition::Value(Value(expected)), new: Value(new) }
 }
 
-fn explanation(story: &Story) -> Explanation {
+fn explanation(story: &Story) -> Counterexample {
     match story.check() {
-        Err(Failure::NotLinearizable(explanation)) => *explanation,
+        Err(LinearizabilityFailure::NotLinearizable(explanation)) => *explanation,
         other => panic!("{other:?}"),
     }
 }
@@ -65,7 +65,7 @@ fn one_operation_after_the_other_passes() {
     story.then("a", Action::Read, ABSENT).then("a", write(1), DONE).then("b", Action::Read, found(1));
     story.then("b", replace(1, 2), DONE).then("a", replace(1, 3), CONFLICT).then("a", Action::Read, found(2));
     story.then("b", Action::Delete, DONE).then("a", Action::Read, ABSENT).then("a", Action::Delete, DONE);
-    let create = Action::CompareAndSet { expected: Expected::Absent, new: Value(4) };
+    let create = Action::CompareAndSet { expected: CasPrecondition::Absent, new: Value(4) };
     story.then("a", create, DONE).then("b", Action::Read, found(4));
     assert_eq!(story.check(), Ok(()));
 }
@@ -104,8 +104,8 @@ fn a_lost_update_a_phantom_and_a_resurrected_value_fail() {
 #[test]
 fn two_compare_and_sets_from_one_revision_are_not_both_done_even_at_once() {
     let mut story = Story::default();
-    story.then("a", write(1), Outcome::Ok(Answer::Done { revision: Some(Revision(7)) }));
-    let replace = |new| Action::CompareAndSet { expected: Expected::Revision(Revision(7)), new: Value(new) };
+    story.then("a", write(1), Outcome::Ok(RegisterResponse::Done { revision: Some(Revision(7)) }));
+    let replace = |new| Action::CompareAndSet { expected: CasPrecondition::Revision(Revision(7)), new: Value(new) };
     let (first, second) = (story.begin("a", replace(2), 20), story.begin("b", replace(3), 20));
     story.end(&first, DONE, 30);
     let one = Story(story.0.clone());
@@ -163,7 +163,7 @@ fn unknown_operations_follow_on_each_other() {
 
 #[test]
 fn a_conflict_can_be_explained_by_an_unknown_operation_once() {
-    let create = |new| Action::CompareAndSet { expected: Expected::Absent, new: Value(new) };
+    let create = |new| Action::CompareAndSet { expected: CasPrecondition::Absent, new: Value(new) };
     let mut story = Story::default();
     story.then("a", write(1), Outcome::Unknown).then("b", create(2), CONFLICT);
     assert_eq!(story.check(), Ok(()));
@@ -173,7 +173,7 @@ fn a_conflict_can_be_explained_by_an_unknown_operation_once() {
 
 #[test]
 fn a_revision_that_nobody_saw_can_only_be_an_unseen_value_s() {
-    let replace = Action::CompareAndSet { expected: Expected::Revision(Revision(8)), new: Value(5) };
+    let replace = Action::CompareAndSet { expected: CasPrecondition::Revision(Revision(8)), new: Value(5) };
     let mut possible = Story::default();
     possible.then("a", write(1), Outcome::Unknown).then("b", replace, DONE);
     assert_eq!(possible.check(), Ok(()));
@@ -193,7 +193,7 @@ fn a_stale_read_may_be_stale() {
 fn an_answer_to_another_question_is_a_failure() {
     let mut story = Story::default();
     story.then("a", write(1), CONFLICT);
-    assert!(matches!(story.check(), Err(Failure::WrongAnswer(_))));
+    assert!(matches!(story.check(), Err(LinearizabilityFailure::WrongAnswer(_))));
 }
 
 #[test]
@@ -207,12 +207,15 @@ fn a_history_without_a_quiescent_moment_is_too_long_at_a_limit_and_that_is_no_su
         story.check()
     };
     assert_eq!(story(false), Ok(()));
-    assert_eq!(story(true), Err(Failure::TooLong { key: key(), operations: STRETCH_OPERATIONS_MAX + 1 }));
+    assert_eq!(
+        story(true),
+        Err(LinearizabilityFailure::TooLong { key: key(), operations: STRETCH_OPERATIONS_MAX + 1 })
+    );
 }
 
 /// The shapes of the random histories.
-fn shape(seed: u64, operations: usize) -> Shape {
-    Shape {
+fn shape(seed: u64, operations: usize) -> HistoryParameters {
+    HistoryParameters {
         clients: 1 + usize::try_from(seed % 12).unwrap(),
         operations,
         unknown_percent: [0, 5, 30][usize::try_from(seed / 4 % 3).unwrap()],
@@ -233,7 +236,7 @@ fn what_a_correct_register_answers_passes() {
 fn two_thousand_operations_of_twelve_clients_pass() {
     for seed in [11, 23, 47, 59, 83, 95] {
         for has_compare_and_set in [false, true] {
-            let shape = Shape { clients: 12, has_compare_and_set, ..shape(seed, 2_000) };
+            let shape = HistoryParameters { clients: 12, has_compare_and_set, ..shape(seed, 2_000) };
             assert_eq!(check_key(&key(), &operations(&run(seed, shape))), Ok(()), "{seed}");
         }
     }
@@ -242,16 +245,16 @@ fn two_thousand_operations_of_twelve_clients_pass() {
 /// Puts a value into the answer of a read that had certainly been replaced before the read began, if there is one.
 pub(in crate::oracle) fn with_a_stale_read(events: &[Event]) -> Option<Vec<Event>> {
     let operations = operations(events);
-    let done = |operation: &&Operation| matches!(operation.outcome, Outcome::Ok(Answer::Done { .. }));
+    let done = |operation: &&Operation| matches!(operation.outcome, Outcome::Ok(RegisterResponse::Done { .. }));
     let reads = operations.iter().rev().skip(operations.len() / 4);
-    for read in reads.filter(|read| matches!(read.outcome, Outcome::Ok(Answer::Read(_)))) {
+    for read in reads.filter(|read| matches!(read.outcome, Outcome::Ok(RegisterResponse::Read(_)))) {
         let replaced_by = operations.iter().rev().filter(done).find(|newer| newer.precedes(&read.begun));
         let Some(newer) = replaced_by else { continue };
         let is_older = |older: &&Operation| older.precedes(&newer.begun) && older.begun.action.value().is_some();
         let Some(older) = operations.iter().rev().filter(done).find(is_older) else { continue };
-        let Outcome::Ok(Answer::Done { revision }) = older.outcome else { continue };
+        let Outcome::Ok(RegisterResponse::Done { revision }) = older.outcome else { continue };
         let value = older.begun.action.value()?;
-        let outcome = Outcome::Ok(Answer::Read(Some(Observed { value, revision })));
+        let outcome = Outcome::Ok(RegisterResponse::Read(Some(ObservedValue { value, revision })));
         let change = |event: &Event| match event {
             Event::End(operation) if operation == read => Event::End(Operation { outcome, ..operation.clone() }),
             event => event.clone(),
@@ -268,7 +271,7 @@ fn a_read_of_a_replaced_value_never_passes() {
         let Some(changed) = with_a_stale_read(&run(seed, shape(seed, 300))) else { continue };
         changed_count += 1;
         let failure = check_key(&key(), &operations(&changed)).unwrap_err();
-        assert!(matches!(failure, Failure::NotLinearizable(_)), "{seed}: {failure}");
+        assert!(matches!(failure, LinearizabilityFailure::NotLinearizable(_)), "{seed}: {failure}");
     }
     assert!(changed_count > 140, "{changed_count}");
 }
@@ -277,10 +280,10 @@ fn a_read_of_a_replaced_value_never_passes() {
 fn the_failure_of_a_long_history_is_found_before_the_limit() {
     for seed in [11, 23, 47, 59] {
         for has_compare_and_set in [false, true] {
-            let shape = Shape { clients: 12, has_compare_and_set, ..shape(seed, 2_000) };
+            let shape = HistoryParameters { clients: 12, has_compare_and_set, ..shape(seed, 2_000) };
             let changed = with_a_stale_read(&run(seed, shape)).unwrap();
             let failure = check_key(&key(), &operations(&changed)).unwrap_err();
-            assert!(matches!(failure, Failure::NotLinearizable(_)), "{seed}: {failure}");
+            assert!(matches!(failure, LinearizabilityFailure::NotLinearizable(_)), "{seed}: {failure}");
         }
     }
 }

@@ -10,23 +10,23 @@ use carrack_authority::{
     time::Timestamp,
     x509::{CertificateFacts, pem},
 };
-use carrack_base::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
+use carrack_base::keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory};
 use futures::future::join_all;
 use rand::{RngExt, seq::IndexedRandom};
 
-use super::{Beside, get};
+use super::{AgentWorker, get};
 use crate::{
-    client::{Answer, Client, Lost},
-    coverage::Mark,
-    crypto::{entropy::ProcessStart, keys::SeededKeyMaker, registry::KeyRegistry},
+    client::{ApiResponse, Client, RequestFailure},
+    coverage::CoveragePoint,
+    crypto::{entropy::ProcessIncarnation, keys::SeededKeyFactory, registry::KeyRegistry},
     invariants::{
         every_live_leaf_verifies::verify_twice,
-        observations::{Seen, Told},
+        observations::{ClientEvent, Observation},
         received::{differs, nests},
     },
     trace::Kind,
     workloads::{Leaf, handshake::LeafKey, issue::identity_of},
-    world::{agent::AgentHost, shared::Shared},
+    world::{agent::AgentHost, shared::RunContext},
 };
 
 /// The invariant that is judged here.
@@ -36,8 +36,8 @@ const PUBLISHED_WITHIN_MICROS: u64 = 3_000_000;
 /// Every service asks this many times in a herd.
 const HERD_TIMES: usize = 4;
 
-pub(super) async fn run(mut beside: Beside) {
-    let mut indices = Indices::default();
+pub(super) async fn run(mut beside: AgentWorker) {
+    let mut indices = ServiceIndexes::default();
     let mut woke_at = 0;
     while beside.goes_on().await {
         if woke_at != beside.agent.woke_at() {
@@ -53,10 +53,10 @@ pub(super) async fn run(mut beside: Beside) {
             Some(index) => format!("{}?index={index}&wait=2s", path(&service)),
             None => path(&service),
         };
-        let asking = Asking::begin(&beside.shared, &beside.agent);
+        let asking = AgentLeafRequest::begin(&beside.shared, &beside.agent);
         let answer = beside.ask(&path).await;
         beside.note("leaf of an agent", &format!("leaf of {service}"), asking.asked_at, &answer);
-        let Some(answer) = answer.ok().filter(Answer::is_success) else { continue };
+        let Some(answer) = answer.ok().filter(ApiResponse::is_success) else { continue };
         indices.check(&beside, &service, &answer);
         asking.take(&service, &answer);
     }
@@ -64,10 +64,10 @@ pub(super) async fn run(mut beside: Beside) {
 
 /// The latest blocking query index for each service.
 #[derive(Default)]
-struct Indices(BTreeMap<String, u64>);
+struct ServiceIndexes(BTreeMap<String, u64>);
 
-impl Indices {
-    fn check(&mut self, beside: &Beside, service: &str, answer: &Answer) {
+impl ServiceIndexes {
+    fn check(&mut self, beside: &AgentWorker, service: &str, answer: &ApiResponse) {
         let index = answer.index.unwrap_or(0);
         let newest = self.0.entry(service.to_owned()).or_default();
         if index < *newest {
@@ -84,57 +84,57 @@ pub(super) fn path(service: &str) -> String {
 }
 
 /// The agent has come back from its start or its sleep: everybody on its host asks at once, each on a connection of its own.
-async fn herd(beside: &Beside) {
+async fn herd(beside: &AgentWorker) {
     let services: Vec<(String, String)> = beside.shared.book().service_tokens.clone().into_iter().collect();
     let all = services.iter().cycle().take(services.len() * HERD_TIMES);
     let asked = all.map(|(service, secret)| {
         let (shared, agent) = (beside.shared.clone(), beside.agent.clone());
-        let mut client = Client::of_agent(&shared, Some(secret.clone()));
+        let mut client = Client::for_agent(&shared, Some(secret.clone()));
         async move {
-            let asking = Asking::begin(&shared, &agent);
+            let asking = AgentLeafRequest::begin(&shared, &agent);
             let answer = get(&mut client, &agent, &path(service)).await;
             (service.clone(), asking, answer)
         }
     });
     let mut served = 0;
     for (service, asking, answer) in join_all(asked).await {
-        let answer: Result<Answer, Lost> = answer;
+        let answer: Result<ApiResponse, RequestFailure> = answer;
         beside.note("leaf of an agent in a herd", &format!("leaf of {service}"), asking.asked_at, &answer);
-        if let Some(answer) = answer.ok().filter(Answer::is_success) {
+        if let Some(answer) = answer.ok().filter(ApiResponse::is_success) {
             served += 1;
             asking.take(&service, &answer);
         }
     }
     if served > services.len() {
-        beside.shared.mark(Mark::HerdAtAgent);
+        beside.shared.mark(CoveragePoint::HerdAtAgent);
     }
 }
 
 /// An in-flight request to an agent for a leaf certificate.
-pub(super) struct Asking {
-    shared: Arc<Shared>,
+pub(super) struct AgentLeafRequest {
+    shared: Arc<RunContext>,
     agent: Arc<AgentHost>,
     pub(super) asked_at: u64,
     /// What the agent's clock showed.
     by_clock: Timestamp,
 }
 
-impl Asking {
-    pub(super) fn begin(shared: &Arc<Shared>, agent: &Arc<AgentHost>) -> Self {
+impl AgentLeafRequest {
+    pub(super) fn begin(shared: &Arc<RunContext>, agent: &Arc<AgentHost>) -> Self {
         let (asked_at, by_clock) = (shared.clock.micros(), now_of(agent));
         Self { shared: shared.clone(), agent: agent.clone(), asked_at, by_clock }
     }
 
     /// Examines the leaf of a good answer and keeps it for the workloads of this host; its end, if it can be used.
-    pub(super) fn take(&self, service: &str, answer: &Answer) -> Option<CertificateFacts> {
+    pub(super) fn take(&self, service: &str, answer: &ApiResponse) -> Option<CertificateFacts> {
         if self.agent.connection().is_none() && answer.is_cached {
-            self.shared.mark(Mark::AgentServedAlone);
+            self.shared.mark(CoveragePoint::AgentServedAlone);
         }
         self.take_found(service, read(answer))
     }
 
     /// The same of a leaf that came in another form.
-    pub(super) fn take_found(&self, service: &str, found: Result<Found, String>) -> Option<CertificateFacts> {
+    pub(super) fn take_found(&self, service: &str, found: Result<ServedLeaf, String>) -> Option<CertificateFacts> {
         let shared = &self.shared;
         let found = match found {
             Ok(found) => found,
@@ -152,7 +152,7 @@ impl Asking {
         Some(facts)
     }
 
-    fn examine(&self, service: &str, found: &Found) -> Result<(), (&'static str, String)> {
+    fn examine(&self, service: &str, found: &ServedLeaf) -> Result<(), (&'static str, String)> {
         let identity = identity_of(&self.shared, self.agent.datacenter, service);
         if let Some(text) = differs(&found.facts, &identity, found.signer.public_key()) {
             return Err(("exactly_one_identity", text));
@@ -172,7 +172,7 @@ impl Asking {
     }
 
     /// The chain leads to the bundle of its own agent, and to that of every other one that has heard its servers for a while.
-    fn verify(&self, found: &Found, at: Timestamp) -> Result<(), (&'static str, String)> {
+    fn verify(&self, found: &ServedLeaf, at: Timestamp) -> Result<(), (&'static str, String)> {
         let leaf = found.certificate.as_bytes();
         let chain: Vec<&[u8]> = found.chain.iter().map(Der::as_bytes).collect();
         let now = self.shared.clock.micros();
@@ -212,7 +212,7 @@ impl Asking {
         root.is_some_and(|root| self.shared.book().generations.is_unknown(agent.datacenter, revision, &root))
     }
 
-    fn leaf(&self, found: &Found) -> Leaf {
+    fn leaf(&self, found: &ServedLeaf) -> Leaf {
         Leaf {
             identity: found.identity.clone(),
             holder: self.agent.host.clone(),
@@ -223,7 +223,7 @@ impl Asking {
         }
     }
 
-    fn keep(&self, serial: Serial, found: Found) {
+    fn keep(&self, serial: Serial, found: ServedLeaf) {
         let shared = &self.shared;
         let leaf = self.leaf(&found);
         {
@@ -234,19 +234,19 @@ impl Asking {
             let former = book.newest.get(&(leaf.identity.clone(), leaf.holder.clone()));
             let has_ended = former.and_then(|former| book.leaves.get(former)).map(|former| former.not_after);
             if has_ended.is_some_and(|ended| ended < shared.clock.now()) {
-                shared.mark(Mark::AgentOutlivedLeaf);
+                shared.mark(CoveragePoint::AgentOutlivedLeaf);
             }
             book.receive(serial, leaf);
         }
         let text = format!("leaf of {}: {serial} until {}", found.identity, found.facts.not_after);
         shared.note(&self.agent.host, Kind::Issued, text);
         let (datacenter, identity, certificate) = (self.agent.datacenter, found.identity, found.certificate);
-        shared.saw(Seen::Told(Told::LeafOfAgent { datacenter, identity, certificate }));
+        shared.saw(Observation::Told(ClientEvent::LeafOfAgent { datacenter, identity, certificate }));
     }
 }
 
 /// The certificate, chain and key that an agent returned.
-pub(super) struct Found {
+pub(super) struct ServedLeaf {
     certificate: Der,
     chain: Vec<Der>,
     facts: CertificateFacts,
@@ -254,7 +254,7 @@ pub(super) struct Found {
     signer: Arc<dyn Signer>,
 }
 
-fn read(answer: &Answer) -> Result<Found, String> {
+fn read(answer: &ApiResponse) -> Result<ServedLeaf, String> {
     let json = answer.json();
     let text = |field: &str| json[field].as_str().ok_or_else(|| format!("it has no {field}"));
     let (certificates, key) = (text("CertPEM")?, text("PrivateKeyPEM")?);
@@ -264,10 +264,10 @@ fn read(answer: &Answer) -> Result<Found, String> {
         }
     }
     let certificates = pem::decode_certificates(certificates).map_err(|error| error.to_string())?;
-    Found::new(certificates, key, text("ServiceURI")?.to_owned())
+    ServedLeaf::new(certificates, key, text("ServiceURI")?.to_owned())
 }
 
-impl Found {
+impl ServedLeaf {
     /// A leaf with its chain, its key in PEM, and the identity that it is said to be of.
     pub(super) fn new(mut certificates: Vec<Der>, key: &str, identity: String) -> Result<Self, String> {
         if certificates.len() < 2 {
@@ -275,10 +275,13 @@ impl Found {
         }
         let certificate = certificates.remove(0);
         let facts = CertificateFacts::read(certificate.as_bytes()).map_err(|error| error.to_string())?;
-        let key = AwsLcKeyMaker.import(key).map_err(|error| error.to_string())?;
+        let key = AwsLcKeyFactory.import(key).map_err(|error| error.to_string())?;
         // Its signatures come from the seed; it makes no key.
-        let signers =
-            SeededKeyMaker::new(crate::random::Seed(0), &ProcessStart::new("workload", 0), KeyRegistry::default());
+        let signers = SeededKeyFactory::new(
+            crate::random::Seed(0),
+            &ProcessIncarnation::new("workload", 0),
+            KeyRegistry::default(),
+        );
         let signer = signers.signer(&key).map_err(|error| error.to_string())?;
         if facts.public_key != *signer.public_key() {
             return Err("the key that comes with it is another one's".into());

@@ -16,15 +16,15 @@ use tonic::{Request, Status, metadata::MetadataValue};
 
 use super::{
     super::{ANSWER_WITHIN as SERVERS_ANSWER_WITHIN, Worker},
-    Beside, LOOK,
-    leaves::{Asking, Found},
+    AgentWorker, LOOK,
+    leaves::{AgentLeafRequest, ServedLeaf},
 };
 use crate::{
-    client::{Answer, Call, channel},
-    coverage::Mark,
-    trace::{Detail, Kind},
+    client::{ApiRequest, ApiResponse, channel},
+    coverage::CoveragePoint,
+    trace::{EventDetail, Kind},
     workloads::issue::identity_of,
-    world::{agent::SOCKET, shared::Shared},
+    world::{agent::SOCKET, shared::RunContext},
 };
 
 /// The invariant that is judged here.
@@ -37,7 +37,7 @@ const FIRST_USER: u32 = 2_000_000_000;
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
 /// The services of programs, each with the user that its program runs as.
-pub(super) fn programs(shared: &Shared) -> Vec<(String, u32)> {
+pub(super) fn programs(shared: &RunContext) -> Vec<(String, u32)> {
     let services: Vec<String> = shared.book().service_tokens.keys().take(PROGRAMS_MAX).cloned().collect();
     services.into_iter().zip(FIRST_USER..).collect()
 }
@@ -50,8 +50,8 @@ pub(crate) async fn bind(mut worker: Worker) {
         loop {
             worker.client.set_token(worker.shared.operator_token());
             let (host, path) = (worker.any_server(), "/v1/acl/binding-rule");
-            let call = Call { method: "PUT", path, body: Some(rule.clone()), within: SERVERS_ANSWER_WITHIN };
-            let is_done = worker.client.call(&host, call).await.as_ref().is_ok_and(Answer::is_success);
+            let call = ApiRequest { method: "PUT", path, body: Some(rule.clone()), within: SERVERS_ANSWER_WITHIN };
+            let is_done = worker.client.call(&host, call).await.as_ref().is_ok_and(ApiResponse::is_success);
             worker.shared.count_operation("write a rule for programs", is_done);
             // A second rule that says the same does no harm: whether the first was written is unknown.
             if is_done || !worker.goes_on().await {
@@ -62,12 +62,12 @@ pub(crate) async fn bind(mut worker: Worker) {
 }
 
 /// Programs of all services ask, one after the other.
-pub(super) async fn run(mut beside: Beside) {
+pub(super) async fn run(mut beside: AgentWorker) {
     while beside.goes_on().await {
         let (shared, agent) = (beside.shared.clone(), beside.agent.clone());
         let Some((service, user)) = programs(&shared).into_iter().choose(&mut beside.random) else { continue };
-        let (asking, woke_at) = (Asking::begin(&shared, &agent), agent.woke_at());
-        let answer = timeout(ANSWER_WITHIN, ask(agent.sockets.of_user(user))).await;
+        let (asking, woke_at) = (AgentLeafRequest::begin(&shared, &agent), agent.woke_at());
+        let answer = timeout(ANSWER_WITHIN, ask(agent.sockets.for_user(user))).await;
         let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("it takes too long")));
         shared.count_operation("identity at a socket", answer.is_ok());
         if agent.is_asleep() || agent.woke_at() != woke_at {
@@ -78,7 +78,7 @@ pub(super) async fn run(mut beside: Beside) {
             Ok(svids) => judge(&asking, &shared, agent.datacenter, &agent.host, &service, svids),
             Err(status) => {
                 let text = format!("the program of {service} has no identity: {status}");
-                shared.note_detail(&agent.host, Kind::Client, Detail::Failed, text);
+                shared.note_detail(&agent.host, Kind::Client, EventDetail::Failed, text);
             }
         }
         // Half of them come in a herd.
@@ -99,7 +99,14 @@ pub(super) async fn ask(sockets: impl LocalSockets + 'static) -> Result<Vec<X509
     first.map(|first| first.svids).ok_or_else(|| Status::unavailable("the stream has ended"))
 }
 
-fn judge(asking: &Asking, shared: &Shared, datacenter: usize, host: &str, service: &str, svids: Vec<X509svid>) {
+fn judge(
+    asking: &AgentLeafRequest,
+    shared: &RunContext,
+    datacenter: usize,
+    host: &str,
+    service: &str,
+    svids: Vec<X509svid>,
+) {
     let expected = identity_of(shared, datacenter, service).to_string();
     let named: Vec<&str> = svids.iter().map(|svid| &*svid.spiffe_id).collect();
     if named != [&*expected] {
@@ -107,13 +114,13 @@ fn judge(asking: &Asking, shared: &Shared, datacenter: usize, host: &str, servic
     }
     for svid in svids {
         if asking.take_found(service, found(&svid)).is_some() {
-            shared.mark(Mark::ProgramKnown);
+            shared.mark(CoveragePoint::ProgramKnown);
         }
     }
 }
 
-fn found(svid: &X509svid) -> Result<Found, String> {
+fn found(svid: &X509svid) -> Result<ServedLeaf, String> {
     let chain = der::split(&svid.x509_svid).map_err(|error| error.to_string())?;
     let key = pem::encode("PRIVATE KEY", &Der::from(&*svid.x509_svid_key));
-    Found::new(chain, &key, svid.spiffe_id.clone())
+    ServedLeaf::new(chain, &key, svid.spiffe_id.clone())
 }

@@ -13,18 +13,18 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Beside, programs::programs, revoked_upstream};
+use super::{AgentWorker, programs::programs, revoked_upstream};
 use crate::{
-    coverage::Mark,
+    coverage::CoveragePoint,
     invariants::{
-        decision::Decisions,
-        observations::{Question, Seen, Told},
+        decision::IntentionModel,
+        observations::{ClientEvent, ConnectionQuery, Observation},
     },
     trace::Kind,
     world::{
         agent::{AgentHost, SOCKET},
         network::{SimulatedNetwork, SimulatedRelayNetwork},
-        shared::Shared,
+        shared::RunContext,
     },
 };
 
@@ -40,7 +40,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(12);
 pub(super) const ASKED_AGAIN_MICROS: u64 = 2_000_000;
 
 /// The source and destination services of a proxied connection.
-struct Pair {
+struct ProxyRoute {
     source: String,
     /// The user that the proxy runs as.
     user: u32,
@@ -50,9 +50,9 @@ struct Pair {
     revoked: (String, u32),
 }
 
-impl Pair {
+impl ProxyRoute {
     /// Each host's service reaches that of the next host; a host that is alone reaches itself.
-    fn of(shared: &Shared, agent: &AgentHost) -> Option<Self> {
+    fn for_agent(shared: &RunContext, agent: &AgentHost) -> Option<Self> {
         let (hosts, programs) = (shared.agents.values().cloned().collect::<Vec<_>>(), programs(shared));
         let own = hosts.iter().position(|host| host.host == agent.host)?;
         let other = (own + 1) % hosts.len();
@@ -85,33 +85,36 @@ impl Pair {
     }
 }
 
-pub(super) async fn run(mut beside: Beside) {
+pub(super) async fn run(mut beside: AgentWorker) {
     let (shared, agent) = (beside.shared.clone(), beside.agent.clone());
-    let Some(pair) = Pair::of(&shared, &agent) else { return };
+    let Some(pair) = ProxyRoute::for_agent(&shared, &agent) else { return };
     let ports = ProxyPorts {
         wall_clock: Arc::new(agent.clock.clone()),
         network: Arc::new(SimulatedRelayNetwork),
-        sockets: Arc::new(agent.sockets.of_user(pair.user)),
+        sockets: Arc::new(agent.sockets.for_user(pair.user)),
     };
     let options = pair.options(&agent);
     tokio::task::spawn_local(async move {
         proxy::run(options, ports, Box::new(|_| ())).await.expect("nobody else listens there");
     });
     tokio::task::spawn_local(repeat());
-    tokio::task::spawn_local(revoked_upstream::run(Beside::new(&shared, &agent, "revoked upstream"), pair.revoked.1));
+    tokio::task::spawn_local(revoked_upstream::run(
+        AgentWorker::new(&shared, &agent, "revoked upstream"),
+        pair.revoked.1,
+    ));
     while beside.goes_on().await {
         let connected = SimulatedNetwork.connect(&format!("127.0.0.1:{UPSTREAM_PORT}")).await;
         let Ok(mut connection) = connected else { continue };
         let heard = talk(&mut beside, &pair, &mut connection).await;
         shared.count_operation("connection through proxies", heard > 0);
         if heard > 0 && is_denied(&shared, &pair) {
-            shared.mark(Mark::OpenConnectionDenied);
+            shared.mark(CoveragePoint::OpenConnectionDenied);
         }
     }
 }
 
 /// Says something again and again until nothing comes back; how often it did.
-async fn talk(beside: &mut Beside, pair: &Pair, connection: &mut BoxedStream) -> u64 {
+async fn talk(beside: &mut AgentWorker, pair: &ProxyRoute, connection: &mut BoxedStream) -> u64 {
     let (shared, hosts) = (beside.shared.clone(), [beside.agent.clone(), pair.other.clone()]);
     let mut heard = 0;
     loop {
@@ -125,10 +128,10 @@ async fn talk(beside: &mut Beside, pair: &Pair, connection: &mut BoxedStream) ->
             hosts.iter().any(|host| host.is_asleep()) || hosts.each_ref().map(|host| host.woke_at()) != woke_at;
         if !has_slept {
             let question =
-                Question { source: pair.source.clone(), destination: pair.destination.clone(), serial: None };
+                ConnectionQuery { source: pair.source.clone(), destination: pair.destination.clone(), serial: None };
             let text = format!("{} to {} through proxies: it is repeated", pair.source, pair.destination);
             shared.note(&beside.agent.host, Kind::Client, text);
-            shared.saw(Seen::Told(Told::Authorized {
+            shared.saw(Observation::Told(ClientEvent::Authorized {
                 datacenter: pair.other.datacenter,
                 host: pair.other.host.clone(),
                 question,
@@ -166,9 +169,9 @@ async fn repeat() {
     }
 }
 
-fn is_denied(shared: &Shared, pair: &Pair) -> bool {
+fn is_denied(shared: &RunContext, pair: &ProxyRoute) -> bool {
     let context = shared.servers_of(pair.other.datacenter).find_map(|server| server.context());
     let state = context.map(|context| context.replica.state().state.clone());
     let by_default = shared.scenario.mesh.allows_by_default;
-    state.is_some_and(|state| !Decisions::of(&state).allows(&pair.source, &pair.destination, by_default))
+    state.is_some_and(|state| !IntentionModel::from_state(&state).allows(&pair.source, &pair.destination, by_default))
 }

@@ -9,16 +9,16 @@ use carrack_authority::{
 };
 use tokio::time::sleep;
 
-use super::{Beside, leaves};
+use super::{AgentWorker, leaves};
 use crate::{
-    client::{Answer, Call},
-    invariants::decision::Decisions,
+    client::{ApiRequest, ApiResponse},
+    invariants::decision::IntentionModel,
     trace::Kind,
     workloads::{LOOK, issue::identity_of},
     world::{
         PRIMARY,
         agent::AgentHost,
-        shared::{Shared, Stage},
+        shared::{RunContext, Stage},
     },
 };
 
@@ -27,7 +27,7 @@ const SERVICES_MAX: usize = 3;
 /// The pause between two tries, in looks.
 const PAUSE: u32 = 4;
 
-pub(super) async fn run(mut beside: Beside) {
+pub(super) async fn run(mut beside: AgentWorker) {
     while beside.shared.stage() < Stage::Resting {
         sleep(LOOK).await;
     }
@@ -49,7 +49,7 @@ pub(super) async fn run(mut beside: Beside) {
 }
 
 /// Whether an agent follows a server and has the bundle of the primary.
-pub(crate) fn has_come_back(shared: &Shared, agent: &AgentHost) -> bool {
+pub(crate) fn has_come_back(shared: &RunContext, agent: &AgentHost) -> bool {
     let primary = state_of(shared, PRIMARY);
     let Some((knows, primary)) = agent.knows().zip(primary) else { return false };
     let bundle = knows.followed.bundle();
@@ -58,15 +58,15 @@ pub(crate) fn has_come_back(shared: &Shared, agent: &AgentHost) -> bool {
     agent.connection().is_some() && held == Some(there)
 }
 
-fn state_of(shared: &Shared, datacenter: usize) -> Option<State> {
+fn state_of(shared: &RunContext, datacenter: usize) -> Option<State> {
     let running = shared.servers_of(datacenter).filter(|server| server.is_core()).find_map(|server| server.context());
     running.map(|context| context.replica.state().state.clone())
 }
 
-async fn tries(beside: &mut Beside) -> Result<(), String> {
+async fn tries(beside: &mut AgentWorker) -> Result<(), String> {
     let (shared, agent) = (beside.shared.clone(), beside.agent.clone());
     if !has_come_back(&shared, &agent) {
-        let trouble = agent.knows().and_then(|knows| knows.followed.heard().trouble);
+        let trouble = agent.knows().and_then(|knows| knows.followed.last_contact().trouble);
         return Err(format!("it has not the primary's bundle, or follows no server: {trouble:?}"));
     }
     let roots = beside.ask("/v1/agent/connect/ca/roots").await;
@@ -80,7 +80,7 @@ async fn tries(beside: &mut Beside) -> Result<(), String> {
     let services: Vec<(String, String)> = shared.book().service_tokens.clone().into_iter().take(SERVICES_MAX).collect();
     for (service, secret) in &services {
         beside.client.set_token(Some(secret.clone()));
-        let asking = leaves::Asking::begin(&shared, &agent);
+        let asking = leaves::AgentLeafRequest::begin(&shared, &agent);
         let answer = beside.ask(&leaves::path(service)).await;
         let facts = asking.take(service, expect(&answer)?).ok_or("its leaf cannot be used")?;
         let now: Timestamp = shared.clock.now();
@@ -98,17 +98,18 @@ async fn tries(beside: &mut Beside) -> Result<(), String> {
     Ok(())
 }
 
-async fn check_decision(beside: &mut Beside, source: &str, destination: &str, secret: &str) -> Result<(), String> {
+async fn check_decision(beside: &mut AgentWorker, source: &str, destination: &str, secret: &str) -> Result<(), String> {
     let (shared, agent) = (beside.shared.clone(), beside.agent.clone());
     let uri = identity_of(&shared, agent.datacenter, source).to_string();
     beside.client.set_token(Some(secret.to_owned()));
     let body = serde_json::json!({"Target": destination, "ClientCertURI": uri});
     let path = "/v1/agent/connect/authorize";
-    let call = Call { method: "POST", path, body: Some(body), within: super::ANSWER_WITHIN };
+    let call = ApiRequest { method: "POST", path, body: Some(body), within: super::ANSWER_WITHIN };
     let answer = beside.client.call(&agent.host, call).await;
     let is_allowed = expect(&answer)?.json()["Authorized"] == true;
     let state = state_of(&shared, PRIMARY).ok_or("nobody runs")?;
-    let expected = Decisions::of(&state).allows(source, destination, shared.scenario.mesh.allows_by_default);
+    let expected =
+        IntentionModel::from_state(&state).allows(source, destination, shared.scenario.mesh.allows_by_default);
     // While an issuer is revoked only the client's certificate shows that another one has issued it.
     let lacks_certificate = !is_allowed && state.revoked_issuers().count() > 0;
     match is_allowed == expected || lacks_certificate {
@@ -117,7 +118,7 @@ async fn check_decision(beside: &mut Beside, source: &str, destination: &str, se
     }
 }
 
-fn expect(answer: &Result<Answer, crate::client::Lost>) -> Result<&Answer, String> {
+fn expect(answer: &Result<ApiResponse, crate::client::RequestFailure>) -> Result<&ApiResponse, String> {
     match answer {
         Ok(answer) if answer.is_success() => Ok(answer),
         Ok(answer) => Err(format!("it answers {} {}", answer.status, answer.text())),

@@ -9,11 +9,11 @@ use carrack_authority::{
     x509::{CertificateFacts, der, pem},
 };
 use carrack_base::{
-    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker, server_keys::ServerCredential},
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory, server_keys::ServerCredential},
     network::relay::{BoxedRelayStream, RelayNetwork},
     tls::{
         clock::TlsClock,
-        mesh::{Mesh, TrustUpdate},
+        mesh::{MeshTls, TrustUpdate},
     },
 };
 use carrack_proto::workload::X509svid;
@@ -23,10 +23,10 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{ANSWER_WITHIN, Beside, leaves::now_of, programs::ask, proxies::ASKED_AGAIN_MICROS};
+use super::{ANSWER_WITHIN, AgentWorker, leaves::now_of, programs::ask, proxies::ASKED_AGAIN_MICROS};
 use crate::{
-    client::{Answer, Call, Client},
-    invariants::observations::{Seen, Told},
+    client::{ApiRequest, ApiResponse, Client},
+    invariants::observations::{ClientEvent, Observation},
     trace::Kind,
     workloads::any_server,
     world::network::SimulatedRelayNetwork,
@@ -44,10 +44,10 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(10);
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs as `user`, and revokes at most one certificate per start of the host.
-pub(super) async fn run(mut beside: Beside, user: u32) {
+pub(super) async fn run(mut beside: AgentWorker, user: u32) {
     let mut has_revoked = false;
     while beside.goes_on().await {
-        let Ok(Ok(svids)) = timeout(ANSWER_WITHIN, ask(beside.agent.sockets.of_user(user))).await else { continue };
+        let Ok(Ok(svids)) = timeout(ANSWER_WITHIN, ask(beside.agent.sockets.for_user(user))).await else { continue };
         let Some(svid) = svids.first() else { continue };
         let (upstream, leaf) = upstream(&beside, svid);
         for _ in 0..CONNECTIONS_PER_LEAF {
@@ -65,12 +65,12 @@ pub(super) async fn run(mut beside: Beside, user: u32) {
     }
 }
 
-fn upstream(beside: &Beside, svid: &X509svid) -> (Mesh, CertificateFacts) {
+fn upstream(beside: &AgentWorker, svid: &X509svid) -> (MeshTls, CertificateFacts) {
     const VALID: &str = "the workload of programs checks that SVIDs are valid";
     let agent = beside.agent.clone();
-    let mesh = Mesh::new(TlsClock::new(move || now_of(&agent)));
+    let mesh = MeshTls::new(TlsClock::new(move || now_of(&agent)));
     let chain = der::split(&svid.x509_svid).expect(VALID);
-    let key = AwsLcKeyMaker.import(&pem::encode("PRIVATE KEY", &Der::from(&*svid.x509_svid_key))).expect(VALID);
+    let key = AwsLcKeyFactory.import(&pem::encode("PRIVATE KEY", &Der::from(&*svid.x509_svid_key))).expect(VALID);
     let trust_domain = svid.spiffe_id.parse::<SpiffeId>().expect(VALID).trust_domain;
     let credential = ServerCredential { key, chain_pem: pem::encode_certificates(&chain) };
     mesh.set_identity(&credential, trust_domain.clone()).expect(VALID);
@@ -80,7 +80,7 @@ fn upstream(beside: &Beside, svid: &X509svid) -> (Mesh, CertificateFacts) {
 }
 
 /// Returns the program's end and the upstream's end.
-async fn connect(upstream: &Mesh) -> io::Result<(BoxedRelayStream, BoxedRelayStream)> {
+async fn connect(upstream: &MeshTls) -> io::Result<(BoxedRelayStream, BoxedRelayStream)> {
     // A new listener has no stale connections in its backlog.
     let mut listener = SimulatedRelayNetwork.listen(([127, 0, 0, 1], REMOTE_PORT).into()).await?;
     let program = SimulatedRelayNetwork.connect(([127, 0, 0, 1], LISTEN_PORT).into()).await?;
@@ -90,7 +90,7 @@ async fn connect(upstream: &Mesh) -> io::Result<(BoxedRelayStream, BoxedRelayStr
 
 /// Returns whether one byte reached the upstream.
 async fn send(
-    beside: &Beside,
+    beside: &AgentWorker,
     leaf: &CertificateFacts,
     (program, upstream): &mut (BoxedRelayStream, BoxedRelayStream),
 ) -> bool {
@@ -103,7 +103,7 @@ async fn send(
     let has_arrived = matches!(timeout(LOCAL_TIMEOUT, sending).await, Ok(Ok(_)));
     if has_arrived && !agent.is_asleep() && agent.woke_at() == woke_at {
         let (host, sent_at) = (agent.host.clone(), sent_at.saturating_sub(ASKED_AGAIN_MICROS));
-        shared.saw(Seen::Told(Told::UpstreamReached {
+        shared.saw(Observation::Told(ClientEvent::UpstreamReached {
             datacenter: agent.datacenter,
             host,
             serial: leaf.serial,
@@ -113,14 +113,14 @@ async fn send(
     has_arrived
 }
 
-async fn revoke(beside: &mut Beside, leaf: &CertificateFacts) -> bool {
+async fn revoke(beside: &mut AgentWorker, leaf: &CertificateFacts) -> bool {
     let shared = beside.shared.clone();
     let Some(server_ca) = shared.server_ca(0) else { return false };
     let body = json!({ "SerialNumber": leaf.serial.to_string(), "NotAfter": leaf.not_after.to_string() });
-    let call = Call { method: "PUT", path: "/v1/carrack/revocation", body: Some(body), within: ANSWER_WITHIN };
+    let call = ApiRequest { method: "PUT", path: "/v1/carrack/revocation", body: Some(body), within: ANSWER_WITHIN };
     let server = any_server(&shared, 0, &mut beside.random);
     let answer = Client::new(&shared, &server_ca, shared.operator_token()).call(&server, call).await;
-    let is_done = answer.as_ref().is_ok_and(Answer::is_success);
+    let is_done = answer.as_ref().is_ok_and(ApiResponse::is_success);
     shared.count_operation("revoke the leaf of an upstream", is_done);
     shared.note(&beside.agent.host, Kind::Client, format!("revoking the upstream's leaf {}: {is_done}", leaf.serial));
     is_done

@@ -4,12 +4,12 @@
 use carrack_authority::{id::Revision, x509::pem};
 use rand::RngExt;
 
-use super::Beside;
+use super::AgentWorker;
 use crate::workloads::prober::Bundle;
 
 const ROOTS: &str = "/v1/agent/connect/ca/roots";
 
-pub(super) async fn run(mut beside: Beside) {
+pub(super) async fn run(mut beside: AgentWorker) {
     let mut newest = 0;
     while beside.goes_on().await {
         let asked_at = beside.shared.clock.micros();
@@ -34,7 +34,7 @@ pub(super) async fn run(mut beside: Beside) {
 }
 
 /// Takes the bundle by which the workloads of this host verify others.
-async fn fetch_bundle(beside: &mut Beside) {
+async fn fetch_bundle(beside: &mut AgentWorker) {
     let (asked_at, fetched_at) = (beside.shared.clock.micros(), beside.shared.clock.now());
     let answer = beside.ask(&format!("{ROOTS}?pem=true")).await;
     beside.note("roots of an agent", "bundle", asked_at, &answer);

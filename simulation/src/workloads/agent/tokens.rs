@@ -8,11 +8,11 @@ use rand::RngExt;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::{Beside, get, leaves};
+use super::{AgentWorker, get, leaves};
 use crate::{
-    client::{Answer, Call, Client},
-    coverage::Mark,
-    invariants::observations::{Seen, Told},
+    client::{ApiRequest, ApiResponse, Client},
+    coverage::CoveragePoint,
+    invariants::observations::{ClientEvent, Observation},
     trace::Kind,
     workloads::{ANSWER_WITHIN, any_server},
 };
@@ -20,7 +20,7 @@ use crate::{
 /// How long the deleted token is tried on.
 const TRIED_FOR: Duration = Duration::from_secs(6);
 
-pub(super) async fn run(mut beside: Beside) {
+pub(super) async fn run(mut beside: AgentWorker) {
     let server_ca =
         beside.shared.server_ca(beside.agent.datacenter).expect("a formed datacenter has told its server CA");
     let mut servers = Client::new(&beside.shared, &server_ca, beside.shared.operator_token());
@@ -34,20 +34,20 @@ pub(super) async fn run(mut beside: Beside) {
     }
 }
 
-async fn make(beside: &mut Beside, servers: &mut Client, service: &str) -> Option<(AccessorId, String)> {
+async fn make(beside: &mut AgentWorker, servers: &mut Client, service: &str) -> Option<(AccessorId, String)> {
     let host = any_server(&beside.shared, beside.agent.datacenter, &mut beside.random);
     let body = json!({"Description": service, "ServiceIdentities": [{"ServiceName": service}]});
-    let call = Call { method: "PUT", path: "/v1/acl/token", body: Some(body), within: ANSWER_WITHIN };
-    let json = servers.call(&host, call).await.ok().filter(Answer::is_success)?.json();
+    let call = ApiRequest { method: "PUT", path: "/v1/acl/token", body: Some(body), within: ANSWER_WITHIN };
+    let json = servers.call(&host, call).await.ok().filter(ApiResponse::is_success)?.json();
     let (accessor, secret) = (json["AccessorID"].as_str()?, json["SecretID"].as_str()?);
-    beside.shared.saw(Seen::Told(Told::secret("a brief token", secret)));
+    beside.shared.saw(Observation::Told(ClientEvent::secret("a brief token", secret)));
     Some((AccessorId(accessor.parse().ok()?), secret.to_owned()))
 }
 
 /// Uses the token, lets it be deleted while a blocking query waits, and tries it on.
-async fn story(beside: &mut Beside, servers: &mut Client, service: &str, accessor: AccessorId, secret: String) {
+async fn story(beside: &mut AgentWorker, servers: &mut Client, service: &str, accessor: AccessorId, secret: String) {
     let (shared, agent) = (beside.shared.clone(), beside.agent.clone());
-    let mut holder = Client::of_agent(&shared, Some(secret));
+    let mut holder = Client::for_agent(&shared, Some(secret));
     let first = ask(beside, &mut holder, service, accessor, "").await;
     let index = first.and_then(|answer| answer.index).unwrap_or(0);
     let host = any_server(&shared, agent.datacenter, &mut beside.random);
@@ -55,14 +55,14 @@ async fn story(beside: &mut Beside, servers: &mut Client, service: &str, accesso
     let delay = shared.scenario.latency_max.mul_f64(beside.random.random_range(1.0..10.0));
     let deleting = async {
         sleep(delay).await;
-        let delete = Call { method: "DELETE", path: &path, body: None, within: ANSWER_WITHIN };
+        let delete = ApiRequest { method: "DELETE", path: &path, body: None, within: ANSWER_WITHIN };
         servers.call(&host, delete).await.is_ok_and(|answer| answer.is_success())
     };
     let query = format!("?index={index}&wait=8s");
     let is_deleted = if index > 0 {
         let (is_deleted, waited) = tokio::join!(deleting, ask(beside, &mut holder, service, accessor, &query));
         if is_deleted && waited.is_some_and(|answer| answer.status == 403) {
-            shared.mark(Mark::DeletedTokenAtAgent);
+            shared.mark(CoveragePoint::DeletedTokenAtAgent);
         }
         is_deleted
     } else {
@@ -78,10 +78,16 @@ async fn story(beside: &mut Beside, servers: &mut Client, service: &str, accesso
     }
 }
 
-async fn ask(beside: &Beside, holder: &mut Client, service: &str, token: AccessorId, query: &str) -> Option<Answer> {
-    let asking = leaves::Asking::begin(&beside.shared, &beside.agent);
+async fn ask(
+    beside: &AgentWorker,
+    holder: &mut Client,
+    service: &str,
+    token: AccessorId,
+    query: &str,
+) -> Option<ApiResponse> {
+    let asking = leaves::AgentLeafRequest::begin(&beside.shared, &beside.agent);
     let answer = get(holder, &beside.agent, &format!("{}{query}", leaves::path(service))).await;
-    let is_success = answer.as_ref().is_ok_and(Answer::is_success);
+    let is_success = answer.as_ref().is_ok_and(ApiResponse::is_success);
     beside.shared.count_operation("leaf of a brief token", is_success);
     let answer = answer.ok()?;
     if is_success {

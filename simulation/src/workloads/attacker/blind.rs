@@ -19,7 +19,7 @@ pub(super) fn client(shown: Option<SingleCertAndKey>, clock: TlsClock) -> Arc<Cl
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3")
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Blind));
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyServer));
     let mut config = match shown {
         Some(shown) => config.with_client_cert_resolver(Arc::new(shown)),
         None => config.with_no_client_auth(),
@@ -30,9 +30,9 @@ pub(super) fn client(shown: Option<SingleCertAndKey>, clock: TlsClock) -> Arc<Cl
 }
 
 #[derive(Debug)]
-struct Blind;
+struct AcceptAnyServer;
 
-impl ServerCertVerifier for Blind {
+impl ServerCertVerifier for AcceptAnyServer {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

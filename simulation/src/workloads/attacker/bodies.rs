@@ -5,7 +5,7 @@ use bytes::Bytes;
 use rand::{RngExt, seq::IndexedRandom};
 
 use super::Attacker;
-use crate::{client::Call, workloads::ANSWER_WITHIN};
+use crate::{client::ApiRequest, workloads::ANSWER_WITHIN};
 
 /// Routes that take a body.
 const PATHS: [&str; 5] =
@@ -28,7 +28,7 @@ impl Attacker {
         };
         self.worker.client.set_token(self.worker.shared.operator_token());
         let host = self.worker.any_server();
-        let call = Call { method: "PUT", path, body: None, within: ANSWER_WITHIN };
+        let call = ApiRequest { method: "PUT", path, body: None, within: ANSWER_WITHIN };
         let answer = self.worker.client.call_with(&host, call, Bytes::from(body)).await;
         if let Ok(answer) = &answer
             && answer.status == 500

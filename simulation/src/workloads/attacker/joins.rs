@@ -24,9 +24,9 @@ use tonic::{Code, Status};
 
 use super::{Attacker, TRY_WITHIN};
 use crate::{
-    client::{Call, channel},
-    coverage::Mark,
-    crypto::{entropy::ProcessStart, registry::KeyRegistry, sealer::SeededSealer},
+    client::{ApiRequest, channel},
+    coverage::CoveragePoint,
+    crypto::{entropy::ProcessIncarnation, registry::KeyRegistry, sealer::SeededSealer},
     workloads::{ANSWER_WITHIN, ATTACKER, LOOK},
     world::network::SimulatedNetwork,
 };
@@ -89,7 +89,7 @@ impl Attacker {
         self.worker.client.set_token(self.worker.shared.operator_token());
         let (host, body) = (self.worker.any_server(), json!({"NodeName": name, "TTL": ttl}));
         let path = "/v1/carrack/join-token";
-        let call = Call { method: "PUT", path, body: Some(body), within: ANSWER_WITHIN };
+        let call = ApiRequest { method: "PUT", path, body: Some(body), within: ANSWER_WITHIN };
         let answer = self.worker.client.call(&host, call).await.ok()?.json();
         Some((answer["Token"].as_str()?.parse().ok()?, answer["ExpiresAt"].as_str()?.to_owned()))
     }
@@ -108,7 +108,7 @@ impl Attacker {
             Ok(Ok(response)) => format!("admitted as server {}", response.node_id),
             Ok(Err(status)) => {
                 if status.code() == Code::PermissionDenied {
-                    self.worker.shared.mark(Mark::JoinRefused);
+                    self.worker.shared.mark(CoveragePoint::JoinRefused);
                 }
                 format!("{:?}", status.code())
             }
@@ -125,7 +125,7 @@ impl Attacker {
             build_csr(&*self.new_key(), &RequestedName::Server).expect("a server's request has no name to refuse");
         let mut store_id = [0; 16];
         self.worker.random.fill_bytes(&mut store_id);
-        let start = ProcessStart::new(ATTACKER, self.worker.random.next_u64());
+        let start = ProcessIncarnation::new(ATTACKER, self.worker.random.next_u64());
         let sealer = SeededSealer::new(self.worker.shared.seed, &start, KeyRegistry::default());
         let sealing = sealer.generate().expect("an age identity is made of any number");
         JoinRequest {

@@ -8,7 +8,7 @@ use carrack_authority::{
     root::{Ca, Root},
     x509::{
         CertificateAuthority, ServerId, VerifiedServerCsr,
-        server::{ServerProfile, ServerRootProfile, server, server_root},
+        server::{ServerProfile, ServerRootProfile, create_server_root, sign_server_cert},
     },
 };
 use carrack_base::{network::Network, tls::clock::TlsClock};
@@ -27,7 +27,7 @@ use tonic::{Code, Status};
 use super::{Attacker, TRY_WITHIN, blind::client};
 use crate::{
     client::channel,
-    coverage::Mark,
+    coverage::CoveragePoint,
     workloads::{
         ANSWER_WITHIN,
         handshake::{LeafKey, certified},
@@ -86,7 +86,7 @@ impl Attacker {
         let (root, key, member) = (stolen.root.clone(), self.new_key(), state.members().next()?.clone());
         let now = self.worker.shared.clock.now();
         let wanted = ServerToSign {
-            csr: VerifiedServerCsr::of_own_key(&*key),
+            csr: VerifiedServerCsr::for_local_key(&*key),
             cluster: state.cluster()?,
             member: &member,
             now,
@@ -105,7 +105,7 @@ impl Attacker {
             Ok(Err(status)) => {
                 let cause = first_cause(&status);
                 if cause.contains("received fatal alert") {
-                    self.worker.shared.mark(Mark::FormerServerRootRefused);
+                    self.worker.shared.mark(CoveragePoint::FormerServerRootRefused);
                 }
                 cause
             }
@@ -138,8 +138,8 @@ impl Attacker {
                 // The connection was there and the server ended it: nothing else is a refusal.
                 if cause.contains("received fatal alert") {
                     self.worker.shared.mark(match port {
-                        ServerPort::Raft => Mark::RaftPortRefused,
-                        ServerPort::Wan => Mark::WanPortRefused,
+                        ServerPort::Raft => CoveragePoint::RaftPortRefused,
+                        ServerPort::Wan => CoveragePoint::WanPortRefused,
                     });
                 }
                 cause
@@ -168,13 +168,13 @@ impl Attacker {
             now,
             ttl: LIFE * 2,
         };
-        let root = server_root(&*root_key, &profile).ok()?;
+        let root = create_server_root(&*root_key, &profile).ok()?;
         let authority = CertificateAuthority::new(root.der.clone(), root_key).ok()?;
         let id = ServerId { cluster: own.cluster, datacenter: own.datacenter.clone(), node: own.node };
-        let csr = VerifiedServerCsr::of_own_key(&*key);
+        let csr = VerifiedServerCsr::for_local_key(&*key);
         let profile =
             ServerProfile { csr: &csr, id: &id, dns_names: &[], ip_addresses: &[], serial: serial(), now, ttl: LIFE };
-        let certificate = server(&authority, &profile).ok()?;
+        let certificate = sign_server_cert(&authority, &profile).ok()?;
         Some(certified([&certificate.der, &root.der], &LeafKey(key)))
     }
 

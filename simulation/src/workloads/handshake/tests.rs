@@ -10,15 +10,15 @@ use carrack_authority::{
         RequestedName, SignedCertificate,
         authority::CertificateAuthority,
         build_csr,
-        certificate::{IssuerProfile, RootProfile, make_root, sign_issuer},
+        certificate::{IssuerProfile, RootProfile, create_root, sign_issuer},
         csr::{CsrLimits, VerifiedCsr, VerifiedIssuerCsr},
     },
 };
-use carrack_base::keys::secret::KeyMaker;
+use carrack_base::keys::secret::KeyFactory;
 
 use super::*;
 use crate::{
-    crypto::{entropy::ProcessStart, keys::SeededKeyMaker, registry::KeyRegistry},
+    crypto::{entropy::ProcessIncarnation, keys::SeededKeyFactory, registry::KeyRegistry},
     random::Seed,
     world::clock::BEGIN,
 };
@@ -32,8 +32,8 @@ struct Ca {
 }
 
 fn key(number: u64, kind: KeyKind) -> LeafKey {
-    let maker = SeededKeyMaker::new(Seed(number), &ProcessStart::new("test", 1), KeyRegistry::default());
-    LeafKey(maker.signer(&maker.make(kind).unwrap()).unwrap())
+    let maker = SeededKeyFactory::new(Seed(number), &ProcessIncarnation::new("test", 1), KeyRegistry::default());
+    LeafKey(maker.signer(&maker.generate(kind).unwrap()).unwrap())
 }
 
 fn name(text: &str) -> Name {
@@ -44,7 +44,7 @@ fn ca(number: u64, trust_domain: &TrustDomain) -> Ca {
     let (root_key, issuer_key) = (key(number, KeyKind::EcP256), key(number + 1, KeyKind::EcP256));
     let serial = |number: u8| Serial::from_random([number; 20]);
     let profile = RootProfile { trust_domain, serial: serial(1), now: BEGIN, ttl: HOUR * 100 };
-    let root = make_root(&*root_key.0, &profile).unwrap();
+    let root = create_root(&*root_key.0, &profile).unwrap();
     let authority = CertificateAuthority::new(root.der.clone(), root_key.0).unwrap();
     let csr = build_csr(&*issuer_key.0, &RequestedName::Issuer(trust_domain)).unwrap();
     let csr = VerifiedIssuerCsr::verify(csr.as_bytes(), &CsrLimits::default()).unwrap();
@@ -68,8 +68,8 @@ impl Ca {
     }
 }
 
-fn end<'a>(ca: &'a Ca, key: &'a LeafKey, leaf: &'a Der, trusts: &Ca) -> End<'a> {
-    End { key, chain: vec![leaf, &ca.issuer_certificate], bundle: [trusts.root.der.clone()].into() }
+fn end<'a>(ca: &'a Ca, key: &'a LeafKey, leaf: &'a Der, trusts: &Ca) -> HandshakePeer<'a> {
+    HandshakePeer { key, chain: vec![leaf, &ca.issuer_certificate], bundle: [trusts.root.der.clone()].into() }
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn leaves_of_one_ca_shake_hands_with_every_kind_of_key_until_they_expire() {
         let leaf = ca.leaf(&key, &trust_domain);
         let end = || end(&ca, &key, &leaf, &ca);
         shake(&end(), &end(), &trust_domain, BEGIN).unwrap();
-        assert!(matches!(shake(&end(), &end(), &trust_domain, later), Err(Failed::Client(_))));
+        assert!(matches!(shake(&end(), &end(), &trust_domain, later), Err(HandshakeAbort::Client(_))));
     }
 }
 
@@ -94,12 +94,12 @@ fn a_peer_is_refused_by_each_side_without_its_root_and_without_its_issuer_and_un
     let leaf = ca.leaf(&key, &trust_domain);
     let good = || end(&ca, &key, &leaf, &ca);
     let distrusts = || end(&ca, &key, &leaf, &other);
-    let bare = || End { chain: vec![&leaf], ..good() };
-    let shaken = |client: End<'_>, server: End<'_>| shake(&client, &server, &trust_domain, BEGIN);
-    assert!(matches!(shaken(distrusts(), good()), Err(Failed::Client(_))));
-    assert!(matches!(shaken(good(), distrusts()), Err(Failed::Server(_))));
-    assert!(matches!(shaken(good(), bare()), Err(Failed::Client(_))));
-    assert!(matches!(shaken(bare(), good()), Err(Failed::Server(_))));
+    let bare = || HandshakePeer { chain: vec![&leaf], ..good() };
+    let shaken = |client: HandshakePeer<'_>, server: HandshakePeer<'_>| shake(&client, &server, &trust_domain, BEGIN);
+    assert!(matches!(shaken(distrusts(), good()), Err(HandshakeAbort::Client(_))));
+    assert!(matches!(shaken(good(), distrusts()), Err(HandshakeAbort::Server(_))));
+    assert!(matches!(shaken(good(), bare()), Err(HandshakeAbort::Client(_))));
+    assert!(matches!(shaken(bare(), good()), Err(HandshakeAbort::Server(_))));
     let elsewhere: TrustDomain = "example.net".parse().unwrap();
-    assert!(matches!(shake(&good(), &good(), &elsewhere, BEGIN), Err(Failed::Client(_))));
+    assert!(matches!(shake(&good(), &good(), &elsewhere, BEGIN), Err(HandshakeAbort::Client(_))));
 }

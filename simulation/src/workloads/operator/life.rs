@@ -9,23 +9,23 @@ use tokio::time::sleep;
 
 use super::put;
 use crate::{
-    client::{Answer, Call, Client},
-    coverage::Mark,
+    client::{ApiRequest, ApiResponse, Client},
+    coverage::CoveragePoint,
     random::Stream,
     trace::Kind,
-    workloads::{ANSWER_WITHIN, LOOK, OPERATOR, any_server, issue::Asked},
+    workloads::{ANSWER_WITHIN, LOOK, OPERATOR, any_server, issue::PendingLeafRequest},
     world::{
         PRIMARY, datacenter_name,
-        shared::{Shared, Stage},
+        shared::{RunContext, Stage},
     },
 };
 
 /// Proves what there is to prove of a datacenter as soon as its time has come.
-pub(super) async fn prove(shared: Arc<Shared>, datacenter: usize) {
+pub(super) async fn prove(shared: Arc<RunContext>, datacenter: usize) {
     let server_ca = shared.server_ca(datacenter).expect("a formed datacenter has told its server CA");
     let (random, client) =
         (shared.seed.stream(&format!("life of {datacenter}")), Client::new(&shared, &server_ca, None));
-    let mut prover = Prover { shared, datacenter, client, random };
+    let mut prover = LivenessChecker { shared, datacenter, client, random };
     while prover.shared.stage() == Stage::Living {
         sleep(LOOK).await;
     }
@@ -38,14 +38,14 @@ pub(super) async fn prove(shared: Arc<Shared>, datacenter: usize) {
     prover.read_and_write().await;
 }
 
-struct Prover {
-    shared: Arc<Shared>,
+struct LivenessChecker {
+    shared: Arc<RunContext>,
     datacenter: usize,
     client: Client,
     random: Stream,
 }
 
-impl Prover {
+impl LivenessChecker {
     /// Asks for a leaf until it is issued, or refused for a reason that there is.
     async fn stand_alone(&mut self) {
         let (service, secret) = self
@@ -60,13 +60,13 @@ impl Prover {
         loop {
             number += 1;
             let host = any_server(&self.shared, self.datacenter, &mut self.random);
-            let asked = Asked::one_of_a_herd(&self.shared, self.datacenter, &service, number);
+            let asked = PendingLeafRequest::one_of_a_herd(&self.shared, self.datacenter, &service, number);
             let body = json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, &asked.csr()), "Slot": "alone"});
             let answer = self.client.call(&host, put("/v1/carrack/sign", Some(body))).await;
             let text = match answer {
                 Ok(answer) if answer.is_success() => {
                     drop(asked.receive(&self.shared, OPERATOR, &answer));
-                    self.shared.mark(Mark::IssuedWithoutPrimary);
+                    self.shared.mark(CoveragePoint::IssuedWithoutPrimary);
                     "it issues".to_owned()
                 }
                 Ok(answer) if self.is_refused_for(&host, &answer) => format!("{} {}", answer.status, answer.text()),
@@ -84,7 +84,7 @@ impl Prover {
 
     /// Whether a refusal has a reason that there is: the server has no issuer that lives, or has not heard the primary for too long, or
     /// issuing is halted, or may be.
-    fn is_refused_for(&self, host: &str, answer: &Answer) -> bool {
+    fn is_refused_for(&self, host: &str, answer: &ApiResponse) -> bool {
         let Some(context) = self.shared.servers[host].context() else { return false };
         let state = context.replica.state().state.clone();
         let node = context.identity.node;
@@ -92,16 +92,16 @@ impl Prover {
             state.issuers().any(|issuer| {
                 issuer.node == node
                     && issuer.phase == IssuerPhase::Live
-                    && issuer.not_after > context.replica.log_time()
+                    && issuer.not_after > context.replica.cluster_time()
             })
         };
-        if answer.status == 503 && self.is_halt_unknown(&state, context.replica.log_time(), answer) {
-            self.shared.mark(Mark::HaltUnknown);
+        if answer.status == 503 && self.is_halt_unknown(&state, context.replica.cluster_time(), answer) {
+            self.shared.mark(CoveragePoint::HaltUnknown);
             return true;
         }
         let names_primary = answer.text().contains(&datacenter_name(PRIMARY));
         if answer.status == 503 && names_primary && !is_live(&state) {
-            self.shared.mark(Mark::RefusedWithoutPrimary);
+            self.shared.mark(CoveragePoint::RefusedWithoutPrimary);
             return true;
         }
         if answer.status == 503 && state.clock().is_too_far_ahead() && answer.text().contains("clock set-back") {
@@ -111,14 +111,14 @@ impl Prover {
             return true;
         }
         let Some(most) = self.shared.scenario.federation.token_staleness_max else { return false };
-        let is_silent = state.progress(Table::Tokens).heard_at.plus(most) < context.replica.log_time();
+        let is_silent = state.replication_progress(Table::Tokens).heard_at.plus(most) < context.replica.cluster_time();
         answer.status == 403 && is_silent && answer.text().contains("acl.token_staleness_max")
     }
 
     /// Whether it is refused because the primary, which may have halted issuing, was not heard for too long.
-    fn is_halt_unknown(&self, state: &State, now: Timestamp, answer: &Answer) -> bool {
+    fn is_halt_unknown(&self, state: &State, now: Timestamp, answer: &ApiResponse) -> bool {
         let Some(most) = self.shared.scenario.federation.halt_staleness_max else { return false };
-        let is_silent = state.progress(Table::Ca).heard_at.plus(most) < now;
+        let is_silent = state.replication_progress(Table::Ca).heard_at.plus(most) < now;
         is_silent && answer.code == "halt_unknown"
     }
 
@@ -140,7 +140,7 @@ impl Prover {
                 .insert(self.datacenter, format!("the last write to {host} returned {outcome}"));
             if written.is_ok_and(|answer| answer.is_success()) {
                 let path = format!("/v1/acl/policy/name/{name}?consistent");
-                let call = Call { method: "GET", path: &path, body: None, within: ANSWER_WITHIN };
+                let call = ApiRequest { method: "GET", path: &path, body: None, within: ANSWER_WITHIN };
                 let read = self.client.call(&host, call).await;
                 if read.is_ok_and(|answer| answer.json()["Name"] == name.as_str()) {
                     let text = format!("{} reads and writes", datacenter_name(self.datacenter));

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{IS_REFUSED, Operator};
-use crate::{client::Answer, crypto::outside::OUTSIDE, faults::Target, world::PRIMARY};
+use crate::{client::ApiResponse, crypto::outside::OUTSIDE, faults::FaultTarget, world::PRIMARY};
 
 const OPTIONAL_STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -26,7 +26,7 @@ impl Operator {
         let status = self.settled_ca_status(deadline).await?;
         for root in status["Roots"].as_array().into_iter().flatten().filter(|root| root["Tainted"].is_string()) {
             let (path, body) = ("/v1/carrack/ca/root-revocation", json!({"RootID": root["ID"], "Force": true}));
-            let is_decided = |answer: &Answer| answer.is_success() || IS_REFUSED.contains(&answer.status);
+            let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
             self.until_answered(PRIMARY, deadline, "PUT", path, Some(body), is_decided).await?;
         }
         self.rotate_to_outside().await
@@ -47,7 +47,7 @@ impl Operator {
 
     /// Waits until no rotation and no response to a compromise is in progress.
     async fn settled_ca_status(&mut self, deadline: Instant) -> Result<Value, String> {
-        let is_settled = |answer: &Answer| {
+        let is_settled = |answer: &ApiResponse| {
             answer.is_success()
                 && answer.json()["Rotation"].is_null()
                 && answer.json()["CompromisedServers"] == json!([])
@@ -61,11 +61,11 @@ impl Operator {
             if self.shared.members(PRIMARY).len() < 4 {
                 self.add_server(PRIMARY, deadline).await?;
             }
-            self.remove_server(PRIMARY, Target::Any(1), deadline).await?;
+            self.remove_server(PRIMARY, FaultTarget::Any(1), deadline).await?;
         }
         let node = self.removed_last()?.ok_or("no server knows of a removal")?;
         let (path, body) = ("/v1/carrack/ca/server-revocation", json!({"NodeID": node.0, "Reason": "stolen"}));
-        let is_decided = |answer: &Answer| answer.is_success() || IS_REFUSED.contains(&answer.status);
+        let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
         let answer = self.until_answered(PRIMARY, deadline, "PUT", path, Some(body), is_decided).await?;
         if answer.is_success() { Ok(()) } else { Err(answer.text()) }
     }

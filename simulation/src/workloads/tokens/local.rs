@@ -8,9 +8,9 @@ use tokio::time::sleep;
 
 use super::{ANSWER_WITHIN, Worker, ask_for_leaf};
 use crate::{
-    client::{Answer, Call, Client},
-    coverage::Mark,
-    invariants::observations::{Seen, Told},
+    client::{ApiRequest, ApiResponse, Client},
+    coverage::CoveragePoint,
+    invariants::observations::{ClientEvent, Observation},
     trace::Kind,
     workloads::any_server,
     world::{PRIMARY, datacenter_name},
@@ -28,7 +28,7 @@ pub(super) fn travellers(worker: &Worker) -> Vec<(usize, Client)> {
 
 /// The field, if any, in which a new token in the primary collides with a local token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Like {
+enum TokenCollision {
     Nothing,
     Id,
     Secret,
@@ -38,12 +38,12 @@ enum Like {
 pub(super) async fn story(worker: &mut Worker, holder: &mut Client, travellers: &mut [(usize, Client)], number: u32) {
     let service = format!("local-{}-{number}", worker.host);
     let (accessor, secret) = (uuid(worker), uuid(worker));
-    worker.shared.saw(Seen::Told(Told::secret("a local token", &secret)));
+    worker.shared.saw(Observation::Told(ClientEvent::secret("a local token", &secret)));
     let like = match worker.random.random_range(0..3) {
-        _ if worker.datacenter == PRIMARY => Like::Nothing,
-        0 => Like::Nothing,
-        1 => Like::Id,
-        _ => Like::Secret,
+        _ if worker.datacenter == PRIMARY => TokenCollision::Nothing,
+        0 => TokenCollision::Nothing,
+        1 => TokenCollision::Id,
+        _ => TokenCollision::Secret,
     };
     let body = json!({
         "AccessorID": accessor, "SecretID": secret, "Local": true, "ServiceIdentities": [{"ServiceName": service}],
@@ -53,7 +53,7 @@ pub(super) async fn story(worker: &mut Worker, holder: &mut Client, travellers: 
     if !is_made {
         return;
     }
-    let other = if like == Like::Nothing { None } else { make_like(worker, like, &accessor, &secret).await };
+    let other = if like == TokenCollision::Nothing { None } else { make_like(worker, like, &accessor, &secret).await };
     sleep(worker.shared.scenario.think * worker.random.random_range(0..6)).await;
     holder.set_token(Some(secret.clone()));
     let host = worker.any_server();
@@ -65,7 +65,7 @@ pub(super) async fn story(worker: &mut Worker, holder: &mut Client, travellers: 
         worker.shared.violate(NAME, text);
     }
     ask_for_leaf(&worker.shared.clone(), worker.datacenter, holder, &host, &service).await;
-    if like != Like::Secret {
+    if like != TokenCollision::Secret {
         show_elsewhere(worker, travellers, &accessor, &secret).await;
     }
     delete(worker, &accessor, "").await;
@@ -83,24 +83,24 @@ fn uuid(worker: &mut Worker) -> String {
 async fn put(worker: &mut Worker, body: Value) -> bool {
     worker.client.set_token(worker.shared.operator_token());
     let host = worker.any_server();
-    let call = Call { method: "PUT", path: "/v1/acl/token", body: Some(body), within: ANSWER_WITHIN };
+    let call = ApiRequest { method: "PUT", path: "/v1/acl/token", body: Some(body), within: ANSWER_WITHIN };
     worker.client.call(&host, call).await.is_ok_and(|answer| answer.is_success())
 }
 
 /// The primary makes a token with the local one's public id, or with its secret; its own public id.
-async fn make_like(worker: &mut Worker, like: Like, accessor: &str, secret: &str) -> Option<String> {
+async fn make_like(worker: &mut Worker, like: TokenCollision, accessor: &str, secret: &str) -> Option<String> {
     let (own_accessor, own_secret) = match like {
-        Like::Id => (accessor.to_owned(), uuid(worker)),
-        Like::Secret | Like::Nothing => (uuid(worker), secret.to_owned()),
+        TokenCollision::Id => (accessor.to_owned(), uuid(worker)),
+        TokenCollision::Secret | TokenCollision::Nothing => (uuid(worker), secret.to_owned()),
     };
-    worker.shared.saw(Seen::Told(Told::secret("a token like a local one", &own_secret)));
+    worker.shared.saw(Observation::Told(ClientEvent::secret("a token like a local one", &own_secret)));
     worker.client.set_token(worker.shared.operator_token());
     let body = json!({"AccessorID": own_accessor, "SecretID": own_secret, "Description": "like a local one"});
     let host = worker.any_server();
     let path = format!("/v1/acl/token?dc={}", datacenter_name(PRIMARY));
-    let call = Call { method: "PUT", path: &path, body: Some(body), within: ANSWER_WITHIN };
+    let call = ApiRequest { method: "PUT", path: &path, body: Some(body), within: ANSWER_WITHIN };
     let answer = worker.client.call(&host, call).await;
-    let is_made = answer.as_ref().is_ok_and(Answer::is_success);
+    let is_made = answer.as_ref().is_ok_and(ApiResponse::is_success);
     worker.shared.count_operation("create a token like a local one", is_made);
     // One of unknown outcome is deleted as well.
     Some(own_accessor).filter(|_| is_made || answer.map_or(true, |answer| answer.is_unknown()))
@@ -108,7 +108,7 @@ async fn make_like(worker: &mut Worker, like: Like, accessor: &str, secret: &str
 
 /// Whose the token is, as a server says: `None`, no answer; `Some(None)`: nobody's.
 async fn read_self(holder: &mut Client, host: &str) -> Option<Option<String>> {
-    let call = Call { method: "GET", path: SELF, body: None, within: ANSWER_WITHIN };
+    let call = ApiRequest { method: "GET", path: SELF, body: None, within: ANSWER_WITHIN };
     let answer = holder.call(host, call).await.ok()?;
     match answer.status {
         200 => Some(answer.json()["AccessorID"].as_str().map(str::to_owned)),
@@ -126,7 +126,7 @@ async fn show_elsewhere(worker: &mut Worker, travellers: &mut [(usize, Client)],
                 let text = format!("the local token {accessor} is honoured by {host}, in another datacenter");
                 worker.shared.violate("secondary_is_honest", text);
             }
-            Some(None) => worker.shared.mark(Mark::LocalTokenElsewhere),
+            Some(None) => worker.shared.mark(CoveragePoint::LocalTokenElsewhere),
             None => {}
         }
     }
@@ -135,7 +135,7 @@ async fn show_elsewhere(worker: &mut Worker, travellers: &mut [(usize, Client)],
 async fn delete(worker: &mut Worker, accessor: &str, query: &str) {
     worker.client.set_token(worker.shared.operator_token());
     let (host, path) = (worker.any_server(), format!("/v1/acl/token/{accessor}{query}"));
-    let call = Call { method: "DELETE", path: &path, body: None, within: ANSWER_WITHIN };
+    let call = ApiRequest { method: "DELETE", path: &path, body: None, within: ANSWER_WITHIN };
     let is_deleted = worker.client.call(&host, call).await.is_ok_and(|answer| answer.is_success());
     worker.shared.note(&worker.host, Kind::Client, format!("token {accessor}{query} is deleted: {is_deleted}"));
 }

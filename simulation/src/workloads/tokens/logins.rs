@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     client::Client,
-    coverage::Mark,
-    invariants::observations::{Seen, Told},
+    coverage::CoveragePoint,
+    invariants::observations::{ClientEvent, Observation},
 };
 
 /// What the platform signs with. The same in every world: what it signs is part of a seed's course.
@@ -43,11 +43,11 @@ pub(super) async fn story(worker: &mut Worker, holder: &mut Client, number: u32)
     if let Some(token) = write(worker, "POST", "/v1/acl/login", Some(login)).await
         && let Some(secret) = token["SecretID"].as_str()
     {
-        worker.shared.saw(Seen::Told(Told::secret("the token of a login", secret)));
+        worker.shared.saw(Observation::Told(ClientEvent::secret("the token of a login", secret)));
         holder.set_token(Some(secret.to_owned()));
         ask(worker, holder, &service).await;
         if write(worker, "DELETE", &format!("/v1/acl/auth-method/{service}"), None).await.is_some() {
-            worker.shared.mark(Mark::AuthMethodDeleted);
+            worker.shared.mark(CoveragePoint::AuthMethodDeleted);
         }
         ask(worker, holder, &service).await;
     }

@@ -12,10 +12,10 @@ use super::{
 };
 use crate::{
     client::Client,
-    coverage::Mark,
+    coverage::CoveragePoint,
     invariants::{
         namespace_is_contained::WRITTEN_BY,
-        observations::{Seen, Told},
+        observations::{ClientEvent, Observation},
     },
 };
 
@@ -50,7 +50,7 @@ pub(super) async fn story(worker: &mut Worker, holder: &mut Client, number: u32)
             ask(worker, holder, &service).await;
         }
         if write(worker, "DELETE", &format!("/v1/namespace/{own}"), None).await.is_some() {
-            worker.shared.mark(Mark::NamespaceDeleted);
+            worker.shared.mark(CoveragePoint::NamespaceDeleted);
         }
         ask(worker, holder, &format!("{own}/web")).await;
     }
@@ -65,7 +65,7 @@ async fn write_as_administrator(worker: &mut Worker, own: &str, other: &str) {
     let token = json!({ "Namespace": own, "Policies": [{ "Name": "administrators" }] });
     let Some(token) = write(worker, "PUT", "/v1/acl/token", Some(token)).await else { return };
     let secret = token["SecretID"].as_str().unwrap_or_default();
-    worker.shared.saw(Seen::Told(Told::secret("the token of a namespace's administrator", secret)));
+    worker.shared.saw(Observation::Told(ClientEvent::secret("the token of a namespace's administrator", secret)));
     worker.client.set_token(Some(secret.to_owned()));
     let description = format!("{WRITTEN_BY}{own}");
     for namespace in [own, other, "default"] {
@@ -79,6 +79,6 @@ async fn write_as_administrator(worker: &mut Worker, own: &str, other: &str) {
 
 fn hold(worker: &Worker, holder: &mut Client, token: &Value) {
     let secret = token["SecretID"].as_str().unwrap_or_default();
-    worker.shared.saw(Seen::Told(Told::secret("a token of a namespace", secret)));
+    worker.shared.saw(Observation::Told(ClientEvent::secret("a token of a namespace", secret)));
     holder.set_token(Some(secret.to_owned()));
 }

@@ -10,9 +10,9 @@ use super::{
     roles::{ask, write},
 };
 use crate::{
-    client::{Answer, Call, Client},
-    coverage::Mark,
-    invariants::observations::{Login, Seen, Told},
+    client::{ApiRequest, ApiResponse, Client},
+    coverage::CoveragePoint,
+    invariants::observations::{ClientEvent, Login, Observation},
     world::kubernetes::{AUDIENCE, Kubernetes, NAMESPACE},
 };
 
@@ -31,7 +31,7 @@ pub(super) async fn story(worker: &mut Worker, holder: &mut Client, number: u32)
         holder.set_token(Some(secret));
         ask(worker, holder, &service).await;
         shared.kubernetes.delete_account(datacenter, &service, shared.clock.micros());
-        shared.mark(Mark::AccountDeleted);
+        shared.mark(CoveragePoint::AccountDeleted);
         if worker.random.random_ratio(1, 2) {
             shared.kubernetes.make_account(datacenter, &service, shared.clock.micros());
         }
@@ -69,21 +69,21 @@ async fn log_in(worker: &mut Worker, service: &str, shown: &str) -> Option<Strin
     let (shared, host) = (worker.shared.clone(), worker.any_server());
     let asked_at = shared.clock.micros();
     let body = json!({ "AuthMethod": service, "BearerToken": shown });
-    let call = Call { method: "POST", path: "/v1/acl/login", body: Some(body), within: ANSWER_WITHIN };
+    let call = ApiRequest { method: "POST", path: "/v1/acl/login", body: Some(body), within: ANSWER_WITHIN };
     let answer = worker.client.call(&host, call).await.ok();
-    let token = answer.as_ref().filter(|answer| answer.is_success()).map(Answer::json);
+    let token = answer.as_ref().filter(|answer| answer.is_success()).map(ApiResponse::json);
     shared.count_operation("log in from a pod", token.is_some());
     if answer.is_some_and(|answer| answer.status == 403) {
-        shared.mark(Mark::LoginRefused);
+        shared.mark(CoveragePoint::LoginRefused);
     }
     let token = token?;
     let secret = token["SecretID"].as_str()?.to_owned();
-    shared.saw(Seen::Told(Told::secret("the token of a pod", &secret)));
+    shared.saw(Observation::Told(ClientEvent::secret("the token of a pod", &secret)));
     let granted = token["ServiceIdentities"].as_array().into_iter().flatten();
     let granted = granted.filter_map(|identity| identity["ServiceName"].as_str()).map(Into::into).collect();
     let truth = shared.kubernetes.truth(worker.datacenter, shown);
     let login = Login { service: service.into(), granted, truth, asked_at };
-    shared.saw(Seen::Told(Told::LoggedIn { datacenter: worker.datacenter, login: Box::new(login) }));
+    shared.saw(Observation::Told(ClientEvent::LoggedIn { datacenter: worker.datacenter, login: Box::new(login) }));
     Some(secret)
 }
 

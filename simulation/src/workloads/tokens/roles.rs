@@ -7,9 +7,9 @@ use tokio::time::sleep;
 
 use super::{ANSWER_WITHIN, Worker, ask_for_leaf};
 use crate::{
-    client::{Answer, Call, Client},
-    coverage::Mark,
-    invariants::observations::{Seen, Told},
+    client::{ApiRequest, ApiResponse, Client},
+    coverage::CoveragePoint,
+    invariants::observations::{ClientEvent, Observation},
 };
 
 /// A role and a token with it are made, the token is used, the role is deleted, and the token is used again.
@@ -23,12 +23,12 @@ pub(super) async fn story(worker: &mut Worker, holder: &mut Client, number: u32)
     if let Some(token) = write(worker, "PUT", "/v1/acl/token", Some(token)).await
         && let Some(secret) = token["SecretID"].as_str()
     {
-        worker.shared.saw(Seen::Told(Told::secret("a token with a role", secret)));
+        worker.shared.saw(Observation::Told(ClientEvent::secret("a token with a role", secret)));
         holder.set_token(Some(secret.to_owned()));
         ask(worker, holder, &service).await;
         let path = format!("/v1/acl/role/{}", role["ID"].as_str().unwrap_or_default());
         if write(worker, "DELETE", &path, None).await.is_some() {
-            worker.shared.mark(Mark::RoleDeleted);
+            worker.shared.mark(CoveragePoint::RoleDeleted);
         }
         ask(worker, holder, &service).await;
         let path = format!("/v1/acl/token/{}", token["AccessorID"].as_str().unwrap_or_default());
@@ -44,8 +44,8 @@ pub(super) async fn ask(worker: &mut Worker, holder: &mut Client, service: &str)
 
 pub(super) async fn write(worker: &mut Worker, method: &str, path: &str, body: Option<Value>) -> Option<Value> {
     let host = worker.any_server();
-    let call = Call { method, path, body, within: ANSWER_WITHIN };
-    let answer = worker.client.call(&host, call).await.ok().filter(Answer::is_success);
+    let call = ApiRequest { method, path, body, within: ANSWER_WITHIN };
+    let answer = worker.client.call(&host, call).await.ok().filter(ApiResponse::is_success);
     worker.shared.count_operation("write a role or login", answer.is_some());
     answer.map(|answer| answer.json())
 }

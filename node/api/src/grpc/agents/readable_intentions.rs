@@ -5,33 +5,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{State, acl::AccessorId, id::Digest, intention::Party, spiffe::Name, time::Timestamp};
-use carrack_daemon::server::agent_feed::topics::{Following, Topic};
+use carrack_daemon::server::agent_feed::topics::{Subscriptions, Topic};
 
 /// The error message for a destination that none of the agent's tokens may read.
-pub(super) const NOT_READABLE: &str = "no token that this agent has subscribed to may read the intentions of this destination";
+pub(super) const NOT_READABLE: &str =
+    "no token that this agent has subscribed to may read the intentions of this destination";
 
 /// The destinations that one stream subscribes to, each with the token that authorizes it.
 #[derive(Default)]
-pub(super) struct Readable {
-    destinations: BTreeMap<u32, (Name, Reader)>,
-    by_reader: BTreeMap<Reader, BTreeSet<u32>>,
+pub(super) struct ReadableDestinations {
+    destinations: BTreeMap<u32, (Name, AuthorizingToken)>,
+    by_reader: BTreeMap<AuthorizingToken, BTreeSet<u32>>,
 }
 
 /// The subscription number of the token that authorizes a destination. `None` means that token lookups are still
 /// pending, and one of them may authorize it.
-type Reader = Option<u32>;
+type AuthorizingToken = Option<u32>;
 
 /// The inputs for checking a token's permissions: the state and the cluster time.
-pub(super) struct Rights<'a> {
+pub(super) struct PermissionCheck<'a> {
     pub(super) state: &'a State,
     pub(super) now: Timestamp,
     /// Whether the stream has token lookups pending at the leader.
     pub(super) is_any_looked_for: bool,
 }
 
-impl Rights<'_> {
+impl PermissionCheck<'_> {
     fn may_read(&self, secret: &Digest, destination: &Party) -> bool {
-        let token = self.state.acl().token_of_secret(secret, self.now);
+        let token = self.state.acl().token_by_secret(secret, self.now);
         token.is_some_and(|token| {
             token.accessor != AccessorId::ANONYMOUS && self.state.authorizer(token).intention_read(destination)
         })
@@ -39,7 +40,7 @@ impl Rights<'_> {
 
     /// Returns the subscription number of a token that may read the destination `name`. Tries `said` first, which is
     /// the token that the agent named. Older agents name none.
-    fn reader(&self, following: &Following, said: u32, name: &Name) -> Reader {
+    fn authorizing_token(&self, following: &Subscriptions, said: u32, name: &Name) -> AuthorizingToken {
         let destination = Party::Service(name.clone());
         let said = following.topic(said).map(|topic| (said, topic));
         // Try the newest first: an older agent subscribes to the token just before the destination.
@@ -51,17 +52,17 @@ impl Rights<'_> {
     }
 }
 
-impl Readable {
+impl ReadableDestinations {
     /// Registers subscription `number` for the destination if the agent may read it. Returns whether it was registered.
-    pub(super) fn enter(
+    pub(super) fn try_add(
         &mut self,
         number: u32,
         name: &Name,
         said: u32,
-        following: &Following,
-        rights: &Rights<'_>,
+        following: &Subscriptions,
+        rights: &PermissionCheck<'_>,
     ) -> bool {
-        let by = rights.reader(following, said, name);
+        let by = rights.authorizing_token(following, said, name);
         let may = by.is_some() || rights.is_any_looked_for;
         if may {
             self.destinations.insert(number, (name.clone(), by));
@@ -71,7 +72,7 @@ impl Readable {
     }
 
     /// Removes the subscription.
-    pub(super) fn leave(&mut self, number: u32) {
+    pub(super) fn remove(&mut self, number: u32) {
         let Some((_, by)) = self.destinations.remove(&number) else { return };
         if let Some(read) = self.by_reader.get_mut(&by) {
             read.remove(&number);
@@ -83,11 +84,16 @@ impl Readable {
 
     /// Checks the destinations again after the permissions of token `changed` have changed, or after a token lookup has
     /// finished (`None`). Removes and returns the subscriptions that no token authorizes any longer.
-    pub(super) fn lost(&mut self, changed: Reader, following: &Following, rights: &Rights<'_>) -> Vec<u32> {
+    pub(super) fn remove_unauthorized(
+        &mut self,
+        changed: AuthorizingToken,
+        following: &Subscriptions,
+        rights: &PermissionCheck<'_>,
+    ) -> Vec<u32> {
         let mut lost = Vec::new();
         for number in self.by_reader.remove(&changed).unwrap_or_default() {
             let Some((name, _)) = self.destinations.remove(&number) else { continue };
-            if !self.enter(number, &name, changed.unwrap_or_default(), following, rights) {
+            if !self.try_add(number, &name, changed.unwrap_or_default(), following, rights) {
                 lost.push(number);
             }
         }

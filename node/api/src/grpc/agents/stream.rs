@@ -14,10 +14,10 @@ use carrack_base::log;
 use carrack_daemon::server::{
     agent_feed::{
         connections::AgentPresence,
-        shared_messages::ToldToAll,
-        topics::{Following, Found, Topic},
+        shared_messages::SharedMessages,
+        topics::{Subscriptions, Topic, TopicValue},
     },
-    context::Context,
+    context::ServerContext,
 };
 use carrack_proto::agent::{
     FollowRequest, FollowResponse, Nothing, Subscribe, follow_request, follow_response, subscribe,
@@ -32,22 +32,22 @@ use uuid::Uuid;
 
 use super::{
     NOT_AN_AGENT,
-    readable_intentions::{NOT_READABLE, Readable, Rights},
-    token_lookups::{LookUps, LookedUp},
+    readable_intentions::{NOT_READABLE, PermissionCheck, ReadableDestinations},
+    token_lookups::{FinishedLookup, TokenLookups},
 };
 
 /// The interval between heartbeats from the server to the agent.
-pub(crate) const ALIVE_EVERY: Duration = Duration::from_secs(3);
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 /// The reserved subscription number on which each stream watches whether its agent is still registered.
-const AGENT: u32 = 0;
+const AGENT_SUBSCRIPTION: u32 = 0;
 /// The error message that agents get from a server that is being removed.
-const LEAVING: &str = "this server is being removed: use another server";
+const SERVER_LEAVING: &str = "this server is being removed: use another server";
 
-type Told = follow_response::Told;
+type UpdatePayload = follow_response::Told;
 
 /// The server side of an agent's stream.
-pub(super) struct Follower {
-    context: Arc<Context>,
+pub(super) struct AgentStream {
+    context: Arc<ServerContext>,
     look_ups: Arc<Semaphore>,
     agent: Arc<Agent>,
     presence: AgentPresence,
@@ -55,9 +55,9 @@ pub(super) struct Follower {
     reads: FeatureLevel,
 }
 
-impl Follower {
+impl AgentStream {
     pub(super) fn new(
-        context: Arc<Context>,
+        context: Arc<ServerContext>,
         look_ups: Arc<Semaphore>,
         (agent, presence): (Arc<Agent>, AgentPresence),
         reads: FeatureLevel,
@@ -73,18 +73,18 @@ impl Follower {
         stream! {
             let mut to_all = self.context.told.clone();
             let mut stopped = self.context.stopped.clone();
-            let mut bundle = BundleFollowed::default();
-            let mut following = self.context.topics.enter();
-            let mut look_ups = LookUps::new(self.look_ups.clone());
-            let mut readable = Readable::default();
-            if let Err(status) = self.follow_agent(&mut following) {
+            let mut bundle = BundleSubscription::default();
+            let mut following = self.context.topics.register_stream();
+            let mut look_ups = TokenLookups::new(self.look_ups.clone());
+            let mut readable = ReadableDestinations::default();
+            if let Err(status) = self.subscribe_to_agent(&mut following) {
                 yield Err(status);
                 return;
             }
             let mut alive_at = Instant::now();
             loop {
                 // Do not count the built-in subscription to the agent's own registration.
-                self.presence.follows(following.count().saturating_sub(1));
+                self.presence.set_topic_count(following.count().saturating_sub(1));
                 tokio::select! {
                     message = asked.next() => match message {
                         None => return,
@@ -95,16 +95,16 @@ impl Follower {
                         Some(Ok(FollowRequest { ask: None })) => {}
                         Some(Ok(FollowRequest { ask: Some(follow_request::Ask::HasBundle(revision)) })) => {
                             let newest = self.context.replica.state().state.bundle_revision();
-                            self.presence.has_bundle(Revision(revision), newest);
+                            self.presence.record_bundle(Revision(revision), newest);
                         }
                         Some(Ok(FollowRequest { ask: Some(follow_request::Ask::Leave(number)) })) => {
-                            bundle.leave(number);
-                            look_ups.leave(number);
-                            if number != AGENT {
-                                following.leave(number);
+                            bundle.unsubscribe(number);
+                            look_ups.cancel(number);
+                            if number != AGENT_SUBSCRIPTION {
+                                following.unsubscribe(number);
                             }
-                            readable.leave(number);
-                            for response in self.lost(&mut readable, Some(number), &mut following, &look_ups) {
+                            readable.remove(number);
+                            for response in self.cancel_unauthorized(&mut readable, Some(number), &mut following, &look_ups) {
                                 yield Ok(response);
                             }
                         }
@@ -121,19 +121,19 @@ impl Follower {
                         }
                     },
                     (number, found) = following.changed() => {
-                        if number != AGENT {
+                        if number != AGENT_SUBSCRIPTION {
                             yield Ok(response(number, &found));
-                            for response in self.lost(&mut readable, Some(number), &mut following, &look_ups) {
+                            for response in self.cancel_unauthorized(&mut readable, Some(number), &mut following, &look_ups) {
                                 yield Ok(response);
                             }
-                        } else if found.is_end() {
+                        } else if found.is_terminal() {
                             yield Err(Status::permission_denied(NOT_AN_AGENT));
                             return;
                         }
                     }
                     looked_up = look_ups.next() => {
-                        yield Ok(self.looked_up(&mut following, looked_up));
-                        for response in self.lost(&mut readable, None, &mut following, &look_ups) {
+                        yield Ok(self.finish_lookup(&mut following, looked_up));
+                        for response in self.cancel_unauthorized(&mut readable, None, &mut following, &look_ups) {
                             yield Ok(response);
                         }
                     }
@@ -144,7 +144,7 @@ impl Follower {
                         }
                         let now = to_all.borrow_and_update().clone();
                         if now.is_leaving {
-                            yield Err(Status::unavailable(LEAVING));
+                            yield Err(Status::unavailable(SERVER_LEAVING));
                             return;
                         }
                         if let Some(response) = bundle.next(&now) {
@@ -152,14 +152,14 @@ impl Follower {
                         }
                     }
                     () = sleep_until(alive_at) => {
-                        if self.context.replica.heard_leader().is_none() {
+                        if self.context.replica.reachable_leader().is_none() {
                             yield Err(Status::unavailable("this server has had no contact with its leader for several seconds: use another server"));
                             return;
                         }
-                        alive_at = Instant::now() + ALIVE_EVERY;
-                        yield Ok(self.of_now(0, Told::Alive(Nothing {})));
+                        alive_at = Instant::now() + HEARTBEAT_INTERVAL;
+                        yield Ok(self.current_response(0, UpdatePayload::Alive(Nothing {})));
                     }
-                    () = ended(&mut stopped) => {
+                    () = wait_for_stop(&mut stopped) => {
                         yield Err(Status::unavailable("this server is shutting down"));
                         return;
                     }
@@ -168,16 +168,21 @@ impl Follower {
         }
     }
 
-    fn follow_agent(&self, following: &mut Following) -> Result<(), Status> {
-        let found = following.follow(AGENT, Topic::Agent(self.agent.public_key));
+    fn subscribe_to_agent(&self, following: &mut Subscriptions) -> Result<(), Status> {
+        let found = following.subscribe(AGENT_SUBSCRIPTION, Topic::Agent(self.agent.public_key));
         let found = found.map_err(|error| Status::resource_exhausted(error.to_string()))?;
-        if found.is_end() { Err(Status::permission_denied(NOT_AN_AGENT)) } else { Ok(()) }
+        if found.is_terminal() { Err(Status::permission_denied(NOT_AN_AGENT)) } else { Ok(()) }
     }
 
     fn subscribe(
         &self,
-        (bundle, following, look_ups, readable): (&mut BundleFollowed, &mut Following, &mut LookUps, &mut Readable),
-        to_all: &mut watch::Receiver<Arc<ToldToAll>>,
+        (bundle, following, look_ups, readable): (
+            &mut BundleSubscription,
+            &mut Subscriptions,
+            &mut TokenLookups,
+            &mut ReadableDestinations,
+        ),
+        to_all: &mut watch::Receiver<Arc<SharedMessages>>,
         Subscribe { number, what, by }: Subscribe,
     ) -> Result<Option<FollowResponse>, Status> {
         let is_in_use = bundle.number == Some(number) || following.is_in_use(number) || look_ups.is_in_use(number);
@@ -189,47 +194,49 @@ impl Follower {
                 "this server does not support the requested kind of subscription: it runs an older release than the agent",
             )),
             Some(subscribe::What::Bundle(Nothing {})) => {
-                *bundle = BundleFollowed { number: Some(number), told: None };
+                *bundle = BundleSubscription { number: Some(number), told: None };
                 Ok(bundle.next(&to_all.borrow_and_update().clone()))
             }
             Some(subscribe::What::Token(secret)) => {
                 let Ok(secret) = Uuid::from_slice(&secret) else {
                     return Err(Status::invalid_argument("a token secret must be 16 bytes long"));
                 };
-                Ok(self.follow_token(following, look_ups, number, secret_digest(&secret)))
+                Ok(self.subscribe_to_token(following, look_ups, number, secret_digest(&secret)))
             }
             Some(subscribe::What::Destination(name)) => {
                 let name = Name::parse_service("destination", &name);
                 let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
-                if !self.with_rights(look_ups, |rights| readable.enter(number, &name, by, following, rights)) {
+                if !self.with_permissions(look_ups, |rights| readable.try_add(number, &name, by, following, rights)) {
                     return Ok(Some(self.unavailable(number, NOT_READABLE.into())));
                 }
-                let followed = self.follow(following, number, self.destination(name));
+                let followed = self.subscribe_to_topic(following, number, self.destination(name));
                 if !following.is_in_use(number) {
-                    readable.leave(number);
+                    readable.remove(number);
                 }
                 Ok(Some(followed))
             }
-            Some(subscribe::What::Revoked(Nothing {})) => Ok(Some(self.follow(following, number, Topic::Revoked))),
+            Some(subscribe::What::Revoked(Nothing {})) => {
+                Ok(Some(self.subscribe_to_topic(following, number, Topic::Revoked)))
+            }
         }
     }
 
-    fn with_rights<T>(&self, look_ups: &LookUps, ask: impl FnOnce(&Rights<'_>) -> T) -> T {
-        let (applied, now) = (self.context.replica.state(), self.context.replica.log_time());
-        ask(&Rights { state: &applied.state, now, is_any_looked_for: look_ups.is_any() })
+    fn with_permissions<T>(&self, look_ups: &TokenLookups, ask: impl FnOnce(&PermissionCheck<'_>) -> T) -> T {
+        let (applied, now) = (self.context.replica.state(), self.context.replica.cluster_time());
+        ask(&PermissionCheck { state: &applied.state, now, is_any_looked_for: look_ups.has_pending() })
     }
 
     /// Cancels the subscriptions that none of the agent's tokens authorizes any longer, and returns a notification for
     /// each.
-    fn lost(
+    fn cancel_unauthorized(
         &self,
-        readable: &mut Readable,
+        readable: &mut ReadableDestinations,
         changed: Option<u32>,
-        following: &mut Following,
-        look_ups: &LookUps,
+        following: &mut Subscriptions,
+        look_ups: &TokenLookups,
     ) -> Vec<FollowResponse> {
-        let lost = self.with_rights(look_ups, |rights| readable.lost(changed, following, rights));
-        lost.iter().for_each(|number| following.leave(*number));
+        let lost = self.with_permissions(look_ups, |rights| readable.remove_unauthorized(changed, following, rights));
+        lost.iter().for_each(|number| following.unsubscribe(*number));
         lost.into_iter().map(|number| self.unavailable(number, NOT_READABLE.into())).collect()
     }
 
@@ -243,28 +250,28 @@ impl Follower {
     }
 
     /// Subscribes to a token. Returns `None` if the token must first be looked up at the leader.
-    fn follow_token(
+    fn subscribe_to_token(
         &self,
-        following: &mut Following,
-        look_ups: &mut LookUps,
+        following: &mut Subscriptions,
+        look_ups: &mut TokenLookups,
         number: u32,
         secret: Digest,
     ) -> Option<FollowResponse> {
-        let known = self.follow(following, number, Topic::Token(secret));
-        if !matches!(known.told, Some(Told::NoToken(_))) {
+        let known = self.subscribe_to_topic(following, number, Topic::Token(secret));
+        if !matches!(known.told, Some(UpdatePayload::NoToken(_))) {
             return Some(known);
         }
         // A new token must work at every agent immediately, but it may be committed and not yet applied on this server.
-        if look_ups.begin(self.context.replica.clone(), number, secret) {
+        if look_ups.try_start(self.context.replica.clone(), number, secret) {
             return None;
         }
         Some(self.unavailable(number, "too many lookups of unknown tokens are pending at the leader: try again".into()))
     }
 
-    fn looked_up(&self, following: &mut Following, ended: LookedUp) -> FollowResponse {
-        let LookedUp { number, secret, outcome } = ended;
+    fn finish_lookup(&self, following: &mut Subscriptions, ended: FinishedLookup) -> FollowResponse {
+        let FinishedLookup { number, secret, outcome } = ended;
         match outcome {
-            Ok(()) => self.follow(following, number, Topic::Token(secret)),
+            Ok(()) => self.subscribe_to_topic(following, number, Topic::Token(secret)),
             Err(error) => {
                 self.unavailable(number, format!("this server cannot determine whether the token exists: {error}"))
             }
@@ -272,54 +279,54 @@ impl Follower {
     }
 
     /// Subscribes to `topic`, and returns the first response.
-    fn follow(&self, following: &mut Following, number: u32, topic: Topic) -> FollowResponse {
-        match following.follow(number, topic) {
+    fn subscribe_to_topic(&self, following: &mut Subscriptions, number: u32, topic: Topic) -> FollowResponse {
+        match following.subscribe(number, topic) {
             Ok(found) => response(number, &found),
             Err(error) => self.unavailable(number, error.to_string()),
         }
     }
 
     fn unavailable(&self, number: u32, reason: String) -> FollowResponse {
-        self.of_now(number, Told::Unavailable(reason))
+        self.current_response(number, UpdatePayload::Unavailable(reason))
     }
 
-    fn of_now(&self, number: u32, told: Told) -> FollowResponse {
+    fn current_response(&self, number: u32, told: UpdatePayload) -> FollowResponse {
         FollowResponse { number, revision: self.context.replica.state().state.index(), told: Some(told) }
     }
 }
 
-fn response(number: u32, found: &Found) -> FollowResponse {
+fn response(number: u32, found: &TopicValue) -> FollowResponse {
     FollowResponse { number, revision: found.revision, told: Some(found.told.clone()) }
 }
 
 /// Waits until the server stops. A closed channel means that the server was dropped, which also counts as a stop.
-async fn ended(stopped: &mut watch::Receiver<bool>) {
+async fn wait_for_stop(stopped: &mut watch::Receiver<bool>) {
     drop(stopped.wait_for(|stopped| *stopped).await);
 }
 
 /// A stream's subscription to the trust bundle.
 #[derive(Default)]
-struct BundleFollowed {
+struct BundleSubscription {
     number: Option<u32>,
     told: Option<Revision>,
 }
 
-impl BundleFollowed {
-    fn leave(&mut self, number: u32) {
+impl BundleSubscription {
+    fn unsubscribe(&mut self, number: u32) {
         if self.number == Some(number) {
             self.number = None;
         }
     }
 
     /// Returns the bundle if the agent subscribes to it and has not been sent this revision yet.
-    fn next(&mut self, now: &ToldToAll) -> Option<FollowResponse> {
+    fn next(&mut self, now: &SharedMessages) -> Option<FollowResponse> {
         let number = self.number?;
         let (revision, bundle) = now.bundle.as_ref()?;
         if self.told == Some(*revision) {
             return None;
         }
         self.told = Some(*revision);
-        let told = Some(Told::Bundle(carrack_proto::agent::Bundle::clone(bundle)));
+        let told = Some(UpdatePayload::Bundle(carrack_proto::agent::Bundle::clone(bundle)));
         Some(FollowResponse { number, revision: revision.0, told })
     }
 }

@@ -12,45 +12,45 @@ use futures::{
 };
 use tokio::{sync::Semaphore, time::Instant};
 
-use crate::grpc::certificates::LOOK_UP_WITHIN;
+use crate::grpc::certificates::TOKEN_LOOKUP_TIMEOUT;
 
 /// The pending token lookups of one stream.
-pub(super) struct LookUps {
+pub(super) struct TokenLookups {
     /// Limits concurrent lookups across all streams of this server.
     places: Arc<Semaphore>,
     wanted: BTreeMap<u32, Digest>,
-    running: FuturesUnordered<BoxFuture<'static, LookedUp>>,
+    running: FuturesUnordered<BoxFuture<'static, FinishedLookup>>,
 }
 
 /// A finished lookup. If `outcome` is `Ok`, this server has applied everything that was committed before the lookup
 /// started.
-pub(super) struct LookedUp {
+pub(super) struct FinishedLookup {
     pub(super) number: u32,
     /// The digest of the token's secret.
     pub(super) secret: Digest,
     pub(super) outcome: Result<(), ReadError>,
 }
 
-impl LookUps {
+impl TokenLookups {
     pub(super) fn new(places: Arc<Semaphore>) -> Self {
         Self { places, wanted: BTreeMap::new(), running: FuturesUnordered::new() }
     }
 
     /// Starts a lookup of the token for subscription `number`. Returns `false` if too many lookups are pending.
-    pub(super) fn begin(&mut self, replica: Replica, number: u32, secret: Digest) -> bool {
+    pub(super) fn try_start(&mut self, replica: Replica, number: u32, secret: Digest) -> bool {
         let Ok(place) = self.places.clone().try_acquire_owned() else { return false };
         self.wanted.insert(number, secret);
         let look_up = async move {
-            let read = replica.read_linearizable(Instant::now() + LOOK_UP_WITHIN).await;
+            let read = replica.read_linearizable(Instant::now() + TOKEN_LOOKUP_TIMEOUT).await;
             drop(place);
-            LookedUp { number, secret, outcome: read.map(drop) }
+            FinishedLookup { number, secret, outcome: read.map(drop) }
         };
         self.running.push(look_up.boxed());
         true
     }
 
     /// Returns whether any lookup is pending.
-    pub(super) fn is_any(&self) -> bool {
+    pub(super) fn has_pending(&self) -> bool {
         !self.wanted.is_empty()
     }
 
@@ -60,12 +60,12 @@ impl LookUps {
     }
 
     /// Discards the result of the lookup for subscription `number`.
-    pub(super) fn leave(&mut self, number: u32) {
+    pub(super) fn cancel(&mut self, number: u32) {
         self.wanted.remove(&number);
     }
 
     /// Waits for the next finished lookup whose result is still needed. This method is cancel safe.
-    pub(super) async fn next(&mut self) -> LookedUp {
+    pub(super) async fn next(&mut self) -> FinishedLookup {
         loop {
             match self.running.next().await {
                 // The subscription number may have been reused for another token.

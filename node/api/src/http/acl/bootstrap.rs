@@ -6,57 +6,57 @@ use carrack_authority::{
     Command, Rejection,
     acl::{AccessorId, PolicyId, Token, token::secret_digest},
     id::Revision,
-    redacted::Given,
+    redacted::Redacted,
 };
 use carrack_base::{
     data_directory::{BOOTSTRAP_RESET, DataDirectoryError},
     json_fields::Fields,
     log,
 };
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 use subtle::ConstantTimeEq;
 use uuid::Uuid;
 
 use super::{token_request, tokens};
 use crate::http::{
     error::HttpError,
-    request::{context::Call, dns_rebinding::is_loopback, uuids::random_uuid},
+    request::{context::RequestContext, dns_rebinding::is_loopback, uuids::random_uuid},
 };
 
 /// `PUT /v1/acl/bootstrap`
-pub(crate) async fn bootstrap(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the bootstrap request", &call.body)?;
+pub(crate) async fn bootstrap(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the bootstrap request", &call.body)?;
     let secret = token_request::uuid(&mut fields, "BootstrapSecret")?;
     fields.finish()?;
     let applied = call.edge.context.replica.state();
-    applied.state.only_in_primary("the first management token")?;
-    expect_operator(&call)?;
+    applied.state.require_primary("the first management token")?;
+    require_operator(&call)?;
     // If the local state shows that ACLs are already bootstrapped, reject without proposing a command.
     let reset = match applied.state.acl().bootstrapped() {
         bootstrapped if bootstrapped == Revision::default() => None,
-        bootstrapped => Some(allowed_again(&call, bootstrapped)?),
+        bootstrapped => Some(read_reset_index(&call, bootstrapped)?),
     };
     let secret = secret.unwrap_or_else(|| random_uuid(&call));
     let token = management_token(&call, &secret);
     let command = Command::BootstrapAcl { token: token.clone(), reset };
     let proposed = call.propose(command).await?;
-    if let Err(error) = call.edge.context.data.forget_bootstrap() {
+    if let Err(error) = call.edge.context.data.delete_bootstrap_files() {
         log::warn!(
-            error = chain_of(&error),
+            error = format_chain(&error),
             "cannot delete the ACL bootstrap secret or reset file from the data directory: delete it manually"
         );
     }
     log::warn!(accessor = %token.accessor, is_reset = reset.is_some(), peer = call.peer.map(log::display), "created the initial management token");
-    tokens::answer_new(&call, token, &secret, proposed.index).await
+    tokens::new_token_response(&call, token, &secret, proposed.index).await
 }
 
 /// Checks that the client is on this machine, or presents the secret that the first server wrote to its data directory.
 /// A request that a proxy forwarded does not count as local.
-fn expect_operator(call: &Call) -> Result<(), HttpError> {
+fn require_operator(call: &RequestContext) -> Result<(), HttpError> {
     if call.peer.is_some_and(is_loopback) && !call.parameters.is_passed_on {
         return Ok(());
     }
-    let kept = call.edge.context.data.bootstrap_secret().map_err(of_disk)?;
+    let kept = call.edge.context.data.bootstrap_secret().map_err(data_directory_error)?;
     let shown = call.parameters.bootstrap_secret.as_ref().and_then(|secret| secret.as_uuid());
     let is_equal = |(kept, shown): (Uuid, Uuid)| bool::from(kept.as_bytes().ct_eq(shown.as_bytes()));
     if kept.zip(shown).is_some_and(is_equal) {
@@ -69,25 +69,25 @@ fn expect_operator(call: &Call) -> Result<(), HttpError> {
 
 /// Returns the reset index that allows another bootstrap, if an operator has written it to the reset file in the data
 /// directory.
-fn allowed_again(call: &Call, bootstrapped: Revision) -> Result<u64, HttpError> {
+fn read_reset_index(call: &RequestContext, bootstrapped: Revision) -> Result<u64, HttpError> {
     let refused = || HttpError::from(Rejection::AclBootstrapped { reset_index: bootstrapped.0 });
-    let text = call.edge.context.data.bootstrap_reset().map_err(of_disk)?.ok_or_else(refused)?;
+    let text = call.edge.context.data.bootstrap_reset().map_err(data_directory_error)?.ok_or_else(refused)?;
     let text = text.trim_start_matches('\u{feff}').trim();
     match text.parse() {
         Ok(index) if index == bootstrapped.0 => Ok(index),
         _ => Err(HttpError::PermissionDenied(format!(
             "the file {BOOTSTRAP_RESET} in the data directory of this server contains `{}`, but the reset index is {}",
-            Given::new(text),
+            Redacted::new(text),
             bootstrapped.0
         ))),
     }
 }
 
-fn of_disk(error: DataDirectoryError) -> HttpError {
-    HttpError::Internal(chain_of(&error))
+fn data_directory_error(error: DataDirectoryError) -> HttpError {
+    HttpError::Internal(format_chain(&error))
 }
 
-fn management_token(call: &Call, secret: &Uuid) -> Token {
+fn management_token(call: &RequestContext, secret: &Uuid) -> Token {
     Token {
         accessor: AccessorId(random_uuid(call)),
         secret: secret_digest(secret),

@@ -34,7 +34,7 @@ pub(crate) struct ExpandedToken {
 }
 
 impl ExpandedToken {
-    pub(crate) fn of(token: &Token, state: &State, server: &Name) -> Self {
+    pub(crate) fn new(token: &Token, state: &State, server: &Name) -> Self {
         // A token's namespace is stored as one of its roles, but must not be listed as a role.
         let (namespaces, own): (Vec<_>, Vec<_>) =
             token.roles.iter().filter_map(|id| state.acl().role(*id)).partition(|role| role.of_namespace.is_some());
@@ -55,9 +55,9 @@ impl ExpandedToken {
             }
         };
         Self {
-            token: TokenEntry::of(token, state),
-            expanded_policies: ids.iter().filter_map(policy).map(PolicyEntry::of).collect(),
-            expanded_roles: roles.into_iter().map(|role| RoleEntry::of(role, state)).collect(),
+            token: TokenEntry::new(token, state),
+            expanded_policies: ids.iter().filter_map(policy).map(PolicyEntry::new).collect(),
+            expanded_roles: roles.into_iter().map(|role| RoleEntry::new(role, state)).collect(),
             default_policies: default_policies.iter().map(PolicyId::to_string).collect(),
             default_roles: default_roles.iter().map(RoleId::to_string).collect(),
             default_policy: "deny",

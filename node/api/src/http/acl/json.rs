@@ -61,9 +61,9 @@ pub(crate) struct TokenEntry {
     secret_id: Option<NewSecret>,
     description: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    policies: Vec<Link>,
+    policies: Vec<LinkEntry>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    roles: Vec<Link>,
+    roles: Vec<LinkEntry>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     service_identities: Vec<ServiceIdentityEntry>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -83,12 +83,12 @@ pub(crate) struct TokenEntry {
 
 /// Returns the `Namespace` field for a response, or `None` for the default namespace. Consul Community Edition has no
 /// such field, and its clients compare whole records.
-pub(crate) fn shown_namespace(name: &str) -> Option<String> {
+pub(crate) fn namespace_field(name: &str) -> Option<String> {
     (name != DEFAULT_NAMESPACE).then(|| name.to_owned())
 }
 
 #[derive(Serialize)]
-pub(crate) struct Link {
+pub(crate) struct LinkEntry {
     #[serde(rename = "ID")]
     id: String,
     #[serde(rename = "Name")]
@@ -111,33 +111,33 @@ pub(crate) struct NodeIdentityEntry {
 }
 
 impl ServiceIdentityEntry {
-    pub(crate) fn of(identity: &ServiceIdentity) -> Self {
-        Self { service_name: identity.service.local().into(), datacenters: texts(&identity.datacenters) }
+    pub(crate) fn new(identity: &ServiceIdentity) -> Self {
+        Self { service_name: identity.service.local().into(), datacenters: to_strings(&identity.datacenters) }
     }
 }
 
 impl NodeIdentityEntry {
-    pub(crate) fn of(identity: &NodeIdentity) -> Self {
+    pub(crate) fn new(identity: &NodeIdentity) -> Self {
         Self { node_name: identity.node.to_string(), datacenter: identity.datacenter.to_string() }
     }
 }
 
 impl TokenEntry {
     /// Creates the entry for a read, which omits the secret.
-    pub(crate) fn of(token: &Token, state: &State) -> Self {
+    pub(crate) fn new(token: &Token, state: &State) -> Self {
         let mut entry = Self {
             accessor_id: token.accessor.to_string(),
             secret_id: None,
             description: token.description.clone(),
             policies: policy_links(&token.policies, state),
             roles: role_links(&token.roles, state),
-            service_identities: token.service_identities.iter().map(ServiceIdentityEntry::of).collect(),
-            node_identities: token.node_identities.iter().map(NodeIdentityEntry::of).collect(),
+            service_identities: token.service_identities.iter().map(ServiceIdentityEntry::new).collect(),
+            node_identities: token.node_identities.iter().map(NodeIdentityEntry::new).collect(),
             local: token.is_local,
             auth_method: token.auth_method.as_ref().map(Name::to_string),
             expiration_time: token.expires_at.map(|end| end.to_string()),
             create_time: token.created_at.to_string(),
-            namespace: shown_namespace(state.namespace_of(token).as_str()),
+            namespace: namespace_field(state.namespace_of(token).as_str()),
             hash: String::new(),
             create_index: token.created.0,
             modify_index: token.modified.0,
@@ -159,7 +159,7 @@ impl TokenEntry {
         let first = Revision(1);
         let built_in = || Arc::new(Token { created: first, modified: first, ..Token::anonymous() });
         let written = state.acl().token(AccessorId::ANONYMOUS, Timestamp::EPOCH).cloned();
-        Self::of(&written.unwrap_or_else(built_in), state)
+        Self::new(&written.unwrap_or_else(built_in), state)
     }
 }
 
@@ -185,21 +185,21 @@ pub(crate) struct PolicyEntry {
 
 impl PolicyEntry {
     /// Creates the entry for a single policy, which includes the rules.
-    pub(crate) fn of(policy: &Policy) -> Self {
-        let entry = Self::in_list(policy);
+    pub(crate) fn new(policy: &Policy) -> Self {
+        let entry = Self::for_list(policy);
         Self { rules: Some(policy.source.clone()), datacenters: entry.datacenters.filter(Option::is_some), ..entry }
     }
 
     /// Creates the entry for a list, which omits the rules.
-    pub(crate) fn in_list(policy: &Policy) -> Self {
+    pub(crate) fn for_list(policy: &Policy) -> Self {
         Self {
             id: policy.id.to_string(),
             name: split(&policy.name).1.into(),
             description: policy.description.clone(),
-            namespace: shown_namespace(policy.namespace()),
+            namespace: namespace_field(policy.namespace()),
             rules: None,
-            datacenters: Some(Some(texts(&policy.datacenters)).filter(|datacenters| !datacenters.is_empty())),
-            hash: content_hash(&(&policy.name, &policy.description, &policy.source, texts(&policy.datacenters))),
+            datacenters: Some(Some(to_strings(&policy.datacenters)).filter(|datacenters| !datacenters.is_empty())),
+            hash: content_hash(&(&policy.name, &policy.description, &policy.source, to_strings(&policy.datacenters))),
             create_index: policy.created.0,
             modify_index: policy.modified.0,
         }
@@ -223,18 +223,18 @@ pub(crate) fn global_management() -> &'static Policy {
 
 /// Returns the links to existing policies. A link to a deleted policy is omitted, because it grants nothing and a
 /// client could not write it back. A secondary shows all links, because it may not have replicated a new policy yet.
-pub(crate) fn policy_links(policies: &[PolicyId], state: &State) -> Vec<Link> {
-    let shown = policies.iter().filter(|id| state.primary().is_some() || is_there(**id, state));
+pub(crate) fn policy_links(policies: &[PolicyId], state: &State) -> Vec<LinkEntry> {
+    let shown = policies.iter().filter(|id| state.primary().is_some() || policy_exists(**id, state));
     shown.map(|id| link(*id, state)).collect()
 }
 
 /// Returns the links to existing roles, by the same rules as [`policy_links`].
-pub(crate) fn role_links(roles: &[RoleId], state: &State) -> Vec<Link> {
+pub(crate) fn role_links(roles: &[RoleId], state: &State) -> Vec<LinkEntry> {
     let shown = roles.iter().map(|id| (id, state.acl().role(*id)));
     let shown = shown.filter(|(_, role)| role.is_none_or(|role| role.of_namespace.is_none()));
     let shown = shown.filter(|(_, role)| state.primary().is_some() || role.is_some());
     shown
-        .map(|(id, role)| Link {
+        .map(|(id, role)| LinkEntry {
             id: id.to_string(),
             name: role.map(|role| split(&role.name).1.into()).unwrap_or_default(),
         })
@@ -250,20 +250,20 @@ pub(crate) fn granted_names(token: &Token, state: &State) -> Vec<String> {
 }
 
 /// Returns whether the policy exists.
-pub(crate) fn is_there(id: PolicyId, state: &State) -> bool {
+pub(crate) fn policy_exists(id: PolicyId, state: &State) -> bool {
     id == PolicyId::GLOBAL_MANAGEMENT || state.acl().policy(id).is_some()
 }
 
-fn link(id: PolicyId, state: &State) -> Link {
+fn link(id: PolicyId, state: &State) -> LinkEntry {
     let name = match state.acl().policy(id) {
         Some(policy) => split(&policy.name).1.into(),
         None if id == PolicyId::GLOBAL_MANAGEMENT => GLOBAL_MANAGEMENT.into(),
         None => String::new(),
     };
-    Link { id: id.to_string(), name }
+    LinkEntry { id: id.to_string(), name }
 }
 
-fn texts(names: &[Name]) -> Vec<String> {
+fn to_strings(names: &[Name]) -> Vec<String> {
     names.iter().map(Name::to_string).collect()
 }
 
@@ -307,7 +307,7 @@ mod tests {
     #[test]
     fn a_token_is_shown_as_consul_does_without_its_secret() {
         check(
-            &TokenEntry::of(&token(), &State::default()),
+            &TokenEntry::new(&token(), &State::default()),
             &expect![[r#"
             {
               "AccessorID": "00000000-0000-0000-0000-00000000000a",
@@ -338,7 +338,7 @@ mod tests {
 
     #[test]
     fn a_new_token_is_shown_with_its_secret() {
-        let entry = TokenEntry::of(&token(), &State::default()).with_secret(&Uuid::from_u128(0x5ec2e7));
+        let entry = TokenEntry::new(&token(), &State::default()).with_secret(&Uuid::from_u128(0x5ec2e7));
         let shown = serde_json::to_value(entry).unwrap();
         assert_eq!(shown["SecretID"], "00000000-0000-0000-0000-0000005ec2e7");
     }
@@ -346,7 +346,7 @@ mod tests {
     #[test]
     fn policies_are_shown_with_rules_and_listed_without() {
         check(
-            &PolicyEntry::of(global_management()),
+            &PolicyEntry::new(global_management()),
             &expect![[r#"
                 {
                   "ID": "00000000-0000-0000-0000-000000000001",
@@ -359,7 +359,7 @@ mod tests {
                 }"#]],
         );
         check(
-            &PolicyEntry::in_list(global_management()),
+            &PolicyEntry::for_list(global_management()),
             &expect![[r#"
                 {
                   "ID": "00000000-0000-0000-0000-000000000001",

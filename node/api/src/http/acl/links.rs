@@ -8,14 +8,14 @@ use carrack_authority::{
         namespace::{join, split},
         policy::GLOBAL_MANAGEMENT,
     },
-    redacted::Given,
+    redacted::Redacted,
     spiffe::Name,
 };
 use carrack_base::json_fields::Fields;
 use serde_json::Value;
 use uuid::Uuid;
 
-use super::json::{global_management, is_there};
+use super::json::{global_management, policy_exists};
 use crate::http::{
     error::HttpError,
     request::{authorization::service, parameters::parse_uuid},
@@ -27,7 +27,7 @@ const NODE_TEMPLATE: &str = "builtin/node";
 
 /// A reference to a policy or a role, by id or name.
 #[derive(Debug)]
-pub(crate) enum Link {
+pub(crate) enum LinkRef {
     Id(Uuid),
     Name(String),
 }
@@ -35,48 +35,48 @@ pub(crate) enum Link {
 /// The service and node identities of a token or a role.
 #[derive(Debug, Default)]
 pub(crate) struct Identities {
-    services: Vec<Service>,
+    services: Vec<ServiceIdentityDraft>,
     nodes: Vec<NodeIdentity>,
 }
 
 /// A service identity with the name as the client sent it. The name may include a namespace.
 #[derive(Debug)]
-struct Service {
+struct ServiceIdentityDraft {
     text: String,
     datacenters: Vec<Name>,
 }
 
-impl Service {
+impl ServiceIdentityDraft {
     fn read(text: &str, datacenters: &[String]) -> Result<Self, HttpError> {
         // Reject an invalid name early, before the namespace is known.
         service("service", text, &Name::default_namespace())?;
-        Ok(Self { text: text.to_owned(), datacenters: names(datacenters)? })
+        Ok(Self { text: text.to_owned(), datacenters: parse_datacenters(datacenters)? })
     }
 }
 
 /// Parses the list of links in field `name`. `kind` is `"policy"` or `"role"`.
-pub(crate) fn links(fields: &mut Fields, name: &'static str, kind: &'static str) -> Result<Vec<Link>, HttpError> {
+pub(crate) fn links(fields: &mut Fields, name: &'static str, kind: &'static str) -> Result<Vec<LinkRef>, HttpError> {
     fields.list(name)?.into_iter().map(|value| link(value, kind)).collect()
 }
 
-fn link(value: Value, kind: &'static str) -> Result<Link, HttpError> {
-    let mut fields = Fields::of_value(if kind == "role" { "a role link" } else { "a policy link" }, value)?;
-    let (id, name) = (fields.some_text("ID")?, fields.some_text("Name")?);
+fn link(value: Value, kind: &'static str) -> Result<LinkRef, HttpError> {
+    let mut fields = Fields::from_value(if kind == "role" { "a role link" } else { "a policy link" }, value)?;
+    let (id, name) = (fields.non_empty_text("ID")?, fields.non_empty_text("Name")?);
     fields.finish()?;
     match (id, name) {
         (Some(id), _) => match parse_uuid(&id) {
-            Some(id) => Ok(Link::Id(id)),
+            Some(id) => Ok(LinkRef::Id(id)),
             None => Err(HttpError::BadRequest(format!("the ID of a {kind} link is not a UUID"))),
         },
-        (None, Some(name)) => Ok(Link::Name(name)),
+        (None, Some(name)) => Ok(LinkRef::Name(name)),
         (None, None) => Err(HttpError::BadRequest(format!("Encountered a {kind} link with neither ID nor Name"))),
     }
 }
 
 /// Resolves `links` to ids, without duplicates. `find` returns the id for a name. A link to a deleted record is dropped
 /// if it is in `former`, so that a client can write back what it read.
-fn resolved<I: Copy + PartialEq + ToString>(
-    links: &[Link],
+fn resolve_links<I: Copy + PartialEq + ToString>(
+    links: &[LinkRef],
     kind: &str,
     former: &[I],
     of: impl Fn(Uuid) -> I,
@@ -86,9 +86,9 @@ fn resolved<I: Copy + PartialEq + ToString>(
     let mut found = Vec::with_capacity(links.len());
     for link in links {
         let id = match link {
-            Link::Id(id) => of(*id),
-            Link::Name(name) => {
-                let unknown = || format!("No such ACL {kind} with name \"{}\"", Given::new(name));
+            LinkRef::Id(id) => of(*id),
+            LinkRef::Name(name) => {
+                let unknown = || format!("No such ACL {kind} with name \"{}\"", Redacted::new(name));
                 find(name).ok_or_else(|| HttpError::BadRequest(unknown()))?
             }
         };
@@ -96,7 +96,7 @@ fn resolved<I: Copy + PartialEq + ToString>(
             if former.contains(&id) {
                 continue;
             }
-            let text = format!("No such ACL {kind} with ID \"{}\"", Given::new(&id.to_string()));
+            let text = format!("No such ACL {kind} with ID \"{}\"", Redacted::new(&id.to_string()));
             return Err(HttpError::BadRequest(text));
         }
         if !found.contains(&id) {
@@ -108,47 +108,48 @@ fn resolved<I: Copy + PartialEq + ToString>(
 
 /// Resolves policy links. Names are looked up in `namespace`.
 pub(crate) fn policies(
-    links: &[Link],
+    links: &[LinkRef],
     state: &State,
     namespace: &Name,
     former: &[PolicyId],
 ) -> Result<Vec<PolicyId>, HttpError> {
     let find = |name: &str| policy_named(name, state, namespace).map(|policy| policy.id);
-    resolved(links, "policy", former, PolicyId, find, |id| is_there(id, state))
+    resolve_links(links, "policy", former, PolicyId, find, |id| policy_exists(id, state))
 }
 
 /// Resolves role links. Names are looked up in `namespace`.
 pub(crate) fn roles(
-    links: &[Link],
+    links: &[LinkRef],
     state: &State,
     namespace: &Name,
     former: &[RoleId],
 ) -> Result<Vec<RoleId>, HttpError> {
     let find = |name: &str| role_named(name, state, namespace).map(|role| role.id);
     let is_there = |id| state.acl().role(id).is_some_and(|role| role.of_namespace.is_none());
-    resolved(links, "role", former, RoleId, find, is_there)
+    resolve_links(links, "role", former, RoleId, find, is_there)
 }
 
 /// Returns the policy with this name in `namespace`.
 pub(crate) fn policy_named<'a>(name: &str, state: &'a State, namespace: &Name) -> Option<&'a Policy> {
     let (acl, name) = (state.acl(), stored_name(namespace, name)?);
     let built_in = (name == GLOBAL_MANAGEMENT).then(global_management);
-    let exact = built_in.or_else(|| acl.policy_of_name(&name).map(|policy| &**policy));
+    let exact = built_in.or_else(|| acl.policy_by_name(&name).map(|policy| &**policy));
     let all = std::iter::once(global_management()).chain(acl.policies().map(|policy| &**policy));
-    exact.or_else(|| only(all.filter(|policy| policy.name.eq_ignore_ascii_case(&name))))
+    exact.or_else(|| single_match(all.filter(|policy| policy.name.eq_ignore_ascii_case(&name))))
 }
 
 /// Returns the role with this name in `namespace`.
 pub(crate) fn role_named<'a>(name: &str, state: &'a State, namespace: &Name) -> Option<&'a Role> {
     let (acl, name) = (state.acl(), stored_name(namespace, name)?);
-    let role =
-        acl.role_of_name(&name).or_else(|| only(acl.roles().filter(|role| role.name.eq_ignore_ascii_case(&name))));
+    let role = acl
+        .role_by_name(&name)
+        .or_else(|| single_match(acl.roles().filter(|role| role.name.eq_ignore_ascii_case(&name))));
     role.filter(|role| role.of_namespace.is_none()).map(|role| &**role)
 }
 
 /// Returns the only item, or `None` if there are several. Consul matches names case-insensitively, but older carrack
 /// releases allowed names that differ only in case, and an ambiguous name matches none of them.
-fn only<T>(mut similar: impl Iterator<Item = T>) -> Option<T> {
+fn single_match<T>(mut similar: impl Iterator<Item = T>) -> Option<T> {
     similar.next().filter(|_| similar.next().is_none())
 }
 
@@ -177,9 +178,8 @@ fn check_similar<'a>(
     }
     let is_similar = |other: &&str| *other != name && Some(*other) != former && other.eq_ignore_ascii_case(name);
     let Some(other) = names.find(is_similar) else { return Ok(()) };
-    let other = Given::new(split(other).1);
-    let text =
-        format!("Invalid {kind}: A {kind} with Name \"{other}\" already exists; names are case-insensitive");
+    let other = Redacted::new(split(other).1);
+    let text = format!("Invalid {kind}: A {kind} with Name \"{other}\" already exists; names are case-insensitive");
     Err(HttpError::BadRequest(text))
 }
 
@@ -191,15 +191,15 @@ fn stored_name(namespace: &Name, name: &str) -> Option<String> {
 
 /// Parses the `Namespace` field of a request body.
 pub(crate) fn namespace(fields: &mut Fields) -> Result<Option<Name>, HttpError> {
-    let text = fields.some_text("Namespace")?;
+    let text = fields.non_empty_text("Namespace")?;
     let named = text.map(|text| Name::parse_namespace(&text.to_ascii_lowercase()));
     named.transpose().map_err(|error| HttpError::BadRequest(error.to_string()))
 }
 
 impl Identities {
     /// Returns the service and node identities. A service whose name includes no namespace is placed in `namespace`.
-    pub(crate) fn within(self, namespace: &Name) -> Result<(Vec<ServiceIdentity>, Vec<NodeIdentity>), HttpError> {
-        let services = self.services.into_iter().map(|Service { text, datacenters }| {
+    pub(crate) fn in_namespace(self, namespace: &Name) -> Result<(Vec<ServiceIdentity>, Vec<NodeIdentity>), HttpError> {
+        let services = self.services.into_iter().map(|ServiceIdentityDraft { text, datacenters }| {
             Ok(ServiceIdentity { service: service("service", &text, namespace)?, datacenters })
         });
         Ok((services.collect::<Result<_, HttpError>>()?, self.nodes))
@@ -211,17 +211,17 @@ impl Identities {
 pub(crate) fn identities(fields: &mut Fields, what: &str) -> Result<Identities, HttpError> {
     let mut found = Identities::default();
     for value in fields.list("ServiceIdentities")? {
-        let mut fields = Fields::of_value("a service identity", value)?;
-        let (name, datacenters) = (fields.some_text("ServiceName")?, fields.texts("Datacenters")?);
+        let mut fields = Fields::from_value("a service identity", value)?;
+        let (name, datacenters) = (fields.non_empty_text("ServiceName")?, fields.texts("Datacenters")?);
         fields.finish()?;
         let name = name.ok_or_else(|| {
             HttpError::BadRequest(format!("Service identity is missing the service name field on this {what}"))
         })?;
-        found.services.push(Service::read(&name, &datacenters)?);
+        found.services.push(ServiceIdentityDraft::read(&name, &datacenters)?);
     }
     for value in fields.list("NodeIdentities")? {
-        let mut fields = Fields::of_value("a node identity", value)?;
-        let (name, datacenter) = (fields.some_text("NodeName")?, fields.some_text("Datacenter")?);
+        let mut fields = Fields::from_value("a node identity", value)?;
+        let (name, datacenter) = (fields.non_empty_text("NodeName")?, fields.non_empty_text("Datacenter")?);
         fields.finish()?;
         let lacks =
             |field: &str| HttpError::BadRequest(format!("Node identity is missing the {field} field on this {what}"));
@@ -239,17 +239,17 @@ pub(crate) fn identities(fields: &mut Fields, what: &str) -> Result<Identities, 
 }
 
 fn add_template(found: &mut Identities, value: Value) -> Result<(), HttpError> {
-    let mut fields = Fields::of_value("a templated policy", value)?;
-    let (template, datacenters) = (fields.some_text("TemplateName")?, fields.texts("Datacenters")?);
-    let mut variables = Fields::of_value("the variables of a templated policy", fields.value("TemplateVariables"))?;
-    let name = variables.some_text("Name")?;
+    let mut fields = Fields::from_value("a templated policy", value)?;
+    let (template, datacenters) = (fields.non_empty_text("TemplateName")?, fields.texts("Datacenters")?);
+    let mut variables = Fields::from_value("the variables of a templated policy", fields.value("TemplateVariables"))?;
+    let name = variables.non_empty_text("Name")?;
     variables.finish()?;
     fields.ignore(&["TemplateID"]);
     fields.finish()?;
     let lacks = || HttpError::BadRequest("a templated policy lacks the variable Name in TemplateVariables".into());
     match template.as_deref() {
         Some(SERVICE_TEMPLATE) => {
-            found.services.push(Service::read(&name.ok_or_else(lacks)?, &datacenters)?);
+            found.services.push(ServiceIdentityDraft::read(&name.ok_or_else(lacks)?, &datacenters)?);
         }
         Some(NODE_TEMPLATE) if datacenters.is_empty() => {
             let text = "the templated policy `builtin/node` requires Datacenters in carrack, because a node belongs to one datacenter";
@@ -258,11 +258,13 @@ fn add_template(found: &mut Identities, value: Value) -> Result<(), HttpError> {
         Some(NODE_TEMPLATE) => {
             let node = self::name("node", &name.ok_or_else(lacks)?)?;
             found.nodes.extend(
-                names(&datacenters)?.into_iter().map(|datacenter| NodeIdentity { node: node.clone(), datacenter }),
+                parse_datacenters(&datacenters)?
+                    .into_iter()
+                    .map(|datacenter| NodeIdentity { node: node.clone(), datacenter }),
             );
         }
         Some(other) => {
-            let other = Given::new(other);
+            let other = Redacted::new(other);
             return Err(HttpError::NotImplemented(format!(
                 "the templated policy `{other}` is not supported: only `{SERVICE_TEMPLATE}` and `{NODE_TEMPLATE}` are; write its rules as a regular policy"
             )));
@@ -273,7 +275,7 @@ fn add_template(found: &mut Identities, value: Value) -> Result<(), HttpError> {
 }
 
 /// Parses a list of datacenter names.
-pub(crate) fn names(datacenters: &[String]) -> Result<Vec<Name>, HttpError> {
+pub(crate) fn parse_datacenters(datacenters: &[String]) -> Result<Vec<Name>, HttpError> {
     datacenters.iter().map(|datacenter| name("datacenter", datacenter)).collect()
 }
 
@@ -287,6 +289,9 @@ mod tests {
 
     #[test]
     fn of_several_names_that_are_alike_none_is_guessed() {
-        assert_eq!((only(["a"].iter()), only(["a", "A"].iter()), only([""; 0].iter())), (Some(&"a"), None, None));
+        assert_eq!(
+            (single_match(["a"].iter()), single_match(["a", "A"].iter()), single_match([""; 0].iter())),
+            (Some(&"a"), None, None)
+        );
     }
 }

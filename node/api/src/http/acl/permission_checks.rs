@@ -2,21 +2,21 @@
 //! this route.
 
 use axum::response::Response;
-use carrack_authority::{acl::rules::Resource, redacted::Given, spiffe::Name};
+use carrack_authority::{acl::rules::Resource, redacted::Redacted, spiffe::Name};
 use carrack_base::json_fields::{Fields, json};
 use serde::Serialize;
 use serde_json::Value;
 
 use super::links::namespace;
-use crate::http::{error::HttpError, request::context::Call};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// The maximum number of checks in one request, which matches Consul's limit.
-const QUESTIONS_MAX: usize = 64;
+const CHECKS_MAX: usize = 64;
 
 /// One permission check and its result.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Answered {
+struct PermissionCheckResult {
     resource: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     segment: String,
@@ -27,14 +27,14 @@ struct Answered {
 }
 
 /// `POST /v1/internal/acl/authorize`
-pub(crate) async fn answer(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn check_permissions(call: RequestContext) -> Result<Response, HttpError> {
     let Value::Array(questions) = json(&call.body)? else {
         return Err(HttpError::BadBody(
             "the request body must be a list of permission checks, such as [{\"Resource\": \"acl\", \"Access\": \"read\"}]".into(),
         ));
     };
-    if questions.len() > QUESTIONS_MAX {
-        let text = format!("Refusing to process more than {QUESTIONS_MAX} authorizations at once");
+    if questions.len() > CHECKS_MAX {
+        let text = format!("Refusing to process more than {CHECKS_MAX} authorizations at once");
         return Err(HttpError::BadRequest(text));
     }
     let here = call.namespace()?;
@@ -51,25 +51,25 @@ pub(crate) async fn answer(call: Call) -> Result<Response, HttpError> {
     Ok(call.json(&answers)?.with_freshness(view.freshness).into_response())
 }
 
-fn read(question: Value, here: &Name) -> Result<(Answered, Resource, Name), HttpError> {
-    let mut fields = Fields::of_value("a permission check", question)?;
+fn read(question: Value, here: &Name) -> Result<(PermissionCheckResult, Resource, Name), HttpError> {
+    let mut fields = Fields::from_value("a permission check", question)?;
     let resource = fields.text("Resource")?.unwrap_or_default();
     let segment = fields.text("Segment")?.unwrap_or_default();
     let access = fields.text("Access")?.unwrap_or_default();
     let named = namespace(&mut fields)?;
     fields.refuse_unless_empty("Partition")?;
     fields.finish()?;
-    let found = Resource::of_name(&resource);
+    let found = Resource::from_name(&resource);
     let found =
         found.ok_or_else(|| HttpError::BadRequest(format!("Invalid ACL resource requested: {}", quoted(&resource))))?;
     let shown = named.as_ref().map(Name::to_string);
     Ok((
-        Answered { resource, segment, access, namespace: shown, allow: false },
+        PermissionCheckResult { resource, segment, access, namespace: shown, allow: false },
         found,
         named.unwrap_or_else(|| here.clone()),
     ))
 }
 
 fn quoted(text: &str) -> String {
-    format!("\"{}\"", Given::new(text))
+    format!("\"{}\"", Redacted::new(text))
 }

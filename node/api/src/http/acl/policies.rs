@@ -7,10 +7,10 @@ use carrack_authority::{
     acl::{
         Policy, PolicyId,
         namespace::{join, split},
-        parse_rules_of,
+        parse_namespaced_rules,
     },
     id::Revision,
-    redacted::Given,
+    redacted::Redacted,
     spiffe::Name,
     stable_text::ACL_NOT_FOUND,
 };
@@ -20,31 +20,31 @@ use serde::Serialize;
 use super::{
     json::{PolicyEntry, global_management},
     links,
-    links::{check_policy_name, names, policy_named},
+    links::{check_policy_name, parse_datacenters, policy_named},
 };
 use crate::http::{
     error::HttpError,
     request::{
-        authorization::Need,
-        context::{Call, View},
+        authorization::RequiredPermission,
+        context::{RequestContext, StateView},
         parameters::parse_uuid,
         uuids::{not_uuid, random_uuid},
     },
 };
 
 /// `GET /v1/acl/policies`
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let (view, index) = call.watched(WatchKey::Policies).await?;
-    let (acl, namespaces) = (view.state().acl(), call.listed(&view));
+    let (acl, namespaces) = (view.state().acl(), call.listed_namespaces(&view));
     let entries: Vec<_> = match namespaces.single() {
         Some(namespace) => {
-            let (mut ids, _) = acl.of_namespace(namespace.as_str());
+            let (mut ids, _) = acl.namespace_contents(namespace.as_str());
             ids.sort_unstable();
-            ids.into_iter().filter_map(|id| acl.policy(id)).map(|policy| PolicyEntry::in_list(policy)).collect()
+            ids.into_iter().filter_map(|id| acl.policy(id)).map(|policy| PolicyEntry::for_list(policy)).collect()
         }
         None => {
             let all = std::iter::once(global_management()).chain(acl.policies().map(|policy| &**policy));
-            all.filter(|policy| namespaces.has(policy.namespace())).map(PolicyEntry::in_list).collect()
+            all.filter(|policy| namespaces.includes(policy.namespace())).map(PolicyEntry::for_list).collect()
         }
     };
     Ok(call
@@ -56,32 +56,32 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `GET /v1/acl/policy/<id>`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let id = id(&call)?;
-    call.read(WatchKey::Policies, |view| found(view, id, false).map(PolicyEntry::of)).await
+    call.read(WatchKey::Policies, |view| find_policy(view, id, false).map(PolicyEntry::new)).await
 }
 
 /// `GET /v1/acl/policy/name/<name>`
-pub(crate) async fn read_by_name(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read_by_name(call: RequestContext) -> Result<Response, HttpError> {
     let namespace = call.namespace()?;
-    let read = |view: &View| {
+    let read = |view: &StateView| {
         let policy = policy_named(call.text(), view.state(), &namespace);
         policy
-            .map(PolicyEntry::of)
+            .map(PolicyEntry::new)
             .ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no policy has this name")))
     };
     call.read(WatchKey::Policies, read).await
 }
 
 /// `PUT /v1/acl/policy`
-pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> {
     let draft = PolicyDraft::read(&call.body, || call.namespace())?;
     if draft.id.is_some() {
         return Err(HttpError::BadRequest("Cannot specify the ID when creating a new policy".into()));
     }
     let view = call.committed_view().await?;
-    view.caller.expect(Need::AclWrite(&draft.namespace), view.state())?;
-    view.state().only_in_primary("a policy")?;
+    view.caller.require(RequiredPermission::AclWrite(&draft.namespace), view.state())?;
+    view.state().require_primary("a policy")?;
     check_policy_name(&draft.policy.name, None, view.state())?;
     let id = PolicyId(random_uuid(&call));
     let warnings = draft.warnings.clone();
@@ -89,10 +89,10 @@ pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `PUT /v1/acl/policy/<id>`
-pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> {
     let id = id(&call)?;
     let view = call.committed_view().await?;
-    let former = found(&view, id, true);
+    let former = find_policy(&view, id, true);
     // Validate the body first, so that its errors do not depend on whether the policy exists.
     let namespace = former.as_ref().ok().and_then(|policy| Name::parse_namespace(policy.namespace()).ok());
     let draft = PolicyDraft::read(&call.body, || namespace.map_or_else(|| call.namespace(), Ok))?;
@@ -100,14 +100,14 @@ pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
     if draft.id.is_some_and(|other| other != id) {
         return Err(HttpError::BadRequest("Policy ID in URL and payload do not match".into()));
     }
-    view.state().only_in_primary("a policy")?;
+    view.state().require_primary("a policy")?;
     check_policy_name(&draft.policy.name, Some(former), view.state())?;
     let warnings = draft.warnings.clone();
     put(&call, former.modified, draft.into_policy(id, former.created), warnings).await
 }
 
 /// `DELETE /v1/acl/policy/<id>`
-pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
     let policy = id(&call)?;
     if policy == PolicyId::GLOBAL_MANAGEMENT {
         let text = "Delete operation not permitted on the builtin global-management policy";
@@ -115,13 +115,18 @@ pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
     }
     let view = call.committed_view().await?;
     if view.state().acl().policy(policy).is_some() {
-        found(&view, policy, true)?;
+        find_policy(&view, policy, true)?;
     }
     call.propose(Command::DeletePolicy { policy }).await?;
-    call.yes()
+    call.respond_true()
 }
 
-async fn put(call: &Call, expected: Revision, policy: Policy, warnings: Vec<String>) -> Result<Response, HttpError> {
+async fn put(
+    call: &RequestContext,
+    expected: Revision,
+    policy: Policy,
+    warnings: Vec<String>,
+) -> Result<Response, HttpError> {
     let command = Command::PutPolicy { expected, policy: policy.clone() };
     let is_name_taken = |rejection: &Rejection| match rejection {
         Rejection::AlreadyExists { .. } => true,
@@ -131,7 +136,7 @@ async fn put(call: &Call, expected: Revision, policy: Policy, warnings: Vec<Stri
     };
     let proposed = call.propose(command).await.map_err(|error| match error {
         HttpError::Rejected(rejection) if is_name_taken(&rejection) => {
-            let name = Given::new(split(&policy.name).1);
+            let name = Redacted::new(split(&policy.name).1);
             let text = format!("Invalid Policy: A Policy with Name \"{name}\" already exists");
             HttpError::BadRequest(text)
         }
@@ -139,28 +144,28 @@ async fn put(call: &Call, expected: Revision, policy: Policy, warnings: Vec<Stri
     })?;
     let modified = Revision(proposed.index);
     let created = if expected == Revision::default() { modified } else { policy.created };
-    let policy = PolicyEntry::of(&Policy { created, modified, ..policy });
-    Ok(call.json(&Written { policy, warnings })?.into_response())
+    let policy = PolicyEntry::new(&Policy { created, modified, ..policy });
+    Ok(call.json(&PolicyWriteResponse { policy, warnings })?.into_response())
 }
 
 /// The response to a policy write.
 #[derive(Serialize)]
-struct Written {
+struct PolicyWriteResponse {
     #[serde(flatten)]
     policy: PolicyEntry,
     #[serde(rename = "Warnings", skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
 
-fn id(call: &Call) -> Result<PolicyId, HttpError> {
+fn id(call: &RequestContext) -> Result<PolicyId, HttpError> {
     parse_uuid(call.text()).map(PolicyId).ok_or_else(|| not_uuid("policy's ID"))
 }
 
 /// Returns the policy if the caller may read ACLs in its namespace, or write them if `is_written` is set.
-fn found(view: &View, id: PolicyId, is_written: bool) -> Result<&Policy, HttpError> {
+fn find_policy(view: &StateView, id: PolicyId, is_written: bool) -> Result<&Policy, HttpError> {
     let built_in = || (id == PolicyId::GLOBAL_MANAGEMENT).then(global_management);
     let policy = view.state().acl().policy(id).map(|policy| &**policy).or_else(built_in);
-    let policy = policy.filter(|policy| view.may_acl(policy.namespace(), is_written));
+    let policy = policy.filter(|policy| view.has_acl_access(policy.namespace(), is_written));
     policy.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no policy has this ID")))
 }
 
@@ -177,19 +182,19 @@ struct PolicyDraft {
 impl PolicyDraft {
     /// Parses a request body. The policy belongs to `namespace` unless the body names a namespace.
     fn read(body: &[u8], namespace: impl FnOnce() -> Result<Name, HttpError>) -> Result<Self, HttpError> {
-        let mut fields = Fields::of_body("the policy", body)?;
+        let mut fields = Fields::from_body("the policy", body)?;
         let namespace = links::namespace(&mut fields)?.map_or_else(namespace, Ok)?;
-        let id = fields.some_text("ID")?;
+        let id = fields.non_empty_text("ID")?;
         let id = id.map(|id| parse_uuid(&id).map(PolicyId).ok_or_else(|| not_uuid("policy's ID"))).transpose()?;
         let name = fields.text("Name")?.unwrap_or_default();
         let description = fields.text("Description")?.unwrap_or_default();
         let source = fields.text("Rules")?.unwrap_or_default();
-        let datacenters = names(&fields.texts("Datacenters")?)?;
+        let datacenters = parse_datacenters(&fields.texts("Datacenters")?)?;
         fields.refuse_unless_empty("Partition")?;
         fields.ignore(&["Hash", "CreateIndex", "ModifyIndex"]);
         fields.finish()?;
         check_name("Policy", &name)?;
-        let read = parse_rules_of(&namespace, &source);
+        let read = parse_namespaced_rules(&namespace, &source);
         let read = read.map_err(|error| HttpError::BadRequest(format!("Invalid Policy: {error}")))?;
         let (rules, warnings) = (read.rules, read.ignored);
         let (created, modified) = (Revision::default(), Revision::default());

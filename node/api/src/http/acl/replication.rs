@@ -4,14 +4,14 @@ use axum::response::Response;
 use carrack_authority::{federation::Table, time::Timestamp};
 use serde::Serialize;
 
-use crate::http::{error::HttpError, request::context::Call};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// Go's zero time, which Consul reports for an event that never happened.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Replication {
+struct AclReplicationStatus {
     enabled: bool,
     running: bool,
     source_datacenter: String,
@@ -25,13 +25,13 @@ struct Replication {
 }
 
 /// `GET /v1/acl/replication`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.local_view()?;
     let state = view.state();
     let primary = state.primary();
-    let [policies, tokens] = [Table::Policies, Table::Tokens].map(|table| state.progress(table));
+    let [policies, tokens] = [Table::Policies, Table::Tokens].map(|table| state.replication_progress(table));
     let heard = policies.heard_at.min(tokens.heard_at);
-    let replication = Replication {
+    let replication = AclReplicationStatus {
         enabled: primary.is_some(),
         running: primary.is_some(),
         source_datacenter: primary.map(ToString::to_string).unwrap_or_default(),

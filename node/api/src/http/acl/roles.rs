@@ -9,7 +9,7 @@ use carrack_authority::{
     },
     id::Revision,
     levels::ROLES,
-    redacted::Given,
+    redacted::Redacted,
     spiffe::Name,
     stable_text::ACL_NOT_FOUND,
 };
@@ -18,16 +18,16 @@ use serde::Serialize;
 
 use super::{
     json,
-    json::{NodeIdentityEntry, ServiceIdentityEntry, content_hash, policy_links, shown_namespace},
+    json::{NodeIdentityEntry, ServiceIdentityEntry, content_hash, namespace_field, policy_links},
     links,
-    links::{Identities, Link, check_role_name, identities, links, policies, role_named},
+    links::{Identities, LinkRef, check_role_name, identities, links, policies, role_named},
     policies::check_name,
 };
 use crate::http::{
     error::HttpError,
     request::{
-        authorization::Need,
-        context::{Call, View},
+        authorization::RequiredPermission,
+        context::{RequestContext, StateView},
         parameters::parse_uuid,
         uuids::{not_uuid, random_uuid},
         write_authorization::parse_namespace,
@@ -45,7 +45,7 @@ pub(crate) struct RoleEntry {
     #[serde(skip_serializing_if = "Option::is_none")]
     namespace: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    policies: Vec<json::Link>,
+    policies: Vec<json::LinkEntry>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     service_identities: Vec<ServiceIdentityEntry>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -56,15 +56,15 @@ pub(crate) struct RoleEntry {
 }
 
 impl RoleEntry {
-    pub(crate) fn of(role: &Role, state: &State) -> Self {
+    pub(crate) fn new(role: &Role, state: &State) -> Self {
         let mut entry = Self {
             id: role.id.to_string(),
             name: split(&role.name).1.into(),
             description: role.description.clone(),
-            namespace: shown_namespace(role.namespace()),
+            namespace: namespace_field(role.namespace()),
             policies: policy_links(&role.policies, state),
-            service_identities: role.service_identities.iter().map(ServiceIdentityEntry::of).collect(),
-            node_identities: role.node_identities.iter().map(NodeIdentityEntry::of).collect(),
+            service_identities: role.service_identities.iter().map(ServiceIdentityEntry::new).collect(),
+            node_identities: role.node_identities.iter().map(NodeIdentityEntry::new).collect(),
             hash: String::new(),
             create_index: role.created.0,
             modify_index: role.modified.0,
@@ -76,22 +76,22 @@ impl RoleEntry {
 }
 
 /// `GET /v1/acl/roles`
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let policy = call.parameters.text("policy");
     let policy = policy.map(|id| parse_uuid(id).map(PolicyId).ok_or_else(|| not_uuid("policy"))).transpose()?;
     let (view, index) = call.watched(WatchKey::Policies).await?;
-    let (acl, namespaces) = (view.state().acl(), call.listed(&view));
+    let (acl, namespaces) = (view.state().acl(), call.listed_namespaces(&view));
     let roles: Vec<_> = match namespaces.single() {
         Some(namespace) => {
-            let (_, mut ids) = acl.of_namespace(namespace.as_str());
+            let (_, mut ids) = acl.namespace_contents(namespace.as_str());
             ids.sort_unstable();
             ids.into_iter().filter_map(|id| acl.role(id)).collect()
         }
-        None => acl.roles().filter(|role| namespaces.has(role.namespace())).collect(),
+        None => acl.roles().filter(|role| namespaces.includes(role.namespace())).collect(),
     };
     let roles = roles.into_iter().filter(|role| role.of_namespace.is_none());
     let roles = roles.filter(|role| policy.is_none_or(|policy| role.policies.contains(&policy)));
-    let entries: Vec<_> = roles.map(|role| RoleEntry::of(role, view.state())).collect();
+    let entries: Vec<_> = roles.map(|role| RoleEntry::new(role, view.state())).collect();
     Ok(call
         .json(&entries)?
         .with_index(index)
@@ -101,24 +101,25 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `GET /v1/acl/role/<id>`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let id = id(&call)?;
-    call.read(WatchKey::Policies, |view| found(view, id, false).map(|role| RoleEntry::of(role, view.state()))).await
+    call.read(WatchKey::Policies, |view| find_role(view, id, false).map(|role| RoleEntry::new(role, view.state())))
+        .await
 }
 
 /// `GET /v1/acl/role/name/<name>`
-pub(crate) async fn read_by_name(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read_by_name(call: RequestContext) -> Result<Response, HttpError> {
     let namespace = call.namespace()?;
-    let read = |view: &View| {
+    let read = |view: &StateView| {
         let role = role_named(call.text(), view.state(), &namespace);
         let role = role.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no role has this name")))?;
-        Ok(RoleEntry::of(role, view.state()))
+        Ok(RoleEntry::new(role, view.state()))
     };
     call.read(WatchKey::Policies, read).await
 }
 
 /// `PUT /v1/acl/role`
-pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> {
     let draft = RoleDraft::read(&call.body)?;
     if draft.id.is_some() {
         return Err(HttpError::BadRequest("Cannot specify the ID when creating a new role".into()));
@@ -126,8 +127,8 @@ pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     view.state().require(ROLES)?;
     let namespace = draft.namespace.clone().map_or_else(|| call.namespace(), Ok)?;
-    view.caller.expect(Need::AclWrite(&namespace), view.state())?;
-    view.state().only_in_primary("a role")?;
+    view.caller.require(RequiredPermission::AclWrite(&namespace), view.state())?;
+    view.state().require_primary("a role")?;
     let id = RoleId(random_uuid(&call));
     let (created, modified) = (Revision::default(), Revision::default());
     let role = draft.into_role(view.state(), &namespace, &[], |draft| Role { id, created, modified, ..draft })?;
@@ -136,14 +137,14 @@ pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `PUT /v1/acl/role/<id>`
-pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> {
     let (id, draft) = (id(&call)?, RoleDraft::read(&call.body)?);
     if draft.id.is_some_and(|other| other != id) {
         return Err(HttpError::BadRequest("Role ID in URL and payload do not match".into()));
     }
     let view = call.committed_view().await?;
-    let former = found(&view, id, true)?;
-    view.state().only_in_primary("a role")?;
+    let former = find_role(&view, id, true)?;
+    view.state().require_primary("a role")?;
     let namespace = parse_namespace(former.namespace())?;
     if draft.namespace.as_ref().is_some_and(|named| *named != namespace) {
         return Err(HttpError::BadRequest(format!("Cannot change the Namespace of a role, which is `{namespace}`")));
@@ -156,25 +157,25 @@ pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `DELETE /v1/acl/role/<id>`
-pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
     let role = id(&call)?;
     let view = call.committed_view().await?;
-    view.state().only_in_primary("a role")?;
+    view.state().require_primary("a role")?;
     if view.state().acl().role(role).is_some() {
-        found(&view, role, true)?;
+        find_role(&view, role, true)?;
     }
     // Roles cannot exist below this feature level, so there is nothing to delete.
     if view.state().supports(ROLES) {
         call.propose(Command::DeleteRole { role }).await?;
     }
-    call.yes()
+    call.respond_true()
 }
 
-async fn put(call: &Call, expected: Revision, role: Role) -> Result<Response, HttpError> {
+async fn put(call: &RequestContext, expected: Revision, role: Role) -> Result<Response, HttpError> {
     let command = Command::PutRole { expected, role: Box::new(role.clone()) };
     let proposed = call.propose(command).await.map_err(|error| match error {
         HttpError::Rejected(Rejection::AlreadyExists { .. }) => {
-            let name = Given::new(split(&role.name).1);
+            let name = Redacted::new(split(&role.name).1);
             HttpError::BadRequest(format!("Invalid Role: A Role with Name \"{name}\" already exists"))
         }
         error => error,
@@ -182,17 +183,17 @@ async fn put(call: &Call, expected: Revision, role: Role) -> Result<Response, Ht
     let modified = Revision(proposed.index);
     let created = if expected == Revision::default() { modified } else { role.created };
     let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
-    Ok(call.json(&RoleEntry::of(&Role { created, modified, ..role }, &applied.state))?.into_response())
+    Ok(call.json(&RoleEntry::new(&Role { created, modified, ..role }, &applied.state))?.into_response())
 }
 
-fn id(call: &Call) -> Result<RoleId, HttpError> {
+fn id(call: &RequestContext) -> Result<RoleId, HttpError> {
     parse_uuid(call.text()).map(RoleId).ok_or_else(|| not_uuid("role's ID"))
 }
 
 /// Returns the role if the caller may read ACLs in its namespace, or write them if `is_written` is set.
-fn found(view: &View, id: RoleId, is_written: bool) -> Result<&Role, HttpError> {
+fn find_role(view: &StateView, id: RoleId, is_written: bool) -> Result<&Role, HttpError> {
     let role = view.state().acl().role(id).filter(|role| role.of_namespace.is_none()).map(|role| &**role);
-    let role = role.filter(|role| view.may_acl(role.namespace(), is_written));
+    let role = role.filter(|role| view.has_acl_access(role.namespace(), is_written));
     role.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no role has this ID")))
 }
 
@@ -202,14 +203,14 @@ struct RoleDraft {
     namespace: Option<Name>,
     name: String,
     description: String,
-    policies: Vec<Link>,
+    policies: Vec<LinkRef>,
     identities: Identities,
 }
 
 impl RoleDraft {
     fn read(body: &[u8]) -> Result<Self, HttpError> {
-        let mut fields = Fields::of_body("the role", body)?;
-        let id = fields.some_text("ID")?;
+        let mut fields = Fields::from_body("the role", body)?;
+        let id = fields.non_empty_text("ID")?;
         let draft = Self {
             id: id.map(|id| parse_uuid(&id).map(RoleId).ok_or_else(|| not_uuid("role's ID"))).transpose()?,
             namespace: links::namespace(&mut fields)?,
@@ -232,7 +233,7 @@ impl RoleDraft {
         former: &[PolicyId],
         complete: impl FnOnce(Role) -> Role,
     ) -> Result<Role, HttpError> {
-        let (service_identities, node_identities) = self.identities.within(namespace)?;
+        let (service_identities, node_identities) = self.identities.in_namespace(namespace)?;
         Ok(complete(Role {
             id: RoleId(uuid::Uuid::nil()),
             policies: policies(&self.policies, state, namespace, former)?,

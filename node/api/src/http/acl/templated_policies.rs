@@ -7,7 +7,7 @@ use axum::response::Response;
 use carrack_authority::{
     acl::{Policy, PolicyId, parse_rules},
     id::Revision,
-    redacted::Given,
+    redacted::Redacted,
     spiffe::Name,
 };
 use carrack_base::json_fields::Fields;
@@ -16,10 +16,10 @@ use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
 use super::json::PolicyEntry;
-use crate::http::{error::HttpError, request::context::Call};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// The placeholder for the name in a template.
-const NAME: &str = "{{.Name}}";
+const NAME_PLACEHOLDER: &str = "{{.Name}}";
 const SCHEMA: &str =
     r#"{"type": "object", "properties": {"name": {"type": "string", "minLength": 1}}, "required": ["name"]}"#;
 
@@ -49,28 +49,28 @@ static TEMPLATES: [Template; 2] = [
 ];
 
 /// `GET /v1/acl/templated-policies`
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     call.view().await?;
     let all: BTreeMap<_, _> = TEMPLATES.iter().map(|template| (template.template_name, template)).collect();
     Ok(call.json(&all)?.into_response())
 }
 
 /// `GET /v1/acl/templated-policy/name/<name>`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     call.view().await?;
-    Ok(call.json(found(call.text())?)?.into_response())
+    Ok(call.json(find_template(call.text())?)?.into_response())
 }
 
 /// `POST /v1/acl/templated-policy/preview/<name>`
-pub(crate) async fn preview(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the variables", &call.body)?;
-    let name = fields.some_text("Name")?;
+pub(crate) async fn preview(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the variables", &call.body)?;
+    let name = fields.non_empty_text("Name")?;
     fields.finish()?;
-    let template = found(call.text())?;
+    let template = find_template(call.text())?;
     let name = name.ok_or_else(|| HttpError::BadRequest("the variable Name is missing".into()))?;
     let name = Name::parse("Name", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
     call.view().await?;
-    let source = template.template.replace(NAME, name.as_str());
+    let source = template.template.replace(NAME_PLACEHOLDER, name.as_str());
     let rules = parse_rules(&source).map_err(|error| HttpError::Internal(error.to_string()))?.rules;
     let digest = Sha256::digest(&source);
     let id = Uuid::from_slice(&digest[..16]).map_err(|error| HttpError::Internal(error.to_string()))?;
@@ -84,15 +84,15 @@ pub(crate) async fn preview(call: Call) -> Result<Response, HttpError> {
         created: Revision::default(),
         modified: Revision::default(),
     };
-    Ok(call.json(&PolicyEntry::of(&policy))?.into_response())
+    Ok(call.json(&PolicyEntry::new(&policy))?.into_response())
 }
 
 /// Returns the template with this name. The `builtin/` prefix is optional: Consul clients do not escape the slash, so
 /// the route captures only the last segment, while other clients escape it.
-fn found(name: &str) -> Result<&'static Template, HttpError> {
+fn find_template(name: &str) -> Result<&'static Template, HttpError> {
     let is_it = |template: &&Template| {
         template.template_name.trim_start_matches("builtin/") == name.trim_start_matches("builtin/")
     };
-    let unknown = || HttpError::BadRequest(format!("Invalid templated policy Name: \"{}\"", Given::new(name)));
+    let unknown = || HttpError::BadRequest(format!("Invalid templated policy Name: \"{}\"", Redacted::new(name)));
     TEMPLATES.iter().find(is_it).ok_or_else(unknown)
 }

@@ -17,15 +17,15 @@ use tokio::{
 use crate::http::error::HttpError;
 
 /// How long a cached list is valid. Tokens also expire without any change to the state.
-const FRESH_FOR: Duration = Duration::from_secs(1);
-/// The list size in bytes from which blocking queries get at most one new list per [`FRESH_FOR`].
-const LONG_MIN: usize = 1 << 20;
+const CACHE_TTL: Duration = Duration::from_secs(1);
+/// The list size in bytes from which blocking queries get at most one new list per [`CACHE_TTL`].
+const LARGE_LIST_BYTES: usize = 1 << 20;
 /// The number of rows to serialize before yielding to other tasks.
-const ROWS_AT_ONCE: usize = 256;
+const ROWS_PER_CHUNK: usize = 256;
 
 /// The state revisions, format and time for which a list was serialized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Made {
+struct TokenListVersion {
     tokens: Revision,
     policies: Revision,
     is_pretty: bool,
@@ -33,21 +33,21 @@ struct Made {
 }
 
 /// A cache of the most recent token list. The list stays in memory only while a response is sending it.
-pub(crate) struct SharedLists {
-    last: Mutex<Option<(Made, Weak<Vec<u8>>)>>,
+pub(crate) struct TokenListCache {
+    last: Mutex<Option<(TokenListVersion, Weak<Vec<u8>>)>>,
     /// The time until which blocking queries must wait before another large list is serialized.
     rest_until: watch::Sender<Instant>,
 }
 
-impl Default for SharedLists {
+impl Default for TokenListCache {
     fn default() -> Self {
         Self { last: Mutex::default(), rest_until: watch::Sender::new(Instant::now()) }
     }
 }
 
-impl SharedLists {
+impl TokenListCache {
     /// Waits until blocking queries may get a new list. Returns whether it had to wait.
-    pub(crate) async fn rest(&self) -> bool {
+    pub(crate) async fn throttle(&self) -> bool {
         let until = *self.rest_until.borrow();
         let waits = until > Instant::now();
         if waits {
@@ -65,17 +65,22 @@ impl SharedLists {
     ) -> Result<Arc<Vec<u8>>, HttpError> {
         let now = Instant::now();
         let (tokens, policies) = (state.modified(&WatchKey::Tokens), state.modified(&WatchKey::Policies));
-        let made = Made { tokens, policies, is_pretty, at: now };
+        let made = TokenListVersion { tokens, policies, is_pretty, at: now };
         // Hold the lock while serializing, so that concurrent requests reuse the result.
         let mut last = self.last.lock().await;
-        let is_same = |last: &Made| Made { at: last.at, ..made } == *last && now.duration_since(last.at) < FRESH_FOR;
+        let is_same = |last: &TokenListVersion| {
+            TokenListVersion { at: last.at, ..made } == *last && now.duration_since(last.at) < CACHE_TTL
+        };
         if let Some(list) = last.as_ref().filter(|(last, _)| is_same(last)).and_then(|(_, list)| list.upgrade()) {
             return Ok(list);
         }
-        let list =
-            Arc::new(if is_pretty { crate::http::response::to_json(&rows(), true) } else { in_parts(&rows()).await }?);
-        if list.len() >= LONG_MIN {
-            self.rest_until.send_replace(now + FRESH_FOR);
+        let list = Arc::new(if is_pretty {
+            crate::http::response::to_json(&rows(), true)
+        } else {
+            serialize_in_chunks(&rows()).await
+        }?);
+        if list.len() >= LARGE_LIST_BYTES {
+            self.rest_until.send_replace(now + CACHE_TTL);
         }
         *last = Some((made, Arc::downgrade(&list)));
         Ok(list)
@@ -83,9 +88,9 @@ impl SharedLists {
 }
 
 /// Serializes `rows` as a JSON array, and yields to the runtime between chunks.
-async fn in_parts<R: Serialize>(rows: &[R]) -> Result<Vec<u8>, HttpError> {
+async fn serialize_in_chunks<R: Serialize>(rows: &[R]) -> Result<Vec<u8>, HttpError> {
     let mut list = vec![b'['];
-    for part in rows.chunks(ROWS_AT_ONCE) {
+    for part in rows.chunks(ROWS_PER_CHUNK) {
         let written = crate::http::response::to_json(&part, false)?;
         if list.len() > 1 {
             list.push(b',');
@@ -103,7 +108,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_list_is_written_once_for_those_who_ask_together_and_kept_no_longer() {
-        let (lists, state) = (SharedLists::default(), State::default());
+        let (lists, state) = (TokenListCache::default(), State::default());
         let first = lists.list(&state, false, || vec![1, 2]).await.unwrap();
         assert_eq!(*first, b"[1,2]");
         let again = lists.list(&state, false, || -> Vec<u8> { panic!("it is there") }).await.unwrap();
@@ -111,19 +116,19 @@ mod tests {
         assert_eq!(*lists.list(&state, true, || vec![3]).await.unwrap(), b"[\n    3\n]\n");
         drop((first, again));
         assert_eq!(*lists.list(&state, false, || vec![4]).await.unwrap(), b"[4]");
-        assert!(!lists.rest().await, "it is short");
+        assert!(!lists.throttle().await, "it is short");
     }
 
     #[tokio::test(start_paused = true)]
     async fn many_rows_are_one_array_and_a_long_list_makes_who_waits_for_changes_rest() {
-        let (lists, state) = (SharedLists::default(), State::default());
+        let (lists, state) = (TokenListCache::default(), State::default());
         let rows: Vec<usize> = (0..200_000).collect();
         let list = lists.list(&state, false, || rows.clone()).await.unwrap();
         assert_eq!(serde_json::from_slice::<Vec<usize>>(&list).unwrap(), rows);
         assert_eq!(*lists.list(&state, true, Vec::<u8>::new).await.unwrap(), b"[]\n");
         let began = Instant::now();
-        assert!(lists.rest().await);
-        assert_eq!(began.elapsed(), FRESH_FOR);
-        assert!(!lists.rest().await);
+        assert!(lists.throttle().await);
+        assert_eq!(began.elapsed(), CACHE_TTL);
+        assert!(!lists.throttle().await);
     }
 }

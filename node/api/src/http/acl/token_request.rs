@@ -13,7 +13,7 @@ use carrack_base::json_fields::Fields;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use uuid::Uuid;
 
-use super::links::{Identities, Link, identities, links, namespace, policies, roles};
+use super::links::{Identities, LinkRef, identities, links, namespace, policies, roles};
 use crate::http::{error::HttpError, request::parameters::parse_uuid};
 
 /// The minimum TTL of an expiring token. It matches Consul's `ACLTokenMinExpirationTTL`.
@@ -22,7 +22,7 @@ const EXPIRATION_MIN: Duration = Duration::from_secs(60);
 const READ_ONLY: [&str; 6] =
     ["CreateTime", "Hash", "CreateIndex", "ModifyIndex", "ExpandedPolicies", "NamespaceDefaults"];
 /// Fields of Consul's tokens that carrack does not support.
-const NOT_HERE: [&str; 2] = ["Partition", "AuthMethodNamespace"];
+const UNSUPPORTED_FIELDS: [&str; 2] = ["Partition", "AuthMethodNamespace"];
 
 /// The requested expiry of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +42,8 @@ pub(crate) struct TokenDraft {
     /// The secret, if the client chose one.
     pub(crate) secret: Option<Uuid>,
     description: String,
-    policies: Vec<Link>,
-    roles: Vec<Link>,
+    policies: Vec<LinkRef>,
+    roles: Vec<LinkRef>,
     identities: Identities,
     pub(crate) is_local: Option<bool>,
     /// The auth method that the client sent back. Only a login can set it.
@@ -54,7 +54,7 @@ pub(crate) struct TokenDraft {
 impl TokenDraft {
     /// Parses a request body.
     pub(crate) fn read(body: &[u8]) -> Result<Self, HttpError> {
-        let mut fields = Fields::of_body("the token", body)?;
+        let mut fields = Fields::from_body("the token", body)?;
         let draft = Self {
             accessor: accessor(&mut fields)?,
             namespace: namespace(&mut fields)?,
@@ -64,10 +64,10 @@ impl TokenDraft {
             roles: links(&mut fields, "Roles", "role")?,
             identities: identities(&mut fields, "token")?,
             is_local: fields.flag("Local")?,
-            auth_method: fields.some_text("AuthMethod")?,
+            auth_method: fields.non_empty_text("AuthMethod")?,
             expiration: expiration(&mut fields)?,
         };
-        for name in NOT_HERE {
+        for name in UNSUPPORTED_FIELDS {
             fields.refuse_unless_empty(name)?;
         }
         fields.ignore(&READ_ONLY);
@@ -96,7 +96,7 @@ impl TokenDraft {
             let text = format!("expiration time cannot be less than 1m0s in the future (was {left}s)");
             return Err(HttpError::BadRequest(text));
         }
-        let (service_identities, node_identities) = self.identities.within(namespace)?;
+        let (service_identities, node_identities) = self.identities.in_namespace(namespace)?;
         Ok(Token {
             accessor: AccessorId(accessor),
             secret: secret_digest(secret),
@@ -116,7 +116,7 @@ impl TokenDraft {
 
     /// Applies the draft to `former`. The description, links and identities are replaced. All other fields must be
     /// unchanged.
-    pub(crate) fn into_changed(self, state: &State, former: &Token) -> Result<Token, HttpError> {
+    pub(crate) fn into_updated(self, state: &State, former: &Token) -> Result<Token, HttpError> {
         let bad = |text: String| HttpError::BadRequest(text);
         if self.accessor.is_some_and(|accessor| accessor != former.accessor.0) {
             return Err(bad("Token Accessor ID in URL and payload do not match".into()));
@@ -135,7 +135,7 @@ impl TokenDraft {
         if self.namespace.is_some_and(|named| named != namespace) {
             return Err(bad(format!("Cannot change the Namespace of {}, which is `{namespace}`", former.accessor)));
         }
-        let (service_identities, node_identities) = self.identities.within(&namespace)?;
+        let (service_identities, node_identities) = self.identities.in_namespace(&namespace)?;
         let expires_at = self.expiration.from(former.created_at);
         if expires_at.is_some() && expires_at.map(Timestamp::seconds) != former.expires_at.map(Timestamp::seconds) {
             return Err(bad("Cannot change expiration time".into()));
@@ -161,7 +161,9 @@ pub(crate) fn with_namespace(
         return Ok(roles);
     }
     let unknown = || {
-        HttpError::BadRequest(format!("Namespace `{namespace}` does not exist: create it with `carrack namespace create`"))
+        HttpError::BadRequest(format!(
+            "Namespace `{namespace}` does not exist: create it with `carrack namespace create`"
+        ))
     };
     roles.push(state.namespace(namespace.as_str()).ok_or_else(unknown)?.id);
     Ok(roles)
@@ -189,7 +191,7 @@ fn accessor(fields: &mut Fields) -> Result<Option<Uuid>, HttpError> {
 }
 
 fn uuid_or(fields: &mut Fields, name: &'static str, reserved: Option<Uuid>) -> Result<Option<Uuid>, HttpError> {
-    let Some(text) = fields.some_text(name)? else { return Ok(None) };
+    let Some(text) = fields.non_empty_text(name)? else { return Ok(None) };
     let uuid = parse_uuid(&text).filter(|uuid| !uuid.is_nil());
     match uuid {
         Some(uuid) if uuid.as_u128() >= 256 || Some(uuid) == reserved => Ok(Some(uuid)),
@@ -201,8 +203,8 @@ fn uuid_or(fields: &mut Fields, name: &'static str, reserved: Option<Uuid>) -> R
 }
 
 fn expiration(fields: &mut Fields) -> Result<Expiration, HttpError> {
-    let span = fields.span("ExpirationTTL")?;
-    let end = fields.some_text("ExpirationTime")?.map(|text| point(&text)).transpose()?;
+    let span = fields.duration("ExpirationTTL")?;
+    let end = fields.non_empty_text("ExpirationTime")?.map(|text| parse_time(&text)).transpose()?;
     match (span, end.filter(|end| *end != Timestamp::EPOCH)) {
         (Some(_), Some(_)) => {
             Err(HttpError::BadRequest("Expiration TTL and Expiration Time cannot both be set".into()))
@@ -214,7 +216,7 @@ fn expiration(fields: &mut Fields) -> Result<Expiration, HttpError> {
 }
 
 /// Parses an RFC 3339 time. Go's zero time (the year 1) becomes the epoch, which means that no time is set.
-fn point(text: &str) -> Result<Timestamp, HttpError> {
+fn parse_time(text: &str) -> Result<Timestamp, HttpError> {
     let date = OffsetDateTime::parse(text, &Rfc3339);
     date.map(Timestamp::from_date_time)
         .map_err(|_| HttpError::BadRequest("ExpirationTime is not a time in the form 2026-11-22T20:00:00Z".into()))

@@ -8,7 +8,7 @@ use carrack_authority::{
     Command, Rejection, WatchKey,
     acl::{AccessorId, RoleId, Token, token::secret_digest},
     id::Revision,
-    levels::RIGHTS,
+    levels::PERMISSIONS,
     spiffe::DEFAULT_NAMESPACE,
     stable_text::ACL_NOT_FOUND,
     time::Timestamp,
@@ -19,25 +19,25 @@ use uuid::Uuid;
 
 use super::{
     expanded_token::ExpandedToken,
-    json::{TokenEntry, is_there},
+    json::{TokenEntry, policy_exists},
     token_request::TokenDraft,
 };
 use crate::http::{
     error::HttpError,
     request::{
-        authorization::Need,
-        context::{Call, View},
+        authorization::RequiredPermission,
+        context::{RequestContext, StateView},
         parameters::parse_uuid,
         uuids::{not_uuid, random_uuid},
     },
-    response::Answer,
+    response::ResponseBuilder,
 };
 
 /// This message omits the id, because users sometimes paste a secret in place of an accessor id.
 const NOT_FOUND: &str = "no token has this accessor ID";
 
 /// `GET /v1/acl/tokens`
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let id = |kind: &str| {
         let id = call.parameters.text(kind);
         id.map(|id| parse_uuid(id).ok_or_else(|| not_uuid(kind))).transpose()
@@ -54,30 +54,30 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
     let is_whole = policy.is_none() && role.is_none() && service.is_none() && method.is_none();
     // An unfiltered list can be shared with concurrent requests.
     let is_shared = is_whole && !call.parameters.has_filter();
-    if is_whole && call.parameters.index > 0 && call.edge.token_lists.rest().await {
+    if is_whole && call.parameters.index > 0 && call.edge.token_lists.throttle().await {
         // Read the state again, so that the response includes the changes made during the wait.
         view = call.view().await?;
         index = view.state().modified(&WatchKey::Tokens).0.max(index);
     }
     let is_shared = is_shared && call.listed_namespace().is_default() && !call.parameters.is_of_every_namespace;
-    let (state, namespaces) = (view.state(), call.listed(&view));
-    let has_anonymous = is_whole && namespaces.has(DEFAULT_NAMESPACE);
+    let (state, namespaces) = (view.state(), call.listed_namespaces(&view));
+    let has_anonymous = is_whole && namespaces.includes(DEFAULT_NAMESPACE);
     let anonymous = has_anonymous.then(|| TokenEntry::anonymous(view.state())).into_iter();
-    let is_shown = |token: &Token| !(is_whole && token.is_anonymous()) && is_alive(token, call.now());
-    let is_there = |token: &Token| namespaces.has(state.namespace_of(token).as_str());
+    let is_shown = |token: &Token| !(is_whole && token.is_anonymous()) && is_unexpired(token, call.now());
+    let is_there = |token: &Token| namespaces.includes(state.namespace_of(token).as_str());
     let record = namespaces.single().map(|name| state.namespace(name.as_str()).map(|record| record.id));
     // Tokens are indexed by role, and a namespace is stored as a role, so use that index instead of a full scan.
     let tokens: Box<dyn Iterator<Item = &Arc<Token>> + Send> = match role.map(RoleId).map(Some).or(record) {
-        Some(Some(role)) => Box::new(state.acl().tokens_of_role(role)),
+        Some(Some(role)) => Box::new(state.acl().tokens_with_role(role)),
         Some(None) => Box::new(std::iter::empty()),
         None => Box::new(state.acl().tokens()),
     };
     let tokens = tokens.filter(|token| is_shown(token) && is_wanted(token) && is_there(token));
-    let entries = || anonymous.chain(tokens.map(|token| TokenEntry::of(token, view.state()))).collect();
+    let entries = || anonymous.chain(tokens.map(|token| TokenEntry::new(token, view.state()))).collect();
     let answer = match is_shared {
         true => {
             let list = call.edge.token_lists.list(view.state(), call.parameters.is_pretty, entries).await?;
-            Answer::of("application/json", Bytes::from_owner(List(list)))
+            ResponseBuilder::new("application/json", Bytes::from_owner(SharedTokenList(list)))
         }
         false => call.json::<Vec<_>>(&entries())?,
     };
@@ -85,40 +85,44 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
 }
 
 /// A serialized token list that concurrent responses share.
-struct List(Arc<Vec<u8>>);
+struct SharedTokenList(Arc<Vec<u8>>);
 
-impl AsRef<[u8]> for List {
+impl AsRef<[u8]> for SharedTokenList {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
 }
 
 /// `GET /v1/acl/token/<accessor>`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let accessor = accessor(&call)?;
     if call.parameters.has("expanded") && call.parameters.text("expanded") != Some("false") {
-        let read = |view: &View| {
-            let token = found(view, accessor, call.now(), false)?;
-            Ok(ExpandedToken::of(token, view.state(), &call.edge.context.identity.name))
+        let read = |view: &StateView| {
+            let token = find_token(view, accessor, call.now(), false)?;
+            Ok(ExpandedToken::new(token, view.state(), &call.edge.context.identity.name))
         };
         return call.read(WatchKey::Policies, read).await;
     }
-    let read = |view: &View| {
-        let token = found(view, accessor, call.now(), false)?;
-        Ok(if token.is_anonymous() { TokenEntry::anonymous(view.state()) } else { TokenEntry::of(token, view.state()) })
+    let read = |view: &StateView| {
+        let token = find_token(view, accessor, call.now(), false)?;
+        Ok(if token.is_anonymous() {
+            TokenEntry::anonymous(view.state())
+        } else {
+            TokenEntry::new(token, view.state())
+        })
     };
     call.read(WatchKey::Token(accessor), read).await
 }
 
 /// `GET /v1/acl/token/self`
-pub(crate) async fn read_own(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read_own(call: RequestContext) -> Result<Response, HttpError> {
     let mut view = call.view().await?;
     if call.parameters.index > 0 {
         let own = WatchKey::Token(view.token()?.accessor);
         (view, _) = call.watched(own).await?;
     }
     let token = view.token()?;
-    let answer = call.json(&TokenEntry::of(token, view.state()))?;
+    let answer = call.json(&TokenEntry::new(token, view.state()))?;
     Ok(answer.with_index(token.modified.0).with_freshness(view.freshness).into_response())
 }
 
@@ -126,30 +130,30 @@ pub(crate) async fn read_own(call: Call) -> Result<Response, HttpError> {
 const GLOBAL_TOKEN: &str = "a global token (one that is not `Local` and is valid in every datacenter)";
 
 /// `PUT /v1/acl/token`
-pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> {
     let draft = TokenDraft::read(&call.body)?;
     let view = call.committed_view().await?;
     if draft.is_local != Some(true) {
         // Check this before resolving links, because they may exist in the primary and not be replicated here yet.
-        view.state().only_in_primary(GLOBAL_TOKEN)?;
+        view.state().require_primary(GLOBAL_TOKEN)?;
     }
     let (accessor, secret) = (draft.accessor, draft.secret);
     let (accessor, secret) =
         (accessor.unwrap_or_else(|| random_uuid(&call)), secret.unwrap_or_else(|| random_uuid(&call)));
     let namespace = draft.namespace.clone().map_or_else(|| call.namespace(), Ok)?;
-    view.caller.expect(Need::AclWrite(&namespace), view.state())?;
+    view.caller.require(RequiredPermission::AclWrite(&namespace), view.state())?;
     let token = draft.into_new(view.state(), &namespace, accessor, &secret, call.now())?;
-    put_new(&call, token, &secret).await
+    create_and_respond(&call, token, &secret).await
 }
 
 /// `PUT /v1/acl/token/<accessor>/clone`
-pub(crate) async fn clone(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the clone request", &call.body)?;
-    let description = fields.some_text("Description")?;
+pub(crate) async fn clone(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the clone request", &call.body)?;
+    let description = fields.non_empty_text("Description")?;
     fields.ignore(&["AccessorID", "SecretID", "Local", "CreateTime", "Hash", "CreateIndex", "ModifyIndex"]);
     fields.finish()?;
     let view = call.committed_view().await?;
-    let former = found(&view, accessor(&call)?, call.now(), true)?;
+    let former = find_token(&view, accessor(&call)?, call.now(), true)?;
     if former.is_anonymous() {
         return Err(HttpError::BadRequest(
             "the anonymous token cannot be cloned: create a new token with its policies".into(),
@@ -163,36 +167,36 @@ pub(crate) async fn clone(call: Call) -> Result<Response, HttpError> {
         accessor: AccessorId(random_uuid(&call)),
         secret: secret_digest(&secret),
         description: description.unwrap_or_else(|| former.description.clone()),
-        policies: former.policies.iter().copied().filter(|id| is_there(*id, view.state())).collect(),
+        policies: former.policies.iter().copied().filter(|id| policy_exists(*id, view.state())).collect(),
         roles: former.roles.iter().copied().filter(|id| view.state().acl().role(*id).is_some()).collect(),
         created: Revision::default(),
         modified: Revision::default(),
         ..Token::clone(former)
     };
-    put_new(&call, clone, &secret).await
+    create_and_respond(&call, clone, &secret).await
 }
 
 /// `PUT /v1/acl/token/<accessor>`
-pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> {
     let draft = TokenDraft::read(&call.body)?;
     let view = call.committed_view().await?;
-    let former = found(&view, accessor(&call)?, call.now(), true)?;
+    let former = find_token(&view, accessor(&call)?, call.now(), true)?;
     if !former.is_local {
-        view.state().only_in_primary(GLOBAL_TOKEN)?;
+        view.state().require_primary(GLOBAL_TOKEN)?;
     }
     if former.is_anonymous() {
-        view.state().require(RIGHTS)?;
+        view.state().require(PERMISSIONS)?;
     }
     let expected = former.modified;
-    let token = draft.into_changed(view.state(), former)?;
+    let token = draft.into_updated(view.state(), former)?;
     check_description(former, &token.description)?;
     let proposed = call.propose(Command::PutToken { expected, token: token.clone() }).await?;
     let token = Token { modified: Revision(proposed.index), ..token };
-    Ok(call.json(&TokenEntry::of(&token, view.state()))?.into_response())
+    Ok(call.json(&TokenEntry::new(&token, view.state()))?.into_response())
 }
 
 /// `DELETE /v1/acl/token/<accessor>`
-pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
     let accessor = accessor(&call)?;
     if accessor == AccessorId::ANONYMOUS {
         return Err(HttpError::BadRequest("Delete operation not permitted on the anonymous token".into()));
@@ -202,20 +206,24 @@ pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
         return Err(HttpError::BadRequest("Deletion of the request's authorization token is not permitted".into()));
     }
     if view.state().acl().token(accessor, call.now()).is_some() {
-        found(&view, accessor, call.now(), true)?;
+        find_token(&view, accessor, call.now(), true)?;
     }
     call.propose(Command::DeleteToken { accessor }).await?;
-    call.yes()
+    call.respond_true()
 }
 
 /// Creates the token, and returns the only response that contains its secret.
-pub(crate) async fn put_new(call: &Call, token: Token, secret: &Uuid) -> Result<Response, HttpError> {
-    let index = make_new(call, &token).await?;
-    answer_new(call, token, secret, index).await
+pub(crate) async fn create_and_respond(
+    call: &RequestContext,
+    token: Token,
+    secret: &Uuid,
+) -> Result<Response, HttpError> {
+    let index = commit_new(call, &token).await?;
+    new_token_response(call, token, secret, index).await
 }
 
 /// Creates the token, and returns the index of its log entry.
-pub(crate) async fn make_new(call: &Call, token: &Token) -> Result<u64, HttpError> {
+pub(crate) async fn commit_new(call: &RequestContext, token: &Token) -> Result<u64, HttpError> {
     let command = Command::PutToken { expected: Revision::default(), token: token.clone() };
     let proposed = call.propose(command).await.map_err(|error| match error {
         HttpError::Rejected(Rejection::Conflict { .. }) => {
@@ -231,28 +239,33 @@ pub(crate) async fn make_new(call: &Call, token: &Token) -> Result<u64, HttpErro
 
 /// Returns the response for a token that was created at `index`. Its times come from the state, or from `token` if this
 /// server has not applied the entry yet.
-pub(crate) async fn answer_new(call: &Call, token: Token, secret: &Uuid, index: u64) -> Result<Response, HttpError> {
+pub(crate) async fn new_token_response(
+    call: &RequestContext,
+    token: Token,
+    secret: &Uuid,
+    index: u64,
+) -> Result<Response, HttpError> {
     let applied = call.state_after(index).await;
     let made = applied.as_ref().and_then(|applied| applied.state.acl().token(token.accessor, call.now()));
     let entry = match (&applied, made) {
-        (Some(applied), Some(made)) => TokenEntry::of(made, &applied.state),
+        (Some(applied), Some(made)) => TokenEntry::new(made, &applied.state),
         _ => {
             let local = call.edge.context.replica.state();
-            TokenEntry::of(&Token { created: Revision(index), modified: Revision(index), ..token }, &local.state)
+            TokenEntry::new(&Token { created: Revision(index), modified: Revision(index), ..token }, &local.state)
         }
     };
-    Ok(call.json(&entry.with_secret(secret))?.with_secret().into_response())
+    Ok(call.json(&entry.with_secret(secret))?.with_no_store().into_response())
 }
 
-fn accessor(call: &Call) -> Result<AccessorId, HttpError> {
+fn accessor(call: &RequestContext) -> Result<AccessorId, HttpError> {
     parse_uuid(call.text()).map(AccessorId).ok_or_else(|| not_uuid("token's accessor ID"))
 }
 
 /// Rejects a description that changes the service account noted in it. The leader reads that note to delete the tokens
 /// of deleted service accounts.
 fn check_description(former: &Token, description: &str) -> Result<(), HttpError> {
-    let account = former.auth_method.as_ref().and_then(|_| Account::noted(&former.description));
-    if account.is_none() || account == Account::noted(description) {
+    let account = former.auth_method.as_ref().and_then(|_| Account::from_description(&former.description));
+    if account.is_none() || account == Account::from_description(description) {
         return Ok(());
     }
     let text = "the Description of this token identifies its service account, so that the token is deleted with that account: keep that part of the Description unchanged";
@@ -260,15 +273,15 @@ fn check_description(former: &Token, description: &str) -> Result<(), HttpError>
 }
 
 /// Returns the token if the caller may read ACLs in its namespace, or write them if `is_written` is set.
-fn found(view: &View, accessor: AccessorId, now: Timestamp, is_written: bool) -> Result<&Token, HttpError> {
+fn find_token(view: &StateView, accessor: AccessorId, now: Timestamp, is_written: bool) -> Result<&Token, HttpError> {
     // The anonymous token exists before it is first written. It belongs to `default`, and is authorized like any other token.
     static ANONYMOUS: LazyLock<Token> = LazyLock::new(Token::anonymous);
     let built_in = || (accessor == AccessorId::ANONYMOUS).then(|| &*ANONYMOUS);
     let token = view.state().acl().token(accessor, now).map(|token| &**token).or_else(built_in);
-    let token = token.filter(|token| view.may_acl(view.state().namespace_of(token).as_str(), is_written));
+    let token = token.filter(|token| view.has_acl_access(view.state().namespace_of(token).as_str(), is_written));
     token.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: {NOT_FOUND}")))
 }
 
-fn is_alive(token: &Token, now: Timestamp) -> bool {
+fn is_unexpired(token: &Token, now: Timestamp) -> bool {
     token.expires_at.is_none_or(|end| end > now)
 }

@@ -6,46 +6,55 @@ use std::{collections::BTreeSet, sync::Arc};
 use axum::response::Response;
 use carrack_authority::{
     id::{Revision, Serial},
-    intention::{Authorized, ClientId, IntentionsBySource, Known, Request, authorize},
+    intention::{AuthorizationContext, AuthorizationResult, ClientId, IntentionsBySource, Request, authorize},
     revocation::Revocation,
     time::Timestamp,
 };
-use carrack_daemon::agent::state_cache::UnknownError;
+use carrack_daemon::agent::state_cache::CacheLookupError;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::{HostCall, HostEdge, RIGHTS_WITHIN, of_unknown};
+use super::{AgentApiState, AgentRequestContext, LOOKUP_TIMEOUT, map_lookup_error};
 use crate::http::{
     error::HttpError,
-    intention::authorize::{Answered, Question, federated_roots},
-    response::Answer,
+    intention::authorize::{AuthorizeRequest, AuthorizeResponse, federated_roots},
+    response::ResponseBuilder,
 };
 
 /// The intentions and revocations that are needed to authorize a connection.
-pub(crate) struct Told {
+pub(crate) struct AuthorizationData {
     intentions: Arc<IntentionsBySource>,
     revoked: Arc<BTreeSet<Serial>>,
 }
 
-impl HostEdge {
+impl AgentApiState {
     /// Returns the data for authorizing a connection, and waits for a server if the agent has not subscribed to it yet.
     /// `secret` is the secret of a token that may read the intentions.
-    pub(crate) async fn told_of(&self, question: &Question, secret: Option<Uuid>) -> Result<Told, UnknownError> {
-        let deadline = Instant::now() + RIGHTS_WITHIN;
+    pub(crate) async fn authorization_data(
+        &self,
+        question: &AuthorizeRequest,
+        secret: Option<Uuid>,
+    ) -> Result<AuthorizationData, CacheLookupError> {
+        let deadline = Instant::now() + LOOKUP_TIMEOUT;
         let intentions = self.followed.intentions(&question.target, secret, deadline).await?;
-        Ok(Told { intentions, revoked: self.followed.revoked(deadline).await? })
+        Ok(AuthorizationData { intentions, revoked: self.followed.revoked(deadline).await? })
     }
 
     /// Records the client, the target and the decision in the metrics and in the traffic report.
-    pub(crate) fn see(&self, question: &Question, answered: &Authorized) {
+    pub(crate) fn record_traffic(&self, question: &AuthorizeRequest, answered: &AuthorizationResult) {
         self.metrics.count_flow(&question.client, &question.target, answered.is_allowed);
         if let Some(client) = question.client.to_spiffe_id() {
-            self.traffic.see(&client, &question.target, answered);
+            self.traffic.record(&client, &question.target, answered);
         }
     }
 
     /// Authorizes the connection, and counts the decision. Returns `None` if no server has sent the bundle yet.
-    pub(crate) fn decide(&self, question: &Question, told: &Told, request: Option<&Request>) -> Option<Authorized> {
+    pub(crate) fn decide(
+        &self,
+        question: &AuthorizeRequest,
+        told: &AuthorizationData,
+        request: Option<&Request>,
+    ) -> Option<AuthorizationResult> {
         let bundle = self.followed.bundle()?;
         let revocation = question.serial.filter(|serial| told.revoked.contains(serial)).map(|serial| Revocation {
             serial,
@@ -62,12 +71,12 @@ impl HostEdge {
             ClientId::Foreign(id) => {
                 federated_roots(bundle.told.federated_bundles.get(id.trust_domain()).map(String::as_str))
             }
-            ClientId::Local(_) if question.is_about_issuer(is_any_revoked) => {
+            ClientId::Local(_) if question.depends_on_issuer(is_any_revoked) => {
                 bundle.told.roots.iter().map(|root| root.made.certificate.clone()).collect()
             }
             ClientId::Local(_) => Vec::new(),
         };
-        let known = Known {
+        let known = AuthorizationContext {
             trust_domain: &self.identity.trust_domain,
             default: bundle.told.default_policy,
             revocation: revocation.as_ref(),
@@ -79,28 +88,29 @@ impl HostEdge {
             issuers: &[],
             now: self.followed.now(),
         };
-        let about = question.client.source().into_iter().flat_map(|source| told.intentions.about(&source));
+        let about = question.client.source().into_iter().flat_map(|source| told.intentions.matching(&source));
         let answered = authorize(about, &question.connection(request), &known);
         self.metrics.count_decision(answered.is_allowed, answered.ground);
         Some(answered)
     }
 }
 
-pub(super) async fn answer(call: HostCall) -> Result<Response, HttpError> {
-    let question = Question::read(&call.body, &call.namespace().await?, &call.edge.identity.trust_domain)?;
-    call.expect(&question.needs()).await?;
+pub(super) async fn handle(call: AgentRequestContext) -> Result<Response, HttpError> {
+    let question = AuthorizeRequest::read(&call.body, &call.namespace().await?, &call.edge.identity.trust_domain)?;
+    call.require(&question.required_permissions()).await?;
     let secret = call.parameters.secret.as_ref().and_then(|secret| secret.as_uuid());
-    let told = call.edge.told_of(&question, secret).await.map_err(of_unknown)?;
+    let told = call.edge.authorization_data(&question, secret).await.map_err(map_lookup_error)?;
     // Check again after the wait: the agent may have been suspended, or the token may have been deleted.
-    call.expect(&question.needs()).await?;
+    call.require(&question.required_permissions()).await?;
     question.check_client_path(|partner| {
-        let is_named = question.client.source().is_some_and(|source| told.intentions.about(&source).next().is_some());
+        let is_named =
+            question.client.source().is_some_and(|source| told.intentions.matching(&source).next().is_some());
         is_named
             || call.edge.followed.bundle().is_some_and(|bundle| bundle.told.federated_bundles.contains_key(partner))
     })?;
     let answered = call.edge.decide(&question, &told, None);
     let answered = answered.ok_or_else(|| HttpError::Unavailable("no server has sent the bundle yet".into()))?;
-    call.edge.see(&question, &answered);
-    let answer = Answer::json(&Answered::from(answered), call.parameters.is_pretty)?;
+    call.edge.record_traffic(&question, &answered);
+    let answer = ResponseBuilder::json(&AuthorizeResponse::from(answered), call.parameters.is_pretty)?;
     Ok(answer.with_cache(Some(call.age())).into_response())
 }

@@ -5,23 +5,23 @@ use std::collections::BTreeMap;
 use axum::response::Response;
 use serde::Serialize;
 
-use super::HostCall;
+use super::AgentRequestContext;
 use crate::http::{
     error::HttpError,
-    operator::agent_self::{About, AboutConfig, AboutMember, MemberStatus, Stats, VERSION, about_datacenter},
-    request::authorization::Need,
-    response::Answer,
+    operator::agent_self::{AgentSelf, AgentSelfConfig, GossipMember, MemberStatus, Stats, VERSION, datacenter_only},
+    request::authorization::RequiredPermission,
+    response::ResponseBuilder,
 };
 
 /// `GET /v1/agent/self`. Clients read it to learn the datacenter. A token with `agent:read` also gets details about
 /// this agent.
-pub(super) async fn about(call: HostCall) -> Result<Response, HttpError> {
-    let (rights, own) = (call.rights().await?, &call.edge.identity);
-    if Need::AgentRead(&own.node).check(rights.accessor, &rights.authorizer).is_err() {
-        return Ok(Answer::json(&about_datacenter(&own.datacenter), call.parameters.is_pretty)?.into_response());
+pub(super) async fn about(call: AgentRequestContext) -> Result<Response, HttpError> {
+    let (rights, own) = (call.permissions().await?, &call.edge.identity);
+    if RequiredPermission::AgentRead(&own.node).check(rights.accessor, &rights.authorizer).is_err() {
+        return Ok(ResponseBuilder::json(&datacenter_only(&own.datacenter), call.parameters.is_pretty)?.into_response());
     }
     let primary = call.edge.followed.bundle().map(|bundle| bundle.told.primary.to_string());
-    let config = AboutConfig {
+    let config = AgentSelfConfig {
         datacenter: own.datacenter.to_string(),
         primary_datacenter: primary.unwrap_or_default(),
         node_name: own.node.to_string(),
@@ -30,17 +30,17 @@ pub(super) async fn about(call: HostCall) -> Result<Response, HttpError> {
         version: VERSION,
     };
     let (address, datacenter) = (call.edge.address.to_string(), own.datacenter.as_str());
-    let member = AboutMember::new(&own.node, &address, "node", datacenter, MemberStatus::Alive);
-    let member = member.tagged("build", VERSION.to_owned());
+    let member = GossipMember::new(&own.node, &address, "node", datacenter, MemberStatus::Alive);
+    let member = member.with_tag("build", VERSION.to_owned());
     let servers = call.edge.followed.bundle().map_or(0, |bundle| bundle.told.servers.len());
     let consul = BTreeMap::from([("server", false.to_string()), ("known_servers", servers.to_string())]);
-    let about = About { config, member, stats: Stats::with([("consul", consul)]) };
-    Ok(Answer::json(&about, call.parameters.is_pretty)?.into_response())
+    let about = AgentSelf { config, member, stats: Stats::with([("consul", consul)]) };
+    Ok(ResponseBuilder::json(&about, call.parameters.is_pretty)?.into_response())
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Cache {
+struct AgentCacheStatus {
     node_name: String,
     datacenter: String,
     /// The server that the agent is connected to.
@@ -73,15 +73,15 @@ struct CachedLeaf {
 }
 
 /// `GET /v1/carrack/agent/cache`. Requires `agent:read` while the agent is serving.
-pub(super) async fn read(call: HostCall) -> Result<Response, HttpError> {
+pub(super) async fn read(call: AgentRequestContext) -> Result<Response, HttpError> {
     let edge = &call.edge;
     // An agent that is not serving cannot check tokens, but that is when operators need this route. It then responds
     // without a token check, and omits the leaves.
-    let not_serving = edge.followed.not_fresh().or_else(|| edge.too_stale());
+    let not_serving = edge.followed.stale_reason().or_else(|| edge.staleness_error());
     if not_serving.is_none() {
-        call.expect_agent_read().await?;
+        call.require_agent_read().await?;
     }
-    let (heard, bundle) = (edge.followed.heard(), edge.followed.bundle());
+    let (heard, bundle) = (edge.followed.last_contact(), edge.followed.bundle());
     let leaves =
         edge.leaves.list().into_iter().filter(|kept| call.parameters.covers_namespace(kept.service.namespace()));
     let leaves = leaves.map(|kept| CachedLeaf {
@@ -92,7 +92,7 @@ pub(super) async fn read(call: HostCall) -> Result<Response, HttpError> {
         renews_at: kept.renew_at.to_string(),
         failed_renewals: kept.failures,
     });
-    let cache = Cache {
+    let cache = AgentCacheStatus {
         node_name: edge.identity.node.to_string(),
         datacenter: edge.identity.datacenter.to_string(),
         server: heard.server,
@@ -105,5 +105,5 @@ pub(super) async fn read(call: HostCall) -> Result<Response, HttpError> {
         roots: bundle.map_or(0, |bundle| bundle.roots().len()),
         tokens: edge.followed.token_count(),
     };
-    Ok(Answer::json(&cache, call.parameters.is_pretty)?.into_response())
+    Ok(ResponseBuilder::json(&cache, call.parameters.is_pretty)?.into_response())
 }

@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use axum::http::Method;
 use carrack_daemon::{
-    agent::{server_connection::Link, state_cache::Followed},
+    agent::{server_connection::ServerLink, state_cache::StateCache},
     server::{
         federation::{
             forwarding::{ForwardedRequest, ForwardedResponse, response_from_wire, to_wire},
             wan::WAN_MESSAGE_BYTES_MAX,
         },
-        grpc_client::reason,
+        grpc_client::failure_reason,
     },
 };
 use carrack_proto::{
     agent::calls_client::CallsClient,
-    convert::agent::{call_to_wire, called_from_wire},
+    convert::agent::{call_response_from_wire, call_to_wire},
 };
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -24,18 +24,18 @@ use crate::http::error::{HttpError, RETRY_AFTER};
 
 /// How long a request waits while the agent has no server connection. It is long enough for a failover to another
 /// server.
-const REACHED_WITHIN: Duration = Duration::from_secs(3);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Sends `request` to the agent's current server, and returns the response. Times out after `duration`.
-pub(crate) async fn call(
-    link: &Link,
-    followed: &Followed,
+pub(crate) async fn send_to_server(
+    link: &ServerLink,
+    followed: &StateCache,
     request: ForwardedRequest,
     duration: Duration,
 ) -> Result<ForwardedResponse, HttpError> {
     let is_write = request.method != Method::GET;
-    let channel = link.channel(REACHED_WITHIN).await.ok_or_else(|| {
-        let trouble = followed.heard().trouble.unwrap_or_else(|| "no server has been contacted yet".into());
+    let channel = link.channel(CONNECTION_TIMEOUT).await.ok_or_else(|| {
+        let trouble = followed.last_contact().trouble.unwrap_or_else(|| "no server has been contacted yet".into());
         HttpError::NoServerReachable(trouble)
     })?;
     let client = CallsClient::new(channel).max_decoding_message_size(WAN_MESSAGE_BYTES_MAX);
@@ -52,9 +52,9 @@ pub(crate) async fn call(
         ),
         Code::ResourceExhausted => HttpError::RateLimited { retry_after: RETRY_AFTER },
         Code::InvalidArgument | Code::OutOfRange => HttpError::BadRequest(status.message().into()),
-        _ if is_write => HttpError::OutcomeUnknown(reason(&status)),
-        _ => HttpError::Unavailable(reason(&status)),
+        _ if is_write => HttpError::OutcomeUnknown(failure_reason(&status)),
+        _ => HttpError::Unavailable(failure_reason(&status)),
     })?;
-    let answered = called_from_wire(&answer).and_then(response_from_wire);
+    let answered = call_response_from_wire(&answer).and_then(response_from_wire);
     answered.map_err(|error| HttpError::Internal(format!("the server's response cannot be read: {error}")))
 }

@@ -8,53 +8,53 @@ use axum::{
     response::Response,
 };
 
-use super::{HostEdge, forwarded_request::call};
+use super::{AgentApiState, forwarded_request::send_to_server};
 use crate::http::{
-    error::{HttpError, Unread},
+    error::{HttpError, UnreadBody},
     forwarding::{
-        outbound::{Passage, answered_within, response},
-        permits::Forwarding,
+        outbound::{ForwardableRequest, forward_timeout, response},
+        permits::ForwardingLimits,
     },
     request::{
         body,
-        dns_rebinding::{is_loopback, refuse_foreign_name, refuse_web_pages},
+        dns_rebinding::{is_loopback, refuse_unknown_host, refuse_web_pages},
         parameters::Parameters,
     },
-    routes::is_vaults,
+    routes::is_vault_path,
     vault::read_token,
 };
 
 /// Returns the limits on concurrent forwarded requests: 128 blocking queries, 64 other requests, and 32 requests of
 /// either kind without a token. The agent's connection allows 256 streams, and leaf requests use it too.
-pub const fn at_once() -> Forwarding {
-    Forwarding::of(128, 64, 32)
+pub const fn concurrency_limits() -> ForwardingLimits {
+    ForwardingLimits::new(128, 64, 32)
 }
 
 /// Forwards a request to the agent's current server.
-pub(super) async fn ask(edge: Arc<HostEdge>, request: Request) -> Result<Response, HttpError> {
-    let unread = Unread::of(&request);
-    let parameters = enter(&edge, &request).map_err(|error| error.before_body(&unread))?;
-    let _places = edge.forwarding.places(&parameters).map_err(|error| error.before_body(&unread))?;
+pub(super) async fn forward(edge: Arc<AgentApiState>, request: Request) -> Result<Response, HttpError> {
+    let unread = UnreadBody::for_request(&request);
+    let parameters = check_request_head(&edge, &request).map_err(|error| error.before_body(&unread))?;
+    let _places = edge.forwarding.try_acquire(&parameters).map_err(|error| error.before_body(&unread))?;
     let (parts, body) = request.into_parts();
     let body = body::read(body, &parts.headers, body::CONFIG_ENTRY_BODY_BYTES_MAX).await;
     let body = body.map_err(|error| error.before_body(&unread))?;
-    let request = Passage::new(parts, body).to_server(&parameters)?;
-    let answered = call(&edge.link, &edge.followed, request, answered_within(&parameters)).await?;
+    let request = ForwardableRequest::new(parts, body).to_server(&parameters)?;
+    let answered = send_to_server(&edge.link, &edge.followed, request, forward_timeout(&parameters)).await?;
     Ok(response(answered))
 }
 
-fn enter(edge: &HostEdge, request: &Request) -> Result<Parameters, HttpError> {
+fn check_request_head(edge: &AgentApiState, request: &Request) -> Result<Parameters, HttpError> {
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(peer)| *peer);
     if !peer.is_some_and(is_loopback) {
         return Err(HttpError::PermissionDenied("an agent serves only clients on its own machine".into()));
     }
     refuse_web_pages(request.method(), request.headers())?;
     let mut parameters = Parameters::read(request.uri(), request.headers(), edge.identity.datacenter.as_str())?;
-    if is_vaults(request.uri().path()) {
+    if is_vault_path(request.uri().path()) {
         read_token(&mut parameters, request.headers())?;
     }
     if parameters.secret.is_none() {
-        refuse_foreign_name(request.uri(), request.headers(), edge.identity.node.as_str(), &edge.http_names)?;
+        refuse_unknown_host(request.uri(), request.headers(), edge.identity.node.as_str(), &edge.http_names)?;
     }
     Ok(parameters)
 }

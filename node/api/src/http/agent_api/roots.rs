@@ -3,15 +3,15 @@
 use axum::response::Response;
 use tokio::time::{Instant, timeout_at};
 
-use super::HostCall;
+use super::AgentRequestContext;
 use crate::http::{ca::roots::AgentBundle, error::HttpError};
 
 /// `GET /v1/agent/connect/ca/roots`, `GET /v1/connect/ca/roots`
-pub(super) async fn read(call: HostCall) -> Result<Response, HttpError> {
-    let deadline = Instant::now() + call.wait();
+pub(super) async fn read(call: AgentRequestContext) -> Result<Response, HttpError> {
+    let deadline = Instant::now() + call.wait_time();
     let mut bundles = call.edge.followed.bundles();
     loop {
-        call.fresh()?;
+        call.check_fresh()?;
         let held = bundles.borrow_and_update().clone();
         let held = held.ok_or_else(|| HttpError::Unavailable("no server has sent the bundle yet".into()))?;
         let bundle = AgentBundle {
@@ -21,7 +21,7 @@ pub(super) async fn read(call: HostCall) -> Result<Response, HttpError> {
             index: held.revision.0,
             freshness: call.freshness(),
         };
-        if let Some(answer) = bundle.answer(&call.parameters, Instant::now() >= deadline)? {
+        if let Some(answer) = bundle.respond(&call.parameters, Instant::now() >= deadline)? {
             return Ok(answer);
         }
         // The next iteration handles both a new bundle and the timeout.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The list of CA roots in Consul's JSON format.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Roots {
+pub struct RootsResponse {
     #[serde(rename = "ActiveRootID")]
     pub active_root_id: String,
     pub trust_domain: String,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// The response to `GET /v1/carrack/federation`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Federation {
+pub struct FederationResponse {
     /// The responding datacenter.
     pub datacenter: String,
     /// The name of the primary datacenter.

@@ -7,7 +7,7 @@ use super::federation::SecondaryEntry;
 /// The response to `GET /v1/carrack/status`.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Status {
+pub struct StatusResponse {
     pub datacenter: String,
     pub trust_domain: String,
     #[serde(default)]
@@ -21,7 +21,7 @@ pub struct Status {
     /// The server's Raft term.
     pub term: u64,
     /// The current leader, as known to the server.
-    pub leader: Option<Leader>,
+    pub leader: Option<LeaderEntry>,
     /// The last index in the server's Raft log.
     #[serde(default)]
     pub last_log_index: u64,
@@ -79,7 +79,7 @@ pub struct Status {
 /// The id and name of the Raft leader.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Leader {
+pub struct LeaderEntry {
     pub node_id: u64,
     pub node_name: String,
 }
@@ -91,13 +91,13 @@ pub struct BundleStatus {
     /// The revision of the newest trust bundle.
     pub revision: u64,
     /// Each server's report on its agents.
-    pub servers: Vec<Acknowledgement>,
+    pub servers: Vec<BundleAcknowledgementEntry>,
 }
 
 /// One server's report of which trust bundle its agents have.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub struct Acknowledgement {
+pub struct BundleAcknowledgementEntry {
     pub node_name: String,
     /// The newest bundle revision that all of the server's agents have received.
     pub acknowledged: Option<u64>,

@@ -7,24 +7,24 @@ use carrack_authority::{
     federation::Datacenter,
     id::{KeyId, NodeId},
     levels::COMPROMISE,
-    plan::compromise::{Response as Next, Waits, respond},
-    redacted::Given,
+    plan::compromise::{CompromiseBlocker, CompromiseStep as Next, respond},
+    redacted::Redacted,
     root::Ca,
     rotation::{RETIRED_MAX, RotationCause, RotationEnd},
     spiffe::Name,
     x509::CertificateFacts,
 };
 use carrack_base::{json_fields::Fields, log};
-use carrack_daemon::leader::compromise::leading_away;
-use carrack_raft::error_chain::chain_of;
+use carrack_daemon::leader::compromise::compromise_rotation;
+use carrack_raft::error_chain::format_chain;
 use serde::Serialize;
 
-use crate::http::{error::HttpError, request::context::Call};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// The response to a server revocation.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Revoked {
+struct ServerRevocationResponse {
     #[serde(rename = "NodeID")]
     node: u64,
     /// The issuers that this request revoked. They can no longer sign, and their leaves are rejected.
@@ -43,32 +43,32 @@ struct Revoked {
 ///
 /// The server's issuers are revoked immediately. A server of the primary also had the root key, so once it is removed,
 /// a rotation without cross-signing replaces the root.
-pub(crate) async fn revoke_server(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the server revocation request", &call.body)?;
-    let datacenter = fields.some_text("Datacenter")?;
-    let (node, name) = (fields.index("NodeID")?, fields.some_text("NodeName")?);
+pub(crate) async fn revoke_server(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the server revocation request", &call.body)?;
+    let datacenter = fields.non_empty_text("Datacenter")?;
+    let (node, name) = (fields.index("NodeID")?, fields.non_empty_text("NodeName")?);
     let reason = fields.text("Reason")?.unwrap_or_default();
     fields.finish()?;
     let view = call.committed_view().await?;
     let state = view.state();
-    state.only_in_primary("the revocation status of a server's issuers")?;
+    state.require_primary("the revocation status of a server's issuers")?;
     let other = datacenter.as_deref().filter(|it| state.cluster().is_none_or(|own| own.datacenter.as_str() != *it));
     let named = match (other, name.as_deref()) {
-        (Some(other), Some(name)) => remote_id_of(&call, state, find_datacenter(state, other)?, name),
-        (None, Some(name)) => id_of(state, name),
+        (Some(other), Some(name)) => find_remote_server(&call, state, find_datacenter(state, other)?, name),
+        (None, Some(name)) => find_local_server(state, name),
         (_, None) => None,
     };
     let node = node.map(NodeId).or(named).ok_or_else(|| match &name {
         Some(name) => HttpError::NotFound(format!(
             "there is no server `{}` in {}: run `carrack members list` there to see the names; for a removed server, give its id",
-            Given::new(name),
-            other.map_or_else(|| "this datacenter".into(), |other| format!("datacenter {}", Given::new(other)))
+            Redacted::new(name),
+            other.map_or_else(|| "this datacenter".into(), |other| format!("datacenter {}", Redacted::new(other)))
         )),
         None => HttpError::BadRequest(
             "NodeID is missing: run `carrack members list` in the server's datacenter to see it".into(),
         ),
     })?;
-    let server = Server::find(state, datacenter.as_deref(), node)?;
+    let server = RevocationTarget::find(state, datacenter.as_deref(), node)?;
     let is_left = |id: &KeyId| state.revoked_issuers().find(id).is_none();
     let (is_recorded, its_datacenter) = (state.supports(COMPROMISE), server.datacenter(state)?);
     if is_recorded {
@@ -88,12 +88,12 @@ pub(crate) async fn revoke_server(call: Call) -> Result<Response, HttpError> {
     let is_member = server.is_member(state);
     let is_exposed = state.roots(Ca::Mesh).active().is_some_and(|root| state.is_exposed(root, &its_datacenter, node));
     let rotation = match is_exposed && !is_member {
-        true => match begin_rotation(&call, state).await {
+        true => match start_compromise_rotation(&call, state).await {
             Ok(rotation) => Some(rotation),
             // The leader starts the rotation as soon as it can, or has already started it.
             Err(error) if is_recorded => {
                 log::info!("cannot start the rotation for a compromised server now: {error}");
-                begun_since(state, call.committed_view().await?.state())
+                rotation_started_since(state, call.committed_view().await?.state())
             }
             Err(error) => return Err(error),
         },
@@ -102,13 +102,13 @@ pub(crate) async fn revoke_server(call: Call) -> Result<Response, HttpError> {
     let issuers = issuers.iter().map(KeyId::to_string).collect();
     let now = call.edge.context.replica.state();
     let recorded = now.state.compromised_servers().find(|it| it.node == node && it.datacenter == its_datacenter);
-    let waits = recorded.and_then(|recorded| waits(&now.state, recorded)).into_iter().collect();
-    Ok(call.json(&Revoked { node: node.0, issuers, is_member, rotation, waits })?.into_response())
+    let waits = recorded.and_then(|recorded| describe_compromise_wait(&now.state, recorded)).into_iter().collect();
+    Ok(call.json(&ServerRevocationResponse { node: node.0, issuers, is_member, rotation, waits })?.into_response())
 }
 
 /// Returns the id of the server with this name in this datacenter. If no member has the name, returns the most recently
 /// added of the removed servers that had it.
-fn id_of(state: &State, name: &str) -> Option<NodeId> {
+fn find_local_server(state: &State, name: &str) -> Option<NodeId> {
     let member = state.members().find(|member| member.name.as_str() == name).map(|member| member.node);
     let removed = state.removed_members().filter(|removed| removed.name.as_str() == name).map(|removed| removed.node);
     member.or_else(|| removed.max())
@@ -116,7 +116,7 @@ fn id_of(state: &State, name: &str) -> Option<NodeId> {
 
 /// Returns the id of the server with this name in another datacenter. Without a current report from that datacenter,
 /// the name is looked up in the issuers that were signed for its servers.
-fn remote_id_of(call: &Call, state: &State, datacenter: &Datacenter, name: &str) -> Option<NodeId> {
+fn find_remote_server(call: &RequestContext, state: &State, datacenter: &Datacenter, name: &str) -> Option<NodeId> {
     let report = call.edge.context.reports().current(datacenter, call.now());
     let member = report.into_iter().flat_map(|report| report.servers).find(|server| server.node_name == name);
     member.map(|server| NodeId(server.node_id)).or_else(|| {
@@ -133,23 +133,23 @@ fn remote_id_of(call: &Call, state: &State, datacenter: &Datacenter, name: &str)
 
 fn find_datacenter<'a>(state: &'a State, name: &str) -> Result<&'a Datacenter, HttpError> {
     state.datacenters().find(|other| other.name.as_str() == name).map(|other| &**other).ok_or_else(|| {
-        HttpError::NotFound(format!("there is no datacenter `{}`: see `carrack federation list`", Given::new(name)))
+        HttpError::NotFound(format!("there is no datacenter `{}`: see `carrack federation list`", Redacted::new(name)))
     })
 }
 
 /// Starts a rotation away from the root whose key the server may have had, and returns its id. Reuses a running
 /// rotation that was started for a compromise.
-async fn begin_rotation(call: &Call, state: &State) -> Result<u64, HttpError> {
+async fn start_compromise_rotation(call: &RequestContext, state: &State) -> Result<u64, HttpError> {
     if let Some(rotation) = state.rotation().filter(|rotation| rotation.cause == RotationCause::Compromise) {
         return Ok(rotation.id.0);
     }
-    let command = leading_away(state).map_err(|error| HttpError::Unavailable(chain_of(&*error)))?;
+    let command = compromise_rotation(state).map_err(|error| HttpError::Unavailable(format_chain(&*error)))?;
     Ok(call.propose(command).await?.index)
 }
 
 /// Returns the id of the compromise rotation that replaces the root that was active in `before`. The rotation may
 /// already have finished.
-fn begun_since(before: &State, now: &State) -> Option<u64> {
+fn rotation_started_since(before: &State, now: &State) -> Option<u64> {
     let former = before.roots(Ca::Mesh).active()?.made.id;
     let last = now.last_rotation().filter(|last| last.end == RotationEnd::Finished).map(|last| &last.rotation);
     let mut rotations = now.rotation().map(|rotation| &**rotation).into_iter().chain(last);
@@ -157,7 +157,7 @@ fn begun_since(before: &State, now: &State) -> Option<u64> {
 }
 
 /// Describes what the response to a compromised server is waiting for. Returns `None` if the response is complete.
-pub(crate) fn waits(state: &State, server: &CompromisedServer) -> Option<String> {
+pub(crate) fn describe_compromise_wait(state: &State, server: &CompromisedServer) -> Option<String> {
     let waits = match respond(state, server) {
         Next::Wait(waits) => waits,
         Next::Close => return None,
@@ -165,37 +165,38 @@ pub(crate) fn waits(state: &State, server: &CompromisedServer) -> Option<String>
     };
     let node = server.node;
     Some(match waits {
-        Waits::Removal => "the server has not been removed yet: run `carrack status` on the leader to see why".into(),
-        Waits::RemovalElsewhere(datacenter) => {
+        CompromiseBlocker::Removal => "the server has not been removed yet: run `carrack status` on the leader to see why".into(),
+        CompromiseBlocker::RemovalElsewhere(datacenter) => {
             format!("the server is still a member of {datacenter}: run `carrack members remove {node}` in that datacenter")
         }
-        Waits::OwnRotation(id) => format!("rotation {id} is moving to a root whose key the server never had"),
-        Waits::Rotation(id) => format!(
+        CompromiseBlocker::OwnRotation(id) => format!("rotation {id} is moving to a root whose key the server never had"),
+        CompromiseBlocker::Rotation(id) => format!(
             "rotation {id} is in progress, and must end before the rotation to a safe root can start: run `carrack ca resume` if it is paused, or cancel it with `carrack ca rollback {id}`"
         ),
-        Waits::Clocks => {
+        CompromiseBlocker::Clocks => {
             "cluster time has jumped forward by more than a day: run `carrack clock status` to check whether it is wrong"
                 .into()
         }
-        Waits::Halt => "issuing is halted: the root will be rotated after `carrack ca unhalt`".into(),
-        Waits::Room => format!(
+        CompromiseBlocker::Halt => "issuing is halted: the root will be rotated after `carrack ca unhalt`".into(),
+        CompromiseBlocker::BundleFull => format!(
             "there is no room for a new root: the bundle has {RETIRED_MAX} retired roots, and each still has certificates in use. Remove one with `carrack ca revoke --root ID --force`; its certificates are then rejected until they are renewed"
         ),
     })
 }
 
 /// The server to revoke, which belongs to this or another datacenter.
-enum Server {
+enum RevocationTarget {
     Own(NodeId),
     Other(Name, NodeId),
 }
 
-impl Server {
+impl RevocationTarget {
     fn datacenter(&self, state: &State) -> Result<Name, HttpError> {
         match self {
             Self::Own(_) => {
                 let cluster = state.cluster();
-                let cluster = cluster.ok_or_else(|| HttpError::Unavailable("this datacenter is not initialized yet".into()))?;
+                let cluster =
+                    cluster.ok_or_else(|| HttpError::Unavailable("this datacenter is not initialized yet".into()))?;
                 Ok(cluster.datacenter.clone())
             }
             Self::Other(datacenter, _) => Ok(datacenter.clone()),
@@ -214,14 +215,15 @@ impl Server {
             return if is_known { Ok(Self::Own(node)) } else { Err(unknown()) };
         };
         let name = find_datacenter(state, datacenter)?.name.clone();
-        let is_known = state.has_told_of(&name, node) || state.servers_of(&name).is_some_and(|it| it.is_removed(node));
+        let is_known =
+            state.has_reported_server(&name, node) || state.servers_of(&name).is_some_and(|it| it.is_removed(node));
         if is_known { Ok(Self::Other(name, node)) } else { Err(unknown()) }
     }
 
     fn is_member(&self, state: &State) -> bool {
         match self {
             Self::Own(node) => state.member(*node).is_some(),
-            Self::Other(datacenter, node) => state.has_told_of(datacenter, *node),
+            Self::Other(datacenter, node) => state.has_reported_server(datacenter, *node),
         }
     }
 

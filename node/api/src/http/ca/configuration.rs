@@ -17,8 +17,8 @@ use carrack_authority::{
     key::KeyKind,
     levels::WRITTEN_CONFIG,
     root::{Ca, NewRoot, Root, RootPhase},
-    rotation::{ACK_TIMEOUT, RotationCause, RotationRequest, WantedRoot},
-    time::span,
+    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    time::format_go_duration,
     x509::{
         CertificateFacts,
         supplied::{SuppliedError, is_same_root},
@@ -26,25 +26,27 @@ use carrack_authority::{
 };
 use carrack_base::log;
 use carrack_integrations::provider::{ProviderError, RootRequest, SuppliedRoot, SuppliedRootError, external::Settings};
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 pub(crate) use self::{
-    external_provider::{Chosen, read_settings},
-    update::passed_on,
+    external_provider::{ProviderChoice, read_settings},
+    update::forwardable_body,
 };
 use self::{
-    external_provider::{configured, shown},
-    update::{Key, Wanted},
+    external_provider::{configured_provider, public_settings},
+    update::{CaConfigUpdate, KeyKindChange},
 };
-use super::rotation::{active, involves_external_provider, is_bridged, is_requested, signs_bridge};
+use super::rotation::{
+    active_root, involves_external_provider, probe_cross_signing, provider_accepts_next_root, will_cross_sign,
+};
 use crate::http::{
     error::HttpError,
-    request::context::{Call, View},
-    response::Answer,
+    request::context::{RequestContext, StateView},
+    response::ResponseBuilder,
 };
 
 /// Consul's name for the built-in provider, whose root key the servers hold. carrack's own name, `builtin`, is also
@@ -59,24 +61,24 @@ const AWS: &str = "aws-pca";
 const HSM: &str = "pkcs11";
 
 /// The field that allows a rotation without cross-signing.
-const FLAG: &str = "ForceWithoutCrossSigning";
+const WITHOUT_CROSS_SIGNING_FIELD: &str = "ForceWithoutCrossSigning";
 
 /// How long a request waits for a rotation to activate its root.
-const ACTIVATED_WITHIN: Duration = Duration::from_secs(30);
+const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time limit of the whole request, including log reads and writes. Another datacenter may have forwarded the
 /// request and be waiting for it.
-const ANSWERED_WITHIN: Duration = Duration::from_secs(36);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(36);
 
 /// The CA configuration in Consul's JSON format.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Configuration {
+struct CaConfigResponse {
     provider: String,
     /// The configuration exactly as it was last written, if that is stored and still current. Terraform compares it
     /// with what it wrote.
     config: Value,
     /// The effective configuration, with every field.
-    effective: Keys,
+    effective: EffectiveCaConfig,
     state: Option<()>,
     force_without_cross_signing: bool,
     create_index: u64,
@@ -84,7 +86,7 @@ struct Configuration {
 }
 
 #[derive(Debug, Serialize)]
-struct Keys {
+struct EffectiveCaConfig {
     #[serde(rename = "CSRMaxConcurrent")]
     csr_max_concurrent: u32,
     #[serde(rename = "CSRMaxPerSecond")]
@@ -109,7 +111,7 @@ struct Keys {
 /// The effect that a configuration change would have.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Plan {
+struct CaConfigPlan {
     /// Whether the change starts a rotation.
     rotates: bool,
     /// Whether the active root would cross-sign the next one.
@@ -119,46 +121,46 @@ struct Plan {
 }
 
 /// `GET /v1/connect/ca/configuration`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
-    let read = |view: &View| {
-        let provider = configured(view.state());
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
+    let read = |view: &StateView| {
+        let provider = configured_provider(view.state());
         // A server that has just joined cannot decrypt the provider settings yet, so it returns only the other fields.
-        let settings = provider.and_then(|provider| call.edge.context.providers.outside().settings(provider).ok());
-        shape(view.state(), settings.as_ref())
+        let settings = provider.and_then(|provider| call.edge.context.providers.external().settings(provider).ok());
+        config_response(view.state(), settings.as_ref())
     };
     call.read(WatchKey::CaConfig, read).await
 }
 
 /// `PUT /v1/connect/ca/configuration`
-pub(crate) async fn write(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn write(call: RequestContext) -> Result<Response, HttpError> {
     let began = Instant::now();
-    let wanted = Wanted::read(&call.body)?;
+    let wanted = CaConfigUpdate::read(&call.body)?;
     let view = call.committed_view().await?;
     check_index_is_of_primary(&wanted, view.state())?;
-    view.state().only_in_primary("the CA configuration")?;
+    view.state().require_primary("the CA configuration")?;
     let stored = view.state().ca_config();
     wanted.config.validate().map_err(|error| HttpError::BadRequest(error.to_string()))?;
     let chosen = match &wanted.outside {
         Some(settings) => {
             let request = next_root(&call, view.state(), &wanted)?;
-            Chosen::outside(&call, view.state(), request, settings).await?
+            ProviderChoice::external(&call, view.state(), request, settings).await?
         }
-        None => Chosen::builtin(view.state()),
+        None => ProviderChoice::builtin(view.state()),
     };
     let supplied = wanted.supplied.as_ref().map(|supplied| import(&call, view.state(), &wanted, supplied));
     let supplied = supplied.transpose()?;
     let key = match &supplied {
         None => wanted.key(stored.config.key_kind)?,
-        Some(supplied) => wanted.key_beside(stored.config.key_kind, supplied.key_kind())?,
+        Some(supplied) => wanted.key_for_supplied(stored.config.key_kind, supplied.key_kind())?,
     };
     let config = wanted.config_with(key.kind());
     let root = match (supplied, key) {
-        (Some(Imported::New(made)), _) => Some(WantedRoot::Supplied(made)),
+        (Some(ImportedRoot::New(made)), _) => Some(RootSource::Supplied(made)),
         (None, key) if let Some(provider) = chosen.moves_to.clone() => {
-            Some(WantedRoot::Made { provider, key_kind: key.kind() })
+            Some(RootSource::Generated { provider, key_kind: key.kind() })
         }
-        (None, Key::Other(key_kind)) => Some(made_by_provider(&call, view.state(), key_kind)?),
-        (Some(Imported::Active(_) | Imported::UnderWay(_)) | None, _) => None,
+        (None, KeyKindChange::Other(key_kind)) => Some(provider_generated_root(&call, view.state(), key_kind)?),
+        (Some(ImportedRoot::Active(_) | ImportedRoot::Prepared(_)) | None, _) => None,
     };
     let mut rotation = root.map(|root| rotation_to(&call, view.state(), root, &wanted)).transpose()?.map(Box::new);
     let is_plan = call.parameters.flag("plan")?;
@@ -168,13 +170,14 @@ pub(crate) async fn write(call: Call) -> Result<Response, HttpError> {
     if let Some(rotation) = rotation.as_mut().filter(|_| is_plan || is_external || chosen.moves_to.is_some()) {
         // Check first, so that a rejected rotation does not leave an unused provider record behind.
         view.state().check_may_rotate()?;
-        rotation.is_bridged =
-            rotation.is_bridged && signs_bridge(&call, view.state(), wanted.without_cross_signing, FLAG).await?;
+        rotation.is_bridged = rotation.is_bridged
+            && probe_cross_signing(&call, view.state(), wanted.without_cross_signing, WITHOUT_CROSS_SIGNING_FIELD)
+                .await?;
     }
     let rotation_period = wanted.rotation_period.unwrap_or(view.state().rotation_period());
     if is_plan {
         let (rotates, bridged) = (rotation.is_some(), rotation.as_ref().is_some_and(|rotation| rotation.is_bridged));
-        return Ok(call.json(&Plan { rotates, bridged, next_root: chosen.next_root })?.into_response());
+        return Ok(call.json(&CaConfigPlan { rotates, bridged, next_root: chosen.next_root })?.into_response());
     }
     if let Some((expected, provider)) = chosen.record {
         log::warn!(
@@ -183,15 +186,15 @@ pub(crate) async fn write(call: Call) -> Result<Response, HttpError> {
             accessor = view.caller.accessor().map(log::display),
             "an operator is writing the settings of a CA provider"
         );
-        call.propose(Command::PutOutsideProvider { expected, provider }).await?;
+        call.propose(Command::PutExternalProvider { expected, provider }).await?;
     }
     let is_same = config == stored.config && rotation_period == view.state().rotation_period();
     if is_same && rotation.is_none() {
-        describe(&call, stored.modified, &wanted).await;
-        return match under_way(view.state()) {
+        store_written_config(&call, stored.modified, &wanted).await;
+        return match pending_config_rotation(view.state()) {
             // This repeats an earlier request whose client missed the response, so wait for the same rotation.
-            Some(id) => activated(&call, id, began).await,
-            None => Ok(Answer::empty().into_response()),
+            Some(id) => respond_after_activation(&call, id, began).await,
+            None => Ok(ResponseBuilder::empty().into_response()),
         };
     }
     let read = call.parameters.number("cas")?.or(wanted.modify_index);
@@ -203,16 +206,16 @@ pub(crate) async fn write(call: Call) -> Result<Response, HttpError> {
         "an operator is changing the CA configuration"
     );
     let proposed = call.propose(Command::SetCaConfig { expected, config, rotation_period, rotation }).await?;
-    describe(&call, Revision(proposed.index), &wanted).await;
+    store_written_config(&call, Revision(proposed.index), &wanted).await;
     if !rotates {
-        return Ok(Answer::empty().into_response());
+        return Ok(ResponseBuilder::empty().into_response());
     }
-    activated(&call, Revision(proposed.index), began).await
+    respond_after_activation(&call, Revision(proposed.index), began).await
 }
 
 /// Stores the configuration as the client wrote it, for later reads. This is best effort, because the configuration is
 /// effective without it.
-async fn describe(call: &Call, expected: Revision, wanted: &Wanted) {
+async fn store_written_config(call: &RequestContext, expected: Revision, wanted: &CaConfigUpdate) {
     let applied = call.edge.context.replica.state();
     if !applied.state.supports(WRITTEN_CONFIG) || applied.state.written_ca_config() == Some(&wanted.keys) {
         return;
@@ -224,8 +227,9 @@ async fn describe(call: &Call, expected: Revision, wanted: &Wanted) {
 }
 
 /// Returns the request for the root that the new configuration would need if it causes a rotation.
-fn next_root(call: &Call, state: &State, wanted: &Wanted) -> Result<RootRequest, HttpError> {
-    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not initialized yet".into()))?;
+fn next_root(call: &RequestContext, state: &State, wanted: &CaConfigUpdate) -> Result<RootRequest, HttpError> {
+    let cluster =
+        state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not initialized yet".into()))?;
     Ok(RootRequest {
         key_kind: wanted.key(state.ca_config().config.key_kind)?.kind(),
         ttl: wanted.config.root_ttl,
@@ -236,45 +240,46 @@ fn next_root(call: &Call, state: &State, wanted: &Wanted) -> Result<RootRequest,
 
 /// Returns the id of the rotation that an earlier configuration change started, unless it has already activated its
 /// root.
-fn under_way(state: &State) -> Option<Revision> {
+fn pending_config_rotation(state: &State) -> Option<Revision> {
     let rotation = state.rotation()?;
     let is_of_configuration = rotation.cause == RotationCause::Configuration && rotation.activated_at.is_none();
     is_of_configuration.then_some(rotation.id)
 }
 
 /// Waits until the rotation has activated its root, or for as long as clients wait, and returns the response.
-async fn activated(call: &Call, id: Revision, began: Instant) -> Result<Response, HttpError> {
-    let deadline = (Instant::now() + ACTIVATED_WITHIN).min(began + ANSWERED_WITHIN);
+async fn respond_after_activation(call: &RequestContext, id: Revision, began: Instant) -> Result<Response, HttpError> {
+    let deadline = (Instant::now() + ACTIVATION_TIMEOUT).min(began + RESPONSE_TIMEOUT);
     wait_for_activation(call, id, deadline).await?;
-    Ok(Answer::empty().with_rotation(id.0).into_response())
+    Ok(ResponseBuilder::empty().with_rotation(id.0).into_response())
 }
 
 /// A root that the operator supplied, classified against the trust bundle.
-enum Imported {
+enum ImportedRoot {
     /// The root is already active.
     Active(KeyKind),
     /// The running rotation will activate this root.
-    UnderWay(KeyKind),
+    Prepared(KeyKind),
     /// The root is new.
     New(Box<NewRoot>),
 }
 
-impl Imported {
+impl ImportedRoot {
     fn key_kind(&self) -> KeyKind {
         match self {
-            Self::Active(kind) | Self::UnderWay(kind) => *kind,
+            Self::Active(kind) | Self::Prepared(kind) => *kind,
             Self::New(made) => made.key_kind,
         }
     }
 }
 
 fn import(
-    call: &Call,
+    call: &RequestContext,
     state: &State,
-    wanted: &Wanted,
+    wanted: &CaConfigUpdate,
     (private_key, root_cert): &(Zeroizing<String>, String),
-) -> Result<Imported, HttpError> {
-    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not initialized yet".into()))?;
+) -> Result<ImportedRoot, HttpError> {
+    let cluster =
+        state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not initialized yet".into()))?;
     let supplied = SuppliedRoot {
         private_key: private_key.clone(),
         root_cert: root_cert.clone(),
@@ -287,17 +292,17 @@ fn import(
     match call.edge.context.builtin.import_root(&supplied, &request) {
         Ok(made) => {
             check_supplied_root(state, &made)?;
-            Ok(Imported::New(Box::new(made)))
+            Ok(ImportedRoot::New(Box::new(made)))
         }
-        Err(ProviderError::Supplied(refused)) => match in_bundle(&refused, root_cert, state) {
-            Some(root) if root.phase == RootPhase::Active => active_again(state, root),
-            Some(root) if root.phase == RootPhase::Prepared => Ok(Imported::UnderWay(root.made.key_kind)),
+        Err(ProviderError::Supplied(refused)) => match same_root_in_bundle(&refused, root_cert, state) {
+            Some(root) if root.phase == RootPhase::Active => reimport_active_root(state, root),
+            Some(root) if root.phase == RootPhase::Prepared => Ok(ImportedRoot::Prepared(root.made.key_kind)),
             Some(_) => Err(HttpError::Conflict(format!(
                 "{refused}; this root is retired and still draining: `carrack ca rollback` reactivates the previous root, and any older root can be imported again after it has left the bundle"
             ))),
             None => Err(HttpError::BadRequest(refused.to_string())),
         },
-        Err(error) => Err(HttpError::Unavailable(chain_of(&error))),
+        Err(error) => Err(HttpError::Unavailable(format_chain(&error))),
     }
 }
 
@@ -312,35 +317,42 @@ pub(crate) fn check_supplied_root(state: &State, root: &NewRoot) -> Result<(), H
 
 /// Returns the root in the bundle if the supplied root was rejected only because it is that same root. Consul clients
 /// routinely write the same configuration file again.
-fn in_bundle<'a>(refused: &SuppliedRootError, root_cert: &str, state: &'a State) -> Option<&'a Root> {
-    let SuppliedRootError::Certificates(SuppliedError::AlreadyHere { other, .. }) = refused else { return None };
+fn same_root_in_bundle<'a>(refused: &SuppliedRootError, root_cert: &str, state: &'a State) -> Option<&'a Root> {
+    let SuppliedRootError::Certificates(SuppliedError::ConflictsWithBundle { other, .. }) = refused else {
+        return None;
+    };
     let root = state.roots(Ca::Mesh).find(other)?;
     (root_cert.trim().is_empty() || is_same_root(root_cert, &root.made, state.now())).then_some(root)
 }
 
 /// Handles an import of the already active root. This is a no-op, or an error if a rotation is replacing that root.
-fn active_again(state: &State, root: &Root) -> Result<Imported, HttpError> {
+fn reimport_active_root(state: &State, root: &Root) -> Result<ImportedRoot, HttpError> {
     match state.rotation() {
         Some(rotation) if rotation.former == root.made.id => Err(HttpError::Conflict(format!(
             "this root is already active, but rotation {} is replacing it: cancel the rotation with `carrack ca rollback`",
             rotation.id
         ))),
-        _ => Ok(Imported::Active(root.made.key_kind)),
+        _ => Ok(ImportedRoot::Active(root.made.key_kind)),
     }
 }
 
-fn made_by_provider(call: &Call, state: &State, key_kind: KeyKind) -> Result<WantedRoot, HttpError> {
-    let provider = active(state)?.made.provider.clone();
-    call.edge.context.providers.named(state, &provider).map_err(|error| HttpError::Unavailable(error.to_string()))?;
-    Ok(WantedRoot::Made { provider, key_kind })
+fn provider_generated_root(call: &RequestContext, state: &State, key_kind: KeyKind) -> Result<RootSource, HttpError> {
+    let provider = active_root(state)?.made.provider.clone();
+    call.edge.context.providers.by_name(state, &provider).map_err(|error| HttpError::Unavailable(error.to_string()))?;
+    Ok(RootSource::Generated { provider, key_kind })
 }
 
-fn rotation_to(call: &Call, state: &State, root: WantedRoot, wanted: &Wanted) -> Result<RotationRequest, HttpError> {
-    let (active, providers) = (active(state)?, &call.edge.context.providers);
+fn rotation_to(
+    call: &RequestContext,
+    state: &State,
+    root: RootSource,
+    wanted: &CaConfigUpdate,
+) -> Result<RotationRequest, HttpError> {
+    let (active, providers) = (active_root(state)?, &call.edge.context.providers);
     let may_be_without = wanted.without_cross_signing;
     let times = (call.now(), wanted.config.leaf_ttl);
-    let is_bridged = is_bridged(state, active, providers, times, may_be_without, FLAG)?
-        && is_requested(state, active, &root, providers, may_be_without, FLAG)?;
+    let is_bridged = will_cross_sign(state, active, providers, times, may_be_without, WITHOUT_CROSS_SIGNING_FIELD)?
+        && provider_accepts_next_root(state, active, &root, providers, may_be_without, WITHOUT_CROSS_SIGNING_FIELD)?;
     Ok(RotationRequest {
         cause: RotationCause::Configuration,
         expected_active: active.made.id,
@@ -352,7 +364,7 @@ fn rotation_to(call: &Call, state: &State, root: WantedRoot, wanted: &Wanted) ->
 }
 
 /// Waits until the rotation has activated its root, or until `deadline`. A slower rotation continues in the background.
-async fn wait_for_activation(call: &Call, id: Revision, deadline: Instant) -> Result<(), HttpError> {
+async fn wait_for_activation(call: &RequestContext, id: Revision, deadline: Instant) -> Result<(), HttpError> {
     let replica = &call.edge.context.replica;
     let mut root = None;
     while Instant::now() < deadline {
@@ -365,7 +377,7 @@ async fn wait_for_activation(call: &Call, id: Revision, deadline: Instant) -> Re
                 let last = applied.state.last_rotation().filter(|last| last.rotation.id == id);
                 let was_active = root.is_some_and(|root| root.activation > 0)
                     || last.is_some_and(|last| last.rotation.activated_at.is_some());
-                return if was_active { Ok(()) } else { Err(given_up(id)) };
+                return if was_active { Ok(()) } else { Err(rolled_back_error(id)) };
             }
         }
         let seen = applied.state.modified(&WatchKey::Rotation);
@@ -377,7 +389,7 @@ async fn wait_for_activation(call: &Call, id: Revision, deadline: Instant) -> Re
     Ok(())
 }
 
-fn given_up(id: Revision) -> HttpError {
+fn rolled_back_error(id: Revision) -> HttpError {
     HttpError::Conflict(format!(
         "rotation {id}, which this change started, was rolled back before it activated its root: the previous key type applies again, and the other changes remain in effect"
     ))
@@ -385,7 +397,7 @@ fn given_up(id: Revision) -> HttpError {
 
 /// Rejects a `ModifyIndex` in a secondary. A secondary returns indexes of its own log, but the write is compared with
 /// the primary's log, so any match would be a coincidence.
-fn check_index_is_of_primary(wanted: &Wanted, state: &State) -> Result<(), HttpError> {
+fn check_index_is_of_primary(wanted: &CaConfigUpdate, state: &State) -> Result<(), HttpError> {
     let (Some(index), Some(primary)) = (wanted.modify_index, state.primary()) else { return Ok(()) };
     Err(HttpError::BadRequest(format!(
         "ModifyIndex {index} cannot be compared: the CA configuration is written in the primary datacenter `{primary}`, whose indexes differ from this datacenter's; read and write it with `?dc={primary}`, or omit ModifyIndex"
@@ -393,24 +405,24 @@ fn check_index_is_of_primary(wanted: &Wanted, state: &State) -> Result<(), HttpE
 }
 
 /// Builds the response body. `settings` are the configured provider's settings, if this server can decrypt them.
-fn shape(state: &State, settings: Option<&Settings>) -> Result<Configuration, HttpError> {
-    let provider = configured(state);
+fn config_response(state: &State, settings: Option<&Settings>) -> Result<CaConfigResponse, HttpError> {
+    let provider = configured_provider(state);
     let (stored, rotation_period) = (state.ca_config(), state.rotation_period());
     let config = &stored.config;
-    let effective = Keys {
+    let effective = EffectiveCaConfig {
         csr_max_concurrent: config.csr_max_concurrent,
         csr_max_per_second: config.csr_max_per_second,
-        intermediate_cert_ttl: span(config.intermediate_ttl),
-        leaf_cert_ttl: span(config.leaf_ttl),
+        intermediate_cert_ttl: format_go_duration(config.intermediate_ttl),
+        leaf_cert_ttl: format_go_duration(config.leaf_ttl),
         private_key_bits: config.key_kind.consul_bits(),
         private_key_type: config.key_kind.consul_type(),
-        root_cert_ttl: span(config.root_ttl),
-        rotation_period: rotation_period.map(span),
-        outside: settings.map(shown).unwrap_or_default(),
+        root_cert_ttl: format_go_duration(config.root_ttl),
+        rotation_period: rotation_period.map(format_go_duration),
+        outside: settings.map(public_settings).unwrap_or_default(),
     };
     let written = state.written_ca_config().and_then(|keys| serde_json::from_str(keys).ok());
     let config = written.map_or_else(|| serde_json::to_value(&effective), Ok);
-    Ok(Configuration {
+    Ok(CaConfigResponse {
         provider: provider.map_or_else(|| PROVIDER.to_owned(), |provider| provider.kind.clone()),
         config: config.map_err(|error| HttpError::Internal(error.to_string()))?,
         effective,

@@ -14,43 +14,43 @@ use crate::http::{
     error::HttpError,
     request::{
         authorization,
-        context::{Call, View},
+        context::{RequestContext, StateView},
     },
 };
 
 /// The maximum number of attempts when a change conflicts with concurrent writes.
-const TRIES: usize = 8;
+const ATTEMPTS_MAX: usize = 8;
 
 /// A service with its DNS names.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Entry {
+struct ServiceNamesEntry {
     service: String,
     #[serde(rename = "DNSNames")]
     dns_names: Vec<String>,
     /// Names that were removed from the service, but that its unexpired leaves may still contain.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    released: Vec<Released>,
+    released: Vec<ReleasedDnsName>,
     create_index: u64,
     modify_index: u64,
 }
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Released {
+struct ReleasedDnsName {
     #[serde(rename = "DNSName")]
     dns_name: String,
     until: String,
 }
 
-impl Entry {
-    fn of(record: &ServiceNames, state: &State) -> Self {
+impl ServiceNamesEntry {
+    fn new(record: &ServiceNames, state: &State) -> Self {
         let released = record.released.iter().filter(|(_, until)| **until > state.now());
         Self {
             service: record.service.to_string(),
             dns_names: record.names.iter().map(ToString::to_string).collect(),
             released: released
-                .map(|(name, until)| Released { dns_name: name.to_string(), until: until.to_string() })
+                .map(|(name, until)| ReleasedDnsName { dns_name: name.to_string(), until: until.to_string() })
                 .collect(),
             create_index: record.created.0,
             modify_index: record.modified.0,
@@ -64,11 +64,12 @@ impl Entry {
 }
 
 /// `GET /v1/carrack/service-names`
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
-    let read = |view: &View| {
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
+    let read = |view: &StateView| {
         let records = view.state().named_services().all();
         let records = records.filter(|record| call.parameters.covers_namespace(record.service.namespace()));
-        let mut entries: Vec<Entry> = records.map(|record| Entry::of(record, view.state())).collect();
+        let mut entries: Vec<ServiceNamesEntry> =
+            records.map(|record| ServiceNamesEntry::new(record, view.state())).collect();
         entries.retain(|entry| !entry.dns_names.is_empty() || !entry.released.is_empty());
         entries.sort_by(|one, other| one.service.cmp(&other.service));
         Ok(entries)
@@ -77,25 +78,27 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
 }
 
 /// A requested change of a service's DNS names.
-struct Wanted {
+struct DnsNamesUpdate {
     service: Name,
     add: BTreeSet<DnsName>,
     remove: BTreeSet<DnsName>,
     takes_over: bool,
 }
 
-impl Wanted {
+impl DnsNamesUpdate {
     fn read(body: &[u8], namespace: &Name) -> Result<Self, HttpError> {
-        let mut fields = Fields::of_body("the DNS names request", body)?;
-        let service = fields.some_text("Service")?;
+        let mut fields = Fields::from_body("the DNS names request", body)?;
+        let service = fields.non_empty_text("Service")?;
         let (add, remove) = (dns_names(fields.texts("Add")?)?, dns_names(fields.texts("Remove")?)?);
         let takes_over = fields.flag("TakeOver")?.unwrap_or_default();
         fields.finish()?;
-        let service =
-            service.ok_or_else(|| HttpError::BadRequest("Service is missing: set it to the name of a service".into()))?;
+        let service = service
+            .ok_or_else(|| HttpError::BadRequest("Service is missing: set it to the name of a service".into()))?;
         let service = authorization::service("Service", &service, namespace)?;
         if add.is_empty() && remove.is_empty() {
-            return Err(HttpError::BadRequest("Add and Remove are both missing: set at least one of them to a list of DNS names".into()));
+            return Err(HttpError::BadRequest(
+                "Add and Remove are both missing: set at least one of them to a list of DNS names".into(),
+            ));
         }
         if let Some(both) = add.intersection(&remove).next() {
             return Err(HttpError::BadRequest(format!("the DNS name `{both}` is in both Add and Remove")));
@@ -105,7 +108,7 @@ impl Wanted {
 
     /// Returns the command that applies this change to `state`.
     fn command(&self, state: &State) -> Command {
-        let found = state.named_services().of(&self.service).filter(|found| !found.names.is_empty());
+        let found = state.named_services().for_service(&self.service).filter(|found| !found.names.is_empty());
         let had = found.map(|found| found.names.clone()).unwrap_or_default();
         Command::PutServiceNames {
             expected: found.map_or_else(Revision::default, |found| found.modified),
@@ -123,26 +126,28 @@ fn dns_names(texts: Vec<String>) -> Result<BTreeSet<DnsName>, HttpError> {
 }
 
 /// `PUT /v1/carrack/service-names`
-pub(crate) async fn change(call: Call) -> Result<Response, HttpError> {
-    let wanted = Wanted::read(&call.body, &call.listed_namespace())?;
+pub(crate) async fn change(call: RequestContext) -> Result<Response, HttpError> {
+    let wanted = DnsNamesUpdate::read(&call.body, &call.listed_namespace())?;
     let mut tries = 0;
     loop {
         let view = call.committed_view().await?;
-        view.state().only_in_primary("a service's DNS names")?;
+        view.state().require_primary("a service's DNS names")?;
         let allowed = wanted.add.iter().try_for_each(|name| check_name_under_roots(view.state(), name));
         allowed.map_err(HttpError::BadRequest)?;
         tries += 1;
         match call.propose(wanted.command(view.state())).await {
-            Err(HttpError::Rejected(Rejection::Conflict { .. })) if tries < TRIES => {}
+            Err(HttpError::Rejected(Rejection::Conflict { .. })) if tries < ATTEMPTS_MAX => {}
             Err(error) => return Err(error),
             Ok(proposed) => {
                 let (service, accessor) = (&wanted.service, view.caller.accessor());
                 log::info!(%service, accessor = accessor.map(log::display), "a service's DNS names were changed");
                 let applied =
                     call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
-                let found = applied.state.named_services().of(service);
-                let entry = found.map(|record| Entry::of(record, &applied.state));
-                return Ok(call.json(&entry.unwrap_or_else(|| Entry::without_names(service)))?.into_response());
+                let found = applied.state.named_services().for_service(service);
+                let entry = found.map(|record| ServiceNamesEntry::new(record, &applied.state));
+                return Ok(call
+                    .json(&entry.unwrap_or_else(|| ServiceNamesEntry::without_names(service)))?
+                    .into_response());
             }
         }
     }

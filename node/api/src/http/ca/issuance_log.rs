@@ -8,14 +8,14 @@ use carrack_authority::{State, WatchKey, issuance::IssuanceRecord, x509::dns_nam
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::http::{bodies::ca::IssuanceEntry, error::HttpError, request::context::Call};
+use crate::http::{bodies::ca::IssuanceEntry, error::HttpError, request::context::RequestContext};
 
 /// The maximum number of records in one response, which is then about 700 KiB.
 const PAGE_RECORDS_MAX: u64 = 1000;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Page {
+struct IssuanceLogPage {
     head: String,
     length: u64,
     records: Vec<IssuanceEntry>,
@@ -23,7 +23,7 @@ struct Page {
 
 /// `GET /v1/carrack/issuance`. A blocking query waits only while there is no record after `after`, so a client that is
 /// behind gets the next page immediately.
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let after = call.parameters.number("after")?.unwrap_or(0);
     let limit = call.parameters.number("limit")?.unwrap_or(PAGE_RECORDS_MAX).clamp(1, PAGE_RECORDS_MAX);
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
@@ -43,10 +43,10 @@ pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
     }
 }
 
-fn page(state: &State, after: u64, limit: usize) -> Page {
+fn page(state: &State, after: u64, limit: usize) -> IssuanceLogPage {
     let log = state.issuances();
     let records = log.after(after).take(limit).map(|it| record(it, log.names_of(it.sequence))).collect();
-    Page { head: log.head().to_string(), length: log.length(), records }
+    IssuanceLogPage { head: log.head().to_string(), length: log.length(), records }
 }
 
 fn record(record: &IssuanceRecord, dns_names: Option<&BTreeSet<DnsName>>) -> IssuanceEntry {

@@ -4,7 +4,7 @@ use axum::response::Response;
 use carrack_authority::{
     Command, WatchKey,
     id::KeyId,
-    trust::{JwtKey, signs_jwts},
+    trust::{JwtKey, can_sign_jwts},
 };
 use carrack_base::{
     json_fields::Fields,
@@ -17,22 +17,22 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::http::{
-    embedded_agent::of_issue,
+    embedded_agent::map_issue_error,
     error::HttpError,
-    intention::authorize::CAUGHT_UP_WITHIN,
+    intention::authorize::CATCH_UP_TIMEOUT,
     request::{
         authorization::service,
-        context::{Call, View, of_read},
+        context::{RequestContext, StateView, map_read_error},
     },
 };
 
 /// The path of the OpenID Connect discovery document.
-pub(crate) const CONFIGURATION: &str = "/.well-known/openid-configuration";
+pub(crate) const OPENID_CONFIGURATION_PATH: &str = "/.well-known/openid-configuration";
 /// The path of the JSON Web Key Set, which the discovery document links to.
-pub(crate) const KEYS: &str = "/.well-known/jwks.json";
+pub(crate) const JWKS_PATH: &str = "/.well-known/jwks.json";
 
 #[derive(Serialize)]
-struct Signed {
+struct JwtSvidResponse {
     #[serde(rename = "SVID")]
     svid: String,
     #[serde(rename = "SpiffeID")]
@@ -42,12 +42,14 @@ struct Signed {
 }
 
 /// `PUT /v1/carrack/jwt-svid`. The request is authorized like a request for a leaf.
-pub(crate) async fn sign(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn sign(call: RequestContext) -> Result<Response, HttpError> {
     let bad = |text: String| HttpError::BadRequest(text);
-    let mut fields = Fields::of_body("the request", &call.body)?;
-    let (named, audiences, ttl) = (fields.some_text("Service")?, fields.texts("Audience")?, fields.span("TTL")?);
+    let mut fields = Fields::from_body("the request", &call.body)?;
+    let (named, audiences, ttl) =
+        (fields.non_empty_text("Service")?, fields.texts("Audience")?, fields.duration("TTL")?);
     fields.finish()?;
-    let named = named.ok_or_else(|| bad("Service is missing: set it to the service that the JWT-SVID is for".into()))?;
+    let named =
+        named.ok_or_else(|| bad("Service is missing: set it to the service that the JWT-SVID is for".into()))?;
     let service = service("Service", &named, &call.namespace()?)?;
     if audiences.is_empty() || audiences.iter().any(String::is_empty) {
         return Err(bad("Audience is missing: set it to a list of the intended recipients of the JWT-SVID".into()));
@@ -58,18 +60,18 @@ pub(crate) async fn sign(call: Call) -> Result<Response, HttpError> {
     }
     // Unlike a leaf, a JWT-SVID is not checked again by a commit, so the local state must have caught up.
     let context = &call.edge.context;
-    context.catch_up(Instant::now() + CAUGHT_UP_WITHIN).await.map_err(of_read)?;
+    context.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await.map_err(map_read_error)?;
     let accessor = call.local_view()?.token()?.accessor;
     let request = SvidRequest { accessor, service, audiences, ttl };
-    let svid = context.desk.sign_svid(&context.svids, request).await.map_err(of_issue)?;
+    let svid = context.desk.sign_svid(&context.svids, request).await.map_err(map_issue_error)?;
     let (spiffe_id, expires_at) = (svid.subject.to_string(), svid.expires_at.to_string());
-    Ok(call.json(&Signed { svid: svid.text, spiffe_id, expires_at })?.with_secret().into_response())
+    Ok(call.json(&JwtSvidResponse { svid: svid.text, spiffe_id, expires_at })?.with_no_store().into_response())
 }
 
 /// A JWT signing key in the list for operators.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Key {
+struct JwtKeyEntry {
     #[serde(rename = "ID")]
     id: String,
     datacenter: String,
@@ -84,8 +86,8 @@ struct Key {
     modify_index: u64,
 }
 
-impl Key {
-    fn of(key: &JwtKey) -> Self {
+impl JwtKeyEntry {
+    fn new(key: &JwtKey) -> Self {
         Self {
             id: jwk::key_id(&key.public_key.id),
             datacenter: key.datacenter.to_string(),
@@ -101,28 +103,28 @@ impl Key {
 }
 
 /// `GET /v1/carrack/jwt-keys`
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
-    let read = |view: &View| Ok(view.state().jwt_keys().map(|key| Key::of(key)).collect::<Vec<_>>());
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
+    let read = |view: &StateView| Ok(view.state().jwt_keys().map(|key| JwtKeyEntry::new(key)).collect::<Vec<_>>());
     call.read(WatchKey::JwtKeys, read).await
 }
 
 /// `DELETE /v1/carrack/jwt-keys/<id>`: revokes a key, so that the JWT-SVIDs that it signed are rejected.
-pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> {
     let key: KeyId = call.text().parse().map_err(|_| {
         HttpError::BadRequest("a key id must have 40 hexadecimal digits: run `carrack jwt keys` to list the ids".into())
     })?;
     let view = call.committed_view().await?;
-    view.state().only_in_primary("a JWT signing key")?;
+    view.state().require_primary("a JWT signing key")?;
     if view.state().jwt_key(&key).is_none() {
         return Err(HttpError::NotFound(format!("there is no JWT signing key {}", jwk::key_id(&key))));
     }
     call.propose(Command::DeleteJwtKey { key }).await?;
     log::warn!(%key, accessor = view.caller.accessor().map(log::display), "a JWT signing key is revoked");
-    call.yes()
+    call.respond_true()
 }
 
 /// `GET /.well-known/openid-configuration` (OpenID Connect Discovery 1.0, section 4)
-pub(crate) async fn configuration(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn configuration(call: RequestContext) -> Result<Response, HttpError> {
     let issuer = call.edge.context.svids.issuer.as_ref().ok_or_else(|| {
         HttpError::NotFound(
             "`jwt.issuer` is not set on this server: set it to the https:// URL at which OpenID Connect clients reach this path"
@@ -136,7 +138,7 @@ pub(crate) async fn configuration(call: Call) -> Result<Response, HttpError> {
     algorithms.dedup();
     let answer = json!({
         "issuer": issuer,
-        "jwks_uri": format!("{}{KEYS}", issuer.trim_end_matches('/')),
+        "jwks_uri": format!("{}{JWKS_PATH}", issuer.trim_end_matches('/')),
         "authorization_endpoint": "",
         "response_types_supported": ["id_token"],
         "subject_types_supported": ["public"],
@@ -146,9 +148,9 @@ pub(crate) async fn configuration(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `GET /.well-known/jwks.json`
-pub(crate) async fn keys(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn keys(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.local_view()?;
-    let keys = view.state().jwt_keys().filter(|key| signs_jwts(key.public_key.kind));
-    let keys: Vec<Value> = keys.map(|key| jwk::of_open_id(&key.public_key)).collect();
+    let keys = view.state().jwt_keys().filter(|key| can_sign_jwts(key.public_key.kind));
+    let keys: Vec<Value> = keys.map(|key| jwk::for_oidc(&key.public_key)).collect();
     Ok(call.json(&json!({ "keys": keys }))?.into_response())
 }

@@ -17,15 +17,15 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use crate::http::{
     error::HttpError,
-    request::{authorization::service, context::Call},
+    request::{authorization::service, context::RequestContext},
 };
 
 /// The maximum number of leaves in one response, which is then about 400 KiB.
-const LEAVES_SHOWN_MAX: usize = 1000;
+const LEAVES_PER_RESPONSE_MAX: usize = 1000;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Leaves {
+struct LeavesResponse {
     leaves: Vec<LeafEntry>,
     /// Whether the list is truncated because more leaves match.
     is_cut: bool,
@@ -49,7 +49,7 @@ struct LeafEntry {
 
 /// The filters of a request to list leaves.
 #[derive(Debug, Default)]
-struct Wanted {
+struct LeafFilter {
     service: Option<String>,
     namespace: Option<String>,
     token: Option<String>,
@@ -58,8 +58,8 @@ struct Wanted {
     serial: Option<Serial>,
 }
 
-impl Wanted {
-    fn read(call: &Call) -> Result<Self, HttpError> {
+impl LeafFilter {
+    fn read(call: &RequestContext) -> Result<Self, HttpError> {
         let text = |name: &str| call.parameters.text(name).map(str::to_owned);
         let explicit = call.parameters.explicit_namespace.as_ref();
         let within = explicit.cloned().unwrap_or_else(Name::default_namespace);
@@ -77,7 +77,7 @@ impl Wanted {
         })
     }
 
-    fn fits(&self, state: &State, record: &IssuanceRecord) -> bool {
+    fn matches(&self, state: &State, record: &IssuanceRecord) -> bool {
         let issuance = &record.issuance;
         let is = |wanted: &Option<String>, found: Option<String>| {
             wanted.as_ref().is_none_or(|wanted| found.is_some_and(|found| found == *wanted))
@@ -110,8 +110,8 @@ fn root_of(state: &State, record: &IssuanceRecord) -> Option<String> {
 }
 
 /// `GET /v1/carrack/leaves`. Lists the newest leaves first.
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
-    let wanted = Wanted::read(&call)?;
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
+    let wanted = LeafFilter::read(&call)?;
     let view = call.view().await?;
     let (state, now) = (view.state(), call.now());
     let log = state.issuances();
@@ -120,11 +120,12 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
         None => log.after(0).collect(),
     };
     let alive = found.into_iter().rev().filter(|record| record.issuance.not_after >= now);
-    let mut fitting = alive.filter(|record| wanted.fits(state, record));
-    let leaves: Vec<LeafEntry> = fitting.by_ref().take(LEAVES_SHOWN_MAX).map(|record| entry(state, record)).collect();
+    let mut fitting = alive.filter(|record| wanted.matches(state, record));
+    let leaves: Vec<LeafEntry> =
+        fitting.by_ref().take(LEAVES_PER_RESPONSE_MAX).map(|record| entry(state, record)).collect();
     let is_cut = fitting.next().is_some();
     let index = state.modified(&WatchKey::Issuances).0;
-    let answer = call.json(&Leaves { leaves, is_cut })?;
+    let answer = call.json(&LeavesResponse { leaves, is_cut })?;
     Ok(answer.with_index(index).with_freshness(view.freshness).into_response())
 }
 
@@ -140,7 +141,7 @@ fn entry(state: &State, record: &IssuanceRecord) -> LeafEntry {
         not_after: issuance.not_after.to_string(),
         sequence: record.sequence,
         superseded: record.superseded_by.is_some(),
-        revoked: state.revocations().of_serial(&issuance.serial).is_some(),
+        revoked: state.revocations().find_by_serial(&issuance.serial).is_some(),
     }
 }
 
@@ -154,9 +155,9 @@ struct RevocationEntry {
 }
 
 /// `GET /v1/carrack/revocations`
-pub(crate) async fn revocations(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn revocations(call: RequestContext) -> Result<Response, HttpError> {
     call.read(WatchKey::Revocations, |view| {
-        let shown = view.state().revocations().all().take(LEAVES_SHOWN_MAX);
+        let shown = view.state().revocations().all().take(LEAVES_PER_RESPONSE_MAX);
         Ok(shown.map(|revoked| revocation(revoked)).collect::<Vec<_>>())
     })
     .await
@@ -173,11 +174,12 @@ fn revocation(revoked: &Revocation) -> RevocationEntry {
 
 /// `GET /v1/carrack/revocation?serial=<serial>`: lets the holder of a leaf check whether it is revoked. Verifiers
 /// receive the same information.
-pub(crate) async fn revocation_of(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn revocation_status(call: RequestContext) -> Result<Response, HttpError> {
     let number = call.parameters.text("serial");
-    let serial = serial(number.ok_or_else(|| HttpError::BadRequest("the query parameter `serial` is missing".into()))?)?;
+    let serial =
+        serial(number.ok_or_else(|| HttpError::BadRequest("the query parameter `serial` is missing".into()))?)?;
     call.read(WatchKey::Revocations, |view| {
-        let is_revoked = view.state().revocations().of_serial(&serial).is_some();
+        let is_revoked = view.state().revocations().find_by_serial(&serial).is_some();
         Ok(json!({ "SerialNumber": serial.to_string(), "Revoked": is_revoked }))
     })
     .await
@@ -185,10 +187,10 @@ pub(crate) async fn revocation_of(call: Call) -> Result<Response, HttpError> {
 
 /// `PUT /v1/carrack/revocation`: revokes a leaf in all datacenters. Runs in the primary. Only the issuing datacenter
 /// knows when the leaf expires, so the request must give `NotAfter` for a leaf from a secondary.
-pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the revocation", &call.body)?;
-    let number = fields.some_text("SerialNumber")?;
-    let until = fields.some_text("NotAfter")?;
+pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the revocation", &call.body)?;
+    let number = fields.non_empty_text("SerialNumber")?;
+    let until = fields.non_empty_text("NotAfter")?;
     let reason = fields.text("Reason")?.unwrap_or_default();
     fields.finish()?;
     let number = number.ok_or_else(|| HttpError::BadRequest("SerialNumber is missing".into()))?;
@@ -218,13 +220,15 @@ pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
         }
     };
     call.propose(Command::RevokeLeaf { serial, until, reason }).await?;
-    call.yes()
+    call.respond_true()
 }
 
 /// Parses a serial number: pairs of hexadecimal digits, with or without colons.
 pub(crate) fn serial(text: &str) -> Result<Serial, HttpError> {
     let bad = || {
-        HttpError::BadRequest("a serial number must be 1 to 20 pairs of hexadecimal digits, with or without colons".into())
+        HttpError::BadRequest(
+            "a serial number must be 1 to 20 pairs of hexadecimal digits, with or without colons".into(),
+        )
     };
     let mut digits: String = text.chars().filter(|character| *character != ':').collect();
     // Tools that print the serial as a number omit the leading zero.

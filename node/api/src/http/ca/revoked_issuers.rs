@@ -11,7 +11,7 @@ use carrack_authority::{
 use carrack_base::{json_fields::Fields, log};
 use serde::Serialize;
 
-use crate::http::{error::HttpError, request::context::Call};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -26,7 +26,7 @@ struct RevokedIssuerEntry {
 }
 
 /// `GET /v1/carrack/issuer-revocations`
-pub(crate) async fn revocations(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn revocations(call: RequestContext) -> Result<Response, HttpError> {
     call.read(WatchKey::RevokedIssuers, |view| {
         let all = view.state().revoked_issuers().all();
         Ok(all.map(|revoked| entry(revoked)).collect::<Vec<_>>())
@@ -46,9 +46,9 @@ fn entry(revoked: &RevokedIssuer) -> RevokedIssuerEntry {
 
 /// `PUT /v1/carrack/issuer-revocation`: revokes an issuer of any datacenter. Runs in the primary. The issuer's server
 /// then requests a new issuer.
-pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the revocation", &call.body)?;
-    let issuer = fields.some_text("IssuerID")?;
+pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the revocation", &call.body)?;
+    let issuer = fields.non_empty_text("IssuerID")?;
     let reason = fields.text("Reason")?.unwrap_or_default();
     let is_forced = fields.flag("Force")?.unwrap_or_default();
     fields.finish()?;
@@ -59,7 +59,7 @@ pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     log::warn!(%issuer, is_forced, accessor = view.caller.accessor().map(log::display), "an issuer is revoked");
     call.propose(Command::RevokeIssuer { issuer, reason, is_forced }).await?;
-    call.yes()
+    call.respond_true()
 }
 
 /// Explains the outage that a revoked issuer under `root` causes, and the steps that end it. Returns `None` if there is

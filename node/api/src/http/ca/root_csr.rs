@@ -7,25 +7,27 @@ use carrack_authority::{
     external_ca::RequestedRoot,
     id::Revision,
     key::KeyKind,
-    levels::OUTSIDE_ROOTS,
+    levels::EXTERNAL_ROOTS,
     root::Ca,
-    rotation::{ACK_TIMEOUT, RotationCause, RotationRequest, WantedRoot},
+    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
     x509::{CertificateFacts, pem, supplied::SuppliedError},
 };
 use carrack_base::{json_fields::Fields, log};
 use carrack_integrations::provider::{
     ProviderError, RootRequest, SuppliedRootError, builtin::BUILTIN, external::Settings,
 };
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 use serde::Serialize;
 
 use super::{
-    configuration::{Chosen, check_supplied_root, read_settings},
-    rotation::{FLAG, active, is_bridged, is_requested, signs_bridge},
+    configuration::{ProviderChoice, check_supplied_root, read_settings},
+    rotation::{
+        WITHOUT_CROSS_SIGNING_OPTION, active_root, probe_cross_signing, provider_accepts_next_root, will_cross_sign,
+    },
 };
 use crate::http::{
     error::HttpError,
-    request::context::{Call, View},
+    request::context::{RequestContext, StateView},
 };
 
 /// The location that messages show for a key that the built-in provider holds.
@@ -34,7 +36,7 @@ const ON_SERVERS: &str = "the servers";
 /// A pending root CSR, which is waiting for its certificate.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Requested {
+struct RootCsrResponse {
     #[serde(rename = "KeyID")]
     key: String,
     key_type: &'static str,
@@ -47,8 +49,8 @@ struct Requested {
     requested_at: String,
 }
 
-impl Requested {
-    fn of(requested: &RequestedRoot, state: &State) -> Self {
+impl RootCsrResponse {
+    fn new(requested: &RequestedRoot, state: &State) -> Self {
         let config = &state.ca_config().config;
         Self {
             key: requested.key.to_string(),
@@ -63,13 +65,13 @@ impl Requested {
 }
 
 /// `GET /v1/carrack/ca/root-request`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.view().await?;
-    let requested = found(view.state())?;
-    Ok(call.json(&Requested::of(requested, view.state()))?.with_freshness(view.freshness).into_response())
+    let requested = pending_request(view.state())?;
+    Ok(call.json(&RootCsrResponse::new(requested, view.state()))?.with_freshness(view.freshness).into_response())
 }
 
-fn found(state: &State) -> Result<&RequestedRoot, HttpError> {
+fn pending_request(state: &State) -> Result<&RequestedRoot, HttpError> {
     let requested = state.requested_root().map(|requested| &**requested);
     requested.ok_or_else(|| {
         HttpError::NotFound("there is no pending root CSR: create a key and a CSR with `carrack ca csr`".into())
@@ -77,15 +79,15 @@ fn found(state: &State) -> Result<&RequestedRoot, HttpError> {
 }
 
 /// `PUT /v1/carrack/ca/root-request`: generates a key and a CSR, or returns the pending CSR.
-pub(crate) async fn request(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the root CSR request", &call.body)?;
-    let key_kind = fields.some_text("KeyType")?.map(|text| text.parse::<KeyKind>()).transpose();
+pub(crate) async fn request(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the root CSR request", &call.body)?;
+    let key_kind = fields.non_empty_text("KeyType")?.map(|text| text.parse::<KeyKind>()).transpose();
     let key_kind = key_kind.map_err(|error| HttpError::BadRequest(format!("KeyType: {error}")))?;
-    let asked = fields.some_text("Provider")?.map(|provider| provider.to_lowercase());
+    let asked = fields.non_empty_text("Provider")?.map(|provider| provider.to_lowercase());
     let provider = asked.clone().unwrap_or_else(|| BUILTIN.into());
     let config = fields.take("Config").unwrap_or_default();
     fields.finish()?;
-    let mut config = Fields::of_value("Config", config)?;
+    let mut config = Fields::from_value("Config", config)?;
     if asked.is_none() && ["Module", "TokenLabel", "KeyLabel"].iter().any(|key| config.has(key)) {
         let text = "Config contains HSM settings, but no provider is set: add Provider=pkcs11";
         return Err(HttpError::BadRequest(text.into()));
@@ -94,13 +96,13 @@ pub(crate) async fn request(call: Call) -> Result<Response, HttpError> {
     config.finish()?;
     let view = call.committed_view().await?;
     let state = view.state();
-    state.only_in_primary("the mesh CA's roots")?;
-    state.require(OUTSIDE_ROOTS)?;
+    state.require_primary("the mesh CA's roots")?;
+    state.require(EXTERNAL_ROOTS)?;
     if let Some(waiting) = state.requested_root().filter(|waiting| !is_in_bundle(state, waiting)) {
         let other_key = key_kind.filter(|kind| *kind != waiting.key_kind).map(|kind| kind.to_string());
-        let waits_in = place(state, waiting);
-        let asked = asked.map(|_| settings.as_ref().map_or_else(|| ON_SERVERS.to_owned(), Settings::place));
-        let kind = state.outside_provider(&waiting.provider).map(|provider| provider.kind.as_str());
+        let waits_in = key_location(state, waiting);
+        let asked = asked.map(|_| settings.as_ref().map_or_else(|| ON_SERVERS.to_owned(), Settings::location));
+        let kind = state.external_provider(&waiting.provider).map(|provider| provider.kind.as_str());
         // A provider name without valid settings refers to the provider that already holds the key.
         let is_meant = settings.as_ref().is_some_and(|it| Some(it.kind()) == kind && it.check().is_err());
         let other_place = asked.filter(|asked| *asked != waits_in && !is_meant);
@@ -110,37 +112,39 @@ pub(crate) async fn request(call: Call) -> Result<Response, HttpError> {
                 waiting.key_kind
             )));
         }
-        return Ok(call.json(&Requested::of(waiting, state))?.into_response());
+        return Ok(call.json(&RootCsrResponse::new(waiting, state))?.into_response());
     }
     let mut wanted = next_root(&call, &view, "requested")?;
     wanted.key_kind = key_kind.unwrap_or(wanted.key_kind);
     let providers = &call.edge.context.providers;
-    let unavailable = |error: ProviderError| HttpError::Unavailable(chain_of(&error));
+    let unavailable = |error: ProviderError| HttpError::Unavailable(format_chain(&error));
     let provider = match settings {
-        None => providers.named(state, BUILTIN).map_err(unavailable)?,
+        None => providers.by_name(state, BUILTIN).map_err(unavailable)?,
         Some(settings) => {
-            let (record, settings) = Chosen::recorded(&call, state, &wanted, &settings)?;
+            let (record, settings) = ProviderChoice::prepare_record(&call, state, &wanted, &settings)?;
             let provider = providers.with_settings(&record.id, &settings);
             if let Some((expected, provider)) = record.new {
-                call.propose(Command::PutOutsideProvider { expected, provider }).await?;
+                call.propose(Command::PutExternalProvider { expected, provider }).await?;
             }
             provider
         }
     };
     let requested = provider.request_root(wanted).await;
-    let requested = requested.map_err(|error| HttpError::BadRequest(chain_of(&error)))?;
+    let requested = requested.map_err(|error| HttpError::BadRequest(format_chain(&error)))?;
     if let Some(former) = state.requested_root() {
         call.propose(Command::DeleteRequestedRoot { key: former.key }).await?;
     }
     log::warn!(key = %requested.key, accessor = view.caller.accessor().map(log::display), "an operator is creating a CSR for a root");
     let command = Command::PutRequestedRoot { expected: Revision::default(), requested: Box::new(requested.clone()) };
     call.propose(command).await?;
-    Ok(call.json(&Requested::of(&requested, state))?.into_response())
+    Ok(call.json(&RootCsrResponse::new(&requested, state))?.into_response())
 }
 
 /// Returns the human-readable location of the CSR's private key.
-fn place(state: &State, requested: &RequestedRoot) -> String {
-    state.outside_provider(&requested.provider).map_or_else(|| ON_SERVERS.to_owned(), |provider| provider.place.clone())
+fn key_location(state: &State, requested: &RequestedRoot) -> String {
+    state
+        .external_provider(&requested.provider)
+        .map_or_else(|| ON_SERVERS.to_owned(), |provider| provider.place.clone())
 }
 
 /// Returns whether a root with the CSR's key is in the trust bundle, which means that the CSR is no longer pending.
@@ -151,16 +155,16 @@ fn is_in_bundle(state: &State, requested: &RequestedRoot) -> bool {
 }
 
 /// `DELETE /v1/carrack/ca/root-request`: discards the pending CSR and its key.
-pub(crate) async fn discard(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn discard(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
-    let key = found(view.state())?.key;
+    let key = pending_request(view.state())?.key;
     log::warn!(%key, accessor = view.caller.accessor().map(log::display), "an operator is discarding the key of a pending root CSR");
     call.propose(Command::DeleteRequestedRoot { key }).await?;
-    call.yes()
+    call.respond_true()
 }
 
 #[derive(Debug, Serialize)]
-struct Begun {
+struct RootImportResponse {
     #[serde(rename = "ID")]
     id: u64,
 }
@@ -175,9 +179,9 @@ struct ImportPlan {
 
 /// `PUT /v1/carrack/ca/root-certificate`: imports the certificate for the pending CSR, and starts a rotation to that
 /// root.
-pub(crate) async fn import(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the root import request", &call.body)?;
-    let certificates = fields.some_text("Certificates")?;
+pub(crate) async fn import(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the root import request", &call.body)?;
+    let certificates = fields.non_empty_text("Certificates")?;
     let without_bridge = fields.flag("ForceWithoutCrossSigning")?.unwrap_or_default();
     // This is a field and not a query parameter, because an older server rejects an unknown field, but would ignore a
     // parameter and perform the import.
@@ -191,20 +195,24 @@ pub(crate) async fn import(call: Call) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     let state = view.state();
     state.check_may_rotate()?;
-    let requested = found(state)?;
-    let (active, providers) = (active(state)?, &call.edge.context.providers);
+    let requested = pending_request(state)?;
+    let (active, providers) = (active_root(state)?, &call.edge.context.providers);
     let times = (call.now(), state.ca_config().config.leaf_ttl);
-    let may_bridge = is_bridged(state, active, providers, times, without_bridge, FLAG)? && !without_bridge;
-    let provider = providers.named(state, &requested.provider);
-    let provider = provider.map_err(|error| HttpError::Unavailable(chain_of(&error)))?;
+    let may_bridge = will_cross_sign(state, active, providers, times, without_bridge, WITHOUT_CROSS_SIGNING_OPTION)?
+        && !without_bridge;
+    let provider = providers.by_name(state, &requested.provider);
+    let provider = provider.map_err(|error| HttpError::Unavailable(format_chain(&error)))?;
     let wanted = next_root(&call, &view, "requested")?;
     let made = provider.certify_root(requested, &certificates, wanted, without_bridge).await;
-    let made = made.map_err(|error| HttpError::BadRequest(format!("{}; the CSR is still pending", in_words(&error))))?;
+    let made = made.map_err(|error| {
+        HttpError::BadRequest(format!("{}; the CSR is still pending", import_error_message(&error)))
+    })?;
     check_supplied_root(state, &made)?;
-    let wanted = WantedRoot::Supplied(Box::new(made));
-    let is_bridged = may_bridge && is_requested(state, active, &wanted, providers, without_bridge, FLAG)?;
+    let wanted = RootSource::Supplied(Box::new(made));
+    let is_bridged = may_bridge
+        && provider_accepts_next_root(state, active, &wanted, providers, without_bridge, WITHOUT_CROSS_SIGNING_OPTION)?;
     if is_plan {
-        let bridged = is_bridged && signs_bridge(&call, state, false, FLAG).await?;
+        let bridged = is_bridged && probe_cross_signing(&call, state, false, WITHOUT_CROSS_SIGNING_OPTION).await?;
         return Ok(call.json(&ImportPlan { bridged })?.into_response());
     }
     let request = RotationRequest {
@@ -224,21 +232,21 @@ pub(crate) async fn import(call: Call) -> Result<Response, HttpError> {
     if let Err(error) = call.propose(Command::DeleteRequestedRoot { key: requested.key }).await {
         log::warn!(%error, "cannot delete the root CSR after importing its certificate");
     }
-    Ok(call.json(&Begun { id: proposed.index })?.with_index(proposed.index).into_response())
+    Ok(call.json(&RootImportResponse { id: proposed.index })?.with_index(proposed.index).into_response())
 }
 
 /// Rewords a validation error for `carrack ca import`. The checks are those for `RootCert` in the CA configuration, but
 /// here the certificates come from files and the key from the CSR.
-fn in_words(error: &ProviderError) -> String {
-    if let ProviderError::Supplied(SuppliedRootError::Certificates(SuppliedError::OtherKey { place, .. })) = error {
+fn import_error_message(error: &ProviderError) -> String {
+    if let ProviderError::Supplied(SuppliedRootError::Certificates(SuppliedError::KeyMismatch { place, .. })) = error {
         let text = "does not match the key of the pending CSR: include the certificate that was issued for that key";
         return format!("the certificate of `{}` {text}", place.subject);
     }
-    let text = chain_of(error).replace("RootCert", "the files");
-    text.replace("ForceWithoutCrossSigning", FLAG)
+    let text = format_chain(error).replace("RootCert", "the files");
+    text.replace("ForceWithoutCrossSigning", WITHOUT_CROSS_SIGNING_OPTION)
 }
 
-fn next_root(call: &Call, view: &View, what: &str) -> Result<RootRequest, HttpError> {
+fn next_root(call: &RequestContext, view: &StateView, what: &str) -> Result<RootRequest, HttpError> {
     let cluster = view.state().cluster();
     let cluster = cluster.ok_or_else(|| HttpError::Unavailable("the datacenter is not initialized yet".into()))?;
     Ok(RootRequest::new(view.state(), cluster, call.now(), format!("{what}-{}", view.state().index())))
@@ -246,8 +254,8 @@ fn next_root(call: &Call, view: &View, what: &str) -> Result<RootRequest, HttpEr
 
 /// Returns the body to forward to another datacenter. Rejects a request with provider settings, because HSM credentials
 /// must not leave the datacenter that received them.
-pub(crate) fn passed_on(body: &[u8]) -> Result<axum::body::Bytes, HttpError> {
-    let fields = Fields::of_body("the root CSR request", body)?.has("Config");
+pub(crate) fn forwardable_body(body: &[u8]) -> Result<axum::body::Bytes, HttpError> {
+    let fields = Fields::from_body("the root CSR request", body)?.has("Config");
     if fields {
         let text = "the settings of a CA provider are not forwarded to another datacenter: send the request to a server of the primary";
         return Err(HttpError::BadRequest(text.into()));

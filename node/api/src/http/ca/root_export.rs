@@ -10,7 +10,7 @@ use carrack_authority::{
 use carrack_base::log;
 use serde::Serialize;
 
-use crate::http::{error::HttpError, request::context::Call};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -25,10 +25,10 @@ struct SealedRoot {
 }
 
 /// `GET /v1/carrack/ca/sealed-root`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     let state = view.state();
-    state.only_in_primary("the root key")?;
+    state.require_primary("the root key")?;
     let active = state.roots(Ca::Mesh).active();
     let made = &active.ok_or_else(|| HttpError::Unavailable("there is no active root yet".into()))?.made;
     let Some(sealed) = &made.sealed_key else {

@@ -9,32 +9,32 @@ use carrack_authority::{
 use tokio::time::Instant;
 
 use crate::http::{
-    bodies::ca::{RootEntry, Roots},
+    bodies::ca::{RootEntry, RootsResponse},
     error::HttpError,
-    request::{context::Call, parameters::Parameters},
-    response::{Answer, Freshness, content_hash},
+    request::{context::RequestContext, parameters::Parameters},
+    response::{Freshness, ResponseBuilder, content_hash},
 };
 
 const PEM_CHAIN: &str = "application/pem-certificate-chain";
-const KEY: WatchKey = WatchKey::Roots(Ca::Mesh);
+const ROOTS_WATCH_KEY: WatchKey = WatchKey::Roots(Ca::Mesh);
 
 /// `GET /v1/connect/ca/roots`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     if !call.parameters.flag("pem")? {
-        return call.read(KEY, |view| roots(view.state())).await;
+        return call.read(ROOTS_WATCH_KEY, |view| roots(view.state())).await;
     }
-    let (view, index) = call.watched(KEY).await?;
-    let answer = Answer::of(PEM_CHAIN, Body::from(bundle_pem(view.state())?));
+    let (view, index) = call.watched(ROOTS_WATCH_KEY).await?;
+    let answer = ResponseBuilder::new(PEM_CHAIN, Body::from(bundle_pem(view.state())?));
     Ok(answer.with_index(index).with_freshness(view.freshness).into_response())
 }
 
 /// `GET /v1/agent/connect/ca/roots`. Reads this server's local applied state, without contacting the leader.
-pub(crate) async fn read_as_agent(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read_as_agent(call: RequestContext) -> Result<Response, HttpError> {
     let deadline = Instant::now() + call.wait();
     loop {
         let view = call.local_view()?;
-        let (state, index) = (view.state(), view.state().modified(&KEY));
-        let (trust_domain, cluster) = names(state);
+        let (state, index) = (view.state(), view.state().modified(&ROOTS_WATCH_KEY));
+        let (trust_domain, cluster) = cluster_names(state);
         let roots = state.roots(Ca::Mesh).bundle();
         let bundle = AgentBundle {
             trust_domain,
@@ -43,10 +43,10 @@ pub(crate) async fn read_as_agent(call: Call) -> Result<Response, HttpError> {
             index: index.0,
             freshness: view.freshness,
         };
-        if let Some(answer) = bundle.answer(&call.parameters, Instant::now() >= deadline)? {
+        if let Some(answer) = bundle.respond(&call.parameters, Instant::now() >= deadline)? {
             return Ok(answer);
         }
-        call.wait_for(KEY, index, deadline).await?;
+        call.wait_for(ROOTS_WATCH_KEY, index, deadline).await?;
     }
 }
 
@@ -62,24 +62,25 @@ pub(crate) struct AgentBundle<'a> {
 
 impl AgentBundle<'_> {
     /// Returns the response, or `None` if the blocking query should keep waiting for a change.
-    pub(crate) fn answer(self, parameters: &Parameters, is_late: bool) -> Result<Option<Response>, HttpError> {
+    pub(crate) fn respond(self, parameters: &Parameters, is_late: bool) -> Result<Option<Response>, HttpError> {
         if !is_late && !parameters.is_newer(self.index) {
             return Ok(None);
         }
         if self.roots.is_empty() {
             return Err(no_root());
         }
-        let roots = roots_of(self.trust_domain, &self.cluster, self.roots.iter().copied())?;
+        let roots = roots_response(self.trust_domain, &self.cluster, self.roots.iter().copied())?;
         let json = serde_json::to_vec(&roots).map_err(|error| HttpError::Internal(error.to_string()))?;
         let hash = content_hash([json.as_slice()]);
-        if !is_late && !parameters.is_other(&hash) {
+        if !is_late && !parameters.hash_differs(&hash) {
             return Ok(None);
         }
         let answer = match parameters.flag("pem")? {
-            true => {
-                Answer::of(PEM_CHAIN, pem::encode_certificates(self.roots.iter().map(|root| &root.made.certificate)))
-            }
-            false => Answer::json(&roots, parameters.is_pretty)?,
+            true => ResponseBuilder::new(
+                PEM_CHAIN,
+                pem::encode_certificates(self.roots.iter().map(|root| &root.made.certificate)),
+            ),
+            false => ResponseBuilder::json(&roots, parameters.is_pretty)?,
         };
         let answer = answer.with_index(self.index).with_hash(&hash).with_freshness(self.freshness);
         Ok(Some(answer.with_cache(Some(self.freshness.staleness())).into_response()))
@@ -100,27 +101,27 @@ fn no_root() -> HttpError {
     HttpError::Unavailable("CA is uninitialized and unable to sign certificates yet: there is no root".into())
 }
 
-fn roots(state: &State) -> Result<Roots, HttpError> {
-    let (trust_domain, cluster) = names(state);
+fn roots(state: &State) -> Result<RootsResponse, HttpError> {
+    let (trust_domain, cluster) = cluster_names(state);
     let bundle = state.roots(Ca::Mesh).bundle();
-    roots_of(trust_domain, &cluster, bundle.iter().map(|root| &**root))
+    roots_response(trust_domain, &cluster, bundle.iter().map(|root| &**root))
 }
 
 /// Returns the trust domain and the cluster id.
-fn names(state: &State) -> (String, String) {
+fn cluster_names(state: &State) -> (String, String) {
     let cluster = state.cluster();
     let trust_domain = cluster.map(|cluster| cluster.trust_domain.to_string());
     (trust_domain.unwrap_or_default(), cluster.map(|cluster| cluster.id.to_string()).unwrap_or_default())
 }
 
 /// Builds the response body for these roots.
-fn roots_of<'a>(
+fn roots_response<'a>(
     trust_domain: String,
     cluster: &str,
     roots: impl Iterator<Item = &'a Root> + Clone,
-) -> Result<Roots, HttpError> {
+) -> Result<RootsResponse, HttpError> {
     let active = roots.clone().find(|root| root.phase == RootPhase::Active);
-    Ok(Roots {
+    Ok(RootsResponse {
         active_root_id: active.map(|root| root.made.id.to_string()).unwrap_or_default(),
         trust_domain,
         roots: roots.map(|root| entry(cluster, root)).collect::<Result<_, _>>()?,

@@ -11,29 +11,29 @@ use carrack_authority::{
     levels::{PARTNER_WAIT, ROTATIONS},
     plan::partner_wait::partner_wait,
     root::{Ca, Root},
-    rotation::{ACK_TIMEOUT, Rotation, RotationCause, RotationControl, RotationRequest, WantedRoot},
-    time::{Timestamp, span},
+    rotation::{ACK_TIMEOUT, RootSource, Rotation, RotationCause, RotationControl, RotationRequest},
+    time::{Timestamp, format_go_duration},
     x509::{
         CertificateFacts,
-        supplied::{can_bridge, is_below_another},
+        supplied::{can_cross_sign, has_parent_ca},
     },
 };
 use carrack_base::{json_fields::Fields, log};
 use carrack_integrations::provider::{ProviderError, Providers, RootRequest, signing::sha1_key_id};
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 use serde::Serialize;
 
 use super::revoked_issuers::key_id;
 use crate::http::{
     error::HttpError,
-    request::{context::Call, parameters::Parameters},
+    request::{context::RequestContext, parameters::Parameters},
 };
 
 /// The field and the CLI flag that allow a rotation without cross-signing, as error messages name them.
-pub(crate) const FLAG: &str = "ForceWithoutCrossSigning (`--without-cross-signing`)";
+pub(crate) const WITHOUT_CROSS_SIGNING_OPTION: &str = "ForceWithoutCrossSigning (`--without-cross-signing`)";
 
 #[derive(Debug, Serialize)]
-struct Begun {
+struct RotationStartResponse {
     #[serde(rename = "ID")]
     id: u64,
     /// How long the new root is published before it is activated.
@@ -42,14 +42,14 @@ struct Begun {
 }
 
 /// `PUT /v1/carrack/ca/rotation`: starts a rotation and returns its id. `GET /v1/carrack/ca` reports its progress.
-pub(crate) async fn start(call: Call) -> Result<Response, HttpError> {
-    let wanted = Wanted::read(&call.body)?;
+pub(crate) async fn start(call: RequestContext) -> Result<Response, HttpError> {
+    let wanted = RotationOptions::read(&call.body)?;
     let view = call.committed_view().await?;
     let (partner_wait, skips_wait) = (wanted.partner_wait(&call, view.state())?, wanted.skips_partner_wait);
     let allows_self_signed = wanted.allows_self_signed;
     let request = wanted.request(view.state(), &call.edge.context.providers, call.now())?;
     if involves_external_provider(view.state(), &request) {
-        refuse_second(view.state())?;
+        ensure_no_rotation(view.state())?;
         view.state().check_may_rotate()?;
         check_providers(&call, view.state(), &request, allows_self_signed).await?;
     }
@@ -57,18 +57,21 @@ pub(crate) async fn start(call: Call) -> Result<Response, HttpError> {
     let proposed = call.propose(Command::StartRotation(Box::new(request))).await;
     let proposed = proposed.map_err(|error| match error {
         // Use the error that names the running rotation and explains how to end it.
-        HttpError::Rejected(Rejection::AlreadyExists { .. }) => refuse_second(view.state()).err().unwrap_or(error),
+        HttpError::Rejected(Rejection::AlreadyExists { .. }) => ensure_no_rotation(view.state()).err().unwrap_or(error),
         error => error,
     })?;
     if skips_wait && view.state().supports(PARTNER_WAIT) {
         skip_partner_wait(&call, Revision(proposed.index)).await?;
     }
-    Ok(call.json(&Begun { id: proposed.index, partner_wait })?.with_index(proposed.index).into_response())
+    Ok(call
+        .json(&RotationStartResponse { id: proposed.index, partner_wait })?
+        .with_index(proposed.index)
+        .into_response())
 }
 
 /// Skips the wait for federated trust domains in a rotation that has just started. This takes a second command, because
 /// the stored rotation request has no field for it.
-async fn skip_partner_wait(call: &Call, rotation: Revision) -> Result<(), HttpError> {
+async fn skip_partner_wait(call: &RequestContext, rotation: Revision) -> Result<(), HttpError> {
     match call.propose(Command::ControlRotation { rotation, control: RotationControl::SkipPartnerWait }).await {
         // A rotation that does not wait may have finished already.
         Ok(_) | Err(HttpError::Rejected(Rejection::NotFound { .. })) => Ok(()),
@@ -87,7 +90,7 @@ fn require_skippable_wait(state: &State) -> Result<(), HttpError> {
     })
 }
 
-fn refuse_second(state: &State) -> Result<(), HttpError> {
+fn ensure_no_rotation(state: &State) -> Result<(), HttpError> {
     let Some(rotation) = state.rotation() else { return Ok(()) };
     let (id, began_at) = (rotation.id, rotation.began_at);
     Err(HttpError::Conflict(format!(
@@ -97,7 +100,7 @@ fn refuse_second(state: &State) -> Result<(), HttpError> {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Possible {
+struct RotationPlanResponse {
     #[serde(rename = "FormerRootID")]
     former_root: String,
     /// Whether the active root would cross-sign the new one.
@@ -111,55 +114,56 @@ struct Possible {
 
 /// `GET /v1/carrack/ca/rotation`: a dry run. Returns the error that starting a rotation would return, or that would
 /// stall it later. Otherwise describes the rotation.
-pub(crate) async fn plan(call: Call) -> Result<Response, HttpError> {
-    let wanted = Wanted::of_parameters(&call.parameters)?;
+pub(crate) async fn plan(call: RequestContext) -> Result<Response, HttpError> {
+    let wanted = RotationOptions::from_parameters(&call.parameters)?;
     let view = call.view().await?;
-    refuse_second(view.state())?;
+    ensure_no_rotation(view.state())?;
     view.state().check_may_rotate()?;
     let partner_wait = wanted.partner_wait(&call, view.state())?;
     let allows_self_signed = wanted.allows_self_signed;
     let request = wanted.request(view.state(), &call.edge.context.providers, call.now())?;
     let next_root = check_providers(&call, view.state(), &request, allows_self_signed).await?;
-    let possible = Possible {
+    let possible = RotationPlanResponse {
         former_root: request.expected_active.to_string(),
         bridged: request.is_bridged,
         partner_wait,
         next_root: next_root.filter(|_| involves_external_provider(view.state(), &request)),
-        former_root_company_signed: is_below_another(&active(view.state())?.made),
+        former_root_company_signed: has_parent_ca(&active_root(view.state())?.made),
     };
     Ok(call.json(&possible)?.with_freshness(view.freshness).into_response())
 }
 
 /// Returns whether an external provider holds the active root or the next one.
 pub(crate) fn involves_external_provider(state: &State, request: &RotationRequest) -> bool {
-    let is_external = |provider: &str| state.outside_provider(provider).is_some();
+    let is_external = |provider: &str| state.external_provider(provider).is_some();
     state.roots(Ca::Mesh).active().is_some_and(|active| is_external(&active.made.provider))
-        || matches!(&request.wanted, WantedRoot::Made { provider, .. } if is_external(provider))
+        || matches!(&request.wanted, RootSource::Generated { provider, .. } if is_external(provider))
 }
 
 /// Fails if a provider would stall the rotation. Returns a description of the next root.
 async fn check_providers(
-    call: &Call,
+    call: &RequestContext,
     state: &State,
     request: &RotationRequest,
     allows_self_signed: bool,
 ) -> Result<Option<String>, HttpError> {
-    let WantedRoot::Made { provider, key_kind } = &request.wanted else { return Ok(None) };
-    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not initialized yet".into()))?;
+    let RootSource::Generated { provider, key_kind } = &request.wanted else { return Ok(None) };
+    let cluster =
+        state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not initialized yet".into()))?;
     let name = format!("next-{}", state.index());
     let mut next = RootRequest { key_kind: *key_kind, ..RootRequest::new(state, cluster, call.now(), name) };
     next.history.allows_self_signed = allows_self_signed;
-    let refused = |error: ProviderError| HttpError::BadRequest(chain_of(&error));
-    let provider = call.edge.context.providers.named(state, provider).map_err(refused)?;
-    let description = provider.try_next(&next).await.map_err(refused)?;
+    let refused = |error: ProviderError| HttpError::BadRequest(format_chain(&error));
+    let provider = call.edge.context.providers.by_name(state, provider).map_err(refused)?;
+    let description = provider.check_next_root(&next).await.map_err(refused)?;
     if request.is_bridged {
-        signs_bridge(call, state, false, FLAG).await?;
+        probe_cross_signing(call, state, false, WITHOUT_CROSS_SIGNING_OPTION).await?;
     }
     Ok(Some(description))
 }
 
 /// The options of a request to start or plan a rotation.
-struct Wanted {
+struct RotationOptions {
     provider: Option<String>,
     key_kind: Option<KeyKind>,
     is_bridged: bool,
@@ -169,14 +173,14 @@ struct Wanted {
     allows_self_signed: bool,
 }
 
-impl Wanted {
+impl RotationOptions {
     fn read(body: &[u8]) -> Result<Self, HttpError> {
-        let mut fields = Fields::of_body("the rotation request", body)?;
-        let provider = fields.some_text("Provider")?;
-        let key_kind = fields.some_text("KeyType")?;
+        let mut fields = Fields::from_body("the rotation request", body)?;
+        let provider = fields.non_empty_text("Provider")?;
+        let key_kind = fields.non_empty_text("KeyType")?;
         let without_bridge = fields.flag("ForceWithoutCrossSigning")?.unwrap_or_default();
-        let pause_before = fields.some_text("PauseBefore")?;
-        let ack_timeout = fields.span("AckTimeout")?.unwrap_or(ACK_TIMEOUT);
+        let pause_before = fields.non_empty_text("PauseBefore")?;
+        let ack_timeout = fields.duration("AckTimeout")?.unwrap_or(ACK_TIMEOUT);
         let skips_partner_wait = fields.flag("SkipPartnerWait")?.unwrap_or_default();
         let allows_self_signed = fields.flag("AllowSelfSigned")?.unwrap_or_default();
         fields.finish()?;
@@ -202,7 +206,7 @@ impl Wanted {
         })
     }
 
-    fn of_parameters(parameters: &Parameters) -> Result<Self, HttpError> {
+    fn from_parameters(parameters: &Parameters) -> Result<Self, HttpError> {
         let key_kind = parameters.text("key-type").map(str::parse::<KeyKind>).transpose();
         Ok(Self {
             provider: None,
@@ -217,23 +221,25 @@ impl Wanted {
 
     /// Returns the formatted time that this rotation waits for federated trust domains. Fails if the request skips the
     /// wait and the feature level does not allow that.
-    fn partner_wait(&self, call: &Call, state: &State) -> Result<Option<String>, HttpError> {
+    fn partner_wait(&self, call: &RequestContext, state: &State) -> Result<Option<String>, HttpError> {
         match partner_wait(state, RotationCause::Operator, call.now(), call.edge.context.polled_refresh_hint) {
             Some(_) if self.skips_partner_wait => require_skippable_wait(state).map(|()| None),
-            wait => Ok(wait.map(span)),
+            wait => Ok(wait.map(format_go_duration)),
         }
     }
 
     fn request(self, state: &State, providers: &Providers, now: Timestamp) -> Result<RotationRequest, HttpError> {
-        let active = active(state)?;
+        let active = active_root(state)?;
         let leaf_ttl = state.ca_config().config.leaf_ttl;
         let is_bridged =
-            is_bridged(state, active, providers, (now, leaf_ttl), !self.is_bridged, FLAG)? && self.is_bridged;
+            will_cross_sign(state, active, providers, (now, leaf_ttl), !self.is_bridged, WITHOUT_CROSS_SIGNING_OPTION)?
+                && self.is_bridged;
         let key_kind = self.key_kind.unwrap_or(state.ca_config().config.key_kind);
         let provider = self.provider.unwrap_or_else(|| active.made.provider.clone());
-        providers.named(state, &provider).map_err(|error| HttpError::BadRequest(format!("Provider: {error}")))?;
-        let wanted = WantedRoot::Made { provider, key_kind };
-        let is_bridged = is_bridged && is_requested(state, active, &wanted, providers, false, FLAG)?;
+        providers.by_name(state, &provider).map_err(|error| HttpError::BadRequest(format!("Provider: {error}")))?;
+        let wanted = RootSource::Generated { provider, key_kind };
+        let is_bridged = is_bridged
+            && provider_accepts_next_root(state, active, &wanted, providers, false, WITHOUT_CROSS_SIGNING_OPTION)?;
         Ok(RotationRequest {
             cause: RotationCause::Operator,
             expected_active: active.made.id,
@@ -246,16 +252,14 @@ impl Wanted {
 }
 
 /// Returns the active root, which a rotation replaces.
-pub(crate) fn active(state: &State) -> Result<&Root, HttpError> {
+pub(crate) fn active_root(state: &State) -> Result<&Root, HttpError> {
     let active = state.roots(Ca::Mesh).active().map(|root| &**root);
-    active.ok_or_else(|| {
-        HttpError::Unavailable("there is no active root to rotate yet: see `carrack status`".into())
-    })
+    active.ok_or_else(|| HttpError::Unavailable("there is no active root to rotate yet: see `carrack status`".into()))
 }
 
 /// Returns whether the active root will cross-sign the next one. Fails if it cannot, unless `may_be_without` is set.
 /// Returns `false` for an expired root, which cannot cross-sign.
-pub fn is_bridged(
+pub fn will_cross_sign(
     state: &State,
     active: &Root,
     providers: &Providers,
@@ -264,7 +268,7 @@ pub fn is_bridged(
     flag: &str,
 ) -> Result<bool, HttpError> {
     let has_ended = active.made.not_after <= now;
-    let signs = providers.of(state, active).is_ok_and(|provider| provider.can_cross_sign());
+    let signs = providers.for_root(state, active).is_ok_and(|provider| provider.can_cross_sign());
     if !signs && !has_ended && !may_be_without {
         return Err(HttpError::BadRequest(format!(
             "the CA provider `{}` of the active root {} is unavailable, or cannot cross-sign the next root: verifiers without an agent that trust only the active root would fail when the next one is activated; use {flag} to rotate anyway",
@@ -278,10 +282,10 @@ pub fn is_bridged(
             "the active root {} expires at {}, before newly issued leaves would (LeafCertTTL is {}): no cross-signed certificate could be served with those leaves, so verifiers without an agent that trust only the active root would fail when the next one is activated; lower LeafCertTTL first, or use {flag} to rotate anyway",
             active.made.id,
             active.made.not_after,
-            span(leaf_ttl)
+            format_go_duration(leaf_ttl)
         )));
     }
-    let can_bridge = |root| signs && !is_late && can_bridge(root);
+    let can_bridge = |root| signs && !is_late && can_cross_sign(root);
     if has_ended || can_bridge(&active.made) || may_be_without {
         return Ok(!has_ended && can_bridge(&active.made));
     }
@@ -293,20 +297,22 @@ pub fn is_bridged(
 
 /// Returns whether the active root's provider would cross-sign `next`. Some providers sign only a CSR from the new
 /// root, and assign their own key identifier. Fails if the provider would not, unless `may_be_without` is set.
-pub(crate) fn is_requested(
+pub(crate) fn provider_accepts_next_root(
     state: &State,
     active: &Root,
-    next: &WantedRoot,
+    next: &RootSource,
     providers: &Providers,
     may_be_without: bool,
     flag: &str,
 ) -> Result<bool, HttpError> {
-    if !providers.of(state, active).is_ok_and(|provider| provider.bridges_by_request()) {
+    if !providers.for_root(state, active).is_ok_and(|provider| provider.needs_cross_sign_csr()) {
         return Ok(true);
     }
     let is_requested = match next {
-        WantedRoot::Made { provider, .. } => providers.named(state, provider).is_ok_and(|next| next.requests_bridges()),
-        WantedRoot::Supplied(made) => {
+        RootSource::Generated { provider, .. } => {
+            providers.by_name(state, provider).is_ok_and(|next| next.supports_cross_sign_csr())
+        }
+        RootSource::Supplied(made) => {
             let facts = CertificateFacts::read(made.certificate.as_bytes());
             facts.is_ok_and(|facts| facts.key_id == Some(sha1_key_id(&facts.public_key)))
         }
@@ -322,15 +328,15 @@ pub(crate) fn is_requested(
 
 /// Checks whether the active root's provider can cross-sign right now. Fails if it cannot, because the rotation would
 /// stall at that step, unless `may_be_without` is set.
-pub(crate) async fn signs_bridge(
-    call: &Call,
+pub(crate) async fn probe_cross_signing(
+    call: &RequestContext,
     state: &State,
     may_be_without: bool,
     flag: &str,
 ) -> Result<bool, HttpError> {
-    let active = active(state)?;
-    let tried = match call.edge.context.providers.of(state, active) {
-        Ok(provider) => provider.try_bridge(active).await,
+    let active = active_root(state)?;
+    let tried = match call.edge.context.providers.for_root(state, active) {
+        Ok(provider) => provider.check_cross_signing(active).await,
         Err(error) => Err(error),
     };
     match tried {
@@ -339,16 +345,16 @@ pub(crate) async fn signs_bridge(
         Err(error) => Err(HttpError::BadRequest(format!(
             "nothing was changed: the active root {} cannot cross-sign the next root right now, so the rotation would stall (use {flag} to rotate without it; verifiers without an agent then fail): {}",
             active.made.id,
-            chain_of(&error)
+            format_chain(&error)
         ))),
     }
 }
 
 /// `PUT /v1/carrack/ca/rotation/{id}`: pauses, resumes or forces a rotation, or skips its wait for federated trust
 /// domains.
-pub(crate) async fn control(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the rotation control request", &call.body)?;
-    let action = fields.some_text("Action")?;
+pub(crate) async fn control(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the rotation control request", &call.body)?;
+    let action = fields.non_empty_text("Action")?;
     fields.finish()?;
     let control = match action.as_deref() {
         Some("pause") => RotationControl::Pause,
@@ -367,7 +373,7 @@ pub(crate) async fn control(call: Call) -> Result<Response, HttpError> {
     }
     log::warn!(%rotation, control = %carrack_authority::error_text::variant_words(&control), accessor = view.caller.accessor().map(log::display), "an operator is applying a control action to a rotation of the root");
     call.propose(Command::ControlRotation { rotation, control }).await?;
-    call.yes()
+    call.respond_true()
 }
 
 /// `PUT /v1/carrack/ca/rollback`: rolls back the running rotation or the most recent one. Older rotations cannot be
@@ -375,8 +381,8 @@ pub(crate) async fn control(call: Call) -> Result<Response, HttpError> {
 ///
 /// A rollback that has not activated its root yet is canceled only with `GiveUp`. Otherwise a repeated request would
 /// undo the first one.
-pub(crate) async fn roll_back(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the rollback request", &call.body)?;
+pub(crate) async fn roll_back(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the rollback request", &call.body)?;
     let rotation = fields.index("ID")?;
     let gives_up = fields.flag("GiveUp")?.unwrap_or_default();
     fields.finish()?;
@@ -389,36 +395,36 @@ pub(crate) async fn roll_back(call: Call) -> Result<Response, HttpError> {
         |it: &&Arc<Rotation>| it.id == rotation && it.cause == RotationCause::RollBack && it.activated_at.is_none();
     if view.state().rotation().filter(is_roll_back).is_some() {
         if !gives_up {
-            return call.yes();
+            return call.respond_true();
         }
         view.state().require(ROTATIONS)?;
     }
     log::warn!(%rotation, accessor = view.caller.accessor().map(log::display), "an operator is rolling back a rotation of the root");
     call.propose(Command::RollBack { rotation }).await?;
-    call.yes()
+    call.respond_true()
 }
 
 /// `PUT /v1/carrack/ca/taint`: marks a retired root as untrustworthy, so that its leaves are renewed immediately.
-pub(crate) async fn taint(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn taint(call: RequestContext) -> Result<Response, HttpError> {
     let (root, reason, _) = read_root("the taint request", &call.body)?;
     let view = call.committed_view().await?;
     log::warn!(%root, accessor = view.caller.accessor().map(log::display), "an operator is tainting a root");
     call.propose(Command::TaintRoot { root, reason }).await?;
-    call.yes()
+    call.respond_true()
 }
 
 /// `PUT /v1/carrack/ca/root-revocation`: removes a retired root from the trust bundle of every datacenter.
-pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> {
     let (root, reason, is_forced) = read_root("the revocation", &call.body)?;
     let view = call.committed_view().await?;
     log::warn!(%root, is_forced, accessor = view.caller.accessor().map(log::display), "an operator is revoking a root");
     call.propose(Command::RevokeRoot { root, reason, is_forced }).await?;
-    call.yes()
+    call.respond_true()
 }
 
 fn read_root(what: &'static str, body: &[u8]) -> Result<(KeyId, String, bool), HttpError> {
-    let mut fields = Fields::of_body(what, body)?;
-    let root = fields.some_text("RootID")?;
+    let mut fields = Fields::from_body(what, body)?;
+    let root = fields.non_empty_text("RootID")?;
     let reason = fields.text("Reason")?.unwrap_or_default();
     let is_forced = fields.flag("Force")?.unwrap_or_default();
     fields.finish()?;
@@ -430,20 +436,20 @@ fn read_root(what: &'static str, body: &[u8]) -> Result<(KeyId, String, bool), H
 
 /// `PUT /v1/carrack/ca/schedule`: sets the period of automatic root rotation. Without a period, only an operator starts
 /// rotations.
-pub(crate) async fn schedule(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the schedule", &call.body)?;
-    let period = fields.span("RotationPeriod")?;
+pub(crate) async fn schedule(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the schedule", &call.body)?;
+    let period = fields.duration("RotationPeriod")?;
     fields.finish()?;
     let period = period.filter(|period| !period.is_zero());
     let view = call.committed_view().await?;
-    let shown = period.map_or_else(|| "none".into(), span);
+    let shown = period.map_or_else(|| "none".into(), format_go_duration);
     log::warn!(
         period = shown,
         accessor = view.caller.accessor().map(log::display),
         "an operator is setting the root rotation period"
     );
     call.propose(Command::SetRotationPeriod { period }).await?;
-    call.yes()
+    call.respond_true()
 }
 
 fn id(text: &str) -> Result<Revision, HttpError> {

@@ -13,14 +13,14 @@ use carrack_authority::{
 };
 use carrack_base::{json_fields::Fields, log};
 use carrack_daemon::leader::server_ca::operator_replacement;
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 use serde::Serialize;
 
-use crate::http::{error::HttpError, request::context::Call};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Replaced {
+struct ServerCaRotationResponse {
     #[serde(rename = "RootID")]
     root: String,
     /// False if the request was a no-op, because the root was already replaced recently or after the named server was
@@ -38,25 +38,30 @@ const NOT_CROSS_SIGNED: &str = "the previous root had expired, so it could not c
 
 /// Replaces the root of the server CA. If the request has `RemovedNodeID`, the root is replaced only if that server
 /// could have decrypted the current root key, so the request is idempotent.
-pub(crate) async fn rotate(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the server CA rotation request", &call.body)?;
+pub(crate) async fn rotate(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the server CA rotation request", &call.body)?;
     let removed = fields.index("RemovedNodeID")?.map(NodeId);
     fields.finish()?;
     let view = call.committed_view().await?;
     let state = view.state();
     state.require(SERVER_CA)?;
-    let is_new = removed.map_or_else(|| Ok(!is_just_replaced(state, call.now())), |node| had_key(state, node))?;
-    let mut root = active(state)?;
+    let is_new =
+        removed.map_or_else(|| Ok(!is_just_replaced(state, call.now())), |node| had_root_key_access(state, node))?;
+    let mut root = active_root_id(state)?;
     let warning = expired_at(state, call.now()).filter(|_| is_new).map(|_| NOT_CROSS_SIGNED);
     if is_new {
         let command = operator_replacement(&call.edge.context.builtin, state, call.now());
-        let proposed = call.propose(command.map_err(|error| HttpError::Internal(chain_of(&*error)))?).await;
+        let proposed = call.propose(command.map_err(|error| HttpError::Internal(format_chain(&*error)))?).await;
         // The leader also replaces the root after `ca revoke --server`, and may have won the race.
         if let (Err(HttpError::Rejected(Rejection::Conflict { .. })), Some(node)) = (&proposed, removed) {
             let view = call.committed_view().await?;
-            if !had_key(view.state(), node)? {
+            if !had_root_key_access(view.state(), node)? {
                 return Ok(call
-                    .json(&Replaced { root: active(view.state())?, is_new: false, warning: None })?
+                    .json(&ServerCaRotationResponse {
+                        root: active_root_id(view.state())?,
+                        is_new: false,
+                        warning: None,
+                    })?
                     .into_response());
             }
         }
@@ -68,25 +73,26 @@ pub(crate) async fn rotate(call: Call) -> Result<Response, HttpError> {
             "an operator replaced the root of the server CA"
         );
         let after = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
-        root = active(&after.state)?;
+        root = active_root_id(&after.state)?;
     }
-    Ok(call.json(&Replaced { root, is_new, warning })?.into_response())
+    Ok(call.json(&ServerCaRotationResponse { root, is_new, warning })?.into_response())
 }
 
-fn active(state: &State) -> Result<String, HttpError> {
+fn active_root_id(state: &State) -> Result<String, HttpError> {
     let active = state.roots(Ca::Server).active().map(|root| root.made.id.to_string());
     active.ok_or_else(|| HttpError::Unavailable("this datacenter is not initialized yet".into()))
 }
 
 /// Returns whether a removed server could have decrypted the key of the current server CA root.
-fn had_key(state: &State, node: NodeId) -> Result<bool, HttpError> {
+fn had_root_key_access(state: &State, node: NodeId) -> Result<bool, HttpError> {
     if let Some(member) = state.member(node) {
         let name = &member.name;
         return Err(HttpError::Conflict(format!(
             "{name} is still a server of this datacenter and could also decrypt the key of the next root; run `carrack members remove {name}` first"
         )));
     }
-    let removed =
-        state.removed_member(node).ok_or_else(|| HttpError::NotFound(format!("this datacenter has no current or removed server with node ID {node}")))?;
+    let removed = state.removed_member(node).ok_or_else(|| {
+        HttpError::NotFound(format!("this datacenter has no current or removed server with node ID {node}"))
+    })?;
     Ok(had_server_root(state, removed.node))
 }

@@ -8,10 +8,12 @@ use carrack_authority::{
     x509::{csr::CSR_BYTES_MAX, pem},
 };
 use carrack_base::{json_fields::Fields, log};
-use carrack_daemon::server::issuance::service::{DnsNames, Granted, IssueRequest, Issued};
+use carrack_daemon::server::issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, RecordedLeaf};
 
 use super::roots::bundle_pem;
-use crate::http::{bodies::ca::SignedCertificate, embedded_agent::of_issue, error::HttpError, request::context::Call};
+use crate::http::{
+    bodies::ca::SignedCertificate, embedded_agent::map_issue_error, error::HttpError, request::context::RequestContext,
+};
 
 /// Maximum size of a PEM-encoded CSR. Base64 adds a third to the DER size, and line breaks and labels add a little
 /// more.
@@ -19,32 +21,34 @@ const CSR_PEM_BYTES_MAX: usize = CSR_BYTES_MAX * 3 / 2;
 
 /// `PUT /v1/carrack/sign`: signs a CSR. The token is authorized against the identity in the CSR, both here and again
 /// when the Raft log applies the issuance record.
-pub(crate) async fn sign(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the request", &call.body)?;
-    let csr = fields.some_text("Csr")?;
-    let slot = fields.some_text("Slot")?;
-    let ttl = fields.span("TTL")?;
+pub(crate) async fn sign(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the request", &call.body)?;
+    let csr = fields.non_empty_text("Csr")?;
+    let slot = fields.non_empty_text("Slot")?;
+    let ttl = fields.duration("TTL")?;
     fields.finish()?;
-    let csr = csr.ok_or_else(|| HttpError::BadRequest("Csr is missing: set it to a PEM-encoded certificate signing request".into()))?;
+    let csr = csr.ok_or_else(|| {
+        HttpError::BadRequest("Csr is missing: set it to a PEM-encoded certificate signing request".into())
+    })?;
     let csr = pem::decode_one(&csr, pem::CERTIFICATE_REQUEST, CSR_PEM_BYTES_MAX);
     let csr = csr.map_err(|error| HttpError::BadRequest(format!("the CSR is invalid: {error}")))?;
     let token = call.local_view()?.token()?.clone();
     let keeper = Keeper::Login(token.accessor);
     let request = IssueRequest {
         csr: csr.as_bytes().to_vec(),
-        granted: Granted::Token(token),
+        granted: IssuanceCredential::Token(token),
         keeper,
         slot,
         ttl,
-        dns_names: DnsNames::All,
+        dns_names: DnsNameSelection::All,
     };
-    let issued = call.edge.context.desk.issue(request).await.map_err(of_issue)?;
+    let issued = call.edge.context.desk.issue(request).await.map_err(map_issue_error)?;
     // The state machine has already authorized the token. This read only fetches the trusted roots for the response.
     let applied = call.edge.context.replica.state();
-    Ok(call.json(&signed(&issued, &applied.state)?)?.with_index(issued.index).into_response())
+    Ok(call.json(&sign_response(&issued, &applied.state)?)?.with_index(issued.index).into_response())
 }
 
-fn signed(issued: &Issued, state: &State) -> Result<SignedCertificate, HttpError> {
+fn sign_response(issued: &RecordedLeaf, state: &State) -> Result<SignedCertificate, HttpError> {
     let issuance = &issued.issuance;
     Ok(SignedCertificate {
         serial_number: issuance.serial.to_string(),
@@ -63,13 +67,17 @@ fn certificate_pem(certificate: &Der) -> String {
 }
 
 /// `PUT /v1/carrack/halt`
-pub(crate) async fn halt(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the halt request", &call.body)?;
+pub(crate) async fn halt(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the halt request", &call.body)?;
     let halted = fields.flag("Halted")?;
     fields.finish()?;
     let halted = halted.ok_or_else(|| HttpError::BadRequest("Halted is missing: set it to true or false".into()))?;
     let view = call.committed_view().await?;
-    log::warn!(halted, accessor = view.caller.accessor().map(log::display), "an operator requested to halt or resume certificate issuance");
+    log::warn!(
+        halted,
+        accessor = view.caller.accessor().map(log::display),
+        "an operator requested to halt or resume certificate issuance"
+    );
     call.propose(Command::SetHalt { halted }).await?;
-    call.yes()
+    call.respond_true()
 }

@@ -13,23 +13,23 @@ use carrack_authority::{
     id::NodeId,
     issuance::{Grant, IssuanceRecord, Keeper},
     member::Member,
-    plan::rotate::{follow_waits, held, rotate},
+    plan::rotate::{activation_blockers, rotate, schedule_blocker},
     root::{Ca, Root, RootPhase},
     rotation::{LastRotation, Rotation, RotationCause, Standing},
     spiffe::Name,
-    time::{Timestamp, span},
+    time::{Timestamp, format_go_duration},
 };
-use carrack_daemon::{leader::rotate::ROTATE, server::issuance::service::halt_unknown};
+use carrack_daemon::{leader::rotate::ROTATE, server::issuance::service::halt_unknown_reason};
 use serde::Serialize;
 
-use super::{compromise::waits, revoked_issuers::revoked_issuer_advice};
-use crate::http::{error::HttpError, login::unix::UNIX, operator::raft, request::context::Call};
+use super::{compromise::describe_compromise_wait, revoked_issuers::revoked_issuer_advice};
+use crate::http::{error::HttpError, login::unix::UNIX, operator::raft, request::context::RequestContext};
 
 /// A retired root is scanned for certificates that no agent renews only if it has at most this many certificates in
 /// use.
-const UNATTENDED_AMONG_MAX: u64 = 1000;
+const UNATTENDED_SCAN_MAX: u64 = 1000;
 /// Maximum number of certificates that the status lists, per retired root, as not renewed by any agent.
-const UNATTENDED_SHOWN_MAX: usize = 16;
+const UNATTENDED_LISTED_MAX: usize = 16;
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -45,7 +45,7 @@ struct CaStatus {
     activation: u64,
     rotation: Option<RotationEntry>,
     /// In a secondary datacenter: a root activation by the primary that this datacenter has not applied yet.
-    following: Option<FollowingEntry>,
+    following: Option<PendingActivationEntry>,
     /// The leader's name, if this server is not the leader. Only the leader knows which servers are unreachable.
     leader: Option<String>,
     last_rotation: Option<RotationEntry>,
@@ -90,7 +90,7 @@ struct ServerRootEntry {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct FollowingEntry {
+struct PendingActivationEntry {
     activation: u64,
     #[serde(rename = "RootID")]
     root: String,
@@ -140,7 +140,7 @@ struct RootEntry {
     provider: String,
     not_before: String,
     not_after: String,
-    bridge: Option<BridgeEntry>,
+    bridge: Option<CrossCertEntry>,
     tainted: Option<String>,
     /// If an issuer under this root is revoked: the impact and the recovery steps.
     revoked_issuer_advice: Option<String>,
@@ -168,7 +168,7 @@ struct UnattendedEntry {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct BridgeEntry {
+struct CrossCertEntry {
     #[serde(rename = "SignedByRootID")]
     signed_by: String,
     not_after: String,
@@ -197,17 +197,17 @@ struct DatacenterEntry {
 }
 
 /// `GET /v1/carrack/ca`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.view().await?;
     let absent = call.edge.context.presence.absent(&call.edge.context.replica);
     let mut status = status(view.state(), call.now(), &absent, call.edge.context.polled_refresh_hint)?;
     // Only the leader knows why a rotation step is failing.
-    if let (Some(rotation), Some(trouble)) = (&mut status.rotation, call.edge.context.troubles.of(ROTATE)) {
+    if let (Some(rotation), Some(trouble)) = (&mut status.rotation, call.edge.context.troubles.error_for(ROTATE)) {
         rotation.waits.push(trouble);
     }
-    status.schedule_held = status.schedule_held.or_else(|| call.edge.context.providers.schedule_obstacle(view.state()));
-    status.leader = raft::leader_elsewhere(&call, view.state());
-    status.halt_unknown = halt_unknown(view.state(), call.now(), call.edge.context.halt_staleness_max);
+    status.schedule_held = status.schedule_held.or_else(|| call.edge.context.providers.schedule_blocker(view.state()));
+    status.leader = raft::remote_leader_name(&call, view.state());
+    status.halt_unknown = halt_unknown_reason(view.state(), call.now(), call.edge.context.halt_staleness_max);
     Ok(call.json(&status)?.with_index(view.state().index()).with_freshness(view.freshness).into_response())
 }
 
@@ -217,7 +217,8 @@ fn status(
     absent: &BTreeSet<NodeId>,
     own_hint: Option<Duration>,
 ) -> Result<CaStatus, HttpError> {
-    let cluster = state.cluster().ok_or_else(|| HttpError::Unavailable("this datacenter is not initialized yet".into()))?;
+    let cluster =
+        state.cluster().ok_or_else(|| HttpError::Unavailable("this datacenter is not initialized yet".into()))?;
     let own = (cluster.datacenter.clone(), state.own_standing(|node| absent.contains(&node)));
     let others = state.datacenters().filter_map(|other| {
         let heard = state.standing_of(&other.name)?;
@@ -230,29 +231,29 @@ fn status(
         halted: state.is_halted(),
         halt_unknown: None,
         activation: state.roots(Ca::Mesh).activation(),
-        rotation: state.rotation().map(|rotation| under_way(state, rotation, now, absent, own_hint)),
-        following: following(state, absent),
+        rotation: state.rotation().map(|rotation| current_rotation_entry(state, rotation, now, absent, own_hint)),
+        following: pending_activation(state, absent),
         leader: None,
-        last_rotation: state.last_rotation().map(|last| ended(last)),
-        taken_back: state.taken_back().map(|taken| ended(taken)),
-        schedule_held: held(state).map(descriptions::held),
-        rotation_period: state.rotation_period().map(span),
+        last_rotation: state.last_rotation().map(|last| finished_rotation_entry(last)),
+        taken_back: state.last_rolled_back().map(|taken| finished_rotation_entry(taken)),
+        schedule_held: schedule_blocker(state).map(descriptions::describe_schedule_block),
+        rotation_period: state.rotation_period().map(format_go_duration),
         roots: state.roots(Ca::Mesh).bundle().iter().map(|root| root_entry(state, root, now, &standings)).collect(),
         datacenters: datacenters(state, &standings, now),
-        compromised_servers: state.compromised_servers().map(|server| compromised(state, server)).collect(),
+        compromised_servers: state.compromised_servers().map(|server| compromised_entry(state, server)).collect(),
         server_roots: state.roots(Ca::Server).bundle().iter().map(|root| server_root(state, root)).collect(),
         log_time: now.to_string(),
     })
 }
 
-fn compromised(state: &State, server: &CompromisedServer) -> CompromisedEntry {
+fn compromised_entry(state: &State, server: &CompromisedServer) -> CompromisedEntry {
     CompromisedEntry {
         datacenter: server.datacenter.to_string(),
         node: server.node.0,
         node_name: server.name.as_ref().map(Name::to_string),
         reason: server.reason.clone(),
         since: server.reported_at.to_string(),
-        waits: waits(state, server),
+        waits: describe_compromise_wait(state, server),
     }
 }
 
@@ -266,7 +267,7 @@ fn server_root(state: &State, root: &Root) -> ServerRootEntry {
     }
 }
 
-fn under_way(
+fn current_rotation_entry(
     state: &State,
     rotation: &Rotation,
     now: Timestamp,
@@ -275,19 +276,20 @@ fn under_way(
 ) -> RotationEntry {
     let next = rotate(state, now, absent, own_hint);
     let phase = descriptions::phase(state, rotation, &next);
-    let waits = next.waits.iter().map(|waits| descriptions::waits(waits, rotation, now)).collect();
-    let cut_off_if_forced = next.waits.iter().filter_map(|waits| descriptions::cut_off(waits, rotation)).collect();
+    let waits = next.waits.iter().map(|waits| descriptions::describe_wait(waits, rotation, now)).collect();
+    let cut_off_if_forced =
+        next.waits.iter().filter_map(|waits| descriptions::describe_forced_impact(waits, rotation)).collect();
     let partner_wait_until = next.partner_wait_until().map(|until| until.to_string());
     RotationEntry { waits, cut_off_if_forced, partner_wait_until, ..entry(rotation, phase.into()) }
 }
 
-fn following(state: &State, absent: &BTreeSet<NodeId>) -> Option<FollowingEntry> {
-    let heard = state.heard_activation()?;
-    let waits = follow_waits(state, absent).iter().map(descriptions::lacks_here).collect();
-    Some(FollowingEntry { activation: heard.activation, root: heard.root.to_string(), waits })
+fn pending_activation(state: &State, absent: &BTreeSet<NodeId>) -> Option<PendingActivationEntry> {
+    let heard = state.pending_activation()?;
+    let waits = activation_blockers(state, absent).iter().map(descriptions::describe_local_wait).collect();
+    Some(PendingActivationEntry { activation: heard.activation, root: heard.root.to_string(), waits })
 }
 
-fn ended(last: &LastRotation) -> RotationEntry {
+fn finished_rotation_entry(last: &LastRotation) -> RotationEntry {
     let entry = entry(&last.rotation, last.end.to_string());
     RotationEntry { ended_at: Some(last.ended_at.to_string()), ..entry }
 }
@@ -316,7 +318,7 @@ fn entry(rotation: &Rotation, phase: String) -> RotationEntry {
 fn root_entry(state: &State, root: &Root, now: Timestamp, standings: &[(Name, Standing)]) -> RootEntry {
     let id = root.made.id;
     let leaves = standings.iter().filter_map(|(name, standing)| {
-        let left = standing.of_root(&id)?;
+        let left = standing.for_root(&id)?;
         let last = Some(left.last_not_after).filter(|last| *last > Timestamp::EPOCH);
         Some(LeavesEntry {
             datacenter: name.to_string(),
@@ -327,8 +329,8 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, standings: &[(Name, St
     });
     // Only the primary datacenter knows why a retired root cannot be pruned yet.
     let is_asked = root.phase == RootPhase::Retired && state.primary().is_none();
-    let depends = if is_asked { state.depends_on(root, now) } else { Vec::new() };
-    let (unattended_leaves, unattended) = unattended(state, root);
+    let depends = if is_asked { state.root_dependencies(root, now) } else { Vec::new() };
+    let (unattended_leaves, unattended) = unattended_certificates(state, root);
     RootEntry {
         id: id.to_string(),
         phase: root.phase.as_str(),
@@ -338,24 +340,24 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, standings: &[(Name, St
         provider: root.made.provider.clone(),
         not_before: root.made.not_before.to_string(),
         not_after: root.made.not_after.to_string(),
-        bridge: root.bridge.as_ref().map(|bridge| BridgeEntry {
+        bridge: root.bridge.as_ref().map(|bridge| CrossCertEntry {
             signed_by: bridge.signed_by.to_string(),
             not_after: bridge.not_after.to_string(),
         }),
         tainted: state.tainted(&id).map(|tainted| tainted.reason.clone()),
         revoked_issuer_advice: revoked_issuer_advice(state, root),
         leaves: leaves.collect(),
-        waits: depends.iter().map(descriptions::depends).collect(),
+        waits: depends.iter().map(descriptions::describe_dependency).collect(),
         unattended,
         unattended_leaves,
     }
 }
 
 /// Returns the count and a sample of the certificates under a retired root that no agent renews. Returns nothing while
-/// more than `UNATTENDED_AMONG_MAX` are in use, because agents are then still renewing theirs.
-fn unattended(state: &State, root: &Root) -> (u64, Vec<UnattendedEntry>) {
-    let current = || state.own_standing(|_| false).of_root(&root.made.id).map_or(0, |standing| standing.current);
-    if root.phase != RootPhase::Retired || !(1..=UNATTENDED_AMONG_MAX).contains(&current()) {
+/// more than `UNATTENDED_SCAN_MAX` are in use, because agents are then still renewing theirs.
+fn unattended_certificates(state: &State, root: &Root) -> (u64, Vec<UnattendedEntry>) {
+    let current = || state.own_standing(|_| false).for_root(&root.made.id).map_or(0, |standing| standing.current);
+    if root.phase != RootPhase::Retired || !(1..=UNATTENDED_SCAN_MAX).contains(&current()) {
         return (0, Vec::new());
     }
     let replaced = replaced_socket_logins(state);
@@ -371,7 +373,7 @@ fn unattended(state: &State, root: &Root) -> (u64, Vec<UnattendedEntry>) {
         not_after: record.issuance.not_after.to_string(),
         abandoned: is_abandoned(record),
     };
-    (records.len() as u64, records.iter().take(UNATTENDED_SHOWN_MAX).map(entry).collect())
+    (records.len() as u64, records.iter().take(UNATTENDED_LISTED_MAX).map(entry).collect())
 }
 
 /// Returns the tokens that were replaced when a program logged in again at an agent's socket. An agent keeps these

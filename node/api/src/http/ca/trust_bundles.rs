@@ -18,14 +18,14 @@ use serde_json::Value;
 
 use crate::http::{
     error::HttpError,
-    request::context::{Call, View},
+    request::context::{RequestContext, StateView},
 };
 
 /// The path at which other trust domains fetch this trust domain's bundle.
 pub(crate) const BUNDLE: &str = "/v1/carrack/bundle";
 
 /// `GET /v1/carrack/bundle`: returns the trust bundle in the SPIFFE bundle format. Requires no token.
-pub(crate) async fn own(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read_own(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.local_view()?;
     Ok(call.json(&own_document(view.state(), call.edge.context.refresh_hint))?.into_response())
 }
@@ -39,7 +39,7 @@ fn own_document(state: &State, refresh_hint: Duration) -> Value {
 /// The JSON representation of a federated trust domain.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Entry {
+struct FederatedBundleEntry {
     trust_domain: String,
     /// The bundle in the SPIFFE bundle format. Absent if it has not been fetched yet.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -63,8 +63,8 @@ struct Entry {
     modify_index: u64,
 }
 
-impl Entry {
-    fn of(bundle: &FederatedBundle, trouble: Option<String>) -> Self {
+impl FederatedBundleEntry {
+    fn new(bundle: &FederatedBundle, trouble: Option<String>) -> Self {
         let read = document::read(&bundle.document).unwrap_or_default();
         let endpoint = bundle.endpoint.as_ref();
         let spiffe_id = endpoint.and_then(|endpoint| match &endpoint.profile {
@@ -89,11 +89,12 @@ impl Entry {
 }
 
 /// `GET /v1/carrack/bundles`
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let troubles = &call.edge.context.bundle_troubles;
-    let read = |view: &View| {
+    let read = |view: &StateView| {
         let all = view.state().federated_bundles();
-        let mut all: Vec<Entry> = all.map(|bundle| Entry::of(bundle, troubles.of(bundle))).collect();
+        let mut all: Vec<FederatedBundleEntry> =
+            all.map(|bundle| FederatedBundleEntry::new(bundle, troubles.last_error(bundle))).collect();
         all.sort_by(|one, other| one.trust_domain.cmp(&other.trust_domain));
         Ok(all)
     };
@@ -101,18 +102,18 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
 }
 
 /// The parsed body of a request to set a federated trust domain's bundle or bundle endpoint.
-struct Wanted {
+struct BundleUpdate {
     document: Option<String>,
     ignored: Vec<String>,
     endpoint: Option<BundleEndpoint>,
 }
 
-impl Wanted {
+impl BundleUpdate {
     fn read(body: &[u8]) -> Result<Self, HttpError> {
         let bad = |text: String| HttpError::BadRequest(text);
-        let mut fields = Fields::of_body("the bundle", body)?;
-        let (document, url) = (fields.value("Bundle"), fields.some_text("URL")?);
-        let spiffe_id = fields.some_text("SpiffeID")?;
+        let mut fields = Fields::from_body("the bundle", body)?;
+        let (document, url) = (fields.value("Bundle"), fields.non_empty_text("URL")?);
+        let spiffe_id = fields.non_empty_text("SpiffeID")?;
         fields.finish()?;
         let document = match document {
             Value::Null => None,
@@ -125,7 +126,9 @@ impl Wanted {
         let ignored = supplied.map(|bundle| bundle.ignored).unwrap_or_default();
         let endpoint = match (url, spiffe_id) {
             (None, None) => None,
-            (None, Some(_)) => return Err(bad("SpiffeID requires URL: set URL to the bundle endpoint that has this SPIFFE ID".into())),
+            (None, Some(_)) => {
+                return Err(bad("SpiffeID requires URL: set URL to the bundle endpoint that has this SPIFFE ID".into()));
+            }
             (Some(url), id) => {
                 check_bundle_url(&url, id.is_some()).map_err(|why| bad(format!("URL: {why}")))?;
                 id.as_deref().map(endpoint_id).transpose()?;
@@ -133,7 +136,10 @@ impl Wanted {
             }
         };
         if document.is_none() && endpoint.is_none() {
-            return Err(bad("Bundle and URL are missing: supply the bundle in SPIFFE format, or the URL of a bundle endpoint".into()));
+            return Err(bad(
+                "Bundle and URL are missing: supply the bundle in SPIFFE format, or the URL of a bundle endpoint"
+                    .into(),
+            ));
         }
         Ok(Self { document, ignored, endpoint })
     }
@@ -166,11 +172,11 @@ fn check_first_fetch(state: &State, served: &TrustDomain, id: &SpiffeUri) -> Res
 
 /// `PUT /v1/carrack/bundles/<trust domain>`: creates or updates a federated bundle. Fields that the request omits keep
 /// their values.
-pub(crate) async fn put(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn put(call: RequestContext) -> Result<Response, HttpError> {
     let trust_domain = trust_domain(&call)?;
-    let wanted = Wanted::read(&call.body)?;
+    let wanted = BundleUpdate::read(&call.body)?;
     let view = call.committed_view().await?;
-    view.state().only_in_primary("a bundle of another trust domain")?;
+    view.state().require_primary("a bundle of another trust domain")?;
     let former = view.state().federated_bundle(&trust_domain);
     let document = wanted.document.or_else(|| former.map(|former| former.document.clone())).unwrap_or_default();
     let endpoint = wanted.endpoint.or_else(|| former.and_then(|former| former.endpoint.clone()));
@@ -194,24 +200,24 @@ pub(crate) async fn put(call: Call) -> Result<Response, HttpError> {
     let entry = applied
         .state
         .federated_bundle(&trust_domain)
-        .map(|bundle| Entry { ignored: wanted.ignored, ..Entry::of(bundle, None) });
+        .map(|bundle| FederatedBundleEntry { ignored: wanted.ignored, ..FederatedBundleEntry::new(bundle, None) });
     Ok(call.json(&entry)?.into_response())
 }
 
 /// `DELETE /v1/carrack/bundles/<trust domain>`
-pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
     let trust_domain = trust_domain(&call)?;
     let view = call.committed_view().await?;
-    view.state().only_in_primary("a bundle of another trust domain")?;
+    view.state().require_primary("a bundle of another trust domain")?;
     if view.state().federated_bundle(&trust_domain).is_none() {
         return Err(HttpError::NotFound("no bundle is configured for this trust domain".into()));
     }
     call.propose(Command::DeleteFederatedBundle { trust_domain: trust_domain.clone() }).await?;
     log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "deleted the bundle of a federated trust domain; it is no longer trusted");
-    call.yes()
+    call.respond_true()
 }
 
-fn trust_domain(call: &Call) -> Result<TrustDomain, HttpError> {
+fn trust_domain(call: &RequestContext) -> Result<TrustDomain, HttpError> {
     let text = call.text();
     let text = text.strip_prefix("spiffe://").unwrap_or(text);
     text.parse().map_err(|error| HttpError::BadRequest(format!("{error}")))

@@ -8,13 +8,13 @@ use axum::{
 use carrack_daemon::server::federation::forwarding::{ForwardedRequest, ForwardedResponse};
 use tower::ServiceExt;
 
-use super::outbound::{ANSWER_BYTES_MAX, is_passed_on};
-use crate::http::{routes::written_table, state::Edge};
+use super::outbound::{FORWARDED_RESPONSE_BYTES_MAX, is_forwarded_header};
+use crate::http::{routes::written_table, state::ApiState};
 
 /// Runs a forwarded request through the local router and returns the response.
-pub(crate) async fn answer_forwarded(edge: &Edge, router: &Router, request: ForwardedRequest) -> ForwardedResponse {
+pub(crate) async fn handle_forwarded(edge: &ApiState, router: &Router, request: ForwardedRequest) -> ForwardedResponse {
     let uri: Result<Uri, _> = request.path_and_query.parse();
-    let Ok(uri) = uri else { return plain(StatusCode::BAD_REQUEST, "the path cannot be decoded") };
+    let Ok(uri) = uri else { return plain_text_response(StatusCode::BAD_REQUEST, "the path cannot be decoded") };
     let table = written_table(&request.method, uri.path());
     let mut forwarded = Request::new(Body::from(request.body));
     *forwarded.method_mut() = request.method;
@@ -24,22 +24,24 @@ pub(crate) async fn answer_forwarded(edge: &Edge, router: &Router, request: Forw
     }
     let Ok(response) = router.clone().oneshot(forwarded).await;
     let (parts, body) = response.into_parts();
-    let Ok(body) = to_bytes(body, ANSWER_BYTES_MAX).await else {
-        let text = format!("the response has more than {ANSWER_BYTES_MAX} bytes and cannot be forwarded; send the request directly to a server in the target datacenter");
-        return plain(StatusCode::INSUFFICIENT_STORAGE, &text);
+    let Ok(body) = to_bytes(body, FORWARDED_RESPONSE_BYTES_MAX).await else {
+        let text = format!(
+            "the response has more than {FORWARDED_RESPONSE_BYTES_MAX} bytes and cannot be forwarded; send the request directly to a server in the target datacenter"
+        );
+        return plain_text_response(StatusCode::INSUFFICIENT_STORAGE, &text);
     };
     // The sender waits until it has replicated this revision, so it must be a revision of the primary's log.
     let state = &edge.context.replica.state().state;
     let index = table.map_or(0, |table| match state.primary() {
-        Some(_) => state.progress(table).cursor.revision.0,
+        Some(_) => state.replication_progress(table).cursor.revision.0,
         None => state.table_revision(table).0,
     });
-    let headers = parts.headers.iter().filter(|(name, _)| is_passed_on(name));
+    let headers = parts.headers.iter().filter(|(name, _)| is_forwarded_header(name));
     let headers = headers.map(|(name, value)| (name.clone(), value.clone())).collect();
     ForwardedResponse { status: parts.status, headers, body, index }
 }
 
-fn plain(status: StatusCode, text: &str) -> ForwardedResponse {
+fn plain_text_response(status: StatusCode, text: &str) -> ForwardedResponse {
     let media_type = (header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     ForwardedResponse { status, headers: vec![media_type], body: Bytes::copy_from_slice(text.as_bytes()), index: 0 }
 }

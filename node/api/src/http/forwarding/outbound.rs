@@ -9,9 +9,9 @@ use axum::{
     http::{HeaderName, HeaderValue, Method, StatusCode, Uri, header, request::Parts},
     response::Response,
 };
-use carrack_authority::{WatchKey, federation::Table, redacted::Given, stable_text::NO_PATH_TO_DATACENTER};
+use carrack_authority::{WatchKey, federation::Table, redacted::Redacted, stable_text::NO_PATH_TO_DATACENTER};
 use carrack_base::log;
-use carrack_daemon::server::federation::forwarding::{CallError, ForwardedRequest, ForwardedResponse};
+use carrack_daemon::server::federation::forwarding::{ForwardedRequest, ForwardedResponse, WanForwardError};
 use tokio::time::Instant;
 
 use crate::http::{
@@ -20,44 +20,44 @@ use crate::http::{
         context::Route,
         parameters::{NAMESPACE, Parameters},
     },
-    state::Edge,
+    state::ApiState,
 };
 
 /// Timeout for a forwarded request that is not a blocking query. The slowest such request is a CA configuration change,
 /// which waits for a root rotation.
-const ANSWER_WITHIN: Duration = Duration::from_secs(40);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(40);
 /// Maximum size of a forwarded response. It fits a list of 10,000 tokens.
-pub(crate) const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub(crate) const FORWARDED_RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// How long a secondary waits for a forwarded write to replicate back from the primary, so that the client can read its
 /// own write.
-const HERE_WITHIN: Duration = Duration::from_secs(5);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A placeholder secret that matches no token.
-const NOBODY: &str = "nobody";
+const INVALID_SECRET: &str = "nobody";
 const CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
 /// Returns the timeout for a forwarded request.
-pub(crate) fn answered_within(parameters: &Parameters) -> Duration {
-    let wait = parameters.waits();
+pub(crate) fn forward_timeout(parameters: &Parameters) -> Duration {
+    let wait = parameters.wait_time();
     // The extra eighth covers the blocking query's jitter, which is at most a sixteenth of the wait time.
-    if parameters.index > 0 { wait + wait / 8 + ANSWER_WITHIN } else { ANSWER_WITHIN }
+    if parameters.index > 0 { wait + wait / 8 + FORWARD_TIMEOUT } else { FORWARD_TIMEOUT }
 }
 
 /// A buffered request, kept in case it has to be forwarded.
-pub(crate) struct Passage {
+pub(crate) struct ForwardableRequest {
     parts: Parts,
     body: Bytes,
 }
 
-impl Passage {
+impl ForwardableRequest {
     pub(crate) fn new(parts: Parts, body: Bytes) -> Self {
         Self { parts, body }
     }
 
     /// Forwards the request to another datacenter and returns its response.
-    pub(crate) async fn to(
+    pub(crate) async fn forward_to(
         self,
-        edge: &Arc<Edge>,
+        edge: &Arc<ApiState>,
         route: &Route,
         parameters: &Parameters,
         datacenter: &str,
@@ -65,7 +65,7 @@ impl Passage {
         if !route.is_forwardable {
             return Err(HttpError::BadRequest(format!(
                 "`dc` names the datacenter `{}`, but this route is specific to the node that receives it and cannot be forwarded; send the request to a server or agent in that datacenter",
-                Given::new(datacenter)
+                Redacted::new(datacenter)
             )));
         }
         let body = match route.passed_on {
@@ -73,8 +73,8 @@ impl Passage {
             Some(passed_on) => passed_on(&self.body)?,
             None => self.body.clone(),
         };
-        let _places = edge.forwarding.places(parameters)?;
-        let within = answered_within(parameters);
+        let _places = edge.forwarding.try_acquire(parameters)?;
+        let within = forward_timeout(parameters);
         let request = ForwardedRequest {
             method: self.parts.method.clone(),
             path_and_query: self.path_and_query(Some(datacenter))?,
@@ -83,9 +83,9 @@ impl Passage {
         };
         let is_write = route.method != Method::GET;
         let answered = edge.context.others.call(datacenter, request, within).await;
-        let answered = answered.map_err(|error| of_call(error, is_write))?;
+        let answered = answered.map_err(|error| map_call_error(error, is_write))?;
         if let Some(table) = route.table.filter(|_| answered.status.is_success()) {
-            wait_until_here(edge, table, answered.index).await;
+            wait_for_replication(edge, table, answered.index).await;
         }
         Ok(response(answered))
     }
@@ -97,19 +97,19 @@ impl Passage {
     /// exactly when the token is accepted, and changes nothing.
     pub(crate) async fn remote_refusal(
         &self,
-        edge: &Edge,
+        edge: &ApiState,
         parameters: &Parameters,
         datacenter: &str,
     ) -> Result<Option<Response>, HttpError> {
-        let _places = edge.forwarding.places(parameters)?;
+        let _places = edge.forwarding.try_acquire(parameters)?;
         let probe = ForwardedRequest {
             method: self.parts.method.clone(),
             path_and_query: self.path_and_query(Some(datacenter))?,
             headers: self.headers(parameters),
             body: Bytes::from_static(b"["),
         };
-        let answered = edge.context.others.call(datacenter, probe, ANSWER_WITHIN).await;
-        let answered = answered.map_err(|error| of_call(error, false))?;
+        let answered = edge.context.others.call(datacenter, probe, FORWARD_TIMEOUT).await;
+        let answered = answered.map_err(|error| map_call_error(error, false))?;
         Ok((answered.status != StatusCode::BAD_REQUEST).then(|| response(answered)))
     }
 
@@ -141,7 +141,7 @@ impl Passage {
         match datacenter.filter(|name| !is_safe(name)) {
             None => Ok(text),
             Some(unsafe_name) => {
-                Err(HttpError::NoPath(format!("{NO_PATH_TO_DATACENTER} `{}`", Given::new(unsafe_name))))
+                Err(HttpError::UnknownDatacenter(format!("{NO_PATH_TO_DATACENTER} `{}`", Redacted::new(unsafe_name))))
             }
         }
     }
@@ -156,7 +156,7 @@ impl Passage {
         if let Some(secret) = &parameters.secret {
             // A secret that is not a UUID cannot be a token and may be a password for another system, so it is never
             // forwarded.
-            let text = secret.as_uuid().map_or_else(|| NOBODY.to_owned(), |secret| secret.to_string());
+            let text = secret.as_uuid().map_or_else(|| INVALID_SECRET.to_owned(), |secret| secret.to_string());
             let mut value = HeaderValue::from_str(&text).expect("a UUID is a valid header value");
             value.set_sensitive(true);
             headers.push((CONSUL_TOKEN, value));
@@ -172,27 +172,30 @@ fn pair_name(pair: &str) -> Option<String> {
     pairs.into_iter().next().map(|(name, _)| name)
 }
 
-fn of_call(error: CallError, is_write: bool) -> HttpError {
+fn map_call_error(error: WanForwardError, is_write: bool) -> HttpError {
     match error {
-        CallError::Unknown { .. } => HttpError::NoPath(error.to_string()),
-        CallError::Busy(_) => HttpError::RateLimited { retry_after: RETRY_AFTER },
-        CallError::OutcomeUnknown(_) if is_write => HttpError::OutcomeUnknown(error.to_string()),
-        CallError::Unreachable(_) | CallError::OutcomeUnknown(_) => HttpError::Unavailable(error.to_string()),
+        WanForwardError::Unknown { .. } => HttpError::UnknownDatacenter(error.to_string()),
+        WanForwardError::Busy(_) => HttpError::RateLimited { retry_after: RETRY_AFTER },
+        WanForwardError::OutcomeUnknown(_) if is_write => HttpError::OutcomeUnknown(error.to_string()),
+        WanForwardError::Unreachable(_) | WanForwardError::OutcomeUnknown(_) => {
+            HttpError::Unavailable(error.to_string())
+        }
     }
 }
 
 /// Waits, with a timeout, until this datacenter has replicated the primary's `table` up to `revision`.
-async fn wait_until_here(edge: &Edge, table: Table, revision: u64) {
-    let deadline = Instant::now() + HERE_WITHIN;
+async fn wait_for_replication(edge: &ApiState, table: Table, revision: u64) {
+    let deadline = Instant::now() + REPLICATION_TIMEOUT;
     let replica = &edge.context.replica;
     while Instant::now() < deadline {
         let applied = replica.state();
         // The primary datacenter replicates from no other datacenter, so it has nothing to wait for.
-        if applied.state.primary().is_none() || applied.state.progress(table).cursor.revision.0 >= revision {
+        if applied.state.primary().is_none() || applied.state.replication_progress(table).cursor.revision.0 >= revision
+        {
             return;
         }
-        let seen = applied.state.modified(&WatchKey::Followed);
-        if let Err(error) = replica.wait_for(WatchKey::Followed, seen, deadline).await {
+        let seen = applied.state.modified(&WatchKey::Replication);
+        if let Err(error) = replica.wait_for(WatchKey::Replication, seen, deadline).await {
             log::debug!(%error, "cannot wait for a forwarded write to replicate from the primary datacenter");
             return;
         }
@@ -201,7 +204,7 @@ async fn wait_until_here(edge: &Edge, table: Table, revision: u64) {
 
 /// Returns whether a response header is forwarded to the client. Only the headers that Consul clients read are
 /// forwarded.
-pub(crate) fn is_passed_on(name: &HeaderName) -> bool {
+pub(crate) fn is_forwarded_header(name: &HeaderName) -> bool {
     let others = [
         header::CONTENT_TYPE,
         header::RETRY_AFTER,
@@ -219,7 +222,7 @@ pub(crate) fn response(answered: ForwardedResponse) -> Response {
     let mut response = Response::new(Body::from(answered.body));
     *response.status_mut() = answered.status;
     for (name, mut value) in answered.headers {
-        if is_passed_on(&name) {
+        if is_forwarded_header(&name) {
             value.set_sensitive(false);
             response.headers_mut().insert(name, value);
         }
@@ -233,12 +236,12 @@ mod tests {
 
     use super::*;
 
-    fn passage(query: &str, token: &str) -> (Passage, Parameters) {
+    fn passage(query: &str, token: &str) -> (ForwardableRequest, Parameters) {
         let request = Request::builder().uri(format!("/v1/acl/tokens?{query}")).header("cookie", "a=b");
         let request = if token.is_empty() { request } else { request.header("x-consul-token", token) };
         let (parts, ()) = request.body(()).unwrap().into_parts();
         let parameters = Parameters::read(&parts.uri, &parts.headers, "dc1").unwrap();
-        (Passage::new(parts, Bytes::new()), parameters)
+        (ForwardableRequest::new(parts, Bytes::new()), parameters)
     }
 
     const SECRET: &str = "3fae8f1c-5c4d-4c39-9ff9-4d4ba1d5d9a6";
@@ -259,7 +262,7 @@ mod tests {
     fn what_cannot_be_a_token_of_ours_is_nobodys_there_too() {
         for other in ["a-password", &"x".repeat(100)] {
             let (passage, parameters) = passage("dc=dc2", other);
-            assert_eq!(passage.headers(&parameters), [(CONSUL_TOKEN, HeaderValue::from_static(NOBODY))]);
+            assert_eq!(passage.headers(&parameters), [(CONSUL_TOKEN, HeaderValue::from_static(INVALID_SECRET))]);
         }
     }
 
@@ -267,7 +270,7 @@ mod tests {
     fn a_datacenters_name_adds_nothing_to_the_query() {
         let (passage, _) = passage("pretty", SECRET);
         for name in ["dc2&stale", "dc2#", "dc2 ", "dc/2", "dc%32"] {
-            assert!(matches!(passage.path_and_query(Some(name)), Err(HttpError::NoPath(_))), "{name}");
+            assert!(matches!(passage.path_and_query(Some(name)), Err(HttpError::UnknownDatacenter(_))), "{name}");
         }
     }
 }

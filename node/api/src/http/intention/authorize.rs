@@ -7,9 +7,12 @@ use axum::{body::Bytes, response::Response};
 use carrack_authority::{
     State,
     id::Serial,
-    intention::{Authorized, ClientId, Connection, Known, Party, Request, ShownCertificate, authorize as decide},
+    intention::{
+        AuthorizationContext, AuthorizationResult, ClientId, Connection, Party, PresentedCertificate, Request,
+        authorize as decide,
+    },
     key::Der,
-    redacted::Given,
+    redacted::Redacted,
     root::Ca,
     spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError, TrustDomain},
     x509::{CertificateFacts, pem},
@@ -22,31 +25,31 @@ use crate::http::{
     ca::leaves::serial,
     error::HttpError,
     request::{
-        authorization::{Need, service},
-        context::{Call, of_read},
+        authorization::{RequiredPermission, service},
+        context::{RequestContext, map_read_error},
     },
 };
 
 /// A request to authorize a connection from a client to a target service.
-pub(crate) struct Question {
+pub(crate) struct AuthorizeRequest {
     pub(crate) target: Name,
     destination: Party,
     pub(crate) client: ClientId,
     pub(crate) serial: Option<Serial>,
-    certificate: Option<ShownCertificate>,
+    certificate: Option<PresentedCertificate>,
 }
 
-impl Question {
+impl AuthorizeRequest {
     /// Creates a request for a connection that a proxy has accepted. `chain` is the client's certificate chain in PEM,
     /// to the extent that the proxy forwards it.
-    pub(crate) fn of_connection(
+    pub(crate) fn for_connection(
         target: Name,
         client: ClientId,
         chain: Option<&str>,
         is_whole_chain: bool,
     ) -> Result<Self, HttpError> {
         let certificate = chain.map(client_certificate).transpose()?;
-        let certificate = certificate.map(|shown| ShownCertificate { is_whole_chain, ..shown });
+        let certificate = certificate.map(|shown| PresentedCertificate { is_whole_chain, ..shown });
         let serial = certificate.as_ref().map(|shown| shown.facts.serial);
         Ok(Self { destination: Party::Service(target.clone()), target, client, serial, certificate })
     }
@@ -54,14 +57,14 @@ impl Question {
     /// Parses the request body. The target belongs to `namespace` unless the body names another one.
     pub(crate) fn read(body: &Bytes, namespace: &Name, ours: &TrustDomain) -> Result<Self, HttpError> {
         let bad = |text: String| HttpError::BadRequest(text);
-        let mut fields = Fields::of_body("the authorization request", body)?;
-        let (target, client) = (fields.some_text("Target")?, fields.some_text("ClientCertURI")?);
-        let number = fields.some_text("ClientCertSerial")?;
-        let certificate = fields.some_text("ClientCert")?;
-        if fields.some_text("Partition")?.is_some_and(|value| value != "default") {
+        let mut fields = Fields::from_body("the authorization request", body)?;
+        let (target, client) = (fields.non_empty_text("Target")?, fields.non_empty_text("ClientCertURI")?);
+        let number = fields.non_empty_text("ClientCertSerial")?;
+        let certificate = fields.non_empty_text("ClientCert")?;
+        if fields.non_empty_text("Partition")?.is_some_and(|value| value != "default") {
             return Err(bad("Partition must be `default`: carrack does not support admin partitions".into()));
         }
-        let named = fields.some_text("Namespace")?.map(|text| Name::parse_namespace(&text.to_ascii_lowercase()));
+        let named = fields.non_empty_text("Namespace")?.map(|text| Name::parse_namespace(&text.to_ascii_lowercase()));
         let named = named.transpose().map_err(|error| bad(error.to_string()))?;
         fields.finish()?;
         let target = target.ok_or_else(|| bad("Target service must be specified".into()))?;
@@ -85,7 +88,7 @@ impl Question {
     pub(crate) fn check_client_path(&self, is_expected: impl FnOnce(&TrustDomain) -> bool) -> Result<(), HttpError> {
         match &self.client {
             ClientId::Foreign(id) if id.to_spiffe_id().is_none() && !is_expected(id.trust_domain()) => {
-                let error = SpiffeError::UnknownPath(Given::new(id.as_str()).to_string());
+                let error = SpiffeError::UnknownPath(Redacted::new(id.as_str()).to_string());
                 Err(HttpError::BadRequest(format!("ClientCertURI is not a valid identity: {error}")))
             }
             ClientId::Foreign(_) | ClientId::Local(_) => Ok(()),
@@ -111,7 +114,7 @@ impl Question {
 
     /// Returns whether the decision depends on the issuer of the client's certificate, and not only on the
     /// certificate's contents.
-    pub(crate) fn is_about_issuer(&self, is_any_revoked: bool) -> bool {
+    pub(crate) fn depends_on_issuer(&self, is_any_revoked: bool) -> bool {
         self.certificate.as_ref().is_some_and(|shown| is_any_revoked || !shown.above.is_empty())
     }
 
@@ -135,8 +138,8 @@ impl Question {
     }
 
     /// Returns the permissions that the caller needs, as in Consul: `service:write` and `intention:read` on the target.
-    pub(crate) fn needs(&self) -> [Need<'_>; 2] {
-        [Need::ServiceWrite(&self.target), Need::IntentionRead(&self.destination)]
+    pub(crate) fn required_permissions(&self) -> [RequiredPermission<'_>; 2] {
+        [RequiredPermission::ServiceWrite(&self.target), RequiredPermission::IntentionRead(&self.destination)]
     }
 }
 
@@ -147,7 +150,7 @@ pub(crate) fn federated_roots(document: Option<&str>) -> Vec<Der> {
 }
 
 /// Returns the roots that this server trusts for a federated trust domain.
-pub(crate) fn roots_of_partner(state: &State, partner: &TrustDomain) -> Vec<Der> {
+pub(crate) fn partner_roots(state: &State, partner: &TrustDomain) -> Vec<Der> {
     federated_roots(state.federated_bundle(partner).map(|bundle| bundle.document.as_str()))
 }
 
@@ -159,57 +162,60 @@ fn client_id(text: &str, ours: &TrustDomain) -> Result<ClientId, SpiffeError> {
     ClientId::parse(&(authority.to_ascii_lowercase() + path), ours)
 }
 
-fn client_certificate(text: &str) -> Result<ShownCertificate, HttpError> {
-    let shown = pem::decode_certificates(text).ok().and_then(shown_certificate);
+fn client_certificate(text: &str) -> Result<PresentedCertificate, HttpError> {
+    let shown = pem::decode_certificates(text).ok().and_then(presented_certificate);
     shown.ok_or_else(|| HttpError::BadRequest("ClientCert does not begin with a certificate in PEM format".into()))
 }
 
-fn shown_certificate(chain: Vec<Der>) -> Option<ShownCertificate> {
+fn presented_certificate(chain: Vec<Der>) -> Option<PresentedCertificate> {
     let mut chain = chain.into_iter();
     let der = chain.next()?;
     let facts = CertificateFacts::read(der.as_bytes()).ok()?;
-    Some(ShownCertificate { der, facts, above: chain.collect(), is_whole_chain: false })
+    Some(PresentedCertificate { der, facts, above: chain.collect(), is_whole_chain: false })
 }
 
 /// The response body, in Consul's format.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Answered {
+pub(crate) struct AuthorizeResponse {
     authorized: bool,
     reason: String,
 }
 
-impl From<Authorized> for Answered {
-    fn from(Authorized { is_allowed, reason, .. }: Authorized) -> Self {
+impl From<AuthorizationResult> for AuthorizeResponse {
+    fn from(AuthorizationResult { is_allowed, reason, .. }: AuthorizationResult) -> Self {
         Self { authorized: is_allowed, reason }
     }
 }
 
 /// How long a newly started server waits to catch up with the Raft log before it makes an authorization decision.
-pub(crate) const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
+pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Handles the request on a server. Once the server has caught up after startup, it decides from its applied state and
 /// needs no quorum.
-pub(crate) async fn answer(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn handle(call: RequestContext) -> Result<Response, HttpError> {
     let trust_domain = &call.edge.context.identity.trust_domain;
-    let question = Question::read(&call.body, &call.namespace()?, trust_domain)?;
-    call.edge.context.catch_up(Instant::now() + CAUGHT_UP_WITHIN).await.map_err(of_read)?;
+    let question = AuthorizeRequest::read(&call.body, &call.namespace()?, trust_domain)?;
+    call.edge.context.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await.map_err(map_read_error)?;
     let view = call.local_view()?;
-    question.needs().into_iter().try_for_each(|need| view.caller.expect(need, view.state()))?;
+    question.required_permissions().into_iter().try_for_each(|need| view.caller.require(need, view.state()))?;
     let state = view.state();
     let revoked_issuers = state.revoked_issuers();
     let is_any_revoked = revoked_issuers.all().next().is_some();
     let roots = match &question.client {
-        ClientId::Foreign(id) => roots_of_partner(state, id.trust_domain()),
-        ClientId::Local(_) if question.is_about_issuer(is_any_revoked) => {
+        ClientId::Foreign(id) => partner_roots(state, id.trust_domain()),
+        ClientId::Local(_) if question.depends_on_issuer(is_any_revoked) => {
             state.roots(Ca::Mesh).bundle().iter().map(|root| root.made.certificate.clone()).collect()
         }
         ClientId::Local(_) => Vec::new(),
     };
-    let known = Known {
+    let known = AuthorizationContext {
         trust_domain,
         default: call.edge.context.default_policy,
-        revocation: question.serial.and_then(|serial| state.revocations().of_serial(&serial)).map(|found| &**found),
+        revocation: question
+            .serial
+            .and_then(|serial| state.revocations().find_by_serial(&serial))
+            .map(|found| &**found),
         revoked_issuers,
         deleted_namespace: question.deleted_namespace(|name| state.is_namespace_deleted(name)),
         roots: &roots,
@@ -217,13 +223,13 @@ pub(crate) async fn answer(call: Call) -> Result<Response, HttpError> {
         now: call.now(),
     };
     let rows: Vec<_> = match question.client.source() {
-        Some(source) => state.intentions().about(&source, &question.target).collect(),
+        Some(source) => state.intentions().matching(&source, &question.target).collect(),
         None => Vec::new(),
     };
     question.check_client_path(|partner| !rows.is_empty() || state.federated_bundle(partner).is_some())?;
     let answered = decide(rows.iter().map(|row| &***row), &question.connection(None), &known);
     call.edge.context.metrics.count_decision(answered.is_allowed, answered.ground);
-    Ok(call.json(&Answered::from(answered))?.with_freshness(view.freshness).into_response())
+    Ok(call.json(&AuthorizeResponse::from(answered))?.with_freshness(view.freshness).into_response())
 }
 
 #[cfg(test)]

@@ -8,15 +8,15 @@ use serde_json::json;
 use super::{
     json::{SERVICE_INTENTIONS, config_entry},
     request_body::{bad, entry},
-    writes::{of_namespace, writable},
+    writes::{check_writable, map_missing_namespace},
 };
 use crate::http::{
     error::HttpError,
-    request::context::{Call, View},
+    request::context::{RequestContext, StateView},
 };
 
 /// `GET /v1/config/service-intentions`
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let (view, index) = call.watched(WatchKey::Intentions).await?;
     let readable = view.state().authorizer(view.token()?);
     let destinations: Vec<&Party> = view.state().intentions().destinations().collect();
@@ -32,18 +32,18 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `GET /v1/config/service-intentions/<name>`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let destination = call.destination()?;
-    let read = |view: &View| {
+    let read = |view: &StateView| {
         // The error does not echo the name, because users paste secrets where names belong.
         let text = format!("Config entry not found for \"{SERVICE_INTENTIONS}\": this destination has no intentions");
         config_entry(view.state(), destination).ok_or(HttpError::NotFound(text))
     };
-    call.read(WatchKey::entry_of(destination), read).await
+    call.read(WatchKey::for_destination(destination), read).await
 }
 
 /// `PUT /v1/config`
-pub(crate) async fn apply(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn apply(call: RequestContext) -> Result<Response, HttpError> {
     let mut entry = entry(&call.body)?;
     if entry.namespace.is_empty() && !entry.name.contains('/') {
         entry.namespace = call.namespace()?.to_string();
@@ -51,47 +51,47 @@ pub(crate) async fn apply(call: Call) -> Result<Response, HttpError> {
     let mut rows = entry.verify().map_err(bad)?;
     // A valid entry has at least one intention.
     let destination = rows.first().map_or(Party::Any, |row| row.destination.clone());
-    let expected = compared(&call)?;
-    refuse_foreign_index(call.committed_view().await?.state(), expected)?;
-    let (view, destination) = writable(&call, &destination).await?;
+    let expected = cas_index(&call)?;
+    refuse_cas_in_secondary(call.committed_view().await?.state(), expected)?;
+    let (view, destination) = check_writable(&call, &destination).await?;
     // Compare the index here, because the state machine accepts an unchanged entry without checking its index.
     if expected.is_some_and(|expected| expected != view.state().destination_revision(&destination)) {
         return Ok(call.json(&false)?.into_response());
     }
     rows.iter_mut().for_each(|row| row.destination.clone_from(&destination));
     let command = Command::PutServiceIntentions { expected, destination, intentions: rows };
-    let is_written = written(&call, command, expected).await?;
+    let is_written = propose_cas(&call, command, expected).await?;
     Ok(call.json(&is_written)?.into_response())
 }
 
 /// `DELETE /v1/config/service-intentions/<name>`
-pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
-    let expected = compared(&call)?;
-    refuse_foreign_index(call.committed_view().await?.state(), expected)?;
-    let (_, destination) = writable(&call, call.destination()?).await?;
-    let is_written = written(&call, Command::DeleteServiceIntentions { expected, destination }, expected).await?;
+pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
+    let expected = cas_index(&call)?;
+    refuse_cas_in_secondary(call.committed_view().await?.state(), expected)?;
+    let (_, destination) = check_writable(&call, call.destination()?).await?;
+    let is_written = propose_cas(&call, Command::DeleteServiceIntentions { expected, destination }, expected).await?;
     // As in Consul, only a check-and-set request gets a boolean result.
     let answer = if expected.is_some() { json!(is_written) } else { json!({}) };
     Ok(call.json(&answer)?.into_response())
 }
 
 /// Returns the index from `?cas=` (check-and-set). Zero means that the entry must not exist.
-fn compared(call: &Call) -> Result<Option<Revision>, HttpError> {
+fn cas_index(call: &RequestContext) -> Result<Option<Revision>, HttpError> {
     Ok(call.parameters.number("cas")?.map(Revision))
 }
 
 /// Proposes a write. Returns `false` if the check-and-set index did not match.
-async fn written(call: &Call, command: Command, expected: Option<Revision>) -> Result<bool, HttpError> {
+async fn propose_cas(call: &RequestContext, command: Command, expected: Option<Revision>) -> Result<bool, HttpError> {
     match call.propose(command).await {
         Ok(_) => Ok(true),
         Err(HttpError::Rejected(Rejection::Conflict { .. })) if expected.is_some() => Ok(false),
-        Err(error) => Err(of_namespace(error)),
+        Err(error) => Err(map_missing_namespace(error)),
     }
 }
 
 /// Rejects check-and-set in a secondary datacenter. Reads there return indexes from the secondary's log, but the write
 /// is compared with the primary's log, so the indexes would match only by chance.
-fn refuse_foreign_index(state: &State, expected: Option<Revision>) -> Result<(), HttpError> {
+fn refuse_cas_in_secondary(state: &State, expected: Option<Revision>) -> Result<(), HttpError> {
     let (Some(index), Some(primary)) = (expected, state.primary()) else { return Ok(()) };
     Err(HttpError::BadRequest(format!(
         "cannot use cas={index} in a secondary datacenter: intentions are written in the primary datacenter `{primary}`, which has different indexes; read and write the entry with `?dc={primary}`, or omit cas"

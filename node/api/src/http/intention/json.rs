@@ -43,8 +43,8 @@ pub(crate) struct IntentionEntry {
 }
 
 impl IntentionEntry {
-    pub(crate) fn of(intention: &Intention) -> Self {
-        let source = SourceDraft::of_row(intention);
+    pub(crate) fn from_intention(intention: &Intention) -> Self {
+        let source = SourceDraft::from_intention(intention);
         Self {
             id: intention.legacy_id.map(|id| id.to_string()),
             description: source.description,
@@ -55,7 +55,7 @@ impl IntentionEntry {
             source_type: "consul",
             action: Some(source.action).filter(|action| !action.is_empty()),
             permissions: source.permissions,
-            jwt: intention.jwt.as_ref().map(JwtDraft::of),
+            jwt: intention.jwt.as_ref().map(JwtDraft::from_requirement),
             meta: intention.meta.clone(),
             precedence: source.precedence,
             created_at: intention.created_at.to_string(),
@@ -69,8 +69,8 @@ impl IntentionEntry {
 /// Builds the config entry with a destination's intentions, using the stored spelling of its name. Returns `None` if
 /// the destination has no intentions.
 pub(crate) fn config_entry(state: &State, destination: &Party) -> Option<EntryDraft> {
-    let mut rows = state.intentions().of_entry(destination);
-    let destination = &state.intentions().name_of(destination);
+    let mut rows = state.intentions().for_config_entry(destination);
+    let destination = &state.intentions().stored_spelling(destination);
     let order: BTreeMap<&Party, usize> = state.source_order(destination).iter().zip(0..).collect();
     if !order.is_empty() {
         // Intentions that were added individually sort last among those of equal precedence.
@@ -81,8 +81,8 @@ pub(crate) fn config_entry(state: &State, destination: &Party) -> Option<EntryDr
         kind: SERVICE_INTENTIONS.into(),
         name: destination.name().into(),
         namespace: Some(destination.namespace()).filter(|it| *it != DEFAULT_NAMESPACE).unwrap_or_default().into(),
-        sources: rows.iter().map(|row| SourceDraft::of_row(row)).collect(),
-        jwt: first.jwt.as_ref().map(JwtDraft::of),
+        sources: rows.iter().map(|row| SourceDraft::from_intention(row)).collect(),
+        jwt: first.jwt.as_ref().map(JwtDraft::from_requirement),
         meta: entry_meta(state, destination),
         create_index: rows.iter().map(|row| row.created.0).min().unwrap_or_default(),
         modify_index: state.destination_revision(destination).0,
@@ -93,6 +93,6 @@ pub(crate) fn config_entry(state: &State, destination: &Party) -> Option<EntryDr
 /// Returns the `Meta` of a destination's config entry. It is stored in every intention that has no legacy `Meta` of its
 /// own.
 pub(crate) fn entry_meta(state: &State, destination: &Party) -> BTreeMap<String, String> {
-    let mut rows = state.intentions().of_destination(destination).filter(|row| row.legacy_id.is_none());
+    let mut rows = state.intentions().for_destination(destination).filter(|row| row.legacy_id.is_none());
     rows.next().map(|row| row.meta.clone()).unwrap_or_default()
 }

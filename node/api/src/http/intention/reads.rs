@@ -8,24 +8,24 @@ use carrack_authority::{
     State, WatchKey,
     intention::{
         Decider, Decision, DefaultPolicy, Intention, OWN_FULL_ID, Party, Request, Source, claims::VerifiedClaims,
-        decide, not_federated, service_of_path,
+        decide, not_federated, parse_service_param,
     },
-    redacted::Given,
+    redacted::Redacted,
     spiffe::Name,
 };
 use serde::Serialize;
 use uuid::Uuid;
 
 use super::{
-    authorize::roots_of_partner,
+    authorize::partner_roots,
     json::IntentionEntry,
     parties::{party, source},
 };
 use crate::http::{
     error::HttpError,
     request::{
-        authorization::Need,
-        context::{Call, View},
+        authorization::RequiredPermission,
+        context::{RequestContext, StateView},
         parameters::parse_uuid,
         uuids::not_uuid,
     },
@@ -37,7 +37,7 @@ const MATCHED_NAMES_MAX: usize = 32;
 const HEADERS_MAX: usize = 32;
 
 /// `GET /v1/connect/intentions`
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let (view, index) = call.watched(WatchKey::Intentions).await?;
     let readable = view.state().authorizer(view.token()?);
     let all = view.state().intentions();
@@ -48,15 +48,15 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
     let is_asked =
         |row: &&Intention| call.parameters.is_of_every_namespace || is_asked(&row.destination) || is_asked(&row.source);
     let mut rows: Vec<&Intention> = all.all().map(|row| &**row).filter(is_asked).filter(is_readable).collect();
-    rows.sort_by(|one, other| one.order().cmp(&other.order()));
+    rows.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
     let is_filtered = rows.len() < all.count();
-    let entries: Vec<_> = rows.into_iter().map(IntentionEntry::of).collect();
+    let entries: Vec<_> = rows.into_iter().map(IntentionEntry::from_intention).collect();
     let answer = call.json(&entries)?.with_index(index).with_freshness(view.freshness).with_filtered(is_filtered);
     Ok(answer.into_response())
 }
 
 /// `GET /v1/connect/intentions/match`
-pub(crate) async fn matching(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn matching(call: RequestContext) -> Result<Response, HttpError> {
     let is_by_source = match call.parameters.text("by") {
         Some("source") => true,
         Some("destination") => false,
@@ -68,7 +68,8 @@ pub(crate) async fn matching(call: Call) -> Result<Response, HttpError> {
         return Err(bad("required query parameter 'name' not set"));
     }
     if names.len() > MATCHED_NAMES_MAX {
-        let text = format!("the request has {} names, but at most {MATCHED_NAMES_MAX} can be matched at once", names.len());
+        let text =
+            format!("the request has {} names, but at most {MATCHED_NAMES_MAX} can be matched at once", names.len());
         return Err(HttpError::BadRequest(text));
     }
     let namespace = call.namespace()?;
@@ -80,70 +81,71 @@ pub(crate) async fn matching(call: Call) -> Result<Response, HttpError> {
     let keys: BTreeSet<WatchKey> = match is_by_source {
         // Any intention write can change the set of destinations of a source, so watch the whole table.
         true => BTreeSet::from([WatchKey::Intentions]),
-        false => parties.iter().map(WatchKey::entry_of).chain([WatchKey::IntentionsOfAny]).collect(),
+        false => parties.iter().map(WatchKey::for_destination).chain([WatchKey::IntentionsOfAny]).collect(),
     };
     let (view, index) = call.watched_any(&keys.into_iter().collect::<Vec<_>>()).await?;
     let mut matches = BTreeMap::new();
     for (name, party) in names.into_iter().zip(&parties) {
-        view.caller.expect(Need::IntentionRead(party), view.state())?;
+        view.caller.require(RequiredPermission::IntentionRead(party), view.state())?;
         matches.insert(name, matching_one(&view, is_by_source, party));
     }
     Ok(call.json(&matches)?.with_index(index).with_freshness(view.freshness).into_response())
 }
 
-fn matching_one(view: &View, is_by_source: bool, party: &Party) -> Vec<IntentionEntry> {
+fn matching_one(view: &StateView, is_by_source: bool, party: &Party) -> Vec<IntentionEntry> {
     let intentions = view.state().intentions();
     match party {
         party if is_by_source => {
-            let mut rows = match Source::of_party(party) {
+            let mut rows = match Source::from_party(party) {
                 Some(source) => intentions.matching_source(&source),
                 // For a wildcard source, as for a wildcard destination, return only the intentions written for that
                 // wildcard.
                 None => intentions.all().filter(|row| row.source == *party).collect(),
             };
-            rows.sort_by(|one, other| one.order().cmp(&other.order()));
-            rows.into_iter().map(|row| IntentionEntry::of(row)).collect()
+            rows.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
+            rows.into_iter().map(|row| IntentionEntry::from_intention(row)).collect()
         }
-        Party::Service(name) => intentions.matching_destination(name).map(|row| IntentionEntry::of(row)).collect(),
-        wide => intentions.of_destination(wide).map(|row| IntentionEntry::of(row)).collect(),
+        Party::Service(name) => {
+            intentions.matching_destination(name).map(|row| IntentionEntry::from_intention(row)).collect()
+        }
+        wide => intentions.for_destination(wide).map(|row| IntentionEntry::from_intention(row)).collect(),
     }
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Checked {
+struct CheckResponse {
     allowed: bool,
 }
 
 /// `GET /v1/connect/intentions/check`
-pub(crate) async fn check(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn check(call: RequestContext) -> Result<Response, HttpError> {
     if let Some(kind) = call.parameters.text("source-type").filter(|kind| *kind != "consul") {
-        return Err(HttpError::BadRequest(format!("unsupported SourceType: \"{}\"", Given::new(kind))));
+        return Err(HttpError::BadRequest(format!("unsupported SourceType: \"{}\"", Redacted::new(kind))));
     }
     let (party, destination) = (required_source(&call)?, required_service(&call, "destination")?);
-    let source = Source::of_party(&party).ok_or_else(|| bad("source must name a single service, not a wildcard"))?;
+    let source = Source::from_party(&party).ok_or_else(|| bad("source must name a single service, not a wildcard"))?;
     let view = call.view().await?;
-    view.caller.expect(Need::ServiceRead(&destination), view.state())?;
-    let rows: Vec<_> = view.state().intentions().about(&source, &destination).collect();
+    view.caller.require(RequiredPermission::ServiceRead(&destination), view.state())?;
+    let rows: Vec<_> = view.state().intentions().matching(&source, &destination).collect();
     let default = call.edge.context.default_policy;
     let decision = decide(rows.iter().map(|row| &***row), &source, &destination, None, default);
     let allowed = decision.is_allowed && untrusted_source(&call, view.state(), &party).is_none();
-    let answer = call.json(&Checked { allowed })?.with_freshness(view.freshness);
+    let answer = call.json(&CheckResponse { allowed })?.with_freshness(view.freshness);
     Ok(answer.into_response())
 }
 
 /// Returns a denial reason if the source's trust domain has no trusted root. `authorize` denies such a source
 /// regardless of intentions.
-fn untrusted_source(call: &Call, state: &State, source: &Party) -> Option<String> {
+fn untrusted_source(call: &RequestContext, state: &State, source: &Party) -> Option<String> {
     let (id, ours) = (source.full_id()?, &call.edge.context.identity.trust_domain);
-    (id.trust_domain() != ours && roots_of_partner(state, id.trust_domain()).is_empty())
-        .then(|| not_federated(&id, ours))
+    (id.trust_domain() != ours && partner_roots(state, id.trust_domain()).is_empty()).then(|| not_federated(&id, ours))
 }
 
 /// The explanation of an authorization decision.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Explained {
+struct ExplainResponse {
     allowed: bool,
     /// The reason, in Consul's wording.
     reason: String,
@@ -163,10 +165,10 @@ struct Explained {
     similar_source: Option<String>,
 }
 
-impl Explained {
-    fn of(decision: &Decision<'_>, source: &Source<'_>, default: DefaultPolicy) -> Self {
+impl ExplainResponse {
+    fn new(decision: &Decision<'_>, source: &Source<'_>, default: DefaultPolicy) -> Self {
         let intention = match decision.decider {
-            Decider::L4(intention) | Decider::L7(intention, _) => Some(IntentionEntry::of(intention)),
+            Decider::L4(intention) | Decider::L7(intention, _) => Some(IntentionEntry::from_intention(intention)),
             Decider::Default(_) => None,
         };
         Self {
@@ -177,8 +179,8 @@ impl Explained {
             },
             detail: decision.detail(),
             intention,
-            beaten: decision.beaten.iter().map(|row| IntentionEntry::of(row)).collect(),
-            default: source.default(default).action().as_str(),
+            beaten: decision.beaten.iter().map(|row| IntentionEntry::from_intention(row)).collect(),
+            default: source.default_policy(default).action().as_str(),
             default_from: match default {
                 _ if matches!(source, Source::FullId(_)) => "full_id",
                 DefaultPolicy::Intentions(_) => "default_intention_policy",
@@ -190,21 +192,21 @@ impl Explained {
 }
 
 /// `GET /v1/carrack/intention/explain`
-pub(crate) async fn explain(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn explain(call: RequestContext) -> Result<Response, HttpError> {
     let (party, destination) = (required_source(&call)?, required_service(&call, "destination")?);
-    let source = Source::of_party(&party).ok_or_else(|| bad("source must name a single service, not a wildcard"))?;
+    let source = Source::from_party(&party).ok_or_else(|| bad("source must name a single service, not a wildcard"))?;
     let request = request(&call)?;
     let bundles = matches!(source, Source::FullId(_)).then_some(WatchKey::FederatedBundles);
     let keys: Vec<WatchKey> = WatchKey::intentions_matching(&destination).into_iter().chain(bundles).collect();
     let (view, index) = call.watched_any(&keys).await?;
-    view.caller.expect(Need::IntentionRead(&Party::Service(destination.clone())), view.state())?;
-    let rows: Vec<_> = view.state().intentions().about(&source, &destination).collect();
+    view.caller.require(RequiredPermission::IntentionRead(&Party::Service(destination.clone())), view.state())?;
+    let rows: Vec<_> = view.state().intentions().matching(&source, &destination).collect();
     let default = call.edge.context.default_policy;
     let decision = decide(rows.iter().map(|row| &***row), &source, &destination, request.as_ref(), default);
     let similar_source = similar_source(view.state(), &party, &destination);
-    let mut explained = Explained { similar_source, ..Explained::of(&decision, &source, default) };
+    let mut explained = ExplainResponse { similar_source, ..ExplainResponse::new(&decision, &source, default) };
     if let Some(reason) = untrusted_source(&call, view.state(), &party) {
-        explained = Explained { allowed: false, reason, detail: String::new(), ..explained };
+        explained = ExplainResponse { allowed: false, reason, detail: String::new(), ..explained };
     }
     let answer = call.json(&explained)?.with_index(index).with_freshness(view.freshness);
     Ok(answer.into_response())
@@ -223,7 +225,7 @@ fn similar_source(state: &State, source: &Party, destination: &Name) -> Option<S
 
 /// Builds the HTTP request to evaluate from the `path`, `method` and `header` parameters. Returns `None` if there is no
 /// `path`.
-fn request(call: &Call) -> Result<Option<Request>, HttpError> {
+fn request(call: &RequestContext) -> Result<Option<Request>, HttpError> {
     let headers: Vec<&str> = call.parameters.texts("header").collect();
     let Some(path) = call.parameters.text("path") else {
         let is_alone = call.parameters.text("method").is_none() && headers.is_empty();
@@ -234,7 +236,10 @@ fn request(call: &Call) -> Result<Option<Request>, HttpError> {
         };
     };
     if headers.len() > HEADERS_MAX {
-        return Err(HttpError::BadRequest(format!("the request has {} `header` parameters, but at most {HEADERS_MAX} are allowed", headers.len())));
+        return Err(HttpError::BadRequest(format!(
+            "the request has {} `header` parameters, but at most {HEADERS_MAX} are allowed",
+            headers.len()
+        )));
     }
     // The name of a pseudo-header, such as `:authority`, starts with a colon.
     let separator = |header: &str| header.match_indices(':').map(|(index, _)| index).find(|index| *index > 0);
@@ -246,51 +251,51 @@ fn request(call: &Call) -> Result<Option<Request>, HttpError> {
 }
 
 /// `GET /v1/connect/intentions/exact`
-pub(crate) async fn read_exact(call: Call) -> Result<Response, HttpError> {
-    let (source, destination) = pair(&call)?;
-    let read = |view: &View| {
+pub(crate) async fn read_exact(call: RequestContext) -> Result<Response, HttpError> {
+    let (source, destination) = source_and_destination(&call)?;
+    let read = |view: &StateView| {
         let found = view.state().intentions().between(&destination, &source);
         // Do not reveal whether the intention exists to a caller that can read neither its source nor its destination.
-        expect_either_end(view, &source, &destination)?;
-        found.map(|row| IntentionEntry::of(row)).ok_or(HttpError::IntentionNotFound)
+        require_read_on_either(view, &source, &destination)?;
+        found.map(|row| IntentionEntry::from_intention(row)).ok_or(HttpError::IntentionNotFound)
     };
-    call.read(WatchKey::entry_of(&destination), read).await
+    call.read(WatchKey::for_destination(&destination), read).await
 }
 
 /// `GET /v1/connect/intentions/<uuid>`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let id = id(&call)?;
-    let found = |view: &View| {
-        let row = view.state().intentions().of_legacy_id(id).cloned();
+    let found = |view: &StateView| {
+        let row = view.state().intentions().find_by_legacy_id(id).cloned();
         // Do not reveal whether the intention exists to a caller that can read neither its source nor its destination.
-        let row = row.filter(|row| expect_either_end(view, &row.source, &row.destination).is_ok());
+        let row = row.filter(|row| require_read_on_either(view, &row.source, &row.destination).is_ok());
         let is_covered = |end: &Party| call.parameters.covers_namespace(end.namespace());
         let row = row.filter(|row| is_covered(&row.source) || is_covered(&row.destination));
         row.ok_or(HttpError::IntentionNotFound)
     };
     let destination = found(&call.view().await?)?.destination.clone();
-    call.read(WatchKey::entry_of(&destination), |view| Ok(IntentionEntry::of(&*found(view)?))).await
+    call.read(WatchKey::for_destination(&destination), |view| Ok(IntentionEntry::from_intention(&*found(view)?))).await
 }
 
 /// Requires `intention:read` on either the source or the destination, as Consul does.
-fn expect_either_end(view: &View, source: &Party, destination: &Party) -> Result<(), HttpError> {
-    let of_source = view.caller.expect(Need::IntentionRead(source), view.state());
-    of_source.or_else(|_| view.caller.expect(Need::IntentionRead(destination), view.state()))
+fn require_read_on_either(view: &StateView, source: &Party, destination: &Party) -> Result<(), HttpError> {
+    let of_source = view.caller.require(RequiredPermission::IntentionRead(source), view.state());
+    of_source.or_else(|_| view.caller.require(RequiredPermission::IntentionRead(destination), view.state()))
 }
 
 /// Parses the `source` and `destination` query parameters.
-pub(crate) fn pair(call: &Call) -> Result<(Party, Party), HttpError> {
+pub(crate) fn source_and_destination(call: &RequestContext) -> Result<(Party, Party), HttpError> {
     let namespace = call.namespace()?;
     let read = |name: &'static str| party(name, required(call, name)?, &namespace);
     Ok((source("source", required(call, "source")?, &namespace)?, read("destination")?))
 }
 
 /// Parses the intention ID in the path.
-pub(crate) fn id(call: &Call) -> Result<Uuid, HttpError> {
+pub(crate) fn id(call: &RequestContext) -> Result<Uuid, HttpError> {
     parse_uuid(call.text()).ok_or_else(|| not_uuid("intention's ID"))
 }
 
-fn required<'a>(call: &'a Call, name: &str) -> Result<&'a str, HttpError> {
+fn required<'a>(call: &'a RequestContext, name: &str) -> Result<&'a str, HttpError> {
     let text = call.parameters.text(name);
     text.ok_or_else(|| HttpError::BadRequest(format!("required query parameter '{name}' not set")))
 }
@@ -302,7 +307,7 @@ fn single_source(what: &str, text: &str, namespace: &Name) -> Result<Party, Http
     if party.is_wildcard() { service(what, text, namespace).map(Party::Service) } else { Ok(party) }
 }
 
-fn required_source(call: &Call) -> Result<Party, HttpError> {
+fn required_source(call: &RequestContext) -> Result<Party, HttpError> {
     match single_source("source", required(call, "source")?, &call.namespace()?)? {
         Party::Foreign(id) if *id.trust_domain() == call.edge.context.identity.trust_domain => {
             Err(HttpError::BadRequest(format!("source is invalid: {OWN_FULL_ID}")))
@@ -311,12 +316,12 @@ fn required_source(call: &Call) -> Result<Party, HttpError> {
     }
 }
 
-fn required_service(call: &Call, name: &str) -> Result<Name, HttpError> {
+fn required_service(call: &RequestContext, name: &str) -> Result<Name, HttpError> {
     service(name, required(call, name)?, &call.namespace()?)
 }
 
 fn service(what: &str, text: &str, namespace: &Name) -> Result<Name, HttpError> {
-    service_of_path(text, namespace).map_err(|error| HttpError::BadRequest(format!("{what} is invalid: {error}")))
+    parse_service_param(text, namespace).map_err(|error| HttpError::BadRequest(format!("{what} is invalid: {error}")))
 }
 
 fn bad(text: &str) -> HttpError {

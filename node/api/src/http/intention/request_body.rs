@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use carrack_authority::{
     intention::{BadIntention, EntryDraft, Intention, PermissionDraft, SourceDraft},
-    redacted::Given,
+    redacted::Redacted,
 };
 use carrack_base::json_fields::{Fields, json};
 use serde::de::DeserializeOwned;
@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::{
     json::SERVICE_INTENTIONS,
-    weakly_typed::{FREE, fitted},
+    weakly_typed::{STRING_MAPS, coerce_field},
 };
 use crate::http::{
     error::HttpError,
@@ -22,7 +22,7 @@ use crate::http::{
 };
 
 /// Maximum length of a field or kind name that an error echoes.
-const REPEATED_CHARACTERS_MAX: usize = 64;
+const ECHOED_CHARACTERS_MAX: usize = 64;
 
 /// An intention as submitted by a client, before validation.
 #[derive(Debug)]
@@ -40,11 +40,11 @@ pub(crate) struct IntentionDraft {
 
 impl IntentionDraft {
     pub(crate) fn read(body: &[u8]) -> Result<Self, HttpError> {
-        let mut fields = Fields::of_body("the intention", body)?;
-        let id = fields.some_text("ID")?;
+        let mut fields = Fields::from_body("the intention", body)?;
+        let id = fields.non_empty_text("ID")?;
         let id = id.map(|id| parse_uuid(&id).ok_or_else(|| not_uuid("intention's ID"))).transpose()?;
-        let destination = fields.some_text("DestinationName")?;
-        let destination_namespace = fields.some_text("DestinationNS")?;
+        let destination = fields.non_empty_text("DestinationName")?;
+        let destination_namespace = fields.non_empty_text("DestinationNS")?;
         let mut row = SourceDraft {
             name: fields.text("SourceName")?.unwrap_or_default(),
             namespace: fields.text("SourceNS")?.unwrap_or_default(),
@@ -54,7 +54,7 @@ impl IntentionDraft {
             ..SourceDraft::default()
         };
         row.permissions = fields.list("Permissions")?.into_iter().map(permission).collect::<Result<_, _>>()?;
-        let meta = fields.take("Meta").map(|value| typed("`Meta` of the intention", fitted("Meta", value)));
+        let meta = fields.take("Meta").map(|value| typed("`Meta` of the intention", coerce_field("Meta", value)));
         let meta = meta.transpose()?;
         for name in ["SourcePartition", "DestinationPartition", "SourcePeer", "SourceSamenessGroup", "JWT"] {
             fields.refuse_unless_empty(name)?;
@@ -80,22 +80,22 @@ impl IntentionDraft {
 }
 
 fn permission(value: Value) -> Result<PermissionDraft, HttpError> {
-    typed("a permission of the intention", lenient(value))
+    typed("a permission of the intention", normalize(value))
 }
 
 /// Parses a config entry. The error for an unsupported kind names that kind.
 pub(crate) fn entry(body: &[u8]) -> Result<EntryDraft, HttpError> {
     const WHAT: &str = "the config entry";
     // This also checks that the body is an object without duplicate fields.
-    let kind = Fields::of_body(WHAT, body)?.some_text("Kind")?;
+    let kind = Fields::from_body(WHAT, body)?.non_empty_text("Kind")?;
     if let Some(kind) = kind.as_deref().filter(|kind| *kind != SERVICE_INTENTIONS) {
         return Err(HttpError::NotImplemented(format!(
             "config entries of the kind `{}` are not supported; only `{SERVICE_INTENTIONS}` is",
-            Given::new(kind)
+            Redacted::new(kind)
         )));
     }
     let value = if body.trim_ascii().is_empty() { Value::Object(Map::new()) } else { json(body)? };
-    let draft = typed(WHAT, lenient(value))?;
+    let draft = typed(WHAT, normalize(value))?;
     match kind {
         Some(_) => Ok(draft),
         None => Err(HttpError::BadBody(format!("Kind is required: set it to `{SERVICE_INTENTIONS}`"))),
@@ -146,30 +146,32 @@ const FIELDS: [&str; 39] = [
 ];
 /// Fields that only Consul itself writes into an entry's sources. They are ignored, so that entries exported from
 /// Consul can be applied.
-const CONSULS_OWN: [&str; 2] = ["LegacyCreateTime", "LegacyUpdateTime"];
+const CONSUL_INTERNAL_FIELDS: [&str; 2] = ["LegacyCreateTime", "LegacyUpdateTime"];
 /// The field with the ID of an intention that the deprecated API created. Go clients send an empty string if there is
 /// none.
 const LEGACY_ID: &str = "LegacyID";
 
 /// Normalizes nested fields as leniently as top-level ones. Letter case and underscores in names are ignored, `null`
 /// counts as absent, and values are coerced to their field's type.
-fn lenient(value: Value) -> Value {
+fn normalize(value: Value) -> Value {
     let renamed = |name: String| {
         let plain = name.replace('_', "");
         let known = FIELDS.into_iter().find(|known| known.eq_ignore_ascii_case(&plain));
         known.map_or(name, str::to_owned)
     };
     match value {
-        Value::Array(values) => values.into_iter().map(lenient).collect(),
+        Value::Array(values) => values.into_iter().map(normalize).collect(),
         Value::Object(fields) => {
             let mut read = serde_json::Map::new();
-            let is_read = |name: &str| !CONSULS_OWN.iter().any(|own| own.eq_ignore_ascii_case(&name.replace('_', "")));
+            let is_read =
+                |name: &str| !CONSUL_INTERNAL_FIELDS.iter().any(|own| own.eq_ignore_ascii_case(&name.replace('_', "")));
             for (name, value) in fields.into_iter().filter(|(name, value)| !value.is_null() && is_read(name)) {
                 let known = renamed(name.clone());
                 if known == LEGACY_ID && value == "" {
                     continue;
                 }
-                let value = fitted(&known, if FREE.contains(&known.as_str()) { value } else { lenient(value) });
+                let value =
+                    coerce_field(&known, if STRING_MAPS.contains(&known.as_str()) { value } else { normalize(value) });
                 // If a field appears in two spellings, keep the second one as written, so that deserialization rejects
                 // it.
                 let name = if read.contains_key(&known) { name } else { known };
@@ -189,7 +191,7 @@ fn typed<T: DeserializeOwned>(what: &str, value: Value) -> Result<T, HttpError> 
 fn without_values(error: &serde_json::Error) -> String {
     let text = error.to_string();
     if text.starts_with("unknown field") || text.starts_with("duplicate field") {
-        let text = text.chars().take(4 * REPEATED_CHARACTERS_MAX);
+        let text = text.chars().take(4 * ECHOED_CHARACTERS_MAX);
         return text.map(|character| if character.is_control() { '?' } else { character }).collect();
     }
     if text.starts_with("UUID") {

@@ -11,16 +11,16 @@ use carrack_authority::{
 };
 use serde::Serialize;
 
-use super::authorize::roots_of_partner;
+use super::authorize::partner_roots;
 use crate::http::{
     error::HttpError,
-    request::context::{Call, View},
+    request::context::{RequestContext, StateView},
 };
 
 /// The observed traffic from one client to one service.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Edge {
+struct TrafficEdge {
     /// The client's service name if it is in the local trust domain, otherwise its full SPIFFE ID.
     source: String,
     destination: String,
@@ -39,16 +39,16 @@ struct Edge {
     by_default: bool,
 }
 
-impl Edge {
-    fn of(flow: &Flow, state: &State, ours: &TrustDomain, default: DefaultPolicy) -> Self {
+impl TrafficEdge {
+    fn from_flow(flow: &Flow, state: &State, ours: &TrustDomain, default: DefaultPolicy) -> Self {
         let seen = &flow.seen;
         let client = ClientId::new(seen.source.clone(), ours);
         // No intention can allow a client whose trust domain has no trusted root.
         let is_trusted =
-            matches!(client, ClientId::Local(_)) || !roots_of_partner(state, &seen.source.trust_domain).is_empty();
+            matches!(client, ClientId::Local(_)) || !partner_roots(state, &seen.source.trust_domain).is_empty();
         let source = client.source().filter(|_| is_trusted);
         let decided = source.as_ref().map(|source| {
-            let rows: Vec<_> = state.intentions().about(source, &seen.destination).collect();
+            let rows: Vec<_> = state.intentions().matching(source, &seen.destination).collect();
             let decision = decide(rows.iter().map(|row| &***row), source, &seen.destination, None, default);
             (decision.is_allowed, matches!(decision.decider, Decider::Default(_)))
         });
@@ -85,15 +85,15 @@ pub(crate) const ROWS: &[&str] = &[
 ];
 
 /// `GET /v1/carrack/edges`
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let (default, ours) = (call.edge.context.default_policy, &call.edge.context.identity.trust_domain);
-    let read = |view: &View| {
+    let read = |view: &StateView| {
         // Omit the traffic of deleted namespaces, so that it does not produce suggested intentions.
         let all = view.state().flows().all().filter(|flow| {
             flow.seen.namespaces(ours).all(|name| view.state().has_namespace(name))
                 && flow.seen.namespaces(ours).any(|name| call.parameters.covers_namespace(name))
         });
-        Ok(all.map(|flow: &Arc<Flow>| Edge::of(flow, view.state(), ours, default)).collect::<Vec<_>>())
+        Ok(all.map(|flow: &Arc<Flow>| TrafficEdge::from_flow(flow, view.state(), ours, default)).collect::<Vec<_>>())
     };
     call.read(WatchKey::Flows, read).await
 }

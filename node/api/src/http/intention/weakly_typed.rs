@@ -5,36 +5,36 @@
 use serde_json::{Map, Value};
 
 /// Boolean fields.
-const TRUTHS: [&str; 3] = ["Present", "Invert", "IgnoreCase"];
+const BOOLEANS: [&str; 3] = ["Present", "Invert", "IgnoreCase"];
 /// Numeric fields.
 const NUMBERS: [&str; 4] = ["Precedence", "CreateIndex", "ModifyIndex", "Hash"];
 /// Fields that hold a list of objects.
 const LISTS: [&str; 5] = ["Sources", "Permissions", "Header", "Providers", "VerifyClaims"];
 /// Fields that hold a list of strings.
-const TEXT_LISTS: [&str; 2] = ["Methods", "Path"];
+const STRING_LISTS: [&str; 2] = ["Methods", "Path"];
 /// Fields that hold a single object.
 const OBJECTS: [&str; 2] = ["HTTP", "JWT"];
 /// Fields that hold a map of client-defined keys to strings.
-pub(crate) const FREE: [&str; 2] = ["Meta", "LegacyMeta"];
+pub(crate) const STRING_MAPS: [&str; 2] = ["Meta", "LegacyMeta"];
 
 /// Coerces `value` to the type of the field with the canonical name `field`.
-pub(crate) fn fitted(field: &str, value: Value) -> Value {
+pub(crate) fn coerce_field(field: &str, value: Value) -> Value {
     let is_of = |names: &[&str]| names.contains(&field);
     match value {
-        value if is_of(&TRUTHS) => truth(value),
+        value if is_of(&BOOLEANS) => coerce_bool(value),
         Value::String(text) if is_of(&NUMBERS) => text.parse::<u64>().map_or(Value::String(text), Value::from),
         value @ Value::Object(_) if is_of(&LISTS) => Value::Array(vec![value]),
-        Value::Array(values) if is_of(&TEXT_LISTS) => values.into_iter().map(text).collect(),
-        value if is_of(&TEXT_LISTS) && !value.is_object() => Value::Array(vec![text(value)]),
+        Value::Array(values) if is_of(&STRING_LISTS) => values.into_iter().map(coerce_string).collect(),
+        value if is_of(&STRING_LISTS) && !value.is_object() => Value::Array(vec![coerce_string(value)]),
         Value::Array(mut values) if is_of(&OBJECTS) && values.len() == 1 => values.remove(0),
-        value if is_of(&FREE) => free(value),
-        value if is_of(&LISTS) || is_of(&OBJECTS) || is_of(&NUMBERS) || is_of(&TEXT_LISTS) => value,
-        value => text(value),
+        value if is_of(&STRING_MAPS) => coerce_string_map(value),
+        value if is_of(&LISTS) || is_of(&OBJECTS) || is_of(&NUMBERS) || is_of(&STRING_LISTS) => value,
+        value => coerce_string(value),
     }
 }
 
 /// Coerces a value to a boolean, accepting the same spellings as Go.
-fn truth(value: Value) -> Value {
+fn coerce_bool(value: Value) -> Value {
     match &value {
         Value::Number(number) => Value::Bool(number.as_f64() != Some(0.0)),
         Value::String(text) => match text.as_str() {
@@ -47,7 +47,7 @@ fn truth(value: Value) -> Value {
 }
 
 /// Coerces a number or boolean to a string. Go's decoder converts booleans to `1` and `0`.
-fn text(value: Value) -> Value {
+fn coerce_string(value: Value) -> Value {
     match value {
         Value::Number(number) => Value::String(number.to_string()),
         Value::Bool(flag) => Value::String(u8::from(flag).to_string()),
@@ -56,18 +56,18 @@ fn text(value: Value) -> Value {
 }
 
 /// Coerces a value to a map of strings. HCL blocks arrive as a list of objects, which are merged.
-fn free(value: Value) -> Value {
+fn coerce_string_map(value: Value) -> Value {
     match value {
         Value::Object(fields) => {
             let texts = fields.into_iter().filter(|(_, value)| !value.is_null());
-            Value::Object(texts.map(|(name, value)| (name, text(value))).collect())
+            Value::Object(texts.map(|(name, value)| (name, coerce_string(value))).collect())
         }
         Value::Array(values) if values.iter().all(Value::is_object) => {
             let fields = values.into_iter().filter_map(|value| match value {
                 Value::Object(fields) => Some(fields),
                 _ => None,
             });
-            free(Value::Object(fields.flatten().collect::<Map<_, _>>()))
+            coerce_string_map(Value::Object(fields.flatten().collect::<Map<_, _>>()))
         }
         other => other,
     }
@@ -97,7 +97,7 @@ mod tests {
             ("Exact", json!(7), json!("7")),
             ("Name", json!(["a"]), json!(["a"])),
         ] {
-            assert_eq!(fitted(field, written.clone()), read, "{field}: {written}");
+            assert_eq!(coerce_field(field, written.clone()), read, "{field}: {written}");
         }
     }
 }

@@ -12,14 +12,14 @@ use serde::Serialize;
 
 use super::{
     json::entry_meta,
-    reads::{id, pair},
+    reads::{id, source_and_destination},
     request_body::IntentionDraft,
 };
 use crate::http::{
     error::HttpError,
     request::{
-        authorization::Need,
-        context::{Call, View},
+        authorization::RequiredPermission,
+        context::{RequestContext, StateView},
         uuids::random_uuid,
     },
 };
@@ -28,23 +28,23 @@ use crate::http::{
 const AN_INTENTION: &str = "an intention";
 
 #[derive(Serialize)]
-struct Made {
+struct IntentionIdResponse {
     #[serde(rename = "ID")]
     id: String,
 }
 
 /// `PUT /v1/connect/intentions/exact`
-pub(crate) async fn put_exact(call: Call) -> Result<Response, HttpError> {
-    let (source, destination) = pair(&call)?;
+pub(crate) async fn put_exact(call: RequestContext) -> Result<Response, HttpError> {
+    let (source, destination) = source_and_destination(&call)?;
     // As in Consul, the query selects the source and destination. Names in the body are ignored.
     let mut draft = IntentionDraft::read(&call.body)?;
     if !draft.meta.is_empty() {
         let text = "Meta must not be specified: set it on the destination's config entry (PUT /v1/config)";
         return Err(HttpError::BadRequest(text.into()));
     }
-    draft.row.of(&source);
+    draft.row.set_source(&source);
     let verified = draft.verify(destination.as_str(), &draft.meta)?;
-    let (view, destination) = writable(&call, &destination).await?;
+    let (view, destination) = check_writable(&call, &destination).await?;
     let former = view.state().intentions().exact(&destination, &source);
     // If Consul's deprecated API created the existing intention, it becomes a regular one and takes the config entry's
     // `Meta`.
@@ -52,28 +52,28 @@ pub(crate) async fn put_exact(call: Call) -> Result<Response, HttpError> {
     let meta = meta.unwrap_or_else(|| entry_meta(view.state(), &destination));
     let expected = former.map_or_else(Revision::default, |former| former.modified);
     put(&call, expected, Intention { meta, destination, ..verified }).await?;
-    call.yes()
+    call.respond_true()
 }
 
 /// `DELETE /v1/connect/intentions/exact`
-pub(crate) async fn delete_exact(call: Call) -> Result<Response, HttpError> {
-    let (source, destination) = pair(&call)?;
-    let (_, destination) = writable(&call, &destination).await?;
+pub(crate) async fn delete_exact(call: RequestContext) -> Result<Response, HttpError> {
+    let (source, destination) = source_and_destination(&call)?;
+    let (_, destination) = check_writable(&call, &destination).await?;
     call.propose(Command::DeleteIntention { destination, source }).await?;
-    call.yes()
+    call.respond_true()
 }
 
 /// `POST /v1/connect/intentions`
-pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> {
     let mut draft = IntentionDraft::read(&call.body)?;
     if draft.id.is_some() {
         return Err(HttpError::BadRequest("ID must be empty when creating a new intention".into()));
     }
     let id = random_uuid(&call);
     draft.row.legacy_id = Some(id);
-    draft.lie_in(&call.namespace()?);
+    draft.qualify_destination(&call.namespace()?);
     let mut verified = verified_with_meta(&mut draft, None)?;
-    let (view, destination) = writable(&call, &verified.destination).await?;
+    let (view, destination) = check_writable(&call, &verified.destination).await?;
     verified.destination = destination;
     refuse_duplicate(view.state(), &verified)?;
     let (source, destination) = (verified.source.clone(), verified.destination.clone());
@@ -81,49 +81,52 @@ pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
         HttpError::Rejected(Rejection::Conflict { .. }) => duplicate(&source, &destination),
         error => error,
     })?;
-    Ok(call.json(&Made { id: id.to_string() })?.into_response())
+    Ok(call.json(&IntentionIdResponse { id: id.to_string() })?.into_response())
 }
 
 /// `PUT /v1/connect/intentions/<uuid>`
-pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> {
     let id = id(&call)?;
     let mut draft = IntentionDraft::read(&call.body)?;
     if draft.id.is_some_and(|other| other != id) {
         return Err(HttpError::BadRequest("Intention ID in URL and payload do not match".into()));
     }
     let view = call.committed_view().await?;
-    let former = expect_of_id(&call, &view, id)?;
-    view.state().only_in_primary(AN_INTENTION)?;
+    let former = find_writable_by_id(&call, &view, id)?;
+    view.state().require_primary(AN_INTENTION)?;
     draft.check_same(&former.source, &former.destination)?;
     draft.row.legacy_id = Some(id);
     let verified = verified_with_meta(&mut draft, Some(former))?;
     put(&call, former.modified, verified).await?;
-    Ok(call.json(&Made { id: id.to_string() })?.into_response())
+    Ok(call.json(&IntentionIdResponse { id: id.to_string() })?.into_response())
 }
 
 /// `DELETE /v1/connect/intentions/<uuid>`
-pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
     let id = id(&call)?;
     let view = call.committed_view().await?;
-    let Intention { destination, source, .. } = expect_of_id(&call, &view, id)?.clone();
+    let Intention { destination, source, .. } = find_writable_by_id(&call, &view, id)?.clone();
     call.propose(Command::DeleteIntention { destination, source }).await?;
-    call.yes()
+    call.respond_true()
 }
 
 /// Checks that the caller may write this destination's intentions and that this is the primary datacenter. Returns the
 /// committed state and the destination's stored name.
 ///
 /// The stored name may differ in letter case, which is safe because the permission check is case-insensitive.
-pub(crate) async fn writable(call: &Call, destination: &Party) -> Result<(View, Party), HttpError> {
+pub(crate) async fn check_writable(
+    call: &RequestContext,
+    destination: &Party,
+) -> Result<(StateView, Party), HttpError> {
     let view = call.committed_view().await?;
-    view.caller.expect(Need::IntentionWrite(destination), view.state())?;
-    view.state().only_in_primary(AN_INTENTION)?;
-    let known = view.state().intentions().name_of(destination);
+    view.caller.require(RequiredPermission::IntentionWrite(destination), view.state())?;
+    view.state().require_primary(AN_INTENTION)?;
+    let known = view.state().intentions().stored_spelling(destination);
     Ok((view, known))
 }
 
 /// Reports a missing namespace as a bad request. Commands that write intentions return `Rejection::NotFound` only for a namespace.
-pub(crate) fn of_namespace(error: HttpError) -> HttpError {
+pub(crate) fn map_missing_namespace(error: HttpError) -> HttpError {
     match error {
         HttpError::Rejected(Rejection::NotFound { what }) => {
             HttpError::BadRequest(format!("{what} not found: create it with `carrack namespace create`"))
@@ -132,27 +135,32 @@ pub(crate) fn of_namespace(error: HttpError) -> HttpError {
     }
 }
 
-async fn put(call: &Call, expected: Revision, intention: Intention) -> Result<(), HttpError> {
+async fn put(call: &RequestContext, expected: Revision, intention: Intention) -> Result<(), HttpError> {
     let put = call.propose(Command::PutIntention { expected, intention: Box::new(intention) }).await;
-    put.map(drop).map_err(of_namespace)
+    put.map(drop).map_err(map_missing_namespace)
 }
 
 /// Validates an intention from Consul's deprecated API. Such an intention has its own `Meta`.
 fn verified_with_meta(draft: &mut IntentionDraft, former: Option<&Intention>) -> Result<Intention, HttpError> {
     draft.row.legacy_meta = std::mem::take(&mut draft.meta);
     if let Some(former) = former {
-        draft.row.of(&former.source);
+        draft.row.set_source(&former.source);
         draft.destination = Some(former.destination.to_string());
     }
     draft.verify(draft.destination.as_deref().unwrap_or_default(), &draft.meta)
 }
 
-fn expect_of_id<'a>(call: &Call, view: &'a View, id: uuid::Uuid) -> Result<&'a Intention, HttpError> {
-    let found = view.state().intentions().of_legacy_id(id);
+fn find_writable_by_id<'a>(
+    call: &RequestContext,
+    view: &'a StateView,
+    id: uuid::Uuid,
+) -> Result<&'a Intention, HttpError> {
+    let found = view.state().intentions().find_by_legacy_id(id);
     let found = found.filter(|found| call.parameters.covers_namespace(found.destination.namespace()));
     // Do not reveal whether the intention exists to a caller that cannot write it.
-    let found =
-        found.filter(|found| view.caller.expect(Need::IntentionWrite(&found.destination), view.state()).is_ok());
+    let found = found.filter(|found| {
+        view.caller.require(RequiredPermission::IntentionWrite(&found.destination), view.state()).is_ok()
+    });
     // The error does not echo the ID, because users paste secrets where IDs belong.
     let text = "Cannot modify non-existent intention: no intention has this ID";
     found.map(|found| &**found).ok_or_else(|| HttpError::NotFound(text.into()))
@@ -181,7 +189,7 @@ impl IntentionDraft {
     }
 
     /// Qualifies the destination with `namespace`, unless the draft already names a namespace.
-    fn lie_in(&mut self, namespace: &Name) {
+    fn qualify_destination(&mut self, namespace: &Name) {
         let namespace = self.destination_namespace.as_deref().unwrap_or(namespace.as_str());
         if let Some(name) = self.destination.as_mut().filter(|name| !name.contains('/')) {
             *name = format!("{namespace}/{name}");

@@ -6,44 +6,48 @@ use std::time::Duration;
 use axum::response::Response;
 use carrack_authority::spiffe::Name;
 use carrack_base::{json_fields::Fields, log};
-use carrack_integrations::auth::binding_rules::Granted;
+use carrack_integrations::auth::binding_rules::BindingGrant;
 
 use super::{
-    super::{error::HttpError, operator::agents::agent_token, request::context::Call},
-    Shown,
-    dry_run::tried,
-    method_of, named_method,
-    verifier::{Platform, Proof},
+    super::{error::HttpError, operator::agents::agent_token, request::context::RequestContext},
+    LoginRequest,
+    dry_run::evaluate_rules,
+    find_method, parse_method_name,
+    verifier::{Platform, VerifiedIdentity},
 };
 
 /// TTL of the one-time join token.
-const JOINED_WITHIN: Duration = Duration::from_secs(600);
+const JOIN_TOKEN_TTL: Duration = Duration::from_secs(600);
 
 /// `POST /v1/carrack/agent-login`
-pub(crate) async fn login(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the login request", &call.body)?;
-    let shown = Shown::take(&mut fields)?;
+pub(crate) async fn login(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the login request", &call.body)?;
+    let shown = LoginRequest::take(&mut fields)?;
     fields.finish()?;
-    let (name, bearer) = (named_method(shown.method.as_deref())?, shown.token()?);
+    let (name, bearer) = (parse_method_name(shown.method.as_deref())?, shown.token()?);
     let view = call.committed_view().await?;
-    let method = method_of(view.state(), &name)?;
-    let proof = Platform::of(method)?.prove(&call, method, &bearer).await?;
+    let method = find_method(view.state(), &name)?;
+    let proof = Platform::for_method(method)?.verify(&call, method, &bearer).await?;
     // The call to the platform can be slow, so read the state again to pick up changes made in the meantime.
     let view = call.committed_view().await?;
-    let method = method_of(view.state(), &name)?;
-    let granted = tried(&call, &view, method, &proof.fields).into_iter().filter_map(|tried| tried.granted);
+    let method = find_method(view.state(), &name)?;
+    let granted = evaluate_rules(&call, &view, method, &proof.fields).into_iter().filter_map(|tried| tried.granted);
     let mut nodes: Vec<_> = granted
         .filter_map(|granted| match granted {
-            Granted::Node(identity) => Some(identity.node),
-            Granted::Service(_) | Granted::Role(..) | Granted::Policy(..) => None,
+            BindingGrant::Node(identity) => Some(identity.node),
+            BindingGrant::Service(_) | BindingGrant::Role(..) | BindingGrant::Policy(..) => None,
         })
         .collect();
     nodes.sort();
     nodes.dedup();
     match nodes.as_slice() {
         [node] => {
-            log::info!(method = name.as_str(), node = node.as_str(), "authorized an agent to join with its platform credential");
-            agent_token(&call, node.clone(), JOINED_WITHIN).await
+            log::info!(
+                method = name.as_str(),
+                node = node.as_str(),
+                "authorized an agent to join with its platform credential"
+            );
+            agent_token(&call, node.clone(), JOIN_TOKEN_TTL).await
         }
         [] => Err(HttpError::PermissionDenied(format!(
             "no binding rule of the auth method `{name}` gives this token a node name; {}",
@@ -57,7 +61,7 @@ pub(crate) async fn login(call: Call) -> Result<Response, HttpError> {
 
 /// Recommends a binding rule that gives each agent a unique name. An agent that joins under a name that is in use
 /// displaces the existing agent.
-fn node_rule_advice(method: &Name, proof: &Proof) -> String {
+fn node_rule_advice(method: &Name, proof: &VerifiedIdentity) -> String {
     let create = format!("carrack acl binding-rule create --method {method}");
     let Some(account) = &proof.account else {
         return format!(

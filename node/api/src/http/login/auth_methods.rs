@@ -22,7 +22,7 @@ use serde_json::Value;
 use super::{kubernetes, kubernetes::SettingsDraft, quoted, unix::UNIX, verifier::Platform};
 use crate::http::{
     error::HttpError,
-    request::context::{Call, View},
+    request::context::{RequestContext, StateView},
 };
 
 /// The auth method type that verifies tokens with public keys.
@@ -73,7 +73,7 @@ impl MethodEntry {
             description: method.description.clone(),
             max_token_ttl: method.max_token_ttl.map(duration::format_like_go),
             token_locality: method.is_global.then_some("global"),
-            namespace_rules: method.namespace_rules.iter().map(NamespaceRuleEntry::of).collect(),
+            namespace_rules: method.namespace_rules.iter().map(NamespaceRuleEntry::from_rule).collect(),
             config: None,
             create_index: method.created.0,
             modify_index: method.modified.0,
@@ -81,9 +81,9 @@ impl MethodEntry {
         }
     }
 
-    fn of(call: &Call, view: &View, method: &AuthMethod) -> Result<Self, HttpError> {
+    fn with_config(call: &RequestContext, view: &StateView, method: &AuthMethod) -> Result<Self, HttpError> {
         let config = match &*method.kind {
-            KUBERNETES => kubernetes::shown(call, view, method),
+            KUBERNETES => kubernetes::config_for_caller(call, view, method),
             _ => read_config(method),
         };
         Ok(Self { config: Some(config?), ..Self::in_list(method) })
@@ -91,7 +91,7 @@ impl MethodEntry {
 }
 
 impl NamespaceRuleEntry {
-    fn of(rule: &NamespaceRule) -> Self {
+    fn from_rule(rule: &NamespaceRule) -> Self {
         Self { selector: rule.selector.clone(), bind_namespace: rule.namespace.clone() }
     }
 }
@@ -102,8 +102,8 @@ fn namespace_rules(list: Vec<Value>) -> Result<Vec<NamespaceRule>, HttpError> {
         return Err(bad(format!("there are more than {NAMESPACE_RULES_MAX} NamespaceRules")));
     }
     let read = |rule| {
-        let mut fields = Fields::of_value("a rule in NamespaceRules", rule)?;
-        let (selector, namespace) = (fields.text("Selector")?, fields.some_text("BindNamespace")?);
+        let mut fields = Fields::from_value("a rule in NamespaceRules", rule)?;
+        let (selector, namespace) = (fields.text("Selector")?, fields.non_empty_text("BindNamespace")?);
         fields.finish()?;
         let namespace = namespace.ok_or_else(|| bad("a rule in NamespaceRules lacks its BindNamespace".into()))?;
         Ok(NamespaceRule { selector: selector.unwrap_or_default().trim().into(), namespace })
@@ -113,7 +113,7 @@ fn namespace_rules(list: Vec<Value>) -> Result<Vec<NamespaceRule>, HttpError> {
 
 /// Rejects namespace rules that refer to variables that the auth method does not provide.
 fn check_namespace_rules(method: &AuthMethod) -> Result<(), HttpError> {
-    let platform = Platform::of(method)?;
+    let platform = Platform::for_method(method)?;
     method.namespace_rules.iter().try_for_each(|rule| {
         let checked = platform.check_selector(&rule.selector);
         checked.and_then(|()| platform.check_name("BindNamespace", &rule.namespace)).map_err(bad)
@@ -123,35 +123,38 @@ fn check_namespace_rules(method: &AuthMethod) -> Result<(), HttpError> {
 /// Parses an auth method's stored `Config`.
 pub(crate) fn read_config(method: &AuthMethod) -> Result<Value, HttpError> {
     let config = serde_json::from_str(&method.config);
-    config.map_err(|error| HttpError::Internal(format!("cannot parse the stored Config of auth method `{}`: {error}", method.name)))
+    config.map_err(|error| {
+        HttpError::Internal(format!("cannot parse the stored Config of auth method `{}`: {error}", method.name))
+    })
 }
 
 /// `GET /v1/acl/auth-methods`
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
-    let list = |view: &View| Ok(view.state().logins().methods().map(|it| MethodEntry::in_list(it)).collect::<Vec<_>>());
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
+    let list =
+        |view: &StateView| Ok(view.state().logins().methods().map(|it| MethodEntry::in_list(it)).collect::<Vec<_>>());
     call.read(WatchKey::Policies, list).await
 }
 
 /// `GET /v1/acl/auth-method/<name>`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let name = call.name("auth method")?;
-    let read = |view: &View| {
+    let read = |view: &StateView| {
         let method = view.state().logins().method(&name);
         let method =
             method.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no auth method has this name")))?;
-        MethodEntry::of(&call, view, method)
+        MethodEntry::with_config(&call, view, method)
     };
-    Ok(not_kept(call.read(WatchKey::Policies, read).await?))
+    Ok(with_no_store(call.read(WatchKey::Policies, read).await?))
 }
 
 /// `PUT /v1/acl/auth-method`: creates the auth method, or updates the existing one with the same name.
-pub(crate) async fn put(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn put(call: RequestContext) -> Result<Response, HttpError> {
     let draft = MethodDraft::read(&call.body, None)?;
     write(&call, draft).await
 }
 
 /// `PUT /v1/acl/auth-method/<name>`
-pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> {
     let name = call.name("auth method")?;
     let draft = MethodDraft::read(&call.body, Some(&name))?;
     let view = call.committed_view().await?;
@@ -162,27 +165,27 @@ pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `DELETE /v1/acl/auth-method/<name>`
-pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
     let name = call.name("auth method")?;
     // No auth method can exist until the feature level supports logins.
     if call.committed_view().await?.state().supports(LOGINS) {
         call.propose(Command::DeleteAuthMethod { name }).await?;
     }
-    call.yes()
+    call.respond_true()
 }
 
 /// Sets `Cache-Control: no-store`, because the response can contain a Kubernetes reviewer token.
-fn not_kept(mut response: Response) -> Response {
+fn with_no_store(mut response: Response) -> Response {
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }
 
-async fn write(call: &Call, draft: MethodDraft) -> Result<Response, HttpError> {
+async fn write(call: &RequestContext, draft: MethodDraft) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     view.state().require(LOGINS)?;
     let MethodDraft { mut method, kubernetes } = draft;
     let warning = match kubernetes {
-        Some(settings) => settings.settle(call, view.state(), &mut method).await?,
+        Some(settings) => settings.apply_and_check(call, view.state(), &mut method).await?,
         None => crate::http::login::jwt_warnings::on_write(&method),
     };
     check_namespace_rules(&method)?;
@@ -191,15 +194,18 @@ async fn write(call: &Call, draft: MethodDraft) -> Result<Response, HttpError> {
     let proposed = call.propose(Command::PutAuthMethod { expected, method: Box::new(method) }).await?;
     let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
     let written = applied.state.logins().method(&name);
-    let written =
-        written.ok_or_else(|| HttpError::OutcomeUnknown("the auth method was deleted concurrently, or this server has not applied the write yet".into()))?;
+    let written = written.ok_or_else(|| {
+        HttpError::OutcomeUnknown(
+            "the auth method was deleted concurrently, or this server has not applied the write yet".into(),
+        )
+    })?;
     let mut warnings =
         if written.kind == KUBERNETES { kubernetes::warnings(call, &applied.state, written)? } else { Vec::new() };
     // This warning goes last, because it may end with a Kubernetes manifest to apply.
     warnings.extend(warning);
     let warning = (!warnings.is_empty()).then(|| warnings.join("\n"));
-    let entry = MethodEntry { warning, ..MethodEntry::of(call, &view, written)? };
-    Ok(not_kept(call.json(&entry)?.into_response()))
+    let entry = MethodEntry { warning, ..MethodEntry::with_config(call, &view, written)? };
+    Ok(with_no_store(call.json(&entry)?.into_response()))
 }
 
 fn bad(text: String) -> HttpError {
@@ -216,10 +222,10 @@ struct MethodDraft {
 impl MethodDraft {
     /// Parses a request body. `of` is the auth method name in the path, if any.
     fn read(body: &[u8], of: Option<&Name>) -> Result<Self, HttpError> {
-        let mut fields = Fields::of_body("the auth method", body)?;
-        let (name, kind) = (fields.some_text("Name")?, fields.some_text("Type")?);
+        let mut fields = Fields::from_body("the auth method", body)?;
+        let (name, kind) = (fields.non_empty_text("Name")?, fields.non_empty_text("Type")?);
         let (display_name, description) = (fields.text("DisplayName")?, fields.text("Description")?);
-        let (max_token_ttl, locality) = (fields.span("MaxTokenTTL")?, fields.some_text("TokenLocality")?);
+        let (max_token_ttl, locality) = (fields.duration("MaxTokenTTL")?, fields.non_empty_text("TokenLocality")?);
         let config = fields.value("Config");
         let namespace_rules = namespace_rules(fields.list("NamespaceRules")?)?;
         for name in ["Namespace", "Partition"] {
@@ -227,7 +233,7 @@ impl MethodDraft {
         }
         fields.ignore(&["CreateIndex", "ModifyIndex", "Warning"]);
         fields.finish()?;
-        let (name, kind) = (name_of(name.as_deref(), of)?, known_kind(kind)?);
+        let (name, kind) = (resolve_name(name.as_deref(), of)?, known_kind(kind)?);
         let method = AuthMethod {
             name,
             namespace_rules,
@@ -247,22 +253,19 @@ impl MethodDraft {
             modified: Revision::default(),
         };
         if max_token_ttl.is_some_and(|ttl| !(TTL_MIN..=TTL_MAX).contains(&ttl)) {
-            let text =
-                "MaxTokenTTL must be from 1m to 24h; without it, a login stays valid for as long as the workload renews its certificate";
+            let text = "MaxTokenTTL must be from 1m to 24h; without it, a login stays valid for as long as the workload renews its certificate";
             return Err(bad(text.into()));
         }
         let kubernetes = match &*method.kind {
             KUBERNETES => Some(SettingsDraft::read(config)?),
-            UNIX => {
-                Fields::of_value("the Config of an auth method of type unix", config)?.finish().map(|()| None)?
-            }
+            UNIX => Fields::from_value("the Config of an auth method of type unix", config)?.finish().map(|()| None)?,
             _ => JwtMethod::check(config).map(|()| None)?,
         };
         Ok(Self { method, kubernetes })
     }
 }
 
-fn name_of(given: Option<&str>, of: Option<&Name>) -> Result<Name, HttpError> {
+fn resolve_name(given: Option<&str>, of: Option<&Name>) -> Result<Name, HttpError> {
     let given =
         given.map(|name| Name::parse("auth method", name).map_err(|error| bad(error.to_string()))).transpose()?;
     match (given, of) {

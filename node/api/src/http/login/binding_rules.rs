@@ -19,7 +19,7 @@ use super::{quoted, unix, unix::UNIX, verifier::Platform};
 use crate::http::{
     error::HttpError,
     request::{
-        context::{Call, View},
+        context::{RequestContext, StateView},
         parameters::parse_uuid,
         uuids::{not_uuid, random_uuid},
     },
@@ -32,7 +32,7 @@ const KINDS: [(&str, BindKind); 4] =
 const NAMESPACE: &str = "serviceaccount.namespace";
 /// The warning for a Kubernetes binding rule that ignores the service account's namespace. Anyone who can create a
 /// Kubernetes namespace could then log in as any service. Consul does not warn about this.
-const EVERY_NAMESPACE: &str = "the rule matches service accounts in every Kubernetes namespace: anyone who can create a service account in any namespace can obtain what the rule grants, unless its Selector checks serviceaccount.namespace";
+const ANY_NAMESPACE_WARNING: &str = "the rule matches service accounts in every Kubernetes namespace: anyone who can create a service account in any namespace can obtain what the rule grants, unless its Selector checks serviceaccount.namespace";
 
 /// A binding rule in Consul's JSON format.
 #[derive(Serialize)]
@@ -53,7 +53,7 @@ struct RuleEntry {
 }
 
 impl RuleEntry {
-    fn of(rule: &BindingRule) -> Self {
+    fn from_rule(rule: &BindingRule) -> Self {
         let kind = KINDS.iter().find(|(_, kind)| *kind == rule.kind);
         Self {
             id: rule.id.to_string(),
@@ -70,24 +70,24 @@ impl RuleEntry {
 }
 
 /// `GET /v1/acl/binding-rules`
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let method = call.parameters.text("authmethod");
-    let list = |view: &View| {
+    let list = |view: &StateView| {
         let rules = view.state().logins().rules();
         let rules = rules.filter(|rule| method.is_none_or(|method| rule.method.as_str() == method));
-        Ok(rules.map(|rule| RuleEntry::of(rule)).collect::<Vec<_>>())
+        Ok(rules.map(|rule| RuleEntry::from_rule(rule)).collect::<Vec<_>>())
     };
     call.read(WatchKey::Policies, list).await
 }
 
 /// `GET /v1/acl/binding-rule/<id>`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let id = id(&call)?;
-    call.read(WatchKey::Policies, |view| Ok(RuleEntry::of(found(view.state(), id)?))).await
+    call.read(WatchKey::Policies, |view| Ok(RuleEntry::from_rule(find_rule(view.state(), id)?))).await
 }
 
 /// `PUT /v1/acl/binding-rule`
-pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> {
     let draft = RuleDraft::read(&call.body)?;
     if draft.id.is_some() {
         return Err(HttpError::BadRequest("Cannot specify the ID when creating a new binding rule".into()));
@@ -97,57 +97,63 @@ pub(crate) async fn create(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `PUT /v1/acl/binding-rule/<id>`
-pub(crate) async fn update(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> {
     let (id, draft) = (id(&call)?, RuleDraft::read(&call.body)?);
     if draft.id.is_some_and(|other| other != id) {
         return Err(HttpError::BadRequest("BindingRule ID in URL and payload do not match".into()));
     }
     let view = call.committed_view().await?;
-    let former = found(view.state(), id)?;
+    let former = find_rule(view.state(), id)?;
     if draft.method.as_ref().is_some_and(|method| *method != former.method) {
-        return Err(HttpError::BadRequest("Invalid Binding Rule: the AuthMethod field of an existing rule cannot be changed".into()));
+        return Err(HttpError::BadRequest(
+            "Invalid Binding Rule: the AuthMethod field of an existing rule cannot be changed".into(),
+        ));
     }
     let draft = RuleDraft { method: Some(former.method.clone()), ..draft };
     write(&call, former.modified, id, draft).await
 }
 
 /// `DELETE /v1/acl/binding-rule/<id>`
-pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
     let id = id(&call)?;
     // No binding rule can exist until the feature level supports logins.
     if call.committed_view().await?.state().supports(LOGINS) {
         call.propose(Command::DeleteBindingRule { id }).await?;
     }
-    call.yes()
+    call.respond_true()
 }
 
-async fn write(call: &Call, expected: Revision, id: Uuid, draft: RuleDraft) -> Result<Response, HttpError> {
+async fn write(call: &RequestContext, expected: Revision, id: Uuid, draft: RuleDraft) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     view.state().require(LOGINS)?;
     if let Some(name) = &draft.method {
-        unix::make_built_in(call, view.state(), name).await?;
+        unix::ensure_built_in(call, view.state(), name).await?;
     }
     let view = call.committed_view().await?;
     let rule = draft.into_rule(view.state(), id)?;
     let method = view.state().logins().method(&rule.method);
     let asks = [&rule.selector, &rule.name].iter().any(|text| text.contains(NAMESPACE));
-    let every = method.filter(|method| method.kind == KUBERNETES && !asks).map(|_| EVERY_NAMESPACE.to_owned());
+    let every = method.filter(|method| method.kind == KUBERNETES && !asks).map(|_| ANY_NAMESPACE_WARNING.to_owned());
     let deleted = rule.namespace().filter(|name| view.state().is_namespace_deleted(name)).map(|name| {
         format!("the namespace `{name}` is deleted: the rule grants nothing now, and will apply to a new namespace with that name")
     });
-    let warnings: Vec<String> = every.into_iter().chain(deleted).chain(elsewhere(&rule, view.state())).collect();
+    let warnings: Vec<String> =
+        every.into_iter().chain(deleted).chain(namespace_conflict_warning(&rule, view.state())).collect();
     let warning = (!warnings.is_empty()).then(|| warnings.join("; and "));
     let proposed = call.propose(Command::PutBindingRule { expected, rule: Box::new(rule) }).await?;
     let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
     let written = applied.state.logins().rule(&id);
-    let written =
-        written.ok_or_else(|| HttpError::OutcomeUnknown("the binding rule was deleted concurrently, or this server has not applied the write yet".into()))?;
-    Ok(call.json(&RuleEntry { warning, ..RuleEntry::of(written) })?.into_response())
+    let written = written.ok_or_else(|| {
+        HttpError::OutcomeUnknown(
+            "the binding rule was deleted concurrently, or this server has not applied the write yet".into(),
+        )
+    })?;
+    Ok(call.json(&RuleEntry { warning, ..RuleEntry::from_rule(written) })?.into_response())
 }
 
 /// Returns a warning if another rule of the same auth method binds into a different namespace, because a login that
 /// matches both rules fails.
-fn elsewhere(rule: &BindingRule, state: &State) -> Option<String> {
+fn namespace_conflict_warning(rule: &BindingRule, state: &State) -> Option<String> {
     let own = split(&rule.name).0;
     let mut others = state.logins().rules().filter(|other| other.method == rule.method && other.id != rule.id);
     let other = others.find(|other| split(&other.name).0 != own)?;
@@ -159,11 +165,11 @@ fn elsewhere(rule: &BindingRule, state: &State) -> Option<String> {
     ))
 }
 
-fn id(call: &Call) -> Result<Uuid, HttpError> {
+fn id(call: &RequestContext) -> Result<Uuid, HttpError> {
     parse_uuid(call.text()).ok_or_else(|| not_uuid("binding rule's ID"))
 }
 
-fn found(state: &State, id: Uuid) -> Result<&BindingRule, HttpError> {
+fn find_rule(state: &State, id: Uuid) -> Result<&BindingRule, HttpError> {
     let rule = state.logins().rule(&id).map(|rule| &**rule);
     rule.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no binding rule has this ID")))
 }
@@ -184,12 +190,12 @@ struct RuleDraft {
 
 impl RuleDraft {
     fn read(body: &[u8]) -> Result<Self, HttpError> {
-        let mut fields = Fields::of_body("the binding rule", body)?;
-        let id = fields.some_text("ID")?;
-        let method = fields.some_text("AuthMethod")?;
-        let (kind, name) = (fields.some_text("BindType")?, fields.some_text("BindName")?);
-        let mut variables = Fields::of_value("BindVars", fields.value("BindVars"))?;
-        let variable = variables.some_text("Name")?;
+        let mut fields = Fields::from_body("the binding rule", body)?;
+        let id = fields.non_empty_text("ID")?;
+        let method = fields.non_empty_text("AuthMethod")?;
+        let (kind, name) = (fields.non_empty_text("BindType")?, fields.non_empty_text("BindName")?);
+        let mut variables = Fields::from_value("BindVars", fields.value("BindVars"))?;
+        let variable = variables.non_empty_text("Name")?;
         variables.finish()?;
         let (description, selector) = (fields.text("Description")?, fields.text("Selector")?);
         for name in ["Namespace", "Partition"] {
@@ -230,7 +236,7 @@ impl RuleDraft {
         let method = state.logins().method(&name);
         let method =
             method.ok_or_else(|| bad(format!("cannot find auth method with name {}", quoted(name.as_str()))))?;
-        let platform = Platform::of(method)?;
+        let platform = Platform::for_method(method)?;
         platform.check_selector(&self.selector).map_err(bad)?;
         platform.check_name("BindName", &self.name).map_err(bad)?;
         Ok(BindingRule {

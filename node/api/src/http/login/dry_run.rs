@@ -3,9 +3,9 @@
 use std::fmt::Write as _;
 
 use axum::response::Response;
-use carrack_authority::{login::AuthMethod, redacted::Given, stable_text::BINDING_RULE_TEST};
+use carrack_authority::{login::AuthMethod, redacted::Redacted, stable_text::BINDING_RULE_TEST};
 use carrack_base::{json_fields::Fields, log};
-use carrack_integrations::auth::binding_rules::{Granted, grant};
+use carrack_integrations::auth::binding_rules::{BindingGrant, grant};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use uuid::Uuid;
@@ -13,47 +13,54 @@ use uuid::Uuid;
 use super::{
     super::{
         error::HttpError,
-        request::context::{Call, View},
+        request::context::{RequestContext, StateView},
     },
-    Shown, method_of, named_method,
-    verifier::{Platform, Proof},
+    LoginRequest, find_method, parse_method_name,
+    verifier::{Platform, VerifiedIdentity},
 };
 
 /// The prefix of attributes that hold a list of values.
-const LIST: &str = "list.";
+const LIST_PREFIX: &str = "list.";
 const NO_MATCH: &str = "its selector does not match this login";
 
 /// The result of evaluating one binding rule for a login.
-pub(crate) struct Tried {
+pub(crate) struct RuleEvaluation {
     rule: Uuid,
-    pub(crate) granted: Option<Granted>,
+    pub(crate) granted: Option<BindingGrant>,
     why_not: Option<String>,
 }
 
-impl Tried {
+impl RuleEvaluation {
     /// Returns the error if the login's namespace could not be determined, in which case no rule was evaluated.
     pub(crate) fn namespace_error(&self) -> Option<&str> {
         self.why_not.as_deref().filter(|_| self.rule.is_nil())
     }
 }
 
-pub(crate) fn tried(call: &Call, view: &View, method: &AuthMethod, fields: &Value) -> Vec<Tried> {
+pub(crate) fn evaluate_rules(
+    call: &RequestContext,
+    view: &StateView,
+    method: &AuthMethod,
+    fields: &Value,
+) -> Vec<RuleEvaluation> {
     let datacenter = &call.edge.context.identity.datacenter;
-    let namespace =
-        Platform::of(method).map(|platform| platform.namespace(method, fields, view.state(), &call.edge.selectors));
+    let namespace = Platform::for_method(method)
+        .map(|platform| platform.namespace(method, fields, view.state(), &call.edge.selectors));
     let namespace = match namespace {
         Ok(Ok(namespace)) => namespace,
-        Ok(Err(why)) => return vec![Tried { rule: Uuid::nil(), granted: None, why_not: Some(why) }],
-        Err(error) => return vec![Tried { rule: Uuid::nil(), granted: None, why_not: Some(error.to_string()) }],
+        Ok(Err(why)) => return vec![RuleEvaluation { rule: Uuid::nil(), granted: None, why_not: Some(why) }],
+        Err(error) => {
+            return vec![RuleEvaluation { rule: Uuid::nil(), granted: None, why_not: Some(error.to_string()) }];
+        }
     };
-    let rules = view.state().logins().rules_of(&method.name);
+    let rules = view.state().logins().rules_for_method(&method.name);
     let tried =
         rules.map(|rule| match grant(rule, fields, view.state(), &call.edge.selectors, [datacenter, &namespace]) {
-            Ok(Some(granted)) => Tried { rule: rule.id, granted: Some(granted), why_not: None },
-            Ok(None) => Tried { rule: rule.id, granted: None, why_not: Some(NO_MATCH.into()) },
+            Ok(Some(granted)) => RuleEvaluation { rule: rule.id, granted: Some(granted), why_not: None },
+            Ok(None) => RuleEvaluation { rule: rule.id, granted: None, why_not: Some(NO_MATCH.into()) },
             Err(why) => {
                 log::warn!(rule = %rule.id, why, "a binding rule failed for a login and grants nothing");
-                Tried { rule: rule.id, granted: None, why_not: Some(why) }
+                RuleEvaluation { rule: rule.id, granted: None, why_not: Some(why) }
             }
         });
     tried.collect()
@@ -61,8 +68,8 @@ pub(crate) fn tried(call: &Call, view: &View, method: &AuthMethod, fields: &Valu
 
 /// Builds the error for a login that no binding rule grants anything to. The error names the verified identity and a
 /// command that explains the result.
-pub(crate) fn nothing_given(method: &AuthMethod, proof: &Proof, tried: &[Tried]) -> HttpError {
-    let attributes: Vec<String> = attributes(&proof.fields).iter().map(|attribute| in_shell(attribute)).collect();
+pub(crate) fn no_grant_error(method: &AuthMethod, proof: &VerifiedIdentity, tried: &[RuleEvaluation]) -> HttpError {
+    let attributes: Vec<String> = attributes(&proof.fields).iter().map(|attribute| shell_quote(attribute)).collect();
     let who = match &proof.account {
         Some(account) => format!("{account}, which authenticated successfully"),
         None if attributes.is_empty() => "this login, which has no attributes that a rule could match".into(),
@@ -101,7 +108,7 @@ fn attributes(fields: &Value) -> Vec<String> {
 
 /// Quotes a word for a shell. Control characters, which could manipulate a terminal or split a log line, are escaped
 /// with the `$'...'` syntax of bash and zsh.
-fn in_shell(word: &str) -> String {
+fn shell_quote(word: &str) -> String {
     let is_plain = |character: char| character.is_ascii_alphanumeric() || "-_./:=@,+%".contains(character);
     if word.chars().all(is_plain) {
         return word.into();
@@ -123,14 +130,14 @@ fn in_shell(word: &str) -> String {
 struct BindingTest {
     /// The verified attributes that selectors and bind names can use.
     proven: Value,
-    rules: Vec<TriedRule>,
+    rules: Vec<RuleResultEntry>,
     #[serde(skip_serializing_if = "Option::is_none")]
     note: Option<String>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct TriedRule {
+struct RuleResultEntry {
     #[serde(rename = "ID")]
     id: String,
     gives: Option<String>,
@@ -139,26 +146,35 @@ struct TriedRule {
 
 /// `POST /v1/carrack/acl/binding-test`: reports what each binding rule would grant to a login, or why it would grant
 /// nothing. No token is created. The request can supply attributes directly instead of a bearer token.
-pub(crate) async fn test(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the test request", &call.body)?;
+pub(crate) async fn test(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the test request", &call.body)?;
     let attributes = fields.value("Attributes");
-    let shown = Shown::take(&mut fields)?;
+    let shown = LoginRequest::take(&mut fields)?;
     fields.finish()?;
-    let name = named_method(shown.method.as_deref())?;
+    let name = parse_method_name(shown.method.as_deref())?;
     let view = call.committed_view().await?;
-    let method = method_of(view.state(), &name)?;
-    let platform = Platform::of(method)?;
+    let method = find_method(view.state(), &name)?;
+    let platform = Platform::for_method(method)?;
     let proof = match attributes {
-        Value::Null => platform.prove(&call, method, &shown.token()?).await?,
+        Value::Null => platform.verify(&call, method, &shown.token()?).await?,
         Value::Object(_) if shown.token.is_some() => {
-            return Err(HttpError::BadRequest("the test request has both BearerToken and Attributes; supply only one of them".into()));
+            return Err(HttpError::BadRequest(
+                "the test request has both BearerToken and Attributes; supply only one of them".into(),
+            ));
         }
-        Value::Object(attributes) => Proof { fields: assumed(&platform, attributes)?, account: None, note: None },
-        _ => return Err(HttpError::BadBody("the field `Attributes` of the test request must be an object that maps attribute names to values".into())),
+        Value::Object(attributes) => {
+            VerifiedIdentity { fields: fields_from_attributes(&platform, attributes)?, account: None, note: None }
+        }
+        _ => {
+            return Err(HttpError::BadBody(
+                "the field `Attributes` of the test request must be an object that maps attribute names to values"
+                    .into(),
+            ));
+        }
     };
-    let rules = tried(&call, &view, method, &proof.fields).into_iter().map(|tried| TriedRule {
+    let rules = evaluate_rules(&call, &view, method, &proof.fields).into_iter().map(|tried| RuleResultEntry {
         id: tried.rule.to_string(),
-        gives: tried.granted.as_ref().map(|granted| granted.text(view.state())),
+        gives: tried.granted.as_ref().map(|granted| granted.describe(view.state())),
         why_not: tried.why_not,
     });
     let rules = rules.collect();
@@ -166,17 +182,18 @@ pub(crate) async fn test(call: Call) -> Result<Response, HttpError> {
 }
 
 /// Converts client-supplied attributes to the fields that a verified login would have.
-fn assumed(platform: &Platform, attributes: Map<String, Value>) -> Result<Value, HttpError> {
+fn fields_from_attributes(platform: &Platform, attributes: Map<String, Value>) -> Result<Value, HttpError> {
     let known = platform.variables();
     let mut fields = Map::new();
     for (attribute, value) in attributes {
         let place = attribute.split_once('.').filter(|_| known.contains(&attribute));
         let (group, name) = place.ok_or_else(|| {
             let known = if known.is_empty() { "nothing".into() } else { known.join(", ") };
-            let text = format!("unknown attribute {}; {}: {known}", Given::new(&attribute), platform.source());
+            let text =
+                format!("unknown attribute {}; {}: {known}", Redacted::new(&attribute), platform.variables_intro());
             HttpError::BadRequest(text)
         })?;
-        let is_list = attribute.starts_with(LIST);
+        let is_list = attribute.starts_with(LIST_PREFIX);
         let is_fitting = match &value {
             Value::String(_) => !is_list,
             Value::Array(texts) => is_list && texts.iter().all(Value::is_string),
@@ -202,8 +219,8 @@ mod tests {
     fn what_was_proven_can_be_pasted_behind_the_command() {
         let fields =
             json!({ "value": { "account": "web", "team": "a b'c", "none": "" }, "list": { "groups": ["x", "y"] } });
-        let words: Vec<String> = attributes(&fields).iter().map(|attribute| in_shell(attribute)).collect();
+        let words: Vec<String> = attributes(&fields).iter().map(|attribute| shell_quote(attribute)).collect();
         assert_eq!(words, ["list.groups=x", "list.groups=y", "value.account=web", r"'value.team=a b'\''c'"]);
-        assert_eq!(in_shell("a=b\n'\u{1b}[2J"), r"$'a=b\u000a\'\u001b[2J'");
+        assert_eq!(shell_quote("a=b\n'\u{1b}[2J"), r"$'a=b\u000a\'\u001b[2J'");
     }
 }

@@ -8,25 +8,25 @@ use super::verifier::Platform;
 /// Returns the warning to include in the response when a `jwt` auth method is written. Returns `None` for other method
 /// types.
 pub(crate) fn on_write(method: &AuthMethod) -> Option<String> {
-    let settings = settings_of(method)?;
-    settings.static_key_warning().or_else(|| any_audience(method, &settings))
+    let settings = jwt_settings(method)?;
+    settings.static_key_warning().or_else(|| any_audience_warning(method, &settings))
 }
 
 /// Returns one `status` problem for each auth method that accepts tokens for any audience.
 pub(crate) fn problems(state: &State) -> Vec<String> {
-    state.logins().methods().filter_map(|method| any_audience(method, &*settings_of(method)?)).collect()
+    state.logins().methods().filter_map(|method| any_audience_warning(method, &*jwt_settings(method)?)).collect()
 }
 
 /// Returns the settings of a `jwt` auth method. Unreadable settings produce no warning here, because every login with
 /// that method reports the error.
-fn settings_of(method: &AuthMethod) -> Option<Box<JwtMethod>> {
-    match Platform::of(method) {
+fn jwt_settings(method: &AuthMethod) -> Option<Box<JwtMethod>> {
+    match Platform::for_method(method) {
         Ok(Platform::Jwt(settings)) => Some(settings),
         _ => None,
     }
 }
 
-fn any_audience(method: &AuthMethod, settings: &JwtMethod) -> Option<String> {
+fn any_audience_warning(method: &AuthMethod, settings: &JwtMethod) -> Option<String> {
     settings.accepts_any_audience().then(|| {
         format!(
             "the auth method `{}` has OIDCDiscoveryURL but no BoundAudiences, so it accepts tokens that the provider \

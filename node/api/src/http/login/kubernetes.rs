@@ -12,11 +12,11 @@ use carrack_authority::{
 };
 use carrack_base::{json_fields::Fields, jwt::token::UnverifiedToken, log};
 use carrack_integrations::auth::{
-    endpoint::Remote,
+    endpoint::RemoteEndpoint,
     kubernetes::{
-        KUBERNETES, TOKEN_BYTES_MAX, Trouble,
+        KUBERNETES, KubernetesError, TOKEN_BYTES_MAX,
         account::is_namespace,
-        ca_text,
+        decode_ca_pem,
         settings::{Settings, TIMEOUT_MAX, base_url},
     },
 };
@@ -25,7 +25,7 @@ use zeroize::Zeroizing;
 
 use super::super::{
     error::HttpError,
-    request::context::{Call, View},
+    request::context::{RequestContext, StateView},
 };
 
 /// The placeholder for a reviewer token that the caller may not read. Consul uses the same text for token secrets.
@@ -36,9 +36,9 @@ const AUDIENCES_MAX: usize = 64;
 /// Maximum number of `ConsulNamespaceOverrides`. The whole configuration is limited to 64 KiB.
 const OVERRIDES_MAX: usize = 1000;
 /// Maximum number of Kubernetes namespaces in `PublishServerCATo`.
-const PUBLISHED_MAX: usize = 256;
+const SERVER_CA_NAMESPACES_MAX: usize = 256;
 /// Timeout for checking the reviewer token with Kubernetes when an auth method is written.
-const CHECK_WITHIN: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The settings of a `kubernetes` auth method as submitted by a client.
 pub(crate) struct SettingsDraft {
@@ -50,7 +50,7 @@ enum TokenDraft {
     None,
     New(Zeroizing<String>),
     /// Keep the stored token. The client read the method with the token hidden and wrote the placeholder back.
-    Former,
+    Unchanged,
 }
 
 fn bad(text: impl std::fmt::Display) -> HttpError {
@@ -62,7 +62,9 @@ fn overrides(value: Value) -> Result<BTreeMap<String, String>, HttpError> {
     let pairs = match value {
         Value::Null => return Ok(BTreeMap::new()),
         Value::Object(pairs) => pairs,
-        _ => return Err(bad("ConsulNamespaceOverrides must map Kubernetes namespace names to carrack namespace names")),
+        _ => {
+            return Err(bad("ConsulNamespaceOverrides must map Kubernetes namespace names to carrack namespace names"));
+        }
     };
     if pairs.len() > OVERRIDES_MAX {
         return Err(bad(format!("ConsulNamespaceOverrides has more than {OVERRIDES_MAX} names")));
@@ -76,14 +78,14 @@ fn overrides(value: Value) -> Result<BTreeMap<String, String>, HttpError> {
 
 impl SettingsDraft {
     pub(crate) fn read(config: Value) -> Result<Self, HttpError> {
-        let mut fields = Fields::of_value("Config", config)?;
-        let (host, ca) = (fields.some_text("Host")?, fields.some_text("CACert")?);
-        let (token, token_file) = (fields.some_text(TOKEN)?, fields.some_text("ServiceAccountJWTFile")?);
+        let mut fields = Fields::from_value("Config", config)?;
+        let (host, ca) = (fields.non_empty_text("Host")?, fields.non_empty_text("CACert")?);
+        let (token, token_file) = (fields.non_empty_text(TOKEN)?, fields.non_empty_text("ServiceAccountJWTFile")?);
         let audiences = fields.texts("BoundAudiences")?;
         let allows_annotation = fields.flag("AllowServiceNameAnnotation")?.unwrap_or(false);
-        let timeout = fields.span("Timeout")?;
+        let timeout = fields.duration("Timeout")?;
         let maps_namespaces = fields.flag("MapNamespaces")?.unwrap_or(false);
-        let namespace_prefix = fields.some_text("ConsulNamespacePrefix")?.unwrap_or_default();
+        let namespace_prefix = fields.non_empty_text("ConsulNamespacePrefix")?.unwrap_or_default();
         let namespace_overrides = overrides(fields.value("ConsulNamespaceOverrides"))?;
         let server_ca_namespaces = fields.texts("PublishServerCATo")?;
         fields.finish()?;
@@ -98,10 +100,10 @@ impl SettingsDraft {
         }
         if let Some(host) = &host {
             let url = base_url(host).map_err(|why| bad(format!("Host: {why}")))?;
-            Remote { url, ca: None }.check().map_err(|why| bad(format!("Host: {why}")))?;
+            RemoteEndpoint { url, ca: None }.check().map_err(|why| bad(format!("Host: {why}")))?;
         }
         if let Some(ca) = &ca {
-            let remote = Remote { url: "https://localhost".into(), ca: Some(ca_text(ca)) };
+            let remote = RemoteEndpoint { url: "https://localhost".into(), ca: Some(decode_ca_pem(ca)) };
             remote.check().map_err(|why| bad(format!("CACert: {why}")))?;
         }
         if token.is_some() && token_file.is_some() {
@@ -115,14 +117,18 @@ impl SettingsDraft {
             return Err(bad("ServiceAccountJWTFile must be an absolute path, such as /run/reviewer/token"));
         }
         if audiences.len() > AUDIENCES_MAX || audiences.iter().any(String::is_empty) {
-            return Err(bad(format!("BoundAudiences must contain at most {AUDIENCES_MAX} strings, and none may be empty")));
+            return Err(bad(format!(
+                "BoundAudiences must contain at most {AUDIENCES_MAX} strings, and none may be empty"
+            )));
         }
         if timeout.is_some_and(|timeout| !(Duration::from_secs(1)..=TIMEOUT_MAX).contains(&timeout)) {
             return Err(bad("Timeout must be from 1s to 30s"));
         }
-        if server_ca_namespaces.len() > PUBLISHED_MAX || !server_ca_namespaces.iter().all(|name| is_namespace(name)) {
+        if server_ca_namespaces.len() > SERVER_CA_NAMESPACES_MAX
+            || !server_ca_namespaces.iter().all(|name| is_namespace(name))
+        {
             return Err(bad(format!(
-                "PublishServerCATo must contain at most {PUBLISHED_MAX} valid Kubernetes namespace names"
+                "PublishServerCATo must contain at most {SERVER_CA_NAMESPACES_MAX} valid Kubernetes namespace names"
             )));
         }
         let token = token.map_or(Ok(TokenDraft::None), |token| TokenDraft::read(&token))?;
@@ -146,30 +152,32 @@ impl SettingsDraft {
     /// Stores the settings in `method`, with the reviewer token encrypted to the servers' keys, and checks the token's
     /// permissions with Kubernetes. Fails if Kubernetes rejects the token. Returns a warning if the token has only
     /// limited permissions or Kubernetes is unreachable.
-    pub(crate) async fn settle(
+    pub(crate) async fn apply_and_check(
         self,
-        call: &Call,
+        call: &RequestContext,
         state: &State,
         method: &mut AuthMethod,
     ) -> Result<Option<String>, HttpError> {
         let kubernetes = &call.edge.context.kubernetes;
         let Self { mut settings, token } = self;
-        if settings.host.is_none() && !kubernetes.pod().is_there() {
+        if settings.host.is_none() && !kubernetes.pod().is_in_cluster() {
             let text = "Host is required: set it to the address of the Kubernetes API server. It can be omitted only if the carrack server runs in a pod";
             return Err(bad(text));
         }
         let former = state.logins().method(&method.name).filter(|former| former.kind == KUBERNETES);
-        let former = former.and_then(|former| Settings::stored(&former.config).ok());
+        let former = former.and_then(|former| Settings::from_stored(&former.config).ok());
         let recipients = state.sealing_slots().into_iter().map(|(_, recipient)| recipient).collect::<Vec<_>>();
         settings.token = match token {
             TokenDraft::None => None,
-            TokenDraft::Former => {
+            TokenDraft::Unchanged => {
                 let former = former.and_then(|former| former.token);
-                Some(former.ok_or_else(|| bad(format!("{HIDDEN} is only a placeholder for a stored {TOKEN}, and none was written before")))?)
+                Some(former.ok_or_else(|| {
+                    bad(format!("{HIDDEN} is only a placeholder for a stored {TOKEN}, and none was written before"))
+                })?)
             }
             TokenDraft::New(token) => {
                 let is_same = |former: &Settings| {
-                    let known = kubernetes.unsealed(&method.name, former).ok().flatten();
+                    let known = kubernetes.unseal_reviewer_token(&method.name, former).ok().flatten();
                     known.is_some_and(|known| **known == *token)
                 };
                 // Encryption is randomized, so keep the existing ciphertext if neither the token nor the recipients
@@ -181,14 +189,14 @@ impl SettingsDraft {
             }
         };
         method.config = serde_json::to_string(&settings).map_err(|error| HttpError::Internal(error.to_string()))?;
-        let seconds = settings.timeout().min(CHECK_WITHIN).as_secs();
+        let seconds = settings.timeout().min(CHECK_TIMEOUT).as_secs();
         let checked = Settings { timeout_seconds: Some(seconds), ..settings };
         match kubernetes.check_reviewer(&method.name, &checked).await {
             Ok(missing) => Ok(missing),
-            Err(Trouble::Reviewer(why) | Trouble::Shown(why)) => {
+            Err(KubernetesError::ReviewerToken(why) | KubernetesError::TokenRejected(why)) => {
                 Err(bad(format!("the reviewer's token ({TOKEN}): {why}")))
             }
-            Err(trouble @ (Trouble::Away(_) | Trouble::Busy)) => {
+            Err(trouble @ (KubernetesError::Unavailable(_) | KubernetesError::Busy)) => {
                 let text = format!(
                     "logins with this auth method do not work yet, because the request to the Kubernetes API server failed: {trouble}"
                 );
@@ -203,7 +211,7 @@ impl TokenDraft {
     fn read(text: &str) -> Result<Self, HttpError> {
         let text = text.trim();
         if text == HIDDEN {
-            return Ok(Self::Former);
+            return Ok(Self::Unchanged);
         }
         let is_token = |text: &str| text.len() <= TOKEN_BYTES_MAX && UnverifiedToken::parse(text).is_ok();
         if is_token(text) {
@@ -218,9 +226,9 @@ impl TokenDraft {
 }
 
 /// Returns the warnings for an auth method that has just been written to `state`.
-pub(crate) fn warnings(call: &Call, state: &State, method: &AuthMethod) -> Result<Vec<String>, HttpError> {
+pub(crate) fn warnings(call: &RequestContext, state: &State, method: &AuthMethod) -> Result<Vec<String>, HttpError> {
     let kubernetes = &call.edge.context.kubernetes;
-    let expiry = kubernetes.expiry_warning(&method.name, &stored(method)?, call.now());
+    let expiry = kubernetes.expiry_warning(&method.name, &stored_settings(method)?, call.now());
     let expiry = expiry.unwrap_or_else(|error| Some(format!("the reviewer token cannot be read: {error}")));
     Ok(expiry
         .into_iter()
@@ -230,11 +238,18 @@ pub(crate) fn warnings(call: &Call, state: &State, method: &AuthMethod) -> Resul
 
 /// Returns the settings as JSON for a client. The reviewer token is included only if the caller may write the auth
 /// method.
-pub(crate) fn shown(call: &Call, view: &View, method: &AuthMethod) -> Result<Value, HttpError> {
-    let settings = stored(method)?;
-    let may_read = view.may_acl(DEFAULT_NAMESPACE, true);
-    let token =
-        if may_read { call.edge.context.kubernetes.unsealed(&method.name, &settings).ok().flatten() } else { None };
+pub(crate) fn config_for_caller(
+    call: &RequestContext,
+    view: &StateView,
+    method: &AuthMethod,
+) -> Result<Value, HttpError> {
+    let settings = stored_settings(method)?;
+    let may_read = view.has_acl_access(DEFAULT_NAMESPACE, true);
+    let token = if may_read {
+        call.edge.context.kubernetes.unseal_reviewer_token(&method.name, &settings).ok().flatten()
+    } else {
+        None
+    };
     let token = settings.token.as_ref().map(|_| token.map_or_else(|| HIDDEN.to_owned(), |token| token.to_string()));
     let timeout = settings.timeout_seconds.map(|seconds| format!("{seconds}s"));
     let mut config = serde_json::to_value(&settings).map_err(|error| HttpError::Internal(error.to_string()))?;
@@ -247,7 +262,7 @@ pub(crate) fn shown(call: &Call, view: &View, method: &AuthMethod) -> Result<Val
 }
 
 /// Parses the stored settings of a `kubernetes` auth method.
-pub(crate) fn stored(method: &AuthMethod) -> Result<Settings, HttpError> {
+pub(crate) fn stored_settings(method: &AuthMethod) -> Result<Settings, HttpError> {
     let of = |name: &Name, why: String| HttpError::Internal(format!("auth method `{name}`: {why}"));
-    Settings::stored(&method.config).map_err(|why| of(&method.name, why))
+    Settings::from_stored(&method.config).map_err(|why| of(&method.name, why))
 }

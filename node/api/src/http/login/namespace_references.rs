@@ -4,7 +4,7 @@
 use carrack_authority::{
     State,
     login::{AuthMethod, KUBERNETES},
-    redacted::Given,
+    redacted::Redacted,
 };
 
 use super::kubernetes;
@@ -14,10 +14,10 @@ use crate::http::error::HttpError;
 const LISTED_MAX: usize = 5;
 
 /// Describes each binding rule and auth method of this datacenter that names `namespace` literally.
-pub(crate) fn to(namespace: &str, state: &State) -> Result<Vec<String>, HttpError> {
+pub(crate) fn find(namespace: &str, state: &State) -> Result<Vec<String>, HttpError> {
     let rules = state.logins().rules().filter(|rule| rule.namespace() == Some(namespace));
     let mut found: Vec<String> =
-        rules.map(|rule| format!("binding rule {} (BindName `{}`)", rule.id, Given::new(&rule.name))).collect();
+        rules.map(|rule| format!("binding rule {} (BindName `{}`)", rule.id, Redacted::new(&rule.name))).collect();
     for method in state.logins().methods() {
         if let Some(setting) = setting_that_names(namespace, method)? {
             found.push(format!("auth method `{}` ({setting})", method.name));
@@ -33,13 +33,13 @@ fn setting_that_names(namespace: &str, method: &AuthMethod) -> Result<Option<&'s
     if method.kind != KUBERNETES {
         return Ok(None);
     }
-    let is_named = kubernetes::stored(method)?.namespace_overrides.values().any(|name| name == namespace);
+    let is_named = kubernetes::stored_settings(method)?.namespace_overrides.values().any(|name| name == namespace);
     Ok(is_named.then_some("ConsulNamespaceOverrides"))
 }
 
 /// Returns a warning for a newly created namespace if existing login settings already refer to it.
 pub(crate) fn creation_warning(namespace: &str, state: &State) -> Result<Option<String>, HttpError> {
-    Ok(summary(&to(namespace, state)?).map(|references| {
+    Ok(summary(&find(namespace, state)?).map(|references| {
         format!(
             "these login settings existed before the namespace `{namespace}` and now grant access to it: {references}; if they were meant \
              for an earlier namespace with this name, change or delete them"
@@ -50,7 +50,7 @@ pub(crate) fn creation_warning(namespace: &str, state: &State) -> Result<Option<
 /// Returns one `status` problem for each deleted namespace that login settings still refer to.
 pub(crate) fn problems(state: &State) -> Vec<String> {
     let problem = |namespace: &str| {
-        match to(namespace, state) {
+        match find(namespace, state) {
         Ok(references) => summary(&references).map(|references| {
             format!(
                 "the namespace `{namespace}` is deleted, but these login settings name it and would apply to a new namespace with that name: \

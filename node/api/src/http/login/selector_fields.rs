@@ -1,19 +1,19 @@
 //! Validates the variables in selectors and bind names when they are written. A variable is rejected if the auth method
 //! can never provide it.
 
-use carrack_base::expression::{Expression, Test};
+use carrack_base::expression::{Comparison, Expression};
 use carrack_integrations::auth::binding_rules::variables;
 
 use super::{quoted, verifier::Platform};
 
 impl Platform {
-    fn lacks(&self, variable: &str) -> String {
+    fn unknown_variable_message(&self, variable: &str) -> String {
         let known = self.variables();
         let known = if known.is_empty() { "none".into() } else { known.join(", ") };
-        format!("unknown variable accessed: {variable}; {}: {known}", self.source())
+        format!("unknown variable accessed: {variable}; {}: {known}", self.variables_intro())
     }
 
-    fn knows(&self, variable: &str) -> bool {
+    fn has_variable(&self, variable: &str) -> bool {
         self.variables().iter().any(|known| known == variable)
     }
 
@@ -25,12 +25,12 @@ impl Platform {
         }
         let selector = Expression::parse(selector).map_err(|error| format!("Selector is invalid: {error}"))?;
         // `"name" in value` tests whether a JWT has a mapped claim.
-        let is_presence_test = |names: &[String], test: &Test| {
-            matches!((self, test), (Self::Jwt(_), Test::Contains(_))) && names == ["value"]
+        let is_presence_test = |names: &[String], test: &Comparison| {
+            matches!((self, test), (Self::Jwt(_), Comparison::Contains(_))) && names == ["value"]
         };
-        let tests = selector.tests().into_iter().filter(|(names, test)| !is_presence_test(names, test));
-        match tests.map(|(names, _)| names.join(".")).find(|variable| !self.knows(variable)) {
-            Some(unknown) => Err(format!("Selector is invalid: {}", self.lacks(&unknown))),
+        let tests = selector.comparisons().into_iter().filter(|(names, test)| !is_presence_test(names, test));
+        match tests.map(|(names, _)| names.join(".")).find(|variable| !self.has_variable(variable)) {
+            Some(unknown) => Err(format!("Selector is invalid: {}", self.unknown_variable_message(&unknown))),
             None => Ok(()),
         }
     }
@@ -39,8 +39,8 @@ impl Platform {
     /// message.
     pub(crate) fn check_name(&self, what: &str, name: &str) -> Result<(), String> {
         let found = variables(name).map_err(|why| format!("invalid {what}: {why} in {}", quoted(name)))?;
-        match found.into_iter().find(|variable| !self.knows(variable) || variable.starts_with("list.")) {
-            Some(unknown) => Err(format!("invalid {what}: {}", self.lacks(unknown))),
+        match found.into_iter().find(|variable| !self.has_variable(variable) || variable.starts_with("list.")) {
+            Some(unknown) => Err(format!("invalid {what}: {}", self.unknown_variable_message(unknown))),
             None => Ok(()),
         }
     }

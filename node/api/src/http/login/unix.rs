@@ -13,21 +13,22 @@ use super::{
     super::{
         error::HttpError,
         request::{
-            authorization::{Right, Variable},
-            context::{Call, NamespaceUse, Route},
+            authorization::{PathVariable, RoutePermission},
+            context::{NamespaceUse, RequestContext, Route},
             parameters::Parameters,
         },
-        state::Edge,
+        state::ApiState,
     },
-    described, login, make_token, method_of, named_method,
-    verifier::Proof,
+    create_token, find_method, login, parse_method_name, token_description,
+    verifier::VerifiedIdentity,
 };
 
 /// The auth method type that uses Unix peer credentials. It is also the name of the built-in method of this type.
 pub const UNIX: &str = "unix";
 
 /// The variables that selectors and bind names can use for a socket client.
-pub(crate) const CALLER: [&str; 6] = ["unix.uid", "unix.gid", "unix.user", "unix.group", "unix.path", "node.name"];
+pub(crate) const UNIX_VARIABLES: [&str; 6] =
+    ["unix.uid", "unix.gid", "unix.user", "unix.group", "unix.path", "node.name"];
 
 /// The built-in `unix` auth method, which is available before it is stored.
 static BUILT_IN: LazyLock<AuthMethod> = LazyLock::new(|| AuthMethod {
@@ -49,7 +50,7 @@ pub(crate) fn built_in(name: &Name) -> Option<&'static AuthMethod> {
 }
 
 /// Stores the built-in auth method before its first binding rule is written. Concurrent calls both succeed.
-pub(crate) async fn make_built_in(call: &Call, state: &State, name: &Name) -> Result<(), HttpError> {
+pub(crate) async fn ensure_built_in(call: &RequestContext, state: &State, name: &Name) -> Result<(), HttpError> {
     let Some(method) = built_in(name).filter(|_| state.logins().method(name).is_none()) else { return Ok(()) };
     let command = Command::PutAuthMethod { expected: Revision::default(), method: Box::new(method.clone()) };
     match call.propose(command).await {
@@ -83,7 +84,7 @@ impl HostProgram {
 
     /// Returns the metadata for the token's description, so that `carrack acl token list` shows which program owns the
     /// token.
-    fn noted(&self, node: &Name) -> Map<String, Value> {
+    fn token_meta(&self, node: &Name) -> Map<String, Value> {
         let noted = [("node", node.to_string()), ("uid", self.uid.to_string()), ("path", self.path.clone())];
         noted.into_iter().filter(|(_, text)| !text.is_empty()).map(|(name, text)| (name.into(), text.into())).collect()
     }
@@ -91,10 +92,10 @@ impl HostProgram {
 
 /// A synthetic route for the agent's `LogIn` RPC. It needs no token, because only authenticated agents can call that
 /// RPC.
-static CALLED: Route = Route {
+static LOG_IN_ROUTE: Route = Route {
     method: Method::POST,
     path: "LogIn",
-    right: Right::Public,
+    right: RoutePermission::Public,
     named: &[],
     body_bytes_max: 0,
     is_forwardable: false,
@@ -108,18 +109,22 @@ static CALLED: Route = Route {
 };
 
 /// Creates a token for a program on the host of the agent `node`, and returns the token's secret.
-pub(crate) async fn log_in_program(edge: &Arc<Edge>, node: &Name, program: &HostProgram) -> Result<Uuid, HttpError> {
-    let (parameters, variable, body) = (Parameters::default(), Variable::None, Bytes::new());
-    let call = Call { edge: edge.clone(), route: &CALLED, peer: None, parameters, variable, body };
+pub(crate) async fn log_in_program(
+    edge: &Arc<ApiState>,
+    node: &Name,
+    program: &HostProgram,
+) -> Result<Uuid, HttpError> {
+    let (parameters, variable, body) = (Parameters::default(), PathVariable::None, Bytes::new());
+    let call = RequestContext { edge: edge.clone(), route: &LOG_IN_ROUTE, peer: None, parameters, variable, body };
     let view = call.committed_view().await?;
-    let method = method_of(view.state(), &named_method(Some(&program.auth_method))?)?;
+    let method = find_method(view.state(), &parse_method_name(Some(&program.auth_method))?)?;
     if method.kind != UNIX {
         return Err(HttpError::BadRequest(format!(
             "the auth method `{}` has type {}, but an agent's socket needs either an auth method of type {UNIX} or a file with a platform-signed token (socket.bearer_token_file)",
             method.name, method.kind
         )));
     }
-    let proof = Proof { fields: program.fields(node), account: None, note: None };
-    let description = described(&program.noted(node))?;
-    make_token(&call, &view, method, proof, description, None).await.map(|made| made.secret)
+    let proof = VerifiedIdentity { fields: program.fields(node), account: None, note: None };
+    let description = token_description(&program.token_meta(node))?;
+    create_token(&call, &view, method, proof, description, None).await.map(|made| made.secret)
 }

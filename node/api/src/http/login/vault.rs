@@ -2,9 +2,9 @@
 //! role, which must match one of the grants from the binding rules.
 
 use axum::response::Response;
-use carrack_authority::{State, redacted::Given};
+use carrack_authority::{State, redacted::Redacted};
 use carrack_base::json_fields::Fields;
-use carrack_integrations::auth::binding_rules::Granted;
+use carrack_integrations::auth::binding_rules::BindingGrant;
 use serde::Serialize;
 use serde_json::{Map, json};
 
@@ -12,14 +12,14 @@ use super::{
     super::{
         acl::json::{NewSecret, granted_names},
         error::HttpError,
-        request::context::Call,
+        request::context::RequestContext,
         vault,
     },
-    LoggedIn, Shown, log_in,
+    LoginRequest, LoginResult, log_in,
 };
 
 /// Request fields that identify unsupported Vault auth methods, each with the method's name.
-const NOT_HERE: [(&str, &str); 5] = [
+const UNSUPPORTED_LOGIN_FIELDS: [(&str, &str); 5] = [
     ("role_id", "AppRole"),
     ("secret_id", "AppRole"),
     ("password", "user name and password"),
@@ -44,10 +44,10 @@ struct Auth {
 }
 
 /// `POST /v1/auth/<auth method>/login`
-pub(crate) async fn login(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the login request", &call.body)?;
-    let (role, jwt) = (fields.some_text("role")?, fields.some_text("jwt")?);
-    for (field, method) in NOT_HERE {
+pub(crate) async fn login(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the login request", &call.body)?;
+    let (role, jwt) = (fields.non_empty_text("role")?, fields.non_empty_text("jwt")?);
+    for (field, method) in UNSUPPORTED_LOGIN_FIELDS {
         if fields.take(field).is_some() && jwt.is_none() {
             return Err(HttpError::BadRequest(format!(
                 "login with {method} is not supported; in the `auth` section of the cert-manager Issuer, use `kubernetes` with a `serviceAccountRef`, or a token in `tokenSecretRef`"
@@ -58,8 +58,8 @@ pub(crate) async fn login(call: Call) -> Result<Response, HttpError> {
     let lacks = |field: &str| HttpError::BadRequest(format!("the login request is missing `{field}`"));
     let role = role.ok_or_else(|| lacks("role"))?;
     let jwt = jwt.ok_or_else(|| lacks("jwt"))?;
-    let shown = Shown { method: Some(call.text().to_owned()), token: Some(jwt), meta: Map::new() };
-    let LoggedIn { token, secret, index, note } = log_in(&call, &shown, Some(&role)).await?;
+    let shown = LoginRequest { method: Some(call.text().to_owned()), token: Some(jwt), meta: Map::new() };
+    let LoginResult { token, secret, index, note } = log_in(&call, &shown, Some(&role)).await?;
     let applied = call.state_after(index).await.unwrap_or_else(|| call.edge.context.replica.state());
     let policies = granted_names(&token, &applied.state);
     let auth = Auth {
@@ -80,16 +80,20 @@ pub(crate) async fn login(call: Call) -> Result<Response, HttpError> {
 }
 
 /// Returns the grants whose name matches the requested Vault role, or an error if there are none.
-pub(crate) fn of_role(granted: Vec<Granted>, role: &str, state: &State) -> Result<Vec<Granted>, HttpError> {
-    let (fitting, others): (Vec<Granted>, Vec<Granted>) =
-        granted.into_iter().partition(|granted| granted.is_called(role));
+pub(crate) fn filter_by_role(
+    granted: Vec<BindingGrant>,
+    role: &str,
+    state: &State,
+) -> Result<Vec<BindingGrant>, HttpError> {
+    let (fitting, others): (Vec<BindingGrant>, Vec<BindingGrant>) =
+        granted.into_iter().partition(|granted| granted.matches_role_name(role));
     if !fitting.is_empty() {
         return Ok(fitting);
     }
-    let given: Vec<String> = others.iter().map(|granted| granted.text(state)).collect();
+    let given: Vec<String> = others.iter().map(|granted| granted.describe(state)).collect();
     Err(HttpError::PermissionDenied(format!(
         "the login requests the role `{}`, but the binding rules grant only {}; set `role` to one of these names",
-        Given::new(role),
+        Redacted::new(role),
         given.join(", ")
     )))
 }

@@ -1,12 +1,14 @@
 //! Verifies a login's bearer token according to the auth method's type: through the Kubernetes API, or by checking a
 //! JWT signature.
 
-use carrack_authority::{State, login::AuthMethod, redacted::Given, spiffe::Name, stable_text::PLATFORM_AUTH_METHOD};
+use carrack_authority::{
+    State, login::AuthMethod, redacted::Redacted, spiffe::Name, stable_text::PLATFORM_AUTH_METHOD,
+};
 use carrack_base::{jwt::token::UnverifiedToken, log};
 use carrack_integrations::auth::{
-    binding_rules::interpolated,
+    binding_rules::expand_bind_name,
     jwt::{JwtMethod, key_cache::VerifyError},
-    kubernetes::{ANNOTATION, KUBERNETES, Proven, Trouble, account::Account, settings::Settings},
+    kubernetes::{ANNOTATION, KUBERNETES, KubernetesError, ReviewedIdentity, account::Account, settings::Settings},
     selector_cache::SelectorCache,
 };
 use serde_json::{Value, json};
@@ -14,15 +16,15 @@ use serde_json::{Value, json};
 use super::{
     super::{
         error::{HttpError, RETRY_AFTER},
-        request::context::Call,
+        request::context::RequestContext,
     },
     auth_methods::read_config,
     kubernetes,
-    unix::{CALLER, UNIX},
+    unix::{UNIX, UNIX_VARIABLES},
 };
 
 /// The variables that selectors and bind names can use for a service account and for the pod that presents its token.
-const ACCOUNT: [&str; 6] =
+const KUBERNETES_VARIABLES: [&str; 6] =
     ["serviceaccount.namespace", "serviceaccount.name", "serviceaccount.uid", "pod.name", "pod.uid", "pod.node"];
 
 /// The type of an auth method, with its parsed settings.
@@ -34,7 +36,7 @@ pub(crate) enum Platform {
 }
 
 /// The identity that a login has proven.
-pub(crate) struct Proof {
+pub(crate) struct VerifiedIdentity {
     /// The verified attributes, in the form that selectors and bind names use.
     pub(crate) fields: Value,
     /// The service account, for a Kubernetes login.
@@ -44,9 +46,9 @@ pub(crate) struct Proof {
 }
 
 impl Platform {
-    pub(crate) fn of(method: &AuthMethod) -> Result<Self, HttpError> {
+    pub(crate) fn for_method(method: &AuthMethod) -> Result<Self, HttpError> {
         match &*method.kind {
-            KUBERNETES => kubernetes::stored(method).map(|settings| Self::Kubernetes(Box::new(settings))),
+            KUBERNETES => kubernetes::stored_settings(method).map(|settings| Self::Kubernetes(Box::new(settings))),
             UNIX => Ok(Self::Unix),
             _ => Ok(Self::Jwt(Box::new(JwtMethod::read(read_config(method)?)?))),
         }
@@ -56,8 +58,8 @@ impl Platform {
     pub(crate) fn variables(&self) -> Vec<String> {
         match self {
             Self::Jwt(method) => method.variables(),
-            Self::Kubernetes(_) => ACCOUNT.map(Into::into).into(),
-            Self::Unix => CALLER.map(Into::into).into(),
+            Self::Kubernetes(_) => KUBERNETES_VARIABLES.map(Into::into).into(),
+            Self::Unix => UNIX_VARIABLES.map(Into::into).into(),
         }
     }
 
@@ -74,7 +76,7 @@ impl Platform {
             // Skipping a rule that cannot be evaluated would put the login in another namespace.
             let is_match = selectors.matches(&rule.selector, fields, state);
             if is_match.map_err(|error| format!("the selector of namespace rule {} is invalid: {error}", index + 1))? {
-                let name = interpolated(&rule.namespace, fields);
+                let name = expand_bind_name(&rule.namespace, fields);
                 let name = name.map_err(|why| format!("cannot expand BindNamespace: {why}"))?;
                 return Name::parse_namespace(&name).map_err(|error| format!("BindNamespace is invalid: {error}"));
             }
@@ -82,12 +84,16 @@ impl Platform {
         let Self::Kubernetes(settings) = self else { return Ok(Name::default_namespace()) };
         let theirs = fields["serviceaccount"]["namespace"].as_str().unwrap_or_default();
         let mapped = settings.namespace(theirs);
-        Name::parse_namespace(&mapped)
-            .map_err(|error| format!("the Kubernetes namespace `{}` does not map to a valid carrack namespace: {error}", Given::new(theirs)))
+        Name::parse_namespace(&mapped).map_err(|error| {
+            format!(
+                "the Kubernetes namespace `{}` does not map to a valid carrack namespace: {error}",
+                Redacted::new(theirs)
+            )
+        })
     }
 
     /// Returns the phrase that introduces the list of available variables in an error message.
-    pub(crate) const fn source(&self) -> &'static str {
+    pub(crate) const fn variables_intro(&self) -> &'static str {
         match self {
             Self::Jwt(_) => "the ClaimMappings of the auth method provide",
             Self::Kubernetes(_) => "Kubernetes logins provide",
@@ -96,7 +102,12 @@ impl Platform {
     }
 
     /// Verifies a bearer token and returns the identity that it proves.
-    pub(crate) async fn prove(&self, call: &Call, method: &AuthMethod, shown: &str) -> Result<Proof, HttpError> {
+    pub(crate) async fn verify(
+        &self,
+        call: &RequestContext,
+        method: &AuthMethod,
+        shown: &str,
+    ) -> Result<VerifiedIdentity, HttpError> {
         if matches!(self, Self::Unix) {
             return Err(HttpError::BadRequest(format!(
                 "the auth method `{}` uses Unix peer credentials and does not accept bearer tokens; programs log in by connecting to their agent's socket (listen.socket)",
@@ -107,26 +118,29 @@ impl Platform {
             .map_err(|error| HttpError::BadRequest(format!("the BearerToken is not a valid JWT: {error}")))?;
         match self {
             Self::Jwt(settings) => match settings.verify(&token, &call.edge.platform_keys, || call.now()).await {
-                Ok(fields) => Ok(Proof { fields, account: None, note: None }),
+                Ok(fields) => Ok(VerifiedIdentity { fields, account: None, note: None }),
                 Err(VerifyError::Refused(reason)) => Err(refused(&method.name, &reason)),
                 Err(VerifyError::Unavailable(reason)) => Err(HttpError::PlatformUnavailable(reason)),
             },
             Self::Kubernetes(settings) => {
-                let proven = call.edge.context.kubernetes.prove(&method.name, settings, shown).await;
-                Ok(Proof::of(proven.map_err(|trouble| of_trouble(&method.name, &trouble))?, settings))
+                let proven = call.edge.context.kubernetes.authenticate(&method.name, settings, shown).await;
+                Ok(VerifiedIdentity::from_kubernetes(
+                    proven.map_err(|trouble| map_kubernetes_error(&method.name, &trouble))?,
+                    settings,
+                ))
             }
             Self::Unix => Err(HttpError::Internal("a unix auth method cannot verify a bearer token".into())),
         }
     }
 }
 
-impl Proof {
-    fn of(proven: Proven, settings: &Settings) -> Self {
-        let Proven { account, place, annotated } = proven;
+impl VerifiedIdentity {
+    fn from_kubernetes(proven: ReviewedIdentity, settings: &Settings) -> Self {
+        let ReviewedIdentity { account, place, annotated } = proven;
         let (name, note) = match annotated {
             Some(name) if settings.allows_annotation => (name, None),
             Some(name) => {
-                let name = Given::new(&name).to_string();
+                let name = Redacted::new(&name).to_string();
                 let text = format!(
                     "the service account's annotation {ANNOTATION} = {name} is ignored, because the auth method does not set AllowServiceNameAnnotation"
                 );
@@ -149,16 +163,18 @@ fn refused(method: &Name, why: &str) -> HttpError {
 
 /// Converts a Kubernetes error to an HTTP error. Each message states whether the caller's token or the reviewer token
 /// is at fault.
-fn of_trouble(method: &Name, trouble: &Trouble) -> HttpError {
+fn map_kubernetes_error(method: &Name, trouble: &KubernetesError) -> HttpError {
     let text = match trouble {
-        Trouble::Shown(why) => return refused(method, why),
-        Trouble::Busy => return HttpError::RateLimited { retry_after: RETRY_AFTER },
-        Trouble::Reviewer(why) => {
+        KubernetesError::TokenRejected(why) => return refused(method, why),
+        KubernetesError::Busy => return HttpError::RateLimited { retry_after: RETRY_AFTER },
+        KubernetesError::ReviewerToken(why) => {
             format!(
                 "{PLATFORM_AUTH_METHOD}{method}` cannot verify this token because of its own reviewer token (ServiceAccountJWT): {why}"
             )
         }
-        Trouble::Away(why) => format!("{PLATFORM_AUTH_METHOD}{method}` cannot query the Kubernetes API server: {why}"),
+        KubernetesError::Unavailable(why) => {
+            format!("{PLATFORM_AUTH_METHOD}{method}` cannot query the Kubernetes API server: {why}")
+        }
     };
     log::warn!(method = method.as_str(), "{text}");
     HttpError::PlatformUnavailable(text)

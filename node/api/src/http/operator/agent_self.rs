@@ -11,15 +11,15 @@ pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct About {
-    pub(crate) config: AboutConfig,
-    pub(crate) member: AboutMember,
+pub(crate) struct AgentSelf {
+    pub(crate) config: AgentSelfConfig,
+    pub(crate) member: GossipMember,
     pub(crate) stats: Stats,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct AboutConfig {
+pub(crate) struct AgentSelfConfig {
     pub(crate) datacenter: String,
     pub(crate) primary_datacenter: String,
     pub(crate) node_name: String,
@@ -47,7 +47,7 @@ impl Stats {
 /// A node in the format of a Consul gossip member.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct AboutMember {
+pub(crate) struct GossipMember {
     name: String,
     addr: String,
     port: u16,
@@ -69,7 +69,7 @@ pub(crate) enum MemberStatus {
     Failed = 4,
 }
 
-impl AboutMember {
+impl GossipMember {
     /// Creates a member whose `address` is `host:port`. `role` is `consul` for a server and `node` for an agent.
     pub(crate) fn new(name: &Name, address: &str, role: &str, datacenter: &str, status: MemberStatus) -> Self {
         let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
@@ -90,7 +90,7 @@ impl AboutMember {
     }
 
     /// Adds a tag.
-    pub(crate) fn tagged(mut self, name: &'static str, value: String) -> Self {
+    pub(crate) fn with_tag(mut self, name: &'static str, value: String) -> Self {
         self.tags.insert(name, value);
         self
     }
@@ -98,6 +98,6 @@ impl AboutMember {
 
 /// Returns the response for a token without `agent:read`. It contains only the datacenter name, which also appears in
 /// every leaf certificate. `carrack leaf get` requests it with a service's token.
-pub(crate) fn about_datacenter(datacenter: &Name) -> Value {
+pub(crate) fn datacenter_only(datacenter: &Name) -> Value {
     json!({ "Config": { "Datacenter": datacenter.as_str() } })
 }

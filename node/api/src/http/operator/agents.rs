@@ -3,7 +3,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use axum::response::Response;
-use carrack_authority::{Command, State, WatchKey, id::Digest, levels::readers::Reader, redacted::Given, spiffe::Name};
+use carrack_authority::{
+    Command, State, WatchKey, id::Digest, levels::readers::Reader, redacted::Redacted, spiffe::Name,
+};
 use carrack_base::json_fields::Fields;
 use carrack_daemon::server::{
     agent_feed::connections::ConnectedAgent,
@@ -12,10 +14,10 @@ use carrack_daemon::server::{
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use crate::http::{error::HttpError, request::context::Call};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// Maximum number of agents in one response, which bounds the response size.
-const AGENTS_SHOWN_MAX: usize = 10_000;
+const AGENTS_LISTED_MAX: usize = 10_000;
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -30,19 +32,20 @@ struct AgentTokenEntry<'a> {
 }
 
 /// `PUT /v1/carrack/agent-token`
-pub(crate) async fn make_token(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the agent token request", &call.body)?;
-    let name = fields.some_text("NodeName")?;
-    let ttl: Duration = fields.span("TTL")?.unwrap_or(TOKEN_TTL_DEFAULT);
+pub(crate) async fn create_token(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the agent token request", &call.body)?;
+    let name = fields.non_empty_text("NodeName")?;
+    let ttl: Duration = fields.duration("TTL")?.unwrap_or(TOKEN_TTL_DEFAULT);
     fields.finish()?;
-    let name =
-        name.ok_or_else(|| HttpError::BadRequest("NodeName is missing: an agent token must name the host that it is for".into()))?;
+    let name = name.ok_or_else(|| {
+        HttpError::BadRequest("NodeName is missing: an agent token must name the host that it is for".into())
+    })?;
     let name = Name::parse("node name", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
     agent_token(&call, name, ttl).await
 }
 
 /// Creates a one-time agent token for a host, and returns it in a response.
-pub(crate) async fn agent_token(call: &Call, name: Name, ttl: Duration) -> Result<Response, HttpError> {
+pub(crate) async fn agent_token(call: &RequestContext, name: Name, ttl: Duration) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     let warning = view.state().agent(&name).map(|agent| {
         format!(
@@ -61,7 +64,7 @@ pub(crate) async fn agent_token(call: &Call, name: Name, ttl: Duration) -> Resul
         command: &command,
         warning,
     };
-    Ok(call.json(&entry)?.with_secret().into_response())
+    Ok(call.json(&entry)?.with_no_store().into_response())
 }
 
 #[derive(Serialize)]
@@ -79,7 +82,7 @@ struct AgentEntry {
 }
 
 /// `GET /v1/carrack/agents`
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let (view, index) = call.watched(WatchKey::Agents).await?;
     let connected = call.edge.context.agents.by_key();
     let entries = entries(view.state(), &connected);
@@ -97,20 +100,20 @@ fn entries(state: &State, connected: &BTreeMap<Digest, ConnectedAgent>) -> Vec<A
             feature_level: state.level_of(&Reader::Agent(agent.public_key)).0,
         }
     };
-    state.agents().take(AGENTS_SHOWN_MAX).map(entry).collect()
+    state.agents().take(AGENTS_LISTED_MAX).map(entry).collect()
 }
 
 /// `DELETE /v1/carrack/agents/<node>`
-pub(crate) async fn remove(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn remove(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     let node = call.name("node name")?;
     let agent = view.state().agent(&node);
     let agent = agent.ok_or_else(|| {
         HttpError::NotFound(format!(
             "no agent is named `{}`; run `carrack agent list` to see the known agents",
-            Given::new(node.as_str())
+            Redacted::new(node.as_str())
         ))
     })?;
     call.propose(Command::RemoveAgent { node: node.clone(), expected: agent.modified }).await?;
-    call.yes()
+    call.respond_true()
 }

@@ -5,22 +5,22 @@ use std::time::Duration;
 use axum::response::Response;
 use carrack_authority::{
     Command, State,
-    clock::{AHEAD_MIN, is_as_recorded},
+    clock::{AHEAD_MIN, matches_recorded_skew},
     id::NodeId,
     time::Timestamp,
 };
 use carrack_base::{json_fields::Fields, log};
-use carrack_raft::VotersClocks;
+use carrack_raft::VoterClocks;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::raft;
-use crate::http::{error::HttpError, request::context::Call};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// How long to wait for the leader to compare the servers' clocks and record the result.
-const RECORDED_WITHIN: Duration = Duration::from_secs(10);
+const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks for the leader's recorded result.
-const LOOK_AGAIN: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// `GET /v1/carrack/clock`
 #[derive(Debug, Serialize)]
@@ -50,12 +50,12 @@ struct ServerClockEntry {
     is_wrong: bool,
 }
 
-fn server(state: &State, clocks: &VotersClocks, node: NodeId, clock: Timestamp) -> ServerClockEntry {
-    let is_wrong = clocks.wrong().any(|(wrong, _)| wrong == node);
+fn server(state: &State, clocks: &VoterClocks, node: NodeId, clock: Timestamp) -> ServerClockEntry {
+    let is_wrong = clocks.skewed().any(|(wrong, _)| wrong == node);
     ServerClockEntry { node_name: raft::name(state, node), time: clock.to_string(), is_wrong }
 }
 
-fn entry(state: &State, now: Timestamp, clocks: &VotersClocks) -> ClockEntry {
+fn entry(state: &State, now: Timestamp, clocks: &VoterClocks) -> ClockEntry {
     let measured = clocks.agreed.map(|agreed| now.since(agreed));
     ClockEntry {
         log_time: now.to_string(),
@@ -70,16 +70,16 @@ fn entry(state: &State, now: Timestamp, clocks: &VotersClocks) -> ClockEntry {
 }
 
 /// `GET /v1/carrack/clock`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
-    let clocks = call.edge.context.replica.voters_clocks().await;
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
+    let clocks = call.edge.context.replica.voter_clocks().await;
     let view = call.committed_view().await?;
     Ok(call.json(&entry(view.state(), call.now(), &clocks))?.into_response())
 }
 
 /// `PUT /v1/carrack/clock/set-back`
-pub(crate) async fn set_back(call: Call) -> Result<Response, HttpError> {
-    Fields::of_body("the request to set the cluster time back", &call.body)?.finish()?;
-    let clocks = call.edge.context.replica.voters_clocks().await;
+pub(crate) async fn set_back(call: RequestContext) -> Result<Response, HttpError> {
+    Fields::from_body("the request to set the cluster time back", &call.body)?.finish()?;
+    let clocks = call.edge.context.replica.voter_clocks().await;
     let Some(agreed) = clocks.agreed else {
         return Err(HttpError::Conflict(format!(
             "cannot set the cluster time back: the clocks of a majority of the {} voters must agree within 5 s, and {} voters responded; check the servers' clocks (`timedatectl`), then try again",
@@ -88,17 +88,17 @@ pub(crate) async fn set_back(call: Call) -> Result<Response, HttpError> {
     };
     // The leader compares the clocks every few seconds. The command is rejected until the leader has recorded the
     // offset, so wait for that.
-    let until = Instant::now() + RECORDED_WITHIN;
+    let until = Instant::now() + RECORD_TIMEOUT;
     loop {
         let state = &call.edge.context.replica.state().state;
-        if is_as_recorded(state.clock(), call.now(), agreed) || Instant::now() >= until {
+        if matches_recorded_skew(state.clock(), call.now(), agreed) || Instant::now() >= until {
             break;
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
     let set = call.propose(Command::SetTimeBack { clocks: agreed }).await?;
     let applied = call.state_after(set.index).await;
     let applied = applied.unwrap_or_else(|| call.edge.context.replica.state());
     log::warn!(log_time = %applied.state.now(), "an operator set the cluster time back to match the servers' clocks");
-    Ok(call.json(&entry(&applied.state, applied.log_time(), &clocks))?.into_response())
+    Ok(call.json(&entry(&applied.state, applied.cluster_time(), &clocks))?.into_response())
 }

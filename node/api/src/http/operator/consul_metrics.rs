@@ -5,21 +5,21 @@
 use std::collections::BTreeMap;
 
 use axum::response::Response;
-use carrack_authority::{redacted::Given, time::Timestamp};
+use carrack_authority::{redacted::Redacted, time::Timestamp};
 use carrack_base::telemetry::{
-    exposition::{self, Line},
+    exposition::{self, MetricSample},
     metrics::Metrics,
 };
 use serde::Serialize;
 
-use super::health::{metrics_answer, metrics_text};
-use crate::http::{error::HttpError, request::parameters::Parameters, response::Answer};
+use super::health::{metrics_response, metrics_text};
+use crate::http::{error::HttpError, request::parameters::Parameters, response::ResponseBuilder};
 
 type Labels = BTreeMap<String, String>;
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct All {
+struct MetricsSummary {
     timestamp: String,
     gauges: Vec<GaugeEntry>,
     points: [(); 0],
@@ -61,12 +61,12 @@ struct SampleEntry {
 
 /// Builds the metrics response in Consul's JSON format, or in the format of `/metrics` if the request has
 /// `format=prometheus`.
-pub(crate) fn answer(metrics: &Metrics, now: Timestamp, parameters: &Parameters) -> Result<Response, HttpError> {
+pub(crate) fn respond(metrics: &Metrics, now: Timestamp, parameters: &Parameters) -> Result<Response, HttpError> {
     match parameters.text("format") {
         None => {}
-        Some("prometheus") => return metrics_answer(metrics, now, parameters.metrics_form),
+        Some("prometheus") => return metrics_response(metrics, now, parameters.metrics_form),
         Some(other) => {
-            let other = Given::new(other);
+            let other = Redacted::new(other);
             return Err(HttpError::BadRequest(format!(
                 "Invalid format `{other}`: omit the parameter for JSON, or set it to prometheus"
             )));
@@ -74,11 +74,12 @@ pub(crate) fn answer(metrics: &Metrics, now: Timestamp, parameters: &Parameters)
     }
     let text = metrics_text(metrics, now)?;
     let lines = exposition::lines(&text);
-    let lines = lines.map_err(|line| HttpError::Internal(format!("cannot parse this line of the encoded metrics: `{line}`")))?;
-    Ok(Answer::json(&all(&lines, now), parameters.is_pretty)?.into_response())
+    let lines = lines
+        .map_err(|line| HttpError::Internal(format!("cannot parse this line of the encoded metrics: `{line}`")))?;
+    Ok(ResponseBuilder::json(&summarize(&lines, now), parameters.is_pretty)?.into_response())
 }
 
-fn all(lines: &[Line<'_>], now: Timestamp) -> All {
+fn summarize(lines: &[MetricSample<'_>], now: Timestamp) -> MetricsSummary {
     let (mut gauges, mut counters, mut samples) = (Vec::new(), Vec::new(), BTreeMap::new());
     for line in lines {
         let (labels, value) = (line.labels.clone(), line.value);
@@ -88,16 +89,22 @@ fn all(lines: &[Line<'_>], now: Timestamp) -> All {
             _ => gauges.push(GaugeEntry { name: format!("{}{}", line.metric, line.suffix), value, labels }),
         }
     }
-    All { timestamp: in_gos_form(now), gauges, points: [], counters, samples: samples.into_values().collect() }
+    MetricsSummary {
+        timestamp: format_go_time(now),
+        gauges,
+        points: [],
+        counters,
+        samples: samples.into_values().collect(),
+    }
 }
 
-fn counter(line: &Line<'_>) -> CounterEntry {
+fn counter(line: &MetricSample<'_>) -> CounterEntry {
     let (count, labels) = (line.value, line.labels.clone());
     let each = if count > 0.0 { 1.0 } else { 0.0 };
     CounterEntry { name: line.metric.into(), count, sum: count, min: each, max: each, mean: each, stddev: 0.0, labels }
 }
 
-fn add(samples: &mut BTreeMap<(String, Labels), SampleEntry>, line: &Line<'_>) {
+fn add(samples: &mut BTreeMap<(String, Labels), SampleEntry>, line: &MetricSample<'_>) {
     if line.suffix == "_bucket" {
         return;
     }
@@ -112,7 +119,7 @@ fn add(samples: &mut BTreeMap<(String, Labels), SampleEntry>, line: &Line<'_>) {
 }
 
 /// Formats a time as Go does, for example `2017-08-08 02:55:10 +0000 UTC`.
-fn in_gos_form(now: Timestamp) -> String {
+fn format_go_time(now: Timestamp) -> String {
     let text = Timestamp::from_seconds(now.seconds()).to_string();
     text.replace('T', " ").replace('Z', " +0000 UTC")
 }
@@ -132,10 +139,10 @@ mod tests {
         metrics.count_issuance(IssuanceOutcome::Recorded);
         metrics.observe_sign(Duration::from_millis(2));
         metrics.observe_sign(Duration::from_millis(4));
-        metrics.show_log_bytes(12);
+        metrics.set_log_bytes(12);
         let now = Timestamp::from_seconds(1_502_160_910);
         let text = metrics_text(&metrics, now).unwrap();
-        let all = all(&exposition::lines(&text).unwrap(), now);
+        let all = summarize(&exposition::lines(&text).unwrap(), now);
         assert_eq!(all.timestamp, "2017-08-08 02:55:10 +0000 UTC");
         let bytes = GaugeEntry { name: "carrack_log_bytes".into(), value: 12.0, labels: Labels::new() };
         assert!(all.gauges.contains(&bytes));

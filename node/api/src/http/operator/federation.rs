@@ -11,7 +11,7 @@ use carrack_authority::{
     Command, State,
     federation::{Datacenter, Table},
     issuer::{Issuer, IssuerPhase},
-    levels::readers::{Reader, Withheld},
+    levels::readers::{Reader, WithheldRecords},
     outcome::WatchKey,
     spiffe::Name,
     time::Timestamp,
@@ -34,25 +34,26 @@ use zeroize::Zeroizing;
 use super::raft;
 use crate::http::{
     bodies::federation::{
-        DatacenterEntry, Federation, HiddenTokenEntry, SecondaryEntry, StreamEntry, UnsignedIssuer, WithheldCounts,
+        DatacenterEntry, FederationResponse, HiddenTokenEntry, SecondaryEntry, StreamEntry, UnsignedIssuer,
+        WithheldCounts,
     },
     error::HttpError,
-    request::context::Call,
+    request::context::RequestContext,
 };
 
 /// Maximum number of listed global tokens that are shadowed by a local token. A few examples are enough for an operator
 /// to find the cause.
-const HIDDEN_TOKENS_SHOWN_MAX: usize = 20;
+const HIDDEN_TOKENS_LISTED_MAX: usize = 20;
 
 /// How long another datacenter may be out of contact before `status` reports a problem. Contact is recorded in the Raft
 /// log only every 30 s, and followers have no other source.
-const SILENT_MAX: Duration = Duration::from_secs(90);
+const NO_CONTACT_MAX: Duration = Duration::from_secs(90);
 
 /// `GET /v1/carrack/federation`
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.view().await?;
     let own = view.state().own_datacenter().ok_or(HttpError::NoLeader)?;
-    let entry = Federation {
+    let entry = FederationResponse {
         datacenter: own.name.to_string(),
         primary: view.state().primary().unwrap_or(&own.name).to_string(),
         trust_domain: call.edge.context.identity.trust_domain.to_string(),
@@ -66,23 +67,27 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
 }
 
 /// Returns when this datacenter last received a message from `other`.
-fn last_contact(call: &Call, state: &State, other: &Datacenter) -> Option<Timestamp> {
+fn last_contact(call: &RequestContext, state: &State, other: &Datacenter) -> Option<Timestamp> {
     let recorded = if other.is_primary {
-        Table::ALL.iter().map(|table| state.progress(*table).heard_at).max().filter(|at| *at != Timestamp::EPOCH)
+        Table::ALL
+            .iter()
+            .map(|table| state.replication_progress(*table).heard_at)
+            .max()
+            .filter(|at| *at != Timestamp::EPOCH)
     } else {
-        state.primary().is_none().then(|| heard_at(state, other))
+        state.primary().is_none().then(|| last_report_at(state, other))
     };
     let report = call.edge.context.reports().latest(other, call.now());
     recorded.max(report.map(|report| Timestamp(report.received_at_ms)))
 }
 
-fn datacenter(call: &Call, state: &State, other: &Datacenter) -> DatacenterEntry {
+fn datacenter(call: &RequestContext, state: &State, other: &Datacenter) -> DatacenterEntry {
     let last_contact = last_contact(call, state, other);
     let issuers = state.remote_issuers().filter(|issuer| issuer.datacenter == other.name);
     let ends: Vec<Timestamp> = issuers.map(|issuer| issuer.not_after).collect();
     let is_primary_here = state.primary().is_none();
     let reads = state.level_of(&Reader::Datacenter(other.name.clone(), other.cluster));
-    let Withheld { policies, tokens, intentions } = state.withheld_at(reads);
+    let WithheldRecords { policies, tokens, intentions } = state.withheld_at(reads);
     let is_all_sent = policies + tokens + intentions == 0;
     DatacenterEntry {
         name: other.name.to_string(),
@@ -100,13 +105,13 @@ fn datacenter(call: &Call, state: &State, other: &Datacenter) -> DatacenterEntry
 }
 
 /// Returns this secondary's replication status. Returns `None` in the primary.
-pub(crate) fn secondary(call: &Call, state: &State) -> Option<SecondaryEntry> {
+pub(crate) fn secondary(call: &RequestContext, state: &State) -> Option<SecondaryEntry> {
     let primary = state.primary()?.to_string();
     let is_live = |issuer: &&Arc<Issuer>| issuer.phase == IssuerPhase::Live && issuer.not_after >= call.now();
     let live = state.issuers().filter(is_live);
     let ends_at = live.map(|issuer| issuer.not_after).max();
     let halt_staleness_max = call.edge.context.halt_staleness_max;
-    let may_until = halt_staleness_max.map(|most| state.progress(Table::Ca).heard_at.plus(most));
+    let may_until = halt_staleness_max.map(|most| state.replication_progress(Table::Ca).heard_at.plus(most));
     let until = ends_at.map(|end| may_until.map_or(end, |may| may.min(end)));
     let known = call.edge.context.secondary.borrow().clone();
     let known = known.as_ref();
@@ -115,11 +120,11 @@ pub(crate) fn secondary(call: &Call, state: &State) -> Option<SecondaryEntry> {
         primary,
         issues_until: until.map(|until| until.to_string()),
         issues_for_seconds: until.map_or(0, |until| until.since(call.now()).as_secs()),
-        token_staleness_max: bound(call.edge.context.token_staleness_max),
-        halt_staleness_max: bound(halt_staleness_max),
+        token_staleness_max: format_limit(call.edge.context.token_staleness_max),
+        halt_staleness_max: format_limit(halt_staleness_max),
         halt_unknown: state.is_halt_unknown(call.now(), halt_staleness_max),
         streams: Table::ALL.map(|table| stream(state, known, table)).into(),
-        leader: raft::leader_elsewhere(call, state),
+        leader: raft::remote_leader_name(call, state),
         unsigned_issuers: unsigned
             .map(|(node, reason)| UnsignedIssuer { node_name: raft::name(state, *node), reason: reason.clone() })
             .collect(),
@@ -130,20 +135,20 @@ pub(crate) fn secondary(call: &Call, state: &State) -> Option<SecondaryEntry> {
     })
 }
 
-fn bound(most: Option<Duration>) -> String {
+fn format_limit(most: Option<Duration>) -> String {
     most.map_or_else(|| UNLIMITED.into(), duration::format)
 }
 
 fn hidden_tokens(state: &State) -> Vec<HiddenTokenEntry> {
-    let hidden = state.hidden_tokens().filter_map(|token| {
-        let local = state.local_token_before(token)?.accessor.to_string();
+    let hidden = state.shadowed_tokens().filter_map(|token| {
+        let local = state.shadowing_local_token(token)?.accessor.to_string();
         Some(HiddenTokenEntry { accessor: token.accessor.to_string(), local })
     });
-    hidden.take(HIDDEN_TOKENS_SHOWN_MAX).collect()
+    hidden.take(HIDDEN_TOKENS_LISTED_MAX).collect()
 }
 
 fn stream(state: &State, known: Option<&SecondaryStatus>, table: Table) -> StreamEntry {
-    let progress = state.progress(table);
+    let progress = state.replication_progress(table);
     let stream = known.and_then(|known| known.streams.get(&table));
     let was_heard = progress.heard_at != Timestamp::EPOCH;
     StreamEntry {
@@ -160,16 +165,18 @@ fn stream(state: &State, known: Option<&SecondaryStatus>, table: Table) -> Strea
 }
 
 /// Returns the federation problems that `status` reports.
-pub(crate) fn problems(call: &Call, state: &State) -> Vec<String> {
+pub(crate) fn problems(call: &RequestContext, state: &State) -> Vec<String> {
     let Some(entry) = secondary(call, state) else {
-        return lost_activation::refusing(state).chain(unheard(state, call.now())).collect();
+        return lost_activation::refusing_datacenter_problems(state)
+            .chain(secondary_contact_problems(state, call.now()))
+            .collect();
     };
     // The other problems are consequences of the removal, and their advice would be wrong.
     if let Some(removal) = call.edge.context.reports().removal() {
         return vec![removal];
     }
-    let heard_at = Table::ALL.iter().map(|table| state.progress(*table).heard_at).min().unwrap_or_default();
-    let mut silence = silence_problem(call.now(), heard_at, &entry.primary, entry.leader.as_deref());
+    let heard_at = Table::ALL.iter().map(|table| state.replication_progress(*table).heard_at).min().unwrap_or_default();
+    let mut silence = primary_contact_problem(call.now(), heard_at, &entry.primary, entry.leader.as_deref());
     if entry.streams.iter().any(|stream| matches!(stream.trouble, Some(StreamError::Wan(WanError::Tls { .. })))) {
         // A TLS error means that the primary has not moved, and the stream problem already names the cause.
         silence = None;
@@ -187,42 +194,45 @@ pub(crate) fn problems(call: &Call, state: &State) -> Vec<String> {
     if let Some(reason) = entry.unannounced {
         problems.push(format!("cannot report this datacenter's current addresses to the primary: {reason}"));
     }
-    problems.extend(hidden_problem(&entry.hidden_tokens, state.hidden_tokens().count()));
+    problems.extend(hidden_tokens_problem(&entry.hidden_tokens, state.shadowed_tokens().count()));
     problems
 }
 
 /// Returns a problem if the last recorded contact with the primary is too old, with advice in case the primary has
 /// moved. `leader` names the leader if it is another server, because the leader knows the cause.
-fn silence_problem(now: Timestamp, heard_at: Timestamp, primary: &str, leader: Option<&str>) -> Option<String> {
-    let is_silent = heard_at != Timestamp::EPOCH && now.since(heard_at) >= SILENT_MAX;
-    let leader = leader.map_or_else(String::new, |leader| format!("; the leader, server {leader}, can report the cause"));
-    is_silent.then(|| format!("the last contact with the primary `{primary}` was at {heard_at}{leader}. {MOVED}"))
+fn primary_contact_problem(now: Timestamp, heard_at: Timestamp, primary: &str, leader: Option<&str>) -> Option<String> {
+    let is_silent = heard_at != Timestamp::EPOCH && now.since(heard_at) >= NO_CONTACT_MAX;
+    let leader =
+        leader.map_or_else(String::new, |leader| format!("; the leader, server {leader}, can report the cause"));
+    is_silent.then(|| {
+        format!("the last contact with the primary `{primary}` was at {heard_at}{leader}. {PRIMARY_MOVED_ADVICE}")
+    })
 }
 
 /// Advice for reconnecting to a primary whose servers have all changed address.
-const MOVED: &str = "If all of the primary's servers have moved or been replaced, restart this datacenter's servers with `--server-address HOST[:8503]` set to the address of one of them";
+const PRIMARY_MOVED_ADVICE: &str = "If all of the primary's servers have moved or been replaced, restart this datacenter's servers with `--server-address HOST[:8503]` set to the address of one of them";
 
 /// Returns, in the primary, one problem for each secondary that has stopped sending its status, which is due every 20
 /// s.
-fn unheard(state: &State, now: Timestamp) -> Vec<String> {
+fn secondary_contact_problems(state: &State, now: Timestamp) -> Vec<String> {
     let Some(here) = state.members().next().map(|member| &member.addresses.grpc) else { return Vec::new() };
     let others = state.datacenters();
-    others.filter_map(|other| unheard_problem(now, heard_at(state, other), &other.name, here)).collect()
+    others.filter_map(|other| secondary_contact_problem(now, last_report_at(state, other), &other.name, here)).collect()
 }
 
 /// Returns when a secondary last reported its status to the primary, or when it joined if it never has.
-fn heard_at(state: &State, other: &Datacenter) -> Timestamp {
+fn last_report_at(state: &State, other: &Datacenter) -> Timestamp {
     state.standing_of(&other.name).map_or(other.joined_at, |heard| heard.heard_at)
 }
 
 /// Returns, in the primary, each secondary and the time since its last status report.
-pub(crate) fn unheard_datacenters(state: &State, now: Timestamp) -> impl Iterator<Item = (&Name, Duration)> {
+pub(crate) fn time_since_last_reports(state: &State, now: Timestamp) -> impl Iterator<Item = (&Name, Duration)> {
     let others = state.datacenters().filter(move |_| state.primary().is_none());
-    others.map(move |other| (&other.name, now.since(heard_at(state, other))))
+    others.map(move |other| (&other.name, now.since(last_report_at(state, other))))
 }
 
-fn unheard_problem(now: Timestamp, heard_at: Timestamp, name: &Name, here: &str) -> Option<String> {
-    (now.since(heard_at) >= SILENT_MAX).then(|| {
+fn secondary_contact_problem(now: Timestamp, heard_at: Timestamp, name: &Name, here: &str) -> Option<String> {
+    (now.since(heard_at) >= NO_CONTACT_MAX).then(|| {
         format!(
             "the last contact with datacenter `{name}` was at {heard_at}. Its servers may be down, partitioned, or unable to find this datacenter; run `carrack status` there for the cause. If all servers in this datacenter have moved or been replaced, restart the servers of `{name}` with `--server-address {here}`"
         )
@@ -243,13 +253,14 @@ fn streams_problem(streams: &[StreamEntry], may_have_moved: bool) -> Option<Stri
     let is_cut_off =
         |stream: &StreamEntry| matches!(stream.trouble, Some(StreamError::Wan(WanError::Unreachable { .. })));
     let next = match may_have_moved && streams.iter().all(is_cut_off) {
-        true => format!(". {MOVED}"),
+        true => format!(". {PRIMARY_MOVED_ADVICE}"),
         false => String::new(),
     };
-    (!told.is_empty()).then(|| format!("replication from the primary is failing for these tables: {}{next}", told.join("; ")))
+    (!told.is_empty())
+        .then(|| format!("replication from the primary is failing for these tables: {}{next}", told.join("; ")))
 }
 
-fn hidden_problem(hidden: &[HiddenTokenEntry], count: usize) -> Option<String> {
+fn hidden_tokens_problem(hidden: &[HiddenTokenEntry], count: usize) -> Option<String> {
     let first = hidden.first()?;
     let HiddenTokenEntry { accessor, local } = first;
     Some(format!(
@@ -268,15 +279,17 @@ struct FederationTokenEntry<'a> {
 }
 
 /// `PUT /v1/carrack/federation/token`
-pub(crate) async fn make_token(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the federation token request", &call.body)?;
-    let name = fields.some_text("Datacenter")?;
-    let ttl: Duration = fields.span("TTL")?.unwrap_or(TOKEN_TTL_DEFAULT);
+pub(crate) async fn create_token(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the federation token request", &call.body)?;
+    let name = fields.non_empty_text("Datacenter")?;
+    let ttl: Duration = fields.duration("TTL")?.unwrap_or(TOKEN_TTL_DEFAULT);
     let external =
         ExternalAddresses { grpc: fields.texts("ExternalAddresses")?, wan: fields.texts("ExternalWanAddresses")? };
     fields.finish()?;
     let name = name.ok_or_else(|| {
-        HttpError::BadRequest("Datacenter is missing: a federation token must name the datacenter that it is for".into())
+        HttpError::BadRequest(
+            "Datacenter is missing: a federation token must name the datacenter that it is for".into(),
+        )
     })?;
     let name = Name::parse("datacenter", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
     call.committed_view().await?;
@@ -290,15 +303,15 @@ pub(crate) async fn make_token(call: Call) -> Result<Response, HttpError> {
     ));
     let entry =
         FederationTokenEntry { token: &text, datacenter, expires_at: expires_at.to_string(), command: &command };
-    Ok(call.json(&entry)?.with_secret().into_response())
+    Ok(call.json(&entry)?.with_no_store().into_response())
 }
 
 /// `DELETE /v1/carrack/federation/{datacenter}`
-pub(crate) async fn remove(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn remove(call: RequestContext) -> Result<Response, HttpError> {
     let name = call.name("datacenter")?;
     call.committed_view().await?;
     call.propose(Command::RemoveDatacenter { name }).await?;
-    call.yes()
+    call.respond_true()
 }
 
 #[cfg(test)]
@@ -310,20 +323,26 @@ mod tests {
     #[test]
     fn a_server_that_does_not_lead_tells_of_silence_and_who_knows_more() {
         let heard_at = Timestamp::from_seconds(1_767_225_600);
-        let after = |seconds| silence_problem(heard_at.plus(Duration::from_secs(seconds)), heard_at, "dc1", Some("b"));
+        let after =
+            |seconds| primary_contact_problem(heard_at.plus(Duration::from_secs(seconds)), heard_at, "dc1", Some("b"));
         assert_eq!(after(89), None);
         let told = "the last contact with the primary `dc1` was at 2026-01-01T00:00:00Z: server b, which leads, knows why. If all of its servers have \
                     moved or were replaced since, start those of this datacenter with `--server-address HOST[:8503]`, the address of one of them";
         assert_eq!(after(90).as_deref(), Some(told));
-        assert_eq!(silence_problem(heard_at, Timestamp::EPOCH, "dc1", Some("b")), None, "it has not joined yet");
+        assert_eq!(
+            primary_contact_problem(heard_at, Timestamp::EPOCH, "dc1", Some("b")),
+            None,
+            "it has not joined yet"
+        );
     }
 
     #[test]
     fn the_primary_names_a_datacenter_that_may_look_for_it_elsewhere_and_what_brings_it_back() {
         let heard_at = Timestamp::from_seconds(1_767_225_600);
         let name = Name::parse("datacenter", "dc2").unwrap();
-        let after =
-            |seconds| unheard_problem(heard_at.plus(Duration::from_secs(seconds)), heard_at, &name, "10.0.0.1:8503");
+        let after = |seconds| {
+            secondary_contact_problem(heard_at.plus(Duration::from_secs(seconds)), heard_at, &name, "10.0.0.1:8503")
+        };
         assert_eq!(after(89), None);
         let told = after(90).unwrap();
         assert!(told.contains("contact with datacenter `dc2` was at 2026-01-01T00:00:00Z"), "{told}");
@@ -356,7 +375,7 @@ mod tests {
         let datacenter = Name::parse("datacenter", "dc1").unwrap();
         let unreachable = WanError::Unreachable { datacenter: datacenter.clone(), reason: "refused".into() };
         let told = problem([Some(&StreamError::Wan(unreachable)); 7]).unwrap();
-        assert!(told.ends_with(MOVED), "{told}");
+        assert!(told.ends_with(PRIMARY_MOVED_ADVICE), "{told}");
         let tls = WanError::Tls { datacenter, reason: "expired".into() };
         let told = problem([Some(&StreamError::Wan(tls.clone())); 7]).unwrap();
         assert!(told.ends_with(&tls.to_string()), "{told}");

@@ -6,17 +6,17 @@ use carrack_authority::{State, root::Ca, time::Timestamp};
 use carrack_base::telemetry::{
     labels::Queue,
     metrics::{AlertReading, Metrics},
-    prometheus_text::Form,
+    prometheus_text::MetricsFormat,
 };
 use carrack_daemon::server::{
     cluster::clock_problems,
-    context::Context,
-    issuance::service::{halt_unknown, lacks_issuer},
+    context::ServerContext,
+    issuance::service::{halt_unknown_reason, missing_issuer_reason},
     monitoring::{alerts, reports::settings},
 };
 
-use super::{consul_metrics, federation::unheard_datacenters, replica_status::Standing};
-use crate::http::{error::HttpError, request::context::Call, response::Answer, state::Edge};
+use super::{consul_metrics, federation::time_since_last_reports, replica_status::ReplicaSummary};
+use crate::http::{error::HttpError, request::context::RequestContext, response::ResponseBuilder, state::ApiState};
 
 /// The media type of plain-text responses.
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
@@ -25,56 +25,56 @@ pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 pub(crate) const PATHS: [&str; 3] = ["/metrics", "/livez", "/readyz"];
 
 /// `GET /livez`: succeeds whenever the process can respond.
-pub(crate) async fn live(_call: Call) -> Result<Response, HttpError> {
-    Ok(Answer::of(TEXT, Body::from("ok\n")).into_response())
+pub(crate) async fn live(_call: RequestContext) -> Result<Response, HttpError> {
+    Ok(ResponseBuilder::new(TEXT, Body::from("ok\n")).into_response())
 }
 
 /// `GET /readyz`: returns 503 with the reasons if this server cannot issue certificates.
-pub(crate) async fn ready(call: Call) -> Result<Response, HttpError> {
-    let reasons = reasons(&call.edge.context, &call.edge.context.replica.state().state);
+pub(crate) async fn ready(call: RequestContext) -> Result<Response, HttpError> {
+    let reasons = not_ready_reasons(&call.edge.context, &call.edge.context.replica.state().state);
     if reasons.is_empty() {
-        return Ok(Answer::of(TEXT, Body::from("ok\n")).into_response());
+        return Ok(ResponseBuilder::new(TEXT, Body::from("ok\n")).into_response());
     }
     let text = Body::from(reasons.join("\n") + "\n");
-    Ok(Answer::of(TEXT, text).with_status(StatusCode::SERVICE_UNAVAILABLE).into_response())
+    Ok(ResponseBuilder::new(TEXT, text).with_status(StatusCode::SERVICE_UNAVAILABLE).into_response())
 }
 
 /// `GET /metrics`
-pub(crate) async fn metrics(call: Call) -> Result<Response, HttpError> {
-    show(&call.edge);
-    metrics_answer(&call.edge.context.metrics, call.now(), call.parameters.metrics_form)
+pub(crate) async fn metrics(call: RequestContext) -> Result<Response, HttpError> {
+    update_gauges(&call.edge);
+    metrics_response(&call.edge.context.metrics, call.now(), call.parameters.metrics_form)
 }
 
 /// `GET /v1/agent/metrics`
-pub(crate) async fn agent_metrics(call: Call) -> Result<Response, HttpError> {
-    show(&call.edge);
-    consul_metrics::answer(&call.edge.context.metrics, call.now(), &call.parameters)
+pub(crate) async fn agent_metrics(call: RequestContext) -> Result<Response, HttpError> {
+    update_gauges(&call.edge);
+    consul_metrics::respond(&call.edge.context.metrics, call.now(), &call.parameters)
 }
 
 /// Updates the gauges that are computed only when metrics are scraped.
-fn show(edge: &Edge) {
+fn update_gauges(edge: &ApiState) {
     let agents = &edge.context.agents;
     let (context, metrics) = (&edge.context, &edge.context.metrics);
-    metrics.show_agents(agents.stream_count(), agents.topic_count());
-    metrics.show_queue(Queue::Signing, context.desk.pool.waiting());
+    metrics.set_agent_streams(agents.stream_count(), agents.topic_count());
+    metrics.set_queue_depth(Queue::Signing, context.desk.pool.waiting());
     let applied = context.replica.state();
-    metrics.show_halt(applied.state.is_halted());
-    let unheard = unheard_datacenters(&applied.state, context.replica.log_time());
-    metrics.show_silent_datacenters(unheard.map(|(name, silence)| (name.to_string(), silence)));
+    metrics.set_halted(applied.state.is_halted());
+    let unheard = time_since_last_reports(&applied.state, context.replica.cluster_time());
+    metrics.set_datacenter_report_ages(unheard.map(|(name, silence)| (name.to_string(), silence)));
     let compromised = alerts::compromised_roots(context, &applied.state);
-    metrics.show_alerts(&AlertReading {
+    metrics.set_alerts(&AlertReading {
         compromised_roots: compromised.len(),
         is_active_root_compromised: compromised.iter().any(|root| root.is_active),
         is_rotation_stalled: alerts::stalled_rotation(context, &applied.state).is_some(),
         mismatched_settings: settings::mismatches(context, &applied.state).len(),
     });
-    edge.leaves.show();
+    edge.leaves.update_metrics();
 }
 
 /// Builds the metrics response in the requested exposition format.
-pub(crate) fn metrics_answer(metrics: &Metrics, now: Timestamp, form: Form) -> Result<Response, HttpError> {
-    let (media_type, text) = form.of(metrics_text(metrics, now)?);
-    Ok(Answer::of(media_type, text).into_response())
+pub(crate) fn metrics_response(metrics: &Metrics, now: Timestamp, form: MetricsFormat) -> Result<Response, HttpError> {
+    let (media_type, text) = form.render(metrics_text(metrics, now)?);
+    Ok(ResponseBuilder::new(media_type, text).into_response())
 }
 
 pub(crate) fn metrics_text(metrics: &Metrics, now: Timestamp) -> Result<String, HttpError> {
@@ -82,13 +82,13 @@ pub(crate) fn metrics_text(metrics: &Metrics, now: Timestamp) -> Result<String, 
 }
 
 /// Returns the reasons why this server cannot issue certificates now. The list is empty if it can.
-pub(crate) fn reasons(context: &Context, state: &State) -> Vec<String> {
-    let standing = Standing::of(&context.replica);
+pub(crate) fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<String> {
+    let standing = ReplicaSummary::capture(&context.replica);
     // Any other problem would be a consequence of this one, so report it alone.
-    if let Some(refusal) = context.replica.refusal() {
+    if let Some(refusal) = context.replica.exclusion_reason() {
         return vec![refusal];
     }
-    if let Some(removal) = context.removal() {
+    if let Some(removal) = context.removal_reason() {
         return vec![removal.to_owned()];
     }
     let mut reasons = Vec::new();
@@ -101,21 +101,22 @@ pub(crate) fn reasons(context: &Context, state: &State) -> Vec<String> {
     if state.cluster().is_some() && state.member(context.identity.node).is_none() {
         reasons.push("this server is not a member of the datacenter".into());
     }
-    let (now, most) = (context.replica.log_time(), context.halt_staleness_max);
-    if let Some(since) = context.halt_seen.look(state.is_halted(), now) {
+    let (now, most) = (context.replica.cluster_time(), context.halt_staleness_max);
+    if let Some(since) = context.halt_seen.observe(state.is_halted(), now) {
         let primary = state.primary().filter(|_| state.is_primary_halted());
-        let there = primary.map_or_else(String::new, |primary| format!(" in the primary datacenter, {primary}, where it was halted"));
+        let there = primary
+            .map_or_else(String::new, |primary| format!(" in the primary datacenter, {primary}, where it was halted"));
         reasons.push(format!(
             "issuing is halted (since {since} or earlier); an operator can resume it with `carrack ca unhalt`{there}"
         ));
     }
-    reasons.extend(halt_unknown(state, now, most).filter(|_| state.cluster().is_some() && !state.is_halted()));
-    reasons.extend(clock_problems::leaves_are_early(state, now, &context.replica.status()));
-    reasons.extend(context.replica.lack());
+    reasons.extend(halt_unknown_reason(state, now, most).filter(|_| state.cluster().is_some() && !state.is_halted()));
+    reasons.extend(clock_problems::not_yet_valid_problem(state, now, &context.replica.status()));
+    reasons.extend(context.replica.disk_shortage_error());
     if state.roots(Ca::Mesh).active().is_none() {
         reasons.push("the CA has no active root yet".into());
     } else if context.desk.issuer().is_none() {
-        reasons.push(format!("this server has {}", lacks_issuer(state)));
+        reasons.push(format!("this server has {}", missing_issuer_reason(state)));
     }
     reasons
 }

@@ -4,15 +4,15 @@
 use carrack_authority::{State, login::KUBERNETES};
 use carrack_integrations::auth::kubernetes::settings::Settings;
 
-use crate::http::request::context::Call;
+use crate::http::request::context::RequestContext;
 
 /// Lists at most one problem for each mesh, auth method and federated bundle.
-pub(crate) fn list(call: &Call, state: &State) -> Vec<String> {
+pub(crate) fn list(call: &RequestContext, state: &State) -> Vec<String> {
     let context = &call.edge.context;
     let kubernetes = &context.kubernetes;
     let mut problems: Vec<String> = kubernetes.meshes().enabled().filter_map(|mesh| mesh.problem(state)).collect();
     for method in state.logins().methods().filter(|method| method.kind == KUBERNETES) {
-        let expiry = Settings::stored(&method.config).and_then(|settings| {
+        let expiry = Settings::from_stored(&method.config).and_then(|settings| {
             kubernetes.expiry_problem(&method.name, &settings, call.now()).map_err(|error| error.to_string())
         });
         let unreadable =
@@ -20,9 +20,12 @@ pub(crate) fn list(call: &Call, state: &State) -> Vec<String> {
         problems.extend(expiry.unwrap_or_else(|error| Some(unreadable(error))));
     }
     problems.extend(state.federated_bundles().filter_map(|bundle| {
-        let error = context.bundle_troubles.of(bundle)?;
-        let effect =
-            if bundle.document.is_empty() { "its SVIDs are not trusted yet" } else { "the previous bundle stays in use" };
+        let error = context.bundle_troubles.last_error(bundle)?;
+        let effect = if bundle.document.is_empty() {
+            "its SVIDs are not trusted yet"
+        } else {
+            "the previous bundle stays in use"
+        };
         Some(format!(
             "the bundle of the trust domain {} cannot be refreshed, so {effect}: {error}",
             bundle.trust_domain

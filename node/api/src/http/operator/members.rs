@@ -3,32 +3,32 @@
 use std::time::Duration;
 
 use axum::{http::StatusCode, response::Response};
-use carrack_authority::{Command, State, WatchKey, id::NodeId, member::Member, redacted::Given, spiffe::Name};
+use carrack_authority::{Command, State, WatchKey, id::NodeId, member::Member, redacted::Redacted, spiffe::Name};
 use carrack_base::{json_fields::Fields, log};
 use carrack_daemon::server::{
-    cluster::quorum_check::Staying,
+    cluster::quorum_check::RemainingVoters,
     enroll::{join_token::create_join_token, one_time_token::TOKEN_TTL_DEFAULT},
 };
 use serde::Serialize;
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
-use super::{raft, replica_status::Standing};
+use super::{raft, replica_status::ReplicaSummary};
 use crate::http::{
     bodies::status::MemberEntry,
     error::HttpError,
-    request::context::{Call, View},
+    request::context::{RequestContext, StateView},
 };
 
 /// How long a removal request waits for the leader to complete the removal, which takes several steps.
-const REMOVAL_WITHIN: Duration = Duration::from_secs(15);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Returns the servers, ordered by node ID.
-pub(crate) fn entries(state: &State, standing: &Standing) -> Vec<MemberEntry> {
+pub(crate) fn entries(state: &State, standing: &ReplicaSummary) -> Vec<MemberEntry> {
     state.members().map(|member| entry(state, member, standing)).collect()
 }
 
-fn entry(state: &State, member: &Member, standing: &Standing) -> MemberEntry {
+fn entry(state: &State, member: &Member, standing: &ReplicaSummary) -> MemberEntry {
     MemberEntry {
         node_id: member.node.0,
         node_name: member.name.to_string(),
@@ -46,28 +46,28 @@ fn entry(state: &State, member: &Member, standing: &Standing) -> MemberEntry {
 }
 
 /// `GET /v1/carrack/members`
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let (view, index) = call.watched(WatchKey::Members).await?;
-    let entries = entries(view.state(), &Standing::of(&call.edge.context.replica));
+    let entries = entries(view.state(), &ReplicaSummary::capture(&call.edge.context.replica));
     Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness).into_response())
 }
 
 /// `DELETE /v1/carrack/members/<name or id>`: removes a server. Responds with `true` once the removal is complete, or
 /// with status 202 and an explanation if it is still pending.
-pub(crate) async fn remove(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn remove(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
-    let node = meant(&view, call.text())?;
+    let node = resolve_server(&view, call.text())?;
     let is_asked_for = view.state().member(node).is_none_or(|member| member.is_leaving);
-    if !is_asked_for && let Some(reason) = held(&call, node).await {
+    if !is_asked_for && let Some(reason) = removal_block_reason(&call, node).await {
         let name = raft::name(view.state(), node);
         return Err(HttpError::Conflict(format!("cannot remove {name}; keep it running: {reason}")));
     }
     call.propose(Command::RequestRemoval { node }).await?;
-    if is_gone_in_time(&call, node).await? {
-        return call.yes();
+    if wait_for_removal(&call, node).await? {
+        return call.respond_true();
     }
     let name = raft::name(view.state(), node);
-    let reason = held(&call, node).await;
+    let reason = removal_block_reason(&call, node).await;
     let reason = reason.unwrap_or_else(|| "run `carrack status` on the leader to see what blocks the removal".into());
     let text = format!(
         "{name} is not removed yet, keep it running: {reason}. The removal is recorded and continues automatically; `carrack members list` shows {name} until it is complete"
@@ -76,29 +76,31 @@ pub(crate) async fn remove(call: Call) -> Result<Response, HttpError> {
 }
 
 /// Returns the reason why removing `node` is unsafe now, or `None` if it is safe.
-async fn held(call: &Call, node: NodeId) -> Option<String> {
+async fn removal_block_reason(call: &RequestContext, node: NodeId) -> Option<String> {
     let replica = &call.edge.context.replica;
     let voters = replica.subscribe().borrow().membership.voters.clone();
     if !voters.contains(&node) {
         return None;
     }
-    let answering = replica.answering().await;
-    Staying::without(node, &replica.state().state, &voters, |voter| answering.contains(voter)).hold()
+    let answering = replica.reachable_voters().await;
+    RemainingVoters::without(node, &replica.state().state, &voters, |voter| answering.contains(voter)).removal_blocker()
 }
 
 /// Finds a server by name, or else by node ID. The ID of a removed server is also accepted, so removal is idempotent.
-fn meant(view: &View, text: &str) -> Result<NodeId, HttpError> {
+fn resolve_server(view: &StateView, text: &str) -> Result<NodeId, HttpError> {
     let state = view.state();
     if let Some(member) = state.members().find(|member| member.name.as_str() == text) {
         return Ok(member.node);
     }
     let by_id = text.parse().ok().map(NodeId);
     let by_id = by_id.filter(|node| state.member(*node).is_some() || state.removed_member(*node).is_some());
-    by_id.ok_or_else(|| HttpError::NotFound("no server has this name or id; run `carrack members list` to see the servers".into()))
+    by_id.ok_or_else(|| {
+        HttpError::NotFound("no server has this name or id; run `carrack members list` to see the servers".into())
+    })
 }
 
-async fn is_gone_in_time(call: &Call, node: NodeId) -> Result<bool, HttpError> {
-    let deadline = Instant::now() + REMOVAL_WITHIN;
+async fn wait_for_removal(call: &RequestContext, node: NodeId) -> Result<bool, HttpError> {
+    let deadline = Instant::now() + REMOVAL_TIMEOUT;
     let replica = &call.edge.context.replica;
     loop {
         let applied = replica.state();
@@ -123,20 +125,21 @@ struct JoinTokenEntry<'a> {
 }
 
 /// `PUT /v1/carrack/join-token`
-pub(crate) async fn make_join_token(call: Call) -> Result<Response, HttpError> {
-    let mut fields = Fields::of_body("the join token request", &call.body)?;
-    let name = fields.some_text("NodeName")?;
-    let ttl = fields.span("TTL")?.unwrap_or(TOKEN_TTL_DEFAULT);
+pub(crate) async fn issue_join_token(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the join token request", &call.body)?;
+    let name = fields.non_empty_text("NodeName")?;
+    let ttl = fields.duration("TTL")?.unwrap_or(TOKEN_TTL_DEFAULT);
     fields.finish()?;
-    let name =
-        name.ok_or_else(|| HttpError::BadRequest("NodeName is missing: a join token must name the server that it is for".into()))?;
+    let name = name.ok_or_else(|| {
+        HttpError::BadRequest("NodeName is missing: a join token must name the server that it is for".into())
+    })?;
     let name = Name::parse("node name", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
     let maker = call.committed_view().await?.caller.accessor();
     let made = create_join_token(&call.edge.context, name, ttl, maker).await;
     let (token, expires_at) = made?;
     let accessor = maker.map(|maker| maker.to_string()).unwrap_or_default();
     log::warn!(
-        node = %Given::new(token.node_name.as_str()), %expires_at, accessor,
+        node = %Redacted::new(token.node_name.as_str()), %expires_at, accessor,
         "created a join token; its holder can join as this server and will receive the CA's keys"
     );
     let text = token.expose_text();
@@ -147,5 +150,5 @@ pub(crate) async fn make_join_token(call: Call) -> Result<Response, HttpError> {
         expires_at: expires_at.to_string(),
         command: &command,
     };
-    Ok(call.json(&entry)?.with_secret().into_response())
+    Ok(call.json(&entry)?.with_no_store().into_response())
 }

@@ -5,7 +5,7 @@ use carrack_authority::{Command, WatchKey, state::UnusedToken};
 use carrack_base::log;
 use serde::Serialize;
 
-use crate::http::{error::HttpError, request::context::Call};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// Number of digest bytes in a token's ID. This is enough to distinguish the maximum number of unused tokens.
 const ID_BYTES: usize = 8;
@@ -30,12 +30,12 @@ fn id(token: &UnusedToken) -> String {
 }
 
 /// `GET /v1/carrack/unused-tokens`
-pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let keys = [WatchKey::JoinTokens, WatchKey::FederationTokens, WatchKey::AgentTokens];
     let (view, index) = call.watched_any(&keys).await?;
     let entries = view.state().unused_tokens().map(|token| UnusedTokenEntry {
         id: id(&token),
-        kind: token.joiner.token(),
+        kind: token.joiner.token_kind(),
         name: token.name.to_string(),
         expires_at: token.expires_at.to_string(),
         create_index: token.created.0,
@@ -45,7 +45,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, HttpError> {
 }
 
 /// `DELETE /v1/carrack/unused-tokens/<id>`
-pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     let found = view.state().unused_tokens().find(|token| id(token) == call.text());
     let found = found.ok_or_else(|| {
@@ -53,7 +53,7 @@ pub(crate) async fn delete(call: Call) -> Result<Response, HttpError> {
         HttpError::NotFound(text.into())
     })?;
     let (kind, name) = (found.joiner, &found.name);
-    log::info!(kind = kind.token(), %name, accessor = view.caller.accessor().map(log::display), "deleting an unused one-time token");
+    log::info!(kind = kind.token_kind(), %name, accessor = view.caller.accessor().map(log::display), "deleting an unused one-time token");
     call.propose(Command::DeleteUnusedToken { secret: found.secret }).await?;
-    call.yes()
+    call.respond_true()
 }

@@ -6,32 +6,32 @@ pub(crate) use carrack_daemon::server::cluster::quorum_check::name;
 use serde::Serialize;
 
 use super::{
-    agent_self::{AboutMember, MemberStatus, VERSION},
-    replica_status::Standing,
+    agent_self::{GossipMember, MemberStatus, VERSION},
+    replica_status::ReplicaSummary,
 };
-use crate::http::{error::HttpError, request::context::Call};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// The Raft protocol version to report. All Consul releases that clients support use version 3.
 const RAFT_PROTOCOL: &str = "3";
 
 /// `GET /v1/status/leader`: returns the leader's address, or an empty string if no leader is known.
-pub(crate) async fn leader(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn leader(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.local_view()?;
-    let standing = Standing::of(&call.edge.context.replica);
+    let standing = ReplicaSummary::capture(&call.edge.context.replica);
     let address = standing.leader.map(|leader| address(&standing, view.state(), leader)).unwrap_or_default();
     Ok(call.json(&address)?.into_response())
 }
 
 /// `GET /v1/status/peers`: returns the addresses of the voters.
-pub(crate) async fn peers(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn peers(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.local_view()?;
-    let standing = Standing::of(&call.edge.context.replica);
+    let standing = ReplicaSummary::capture(&call.edge.context.replica);
     let addresses: Vec<_> = standing.voters.iter().map(|node| address(&standing, view.state(), *node)).collect();
     Ok(call.json(&addresses)?.into_response())
 }
 
 /// `GET /v1/catalog/datacenters`: returns the datacenter names, with the local one first.
-pub(crate) async fn datacenters(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn datacenters(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.local_view()?;
     let own = view.state().cluster().map(|cluster| cluster.datacenter.to_string());
     let others = view.state().datacenters().map(|other| other.name.to_string());
@@ -41,28 +41,28 @@ pub(crate) async fn datacenters(call: Call) -> Result<Response, HttpError> {
 
 /// `GET /v1/agent/members`: returns the servers that the caller may read, in the format that Consul clients expect.
 /// Agents are listed at `/v1/carrack/agents`.
-pub(crate) async fn gossip_members(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn gossip_members(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.local_view()?;
-    let (state, standing) = (view.state(), Standing::of(&call.edge.context.replica));
+    let (state, standing) = (view.state(), ReplicaSummary::capture(&call.edge.context.replica));
     let rights = state.authorizer(view.token()?);
     let own = call.edge.context.identity.node;
     let readable = state.members().filter(|member| rights.node_read(&member.name));
-    let members: Vec<_> = readable.map(|member| about(member, state, &standing, own)).collect();
+    let members: Vec<_> = readable.map(|member| gossip_member(member, state, &standing, own)).collect();
     Ok(call.json(&members)?.into_response())
 }
 
 /// Converts a server to a Consul gossip member. Only the local server (`own`) gets a `build` tag, because the versions
 /// of other servers are unknown.
-pub(crate) fn about(member: &Member, state: &State, standing: &Standing, own: NodeId) -> AboutMember {
+pub(crate) fn gossip_member(member: &Member, state: &State, standing: &ReplicaSummary, own: NodeId) -> GossipMember {
     let datacenter = state.cluster().map(|cluster| cluster.datacenter.to_string()).unwrap_or_default();
     let status = match standing.is_reachable(member.node) {
         Some(false) => MemberStatus::Failed,
         _ if member.is_leaving => MemberStatus::Leaving,
         _ => MemberStatus::Alive,
     };
-    let about = AboutMember::new(&member.name, &member.addresses.raft, "consul", &datacenter, status);
-    let about = about.tagged("id", member.node.to_string());
-    if member.node == own { about.tagged("build", VERSION.to_owned()) } else { about }
+    let about = GossipMember::new(&member.name, &member.addresses.raft, "consul", &datacenter, status);
+    let about = about.with_tag("id", member.node.to_string());
+    if member.node == own { about.with_tag("build", VERSION.to_owned()) } else { about }
 }
 
 #[derive(Serialize)]
@@ -86,9 +86,9 @@ struct RaftServer {
 }
 
 /// `GET /v1/operator/raft/configuration`
-pub(crate) async fn raft_configuration(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn raft_configuration(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.view().await?;
-    let standing = Standing::of(&call.edge.context.replica);
+    let standing = ReplicaSummary::capture(&call.edge.context.replica);
     let servers = standing.voters.iter().chain(&standing.learners).map(|node| RaftServer {
         id: node.to_string(),
         node: name(view.state(), *node),
@@ -103,12 +103,12 @@ pub(crate) async fn raft_configuration(call: Call) -> Result<Response, HttpError
 }
 
 /// Returns the leader's name, unless this server is the leader or no leader is known.
-pub(crate) fn leader_elsewhere(call: &Call, state: &State) -> Option<String> {
+pub(crate) fn remote_leader_name(call: &RequestContext, state: &State) -> Option<String> {
     let leader = call.edge.context.replica.subscribe().borrow().leader;
     leader.filter(|leader| *leader != call.edge.context.identity.node).map(|leader| name(state, leader))
 }
 
-fn address(standing: &Standing, state: &State, node: NodeId) -> String {
+fn address(standing: &ReplicaSummary, state: &State, node: NodeId) -> String {
     let recorded = state.member(node).map(|member| member.addresses.raft.clone());
     recorded.or_else(|| standing.addresses.get(&node).cloned()).unwrap_or_default()
 }

@@ -10,11 +10,11 @@ use carrack_raft::{Replica, Role, Transfer};
 
 /// A server counts as reachable if it responded within this time. The value allows for several heartbeats and a pause
 /// on a busy machine.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+const REACHABLE_WITHIN: Duration = Duration::from_secs(2);
 
 /// The status of the local Raft replica at one point in time.
 #[derive(Clone, Debug)]
-pub(crate) struct Standing {
+pub(crate) struct ReplicaSummary {
     /// This server's node ID.
     pub(crate) node: NodeId,
     /// This server's Raft role.
@@ -49,9 +49,9 @@ pub(crate) struct Standing {
     pub(crate) receiving: BTreeMap<NodeId, Transfer>,
 }
 
-impl Standing {
+impl ReplicaSummary {
     /// Captures the replica's current status.
-    pub(crate) fn of(replica: &Replica) -> Self {
+    pub(crate) fn capture(replica: &Replica) -> Self {
         let status = replica.status();
         let leadership = status.leadership;
         Self {
@@ -116,7 +116,7 @@ impl Standing {
         if node == self.node {
             return Some(true);
         }
-        self.answered.get(&node).map(|answered| answered.is_some_and(|ago| ago <= ANSWERS_WITHIN))
+        self.answered.get(&node).map(|answered| answered.is_some_and(|ago| ago <= REACHABLE_WITHIN))
     }
 
     /// Returns how many log entries a server is behind the leader, if this server knows it.

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use carrack_authority::{State, id::NodeId};
 use carrack_raft::Transfer;
 
-use super::{raft, replica_status::Standing};
+use super::{raft, replica_status::ReplicaSummary};
 use crate::http::bodies::status::SnapshotTransfer;
 
 /// Returns the outgoing transfers, followed by the incoming ones.
-pub(crate) fn entries(state: &State, standing: &Standing) -> Vec<SnapshotTransfer> {
+pub(crate) fn entries(state: &State, standing: &ReplicaSummary) -> Vec<SnapshotTransfer> {
     let own = standing.node;
     let sent = all(&standing.sending).map(|(to, transfer)| entry(state, own, to, transfer));
     let received = all(&standing.receiving).map(|(from, transfer)| entry(state, from, own, transfer));

@@ -11,7 +11,7 @@ use carrack_authority::{
     leaf::NamesInUse,
     member::Member,
     root::{Ca, Root},
-    time::{Timestamp, readable},
+    time::{Timestamp, format_short_duration},
 };
 use carrack_base::telemetry::{
     expiry::{ExpiryAlarm, WatchedCertificate},
@@ -20,46 +20,49 @@ use carrack_base::telemetry::{
 use carrack_daemon::{
     leader::{publish_server_ca, reviewer_tokens, rotate::ROTATE, service_accounts},
     server::{
-        agent_feed::{connections::TwinAgents, overdue_agents::Overdue},
+        agent_feed::{connections::ClonedAgent, overdue_agents::OverdueAgent},
         cluster::{clock_problems, leaderless},
         monitoring::{alerts, metrics_task::watched_certificates, reports::settings},
     },
 };
-use carrack_raft::rejoin;
+use carrack_raft::rejoin_instructions;
 
 use super::{
-    federation, health, integration_problems, members, raft, replica_status::Standing, snapshot_transfers, upgrade,
+    federation, health, integration_problems, members, raft, replica_status::ReplicaSummary, snapshot_transfers,
+    upgrade,
 };
 use crate::http::{
-    bodies::status::{Acknowledgement, BundleStatus, CaSummary, IssuerSummary, Leader, RootSummary, Status},
+    bodies::status::{
+        BundleAcknowledgementEntry, BundleStatus, CaSummary, IssuerSummary, LeaderEntry, RootSummary, StatusResponse,
+    },
     ca::revoked_issuers::revoked_issuer_advice,
     error::HttpError,
     login::namespace_references,
-    request::context::Call,
+    request::context::RequestContext,
 };
 
 /// Maximum number of overdue agents that are listed individually. If there are more, they probably share a cause in the
 /// network or the servers.
-const OVERDUE_AGENTS_SHOWN: usize = 5;
+const OVERDUE_AGENTS_LISTED_MAX: usize = 5;
 /// The background tasks for logins. Their errors are not reported as CA errors.
-const LOGINS: [&str; 3] = [service_accounts::NAME, publish_server_ca::NAME, reviewer_tokens::NAME];
+const LOGIN_TASKS: [&str; 3] = [service_accounts::NAME, publish_server_ca::NAME, reviewer_tokens::NAME];
 
 /// `GET /v1/carrack/status`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.local_view()?;
     let status = status(&call, view.state());
     Ok(call.json(&status)?.with_freshness(view.freshness).into_response())
 }
 
-fn status(call: &Call, state: &State) -> Status {
-    let (own, standing) = (&call.edge.context.identity, Standing::of(&call.edge.context.replica));
-    let leader = standing.leader.map(|node| Leader { node_id: node.0, node_name: raft::name(state, node) });
+fn status(call: &RequestContext, state: &State) -> StatusResponse {
+    let (own, standing) = (&call.edge.context.identity, ReplicaSummary::capture(&call.edge.context.replica));
+    let leader = standing.leader.map(|node| LeaderEntry { node_id: node.0, node_name: raft::name(state, node) });
     let issuances = state.issuances();
     let mut troubles = call.edge.context.troubles.list();
     // Drop a stale "no leader" error. The task retries only after a pause, and a leader may have been elected since.
     troubles.retain(|(task, _)| *task != leaderless::NAME || standing.leader.is_none());
     let problems = problems(call, state, &standing, &troubles);
-    Status {
+    StatusResponse {
         datacenter: own.datacenter.to_string(),
         trust_domain: own.trust_domain.to_string(),
         cluster_id: own.cluster.to_string(),
@@ -74,7 +77,7 @@ fn status(call: &Call, state: &State) -> Status {
         snapshot_index: standing.snapshot,
         snapshot_transfers: snapshot_transfers::entries(state, &standing),
         feature_level: state.feature_level().0,
-        upgrade: upgrade::under_way(state),
+        upgrade: upgrade::in_progress(state),
         log_time: call.now().to_string(),
         clock_ready: standing.is_clock_ready,
         halted: state.is_halted(),
@@ -85,16 +88,21 @@ fn status(call: &Call, state: &State) -> Status {
         members: members::entries(state, &standing),
         secondary: federation::secondary(call, state),
         bundle: Some(bundle(state)),
-        ca: Some(ca(state, troubles.into_iter().find(|(task, _)| !LOGINS.contains(task)).map(|(_, text)| text))),
+        ca: Some(ca(state, troubles.into_iter().find(|(task, _)| !LOGIN_TASKS.contains(task)).map(|(_, text)| text))),
         problems,
     }
 }
 
-fn problems(call: &Call, state: &State, standing: &Standing, troubles: &[(&'static str, String)]) -> Vec<String> {
+fn problems(
+    call: &RequestContext,
+    state: &State,
+    standing: &ReplicaSummary,
+    troubles: &[(&'static str, String)],
+) -> Vec<String> {
     let context = &call.edge.context;
-    let mut problems: Vec<String> = health::reasons(context, state);
+    let mut problems: Vec<String> = health::not_ready_reasons(context, state);
     // A removed server's knowledge of the other servers is out of date.
-    if context.removal().is_some() {
+    if context.removal_reason().is_some() {
         return problems;
     }
     problems.extend(alerts::compromised_roots(context, state).into_iter().map(|root| root.problem));
@@ -104,26 +112,31 @@ fn problems(call: &Call, state: &State, standing: &Standing, troubles: &[(&'stat
     problems.extend(namespace_references::problems(state));
     problems.extend(crate::http::login::jwt_warnings::problems(state));
     problems.extend(call.edge.selectors.problems(state));
-    problems.extend(refused(call, state));
-    problems.extend(context.replica.differing());
-    problems.extend(context.replica.weakness().map(str::to_owned));
-    problems.extend(lacking(call, state));
+    problems.extend(refused_servers(call, state));
+    problems.extend(context.replica.unresolved_divergence());
+    problems.extend(context.replica.durability_warning().map(str::to_owned));
+    problems.extend(low_disk_servers(call, state));
     let replica_status = context.replica.status();
-    if clock_problems::leaves_are_early(state, call.now(), &replica_status).is_none() {
-        problems.extend(clock_problems::gap(state, &replica_status));
+    if clock_problems::not_yet_valid_problem(state, call.now(), &replica_status).is_none() {
+        problems.extend(clock_problems::skew_warning(state, &replica_status));
     }
     let name = |node| raft::name(state, node);
-    problems
-        .extend(context.silence.wrong_clocks().iter().map(|(node, ahead)| clock_problems::wrong(&name(*node), *ahead)));
+    problems.extend(
+        context
+            .silence
+            .wrong_clocks()
+            .iter()
+            .map(|(node, ahead)| clock_problems::server_clock_problem(&name(*node), *ahead)),
+    );
     problems.extend(context.silence.latency.problem(state));
-    problems.extend(silent(call, state, standing.leader.is_some()));
+    problems.extend(unreachable_servers(call, state, standing.leader.is_some()));
     problems.extend(federation::problems(call, state));
-    problems.extend(leaving(standing, state));
+    problems.extend(pending_removals(standing, state));
     problems.extend(state.roots(Ca::Mesh).bundle().iter().filter_map(|root| revoked_issuer_advice(state, root)));
-    problems.extend(NamesInUse::of_services(state).check_roots(state).err());
-    problems.extend(overdue(state, call.now()));
-    problems.extend(state.members().filter_map(|member| lagging(state, member, call.now())));
-    problems.extend(twins(call, state));
+    problems.extend(NamesInUse::from_services(state).check_roots(state).err());
+    problems.extend(overdue_certificates(state, call.now()));
+    problems.extend(state.members().filter_map(|member| lagging_agents_problem(state, member, call.now())));
+    problems.extend(cloned_agent_problems(call, state));
     problems.extend(overdue_agents(call));
     problems.extend(integration_problems::list(call, state));
     // In the primary, `stalled_rotation` has already reported the rotation task's error.
@@ -151,18 +164,20 @@ fn privileged_anonymous_token(state: &State) -> Option<String> {
 
 /// Returns one problem for each server that does not respond to this server. Removal is suggested only if there is a
 /// leader. Without one, no server can be removed, and the cluster may need the unreachable server's data.
-fn silent(call: &Call, state: &State, has_leader: bool) -> Vec<String> {
-    let silent = call.edge.context.silence.lasting(call.now()).into_iter();
+fn unreachable_servers(call: &RequestContext, state: &State, has_leader: bool) -> Vec<String> {
+    let silent = call.edge.context.silence.unreachable_servers(call.now()).into_iter();
     let tell = |(node, since)| {
         let name = &state.member(node)?.name;
-        if let Some(not_after) = call.edge.context.outdated(node) {
+        if let Some(not_after) = call.edge.context.outdated_certificate_expiry(node) {
             return Some(format!(
                 "server {name} presents a certificate that expired at {not_after}, although it has since been issued a newer one. It runs from an old copy of its data directory, so the other servers reject it; {}",
-                rejoin(node)
+                rejoin_instructions(node)
             ));
         }
         let next = match has_leader {
-            true => format!("; if it is permanently lost, run `carrack members remove {name}` and join a replacement server"),
+            true => format!(
+                "; if it is permanently lost, run `carrack members remove {name}` and join a replacement server"
+            ),
             false => String::new(),
         };
         Some(format!(
@@ -173,10 +188,10 @@ fn silent(call: &Call, state: &State, has_leader: bool) -> Vec<String> {
 }
 
 /// Returns one problem for each cloned agent, that is, each agent key that two processes use.
-fn twins(call: &Call, state: &State) -> Vec<String> {
-    let twins = call.edge.context.agents.twin_agents().into_iter();
-    let tell = |twins: TwinAgents| {
-        let node = &state.agent_of_key(&twins.public_key)?.node;
+fn cloned_agent_problems(call: &RequestContext, state: &State) -> Vec<String> {
+    let twins = call.edge.context.agents.cloned_agents().into_iter();
+    let tell = |twins: ClonedAgent| {
+        let node = &state.agent_by_key(&twins.public_key)?.node;
         let (one, other) = twins.addresses;
         Some(format!(
             "two processes run with the key of the agent `{node}`, at {one} and {other}, so one of them has a copy of the other's data directory. On the host with the copy, stop the agent, empty its data directory, and join it under a unique name (`carrack token agent --node NAME`)"
@@ -186,10 +201,10 @@ fn twins(call: &Call, state: &State) -> Vec<String> {
 }
 
 /// Returns problems for the agents that have stopped renewing their own certificates. Only the first few are named.
-fn overdue_agents(call: &Call) -> Vec<String> {
-    let overdue = call.edge.context.overdue_agents.lasting(call.now());
-    let tell = |agent: &Overdue| {
-        let Overdue { node, until } = agent;
+fn overdue_agents(call: &RequestContext) -> Vec<String> {
+    let overdue = call.edge.context.overdue_agents.past_grace(call.now());
+    let tell = |agent: &OverdueAgent| {
+        let OverdueAgent { node, until } = agent;
         let own = match until {
             Some(until) => format!("has not renewed its own certificate, which expires at {until}"),
             None => "no longer has a valid certificate".into(),
@@ -198,39 +213,42 @@ fn overdue_agents(call: &Call) -> Vec<String> {
             "the agent `{node}` {own}, so the certificates of its host's workloads are not being renewed either. Check that the agent is running, and read its log; if the host no longer exists, run `carrack agent remove {node}`"
         )
     };
-    let more = overdue.len().saturating_sub(OVERDUE_AGENTS_SHOWN);
+    let more = overdue.len().saturating_sub(OVERDUE_AGENTS_LISTED_MAX);
     let more = (more > 0).then(|| format!("{more} more agents have not renewed their own certificates"));
-    overdue.iter().take(OVERDUE_AGENTS_SHOWN).map(tell).chain(more).collect()
+    overdue.iter().take(OVERDUE_AGENTS_LISTED_MAX).map(tell).chain(more).collect()
 }
 
 /// Returns, on a server that is not the leader, one problem for each server whose removal is pending. The leader
 /// reports the reason itself.
-fn leaving(standing: &Standing, state: &State) -> Vec<String> {
+fn pending_removals(standing: &ReplicaSummary, state: &State) -> Vec<String> {
     let leader = standing.leader.filter(|leader| *leader != standing.node);
     let leader = leader
         .map_or_else(|| "the leader".into(), |leader| format!("the leader, server {},", raft::name(state, leader)));
     let leaving = state.members().filter(|member| member.is_leaving && !standing.is_leader());
     let tell = |member: &Arc<Member>| {
-        format!("the removal of {} is still pending, so keep it running; {leader} can report what blocks the removal", member.name)
+        format!(
+            "the removal of {} is still pending, so keep it running; {leader} can report what blocks the removal",
+            member.name
+        )
     };
     leaving.map(tell).collect()
 }
 
 /// Returns one problem for each server that this server refuses as a Raft peer.
-fn refused(call: &Call, state: &State) -> Vec<String> {
-    let refused = call.edge.context.replica.refused().into_iter();
+fn refused_servers(call: &RequestContext, state: &State) -> Vec<String> {
+    let refused = call.edge.context.replica.excluded_peers().into_iter();
     refused.filter_map(|(node, why)| Some(format!("{}: {why}", state.member(node)?.name))).collect()
 }
 
 /// Returns one problem for each server that is low on disk space while the cluster can still accept writes. If so many
 /// servers are low that writes are rejected, that is reported elsewhere.
-fn lacking(call: &Call, state: &State) -> Vec<String> {
+fn low_disk_servers(call: &RequestContext, state: &State) -> Vec<String> {
     let replica = &call.edge.context.replica;
-    if replica.lack().is_some() {
+    if replica.disk_shortage_error().is_some() {
         return Vec::new();
     }
-    let lacking = replica.lacking().into_iter().filter_map(|(node, lack)| Some((state.member(node)?, lack)));
-    let silent = call.edge.context.silence.lasting(call.now());
+    let lacking = replica.disk_shortages().into_iter().filter_map(|(node, lack)| Some((state.member(node)?, lack)));
+    let silent = call.edge.context.silence.unreachable_servers(call.now());
     let tell = |(member, lack): (&Arc<Member>, String)| {
         if let Some((_, since)) = silent.iter().find(|(node, _)| *node == member.node) {
             return format!(
@@ -247,13 +265,13 @@ fn lacking(call: &Call, state: &State) -> Vec<String> {
 }
 
 /// Returns one problem for each CA or server certificate that is expired or close to expiry because it was not renewed.
-fn overdue(state: &State, now: Timestamp) -> Vec<String> {
+fn overdue_certificates(state: &State, now: Timestamp) -> Vec<String> {
     let overdue = watched_certificates(state).into_iter().filter_map(|certificate| {
-        let over = match ExpiryAlarm::of(&certificate, now)? {
+        let over = match ExpiryAlarm::for_certificate(&certificate, now)? {
             ExpiryAlarm::Due => return None,
             ExpiryAlarm::Late => "more than 80 % of its lifetime has passed",
             ExpiryAlarm::Critical => "more than 95 % of its lifetime has passed",
-            ExpiryAlarm::Ended => "it has expired",
+            ExpiryAlarm::Expired => "it has expired",
         };
         let WatchedCertificate { kind, id, server, not_after, .. } = certificate;
         let of_server = server.map(|server| format!(" of server {server}")).unwrap_or_default();
@@ -276,7 +294,7 @@ fn overdue(state: &State, now: Timestamp) -> Vec<String> {
 fn bundle(state: &State) -> BundleStatus {
     let entry = |member: &std::sync::Arc<Member>| {
         let told = state.acknowledgement(member.node);
-        Acknowledgement {
+        BundleAcknowledgementEntry {
             node_name: member.name.to_string(),
             acknowledged: told.map(|told| told.bundle.0),
             told_at: told.map(|told| told.told_at.to_string()),
@@ -288,7 +306,7 @@ fn bundle(state: &State) -> BundleStatus {
 }
 
 /// Returns a problem if any of a server's agents still use an outdated trust bundle.
-fn lagging(state: &State, member: &Member, now: Timestamp) -> Option<String> {
+fn lagging_agents_problem(state: &State, member: &Member, now: Timestamp) -> Option<String> {
     let told = state.acknowledgement(member.node).filter(|told| told.lagging.count > 0)?;
     let named: Vec<_> = told.lagging.named.iter().map(ToString::to_string).collect();
     let more = told.lagging.count.saturating_sub(named.len() as u64);
@@ -297,7 +315,7 @@ fn lagging(state: &State, member: &Member, now: Timestamp) -> Option<String> {
         "agents of server {} have not applied trust bundle revision {} (reported {} ago): {}{more}; check their logs, and run `carrack agent cache` on their hosts",
         member.name,
         state.bundle_revision(),
-        readable(now.since(told.told_at)),
+        format_short_duration(now.since(told.told_at)),
         named.join(", "),
     ))
 }

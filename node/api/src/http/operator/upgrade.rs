@@ -4,23 +4,23 @@
 use axum::response::Response;
 use carrack_authority::{
     Command, State, WatchKey,
-    plan::upgrade::{Upgrade, upgrade},
+    plan::upgrade::{UpgradeProgress, upgrade},
 };
 use carrack_base::json_fields::Fields;
 
 use crate::http::{
     bodies::status::{OlderServer, UpgradeStatus},
     error::HttpError,
-    request::context::Call,
+    request::context::RequestContext,
 };
 
 /// Returns the status of the upgrade in progress, if any.
-pub(crate) fn under_way(state: &State) -> Option<UpgradeStatus> {
+pub(crate) fn in_progress(state: &State) -> Option<UpgradeStatus> {
     let upgrade = upgrade(state);
-    upgrade.is_under_way().then(|| entry(&upgrade))
+    upgrade.is_in_progress().then(|| entry(&upgrade))
 }
 
-fn entry(upgrade: &Upgrade) -> UpgradeStatus {
+fn entry(upgrade: &UpgradeProgress) -> UpgradeStatus {
     let older = upgrade.older.iter();
     let older = older.map(|(name, level)| OlderServer { node_name: name.to_string(), feature_level: level.0 });
     UpgradeStatus {
@@ -32,28 +32,28 @@ fn entry(upgrade: &Upgrade) -> UpgradeStatus {
 }
 
 /// `GET /v1/carrack/upgrade`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     call.read(WatchKey::Members, |view| Ok(entry(&upgrade(view.state())))).await
 }
 
 /// `PUT /v1/carrack/upgrade/finish`
-pub(crate) async fn finish(call: Call) -> Result<Response, HttpError> {
-    Fields::of_body("the request to finish the upgrade", &call.body)?.finish()?;
+pub(crate) async fn finish(call: RequestContext) -> Result<Response, HttpError> {
+    Fields::from_body("the request to finish the upgrade", &call.body)?.finish()?;
     let view = call.committed_view().await?;
     let now = upgrade(view.state());
     if !now.older.is_empty() {
-        return Err(HttpError::Conflict(in_the_way(&now)));
+        return Err(HttpError::Conflict(older_servers_message(&now)));
     }
-    if !now.is_under_way() {
+    if !now.is_in_progress() {
         return Ok(call.json(&entry(&now))?.into_response());
     }
     let raised = call.propose(Command::RaiseFeatureLevel { expected: now.level, level: now.newest }).await?;
     let after = call.state_after(raised.index).await;
-    let after = after.map_or(Upgrade { level: now.newest, ..now }, |applied| upgrade(&applied.state));
+    let after = after.map_or(UpgradeProgress { level: now.newest, ..now }, |applied| upgrade(&applied.state));
     Ok(call.json(&entry(&after))?.into_response())
 }
 
-fn in_the_way(upgrade: &Upgrade) -> String {
+fn older_servers_message(upgrade: &UpgradeProgress) -> String {
     let older: Vec<String> = upgrade.older.iter().map(|(name, level)| format!("{name} ({level})")).collect();
     format!(
         "cannot raise the feature level from {} to {}, because these servers do not support it yet: {}; upgrade carrack on them, or remove a server that no longer exists with `carrack members remove`",

@@ -8,7 +8,7 @@ use carrack_authority::{
     State,
     acl::{AccessorId, Token, resolve::Authorizer, token::secret_digest},
     intention::Party,
-    redacted::Given,
+    redacted::Redacted,
     spiffe::Name,
     time::Timestamp,
 };
@@ -20,7 +20,7 @@ use crate::http::{error::HttpError, intention::parties::party};
 
 /// The permission that a route requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Right {
+pub enum RoutePermission {
     /// No permission. The route is public and ignores any token.
     Public,
     /// Any valid token. The handler authorizes it against the resources that the request names.
@@ -40,9 +40,9 @@ pub enum Right {
     /// `acl:write` in the namespace `default`.
     AclWrite,
     /// `acl:read` in the request's namespace.
-    AclReadWithin,
+    AclReadScoped,
     /// `acl:write` in the request's namespace.
-    AclWriteWithin,
+    AclWriteScoped,
     /// `namespace:read` on the namespace that the path names.
     NamespaceRead,
     /// `namespace:write` on the namespace that the path names.
@@ -51,7 +51,7 @@ pub enum Right {
     AgentRead,
 }
 
-impl Right {
+impl RoutePermission {
     /// Returns the permission's name as it appears in Consul's error messages, or `None` if the route requires no
     /// specific permission.
     pub const fn permission(self) -> Option<&'static str> {
@@ -62,8 +62,8 @@ impl Right {
             Self::IntentionWrite => Some("intention:write"),
             Self::OperatorRead => Some("operator:read"),
             Self::OperatorWrite => Some("operator:write"),
-            Self::AclRead | Self::AclReadWithin => Some("acl:read"),
-            Self::AclWrite | Self::AclWriteWithin => Some("acl:write"),
+            Self::AclRead | Self::AclReadScoped => Some("acl:read"),
+            Self::AclWrite | Self::AclWriteScoped => Some("acl:write"),
             Self::NamespaceRead => Some("namespace:read"),
             Self::NamespaceWrite => Some("namespace:write"),
             Self::AgentRead => Some("agent:read"),
@@ -73,7 +73,7 @@ impl Right {
 
 /// The parsed path variable. It is parsed only once, so the permission check and the handler use the same value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Variable {
+pub enum PathVariable {
     /// The path has no variable.
     None,
     Service(Name),
@@ -84,15 +84,17 @@ pub enum Variable {
     Text(String),
 }
 
-impl Variable {
+impl PathVariable {
     /// Parses a path variable as the type that the route's permission applies to. An unqualified name belongs to the
     /// request's namespace.
-    pub fn read(right: Right, text: Option<&str>, namespace: &Name) -> Result<Self, HttpError> {
+    pub fn parse(right: RoutePermission, text: Option<&str>, namespace: &Name) -> Result<Self, HttpError> {
         let Some(text) = text else { return Ok(Self::None) };
         match right {
-            Right::ServiceWrite => service_of_path(text).map(|name| Self::Service(name.within(namespace))),
-            Right::IntentionRead | Right::IntentionWrite => party("the name", text, namespace).map(Self::Destination),
-            Right::NamespaceRead | Right::NamespaceWrite => {
+            RoutePermission::ServiceWrite => parse_path_service(text).map(|name| Self::Service(name.within(namespace))),
+            RoutePermission::IntentionRead | RoutePermission::IntentionWrite => {
+                party("the name", text, namespace).map(Self::Destination)
+            }
+            RoutePermission::NamespaceRead | RoutePermission::NamespaceWrite => {
                 let name = Name::parse_namespace(&text.to_ascii_lowercase());
                 name.map(Self::Namespace).map_err(|error| HttpError::BadRequest(error.to_string()))
             }
@@ -103,7 +105,7 @@ impl Variable {
 
 /// Parses a service name from a path. The name must not contain a slash, even an escaped one, because the namespace is
 /// passed separately.
-pub(crate) fn service_of_path(text: &str) -> Result<Name, HttpError> {
+pub(crate) fn parse_path_service(text: &str) -> Result<Name, HttpError> {
     Name::parse("service", text).map_err(|error| HttpError::BadRequest(error.to_string()))
 }
 
@@ -118,7 +120,7 @@ pub(crate) fn service(what: &str, text: &str, namespace: &Name) -> Result<Name, 
 
 /// A permission on a specific resource. Resources are identified by parsed names, never by raw text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need<'a> {
+pub enum RequiredPermission<'a> {
     /// Any valid token.
     AnyToken,
     /// `service:read`
@@ -137,7 +139,7 @@ pub enum Need<'a> {
     AclRead(&'a Name),
     /// `acl:read` in at least one namespace. A listing includes only the namespaces in which the caller has that
     /// permission.
-    AclReadSomewhere,
+    AclReadAnyNamespace,
     /// `acl:write` in a namespace.
     AclWrite(&'a Name),
     /// Permission to read a namespace.
@@ -148,44 +150,50 @@ pub enum Need<'a> {
     AgentRead(&'a Name),
 }
 
-impl<'a> Need<'a> {
+impl<'a> RequiredPermission<'a> {
     /// Returns the permission that a route requires for this path variable, or `None` if the route is public.
-    fn of(
-        right: Right,
-        variable: &'a Variable,
+    fn for_route(
+        right: RoutePermission,
+        variable: &'a PathVariable,
         machine: &'a Name,
         [here, within]: [&'a Name; 2],
     ) -> Result<Option<Self>, HttpError> {
         Ok(Some(match (right, variable) {
-            (Right::Public, _) => return Ok(None),
-            (Right::AnyToken, _) => Self::AnyToken,
-            (Right::ServiceWrite, Variable::Service(service)) => Self::ServiceWrite(service),
-            (Right::IntentionRead, Variable::Destination(destination)) => Self::IntentionRead(destination),
-            (Right::IntentionWrite, Variable::Destination(destination)) => Self::IntentionWrite(destination),
-            (Right::OperatorRead, _) => Self::OperatorRead,
-            (Right::OperatorWrite, _) => Self::OperatorWrite,
-            (Right::AclRead, _) => Self::AclRead(here),
-            (Right::AclWrite, _) => Self::AclWrite(here),
-            (Right::AclReadWithin, _) => Self::AclRead(within),
-            (Right::AclWriteWithin, _) => Self::AclWrite(within),
-            (Right::NamespaceRead, Variable::Namespace(name)) => Self::NamespaceRead(name),
-            (Right::NamespaceWrite, Variable::Namespace(name)) => Self::NamespaceWrite(name),
-            (Right::AgentRead, _) => Self::AgentRead(machine),
+            (RoutePermission::Public, _) => return Ok(None),
+            (RoutePermission::AnyToken, _) => Self::AnyToken,
+            (RoutePermission::ServiceWrite, PathVariable::Service(service)) => Self::ServiceWrite(service),
+            (RoutePermission::IntentionRead, PathVariable::Destination(destination)) => {
+                Self::IntentionRead(destination)
+            }
+            (RoutePermission::IntentionWrite, PathVariable::Destination(destination)) => {
+                Self::IntentionWrite(destination)
+            }
+            (RoutePermission::OperatorRead, _) => Self::OperatorRead,
+            (RoutePermission::OperatorWrite, _) => Self::OperatorWrite,
+            (RoutePermission::AclRead, _) => Self::AclRead(here),
+            (RoutePermission::AclWrite, _) => Self::AclWrite(here),
+            (RoutePermission::AclReadScoped, _) => Self::AclRead(within),
+            (RoutePermission::AclWriteScoped, _) => Self::AclWrite(within),
+            (RoutePermission::NamespaceRead, PathVariable::Namespace(name)) => Self::NamespaceRead(name),
+            (RoutePermission::NamespaceWrite, PathVariable::Namespace(name)) => Self::NamespaceWrite(name),
+            (RoutePermission::AgentRead, _) => Self::AgentRead(machine),
             (
-                Right::ServiceWrite
-                | Right::IntentionRead
-                | Right::IntentionWrite
-                | Right::NamespaceRead
-                | Right::NamespaceWrite,
+                RoutePermission::ServiceWrite
+                | RoutePermission::IntentionRead
+                | RoutePermission::IntentionWrite
+                | RoutePermission::NamespaceRead
+                | RoutePermission::NamespaceWrite,
                 _,
             ) => {
-                return Err(HttpError::Internal("the path does not name the resource that the route's permission applies to".into()));
+                return Err(HttpError::Internal(
+                    "the path does not name the resource that the route's permission applies to".into(),
+                ));
             }
         }))
     }
 
     /// Returns the permission's name as it appears in Consul's error messages, and the resource that it applies to.
-    fn words(self) -> (&'static str, Option<&'a str>) {
+    fn name_and_resource(self) -> (&'static str, Option<&'a str>) {
         match self {
             Self::AnyToken => ("", None),
             Self::ServiceRead(service) => ("service:read", Some(service.as_str())),
@@ -194,7 +202,7 @@ impl<'a> Need<'a> {
             Self::IntentionWrite(destination) => ("intention:write", Some(destination.as_str())),
             Self::OperatorRead => ("operator:read", None),
             Self::OperatorWrite => ("operator:write", None),
-            Self::AclReadSomewhere => ("acl:read", None),
+            Self::AclReadAnyNamespace => ("acl:read", None),
             Self::AclRead(namespace) => ("acl:read", Some(namespace.as_str()).filter(|_| !namespace.is_default())),
             Self::AclWrite(namespace) => ("acl:write", Some(namespace.as_str()).filter(|_| !namespace.is_default())),
             Self::NamespaceRead(namespace) => ("namespace:read", Some(namespace.as_str())),
@@ -203,7 +211,7 @@ impl<'a> Need<'a> {
         }
     }
 
-    fn is_given(self, authorizer: &Authorizer) -> bool {
+    fn is_granted(self, authorizer: &Authorizer) -> bool {
         match self {
             Self::AnyToken => true,
             Self::ServiceRead(service) => authorizer.service_read(service),
@@ -213,7 +221,7 @@ impl<'a> Need<'a> {
             Self::OperatorRead => authorizer.operator_read(),
             Self::OperatorWrite => authorizer.operator_write(),
             Self::AclRead(namespace) => authorizer.acl_read(namespace),
-            Self::AclReadSomewhere => authorizer.acl_read_somewhere(),
+            Self::AclReadAnyNamespace => authorizer.acl_read_somewhere(),
             Self::AclWrite(namespace) => authorizer.acl_write(namespace),
             Self::NamespaceRead(namespace) => authorizer.namespace_read(namespace),
             Self::NamespaceWrite(namespace) => authorizer.namespace_write(namespace),
@@ -223,7 +231,7 @@ impl<'a> Need<'a> {
 
     /// Returns an error if the token lacks this permission.
     pub fn check(self, accessor: AccessorId, authorizer: &Authorizer) -> Result<(), HttpError> {
-        if self.is_given(authorizer) { Ok(()) } else { Err(self.refusal(Some((accessor, authorizer)))) }
+        if self.is_granted(authorizer) { Ok(()) } else { Err(self.refusal(Some((accessor, authorizer)))) }
     }
 
     /// Builds the permission-denied error for a token, or for an anonymous caller if `token` is `None`.
@@ -235,13 +243,13 @@ impl<'a> Need<'a> {
             None | Some((AccessorId::ANONYMOUS, _)) => "anonymous token".into(),
             Some((accessor, _)) => format!("token with AccessorID '{accessor}'"),
         };
-        let (permission, on) = self.words();
+        let (permission, on) = self.name_and_resource();
         let is_service = matches!(
             self,
             Self::ServiceRead(_) | Self::ServiceWrite(_) | Self::IntentionRead(_) | Self::IntentionWrite(_)
         );
         let qualifier = |on| token.filter(|_| is_service).map_or("", |(_, authorizer)| authorizer.qualifier(on));
-        let on = on.map(|on| format!(" on \"{}{}\"", qualifier(on), Given::new(on))).unwrap_or_default();
+        let on = on.map(|on| format!(" on \"{}{}\"", qualifier(on), Redacted::new(on))).unwrap_or_default();
         HttpError::PermissionDenied(format!("{who} lacks permission '{permission}'{on}"))
     }
 }
@@ -268,7 +276,7 @@ impl Caller {
         };
         let secret = secret.as_uuid().filter(|secret| !secret.is_nil()).ok_or(HttpError::AclNotFound)?;
         let digest = secret_digest(&secret);
-        let token = state.acl().token_of_secret(&digest, now).ok_or(HttpError::AclNotFound)?;
+        let token = state.acl().token_by_secret(&digest, now).ok_or(HttpError::AclNotFound)?;
         // The lookup time depends only on the digest, which an attacker cannot choose. The final comparison is
         // constant-time.
         let is_equal = bool::from(token.secret.0.ct_eq(&digest.0));
@@ -276,7 +284,7 @@ impl Caller {
     }
 
     /// Returns an error if the caller lacks the permission.
-    pub fn expect(&self, need: Need<'_>, state: &State) -> Result<(), HttpError> {
+    pub fn require(&self, need: RequiredPermission<'_>, state: &State) -> Result<(), HttpError> {
         match self {
             Self::Anonymous => Err(need.refusal(None)),
             Self::Token(token) => need.check(token.accessor, &state.authorizer(token)),
@@ -286,7 +294,7 @@ impl Caller {
     /// Returns the caller's token, or an error if the caller is anonymous.
     pub fn token(&self) -> Result<&Arc<Token>, HttpError> {
         match self {
-            Self::Anonymous => Err(Need::AnyToken.refusal(None)),
+            Self::Anonymous => Err(RequiredPermission::AnyToken.refusal(None)),
             Self::Token(token) => Ok(token),
         }
     }
@@ -301,10 +309,10 @@ impl Caller {
 }
 
 /// Returns the request's namespace: the one that the request names, or else that of the caller's token.
-pub(crate) fn namespace_of(parameters: &Parameters, state: &State, now: Timestamp) -> Name {
+pub(crate) fn request_namespace(parameters: &Parameters, state: &State, now: Timestamp) -> Name {
     let of_token = || {
         let secret = parameters.secret.as_ref()?.as_uuid()?;
-        let token = state.acl().token_of_secret(&secret_digest(&secret), now)?;
+        let token = state.acl().token_by_secret(&secret_digest(&secret), now)?;
         Some(state.namespace_of(token))
     };
     parameters.namespace.clone().or_else(of_token).unwrap_or_else(Name::default_namespace)
@@ -312,7 +320,7 @@ pub(crate) fn namespace_of(parameters: &Parameters, state: &State, now: Timestam
 
 /// The inputs to a permission check that come from the node rather than from the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Moment<'a> {
+pub struct AuthorizationContext<'a> {
     /// The name of the node that received the request.
     pub node: &'a Name,
     /// The current cluster time.
@@ -322,22 +330,22 @@ pub struct Moment<'a> {
     pub token_staleness_max: Option<Duration>,
 }
 
-impl Right {
+impl RoutePermission {
     /// Authenticates the caller, and returns an error if the caller lacks this permission.
     pub fn check(
         self,
         parameters: &Parameters,
         namespace: &Name,
-        variable: &Variable,
+        variable: &PathVariable,
         state: &State,
-        moment: Moment<'_>,
+        moment: AuthorizationContext<'_>,
     ) -> Result<Caller, HttpError> {
         let here = Name::default_namespace();
-        let need = Need::of(self, variable, moment.node, [&here, namespace])?;
+        let need = RequiredPermission::for_route(self, variable, moment.node, [&here, namespace])?;
         let need = match need {
             None => return Ok(Caller::Anonymous),
-            Some(Need::AclRead(_)) if self == Self::AclReadWithin && parameters.is_of_every_namespace => {
-                Need::AclReadSomewhere
+            Some(RequiredPermission::AclRead(_)) if self == Self::AclReadScoped && parameters.is_of_every_namespace => {
+                RequiredPermission::AclReadAnyNamespace
             }
             Some(need) => need,
         };
@@ -347,7 +355,7 @@ impl Right {
         {
             return Err(HttpError::PermissionDenied(TOKEN_IS_STALE.into()));
         }
-        caller.expect(need, state)?;
+        caller.require(need, state)?;
         Ok(caller)
     }
 }

@@ -23,7 +23,7 @@ pub const CONFIG_ENTRY_BODY_BYTES_MAX: usize = 240 * 1024;
 /// that.
 pub const INTENTION_BODY_BYTES_MAX: usize = 128 * 1024;
 /// Timeout for reading a request body. The largest allowed body takes about this long at 200 kbit/s.
-const BODY_WITHIN: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reads a request body of at most `bytes_max` bytes.
 pub async fn read(body: Body, headers: &HeaderMap, bytes_max: usize) -> Result<Bytes, HttpError> {
@@ -31,9 +31,9 @@ pub async fn read(body: Body, headers: &HeaderMap, bytes_max: usize) -> Result<B
     if announced.is_some_and(|announced| announced > bytes_max as u64) {
         return Err(HttpError::BodyTooLarge { bytes_max });
     }
-    match timeout(BODY_WITHIN, collect(body, bytes_max)).await {
+    match timeout(BODY_TIMEOUT, collect(body, bytes_max)).await {
         Ok(collected) => collected,
-        Err(_) => Err(HttpError::BodyTimeout(BODY_WITHIN)),
+        Err(_) => Err(HttpError::BodyTimeout(BODY_TIMEOUT)),
     }
 }
 
@@ -41,7 +41,8 @@ async fn collect(body: Body, bytes_max: usize) -> Result<Bytes, HttpError> {
     let mut stream = body.into_data_stream();
     let mut collected = BytesMut::new();
     while let Some(part) = stream.next().await {
-        let part = part.map_err(|_| HttpError::BadRequest("the request body was cut off before it was complete".into()))?;
+        let part =
+            part.map_err(|_| HttpError::BadRequest("the request body was cut off before it was complete".into()))?;
         if collected.len() + part.len() > bytes_max {
             return Err(HttpError::BodyTooLarge { bytes_max });
         }
@@ -72,7 +73,7 @@ mod tests {
     async fn a_body_that_never_comes_is_given_up() {
         let never = Body::from_stream(stream::pending::<Result<Bytes, std::io::Error>>());
         let error = read(never, &HeaderMap::new(), BODY_BYTES_MAX).await;
-        assert_eq!(error, Err(HttpError::BodyTimeout(BODY_WITHIN)));
+        assert_eq!(error, Err(HttpError::BodyTimeout(BODY_TIMEOUT)));
     }
 
     #[tokio::test]

@@ -13,7 +13,7 @@ use carrack_authority::{
     Command, Outcome, State, WatchKey, acl::Token, federation::Table, id::Revision, intention::Party, spiffe::Name,
     time::Timestamp,
 };
-use carrack_raft::{AppliedState, ProposeError, Proposed, ReadError, TooManyWatchers};
+use carrack_raft::{AppliedState, ProposalResult, ProposeError, ReadError, TooManyWatchers};
 use futures::future::{BoxFuture, select_all};
 use serde::Serialize;
 use tokio::{
@@ -22,26 +22,26 @@ use tokio::{
 };
 
 use super::{
-    authorization::{Caller, Need, Right, Variable},
+    authorization::{Caller, PathVariable, RequiredPermission, RoutePermission},
     parameters::{Consistency, Parameters},
     write_authorization::{Verdict, authorize},
 };
 use crate::http::{
     error::{HttpError, RETRY_AFTER},
-    response::{Answer, Freshness},
-    state::Edge,
+    response::{Freshness, ResponseBuilder},
+    state::ApiState,
 };
 
 /// How long a linearizable read waits for the leader's confirmation. Matches Consul's `rpc_hold_timeout`.
-const READ_WITHIN: Duration = Duration::from_secs(7);
+const READ_TIMEOUT: Duration = Duration::from_secs(7);
 /// How long a write waits for its outcome. Matches Consul's `rpc_hold_timeout`.
-const WRITE_WITHIN: Duration = Duration::from_secs(7);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// A route's request handler.
-pub(crate) type Handler = fn(Call) -> BoxFuture<'static, Result<Response, HttpError>>;
+pub(crate) type Handler = fn(RequestContext) -> BoxFuture<'static, Result<Response, HttpError>>;
 
 /// A function that returns the part of a request body that may be forwarded to another datacenter.
-pub(crate) type PassedOn = fn(&[u8]) -> Result<Bytes, HttpError>;
+pub(crate) type ForwardFilter = fn(&[u8]) -> Result<Bytes, HttpError>;
 
 /// How a route treats `?ns=` and `X-Consul-Namespace`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub struct Route {
     /// The path pattern. A segment in braces is a variable.
     pub path: &'static str,
     /// The permission that the caller must have.
-    pub right: Right,
+    pub right: RoutePermission,
     /// The permissions that the handler checks on resources named in the query or body.
     pub named: &'static [&'static str],
     /// Size limit for the request body, in bytes.
@@ -76,7 +76,7 @@ pub struct Route {
     pub namespace_use: NamespaceUse,
     /// Selects the part of the body that may be forwarded to another datacenter. If `None`, the whole body is
     /// forwarded.
-    pub passed_on: Option<PassedOn>,
+    pub passed_on: Option<ForwardFilter>,
     /// The row fields that `?filter=` can select on. For example, `Policies.Name` is the `Name` of each element of the
     /// list `Policies`.
     pub rows: &'static [&'static str],
@@ -86,21 +86,21 @@ pub struct Route {
 }
 
 /// The context of a request that passed its route's admission checks.
-pub struct Call {
+pub struct RequestContext {
     /// The state that this server's HTTP listeners share.
-    pub edge: Arc<Edge>,
+    pub edge: Arc<ApiState>,
     pub route: &'static Route,
     /// The peer address of the connection, if known.
     pub peer: Option<SocketAddr>,
     /// The options from the query string and headers.
     pub parameters: Parameters,
     /// The last variable in the path.
-    pub variable: Variable,
+    pub variable: PathVariable,
     pub body: Bytes,
 }
 
 /// One version of the replicated state, with the caller as authenticated against that version.
-pub struct View {
+pub struct StateView {
     pub applied: Arc<AppliedState>,
     pub caller: Caller,
     /// The consistency mode and staleness of this version.
@@ -109,7 +109,7 @@ pub struct View {
     scope: Option<Name>,
 }
 
-impl View {
+impl StateView {
     pub fn state(&self) -> &State {
         &self.applied.state
     }
@@ -121,27 +121,27 @@ impl View {
 
     /// Returns whether this request may read (or write, if `is_written`) the tokens, policies and roles of a namespace.
     /// The caller must have the permission in that namespace, and the request must not name a different one.
-    pub fn may_acl(&self, namespace: &str, is_written: bool) -> bool {
+    pub fn has_acl_access(&self, namespace: &str, is_written: bool) -> bool {
         let Ok(name) = Name::parse_namespace(namespace) else { return false };
         if self.scope.as_ref().is_some_and(|scope| *scope != name) {
             return false;
         }
-        let need = if is_written { Need::AclWrite(&name) } else { Need::AclRead(&name) };
-        self.caller.expect(need, self.state()).is_ok()
+        let need = if is_written { RequiredPermission::AclWrite(&name) } else { RequiredPermission::AclRead(&name) };
+        self.caller.require(need, self.state()).is_ok()
     }
 }
 
 /// A filter for the namespaces in a list response. It includes the requested namespaces that the caller may read.
 pub struct ListedNamespaces<'a> {
     only: Option<Name>,
-    view: &'a View,
+    view: &'a StateView,
     /// Caches, for each namespace checked so far, whether the caller may read its objects.
     seen: Mutex<BTreeMap<String, bool>>,
 }
 
 impl ListedNamespaces<'_> {
     /// Returns whether the list includes the objects in `namespace`.
-    pub fn has(&self, namespace: &str) -> bool {
+    pub fn includes(&self, namespace: &str) -> bool {
         if let Some(only) = &self.only {
             return only.as_str() == namespace;
         }
@@ -149,7 +149,7 @@ impl ListedNamespaces<'_> {
         if let Some(may) = seen.get(namespace) {
             return *may;
         }
-        let may = self.view.may_acl(namespace, false);
+        let may = self.view.has_acl_access(namespace, false);
         seen.insert(namespace.to_owned(), may);
         may
     }
@@ -166,11 +166,11 @@ impl ListedNamespaces<'_> {
     }
 }
 
-impl Call {
+impl RequestContext {
     /// Returns the path variable as text, for routes whose permission does not depend on it.
     pub fn text(&self) -> &str {
         match &self.variable {
-            Variable::Text(text) => text,
+            PathVariable::Text(text) => text,
             _ => "",
         }
     }
@@ -183,7 +183,7 @@ impl Call {
     /// Returns the namespace in the path. The route's permission has been checked on it.
     pub fn named_namespace(&self) -> Result<&Name, HttpError> {
         match &self.variable {
-            Variable::Namespace(name) => Ok(name),
+            PathVariable::Namespace(name) => Ok(name),
             _ => Err(HttpError::Internal("the path does not name a namespace".into())),
         }
     }
@@ -199,7 +199,7 @@ impl Call {
     }
 
     /// Returns the namespace filter for a list response.
-    pub fn listed<'a>(&self, view: &'a View) -> ListedNamespaces<'a> {
+    pub fn listed_namespaces<'a>(&self, view: &'a StateView) -> ListedNamespaces<'a> {
         let only = (!self.parameters.is_of_every_namespace).then(|| self.listed_namespace());
         ListedNamespaces { only, view, seen: Mutex::default() }
     }
@@ -207,7 +207,7 @@ impl Call {
     /// Returns the service in the path. The route's permission has been checked on it.
     pub fn service(&self) -> Result<&Name, HttpError> {
         match &self.variable {
-            Variable::Service(service) => Ok(service),
+            PathVariable::Service(service) => Ok(service),
             _ => Err(HttpError::Internal("the path does not name a service".into())),
         }
     }
@@ -215,31 +215,31 @@ impl Call {
     /// Returns the intention destination in the path. The route's permission has been checked on it.
     pub fn destination(&self) -> Result<&Party, HttpError> {
         match &self.variable {
-            Variable::Destination(destination) => Ok(destination),
+            PathVariable::Destination(destination) => Ok(destination),
             _ => Err(HttpError::Internal("the path does not name a destination".into())),
         }
     }
 
     /// Returns the current cluster time.
     pub fn now(&self) -> Timestamp {
-        self.edge.context.replica.log_time()
+        self.edge.context.replica.cluster_time()
     }
 
     /// Reads the state with the consistency mode that the request specifies.
-    pub async fn view(&self) -> Result<View, HttpError> {
+    pub async fn view(&self) -> Result<StateView, HttpError> {
         self.view_as(self.parameters.consistency).await
     }
 
     /// Reads the state that this server has applied. Does not need a quorum.
-    pub fn local_view(&self) -> Result<View, HttpError> {
-        let view = self.checked(self.edge.context.replica.state(), Consistency::Stale)?;
+    pub fn local_view(&self) -> Result<StateView, HttpError> {
+        let view = self.authorized_view(self.edge.context.replica.state(), Consistency::Stale)?;
         self.parameters
-            .take_staleness(view.freshness.staleness(), || "this server has no contact with a leader".into())?;
+            .check_staleness(view.freshness.staleness(), || "this server has no contact with a leader".into())?;
         Ok(view)
     }
 
     /// Reads the committed state, even if the request allows a stale read. Writes must be based on this view.
-    pub async fn committed_view(&self) -> Result<View, HttpError> {
+    pub async fn committed_view(&self) -> Result<StateView, HttpError> {
         let consistency = match self.parameters.consistency {
             Consistency::Stale => Consistency::Default,
             consistency => consistency,
@@ -247,7 +247,7 @@ impl Call {
         self.view_as(consistency).await
     }
 
-    async fn view_as(&self, consistency: Consistency) -> Result<View, HttpError> {
+    async fn view_as(&self, consistency: Consistency) -> Result<StateView, HttpError> {
         let replica = &self.edge.context.replica;
         if consistency == Consistency::Stale {
             // The leader writes at least a clock entry every 10 s, so the time since the last applied entry bounds the
@@ -255,35 +255,41 @@ impl Call {
             let applied = replica.state();
             let age = applied.published_at.elapsed();
             if self.parameters.max_stale.is_none_or(|most| age <= most) {
-                return self.checked(applied, consistency);
+                return self.authorized_view(applied, consistency);
             }
         }
-        let _place = self.anonymous_place(&self.edge.anonymous_reads)?;
-        let applied = replica.read_linearizable(Instant::now() + READ_WITHIN).await.map_err(of_read)?;
+        let _place = self.anonymous_permit(&self.edge.anonymous_reads)?;
+        let applied = replica.read_linearizable(Instant::now() + READ_TIMEOUT).await.map_err(map_read_error)?;
         let consistency = if consistency == Consistency::Stale { Consistency::Default } else { consistency };
-        self.checked(applied, consistency)
+        self.authorized_view(applied, consistency)
     }
 
     /// Acquires a permit if the request has no token. Anonymous requests have their own limit, so they cannot starve
     /// authenticated ones.
-    fn anonymous_place<'a>(&self, places: &'a Semaphore) -> Result<Option<SemaphorePermit<'a>>, HttpError> {
+    fn anonymous_permit<'a>(&self, places: &'a Semaphore) -> Result<Option<SemaphorePermit<'a>>, HttpError> {
         let is_anonymous = self.parameters.secret.is_none();
         let place = is_anonymous.then(|| places.try_acquire()).transpose();
         place.map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })
     }
 
-    fn checked(&self, applied: Arc<AppliedState>, consistency: Consistency) -> Result<View, HttpError> {
+    fn authorized_view(&self, applied: Arc<AppliedState>, consistency: Consistency) -> Result<StateView, HttpError> {
         let (right, namespace) = (self.route.right, self.listed_namespace());
-        let caller = right.check(&self.parameters, &namespace, &self.variable, &applied.state, self.edge.moment())?;
+        let caller = right.check(
+            &self.parameters,
+            &namespace,
+            &self.variable,
+            &applied.state,
+            self.edge.authorization_context(),
+        )?;
         let freshness = self.freshness(&applied, consistency);
-        Ok(View { applied, caller, freshness, scope: self.parameters.explicit_namespace.clone() })
+        Ok(StateView { applied, caller, freshness, scope: self.parameters.explicit_namespace.clone() })
     }
 
     fn freshness(&self, applied: &AppliedState, consistency: Consistency) -> Freshness {
         if consistency != Consistency::Stale {
             return Freshness { consistency, is_leader_known: true, last_contact: Duration::ZERO };
         }
-        let is_leader_known = self.edge.context.replica.heard_leader().is_some();
+        let is_leader_known = self.edge.context.replica.reachable_leader().is_some();
         Freshness { consistency, is_leader_known, last_contact: applied.published_at.elapsed() }
     }
 
@@ -292,7 +298,7 @@ impl Call {
     pub async fn read<T: Serialize>(
         &self,
         key: WatchKey,
-        shape: impl Fn(&View) -> Result<T, HttpError>,
+        shape: impl Fn(&StateView) -> Result<T, HttpError>,
     ) -> Result<Response, HttpError> {
         let (view, index) = self.watched(key).await?;
         let answer = self.json(&shape(&view)?)?.with_index(index).with_freshness(view.freshness);
@@ -301,22 +307,22 @@ impl Call {
 
     /// Runs a possibly blocking query on one table. Returns the view to respond from and the table's index in that
     /// view.
-    pub async fn watched(&self, key: WatchKey) -> Result<(View, u64), HttpError> {
+    pub async fn watched(&self, key: WatchKey) -> Result<(StateView, u64), HttpError> {
         self.watched_any(&[key]).await
     }
 
     /// Like [`Self::watched`], but wakes up when any of several tables changes.
-    pub async fn watched_any(&self, keys: &[WatchKey]) -> Result<(View, u64), HttpError> {
+    pub async fn watched_any(&self, keys: &[WatchKey]) -> Result<(StateView, u64), HttpError> {
         let deadline = Instant::now() + self.wait();
         loop {
             let view = self.view().await?;
-            if let Some(index) = self.index_to_answer(&view, keys, deadline) {
+            if let Some(index) = self.response_index(&view, keys, deadline) {
                 return Ok((view, index));
             }
             let Some(applied) = self.sleep_until_change(&view, keys, deadline).await? else { continue };
             // Applied entries are already committed, so skip a second linearizable read. Otherwise every woken query
             // would contact the leader at once.
-            let view = self.checked(applied, view.freshness.consistency)?;
+            let view = self.authorized_view(applied, view.freshness.consistency)?;
             let index = last_change(view.state(), keys);
             if index > self.parameters.index {
                 return Ok((view, index));
@@ -324,7 +330,7 @@ impl Call {
         }
     }
 
-    fn index_to_answer(&self, view: &View, keys: &[WatchKey], deadline: Instant) -> Option<u64> {
+    fn response_index(&self, view: &StateView, keys: &[WatchKey], deadline: Instant) -> Option<u64> {
         let index = last_change(view.state(), keys).max(1);
         let is_new = self.parameters.index == 0 || index > self.parameters.index;
         (is_new || Instant::now() >= deadline).then_some(index)
@@ -334,22 +340,22 @@ impl Call {
     /// first.
     async fn sleep_until_change(
         &self,
-        view: &View,
+        view: &StateView,
         keys: &[WatchKey],
         deadline: Instant,
     ) -> Result<Option<Arc<AppliedState>>, HttpError> {
-        let _place = self.anonymous_place(&self.edge.anonymous_waiting)?;
+        let _place = self.anonymous_permit(&self.edge.anonymous_waiting)?;
         let after = Revision(self.parameters.index);
         let waits = keys.iter().map(|key| Box::pin(self.edge.context.replica.wait_for(*key, after, deadline)));
         tokio::select! {
-            (changed, ..) = select_all(waits) => changed.map(Some).map_err(of_wait),
+            (changed, ..) = select_all(waits) => changed.map(Some).map_err(map_watch_error),
             changed = self.token_changed(view, deadline) => changed.map(|()| None),
         }
     }
 
     /// Waits until the caller's token is changed or deleted, or until the deadline. Never completes for an anonymous
     /// caller.
-    pub async fn token_changed(&self, view: &View, deadline: Instant) -> Result<(), HttpError> {
+    pub async fn token_changed(&self, view: &StateView, deadline: Instant) -> Result<(), HttpError> {
         let Caller::Token(token) = &view.caller else { return std::future::pending().await };
         self.wait_for(WatchKey::Token(token.accessor), token.modified, deadline).await
     }
@@ -357,25 +363,25 @@ impl Call {
     /// Waits until a table changes after revision `after`, or until the deadline.
     pub async fn wait_for(&self, key: WatchKey, after: Revision, deadline: Instant) -> Result<(), HttpError> {
         let changed = self.edge.context.replica.wait_for(key, after, deadline).await;
-        changed.map(drop).map_err(of_wait)
+        changed.map(drop).map_err(map_watch_error)
     }
 
     /// Returns this request's blocking wait time, including jitter.
     pub fn wait(&self) -> Duration {
-        self.parameters.waits_with_jitter(&*self.edge.context.entropy)
+        self.parameters.wait_time_with_jitter(&*self.edge.context.entropy)
     }
 
     /// Authorizes a command against the object that it changes, proposes it, and waits for its outcome. Handlers write only through this
     /// method; a repository check enforces that.
-    pub async fn propose(&self, command: Command) -> Result<Proposed, HttpError> {
+    pub async fn propose(&self, command: Command) -> Result<ProposalResult, HttpError> {
         let replica = &self.edge.context.replica;
-        let view = self.checked(replica.state(), Consistency::Default)?;
+        let view = self.authorized_view(replica.state(), Consistency::Default)?;
         if authorize(&command, self.route.right, &view.caller, view.state())? == Verdict::NothingToDelete {
-            return Ok(Proposed { index: view.state().index(), outcome: Outcome::Done });
+            return Ok(ProposalResult { index: view.state().index(), outcome: Outcome::Done });
         }
         drop(view);
-        let deadline = Instant::now() + WRITE_WITHIN;
-        let proposed = replica.propose(command, deadline).await.map_err(of_proposal)?;
+        let deadline = Instant::now() + WRITE_TIMEOUT;
+        let proposed = replica.propose(command, deadline).await.map_err(map_propose_error)?;
         if let Outcome::Rejected(rejection) = proposed.outcome {
             return Err(rejection.into());
         }
@@ -384,20 +390,20 @@ impl Call {
 
     /// Waits until this server has applied the log entry at `index`, and returns that state. Returns `None` on timeout.
     pub async fn state_after(&self, index: u64) -> Option<Arc<AppliedState>> {
-        self.edge.context.replica.wait_index(index, Instant::now() + READ_WITHIN).await
+        self.edge.context.replica.wait_index(index, Instant::now() + READ_TIMEOUT).await
     }
 
     /// Builds a JSON response, applying the request's `?pretty` and `?filter=` options.
-    pub fn json<T: Serialize>(&self, value: &T) -> Result<Answer, HttpError> {
+    pub fn json<T: Serialize>(&self, value: &T) -> Result<ResponseBuilder, HttpError> {
         if !self.parameters.has_filter() {
-            return Answer::json(value, self.parameters.is_pretty);
+            return ResponseBuilder::json(value, self.parameters.is_pretty);
         }
         let value = serde_json::to_value(value).map_err(|error| HttpError::Internal(error.to_string()))?;
-        Answer::json(&self.parameters.filtered(value, self.route.rows), self.parameters.is_pretty)
+        ResponseBuilder::json(&self.parameters.filtered(value, self.route.rows), self.parameters.is_pretty)
     }
 
     /// Returns a response whose JSON body is `true`.
-    pub fn yes(&self) -> Result<Response, HttpError> {
+    pub fn respond_true(&self) -> Result<Response, HttpError> {
         Ok(self.json(&true)?.into_response())
     }
 }
@@ -407,32 +413,32 @@ fn last_change(state: &State, keys: &[WatchKey]) -> u64 {
     keys.iter().map(|key| state.modified(key).0).max().unwrap_or_default()
 }
 
-pub(crate) fn of_read(error: ReadError) -> HttpError {
+pub(crate) fn map_read_error(error: ReadError) -> HttpError {
     match error {
         ReadError::NoLeader => HttpError::NoLeader,
         ReadError::Lagging { .. } => HttpError::Unavailable(error.to_string()),
         ReadError::Overloaded => HttpError::RateLimited { retry_after: RETRY_AFTER },
-        ReadError::Stopped => stopping(),
+        ReadError::Stopped => shutting_down_error(),
     }
 }
 
 /// Converts a Raft proposal error to an HTTP error.
-pub(crate) fn of_proposal(error: ProposeError) -> HttpError {
+pub(crate) fn map_propose_error(error: ProposeError) -> HttpError {
     match error {
         ProposeError::NoLeader => HttpError::NoLeader,
         ProposeError::OutcomeUnknown => HttpError::OutcomeUnknown("the leader did not respond in time".into()),
         ProposeError::Overloaded => HttpError::RateLimited { retry_after: RETRY_AFTER },
         ProposeError::TooLarge { .. } => HttpError::BadRequest(error.to_string()),
         ProposeError::NotLeader => HttpError::Internal(error.to_string()),
-        ProposeError::NoRoom(lack) => HttpError::NoRoom(lack),
-        ProposeError::Stopped => stopping(),
+        ProposeError::InsufficientDiskSpace(lack) => HttpError::NoDiskSpace(lack),
+        ProposeError::Stopped => shutting_down_error(),
     }
 }
 
-fn of_wait(_: TooManyWatchers) -> HttpError {
+fn map_watch_error(_: TooManyWatchers) -> HttpError {
     HttpError::RateLimited { retry_after: RETRY_AFTER }
 }
 
-fn stopping() -> HttpError {
+fn shutting_down_error() -> HttpError {
     HttpError::Unavailable("this server is shutting down; retry on another server".into())
 }

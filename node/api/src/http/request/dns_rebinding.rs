@@ -5,13 +5,13 @@
 use std::net::SocketAddr;
 
 use axum::http::{HeaderMap, Method, Uri, header, uri::Authority};
-use carrack_authority::redacted::Given;
+use carrack_authority::redacted::Redacted;
 
 use crate::http::error::HttpError;
 
 /// Rejects a request without a token if its host name does not belong to this machine. IP addresses, `localhost`,
 /// `node` and the names in `configured` are accepted.
-pub(crate) fn refuse_foreign_name(
+pub(crate) fn refuse_unknown_host(
     uri: &Uri,
     headers: &HeaderMap,
     node: &str,
@@ -28,7 +28,7 @@ pub(crate) fn refuse_foreign_name(
     }
     Err(HttpError::PermissionDenied(format!(
         "a request without a token was sent to `{}`, which is not a known host name of this machine. If the name is correct, add it to listen.http_names (`--http-name`); otherwise use the address 127.0.0.1",
-        Given::new(host)
+        Redacted::new(host)
     )))
 }
 
@@ -43,7 +43,9 @@ pub(crate) fn refuse_web_pages(method: &Method, headers: &HeaderMap) -> Result<(
     if *method == Method::GET || !headers.contains_key(header::ORIGIN) {
         return Ok(());
     }
-    Err(HttpError::PermissionDenied("write requests from web pages (requests with an `Origin` header) are not allowed".into()))
+    Err(HttpError::PermissionDenied(
+        "write requests from web pages (requests with an `Origin` header) are not allowed".into(),
+    ))
 }
 
 #[cfg(test)]
@@ -54,7 +56,7 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert(header::HOST, host.parse().unwrap());
         let configured = ["consul.example.org".to_owned()];
-        refuse_foreign_name(&Uri::from_static("/v1/status/leader"), &headers, "web-1", &configured).is_ok()
+        refuse_unknown_host(&Uri::from_static("/v1/status/leader"), &headers, "web-1", &configured).is_ok()
     }
 
     #[test]
@@ -74,9 +76,9 @@ mod tests {
             assert!(!is_taken(foreign), "{foreign}");
         }
         let of_http_2 = Uri::from_static("http://page.example:8500/v1/status/leader");
-        assert!(refuse_foreign_name(&of_http_2, &HeaderMap::new(), "a", &[]).is_err());
+        assert!(refuse_unknown_host(&of_http_2, &HeaderMap::new(), "a", &[]).is_err());
         assert!(
-            refuse_foreign_name(&Uri::from_static("/"), &HeaderMap::new(), "a", &[]).is_ok(),
+            refuse_unknown_host(&Uri::from_static("/"), &HeaderMap::new(), "a", &[]).is_ok(),
             "no browser leaves it out"
         );
     }

@@ -7,8 +7,8 @@ use axum::{
     extract::Query,
     http::{HeaderMap, HeaderName, HeaderValue, Uri, header},
 };
-use carrack_authority::{redacted::Given, spiffe::Name};
-use carrack_base::{config::duration, expression::Expression, telemetry::prometheus_text::Form};
+use carrack_authority::{redacted::Redacted, spiffe::Name};
+use carrack_base::{config::duration, expression::Expression, telemetry::prometheus_text::MetricsFormat};
 use carrack_raft::ports::Entropy;
 use serde_json::Value;
 use uuid::Uuid;
@@ -22,7 +22,7 @@ const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 pub const WAIT_MAX: Duration = Duration::from_secs(600);
 /// A blocking query's wait time is extended by a random jitter of up to the wait time divided by this value, so that
 /// queries that start together do not time out together.
-const WAIT_JITTER_PART: u32 = 16;
+const WAIT_JITTER_DIVISOR: u32 = 16;
 /// Maximum number of query parameters. The largest known legitimate request has nine.
 const PARAMETERS_MAX: usize = 64;
 /// Maximum length of the query string. Legitimate queries contain only short names and IDs.
@@ -35,10 +35,10 @@ pub const BOOTSTRAP_SECRET: &str = "x-carrack-bootstrap-secret";
 /// The header that names the request's namespace.
 pub const NAMESPACE: HeaderName = HeaderName::from_static("x-consul-namespace");
 /// Headers that indicate a proxied request (RFC 7239, RFC 9110 section 7.6.3, and their de facto predecessors).
-const PASSED_ON: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
+const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
 
 /// The query parameters that may be repeated with different values, as in Consul.
-const OF_SEVERAL_VALUES: [&str; 3] = ["header", "name", "node-meta"];
+const MULTI_VALUE_PARAMETERS: [&str; 3] = ["header", "name", "node-meta"];
 /// Wildcard in a filterable field's name that matches any client-defined key. The notation is from Consul's
 /// documentation.
 const ANY_NAME: &str = "<any>";
@@ -73,7 +73,7 @@ impl Consistency {
 pub struct PresentedSecret(Zeroizing<String>);
 
 impl PresentedSecret {
-    fn of(secret: Zeroizing<String>) -> Self {
+    fn new(secret: Zeroizing<String>) -> Self {
         Self(if secret.len() <= SECRET_BYTES_MAX { secret } else { Zeroizing::default() })
     }
 
@@ -116,7 +116,7 @@ pub struct Parameters {
     /// Whether JSON is indented.
     pub is_pretty: bool,
     /// The requested metrics format.
-    pub metrics_form: Form,
+    pub metrics_form: MetricsFormat,
     /// The presented token secret.
     pub secret: Option<PresentedSecret>,
     /// The secret that authorizes ACL bootstrap from a remote machine.
@@ -152,7 +152,7 @@ impl Parameters {
         let mut read = Self { others: pairs, ..Self::default() };
         read.refuse_repeated()?;
         read.other_datacenter = read.text("dc").filter(|dc| *dc != datacenter).map(str::to_owned);
-        read.refuse_unoffered()?;
+        read.refuse_unsupported()?;
         read.read_namespace(headers)?;
         read.index = match read.text("index") {
             Some(text) => text.parse().map_err(|_| bad("Invalid index"))?,
@@ -168,18 +168,18 @@ impl Parameters {
         read.hash = read.text("hash").map(str::to_owned);
         read.stale_if_error = stale_if_error(headers)?;
         read.is_pretty = read.has("pretty");
-        read.metrics_form = Form::asked(headers);
+        read.metrics_form = MetricsFormat::negotiate(headers);
         read.secret = read.take_secret(headers);
         read.bootstrap_secret = headers.get(BOOTSTRAP_SECRET).map(|value| PresentedSecret(secret_text(value)));
-        read.is_passed_on = PASSED_ON.iter().any(|name| headers.contains_key(*name));
+        read.is_passed_on = PROXY_HEADERS.iter().any(|name| headers.contains_key(*name));
         Ok(read)
     }
 
     /// Takes the token secret from a non-Consul header, such as Vault's, unless the request has already presented a
     /// secret.
-    pub(crate) fn show_secret(&mut self, shown: Option<&HeaderValue>) {
+    pub(crate) fn set_fallback_secret(&mut self, shown: Option<&HeaderValue>) {
         let shown = shown.filter(|value| !value.is_empty() && self.secret.is_none());
-        self.secret = self.secret.take().or_else(|| shown.map(secret_text).map(PresentedSecret::of));
+        self.secret = self.secret.take().or_else(|| shown.map(secret_text).map(PresentedSecret::new));
     }
 
     /// Reads the namespace from `?ns=`, or else from `X-Consul-Namespace`.
@@ -200,13 +200,13 @@ impl Parameters {
     fn refuse_repeated(&self) -> Result<(), HttpError> {
         let is_repeated = |place: usize, name: &str, value: &str| {
             let mut earlier = self.others[..place].iter();
-            !OF_SEVERAL_VALUES.contains(&name) && earlier.any(|(other, former)| other == name && former != value)
+            !MULTI_VALUE_PARAMETERS.contains(&name) && earlier.any(|(other, former)| other == name && former != value)
         };
         let mut all = self.others.iter().enumerate();
         match all.find(|(place, (name, value))| is_repeated(*place, name, value)) {
             Some((_, (name, _))) => Err(HttpError::BadRequest(format!(
                 "Invalid query parameter: \"{}\" is repeated with different values; specify it only once",
-                Given::new(name)
+                Redacted::new(name)
             ))),
             None => Ok(()),
         }
@@ -228,10 +228,10 @@ impl Parameters {
         namespace == "*" || self.explicit_namespace.as_ref().is_none_or(|named| named.as_str() == namespace)
     }
 
-    fn refuse_unoffered(&self) -> Result<(), HttpError> {
+    fn refuse_unsupported(&self) -> Result<(), HttpError> {
         for (name, default) in [("partition", "default"), ("peer", "local")] {
             if let Some(value) = self.text(name).filter(|value| *value != default) {
-                let value = Given::new(value);
+                let value = Redacted::new(value);
                 return Err(HttpError::BadRequest(format!(
                     "Invalid query parameter: \"{name}\" - `{value}`: carrack does not support admin partitions or cluster peering"
                 )));
@@ -251,10 +251,13 @@ impl Parameters {
         let filter = Expression::parse(text).map_err(|error| {
             HttpError::BadRequest(format!("Failed to create boolean expression evaluator: {error}"))
         })?;
-        let is_known = |names: &[String]| fields.iter().any(|field| is_of(names, field));
-        if let Some((unknown, _)) = filter.tests().into_iter().find(|(names, _)| !is_known(names)) {
-            let unknown = Given::new(&unknown.join(".")).to_string();
-            return Err(bad(&format!("Selector \"{unknown}\" is not valid; the filterable fields are {}", fields.join(", "))));
+        let is_known = |names: &[String]| fields.iter().any(|field| selector_matches(names, field));
+        if let Some((unknown, _)) = filter.comparisons().into_iter().find(|(names, _)| !is_known(names)) {
+            let unknown = Redacted::new(&unknown.join(".")).to_string();
+            return Err(bad(&format!(
+                "Selector \"{unknown}\" is not valid; the filterable fields are {}",
+                fields.join(", ")
+            )));
         }
         self.filter = Some(Arc::new(filter));
         Ok(())
@@ -273,7 +276,7 @@ impl Parameters {
         };
         let is_list = |name: &str| fields.iter().any(|field| is_within(field, name));
         if let (Some(filter), Value::Array(rows)) = (&self.filter, &mut answer) {
-            rows.retain(|row| filter.holds_of_row(row, &is_list));
+            rows.retain(|row| filter.matches_row(row, &is_list));
         }
         answer
     }
@@ -304,19 +307,19 @@ impl Parameters {
         let of_query = tokens.next().filter(|secret| !secret.is_empty());
         let of_header = || headers.get("x-consul-token").filter(|value| !value.is_empty()).map(secret_text);
         let bearer = || bearer(headers.get(header::AUTHORIZATION)?.as_bytes());
-        of_query.or_else(of_header).or_else(bearer).map(PresentedSecret::of)
+        of_query.or_else(of_header).or_else(bearer).map(PresentedSecret::new)
     }
 
     /// Returns the blocking query's wait time. As in Consul, `wait=0` selects the default.
-    pub fn waits(&self) -> Duration {
+    pub fn wait_time(&self) -> Duration {
         self.wait.filter(|wait| !wait.is_zero()).unwrap_or(WAIT_DEFAULT)
     }
 
-    /// Returns the blocking query's wait time plus a random jitter of up to `1 / WAIT_JITTER_PART` of it.
-    pub fn waits_with_jitter(&self, entropy: &dyn Entropy) -> Duration {
-        let (wait, mut random) = (self.waits(), [0; 2]);
+    /// Returns the blocking query's wait time plus a random jitter of up to `1 / WAIT_JITTER_DIVISOR` of it.
+    pub fn wait_time_with_jitter(&self, entropy: &dyn Entropy) -> Duration {
+        let (wait, mut random) = (self.wait_time(), [0; 2]);
         entropy.fill(&mut random);
-        wait + wait / WAIT_JITTER_PART / u32::from(u16::MAX) * u32::from(u16::from_be_bytes(random))
+        wait + wait / WAIT_JITTER_DIVISOR / u32::from(u16::MAX) * u32::from(u16::from_be_bytes(random))
     }
 
     /// Returns whether `index` satisfies the blocking query's index condition. Always true for a hash-based query,
@@ -326,12 +329,12 @@ impl Parameters {
     }
 
     /// Returns whether `hash` differs from the blocking query's content hash. Always true if the request has no hash.
-    pub fn is_other(&self, hash: &str) -> bool {
+    pub fn hash_differs(&self, hash: &str) -> bool {
         self.hash.as_deref().is_none_or(|asked| asked != hash)
     }
 
     /// Returns an error if the data is staler than the request's `stale-if-error` directive allows.
-    pub fn take_staleness(&self, staleness: Duration, why: impl FnOnce() -> String) -> Result<(), HttpError> {
+    pub fn check_staleness(&self, staleness: Duration, why: impl FnOnce() -> String) -> Result<(), HttpError> {
         match self.stale_if_error {
             Some(most) if staleness > most => Err(HttpError::Unavailable(format!(
                 "the locally cached data is {} s old, but stale-if-error allows only {} s; {}",
@@ -380,7 +383,7 @@ impl Parameters {
 }
 
 /// Returns whether the filter selector `names` refers to the row field `field`.
-fn is_of(names: &[String], field: &str) -> bool {
+fn selector_matches(names: &[String], field: &str) -> bool {
     let mut parts = field.split('.');
     names.iter().all(|name| parts.next().is_some_and(|part| part == ANY_NAME || part == name)) && parts.next().is_none()
 }

@@ -13,7 +13,7 @@ use carrack_authority::{
     time::Timestamp,
 };
 
-use super::authorization::{Caller, Need, Right};
+use super::authorization::{Caller, RequiredPermission, RoutePermission};
 use crate::http::error::HttpError;
 
 /// The action to take for an authorized command.
@@ -26,17 +26,22 @@ pub(crate) enum Verdict {
 }
 
 /// Checks that `caller`, admitted by a route that requires `right`, may propose `command` on `state`.
-pub(crate) fn authorize(command: &Command, right: Right, caller: &Caller, state: &State) -> Result<Verdict, HttpError> {
-    let require = |need: Need<'_>| caller.expect(need, state);
-    let require_acl_write = |namespace: &str| require(Need::AclWrite(&parse_namespace(namespace)?));
-    let require_for_token = |token: &Token| require(Need::AclWrite(&state.namespace_of(token)));
+pub(crate) fn authorize(
+    command: &Command,
+    right: RoutePermission,
+    caller: &Caller,
+    state: &State,
+) -> Result<Verdict, HttpError> {
+    let require = |need: RequiredPermission<'_>| caller.require(need, state);
+    let require_acl_write = |namespace: &str| require(RequiredPermission::AclWrite(&parse_namespace(namespace)?));
+    let require_for_token = |token: &Token| require(RequiredPermission::AclWrite(&state.namespace_of(token)));
     // Include expired tokens, because they become valid again if the cluster time is set back.
     let stored_token = |accessor| state.acl().token(accessor, Timestamp::EPOCH);
     match command {
         // These routes take no token. Their handlers verify another credential: the bootstrap secret, or a platform's JWT.
-        Command::BootstrapAcl { .. } if right == Right::Public => {}
+        Command::BootstrapAcl { .. } if right == RoutePermission::Public => {}
         Command::PutToken { expected, token }
-            if right == Right::Public && *expected == Revision::default() && token.auth_method.is_some() => {}
+            if right == RoutePermission::Public && *expected == Revision::default() && token.auth_method.is_some() => {}
         Command::PutToken { expected, token } => {
             require_for_token(token)?;
             // With revision zero, the state machine refuses to replace an existing token.
@@ -72,28 +77,28 @@ pub(crate) fn authorize(command: &Command, right: Right, caller: &Caller, state:
             }
             // A namespace's default policies and roles belong to `default`.
             if role.of_namespace.is_some() && !has_same_defaults(role, stored) {
-                require(Need::AclWrite(&Name::default_namespace()))?;
+                require(RequiredPermission::AclWrite(&Name::default_namespace()))?;
             }
         }
         Command::DeleteRole { role } => match state.acl().role(*role) {
             Some(stored) => require_for_role(stored, caller, state)?,
             None => return nothing_to_delete(state, "a role"),
         },
-        Command::PutIntention { intention, .. } => require(Need::IntentionWrite(&intention.destination))?,
+        Command::PutIntention { intention, .. } => require(RequiredPermission::IntentionWrite(&intention.destination))?,
         Command::PutServiceIntentions { destination, intentions, .. } => {
             for destination in std::iter::once(destination).chain(intentions.iter().map(|row| &row.destination)) {
-                require(Need::IntentionWrite(destination))?;
+                require(RequiredPermission::IntentionWrite(destination))?;
             }
         }
         Command::DeleteIntention { destination, .. } | Command::DeleteServiceIntentions { destination, .. } => {
-            require(Need::IntentionWrite(destination))?;
+            require(RequiredPermission::IntentionWrite(destination))?;
         }
         Command::PutAuthMethod { .. }
         | Command::DeleteAuthMethod { .. }
         | Command::PutBindingRule { .. }
-        | Command::DeleteBindingRule { .. } => require(Need::AclWrite(&Name::default_namespace()))?,
+        | Command::DeleteBindingRule { .. } => require(RequiredPermission::AclWrite(&Name::default_namespace()))?,
         // Everything else, including any command added later, changes the datacenter as a whole.
-        _ => require(Need::OperatorWrite)?,
+        _ => require(RequiredPermission::OperatorWrite)?,
     }
     Ok(Verdict::Propose)
 }
@@ -102,8 +107,12 @@ pub(crate) fn authorize(command: &Command, right: Right, caller: &Caller, state:
 /// `acl:write`.
 fn require_for_role(role: &Role, caller: &Caller, state: &State) -> Result<(), HttpError> {
     let namespace = parse_namespace(role.namespace())?;
-    let need = if role.of_namespace.is_some() { Need::NamespaceWrite(&namespace) } else { Need::AclWrite(&namespace) };
-    caller.expect(need, state)
+    let need = if role.of_namespace.is_some() {
+        RequiredPermission::NamespaceWrite(&namespace)
+    } else {
+        RequiredPermission::AclWrite(&namespace)
+    };
+    caller.require(need, state)
 }
 
 fn has_same_defaults(namespace: &Role, stored: Option<&Role>) -> bool {
@@ -116,7 +125,7 @@ fn has_same_defaults(namespace: &Role, stored: Option<&Role>) -> bool {
 /// Handles the deletion of an object that does not exist locally. A secondary may not have replicated the object yet,
 /// so it defers to the primary.
 fn nothing_to_delete(state: &State, what: &str) -> Result<Verdict, HttpError> {
-    state.only_in_primary(what)?;
+    state.require_primary(what)?;
     Ok(Verdict::NothingToDelete)
 }
 
@@ -149,11 +158,13 @@ mod tests {
             Command::DeleteBindingRule { id: Uuid::from_u128(1001) },
             Command::SetHalt { halted: true },
         ] {
-            for (right, caller) in [(Right::AclWriteWithin, &weak), (Right::Public, &Caller::Anonymous)] {
+            for (right, caller) in
+                [(RoutePermission::AclWriteScoped, &weak), (RoutePermission::Public, &Caller::Anonymous)]
+            {
                 let verdict = authorize(&command, right, caller, &state);
                 assert!(matches!(verdict, Err(HttpError::PermissionDenied(_))), "{command:?}: {verdict:?}");
             }
-            assert_eq!(authorize(&command, Right::AnyToken, &management, &state), Ok(Verdict::Propose));
+            assert_eq!(authorize(&command, RoutePermission::AnyToken, &management, &state), Ok(Verdict::Propose));
         }
     }
 
@@ -161,7 +172,7 @@ mod tests {
     fn deleting_a_missing_object_is_not_proposed() {
         let caller = Caller::Token(Arc::new(token(Vec::new())));
         let command = Command::DeleteToken { accessor: AccessorId(Uuid::from_u128(1001)) };
-        let verdict = authorize(&command, Right::AclWriteWithin, &caller, &State::default());
+        let verdict = authorize(&command, RoutePermission::AclWriteScoped, &caller, &State::default());
         assert_eq!(verdict, Ok(Verdict::NothingToDelete));
     }
 }

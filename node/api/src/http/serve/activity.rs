@@ -15,11 +15,11 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{HEAD_WITHIN, IDLE_MAX};
+use super::{HEAD_TIMEOUT, IDLE_MAX};
 
 /// The start of the HTTP/2 connection preface (RFC 9113 section 3.4). Later bytes on such a connection are frames, not
 /// HTTP/1 request headers.
-const HTTP_2_BEGINNING: &[u8] = b"PRI ";
+const HTTP_2_PREFACE_START: &[u8] = b"PRI ";
 
 /// Tracks the activity of one connection. The connection's stream and its requests both update it.
 #[derive(Clone)]
@@ -69,7 +69,7 @@ impl Activity {
     }
 
     /// Completes when the connection exceeds the idle timeout or the header timeout.
-    pub(super) async fn overdue(&self) {
+    pub(super) async fn timed_out(&self) {
         loop {
             let deadline = self.lock().deadline();
             match deadline {
@@ -84,7 +84,7 @@ impl Activity {
     }
 
     /// Completes when the connection's first request has started, or immediately if it already has.
-    pub(super) async fn asked(&self) {
+    pub(super) async fn first_request(&self) {
         while !self.lock().has_asked {
             self.0.changed.notified().await;
         }
@@ -93,7 +93,7 @@ impl Activity {
     fn received(&self, bytes: &[u8]) {
         let mut state = self.lock();
         if state.protocol == Protocol::Unknown {
-            let is_http_2 = HTTP_2_BEGINNING.starts_with(&bytes[..bytes.len().min(HTTP_2_BEGINNING.len())]);
+            let is_http_2 = HTTP_2_PREFACE_START.starts_with(&bytes[..bytes.len().min(HTTP_2_PREFACE_START.len())]);
             state.protocol = if is_http_2 { Protocol::Http2 } else { Protocol::Http1 };
         }
         if state.protocol == Protocol::Http1 && state.in_flight == 0 && state.head_since.is_none() {
@@ -113,8 +113,8 @@ impl Activity {
     }
 
     /// Wraps a response body so that sending each of its frames counts as activity.
-    pub(super) fn counted(&self, body: Body) -> Body {
-        Body::new(Counted { body, activity: self.clone() })
+    pub(super) fn track_body(&self, body: Body) -> Body {
+        Body::new(TrackedBody { body, activity: self.clone() })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -125,7 +125,7 @@ impl Activity {
 impl State {
     fn deadline(&self) -> Option<Instant> {
         let idle = (self.in_flight == 0).then(|| self.last + IDLE_MAX);
-        let head = self.head_since.map(|since| since + HEAD_WITHIN);
+        let head = self.head_since.map(|since| since + HEAD_TIMEOUT);
         idle.into_iter().chain(head).min()
     }
 }
@@ -140,12 +140,12 @@ impl Drop for InFlight {
     }
 }
 
-struct Counted {
+struct TrackedBody {
     body: Body,
     activity: Activity,
 }
 
-impl HttpBody for Counted {
+impl HttpBody for TrackedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -170,18 +170,18 @@ impl HttpBody for Counted {
 }
 
 /// A stream wrapper that reports reads and writes to an [`Activity`].
-pub(super) struct Watched<S> {
+pub(super) struct TrackedStream<S> {
     stream: S,
     activity: Activity,
 }
 
-impl<S> Watched<S> {
+impl<S> TrackedStream<S> {
     pub(super) fn new(stream: S, activity: Activity) -> Self {
         Self { stream, activity }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = into.filled().len();
         let polled = Pin::new(&mut self.stream).poll_read(context, into);
@@ -192,7 +192,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write(context, bytes);
         if matches!(polled, Poll::Ready(Ok(_))) {

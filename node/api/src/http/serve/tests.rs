@@ -23,7 +23,7 @@ fn router() -> Router {
 fn connect(stop: impl Future<Output = ()> + Send + 'static) -> (DuplexStream, JoinHandle<Duration>) {
     let (client, server) = duplex(64 * 1024);
     let begin = Instant::now();
-    let peer = PeerIdentity::unknown("127.0.0.1:4000".parse().unwrap());
+    let peer = PeerIdentity::unauthenticated("127.0.0.1:4000".parse().unwrap());
     let served = async move {
         serve_connection(server, peer, router(), stop).await;
         begin.elapsed()
@@ -101,7 +101,7 @@ async fn a_head_that_comes_byte_by_byte_is_cut_off() {
         }
     };
     let (took, ()) = tokio::join!(served, drip);
-    assert_eq!(took.unwrap().as_secs(), HEAD_WITHIN.as_secs());
+    assert_eq!(took.unwrap().as_secs(), HEAD_TIMEOUT.as_secs());
 }
 
 #[tokio::test(start_paused = true)]
@@ -111,7 +111,7 @@ async fn a_second_head_that_is_slow_is_cut_off_too() {
     until(&mut client, "127.0.0.1:4000").await;
     sleep(Duration::from_secs(30)).await;
     client.write_all(b"GET /w").await.unwrap();
-    assert_eq!(served.await.unwrap().as_secs(), 30 + HEAD_WITHIN.as_secs());
+    assert_eq!(served.await.unwrap().as_secs(), 30 + HEAD_TIMEOUT.as_secs());
 }
 
 #[tokio::test(start_paused = true)]
@@ -144,18 +144,18 @@ async fn a_stop_ends_idle_connections_at_once_and_drains_the_others() {
     assert_eq!(served.await.unwrap().as_secs(), 5);
     let (mut client, served) = connect(sleep(Duration::from_secs(5)));
     client.write_all(b"GET /slow HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
-    assert_eq!(served.await.unwrap().as_secs(), 5 + DRAIN_WITHIN.as_secs());
+    assert_eq!(served.await.unwrap().as_secs(), 5 + DRAIN_TIMEOUT.as_secs());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_first_request_that_is_on_its_way_when_the_server_stops_is_answered() {
     let (_client, served) = connect(std::future::ready(()));
-    assert_eq!(served.await.unwrap(), FIRST_REQUEST_WITHIN, "no request came");
+    assert_eq!(served.await.unwrap(), FIRST_REQUEST_TIMEOUT, "no request came");
     let (mut client, served) = connect(std::future::ready(()));
-    sleep(FIRST_REQUEST_WITHIN / 2).await;
+    sleep(FIRST_REQUEST_TIMEOUT / 2).await;
     client.write_all(b"GET /who HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
     assert!(until(&mut client, "127.0.0.1:4000").await.starts_with("HTTP/1.1 200"));
-    assert_eq!(served.await.unwrap(), FIRST_REQUEST_WITHIN / 2);
+    assert_eq!(served.await.unwrap(), FIRST_REQUEST_TIMEOUT / 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -163,9 +163,9 @@ async fn a_stop_answers_who_waits_for_a_change() {
     for query in ["index=7&wait=60s", "wait=60s&hash=ab"] {
         let (mut client, served) = connect(sleep(Duration::from_secs(5)));
         client.write_all(format!("GET /slow?{query} HTTP/1.1\r\nHost: a\r\n\r\n").as_bytes()).await.unwrap();
-        assert!(until(&mut client, STOPPING).await.starts_with("HTTP/1.1 503"));
+        assert!(until(&mut client, SHUTDOWN_MESSAGE).await.starts_with("HTTP/1.1 503"));
         assert_eq!(served.await.unwrap().as_secs(), 5);
     }
-    assert!(!waits_for_a_change(&Request::get("/slow?index=0&stale").body(()).unwrap()));
-    assert!(!waits_for_a_change(&Request::put("/slow?index=7").body(()).unwrap()), "a write is not cut off");
+    assert!(!is_blocking_query(&Request::get("/slow?index=0&stale").body(()).unwrap()));
+    assert!(!is_blocking_query(&Request::put("/slow?index=7").body(()).unwrap()), "a write is not cut off");
 }

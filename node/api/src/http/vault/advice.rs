@@ -7,34 +7,34 @@ use carrack_authority::{
 };
 use carrack_daemon::server::issuance::service::IssueError;
 
-use super::super::{embedded_agent::of_issue, error::HttpError};
+use super::super::{embedded_agent::map_issue_error, error::HttpError};
 
 /// Converts an issuance error to an HTTP error that says what to change in the `Certificate`. `id` is the SPIFFE ID of
 /// the service in the request path.
-pub(super) fn refused(error: IssueError, id: &SpiffeId) -> HttpError {
+pub(super) fn map_issue_error_with_advice(error: IssueError, id: &SpiffeId) -> HttpError {
     let advice = match &error {
-        IssueError::CsrRefused(refusal) => of_csr(refusal, id),
-        IssueError::OtherIdentity { asked: Identity::LinkerdDns(_), .. } => only(id),
+        IssueError::CsrRefused(refusal) => csr_advice(refusal, id),
+        IssueError::IdentityMismatch { asked: Identity::LinkerdDns(_), .. } => uri_advice(id),
         IssueError::ForeignDnsName(_) => "or leave it out of `dnsNames` in the Certificate".into(),
-        IssueError::OtherIdentity { asked: Identity::Spiffe(_), .. } => format!(
+        IssueError::IdentityMismatch { asked: Identity::Spiffe(_), .. } => format!(
             "write `uris: [{id}]` in the Certificate, or end the Issuer's `path` with the name of the service that the Certificate is for"
         ),
-        _ => return of_issue(error),
+        _ => return map_issue_error(error),
     };
     HttpError::BadRequest(format!("{error}: {advice}"))
 }
 
-fn of_csr(refusal: &CsrError, id: &SpiffeId) -> String {
+fn csr_advice(refusal: &CsrError, id: &SpiffeId) -> String {
     match refusal {
         CsrError::UnexpectedName { name, .. } => match name {
-            AlternativeName::Dns(_) => leave_out("dnsNames", id),
-            AlternativeName::Ip(_) => leave_out("ipAddresses", id),
-            AlternativeName::Email(_) => leave_out("emailAddresses", id),
-            AlternativeName::Other(_) => leave_out("otherNames", id),
-            AlternativeName::Uri(_) => only(id),
+            AlternativeName::Dns(_) => omit_field_advice("dnsNames", id),
+            AlternativeName::Ip(_) => omit_field_advice("ipAddresses", id),
+            AlternativeName::Email(_) => omit_field_advice("emailAddresses", id),
+            AlternativeName::Other(_) => omit_field_advice("otherNames", id),
+            AlternativeName::Uri(_) => uri_advice(id),
         },
         CsrError::Dns(_) => "leave it out of `dnsNames` in the Certificate".into(),
-        CsrError::UriMissing { .. } | CsrError::UriCount { .. } | CsrError::Spiffe(_) => only(id),
+        CsrError::UriMissing { .. } | CsrError::UriCount { .. } | CsrError::Spiffe(_) => uri_advice(id),
         CsrError::CaRequested | CsrError::PathLength { .. } => "leave `isCA` out of the Certificate".into(),
         CsrError::KeyUsages { .. } | CsrError::Purpose { .. } => {
             "leave `usages` out of the Certificate, or set it to `server auth` and `client auth`".into()
@@ -53,10 +53,12 @@ fn of_csr(refusal: &CsrError, id: &SpiffeId) -> String {
     }
 }
 
-fn leave_out(field: &str, id: &SpiffeId) -> String {
-    format!("leave `{field}` out of the Certificate; the only allowed names are `uris: [{id}]` and the service's DNS names")
+fn omit_field_advice(field: &str, id: &SpiffeId) -> String {
+    format!(
+        "leave `{field}` out of the Certificate; the only allowed names are `uris: [{id}]` and the service's DNS names"
+    )
 }
 
-fn only(id: &SpiffeId) -> String {
+fn uri_advice(id: &SpiffeId) -> String {
     format!("write `uris: [{id}]` in the Certificate")
 }

@@ -12,7 +12,7 @@ use carrack_authority::{
 ///
 /// While a cross-signed certificate leads to the previous root, the chain ends in that root. cert-manager writes it to
 /// `ca.crt`, where it verifies certificates issued both before and after the rotation.
-pub(super) fn up_to_root(served: &[Der], bundle: &[impl AsRef<Root>]) -> Result<Option<Vec<Der>>, CertificateError> {
+pub(super) fn chain_to_root(served: &[Der], bundle: &[impl AsRef<Root>]) -> Result<Option<Vec<Der>>, CertificateError> {
     let read =
         |root: &Root| Ok((CertificateFacts::read(root.made.certificate.as_bytes())?, root.made.certificate.clone()));
     let roots = bundle.iter().map(|root| read(root.as_ref())).collect::<Result<Vec<_>, CertificateError>>()?;

@@ -7,17 +7,17 @@ use serde::Serialize;
 
 use super::super::{
     error::HttpError,
-    operator::{health::reasons, replica_status::Standing},
-    request::context::Call,
-    response::Answer,
+    operator::{health::not_ready_reasons, replica_status::ReplicaSummary},
+    request::context::RequestContext,
+    response::ResponseBuilder,
 };
 
 /// The status codes that a client may request instead of the defaults.
-const CHOSEN: std::ops::RangeInclusive<u64> = 200..=599;
+const STATUS_CODE_RANGE: std::ops::RangeInclusive<u64> = 200..=599;
 
 /// The server's health, in Vault's terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Condition {
+enum VaultHealthState {
     /// The datacenter has no CA yet.
     Uninitialized,
     /// The server cannot issue certificates now, because there is no leader or for another reason that `/readyz`
@@ -29,7 +29,7 @@ enum Condition {
     Standby,
 }
 
-impl Condition {
+impl VaultHealthState {
     /// Returns the default status code, and the query parameter that overrides it.
     const fn status(self) -> (u64, &'static str) {
         match self {
@@ -56,26 +56,26 @@ struct Health {
 }
 
 /// `GET /v1/sys/health`
-pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let context = &call.edge.context;
     let applied = context.replica.state();
     let state = &applied.state;
     let condition = match state.cluster() {
         Some(_) if state.roots(Ca::Mesh).active().is_some() => {
-            let is_leader = Standing::of(&context.replica).is_leader();
-            let can_issue = reasons(context, state).is_empty();
+            let is_leader = ReplicaSummary::capture(&context.replica).is_leader();
+            let can_issue = not_ready_reasons(context, state).is_empty();
             match (can_issue, is_leader) {
-                (false, _) => Condition::Sealed,
-                (true, true) => Condition::Active,
-                (true, false) => Condition::Standby,
+                (false, _) => VaultHealthState::Sealed,
+                (true, true) => VaultHealthState::Active,
+                (true, false) => VaultHealthState::Standby,
             }
         }
-        _ => Condition::Uninitialized,
+        _ => VaultHealthState::Uninitialized,
     };
     let health = Health {
-        initialized: condition != Condition::Uninitialized,
-        sealed: matches!(condition, Condition::Uninitialized | Condition::Sealed),
-        standby: condition == Condition::Standby,
+        initialized: condition != VaultHealthState::Uninitialized,
+        sealed: matches!(condition, VaultHealthState::Uninitialized | VaultHealthState::Sealed),
+        standby: condition == VaultHealthState::Standby,
         performance_standby: false,
         replication_performance_mode: "disabled",
         replication_dr_mode: "disabled",
@@ -84,15 +84,18 @@ pub(crate) async fn read(call: Call) -> Result<Response, HttpError> {
         cluster_name: context.identity.datacenter.to_string(),
         cluster_id: state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
     };
-    Ok(Answer::json(&health, call.parameters.is_pretty)?.with_status(status(&call, condition)?).into_response())
+    Ok(ResponseBuilder::json(&health, call.parameters.is_pretty)?
+        .with_status(status(&call, condition)?)
+        .into_response())
 }
 
 /// Returns the response's status code, applying any override from the query.
-fn status(call: &Call, condition: Condition) -> Result<StatusCode, HttpError> {
-    let is_well = condition == Condition::Standby && call.parameters.flag("standbyok")?;
-    let (default, parameter) = if is_well { Condition::Active.status() } else { condition.status() };
+fn status(call: &RequestContext, condition: VaultHealthState) -> Result<StatusCode, HttpError> {
+    let is_well = condition == VaultHealthState::Standby && call.parameters.flag("standbyok")?;
+    let (default, parameter) = if is_well { VaultHealthState::Active.status() } else { condition.status() };
     let chosen = call.parameters.number(parameter)?.unwrap_or(default);
-    let status = Some(chosen).filter(|chosen| CHOSEN.contains(chosen)).and_then(|chosen| u16::try_from(chosen).ok());
+    let status =
+        Some(chosen).filter(|chosen| STATUS_CODE_RANGE.contains(chosen)).and_then(|chosen| u16::try_from(chosen).ok());
     let status = status.and_then(|status| StatusCode::from_u16(status).ok());
     status.ok_or_else(|| HttpError::BadRequest(format!("Invalid {parameter}: expected a status code from 200 to 599")))
 }

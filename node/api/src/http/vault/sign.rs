@@ -8,21 +8,21 @@ use axum::response::Response;
 use carrack_authority::{
     issuance::Keeper,
     key::Der,
-    redacted::Given,
+    redacted::Redacted,
     root::Ca,
     spiffe::{Identity, SpiffeId},
-    time::{Timestamp, span},
+    time::{Timestamp, format_go_duration},
     x509::{CertificateFacts, csr::CSR_BYTES_MAX, pem},
 };
 use carrack_base::{config::duration, json_fields::Fields};
-use carrack_daemon::server::issuance::service::{DnsNames, Granted, IssueRequest, Issued};
+use carrack_daemon::server::issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, RecordedLeaf};
 use serde::Serialize;
 use serde_json::Value;
 
 use super::{
-    super::{error::HttpError, request::context::Call},
-    advice::refused,
-    chain::up_to_root,
+    super::{error::HttpError, request::context::RequestContext},
+    advice::map_issue_error_with_advice,
+    chain::chain_to_root,
     data,
 };
 
@@ -31,11 +31,11 @@ use super::{
 const CSR_PEM_BYTES_MAX: usize = CSR_BYTES_MAX * 3 / 2;
 /// The request fields that list subject names. carrack takes the names from the CSR instead, as Vault does unless a
 /// role overrides that.
-const NAMES: [&str; 5] = ["common_name", "alt_names", "ip_sans", "uri_sans", "other_sans"];
+const NAME_FIELDS: [&str; 5] = ["common_name", "alt_names", "ip_sans", "uri_sans", "other_sans"];
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Serialize)]
-struct Signed {
+struct VaultSignResponse {
     certificate: String,
     issuing_ca: String,
     ca_chain: Vec<String>,
@@ -45,7 +45,7 @@ struct Signed {
 }
 
 /// The parsed body of a Vault sign request.
-struct Asked {
+struct VaultSignRequest {
     csr: Der,
     ttl: Option<Duration>,
     /// The subject names from the request body, as opposed to those in the CSR.
@@ -54,13 +54,17 @@ struct Asked {
     is_bundle: bool,
 }
 
-impl Asked {
+impl VaultSignRequest {
     fn read(body: &[u8]) -> Result<Self, HttpError> {
-        let mut fields = Fields::of_body("the request", body)?;
-        let csr = fields.some_text("csr")?;
+        let mut fields = Fields::from_body("the request", body)?;
+        let csr = fields.non_empty_text("csr")?;
         let ttl = ttl(fields.value("ttl"))?;
-        let names = NAMES.iter().map(|name| texts(name, fields.value(name))).collect::<Result<Vec<_>, _>>()?.concat();
-        let format = fields.some_text("format")?;
+        let names = NAME_FIELDS
+            .iter()
+            .map(|name| parse_names(name, fields.value(name)))
+            .collect::<Result<Vec<_>, _>>()?
+            .concat();
+        let format = fields.non_empty_text("format")?;
         fields.ignore(&["exclude_cn_from_sans", "private_key_format"]);
         for name in ["not_after", "user_ids", "cert_metadata", "remove_roots_from_chain"] {
             fields.refuse_unless_empty(name)?;
@@ -71,29 +75,31 @@ impl Asked {
             Some("pem_bundle") => true,
             Some(_) => return Err(HttpError::BadRequest("`format` must be pem or pem_bundle".into())),
         };
-        let csr =
-            csr.ok_or_else(|| HttpError::BadRequest("`csr` is missing: set it to a PEM-encoded certificate signing request".into()))?;
+        let csr = csr.ok_or_else(|| {
+            HttpError::BadRequest("`csr` is missing: set it to a PEM-encoded certificate signing request".into())
+        })?;
         let csr = pem::decode_one(&csr, pem::CERTIFICATE_REQUEST, CSR_PEM_BYTES_MAX);
         let csr = csr.map_err(|error| HttpError::BadRequest(format!("the CSR is invalid: {error}")))?;
         Ok(Self { csr, ttl, names, is_bundle })
     }
 
     /// Returns warnings for requested properties that the certificate lacks, which the client might not notice.
-    fn warnings(&self, issued: &Issued, facts: &CertificateFacts, now: Timestamp) -> Vec<String> {
+    fn warnings(&self, issued: &RecordedLeaf, facts: &CertificateFacts, now: Timestamp) -> Vec<String> {
         let given = issued.issuance.not_after.since(now) + Duration::from_secs(1);
         let shortened = self.ttl.filter(|ttl| *ttl > given).map(|ttl| {
-            let (asked, end) = (span(ttl), issued.issuance.not_after);
+            let (asked, end) = (format_go_duration(ttl), issued.issuance.not_after);
             format!("the requested ttl {asked} exceeds the maximum certificate lifetime (LeafCertTTL); this certificate expires at {end}")
         });
         let is_given = |name: &String| {
             let mut addresses = facts.ip_addresses.iter().map(ToString::to_string);
             facts.uris.contains(name) || facts.dns_names.contains(name) || addresses.any(|own| own == *name)
         };
-        let missing = self
-            .names
-            .iter()
-            .find(|name| !is_given(name))
-            .map(|name| format!("the certificate contains only the names from the CSR, and does not include `{}`", Given::new(name)));
+        let missing = self.names.iter().find(|name| !is_given(name)).map(|name| {
+            format!(
+                "the certificate contains only the names from the CSR, and does not include `{}`",
+                Redacted::new(name)
+            )
+        });
         shortened.into_iter().chain(missing).collect()
     }
 }
@@ -111,14 +117,14 @@ fn ttl(value: Value) -> Result<Option<Duration>, HttpError> {
         },
         _ => None,
     };
-    let wrong =
-        || HttpError::BadBody("the field `ttl` of the request must be a duration such as 72h or 30m".into());
+    let wrong = || HttpError::BadBody("the field `ttl` of the request must be a duration such as 72h or 30m".into());
     Ok(Some(read.ok_or_else(wrong)?).filter(|ttl| !ttl.is_zero()))
 }
 
 /// Parses a list of names from a JSON array or a comma-separated string.
-fn texts(name: &str, value: Value) -> Result<Vec<String>, HttpError> {
-    let wrong = || HttpError::BadBody(format!("the field `{name}` of the request must be a comma-separated list of names"));
+fn parse_names(name: &str, value: Value) -> Result<Vec<String>, HttpError> {
+    let wrong =
+        || HttpError::BadBody(format!("the field `{name}` of the request must be a comma-separated list of names"));
     let list = match value {
         Value::Null => Vec::new(),
         Value::String(text) => text.split(',').map(|name| name.trim().to_owned()).collect(),
@@ -132,35 +138,42 @@ fn texts(name: &str, value: Value) -> Result<Vec<String>, HttpError> {
 }
 
 /// `POST /v1/<mount>/sign/<service>`
-pub(crate) async fn sign(call: Call) -> Result<Response, HttpError> {
-    let asked = Asked::read(&call.body)?;
+pub(crate) async fn sign(call: RequestContext) -> Result<Response, HttpError> {
+    let asked = VaultSignRequest::read(&call.body)?;
     let (own, context) = (&call.edge.context.identity, &call.edge.context);
     let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), call.service()?.clone());
     let token = call.local_view()?.token()?.clone();
     let request = IssueRequest {
         csr: asked.csr.as_bytes().to_vec(),
         keeper: Keeper::Login(token.accessor),
-        granted: Granted::TokenFor(token, Identity::Spiffe(id.clone())),
+        granted: IssuanceCredential::TokenFor(token, Identity::Spiffe(id.clone())),
         slot: None,
         ttl: asked.ttl,
-        dns_names: DnsNames::AsAsked,
+        dns_names: DnsNameSelection::Requested,
     };
     let now = call.now();
-    let issued = context.desk.issue(request).await.map_err(|error| refused(error, &id))?;
+    let issued = context.desk.issue(request).await.map_err(|error| map_issue_error_with_advice(error, &id))?;
     let unread = |error| HttpError::Internal(format!("a certificate of this CA cannot be read: {error}"));
     let facts = CertificateFacts::read(issued.certificate.as_bytes()).map_err(unread)?;
     let applied = context.replica.state();
-    let chain = up_to_root(&issued.chain, &applied.state.roots(Ca::Mesh).bundle()).map_err(unread)?;
-    let chain = chain.ok_or_else(|| HttpError::Unavailable("the root was replaced while the certificate was being issued; retry the request".into()))?;
+    let chain = chain_to_root(&issued.chain, &applied.state.roots(Ca::Mesh).bundle()).map_err(unread)?;
+    let chain = chain.ok_or_else(|| {
+        HttpError::Unavailable("the root was replaced while the certificate was being issued; retry the request".into())
+    })?;
     let warnings = asked.warnings(&issued, &facts, now);
-    data(&call, signed(&asked, &issued, &facts, &chain), warnings)
+    data(&call, sign_response(&asked, &issued, &facts, &chain), warnings)
 }
 
-fn signed(asked: &Asked, issued: &Issued, facts: &CertificateFacts, chain: &[Der]) -> Signed {
+fn sign_response(
+    asked: &VaultSignRequest,
+    issued: &RecordedLeaf,
+    facts: &CertificateFacts,
+    chain: &[Der],
+) -> VaultSignResponse {
     let ca_chain: Vec<String> = chain.iter().map(certificate_pem).collect();
     let certificate = certificate_pem(&issued.certificate);
     let bundle = || std::iter::once(&certificate).chain(&ca_chain).map(String::as_str).collect::<Vec<_>>().join("\n");
-    Signed {
+    VaultSignResponse {
         certificate: if asked.is_bundle { bundle() } else { certificate.clone() },
         issuing_ca: ca_chain.first().cloned().unwrap_or_default(),
         serial_number: issued.issuance.serial.to_string(),
@@ -202,8 +215,8 @@ mod tests {
 
     #[test]
     fn names_come_parted_by_commas_or_as_a_list() {
-        assert_eq!(texts("alt_names", json!("a, b,")), Ok(vec!["a".into(), "b".into()]));
-        assert_eq!(texts("alt_names", json!(["a"])), Ok(vec!["a".into()]));
-        assert!(texts("alt_names", json!([1])).is_err() && texts("alt_names", json!(1)).is_err());
+        assert_eq!(parse_names("alt_names", json!("a, b,")), Ok(vec!["a".into(), "b".into()]));
+        assert_eq!(parse_names("alt_names", json!(["a"])), Ok(vec!["a".into()]));
+        assert!(parse_names("alt_names", json!([1])).is_err() && parse_names("alt_names", json!(1)).is_err());
     }
 }

@@ -8,15 +8,15 @@ use super::{
     super::{
         acl::json::{NewSecret, granted_names},
         error::HttpError,
-        login::end_login,
-        request::{context::Call, parameters::PresentedSecret},
-        response::Answer,
+        login::delete_login_token,
+        request::{context::RequestContext, parameters::PresentedSecret},
+        response::ResponseBuilder,
     },
     data,
 };
 
 #[derive(Serialize)]
-struct Own {
+struct TokenLookup {
     /// The token's secret. `vault login` stores the value of this field.
     id: Option<NewSecret>,
     accessor: String,
@@ -38,8 +38,8 @@ struct Own {
     kind: &'static str,
 }
 
-impl Own {
-    fn of(token: &Token, state: &State, call: &Call) -> Self {
+impl TokenLookup {
+    fn new(token: &Token, state: &State, call: &RequestContext) -> Self {
         let life = |since| token.expires_at.map_or(0, |end| end.since(since).as_secs());
         let method = token.auth_method.as_ref();
         let secret = call.parameters.secret.as_ref().and_then(PresentedSecret::as_uuid);
@@ -67,13 +67,13 @@ impl Own {
 
 /// `GET /v1/auth/token/lookup-self`: describes the caller's token. As in Vault, the response echoes the secret that the
 /// caller presented. No other route does that.
-pub(crate) async fn look_up(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn look_up(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.view().await?;
-    data(&call, Own::of(view.token()?, view.state(), &call), Vec::new())
+    data(&call, TokenLookup::new(view.token()?, view.state(), &call), Vec::new())
 }
 
 /// `POST /v1/auth/token/revoke-self`
-pub(crate) async fn revoke(call: Call) -> Result<Response, HttpError> {
-    end_login(&call).await?;
-    Ok(Answer::empty().with_status(StatusCode::NO_CONTENT).into_response())
+pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> {
+    delete_login_token(&call).await?;
+    Ok(ResponseBuilder::empty().with_status(StatusCode::NO_CONTENT).into_response())
 }

@@ -6,7 +6,7 @@ const AUTHORITY: u8 = 1;
 /// The name `:authority` as a literal, which is how gRPC's C library sends it. The next constant is its Huffman-coded
 /// form.
 const NAME: &[u8] = b":authority";
-const CODED_NAME: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
+const HUFFMAN_NAME: &[u8] = b"\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
 /// Maximum number of bits in a string length that the scanner decodes. The HTTP/2 library rejects headers of that size
 /// anyway.
 const LENGTH_BITS_MAX: u32 = 28;
@@ -16,11 +16,11 @@ const LAST_CODES: [(u8, u16); 8] =
     [(5, 0x09), (6, 0x2d), (7, 0x7b), (8, 0xfd), (10, 0x3fc), (11, 0x7fc), (12, 0xffb), (13, 0x1ffd)];
 /// The common prefix of the Huffman codes for `%` (010101) and space (010100), as (length, bits). The code for `-` is
 /// 010110.
-const PERCENT_BEGINS: (u8, u16) = (5, 0b01010);
+const PERCENT_PREFIX: (u8, u16) = (5, 0b01010);
 
 /// The element that the scanner expects next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Next {
+enum ScanState {
     #[default]
     Field,
     /// The continuation bytes of a table index.
@@ -30,13 +30,13 @@ enum Next {
     LengthFrom(u32),
     Text,
     /// The input is malformed, so the scanner stops. The HTTP/2 library closes the connection.
-    Lost,
+    Malformed,
 }
 
 /// The scanner's position within a request's header block.
 #[derive(Default)]
-pub(super) struct Fields {
-    next: Next,
+pub(super) struct HeaderScanner {
+    next: ScanState,
     /// Number of strings in the current field that follow the current one. A field has a value string, preceded by a
     /// name string unless its name is indexed.
     texts: u8,
@@ -48,30 +48,30 @@ pub(super) struct Fields {
     code: (u8, u16),
 }
 
-impl Fields {
+impl HeaderScanner {
     /// Processes the next byte, and rewrites it if necessary.
     pub(super) fn read(&mut self, byte: &mut u8) {
         let number = usize::from(*byte & 0x7f);
         let is_marked = *byte & 0x80 != 0;
         match self.next {
-            Next::Field => self.begin(*byte),
-            Next::Index if !is_marked => self.next_text(),
-            Next::Index | Next::Lost => {}
-            Next::Length => {
+            ScanState::Field => self.begin(*byte),
+            ScanState::Index if !is_marked => self.next_text(),
+            ScanState::Index | ScanState::Malformed => {}
+            ScanState::Length => {
                 (self.is_huffman, self.left, self.code) = (is_marked, number, (0, 0));
-                if number == 0x7f { self.next = Next::LengthFrom(0) } else { self.begin_text() }
+                if number == 0x7f { self.next = ScanState::LengthFrom(0) } else { self.begin_text() }
             }
-            Next::LengthFrom(bit) if bit >= LENGTH_BITS_MAX => self.next = Next::Lost,
-            Next::LengthFrom(bit) => {
+            ScanState::LengthFrom(bit) if bit >= LENGTH_BITS_MAX => self.next = ScanState::Malformed,
+            ScanState::LengthFrom(bit) => {
                 self.left += number << bit;
-                if is_marked { self.next = Next::LengthFrom(bit + 7) } else { self.begin_text() }
+                if is_marked { self.next = ScanState::LengthFrom(bit + 7) } else { self.begin_text() }
             }
-            Next::Text => {
+            ScanState::Text => {
                 if self.texts > 0 {
                     let name = self.name();
                     self.is_authority = self.is_authority && name[name.len() - self.left] == *byte;
                 } else if self.is_authority {
-                    self.mend(byte);
+                    self.rewrite_byte(byte);
                 }
                 self.left -= 1;
                 if self.left == 0 {
@@ -92,26 +92,26 @@ impl Fields {
         let index = byte & most;
         self.texts = if has_texts { 1 + u8::from(index == 0) } else { 0 };
         self.is_authority = has_texts && index == AUTHORITY;
-        if index == most { self.next = Next::Index } else { self.next_text() }
+        if index == most { self.next = ScanState::Index } else { self.next_text() }
     }
 
     fn next_text(&mut self) {
-        self.next = if self.texts > 0 { Next::Length } else { Next::Field };
+        self.next = if self.texts > 0 { ScanState::Length } else { ScanState::Field };
         self.texts = self.texts.saturating_sub(1);
     }
 
     const fn name(&self) -> &'static [u8] {
-        if self.is_huffman { CODED_NAME } else { NAME }
+        if self.is_huffman { HUFFMAN_NAME } else { NAME }
     }
 
     fn begin_text(&mut self) {
         if self.texts > 0 {
             self.is_authority = self.left == self.name().len();
         }
-        if self.left > 0 { self.next = Next::Text } else { self.next_text() }
+        if self.left > 0 { self.next = ScanState::Text } else { self.next_text() }
     }
 
-    fn mend(&mut self, byte: &mut u8) {
+    fn rewrite_byte(&mut self, byte: &mut u8) {
         if !self.is_huffman {
             if *byte == b'%' {
                 *byte = b'-';
@@ -124,9 +124,9 @@ impl Fields {
             // Rewrite the last two bits of the code. They can span two bytes, and the first byte may be passed on
             // before the second arrives. A space therefore also becomes `-`, which is harmless because no valid
             // authority contains a space.
-            if self.code == PERCENT_BEGINS {
+            if self.code == PERCENT_PREFIX {
                 *byte |= 1 << place;
-            } else if former == PERCENT_BEGINS {
+            } else if former == PERCENT_PREFIX {
                 *byte &= !(1 << place);
             }
             if LAST_CODES.iter().any(|(bits, last)| self.code.0 == *bits && self.code.1 <= *last) {
@@ -169,7 +169,7 @@ mod tests {
     }
 
     fn read(sent: &[u8]) -> Vec<u8> {
-        let (mut read, mut fields) = (sent.to_vec(), Fields::default());
+        let (mut read, mut fields) = (sent.to_vec(), HeaderScanner::default());
         read.iter_mut().for_each(|byte| fields.read(byte));
         read
     }

@@ -1,10 +1,10 @@
 //! The secrets that SDS serves, by resource name. The names are those of SPIRE's agent, so a configuration written for SPIRE works here.
 
 use bytes::Bytes;
-use carrack_authority::{redacted::Given, spiffe, x509::pem::encode_certificates};
-use carrack_daemon::agent::leaf_source::KeptLeaf;
+use carrack_authority::{redacted::Redacted, spiffe, x509::pem::encode_certificates};
+use carrack_daemon::agent::leaf_source::CachedLeaf;
 use carrack_proto::{
-    convert::envoy::packed,
+    convert::envoy::pack_any,
     envoy_secrets::{
         CertificateValidationContext, DataSource, Secret, SpiffeCertValidatorConfig, TlsCertificate, TrustDomain,
         TypedExtensionConfig, secret::Type,
@@ -40,7 +40,7 @@ fn inline(text: String) -> Option<DataSource> {
     Some(DataSource { inline_bytes: text.into_bytes().into() })
 }
 
-fn certificate(leaf: &KeptLeaf) -> Type {
+fn certificate(leaf: &CachedLeaf) -> Type {
     let served = encode_certificates(std::iter::once(&leaf.certificate).chain(&leaf.chain));
     let key = DataSource { inline_bytes: Bytes::copy_from_slice(leaf.key.to_pem().as_bytes()) };
     Type::TlsCertificate(TlsCertificate { certificate_chain: inline(served), private_key: Some(key) })
@@ -49,7 +49,7 @@ fn certificate(leaf: &KeptLeaf) -> Type {
 fn spiffe_validator(trust_domains: Vec<TrustDomain>) -> TypedExtensionConfig {
     TypedExtensionConfig {
         name: "envoy.tls.cert_validator.spiffe".into(),
-        typed_config: Some(packed(VALIDATOR, &SpiffeCertValidatorConfig { trust_domains })),
+        typed_config: Some(pack_any(VALIDATOR, &SpiffeCertValidatorConfig { trust_domains })),
     }
 }
 
@@ -129,7 +129,7 @@ impl<'a> Resources<'a> {
     /// Envoy keeps its previous secret if a response omits the secret or has a validator without roots, and it skips
     /// verification if `trusted_ca` is empty. This validator therefore has roots, but for a trust domain that cannot
     /// occur.
-    pub(super) fn rejecting_everyone(&self, name: &str) -> Option<Secret> {
+    pub(super) fn deny_all_secret(&self, name: &str) -> Option<Secret> {
         name.strip_prefix(SCHEME)?.parse::<spiffe::TrustDomain>().ok()?;
         let nobody = TrustDomain { name: UNMATCHABLE_DOMAIN.into(), ..self.own.clone() };
         Some(Secret { name: name.into(), r#type: Some(validator_only(vec![nobody])) })
@@ -139,7 +139,7 @@ impl<'a> Resources<'a> {
         let services = self.identity.leaves.iter().filter_map(|leaf| leaf.service().map(ToString::to_string));
         Status::invalid_argument(format!(
             "there is no secret `{}` for this program; request {OWN_LEAF}, {ROOTS}, {ROOTS_BY_DOMAIN}, {SCHEME}{}, the SPIFFE ID of a federated trust domain that has roots, or one of the program's services ({})",
-            Given::new(name),
+            Redacted::new(name),
             self.own.name,
             services.collect::<Vec<_>>().join(", ")
         ))

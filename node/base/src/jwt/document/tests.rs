@@ -4,7 +4,7 @@ use carrack_authority::key::KeyKind;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 
 use super::*;
-use crate::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
+use crate::keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory};
 
 const HINT: Duration = Duration::from_secs(300);
 
@@ -19,7 +19,7 @@ fn root() -> Der {
 }
 
 fn public_key() -> PublicKey {
-    AwsLcKeyMaker.signer(&AwsLcKeyMaker.make(KeyKind::EcP256).unwrap()).unwrap().public_key().clone()
+    AwsLcKeyFactory.signer(&AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap()).unwrap().public_key().clone()
 }
 
 fn root_entry(root: &Der) -> Value {
@@ -27,7 +27,7 @@ fn root_entry(root: &Der) -> Value {
 }
 
 fn key_entry() -> Value {
-    jwk::of_svids(&public_key())
+    jwk::for_spiffe_bundle(&public_key())
 }
 
 /// Sets a member, or removes it if `value` is null.

@@ -102,7 +102,7 @@ async fn stopping_the_pool_tells_those_who_wait() {
 
 #[tokio::test]
 async fn the_inline_executor_does_the_work_in_the_callers_thread() {
-    let pool = SigningPool::new(Arc::new(Inline));
+    let pool = SigningPool::new(Arc::new(InlineExecutor));
     let here = std::thread::current().id();
     assert_eq!(pool.run(move || std::thread::current().id() == here).await, Ok(true));
 }

@@ -12,7 +12,7 @@ use super::{Executor, Job, PoolError};
 
 /// Maximum number of jobs that a thread dequeues at once. It is large enough to keep lock contention low, and small
 /// enough to leave work for the other threads.
-const JOBS_A_TURN_MAX: usize = 16;
+const BATCH_JOBS_MAX: usize = 16;
 
 /// A thread pool for signing jobs. When the pool is dropped, each thread finishes its current batch and exits.
 #[derive(Debug)]
@@ -95,7 +95,7 @@ impl Queue {
     }
 
     fn work(&self) {
-        let mut turn = Vec::with_capacity(JOBS_A_TURN_MAX);
+        let mut turn = Vec::with_capacity(BATCH_JOBS_MAX);
         while self.take(&mut turn) {
             // A job cannot unwind into this thread, because `SigningPool::run` wraps it in `catch_unwind`.
             turn.drain(..).for_each(|job| job());
@@ -113,7 +113,7 @@ impl Queue {
             state = self.filled.wait(state).expect("no code panics while it holds this lock");
             state.idle -= 1;
         }
-        let share = state.jobs.len().div_ceil(self.threads).min(JOBS_A_TURN_MAX);
+        let share = state.jobs.len().div_ceil(self.threads).min(BATCH_JOBS_MAX);
         turn.extend(state.jobs.drain(..share));
         true
     }

@@ -35,7 +35,7 @@ fn whoever_is_no_recipient_opens_nothing() {
     let removed = AgeSealer.generate().unwrap();
     let sealed = AgeSealer.seal(b"root key", &[server.recipient().clone()]).unwrap();
     let refused = AgeSealer.unseal(&sealed, &removed).unwrap_err();
-    assert_eq!(refused, SealError::NotForUs(removed.recipient().clone()));
+    assert_eq!(refused, SealError::NotARecipient(removed.recipient().clone()));
 }
 
 #[test]

@@ -3,11 +3,11 @@
 use rcgen::{CertificateParams, KeyPair};
 
 use super::*;
-use crate::keys::{aws_lc::AwsLcKeyMaker, sealing::AgeSealer, store::MemoryKeyStore};
+use crate::keys::{aws_lc::AwsLcKeyFactory, sealing::AgeSealer, store::MemoryKeyStore};
 
 fn keys() -> (Arc<MemoryKeyStore>, ServerKeys) {
     let store = Arc::new(MemoryKeyStore::default());
-    (store.clone(), ServerKeys::new(store, Arc::new(AwsLcKeyMaker), Arc::new(AgeSealer)))
+    (store.clone(), ServerKeys::new(store, Arc::new(AwsLcKeyFactory), Arc::new(AgeSealer)))
 }
 
 fn certificate(key: &SecretKey) -> String {
@@ -16,7 +16,7 @@ fn certificate(key: &SecretKey) -> String {
 }
 
 fn id(key: &SecretKey) -> KeyId {
-    AwsLcKeyMaker.signer(key).unwrap().public_key().id
+    AwsLcKeyFactory.signer(key).unwrap().public_key().id
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn a_renewal_that_crashed_between_certificate_and_key_is_finished_at_the_next_lo
 fn a_certificate_for_another_key_is_refused_and_changes_nothing() {
     let (store, keys) = keys();
     keys.pending_server_key(KeyKind::EcP256).unwrap();
-    let other = AwsLcKeyMaker.make(KeyKind::EcP256).unwrap();
+    let other = AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap();
     let refused = keys.activate_server(&certificate(&other));
     assert!(matches!(refused, Err(ServerKeysError::NoKeyForCertificate)));
     assert_eq!(store.list().unwrap(), [KeySlot::ServerPending]);
@@ -64,7 +64,7 @@ fn an_issuer_key_is_active_once_its_certificate_is_there_and_goes_when_it_is_ret
     assert!(text.ends_with("but the pending key is none"), "{text}");
 
     let pending = id(&keys.new_issuer_key(KeyKind::Ed25519).unwrap());
-    assert!(matches!(keys.activate_issuer(unknown), Err(ServerKeysError::OtherIssuer { .. })));
+    assert!(matches!(keys.activate_issuer(unknown), Err(ServerKeysError::IssuerKeyMismatch { .. })));
     keys.activate_issuer(pending).unwrap();
     keys.activate_issuer(pending).expect("repeating the step is success");
     assert_eq!(keys.issuers().unwrap(), [pending]);

@@ -8,7 +8,7 @@ use carrack_authority::key::KeyKind;
 use sha2::{Digest as _, Sha256};
 
 use super::*;
-use crate::keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker};
+use crate::keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory};
 
 fn verification(kind: KeyKind) -> &'static dyn VerificationAlgorithm {
     match kind {
@@ -27,8 +27,8 @@ fn pem(label: &str, der: &[u8]) -> String {
 #[test]
 fn each_kind_signs_what_its_public_key_verifies() {
     for kind in KeyKind::ALL {
-        let key = AwsLcKeyMaker.make(kind).unwrap();
-        let signer = AwsLcKeyMaker.signer(&key).unwrap();
+        let key = AwsLcKeyFactory.generate(kind).unwrap();
+        let signer = AwsLcKeyFactory.signer(&key).unwrap();
         let signed = signer.sign(b"to be signed").unwrap();
 
         let public = signer.public_key();
@@ -46,11 +46,11 @@ fn each_kind_signs_what_its_public_key_verifies() {
 #[test]
 fn a_key_survives_its_own_pem() {
     for kind in KeyKind::ALL {
-        let key = AwsLcKeyMaker.make(kind).unwrap();
+        let key = AwsLcKeyFactory.generate(kind).unwrap();
         let pem = key.to_pem();
         assert!(pem.ends_with("-----END PRIVATE KEY-----\n"));
         assert!(pem.lines().all(|line| line.len() <= 64));
-        let again = AwsLcKeyMaker.import(&pem).unwrap();
+        let again = AwsLcKeyFactory.import(&pem).unwrap();
         assert_eq!(again.kind(), kind);
         assert_eq!(again.expose_pkcs8(), key.expose_pkcs8());
     }
@@ -58,19 +58,19 @@ fn a_key_survives_its_own_pem() {
 
 #[test]
 fn the_older_pem_forms_are_imported() {
-    let id = |key: &SecretKey| AwsLcKeyMaker.signer(key).unwrap().public_key().id;
+    let id = |key: &SecretKey| AwsLcKeyFactory.signer(key).unwrap().public_key().id;
     for (kind, algorithm) in [
         (KeyKind::EcP256, &signature::ECDSA_P256_SHA256_ASN1_SIGNING),
         (KeyKind::EcP384, &signature::ECDSA_P384_SHA384_ASN1_SIGNING),
     ] {
-        let key = AwsLcKeyMaker.make(kind).unwrap();
+        let key = AwsLcKeyFactory.generate(kind).unwrap();
         let pair = EcdsaKeyPair::from_pkcs8(algorithm, key.expose_pkcs8()).unwrap();
         let sec1 = AsDer::<EcPrivateKeyRfc5915Der<'_>>::as_der(&pair.private_key()).unwrap();
-        assert_eq!(id(&AwsLcKeyMaker.import(&pem("EC PRIVATE KEY", sec1.as_ref())).unwrap()), id(&key));
+        assert_eq!(id(&AwsLcKeyFactory.import(&pem("EC PRIVATE KEY", sec1.as_ref())).unwrap()), id(&key));
     }
-    let key = AwsLcKeyMaker.make(KeyKind::Rsa2048).unwrap();
+    let key = AwsLcKeyFactory.generate(KeyKind::Rsa2048).unwrap();
     let pkcs1 = &key.expose_pkcs8()[RSA_2048_PKCS8_HEAD_BYTES..];
-    assert_eq!(id(&AwsLcKeyMaker.import(&pem("RSA PRIVATE KEY", pkcs1)).unwrap()), id(&key));
+    assert_eq!(id(&AwsLcKeyFactory.import(&pem("RSA PRIVATE KEY", pkcs1)).unwrap()), id(&key));
 }
 
 /// Version, algorithm and the head of the octet string in which PKCS#8 wraps a PKCS#1 key.
@@ -78,13 +78,13 @@ const RSA_2048_PKCS8_HEAD_BYTES: usize = 26;
 
 #[test]
 fn what_is_no_accepted_key_is_refused_with_a_reason() {
-    assert_eq!(AwsLcKeyMaker.import("nothing").unwrap_err(), KeyError::NoPem);
+    assert_eq!(AwsLcKeyFactory.import("nothing").unwrap_err(), KeyError::NoPem);
     let p521 = EcdsaKeyPair::generate(&signature::ECDSA_P521_SHA512_ASN1_SIGNING).unwrap().to_pkcs8v1().unwrap();
-    assert_eq!(AwsLcKeyMaker.import(&pem("PRIVATE KEY", p521.as_ref())).unwrap_err(), KeyError::NotAccepted);
-    assert_eq!(AwsLcKeyMaker.import(&pem("EC PRIVATE KEY", &[0x30, 0x00])).unwrap_err(), KeyError::NotAccepted);
-    assert_eq!(AwsLcKeyMaker.import(RSA_1024).unwrap_err(), KeyError::NotAccepted);
+    assert_eq!(AwsLcKeyFactory.import(&pem("PRIVATE KEY", p521.as_ref())).unwrap_err(), KeyError::Unsupported);
+    assert_eq!(AwsLcKeyFactory.import(&pem("EC PRIVATE KEY", &[0x30, 0x00])).unwrap_err(), KeyError::Unsupported);
+    assert_eq!(AwsLcKeyFactory.import(RSA_1024).unwrap_err(), KeyError::Unsupported);
     let large = " ".repeat(70_000);
-    assert!(matches!(AwsLcKeyMaker.import(&large), Err(KeyError::TooLarge { bytes: 70_000, .. })));
+    assert!(matches!(AwsLcKeyFactory.import(&large), Err(KeyError::TooLarge { bytes: 70_000, .. })));
 }
 
 /// Too short to be accepted; made for this test alone.
@@ -107,7 +107,7 @@ HqkuXxYK1R69BP0=
 
 #[test]
 fn keys_and_signers_print_no_key_bytes() {
-    let key = AwsLcKeyMaker.make(KeyKind::EcP256).unwrap();
+    let key = AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap();
     let signer = SoftwareSigner::new(&key).unwrap();
     assert_eq!(format!("{key:?}"), "SecretKey(ec-p256, ...)");
     assert_eq!(format!("{signer:?}"), format!("SoftwareSigner(ec-p256 {}, ...)", signer.public_key().id));

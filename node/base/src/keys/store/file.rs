@@ -15,9 +15,9 @@ use super::{KEY_FILE_BYTES_MAX, KeySlot, KeyStore, KeyStoreError};
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 /// The permission bits of group and others.
-const OTHERS: u32 = 0o077;
+const GROUP_AND_OTHER_BITS: u32 = 0o077;
 /// Suffix of the temporary file that is written before the rename.
-const NEW_SUFFIX: &str = ".new";
+const TEMP_SUFFIX: &str = ".new";
 
 /// A key store backed by a local directory.
 #[derive(Debug)]
@@ -31,15 +31,15 @@ impl FileKeyStore {
         let made = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory);
         made.map_err(|source| io_error("create", directory, source))?;
         let facts = fs::metadata(directory).map_err(|source| io_error("stat", directory, source))?;
-        refuse_exposed(directory, &facts.permissions(), DIRECTORY_MODE)?;
+        require_owner_only(directory, &facts.permissions(), DIRECTORY_MODE)?;
         let store = Self { directory: directory.into() };
-        store.remove_half_written()?;
+        store.remove_temp_files()?;
         Ok(store)
     }
 
-    fn remove_half_written(&self) -> Result<(), KeyStoreError> {
+    fn remove_temp_files(&self) -> Result<(), KeyStoreError> {
         for name in self.names()? {
-            let is_ours = name.strip_suffix(NEW_SUFFIX).is_some_and(|slot| slot.parse::<KeySlot>().is_ok());
+            let is_ours = name.strip_suffix(TEMP_SUFFIX).is_some_and(|slot| slot.parse::<KeySlot>().is_ok());
             if is_ours {
                 let path = self.directory.join(name);
                 fs::remove_file(&path).map_err(|source| io_error("remove", &path, source))?;
@@ -74,7 +74,7 @@ impl KeyStore for FileKeyStore {
         };
         let facts = file.metadata().map_err(|source| io_error("stat", &path, source))?;
         if !matches!(slot, KeySlot::ServerCertificate | KeySlot::AgentCertificate) {
-            refuse_exposed(&path, &facts.permissions(), FILE_MODE)?;
+            require_owner_only(&path, &facts.permissions(), FILE_MODE)?;
         }
         // Reserve the full capacity up front, so that no reallocation leaves a copy of the key in freed memory.
         let mut bytes = Zeroizing::new(Vec::with_capacity(KEY_FILE_BYTES_MAX + 1));
@@ -88,7 +88,7 @@ impl KeyStore for FileKeyStore {
 
     fn write(&self, slot: KeySlot, bytes: &[u8]) -> Result<(), KeyStoreError> {
         let path = self.path(slot);
-        let new = self.directory.join(format!("{slot}{NEW_SUFFIX}"));
+        let new = self.directory.join(format!("{slot}{TEMP_SUFFIX}"));
         write_synced(&new, bytes).map_err(|source| io_error("write", &new, source))?;
         fs::rename(&new, &path).map_err(|source| io_error("rename a temporary file to", &path, source))?;
         self.sync_directory()
@@ -126,9 +126,13 @@ fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-fn refuse_exposed(path: &Path, permissions: &Permissions, wanted: u32) -> Result<(), KeyStoreError> {
+fn require_owner_only(path: &Path, permissions: &Permissions, wanted: u32) -> Result<(), KeyStoreError> {
     let mode = permissions.mode() & 0o7777;
-    if mode & OTHERS == 0 { Ok(()) } else { Err(KeyStoreError::Exposed { path: path.into(), mode, wanted }) }
+    if mode & GROUP_AND_OTHER_BITS == 0 {
+        Ok(())
+    } else {
+        Err(KeyStoreError::Exposed { path: path.into(), mode, wanted })
+    }
 }
 
 fn io_error(what: &'static str, path: &Path, source: io::Error) -> KeyStoreError {

@@ -21,8 +21,8 @@ impl Place {
         self.0.path().join("tls")
     }
 
-    fn open(&self) -> Result<KeptDirectory, FilesError> {
-        KeptDirectory::open(&self.path(), &Access::default())
+    fn open(&self) -> Result<ManagedDirectory, FilesError> {
+        ManagedDirectory::open(&self.path(), &FileAccess::default())
     }
 
     fn read(&self, name: &str) -> String {
@@ -43,12 +43,12 @@ impl Place {
 fn files_change_together_and_are_for_their_owner() {
     let place = Place::new();
     let kept = place.open().expect("it is free");
-    kept.put(&files("1")).expect("they are written");
+    kept.replace_files(&files("1")).expect("they are written");
     let former = fs::canonicalize(place.path().join("web.key")).expect("it is there");
-    kept.put(&files("2")).expect("they are written");
+    kept.replace_files(&files("2")).expect("they are written");
     assert_eq!(place.read("web.key") + &place.read("web.pem"), "web.key 2web.pem 2");
     assert_eq!(fs::read(&former).expect("who reads the former ones goes on"), b"web.key 1");
-    kept.forget_former().expect("they are removed");
+    kept.remove_old_generations().expect("they are removed");
     assert!(!former.exists());
     assert_eq!(place.entries(), ["..2", "..data", "web.key", "web.pem"]);
     let mode = |name: &str| fs::metadata(place.path().join(name)).expect("it is there").permissions().mode() & 0o777;
@@ -58,14 +58,14 @@ fn files_change_together_and_are_for_their_owner() {
 #[test]
 fn a_process_that_was_ended_in_between_leaves_a_key_with_its_leaf() {
     let place = Place::new();
-    place.open().and_then(|kept| kept.put(&files("1"))).expect("they are written");
+    place.open().and_then(|kept| kept.replace_files(&files("1"))).expect("they are written");
     // What one leaves that ends after it wrote the key, and before the link.
     fs::create_dir(place.path().join("..2")).expect("a directory can be made");
     fs::write(place.path().join("..2/web.key"), "half").expect("it is written");
-    symlink("..2", place.path().join(NEW)).expect("a link can be made");
+    symlink("..2", place.path().join(TEMP_LINK)).expect("a link can be made");
     assert_eq!(place.read("web.key") + &place.read("web.pem"), "web.key 1web.pem 1");
     let kept = place.open().expect("it is free again");
-    kept.put(&files("3")).and_then(|()| kept.forget_former()).expect("they are written");
+    kept.replace_files(&files("3")).and_then(|()| kept.remove_old_generations()).expect("they are written");
     assert_eq!(place.read("web.key") + &place.read("web.pem"), "web.key 3web.pem 3");
     assert_eq!(place.entries(), ["..2", "..data", "web.key", "web.pem"]);
 }
@@ -78,10 +78,10 @@ fn plain_files_are_taken_over() {
         fs::write(place.path().join(name), &*contents).expect("it is written");
     }
     let kept = place.open().expect("it is free");
-    kept.take_over_plain_files(&["web.pem", "web.key"]).expect("they are taken over");
+    kept.adopt_regular_files(&["web.pem", "web.key"]).expect("they are taken over");
     kept.link("web.pem", Path::new("..data/web.pem")).expect("a link takes its place");
     assert_eq!(place.read("web.key") + &place.read("web.pem"), "web.key plainweb.pem plain", "half of the way");
-    kept.put(&files("1")).and_then(|()| kept.forget_former()).expect("they are written");
+    kept.replace_files(&files("1")).and_then(|()| kept.remove_old_generations()).expect("they are written");
     assert_eq!(place.read("web.key") + &place.read("web.pem"), "web.key 1web.pem 1");
     assert!(fs::symlink_metadata(place.path().join("web.key")).expect("it is there").is_symlink());
 }
@@ -91,9 +91,9 @@ fn a_directory_is_of_one_process_and_one_service() {
     let place = Place::new();
     let kept = place.open().expect("it is free");
     assert!(matches!(place.open(), Err(FilesError::InUse(path)) if path == place.path()));
-    kept.put(&files("1")).expect("they are written");
-    let other = kept.put(&[("api.key".to_owned(), Zeroizing::default())]);
-    assert!(matches!(other, Err(FilesError::OfAnother { key, .. }) if key == "web.key"));
+    kept.replace_files(&files("1")).expect("they are written");
+    let other = kept.replace_files(&[("api.key".to_owned(), Zeroizing::default())]);
+    assert!(matches!(other, Err(FilesError::OtherService { key, .. }) if key == "web.key"));
     assert_eq!(place.read("web.key"), "web.key 1");
 }
 
@@ -102,19 +102,19 @@ fn a_file_that_is_wanted_no_more_goes() {
     let place = Place::new();
     let kept = place.open().expect("it is free");
     let with_more = [files("1"), vec![("web.p12".to_owned(), Zeroizing::default())]].concat();
-    kept.put(&with_more).expect("they are written");
-    kept.put(&files("2")).and_then(|()| kept.forget_former()).expect("they are written");
+    kept.replace_files(&with_more).expect("they are written");
+    kept.replace_files(&files("2")).and_then(|()| kept.remove_old_generations()).expect("they are written");
     assert_eq!(place.entries(), ["..2", "..data", "web.key", "web.pem"]);
 }
 
 #[test]
 fn who_writes_once_is_refused_while_the_files_are_kept_and_keeps_nobody_out_before() {
     let place = Place::new();
-    assert!(matches!(unkept(&place.path()), Ok(None)), "there is none yet");
+    assert!(matches!(lock_if_unmanaged(&place.path()), Ok(None)), "there is none yet");
     let kept = place.open().expect("it is taken");
-    assert!(matches!(unkept(&place.path()), Err(FilesError::InUse(_))));
+    assert!(matches!(lock_if_unmanaged(&place.path()), Err(FilesError::InUse(_))));
     drop(kept);
-    let (one, other) = (unkept(&place.path()), unkept(&place.path()));
+    let (one, other) = (lock_if_unmanaged(&place.path()), lock_if_unmanaged(&place.path()));
     assert!(matches!((&one, &other), (Ok(Some(_)), Ok(Some(_)))), "two who write once");
     drop((one, other));
     assert!(place.open().is_ok());

@@ -2,7 +2,7 @@
 
 use prometheus_client::metrics::gauge::Gauge;
 
-use super::{Metrics, register::Register};
+use super::{Metrics, register::MetricRegistry};
 
 /// The current alerts of one server.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +26,7 @@ pub(super) struct AlertMetrics {
 }
 
 impl AlertMetrics {
-    pub(super) fn register(&self, registry: &mut Register) {
+    pub(super) fn register(&self, registry: &mut MetricRegistry) {
         let help = "Compromised or tainted roots that are still in the trust bundle, including the active root";
         registry.register("compromised_roots", help, self.compromised_roots.clone());
         let help = "1 while certificates are issued under a compromised or tainted root";
@@ -40,7 +40,7 @@ impl AlertMetrics {
 
 impl Metrics {
     /// Updates the alert gauges.
-    pub fn show_alerts(&self, reading: &AlertReading) {
+    pub fn set_alerts(&self, reading: &AlertReading) {
         let count = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
         self.alerts.compromised_roots.set(count(reading.compromised_roots));
         self.alerts.active_root_compromised.set(i64::from(reading.is_active_root_compromised));

@@ -4,15 +4,15 @@
 use prometheus_client::registry::{Metric, Registry};
 
 /// A Prometheus registry that adds the prefix `carrack` to each metric name.
-pub(super) struct Register {
+pub(super) struct MetricRegistry {
     registry: Registry,
     #[cfg(test)]
-    described: Vec<Described>,
+    described: Vec<MetricDescription>,
 }
 
 /// The description of a metric in the manual.
 #[cfg(test)]
-pub(super) struct Described {
+pub(super) struct MetricDescription {
     /// The metric name, without a type suffix such as `_total`.
     pub(super) name: String,
     /// `counter`, `gauge`, `histogram` or `info`.
@@ -20,7 +20,7 @@ pub(super) struct Described {
     pub(super) help: String,
 }
 
-impl Default for Register {
+impl Default for MetricRegistry {
     fn default() -> Self {
         Self {
             registry: Registry::with_prefix("carrack"),
@@ -30,10 +30,10 @@ impl Default for Register {
     }
 }
 
-impl Register {
+impl MetricRegistry {
     pub(super) fn register(&mut self, name: &str, help: &str, metric: impl Metric) {
         #[cfg(test)]
-        self.described.push(Described {
+        self.described.push(MetricDescription {
             name: format!("carrack_{name}"),
             kind: metric.metric_type().as_str().into(),
             help: help.into(),
@@ -46,7 +46,7 @@ impl Register {
     }
 
     #[cfg(test)]
-    pub(super) fn described(&self) -> &[Described] {
+    pub(super) fn described(&self) -> &[MetricDescription] {
         &self.described
     }
 }

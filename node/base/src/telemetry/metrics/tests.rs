@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use carrack_authority::{
-    intention::{ClientId, Ground},
+    intention::{ClientId, DecisionBasis},
     spiffe::Name,
 };
 
@@ -30,9 +30,9 @@ fn what_is_counted_is_shown_in_the_open_metrics_format() {
     metrics.observe_sign(Duration::from_micros(80));
     metrics.connections(Port::Raft).inc();
     metrics.count_refused_handshake(Port::Raft, "not_a_server");
-    metrics.show_queue(Queue::Signing, 12);
-    metrics.show_halt(true);
-    metrics.show_silent_datacenters([("dc2".to_owned(), Duration::from_secs(95))].into_iter());
+    metrics.set_queue_depth(Queue::Signing, 12);
+    metrics.set_halted(true);
+    metrics.set_datacenter_report_ages([("dc2".to_owned(), Duration::from_secs(95))].into_iter());
     let text = text(&metrics, 0);
     assert_line(&text, r#"carrack_issuances_total{outcome="recorded"} 1"#);
     assert_line(&text, r#"carrack_issuances_total{outcome="rejected"} 1"#);
@@ -59,10 +59,10 @@ fn the_place_in_the_log_replaces_the_former_one() {
         snapshot_index: 0,
         lags: vec![(NodeId(2), 4)],
     };
-    metrics.show_raft(&reading);
+    metrics.set_raft_status(&reading);
     assert_line(&text(&metrics, 0), r#"carrack_raft_replication_lag_entries{node="2"} 4"#);
     reading = RaftReading { role: RaftRole::Follower, lags: Vec::new(), ..reading };
-    metrics.show_raft(&reading);
+    metrics.set_raft_status(&reading);
     let text = text(&metrics, 0);
     assert_line(&text, r#"carrack_raft_role{role="leader"} 0"#);
     assert_line(&text, r#"carrack_raft_role{role="follower"} 1"#);
@@ -100,7 +100,7 @@ fn two_servers_in_one_process_count_apart() {
 /// Gives a value to each metric that has none before something happens, because only then its labels are known.
 fn fill(metrics: &Metrics) {
     metrics.count_rejection("halted");
-    metrics.show_raft(&RaftReading {
+    metrics.set_raft_status(&RaftReading {
         role: RaftRole::Leader,
         term: 0,
         last_log_index: 0,
@@ -111,11 +111,11 @@ fn fill(metrics: &Metrics) {
     });
     let stream = Some(StreamReading { is_open: true, lag: 0 });
     let table = TableReading { name: "tokens", revision: 0, silent_seconds: 0, stream };
-    metrics.show_federation(&FederationReading { tables: vec![table], unsigned_issuers: 0 });
+    metrics.set_federation_status(&FederationReading { tables: vec![table], unsigned_issuers: 0 });
     metrics.count_refused_connection(Port::Raft, "too_many");
     metrics.count_refused_handshake(Port::Raft, "not_a_server");
-    metrics.show_queue(Queue::Signing, 0);
-    metrics.show_silent_datacenters([("dc2".to_owned(), Duration::ZERO)].into_iter());
+    metrics.set_queue_depth(Queue::Signing, 0);
+    metrics.set_datacenter_report_ages([("dc2".to_owned(), Duration::ZERO)].into_iter());
     metrics.watch_certificates(vec![WatchedCertificate {
         kind: CertificateKind::Root,
         id: "ab:cd".into(),
@@ -123,11 +123,11 @@ fn fill(metrics: &Metrics) {
         not_before: Timestamp::EPOCH,
         not_after: Timestamp::EPOCH,
     }]);
-    metrics.count_decision(true, Ground::TrustDomain);
+    metrics.count_decision(true, DecisionBasis::TrustDomain);
     let client = ClientId::Local("spiffe://td/ns/default/dc/dc1/svc/api".parse().unwrap());
     metrics.count_flow(&client, &Name::parse("service", "web").unwrap(), true);
     metrics.connections(Port::Http).set(0);
-    metrics.show_agent(&AgentReading {
+    metrics.set_agent_status(&AgentReading {
         server: 0,
         heard_at: None,
         followed: [TopicKind::Token, TopicKind::Destination, TopicKind::Revoked].map(|kind| (kind, 0)),
@@ -145,7 +145,7 @@ fn labels(text: &str, name: &str) -> String {
 
 #[test]
 fn the_page_on_metrics_has_every_metric() {
-    let (server, agent) = (Metrics::new(), Metrics::of_agent());
+    let (server, agent) = (Metrics::new(), Metrics::for_agent());
     [&server, &agent].into_iter().for_each(fill);
     let table = |metrics: &Metrics, other: &Metrics, is_of_other: bool| {
         let text = text(metrics, 0);

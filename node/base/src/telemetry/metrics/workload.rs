@@ -6,7 +6,7 @@ use std::{
 };
 
 use carrack_authority::{
-    intention::{ClientId, Ground},
+    intention::{ClientId, DecisionBasis},
     spiffe::Name,
     time::Timestamp,
 };
@@ -15,10 +15,10 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family, gauge::Gauge},
 };
 
-use super::{register::Register, signed};
+use super::{register::MetricRegistry, signed};
 use crate::telemetry::labels::{
-    EvictionReason, LeafRequest, OfDecision, OfEviction, OfFlow, OfLeafRequest, OfRenewal, OfTopicKind, RenewalOutcome,
-    TopicKind, Verdict,
+    DecisionLabels, EvictionLabels, EvictionReason, FlowLabels, LeafRequest, LeafRequestLabels, RenewalLabels,
+    RenewalOutcome, TopicKind, TopicKindLabels, Verdict,
 };
 
 /// The leaf cache and authorization metrics that both agents and servers export.
@@ -26,37 +26,42 @@ use crate::telemetry::labels::{
 pub(super) struct HostMetrics {
     cached: Gauge,
     next_renewal: Gauge,
-    requests: Family<OfLeafRequest, Counter>,
+    requests: Family<LeafRequestLabels, Counter>,
     made: Counter,
-    renewals: Family<OfRenewal, Counter>,
-    evictions: Family<OfEviction, Counter>,
-    decisions: Family<OfDecision, Counter>,
+    renewals: Family<RenewalLabels, Counter>,
+    evictions: Family<EvictionLabels, Counter>,
+    decisions: Family<DecisionLabels, Counter>,
 }
 
 impl HostMetrics {
-    pub(super) fn register(&self, registry: &mut Register) {
+    pub(super) fn register(&self, registry: &mut MetricRegistry) {
         registry.register("leaves_cached", "Leaf certificates cached for local clients", self.cached.clone());
-        let help = "Time of the next renewal of a cached certificate, as a Unix timestamp in seconds; 0 if the cache is empty";
+        let help =
+            "Time of the next renewal of a cached certificate, as a Unix timestamp in seconds; 0 if the cache is empty";
         registry.register("leaf_next_renewal_timestamp_seconds", help, self.next_renewal.clone());
         let help = "Certificate requests from local clients, by cache hit or miss";
         registry.register("leaf_requests", help, self.requests.clone());
         registry.register("leaves_made", "Leaf certificates issued and added to the cache", self.made.clone());
         registry.register("leaf_renewals", "Renewals of cached certificates, by outcome", self.renewals.clone());
-        registry.register("leaf_evictions", "Certificates evicted from the leaf cache, by reason", self.evictions.clone());
+        registry.register(
+            "leaf_evictions",
+            "Certificates evicted from the leaf cache, by reason",
+            self.evictions.clone(),
+        );
         let help = "Authorization decisions for connections, by verdict and basis";
         registry.register("authorize_decisions", help, self.decisions.clone());
-        self.show_zeros();
+        self.init_zero_series();
     }
 
-    fn show_zeros(&self) {
+    fn init_zero_series(&self) {
         for result in LeafRequest::ALL {
-            drop(self.requests.get_or_create(&OfLeafRequest { result: *result }));
+            drop(self.requests.get_or_create(&LeafRequestLabels { result: *result }));
         }
         for outcome in RenewalOutcome::ALL {
-            drop(self.renewals.get_or_create(&OfRenewal { outcome: *outcome }));
+            drop(self.renewals.get_or_create(&RenewalLabels { outcome: *outcome }));
         }
         for reason in EvictionReason::ALL {
-            drop(self.evictions.get_or_create(&OfEviction { reason: *reason }));
+            drop(self.evictions.get_or_create(&EvictionLabels { reason: *reason }));
         }
     }
 }
@@ -80,19 +85,23 @@ pub(super) struct AgentMetrics {
     issuance_failures: Family<FailureLabels, Counter>,
     server_connection_failures: Family<FailureLabels, Counter>,
     socket_connections_refused: Counter,
-    followed: Family<OfTopicKind, Gauge>,
-    flows: Family<OfFlow, Counter>,
+    followed: Family<TopicKindLabels, Gauge>,
+    flows: Family<FlowLabels, Counter>,
     /// The client and service pairs that have their own time series.
     known_flows: Mutex<BTreeSet<(String, String)>>,
 }
 
 impl AgentMetrics {
-    pub(super) fn register(&self, registry: &mut Register) {
+    pub(super) fn register(&self, registry: &mut MetricRegistry) {
         let help = "1-based position in the server list of the server that this agent streams updates from; 0 if there is none";
         registry.register("agent_stream_server", help, self.server.clone());
         let help = "Time of the last message from a server, as a Unix timestamp in seconds; 0 if there has been none";
         registry.register("agent_server_heard_timestamp_seconds", help, self.heard.clone());
-        registry.register("agent_streams_opened", "Update streams that servers have opened for this agent", self.streams_opened.clone());
+        registry.register(
+            "agent_streams_opened",
+            "Update streams that servers have opened for this agent",
+            self.streams_opened.clone(),
+        );
         let help = "Failovers from a server that could not sign certificates to one that could";
         registry.register("agent_failovers", help, self.failovers.clone());
         let help = "Certificates for workloads that the agent failed to obtain or renew, by reason";
@@ -104,7 +113,11 @@ impl AgentMetrics {
         drop(self.server_connection_failures.get_or_create(&FailureLabels { reason: "unreachable" }));
         let help = "Connections that the agent's socket refused because of a connection limit";
         registry.register("agent_socket_connections_refused", help, self.socket_connections_refused.clone());
-        registry.register("agent_topics_followed", "Topics that this agent subscribes to in addition to the trust bundle, by kind", self.followed.clone());
+        registry.register(
+            "agent_topics_followed",
+            "Topics that this agent subscribes to in addition to the trust bundle, by kind",
+            self.followed.clone(),
+        );
         let help = "Connections and requests that this agent has allowed or denied, by client and service";
         registry.register("agent_flows", help, self.flows.clone());
     }
@@ -112,15 +125,19 @@ impl AgentMetrics {
 
 /// The metrics that a server exports about its connected agents.
 #[derive(Default)]
-pub(super) struct AgentsMetrics {
+pub(super) struct AgentStreamMetrics {
     streams: Gauge,
     topics: Gauge,
 }
 
-impl AgentsMetrics {
-    pub(super) fn register(&self, registry: &mut Register) {
+impl AgentStreamMetrics {
+    pub(super) fn register(&self, registry: &mut MetricRegistry) {
         registry.register("agent_streams", "Open update streams from this server to agents", self.streams.clone());
-        registry.register("agent_topics", "Topics that agents subscribe to on this server in addition to the trust bundle", self.topics.clone());
+        registry.register(
+            "agent_topics",
+            "Topics that agents subscribe to on this server in addition to the trust bundle",
+            self.topics.clone(),
+        );
     }
 }
 
@@ -138,28 +155,28 @@ pub struct AgentReading {
 impl super::Metrics {
     /// Counts a leaf cache hit or miss.
     pub fn count_leaf_request(&self, result: LeafRequest) {
-        self.host.requests.get_or_create(&OfLeafRequest { result }).inc();
+        self.host.requests.get_or_create(&LeafRequestLabels { result }).inc();
     }
 
     /// Counts a certificate that was issued and added to the leaf cache.
-    pub fn count_leaf_made(&self) {
+    pub fn count_leaf_cached(&self) {
         self.host.made.inc();
     }
 
     /// Counts a renewal of a cached certificate.
     pub fn count_renewal(&self, outcome: RenewalOutcome) {
-        self.host.renewals.get_or_create(&OfRenewal { outcome }).inc();
+        self.host.renewals.get_or_create(&RenewalLabels { outcome }).inc();
     }
 
     /// Counts an eviction from the leaf cache.
     pub fn count_eviction(&self, reason: EvictionReason) {
-        self.host.evictions.get_or_create(&OfEviction { reason }).inc();
+        self.host.evictions.get_or_create(&EvictionLabels { reason }).inc();
     }
 
     /// Counts an authorization decision for a connection.
-    pub fn count_decision(&self, is_allowed: bool, ground: Ground) {
+    pub fn count_decision(&self, is_allowed: bool, ground: DecisionBasis) {
         let verdict = if is_allowed { Verdict::Allowed } else { Verdict::Denied };
-        self.host.decisions.get_or_create(&OfDecision { verdict, ground: ground.as_str() }).inc();
+        self.host.decisions.get_or_create(&DecisionLabels { verdict, ground: ground.as_str() }).inc();
     }
 
     /// Counts an agent's authorization decision by client and service. Pairs beyond [`FLOWS_MAX`] share the time series
@@ -172,11 +189,11 @@ impl super::Metrics {
         };
         let (source, destination) = if is_known { pair } else { ("other".into(), "other".into()) };
         let verdict = if is_allowed { Verdict::Allowed } else { Verdict::Denied };
-        self.agent.flows.get_or_create(&OfFlow { source, destination, verdict }).inc();
+        self.agent.flows.get_or_create(&FlowLabels { source, destination, verdict }).inc();
     }
 
     /// Sets the size of the leaf cache and the time of its next renewal.
-    pub fn show_leaves(&self, cached: usize, next_renewal: Option<Timestamp>) {
+    pub fn set_leaf_cache_status(&self, cached: usize, next_renewal: Option<Timestamp>) {
         self.host.cached.set(count(cached));
         self.host.next_renewal.set(next_renewal.map_or(0, |at| signed(at.seconds())));
     }
@@ -207,16 +224,16 @@ impl super::Metrics {
     }
 
     /// Updates the gauges for this agent's update stream.
-    pub fn show_agent(&self, reading: &AgentReading) {
+    pub fn set_agent_status(&self, reading: &AgentReading) {
         self.agent.server.set(count(reading.server));
         self.agent.heard.set(reading.heard_at.map_or(0, |at| signed(at.seconds())));
         for (kind, followed) in reading.followed {
-            self.agent.followed.get_or_create(&OfTopicKind { kind }).set(count(followed));
+            self.agent.followed.get_or_create(&TopicKindLabels { kind }).set(count(followed));
         }
     }
 
     /// Sets the number of agent streams on this server and the number of topics that they subscribe to.
-    pub fn show_agents(&self, streams: usize, topics: usize) {
+    pub fn set_agent_streams(&self, streams: usize, topics: usize) {
         self.agents.streams.set(count(streams));
         self.agents.topics.set(count(topics));
     }

@@ -45,13 +45,13 @@ impl Node {
         Self { identity, trust, metrics: Arc::new(Metrics::new()), clock: clock.clone() }
     }
 
-    fn acceptor(&self, limits: Limits) -> Acceptor {
+    fn acceptor(&self, limits: ConnectionLimits) -> Acceptor {
         let (identity, trust) = (self.identity.clone(), self.trust.clone());
         Acceptor::members(identity, trust, self.clock.tls(), limits, self.metrics.clone(), None)
     }
 
     async fn listen(&self) -> (String, Accepted) {
-        serve(self.acceptor(Limits::RAFT)).await
+        serve(self.acceptor(ConnectionLimits::RAFT)).await
     }
 
     fn dialer(&self) -> ServerDialer {
@@ -91,7 +91,7 @@ async fn a_tap_sees_what_its_own_side_says() {
     let (ca, clock) = (ServerCa::new(1, "dc1"), TestClock::new());
     let (one, two) = (Node::new(&ca, &ca.server(1), &clock), Node::new(&ca, &ca.server(2), &clock));
     let said = Arc::new(Mutex::new(Vec::new()));
-    let taps: Taps = {
+    let taps: TapFactory = {
         let said = said.clone();
         Arc::new(move |port| {
             let said = said.clone();
@@ -148,7 +148,7 @@ async fn only_the_server_that_was_dialled_may_answer() {
     let (address, _accepted) = two.listen().await;
     let error = one.dialer().connect(NodeId(3), &address).await.map(drop).unwrap_err();
     let expected = PeerRefusal::OtherServer { found: NodeId(2), expected: NodeId(3) };
-    assert_eq!(PeerRefusal::inside(&error), Some(&expected));
+    assert_eq!(PeerRefusal::find_in(&error), Some(&expected));
     assert_eq!(one.refused("other_server"), 1);
 }
 
@@ -162,7 +162,7 @@ async fn certificates_and_bundles_are_swapped_under_a_live_listener() {
     dialer.connect(NodeId(2), &address).await.unwrap();
     accepted.recv().await.unwrap().unwrap();
 
-    one.identity.show(&new.server(1)).unwrap();
+    one.identity.set_credential(&new.server(1)).unwrap();
     let mut refused = dialer.connect(NodeId(2), &address).await.unwrap();
     assert!(read_error(&mut refused).await.is_some());
     let both = TrustedServers { roots: vec![old.root.clone(), new.root.clone()], ..old.trusted(&[]) };
@@ -170,9 +170,9 @@ async fn certificates_and_bundles_are_swapped_under_a_live_listener() {
     dialer.connect(NodeId(2), &address).await.unwrap();
     accepted.recv().await.unwrap().unwrap();
 
-    two.identity.show(&new.server(2)).unwrap();
+    two.identity.set_credential(&new.server(2)).unwrap();
     let error = dialer.connect(NodeId(2), &address).await.map(drop).unwrap_err();
-    assert_eq!(PeerRefusal::inside(&error).map(PeerRefusal::code), Some("chain"));
+    assert_eq!(PeerRefusal::find_in(&error).map(PeerRefusal::code), Some("chain"));
     one.trust.replace(both).unwrap();
     dialer.connect(NodeId(2), &address).await.unwrap();
 }
@@ -190,7 +190,7 @@ async fn a_removed_server_loses_the_connections_that_it_has() {
 
     two.trust.replace(TrustedServers { removed: BTreeSet::from([NodeId(1)]), ..ca.trusted(&[]) }).unwrap();
     let error = read_error(&mut connection).await.unwrap();
-    assert_eq!(PeerRefusal::inside(&error), Some(&PeerRefusal::Removed { node: NodeId(1) }));
+    assert_eq!(PeerRefusal::find_in(&error), Some(&PeerRefusal::Removed { node: NodeId(1) }));
     assert_eq!(connection.write(b"x").await.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
 }
 
@@ -203,7 +203,7 @@ async fn a_connection_ends_with_the_certificate_of_its_peer() {
     let mut dialled = one.dialer().connect(NodeId(2), &address).await.unwrap();
     let mut connection = accepted.recv().await.unwrap().unwrap();
     for error in [read_error(&mut dialled).await, read_error(&mut connection).await] {
-        assert_eq!(error.as_ref().and_then(PeerRefusal::inside).map(PeerRefusal::code), Some("ended"));
+        assert_eq!(error.as_ref().and_then(PeerRefusal::find_in).map(PeerRefusal::code), Some("ended"));
     }
 }
 
@@ -215,7 +215,7 @@ async fn a_cluster_that_slept_past_its_certificates_meets_again_with_an_alarm() 
     let (address, mut accepted) = two.listen().await;
     clock.advance(SERVER_TTL + Duration::from_secs(3600));
     let error = one.dialer().connect(NodeId(2), &address).await.map(drop).unwrap_err();
-    assert_eq!(PeerRefusal::inside(&error).map(PeerRefusal::code), Some("expired"), "nothing is recorded yet");
+    assert_eq!(PeerRefusal::find_in(&error).map(PeerRefusal::code), Some("expired"), "nothing is recorded yet");
 
     let recorded = ca.trusted(&[(1, &credentials[0]), (2, &credentials[1])]);
     one.trust.replace(recorded.clone()).unwrap();
@@ -236,7 +236,8 @@ async fn a_cluster_that_slept_past_its_certificates_meets_again_with_an_alarm() 
 async fn clients_know_the_server_by_bundle_or_by_pin_and_show_nothing() {
     let (ca, clock) = (ServerCa::new(1, "dc1"), TestClock::new());
     let (identity, metrics) = (showing(&ca.server(2)), Arc::new(Metrics::new()));
-    let acceptor = Acceptor::public(Port::Grpc, identity, &clock.tls(), Alpn::Http2, Limits::RPC, metrics.clone());
+    let acceptor =
+        Acceptor::public(Port::Grpc, identity, &clock.tls(), Alpn::Http2, ConnectionLimits::RPC, metrics.clone());
     let (address, mut accepted) = serve(acceptor).await;
     let bundle = ServerRoots::from_pem(&carrack_authority::x509::pem::encode_certificates([&ca.root])).unwrap();
     for roots in [bundle, ServerRoots::Pinned(ca.root.digest())] {
@@ -255,7 +256,7 @@ async fn clients_know_the_server_by_bundle_or_by_pin_and_show_nothing() {
             .await
             .map(drop)
             .unwrap_err();
-        assert_eq!(PeerRefusal::inside(&error).map(PeerRefusal::code), Some(code));
+        assert_eq!(PeerRefusal::find_in(&error).map(PeerRefusal::code), Some(code));
     }
 }
 
@@ -268,11 +269,11 @@ async fn a_leaf_whose_digest_is_the_pin_is_no_root() {
     let chain_pem = carrack_authority::x509::pem::encode_certificates([&leaf, &leaf]);
     let identity = showing(&ServerCredential { key: credential.key, chain_pem });
     let metrics = Arc::new(Metrics::new());
-    let acceptor = Acceptor::public(Port::Grpc, identity, &clock.tls(), Alpn::Http2, Limits::RPC, metrics);
+    let acceptor = Acceptor::public(Port::Grpc, identity, &clock.tls(), Alpn::Http2, ConnectionLimits::RPC, metrics);
     let (address, _accepted) = serve(acceptor).await;
     let client = ClientDialer::new(Arc::new(Tcp), ServerRoots::Pinned(leaf.digest()), &clock.tls(), Alpn::Http2);
     let error = client.dial(&address).await.map(drop).unwrap_err();
-    assert_eq!(PeerRefusal::inside(&error), Some(&PeerRefusal::NotPinned));
+    assert_eq!(PeerRefusal::find_in(&error), Some(&PeerRefusal::NotPinned));
 }
 
 #[tokio::test]
@@ -280,8 +281,13 @@ async fn one_address_cannot_take_every_connection_and_silence_ends_a_handshake()
     let (ca, clock) = (ServerCa::new(1, "dc1"), TestClock::new());
     let two = Node::new(&ca, &ca.server(2), &clock);
     let handshake_timeout = Duration::from_secs(5);
-    let limits =
-        Limits { connections_per_address: 2, connections: 10, handshakes: 10, handshake_timeout, ..Limits::RPC };
+    let limits = ConnectionLimits {
+        connections_per_address: 2,
+        connections: 10,
+        handshakes: 10,
+        handshake_timeout,
+        ..ConnectionLimits::RPC
+    };
     let (address, mut accepted) = serve(two.acceptor(limits)).await;
     let mut silent = [TcpStream::connect(&address).await.unwrap(), TcpStream::connect(&address).await.unwrap()];
     let mut third = TcpStream::connect(&address).await.unwrap();
@@ -310,7 +316,7 @@ async fn slow_handshakes_do_not_keep_others_waiting() {
 #[tokio::test]
 async fn a_plain_port_hands_on_the_address_alone() {
     let metrics = Arc::new(Metrics::new());
-    let (address, mut accepted) = serve(Acceptor::plain(Port::Http, Limits::HTTP, metrics.clone())).await;
+    let (address, mut accepted) = serve(Acceptor::plain(Port::Http, ConnectionLimits::HTTP, metrics.clone())).await;
     let mut client = TcpStream::connect(&address).await.unwrap();
     client.write_all(b"GET").await.unwrap();
     let mut connection = accepted.recv().await.unwrap().unwrap();

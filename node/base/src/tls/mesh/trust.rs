@@ -46,7 +46,7 @@ impl MeshPeer {
         Ok(Self { id, not_after: facts.not_after, chain, serial: facts.serial, usage, generation })
     }
 
-    /// Returns the [`Trust::generation`] at the start of the handshake.
+    /// Returns the [`MeshTrust::generation`] at the start of the handshake.
     pub(super) const fn generation(&self) -> u64 {
         self.generation
     }
@@ -64,13 +64,13 @@ pub struct TrustUpdate {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Trust {
+pub(super) struct MeshTrust {
     own: Option<TrustDomain>,
     current: TrustUpdate,
     generation: u64,
 }
 
-impl Trust {
+impl MeshTrust {
     /// Returns a counter that increases whenever a certificate path may have become invalid. Revoking a leaf does not
     /// increase it, so a batch of revocations costs no signature verification.
     pub(super) const fn generation(&self) -> u64 {
@@ -95,8 +95,8 @@ impl Trust {
             self.generation += 1;
         }
         current.bundles = update.bundles;
-        remember(&mut current.revoked_serials, update.revoked_serials, REMEMBERED_SERIALS_MAX);
-        remember(&mut current.revoked_issuers, update.revoked_issuers, REMEMBERED_ISSUERS_MAX);
+        merge_revocations(&mut current.revoked_serials, update.revoked_serials, REMEMBERED_SERIALS_MAX);
+        merge_revocations(&mut current.revoked_issuers, update.revoked_issuers, REMEMBERED_ISSUERS_MAX);
     }
 
     /// Verifies a peer against the bundle of the peer's trust domain.
@@ -160,7 +160,7 @@ impl Trust {
 /// Merges the reported revocations into the known ones. A revocation is never undone, but an agent can report fewer
 /// after it restarts: it may be an older release, or be connected to a lagging server. Entries are therefore dropped
 /// only when `count_max` is exceeded, and then only those that the agent no longer reports.
-fn remember<T: Ord>(known: &mut BTreeSet<T>, mut reported: BTreeSet<T>, count_max: usize) {
+fn merge_revocations<T: Ord>(known: &mut BTreeSet<T>, mut reported: BTreeSet<T>, count_max: usize) {
     if known.union(&reported).count() > count_max {
         known.clear();
     }
@@ -174,10 +174,10 @@ mod tests {
     #[test]
     fn revocations_are_remembered_up_to_a_bound() {
         let mut known = BTreeSet::from([1, 2]);
-        remember(&mut known, BTreeSet::from([3]), 3);
-        remember(&mut known, BTreeSet::new(), 3);
+        merge_revocations(&mut known, BTreeSet::from([3]), 3);
+        merge_revocations(&mut known, BTreeSet::new(), 3);
         assert_eq!(known, BTreeSet::from([1, 2, 3]));
-        remember(&mut known, BTreeSet::from([3, 4]), 3);
+        merge_revocations(&mut known, BTreeSet::from([3, 4]), 3);
         assert_eq!(known, BTreeSet::from([3, 4]));
     }
 }

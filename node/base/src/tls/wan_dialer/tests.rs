@@ -9,7 +9,7 @@ use crate::{
     keys::server_keys::ServerCredential,
     network::Tcp,
     tls::{
-        acceptor::{Acceptor, Limits},
+        acceptor::{Acceptor, ConnectionLimits},
         client::{Alpn, ClientDialer, ServerRoots},
         peer::PeerRefusal,
         testing::{Accepted, SERVER_TTL, ServerCa, TestClock, read_error, serve, showing, wan_trust},
@@ -33,7 +33,7 @@ impl Node {
 
     async fn listen(&self) -> (String, Accepted) {
         let (identity, trust) = (self.identity.clone(), self.trust.clone());
-        serve(Acceptor::wan(identity, trust, self.clock.tls(), Limits::WAN, self.metrics.clone(), None)).await
+        serve(Acceptor::wan(identity, trust, self.clock.tls(), ConnectionLimits::WAN, self.metrics.clone(), None)).await
     }
 
     fn dialer(&self) -> WanDialer {
@@ -70,7 +70,7 @@ impl Pair {
 }
 
 fn code(error: Option<&io::Error>) -> Option<&'static str> {
-    error.and_then(PeerRefusal::inside).map(PeerRefusal::code)
+    error.and_then(PeerRefusal::find_in).map(PeerRefusal::code)
 }
 
 #[tokio::test]
@@ -101,7 +101,7 @@ async fn who_is_no_server_of_a_trusted_datacenter_is_refused_and_counted_by_the_
         (ServerCa::new(9, "dc2").server(1), "other_cluster"),
         (pair.one_ca.server(2), "own_datacenter"),
     ] {
-        pair.two.identity.show(&credential).unwrap();
+        pair.two.identity.set_credential(&credential).unwrap();
         // In TLS 1.3 a client learns of its refusal with its first read.
         let mut dialled = pair.dial(&address).await.unwrap();
         assert!(read_error(&mut dialled).await.is_some(), "{reason}");
@@ -122,7 +122,7 @@ async fn only_the_dialled_datacenter_may_answer() {
     let elsewhere = Name::parse("datacenter", "dc3").unwrap();
     let error = pair.two.dialer().connect(&elsewhere, &address).await.map(drop).unwrap_err();
     let expected = PeerRefusal::OtherDatacenter { found: pair.one_ca.datacenter.clone(), expected: elsewhere };
-    assert_eq!(PeerRefusal::inside(&error), Some(&expected));
+    assert_eq!(PeerRefusal::find_in(&error), Some(&expected));
     assert_eq!(pair.two.refused("other_datacenter"), 1);
 
     pair.two.trust.replace(Vec::new());
@@ -179,7 +179,7 @@ async fn a_root_is_rotated_under_live_connections_and_a_pruned_one_ends_those_th
     let both =
         TrustedDatacenter { roots: vec![pair.two_ca.root.clone(), next_ca.root.clone()], ..pair.two_ca.as_trusted() };
     pair.one.trust.replace(vec![both]);
-    pair.two.identity.show(&next_ca.server(4)).unwrap();
+    pair.two.identity.set_credential(&next_ca.server(4)).unwrap();
     let _new_dialled = pair.dial(&address).await.unwrap();
     let mut new = accepted.recv().await.unwrap().unwrap();
     let mut byte = [0; 1];

@@ -54,7 +54,7 @@ fn a_server_of_a_trusted_datacenter_is_let_in_until_its_certificate_ends_and_nev
     assert_eq!(verified.acceptance, Acceptance::Certificate { not_after });
     world.verify_at(&server, not_after).expect("the last second belongs to it");
     let expired = world.verify_at(&server, not_after.plus(Duration::from_secs(1))).unwrap_err();
-    assert_eq!(expired, PeerRefusal::ExpiredElsewhere { server: world.two.id(7), not_after });
+    assert_eq!(expired, PeerRefusal::RemoteExpired { server: world.two.id(7), not_after });
     assert_eq!(expired.code(), "expired");
     let early = world.verify_at(&server, START.minus(SERVER_TTL));
     early.expect("the CA has signed it: a clock that says otherwise is wrong");
@@ -64,10 +64,10 @@ fn a_server_of_a_trusted_datacenter_is_let_in_until_its_certificate_ends_and_nev
 fn the_roots_of_one_datacenter_vouch_for_no_server_of_another() {
     let world = World::new();
     let forged = world.refusal(&world.two.named(&world.three.id(1)));
-    assert!(matches!(&forged, PeerRefusal::ChainElsewhere { datacenter, .. } if *datacenter == world.three.datacenter));
+    assert!(matches!(&forged, PeerRefusal::RemoteChain { datacenter, .. } if *datacenter == world.three.datacenter));
     assert_eq!(forged.code(), "chain");
     let name_only = ServerId { cluster: world.two.cluster, ..world.three.id(1) };
-    let expected = PeerRefusal::OtherClusterOf {
+    let expected = PeerRefusal::DatacenterClusterMismatch {
         datacenter: world.three.datacenter.clone(),
         found: world.two.cluster,
         expected: world.three.cluster,
@@ -89,7 +89,7 @@ fn a_server_that_its_datacenter_removed_is_refused_and_one_that_joined_since_is_
     assert!(verdicts[0].is_ok() && verdicts[2].is_ok());
     assert!(verdicts[3].is_ok(), "its datacenter has not told of it yet");
     let removed = verdicts[1].clone().unwrap_err();
-    assert_eq!(removed, PeerRefusal::RemovedElsewhere { server: world.two.id(2) });
+    assert_eq!(removed, PeerRefusal::RemoteRemoved { server: world.two.id(2) });
     assert_eq!(removed.code(), "removed");
     assert!(removed.to_string().contains("never accepted again"), "{removed}");
     assert_eq!(world.refusal(&ServerCa::new(2, "dc2").server(2)).code(), "chain", "who is not even that server");
@@ -107,7 +107,7 @@ fn an_unknown_datacenter_and_one_that_was_made_anew_are_refused_with_what_to_do(
 
     let anew = world.refusal(&ServerCa::new(9, "dc2").server(1));
     let (datacenter, found, expected) = (world.two.datacenter.clone(), Uuid::from_u128(9), world.two.cluster);
-    assert_eq!(anew, PeerRefusal::OtherClusterOf { datacenter, found, expected });
+    assert_eq!(anew, PeerRefusal::DatacenterClusterMismatch { datacenter, found, expected });
     assert_eq!(anew.code(), "other_cluster");
     let namesake = world.refusal(&ServerCa::new(9, "dc1").server(1));
     assert_eq!(namesake.code(), "other_cluster", "another cluster has taken this datacenter's name");

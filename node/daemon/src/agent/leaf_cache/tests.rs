@@ -49,16 +49,16 @@ impl Model {
         self.issued.load(Ordering::Relaxed)
     }
 
-    fn leaf(&self, service: &Name, number: u64) -> KeptLeaf {
+    fn leaf(&self, service: &Name, number: u64) -> CachedLeaf {
         leaf(BEGIN.plus(self.began.elapsed()), service, number)
     }
 }
 
 /// A leaf that begins then.
-fn leaf(not_before: Timestamp, service: &Name, number: u64) -> KeptLeaf {
+fn leaf(not_before: Timestamp, service: &Name, number: u64) -> CachedLeaf {
     let id = SpiffeId::service("test.carrack".parse().unwrap(), name("dc1"), service.clone());
     let key = SecretKey::from_checked_pkcs8(KeyKind::EcP256, Zeroizing::default());
-    KeptLeaf {
+    CachedLeaf {
         certificate: Der::from(Vec::new()),
         chain: Vec::new(),
         serial: Serial::from_random([number.to_le_bytes()[0]; 20]),
@@ -74,7 +74,7 @@ fn leaf(not_before: Timestamp, service: &Name, number: u64) -> KeptLeaf {
 }
 
 impl LeafSource for Model {
-    fn issue<'a>(&'a self, _token: AccessorId, service: &'a Name) -> BoxFuture<'a, Result<KeptLeaf, IssueError>> {
+    fn issue<'a>(&'a self, _token: AccessorId, service: &'a Name) -> BoxFuture<'a, Result<CachedLeaf, IssueError>> {
         async move {
             // Others come in between, as they do while the log decides.
             tokio::task::yield_now().await;
@@ -87,19 +87,19 @@ impl LeafSource for Model {
         .boxed()
     }
 
-    fn entitled(&self, _token: AccessorId, _service: &Name) -> bool {
+    fn is_authorized(&self, _token: AccessorId, _service: &Name) -> bool {
         self.is_entitled.load(Ordering::Relaxed)
     }
 
-    fn standing(&self, _leaf: &KeptLeaf) -> RootStanding {
+    fn trust_status(&self, _leaf: &CachedLeaf) -> LeafTrust {
         match self.standing.load(Ordering::Relaxed) {
-            0 => RootStanding::Active,
-            1 => RootStanding::Leaving,
-            _ => RootStanding::Gone,
+            0 => LeafTrust::Active,
+            1 => LeafTrust::Retiring,
+            _ => LeafTrust::Untrusted,
         }
     }
 
-    fn renew_within(&self, leaf: &KeptLeaf) -> Option<Duration> {
+    fn renew_within(&self, leaf: &CachedLeaf) -> Option<Duration> {
         // Only those of before stand under the issuer that leaves.
         let within = Duration::from_secs(self.told_seconds.load(Ordering::Relaxed));
         (self.is_told.load(Ordering::Relaxed) && leaf.index <= 2).then_some(within)
@@ -128,7 +128,7 @@ async fn index(cache: &LeafCache, token: AccessorId, service: &str) -> u64 {
 
 /// Runs the renewals for a while.
 async fn keep_fresh_for(cache: &LeafCache, span: Duration) {
-    assert!(tokio::time::timeout(span, cache.keep_fresh()).await.is_err());
+    assert!(tokio::time::timeout(span, cache.run_renewals()).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -180,10 +180,10 @@ async fn a_clock_that_was_ahead_for_a_while_delays_no_renewal() {
 #[test]
 fn a_leaf_of_a_few_minutes_is_not_renewed_again_at_once() {
     let made = || leaf(BEGIN.minus(BACKDATING), &name("web"), 1);
-    let leaf = |rest: u64| KeptLeaf { not_after: BEGIN.plus(Duration::from_secs(rest)), ..made() };
-    let plan = Plan { renew_at: BEGIN.plus(HOUR), spread: 128, failures: 0, used_at: BEGIN, told: None };
+    let leaf = |rest: u64| CachedLeaf { not_after: BEGIN.plus(Duration::from_secs(rest)), ..made() };
+    let plan = RenewalSchedule { renew_at: BEGIN.plus(HOUR), spread: 128, failures: 0, used_at: BEGIN, told: None };
     assert_eq!(plan.latest(&leaf(90), BEGIN), None);
-    assert!(plan.latest(&leaf(3600), BEGIN).is_some_and(|latest| latest > BEGIN.plus(RENEWED_AFTER)));
+    assert!(plan.latest(&leaf(3600), BEGIN).is_some_and(|latest| latest > BEGIN.plus(RENEWAL_INTERVAL_MIN)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -212,7 +212,7 @@ async fn whoever_waits_for_a_newer_leaf_gets_it_when_it_comes() {
     let service = name("web");
     tokio::select! {
         () = cache.wait_newer(accessor, &service, 1, deadline) => {}
-        () = cache.keep_fresh() => {}
+        () = cache.run_renewals() => {}
     }
     assert!(Instant::now() < deadline);
     assert_eq!(index(&cache, token(1), "web").await, 2);
@@ -246,7 +246,7 @@ async fn a_leaf_under_a_root_that_leaves_is_served_until_its_renewal_comes() {
     let (accessor, service) = (token(1), name("web"));
     tokio::select! {
         () = cache.wait_newer(accessor, &service, 1, deadline) => {}
-        () = cache.keep_fresh() => {}
+        () = cache.run_renewals() => {}
     }
     assert!(Instant::now() < deadline, "it was renewed at once");
 }
@@ -259,12 +259,12 @@ async fn what_a_server_tells_to_renew_is_renewed_once_within_its_time() {
     keep_fresh_for(&cache, HOUR).await;
     assert_eq!(model.issued(), 2, "nothing is due");
     model.is_told.store(true, Ordering::Relaxed);
-    cache.look_again();
+    cache.wake();
     keep_fresh_for(&cache, HOUR / 4).await;
     assert_eq!(model.issued(), 2, "not at once");
     // That it is told again does not put it off.
     for _ in 0..3 {
-        cache.look_again();
+        cache.wake();
         keep_fresh_for(&cache, HOUR / 8).await;
     }
     assert_eq!(model.issued(), 4);
@@ -279,12 +279,12 @@ async fn leaves_under_a_root_that_is_left_are_renewed_in_the_time_that_was_told_
     assert_eq!(index(&cache, token(1), "web").await, 1);
     model.is_told.store(true, Ordering::Relaxed);
     model.standing.store(1, Ordering::Relaxed);
-    cache.look_again();
+    cache.wake();
     keep_fresh_for(&cache, HOUR / 4).await;
     assert_eq!(model.issued(), 1, "it is good, and has time");
     // Less time now: the root is tainted.
     model.told_seconds.store(1, Ordering::Relaxed);
-    cache.look_again();
+    cache.wake();
     keep_fresh_for(&cache, Duration::from_secs(2)).await;
     assert!(model.issued() > 1);
 }

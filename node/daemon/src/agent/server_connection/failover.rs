@@ -11,9 +11,9 @@ use carrack_base::log;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status, transport::Channel};
 
-use super::{Connection, Link};
+use super::{Connection, ServerLink};
 use crate::server::{
-    grpc_client::reason,
+    grpc_client::failure_reason,
     issuance::service::{ERROR_CODE, HALT_UNKNOWN, NO_ROOM},
 };
 
@@ -34,7 +34,7 @@ pub(super) struct SearchBackoff {
     searches: u32,
 }
 
-impl Link {
+impl ServerLink {
     /// Sends a certificate request to the connected server, and to the other servers if it cannot sign. `send` must
     /// time out after `request_timeout`. If no server signs, returns the connected server's error.
     pub(in crate::agent) async fn request_certificate<T, F>(
@@ -65,7 +65,7 @@ impl Link {
         let earlier = if found.is_some() { 0 } else { backoff.searches };
         backoff.searches = earlier.saturating_add(1);
         let delay = Backoff::new(BACKOFF_MIN, BACKOFF_MAX).delay_after(earlier);
-        backoff.next_search_at = Some(Instant::now() + self.spread(delay));
+        backoff.next_search_at = Some(Instant::now() + self.with_jitter(delay));
         let Some((signer, response)) = found else { return Err(failure) };
         self.fail_over(&followed.server, signer, &failure);
         Ok(response)
@@ -76,7 +76,7 @@ impl Link {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        for server in self.in_random_order().into_iter().filter(|server| server != failed) {
+        for server in self.shuffled_servers().into_iter().filter(|server| server != failed) {
             let channel = match timeout(DIAL_TIMEOUT, self.dial(&server)).await {
                 Ok(Ok(channel)) => channel,
                 // `dial` has already reported the error.
@@ -88,7 +88,9 @@ impl Link {
             };
             match send(channel.clone()).await {
                 Ok(response) => return Some((Connection { server, channel }, response)),
-                Err(status) => log::debug!(%server, reason = reason(&status), "another server also failed to sign the certificate"),
+                Err(status) => {
+                    log::debug!(%server, reason = failure_reason(&status), "another server also failed to sign the certificate")
+                }
             }
         }
         None
@@ -103,7 +105,7 @@ impl Link {
         });
         if has_moved {
             self.metrics.count_failover();
-            log::warn!(from = failed, %to, reason = reason(failure), "the server cannot sign; failing over to another server");
+            log::warn!(from = failed, %to, reason = failure_reason(failure), "the server cannot sign; failing over to another server");
         }
     }
 

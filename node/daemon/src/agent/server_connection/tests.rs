@@ -18,8 +18,8 @@ fn telling(revisions: &[u64]) -> impl Stream<Item = Result<FollowResponse, Statu
     }))
 }
 
-async fn wait(revisions: &[u64]) -> Result<(), Ended> {
-    wait_until_level(&mut telling(revisions), Revision(10), "a:8503").await
+async fn wait(revisions: &[u64]) -> Result<(), StreamEnd> {
+    wait_until_caught_up(&mut telling(revisions), Revision(10), "a:8503").await
 }
 
 #[tokio::test(start_paused = true)]
@@ -28,6 +28,9 @@ async fn a_server_is_followed_when_it_is_as_far_as_what_others_have_told() {
     assert!(wait(&[10]).await.is_ok() && wait(&[12]).await.is_ok());
     assert!(began.elapsed() < Duration::from_millis(1), "at once");
     assert!(wait(&[4, 9, 11]).await.is_ok(), "it has caught up");
-    assert!(matches!(wait(&[4, 5, 6, 7, 8, 9, 10]).await, Err(Ended::Behind(Revision(7)))), "it takes too long");
-    assert!(matches!(wait(&[4]).await, Err(Ended::By(status)) if status.code() == Code::Unavailable), "it has ended");
+    assert!(matches!(wait(&[4, 5, 6, 7, 8, 9, 10]).await, Err(StreamEnd::Behind(Revision(7)))), "it takes too long");
+    assert!(
+        matches!(wait(&[4]).await, Err(StreamEnd::Failed(status)) if status.code() == Code::Unavailable),
+        "it has ended"
+    );
 }

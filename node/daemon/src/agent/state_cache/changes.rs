@@ -6,12 +6,12 @@ use carrack_authority::spiffe::Name;
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use super::{Followed, HeldBundle, Known, Topic};
+use super::{CachedBundle, StateCache, Topic, TopicState};
 
 /// A subscription to the changes that affect authorization decisions for one service.
 pub struct DecisionChanges {
-    topics: [watch::Receiver<Known>; 2],
-    bundle: watch::Receiver<Option<Arc<HeldBundle>>>,
+    topics: [watch::Receiver<TopicState>; 2],
+    bundle: watch::Receiver<Option<Arc<CachedBundle>>>,
 }
 
 impl DecisionChanges {
@@ -27,13 +27,13 @@ impl DecisionChanges {
     }
 }
 
-impl Followed {
+impl StateCache {
     /// Subscribes to the changes that can affect whether connections to a service are allowed. `secret` belongs to a
     /// token that may read the service's intentions.
     pub fn decision_changes(&self, target: &Name, secret: Uuid) -> DecisionChanges {
         let topics = [Topic::Destination(target.clone()), Topic::Revoked];
         let topics = topics.map(|topic| {
-            let mut known = self.look_at(&topic, Some(secret));
+            let mut known = self.subscribe(&topic, Some(secret));
             known.mark_unchanged();
             known
         });
@@ -45,7 +45,7 @@ impl Followed {
     /// Subscribes to the trust bundle and the revoked leaves. The future completes at the first change after this call,
     /// or when the agent stops watching the revoked leaves.
     pub fn next_trust_change(&self) -> impl Future<Output = ()> + use<> {
-        let (mut revoked, mut bundle) = (self.look_at(&Topic::Revoked, None), self.bundles());
+        let (mut revoked, mut bundle) = (self.subscribe(&Topic::Revoked, None), self.bundles());
         async move {
             tokio::select! {
                 _ = revoked.changed() => {}

@@ -1,10 +1,10 @@
 //! The status of an agent's connection to its servers, as shown by `carrack agent cache`.
 
-use carrack_base::leaf_files::Troubles;
+use carrack_base::leaf_files::LeafFileProblems;
 use tokio::time::Instant;
 
 #[derive(Clone, Debug, Default)]
-pub struct Heard {
+pub struct LastContact {
     /// The time of the last contact.
     pub at: Option<Instant>,
     /// The connected server.
@@ -16,9 +16,9 @@ pub struct Heard {
     pub removal: Option<String>,
 }
 
-impl Heard {
+impl LastContact {
     /// Adds any problem with the certificate files, if a server is connected and no other error is set.
-    pub(super) fn or_of_files(mut self, files: &Troubles) -> Self {
+    pub(super) fn with_file_errors(mut self, files: &LeafFileProblems) -> Self {
         if self.server.is_some() && self.trouble.is_none() {
             self.trouble = files.text();
         }

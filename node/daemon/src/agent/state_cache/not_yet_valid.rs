@@ -11,15 +11,15 @@ use tokio::time::Instant;
 
 /// After receiving a leaf that is not yet valid, the agent requests no leaves for this long. The servers' clocks may be
 /// correct again by then.
-const BELIEVED_FOR: Duration = Duration::from_secs(60);
+const SKEW_EVIDENCE_TTL: Duration = Duration::from_secs(60);
 
 /// The `not_before` and the arrival time of the latest leaf, if it was not yet valid on arrival.
 #[derive(Debug, Default)]
-pub(super) struct EarlyLeaf(Mutex<Option<(Timestamp, Instant)>>);
+pub(super) struct NotYetValidLeaf(Mutex<Option<(Timestamp, Instant)>>);
 
-impl EarlyLeaf {
+impl NotYetValidLeaf {
     /// Records a new leaf's `not_before`, and returns whether the leaf is valid at `now` on this host's clock.
-    pub(super) fn has_begun(&self, not_before: Timestamp, now: Timestamp) -> bool {
+    pub(super) fn record_leaf(&self, not_before: Timestamp, now: Timestamp) -> bool {
         let has_begun = not_before <= now;
         let early = (!has_begun).then(|| (not_before, Instant::now()));
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = early;
@@ -29,18 +29,18 @@ impl EarlyLeaf {
     /// Returns an error message if the latest leaf shows that this host's clock (`now`) is behind.
     pub(super) fn slow_clock(&self, now: Timestamp) -> Option<String> {
         let early = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (not_before, _) = early.filter(|(_, came_at)| came_at.elapsed() < BELIEVED_FOR)?;
+        let (not_before, _) = early.filter(|(_, came_at)| came_at.elapsed() < SKEW_EVIDENCE_TTL)?;
         let early = not_before.since(now);
         // Leaves are backdated, so the actual skew is larger by that amount.
-        (!early.is_zero()).then(|| behind(early + BACKDATING))
+        (!early.is_zero()).then(|| slow_clock_message(early + BACKDATING))
     }
 }
 
 /// Returns the error message for a host clock that is `span` behind the servers.
-pub(super) fn behind(span: Duration) -> String {
+pub(super) fn slow_clock_message(span: Duration) -> String {
     format!(
         "this host's clock is about {} behind the servers' clocks, so a new certificate is not valid here yet; correct the clock (`timedatectl` shows whether it is synchronised)",
-        carrack_authority::time::readable(span)
+        carrack_authority::time::format_short_duration(span)
     )
 }
 
@@ -50,12 +50,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_leaf_that_begins_hours_later_is_asked_for_again_after_a_minute() {
-        let (early, now) = (EarlyLeaf::default(), Timestamp(1_800_000_000_000));
-        assert!(early.has_begun(now, now) && early.slow_clock(now).is_none());
-        assert!(!early.has_begun(now.plus(BELIEVED_FOR * 300), now));
+        let (early, now) = (NotYetValidLeaf::default(), Timestamp(1_800_000_000_000));
+        assert!(early.record_leaf(now, now) && early.slow_clock(now).is_none());
+        assert!(!early.record_leaf(now.plus(SKEW_EVIDENCE_TTL * 300), now));
         let said = early.slow_clock(now).unwrap();
         assert!(said.contains("about 5h1m behind"), "{said}");
-        tokio::time::advance(BELIEVED_FOR).await;
+        tokio::time::advance(SKEW_EVIDENCE_TTL).await;
         assert_eq!(early.slow_clock(now), None, "the servers' clocks may have been ahead, and be right now");
     }
 }

@@ -6,14 +6,14 @@ use std::sync::{Mutex, PoisonError};
 use carrack_authority::{issuance::BACKDATING, time::Timestamp};
 use tokio::time::Instant;
 
-use super::not_yet_valid::behind;
+use super::not_yet_valid::slow_clock_message;
 
 /// The time that a server last reported, and when the agent received it.
 #[derive(Debug, Default)]
 pub(super) struct ServersTime(Mutex<Option<(Timestamp, Instant)>>);
 
 impl ServersTime {
-    pub(super) fn hear(&self, time: Timestamp) {
+    pub(super) fn record(&self, time: Timestamp) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((time, Instant::now()));
     }
 
@@ -21,7 +21,7 @@ impl ServersTime {
     pub(super) fn slow_clock(&self, now: Timestamp) -> Option<String> {
         let (time, heard_at) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
         let span = time.plus(heard_at.elapsed()).since(now);
-        (span > BACKDATING).then(|| behind(span))
+        (span > BACKDATING).then(|| slow_clock_message(span))
     }
 }
 
@@ -36,11 +36,14 @@ mod tests {
         let (servers, time) = (ServersTime::default(), Timestamp(1_800_000_000_000));
         let late = Duration::from_secs(30);
         assert_eq!(servers.slow_clock(time), None, "no server has said anything");
-        servers.hear(time);
+        servers.record(time);
         assert_eq!(servers.slow_clock(time.minus(BACKDATING)), None, "a new leaf is valid there");
         let said = servers.slow_clock(time.minus(BACKDATING + late)).unwrap();
         assert!(
-            said.contains(&format!("about {} behind", carrack_authority::time::readable(BACKDATING + late))),
+            said.contains(&format!(
+                "about {} behind",
+                carrack_authority::time::format_short_duration(BACKDATING + late)
+            )),
             "{said}"
         );
         tokio::time::advance(late).await;

@@ -15,13 +15,13 @@ impl WallClock for At {
 
 const NOW: Timestamp = Timestamp(1_800_000_000_000);
 
-fn followed() -> Arc<Followed> {
+fn followed() -> Arc<StateCache> {
     followed_at(&Arc::new(AtomicU64::new(NOW.0)))
 }
 
-fn followed_at(clock: &Arc<AtomicU64>) -> Arc<Followed> {
-    let followed = Arc::new(Followed::new(Arc::new(At(clock.clone()))));
-    followed.ask_all();
+fn followed_at(clock: &Arc<AtomicU64>) -> Arc<StateCache> {
+    let followed = Arc::new(StateCache::new(Arc::new(At(clock.clone()))));
+    followed.resubscribe_all();
     followed
 }
 
@@ -33,10 +33,10 @@ fn topic_of(number: u128) -> Topic {
     Topic::Token(secret_digest(&secret(number)))
 }
 
-fn rights(number: u128, expires_at: Option<Timestamp>) -> RightsTold {
+fn rights(number: u128, expires_at: Option<Timestamp>) -> TokenPermissions {
     let (accessor, modified) = (AccessorId(Uuid::from_u128(number)), Revision(3));
     let namespace = carrack_authority::spiffe::Name::default_namespace();
-    RightsTold { accessor, expires_at, modified, authorizer: Authorizer::management(), namespace }
+    TokenPermissions { accessor, expires_at, modified, authorizer: Authorizer::management(), namespace }
 }
 
 fn soon() -> Instant {
@@ -46,45 +46,51 @@ fn soon() -> Instant {
 #[tokio::test(start_paused = true)]
 async fn a_token_is_asked_for_once_and_told_to_all_who_wait() {
     let followed = followed();
-    let waiting = futures::future::join_all((0..10).map(|_| followed.rights(secret(1), soon())));
+    let waiting = futures::future::join_all((0..10).map(|_| followed.permissions(secret(1), soon())));
     let server = async {
         tokio::task::yield_now().await;
-        let Some(Ask::Follow(topic, asked)) = followed.next_ask() else { panic!("nothing is asked") };
+        let Some(TopicRequest::Subscribe(topic, asked)) = followed.next_request() else { panic!("nothing is asked") };
         assert_eq!((&topic, asked), (&topic_of(1), Some(secret(1))));
-        assert_eq!(followed.next_ask(), None, "once");
-        followed.told_rights(&topic, rights(7, None));
+        assert_eq!(followed.next_request(), None, "once");
+        followed.update_permissions(&topic, rights(7, None));
     };
     let (told, ()) = tokio::join!(waiting, server);
     assert!(told.iter().all(|told| told.as_ref().is_ok_and(|rights| rights.accessor.0.as_u128() == 7)));
-    assert_eq!(followed.of_accessor(AccessorId(Uuid::from_u128(7))).map(|(secret, _)| secret), Some(secret(1)));
-    assert_eq!((followed.rights(secret(1), soon()).await.is_ok(), followed.next_ask()), (true, None), "from memory");
+    assert_eq!(followed.token_by_accessor(AccessorId(Uuid::from_u128(7))).map(|(secret, _)| secret), Some(secret(1)));
+    assert_eq!(
+        (followed.permissions(secret(1), soon()).await.is_ok(), followed.next_request()),
+        (true, None),
+        "from memory"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_deleted_token_ends_at_once_and_an_unknown_one_is_asked_for_each_time() {
     let followed = followed();
     let topic = topic_of(1);
-    let asks = |followed: &Followed| matches!(followed.next_ask(), Some(Ask::Follow(..)));
-    let (told, ()) = tokio::join!(followed.rights(secret(1), soon()), async {
+    let asks = |followed: &StateCache| matches!(followed.next_request(), Some(TopicRequest::Subscribe(..)));
+    let (told, ()) = tokio::join!(followed.permissions(secret(1), soon()), async {
         tokio::task::yield_now().await;
         assert!(asks(&followed));
-        followed.told_rights(&topic, rights(7, None));
+        followed.update_permissions(&topic, rights(7, None));
     });
     assert!(told.is_ok());
-    let (woken, ()) =
-        tokio::join!(tokio::time::timeout(Duration::from_secs(1), followed.rights_change(secret(1))), async {
+    let (woken, ()) = tokio::join!(
+        tokio::time::timeout(Duration::from_secs(1), followed.wait_for_permission_change(secret(1))),
+        async {
             tokio::task::yield_now().await;
-            followed.told_nobody(&topic);
-        });
+            followed.on_token_not_found(&topic);
+        }
+    );
     assert!(woken.is_ok(), "whoever waits hears of it");
-    assert!(followed.of_accessor(AccessorId(Uuid::from_u128(7))).is_none());
+    assert!(followed.token_by_accessor(AccessorId(Uuid::from_u128(7))).is_none());
     for _ in 0..3 {
-        let (told, ()) = tokio::join!(followed.rights(secret(1), soon()), async {
+        let (told, ()) = tokio::join!(followed.permissions(secret(1), soon()), async {
             tokio::task::yield_now().await;
             assert!(asks(&followed), "a refusal is not kept: it may have been made meanwhile");
-            followed.told_nobody(&topic);
+            followed.on_token_not_found(&topic);
         });
-        assert_eq!(told.err(), Some(UnknownError::Nobody));
+        assert_eq!(told.err(), Some(CacheLookupError::TokenNotFound));
     }
 }
 
@@ -92,15 +98,15 @@ async fn a_deleted_token_ends_at_once_and_an_unknown_one_is_asked_for_each_time(
 async fn what_a_server_cannot_tell_now_is_no_refusal_and_decides_nothing() {
     let followed = followed();
     let topic = topic_of(1);
-    let cannot = || followed.told_unavailable(&topic, "nobody leads".into());
-    let (told, ()) = tokio::join!(followed.rights(secret(1), soon()), async {
+    let cannot = || followed.on_unavailable(&topic, "nobody leads".into());
+    let (told, ()) = tokio::join!(followed.permissions(secret(1), soon()), async {
         tokio::task::yield_now().await;
         cannot();
     });
-    assert_eq!(told.err(), Some(UnknownError::Unavailable("nobody leads".into())));
-    let (told, ()) = tokio::join!(followed.rights(secret(1), soon()), async {
+    assert_eq!(told.err(), Some(CacheLookupError::Unavailable("nobody leads".into())));
+    let (told, ()) = tokio::join!(followed.permissions(secret(1), soon()), async {
         tokio::task::yield_now().await;
-        followed.told_rights(&topic, rights(7, None));
+        followed.update_permissions(&topic, rights(7, None));
     });
     assert!(told.is_ok());
     cannot();
@@ -110,19 +116,19 @@ async fn what_a_server_cannot_tell_now_is_no_refusal_and_decides_nothing() {
 #[test]
 fn an_agent_goes_back_with_all_servers_and_uses_nothing_of_before() {
     let followed = followed();
-    followed.hear("a:8503", Revision(9));
-    assert!(followed.told_bundle(Revision(9), told()));
-    followed.go_back_to(Revision(4));
+    followed.record_contact("a:8503", Revision(9));
+    assert!(followed.update_bundle(Revision(9), told()));
+    followed.roll_back_to(Revision(4));
     assert_eq!(followed.newest(), Revision(4));
-    assert!(followed.not_fresh().is_some());
-    assert!(followed.told_bundle(Revision(3), told()));
+    assert!(followed.stale_reason().is_some());
+    assert!(followed.update_bundle(Revision(3), told()));
 }
 
 #[test]
 fn the_newest_revision_of_all_servers_counts() {
     let followed = followed();
     for (revision, newest) in [(5, 5), (3, 5), (9, 9), (0, 9)] {
-        followed.hear("a:8503", Revision(revision));
+        followed.record_contact("a:8503", Revision(revision));
         assert_eq!(followed.newest(), Revision(newest));
     }
 }
@@ -130,21 +136,21 @@ fn the_newest_revision_of_all_servers_counts() {
 #[tokio::test(start_paused = true)]
 async fn what_no_server_answers_is_said_with_the_last_trouble_and_takes_no_place() {
     let followed = followed();
-    followed.lose("a:8503: connection refused".into());
-    let told = followed.rights(secret(1), soon()).await.err();
-    assert_eq!(told, Some(UnknownError::NoAnswer("a:8503: connection refused".into())));
+    followed.record_disconnect("a:8503: connection refused".into());
+    let told = followed.permissions(secret(1), soon()).await.err();
+    assert_eq!(told, Some(CacheLookupError::NoResponse("a:8503: connection refused".into())));
     assert!(followed.lock().slots.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn who_goes_away_leaves_no_question_behind_and_while_no_server_is_there_none_is_kept() {
     let followed = followed();
-    let waits = |number| tokio::time::timeout(Duration::from_secs(1), followed.rights(secret(number), soon()));
+    let waits = |number| tokio::time::timeout(Duration::from_secs(1), followed.permissions(secret(number), soon()));
     assert!(waits(1).await.is_err(), "its client closes the connection");
     assert!(followed.lock().slots.is_empty());
-    let (given_up, told) = tokio::join!(waits(2), followed.rights(secret(2), soon()));
-    assert!(given_up.is_err() && matches!(told, Err(UnknownError::NoAnswer(_))), "the other one waits on");
-    followed.lose("connection refused".into());
+    let (given_up, told) = tokio::join!(waits(2), followed.permissions(secret(2), soon()));
+    assert!(given_up.is_err() && matches!(told, Err(CacheLookupError::NoResponse(_))), "the other one waits on");
+    followed.record_disconnect("connection refused".into());
     for number in 0..100 {
         assert!(waits(number).await.is_err());
     }
@@ -154,33 +160,33 @@ async fn who_goes_away_leaves_no_question_behind_and_while_no_server_is_there_no
 #[tokio::test(start_paused = true)]
 async fn a_token_that_has_ended_is_nobody_s_although_no_server_said_so() {
     let followed = followed();
-    let (told, ()) = tokio::join!(followed.rights(secret(1), soon()), async {
+    let (told, ()) = tokio::join!(followed.permissions(secret(1), soon()), async {
         tokio::task::yield_now().await;
-        followed.told_rights(&topic_of(1), rights(7, Some(NOW)));
+        followed.update_permissions(&topic_of(1), rights(7, Some(NOW)));
     });
-    assert_eq!(told.err(), Some(UnknownError::Nobody));
+    assert_eq!(told.err(), Some(CacheLookupError::TokenNotFound));
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_token_that_was_not_used_for_longest_makes_room() {
     let followed = followed();
     for number in 0..TOPICS_MAX as u128 {
-        drop(followed.look_at(&topic_of(number), Some(secret(number))));
+        drop(followed.subscribe(&topic_of(number), Some(secret(number))));
     }
-    drop(followed.look_at(&topic_of(0), Some(secret(0))));
-    while followed.next_ask().is_some() {}
-    drop(followed.look_at(&topic_of(1 << 64), Some(secret(1 << 64))));
-    let asks = [followed.next_ask(), followed.next_ask()];
+    drop(followed.subscribe(&topic_of(0), Some(secret(0))));
+    while followed.next_request().is_some() {}
+    drop(followed.subscribe(&topic_of(1 << 64), Some(secret(1 << 64))));
+    let asks = [followed.next_request(), followed.next_request()];
     let left = topic_of(1);
-    assert!(asks.contains(&Some(Ask::Leave(left))), "{asks:?}");
+    assert!(asks.contains(&Some(TopicRequest::Unsubscribe(left))), "{asks:?}");
     assert_eq!(followed.lock().slots.len(), TOPICS_MAX);
     tokio::time::advance(IDLE_MAX).await;
-    followed.leave_idle();
+    followed.unsubscribe_idle();
     assert!(followed.lock().slots.is_empty());
 }
 
-fn told() -> BundleTold {
-    BundleTold {
+fn told() -> BundleUpdate {
+    BundleUpdate {
         cluster: Uuid::nil(),
         trust_domain: "example.org".parse().unwrap(),
         primary: carrack_authority::spiffe::Name::parse("datacenter", "dc1").unwrap(),
@@ -202,23 +208,23 @@ fn told() -> BundleTold {
 async fn nothing_is_fresh_before_the_bundle_was_told_and_after_a_sleep() {
     let clock = Arc::new(AtomicU64::new(NOW.0));
     let followed = followed_at(&clock);
-    assert!(followed.not_fresh().is_some());
-    assert!(followed.told_bundle(Revision(5), told()));
-    assert_eq!(followed.not_fresh(), None);
-    followed.doubt();
-    assert!(!followed.told_bundle(Revision(4), told()), "a server that is behind");
-    assert!(followed.not_fresh().is_some(), "its word does not count");
-    assert!(followed.told_bundle(Revision(5), told()));
-    assert_eq!(followed.not_fresh(), None);
-    assert!(!followed.is_awake());
+    assert!(followed.stale_reason().is_some());
+    assert!(followed.update_bundle(Revision(5), told()));
+    assert_eq!(followed.stale_reason(), None);
+    followed.mark_stale();
+    assert!(!followed.update_bundle(Revision(4), told()), "a server that is behind");
+    assert!(followed.stale_reason().is_some(), "its word does not count");
+    assert!(followed.update_bundle(Revision(5), told()));
+    assert_eq!(followed.stale_reason(), None);
+    assert!(!followed.detect_suspend());
     clock.fetch_add(50_000, Ordering::Relaxed);
-    assert_eq!((followed.not_fresh(), followed.is_awake()), (None, false), "a pause");
+    assert_eq!((followed.stale_reason(), followed.detect_suspend()), (None, false), "a pause");
     clock.fetch_add(61_000, Ordering::Relaxed);
-    assert!(followed.not_fresh().is_some(), "also before anybody has noticed the sleep");
-    assert!(followed.is_awake());
-    assert!(followed.not_fresh().is_some() && !followed.is_awake(), "until the bundle comes");
-    assert!(followed.told_bundle(Revision(5), told()));
-    assert_eq!(followed.not_fresh(), None);
+    assert!(followed.stale_reason().is_some(), "also before anybody has noticed the sleep");
+    assert!(followed.detect_suspend());
+    assert!(followed.stale_reason().is_some() && !followed.detect_suspend(), "until the bundle comes");
+    assert!(followed.update_bundle(Revision(5), told()));
+    assert_eq!(followed.stale_reason(), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -228,10 +234,10 @@ async fn whoever_hears_of_the_first_bundle_is_served_at_once() {
         let (mut bundles, known) = (followed.bundles(), followed.clone());
         let waiting = tokio::spawn(async move {
             bundles.changed().await.unwrap();
-            known.not_fresh()
+            known.stale_reason()
         });
         tokio::task::yield_now().await;
-        assert!(followed.told_bundle(Revision(5), told()));
+        assert!(followed.update_bundle(Revision(5), told()));
         assert_eq!(waiting.await.unwrap(), None);
     }
 }
@@ -244,11 +250,11 @@ async fn a_revoked_leaf_is_known_as_soon_as_a_server_tells() {
     let server = async {
         tokio::task::yield_now().await;
         assert_eq!(looked.load(Ordering::Relaxed), 1, "before it waits");
-        assert_eq!(followed.next_ask(), Some(Ask::Follow(Topic::Revoked, None)));
-        followed.told_revoked(&Topic::Revoked, [one].into());
+        assert_eq!(followed.next_request(), Some(TopicRequest::Subscribe(Topic::Revoked, None)));
+        followed.update_revoked(&Topic::Revoked, [one].into());
     };
     let look = || looked.store(1, Ordering::Relaxed);
-    tokio::join!(followed.revocations_change(look), server);
+    tokio::join!(followed.wait_for_revocation_change(look), server);
     assert_eq!((followed.is_revoked(&one), followed.is_revoked(&other)), (true, false));
 }
 
@@ -259,16 +265,16 @@ async fn what_was_told_before_a_sleep_decides_nothing_before_it_is_told_again() 
     let topic = Topic::Destination(name.clone());
     let (known, ()) = tokio::join!(followed.intentions(&name, None, soon()), async {
         tokio::task::yield_now().await;
-        followed.told_intentions(&topic, Vec::new());
+        followed.update_intentions(&topic, Vec::new());
     });
-    assert!(known.is_ok() && followed.told_bundle(Revision(5), told()));
-    followed.doubt();
-    assert!(followed.told_bundle(Revision(5), told()));
+    assert!(known.is_ok() && followed.update_bundle(Revision(5), told()));
+    followed.mark_stale();
+    assert!(followed.update_bundle(Revision(5), told()));
     let unheard = followed.intentions(&name, None, soon()).await;
-    assert!(matches!(unheard, Err(UnknownError::NoAnswer(_))), "{unheard:?}");
+    assert!(matches!(unheard, Err(CacheLookupError::NoResponse(_))), "{unheard:?}");
     let (known, ()) = tokio::join!(followed.intentions(&name, None, soon()), async {
         tokio::task::yield_now().await;
-        followed.told_intentions(&topic, Vec::new());
+        followed.update_intentions(&topic, Vec::new());
     });
     assert!(known.is_ok());
     assert!(followed.intentions(&name, None, Instant::now()).await.is_ok(), "from memory again");

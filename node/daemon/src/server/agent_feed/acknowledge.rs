@@ -5,26 +5,26 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{
     Command, State, WatchKey,
     id::Revision,
-    plan::acknowledge::{Acknowledge, Seen, SeenAgent, acknowledge},
+    plan::acknowledge::{AcknowledgeStep, AgentsView, ObservedAgent, acknowledge},
     root::Ca,
 };
 use carrack_base::log;
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 use futures::future::{FutureExt, select_all};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::connections::live_after;
+use super::connections::disconnect_grace;
 use crate::server::{
-    context::Context,
-    reconciler::{PROPOSE_WITHIN, StepError},
+    context::ServerContext,
+    reconciler::{PROPOSE_TIMEOUT, StepError},
 };
 
 /// Debounce interval. Agents adopt a new bundle at about the same time, so their updates are handled in one check.
-const GATHER: Duration = Duration::from_millis(20);
+const DEBOUNCE: Duration = Duration::from_millis(20);
 /// Delay before retrying a failed acknowledgement.
-const TRY_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum interval between checks while nothing changes.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The parts of the state that the acknowledgement plan depends on.
 const WATCHED: [WatchKey; 5] = [
     WatchKey::Roots(Ca::Mesh),
@@ -35,7 +35,7 @@ const WATCHED: [WatchKey; 5] = [
 ];
 
 /// The timers of the acknowledgement loop. They are not persisted across restarts.
-struct Memory {
+struct AckTimers {
     /// The newest bundle revision, and the time at which it was first seen.
     newest: (Revision, Instant),
     /// The time at which lagging agents were last reported.
@@ -45,16 +45,16 @@ struct Memory {
 }
 
 /// Acknowledges trust bundles until the server stops. `is_first` is true on this server's very first start.
-pub async fn acknowledge_bundles(context: Arc<Context>, is_first: bool) {
+pub async fn acknowledge_bundles(context: Arc<ServerContext>, is_first: bool) {
     let mut stopped = context.stopped.clone();
     let now = Instant::now();
-    let unknown_until = if is_first { now } else { now + live_after() };
-    let mut memory = Memory { newest: (Revision::default(), now), reported: None, unknown_until };
+    let unknown_until = if is_first { now } else { now + disconnect_grace() };
+    let mut memory = AckTimers { newest: (Revision::default(), now), reported: None, unknown_until };
     let work = async {
         loop {
-            if let Err(error) = look(&context, &mut memory).await {
-                log::debug!(error = %chain_of(&*error), "cannot acknowledge the trust bundle for this server's agents; retrying");
-                sleep(TRY_AGAIN).await;
+            if let Err(error) = acknowledge_or_wait(&context, &mut memory).await {
+                log::debug!(error = %format_chain(&*error), "cannot acknowledge the trust bundle for this server's agents; retrying");
+                sleep(RETRY_DELAY).await;
             }
         }
     };
@@ -66,48 +66,52 @@ pub async fn acknowledge_bundles(context: Arc<Context>, is_first: bool) {
 }
 
 /// Runs one iteration: proposes an acknowledgement if one is due, and otherwise waits for a change.
-async fn look(context: &Context, memory: &mut Memory) -> Result<(), StepError> {
+async fn acknowledge_or_wait(context: &ServerContext, memory: &mut AckTimers) -> Result<(), StepError> {
     let (replica, node) = (&context.replica, context.identity.node);
     let state = replica.state().state.clone();
     let newest = state.bundle_revision();
     if memory.newest.0 != newest {
         memory.newest = (newest, Instant::now());
     }
-    let (agents, left) = context.agents.live(|key| state.agent_of_key(key).is_some());
+    let (agents, left) = context.agents.live(|key| state.agent_by_key(key).is_some());
     let agents = agents.into_iter().map(|agent| {
         let (has, known_for) = (agent.has_bundle, agent.since.elapsed());
-        SeenAgent { node: agent.node, has, known_for }
+        ObservedAgent { node: agent.node, has, known_for }
     });
-    let mut agents: Vec<SeenAgent> = agents.collect();
+    let mut agents: Vec<ObservedAgent> = agents.collect();
     agents.sort_by(|one, other| one.node.cmp(&other.node));
-    let seen = Seen {
+    let seen = AgentsView {
         agents,
         newest_for: memory.newest.1.elapsed(),
         reported: memory.reported.map(|at| at.elapsed()),
         unknown_for: memory.unknown_until.saturating_duration_since(Instant::now()),
     };
     match acknowledge(&state, node, &seen) {
-        Acknowledge::Wait(next) => {
-            let wait = next.into_iter().chain(left).fold(LOOK_AGAIN, Duration::min);
+        AcknowledgeStep::Wait(next) => {
+            let wait = next.into_iter().chain(left).fold(CHECK_INTERVAL, Duration::min);
             wait_for_change(context, &state, wait).await;
             Ok(())
         }
-        Acknowledge::Tell { bundle, lagging } => {
+        AcknowledgeStep::Report { bundle, lagging } => {
             if lagging.count > 0 {
                 memory.reported = Some(Instant::now());
-                log::warn!(count = lagging.count, bundle = newest.0, "some agents have not adopted the newest trust bundle");
+                log::warn!(
+                    count = lagging.count,
+                    bundle = newest.0,
+                    "some agents have not adopted the newest trust bundle"
+                );
             }
             let command = Command::AcknowledgeBundle { node, bundle, lagging };
-            let proposed = replica.propose(command, Instant::now() + PROPOSE_WITHIN).await?;
-            proposed.outcome.accepted()?;
+            let proposed = replica.propose(command, Instant::now() + PROPOSE_TIMEOUT).await?;
+            proposed.outcome.into_result()?;
             // Wait until the command is applied locally. Otherwise the next iteration would propose it again.
-            replica.wait_index(proposed.index, Instant::now() + PROPOSE_WITHIN).await;
+            replica.wait_index(proposed.index, Instant::now() + PROPOSE_TIMEOUT).await;
             Ok(())
         }
     }
 }
 
-async fn wait_for_change(context: &Context, state: &State, wait: Duration) {
+async fn wait_for_change(context: &ServerContext, state: &State, wait: Duration) {
     let deadline = Instant::now() + wait;
     let changes = WATCHED.iter().map(|key| {
         let after = state.modified(key);
@@ -121,7 +125,7 @@ async fn wait_for_change(context: &Context, state: &State, wait: Duration) {
     });
     let agents = async {
         context.agents.changed().await;
-        sleep(GATHER).await;
+        sleep(DEBOUNCE).await;
     };
     select_all(changes.chain([agents.boxed(), sleep_until(deadline).boxed()])).await;
 }

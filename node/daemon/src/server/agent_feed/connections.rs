@@ -25,19 +25,19 @@ use tokio::{
 };
 
 /// Interval at which cloned agents are reported to the other servers again.
-const TELL_AGAIN: Duration = Duration::from_secs(15);
+const REANNOUNCE_INTERVAL: Duration = Duration::from_secs(15);
 /// Two processes must overlap for this long to count as a clone. A shorter overlap is a restart, whose old connection
 /// closes within this time.
-const TWINS_AFTER: Duration = Duration::from_secs(45);
+const CLONE_CONFIRMED_AFTER: Duration = Duration::from_secs(45);
 /// A clone is forgotten when no server has seen both processes for this long.
-const TWINS_FOR: Duration = Duration::from_secs(45);
+const CLONE_EVIDENCE_TTL: Duration = Duration::from_secs(45);
 /// Maximum time that a new stream waits for the other servers to report whether its agent is also connected to them.
-const INTRODUCED_WITHIN: Duration = Duration::from_millis(300);
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Maximum number of agents in one message, and of tracked clones.
-const TOLD_MAX: usize = 1000;
+const ANNOUNCED_MAX: usize = 1000;
 
 /// Returns how long an agent still counts as live after its stream has ended.
-pub(crate) fn live_after() -> Duration {
+pub(crate) fn disconnect_grace() -> Duration {
     Parameters::current().disconnected_agent_grace
 }
 
@@ -52,7 +52,7 @@ pub struct ConnectedAgent {
     pub has_bundle: Revision,
     /// The time at which the agent connected.
     pub since: Instant,
-    streams: Vec<Holder>,
+    streams: Vec<StreamOwner>,
     /// The time at which the agent's last stream ended.
     gone_at: Option<Instant>,
     /// Whether the agent has moved to another server, which now acknowledges bundles for it.
@@ -61,7 +61,7 @@ pub struct ConnectedAgent {
 
 /// The agent process that owns a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Holder {
+struct StreamOwner {
     /// The random ID of the agent's process, or 0 if the agent does not send one.
     process: u64,
     address: SocketAddr,
@@ -69,7 +69,7 @@ struct Holder {
 
 /// Evidence that two processes use the same agent key.
 #[derive(Clone, Copy, Debug)]
-struct Twins {
+struct CloneRecord {
     addresses: (IpAddr, IpAddr),
     /// The first and last times at which this server observed both processes itself.
     seen: Option<(Instant, Instant)>,
@@ -81,15 +81,15 @@ struct Twins {
 
 /// The way in which a server learned of a cloned agent.
 #[derive(Clone, Copy)]
-enum Evidence {
+enum CloneEvidence {
     /// One of the processes has a stream to this server.
-    Seen,
-    Heard,
+    Observed,
+    Reported,
 }
 
 /// An agent whose key is used by two processes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TwinAgents {
+pub struct ClonedAgent {
     /// The digest of the agent's public key.
     pub public_key: Digest,
     /// The remote addresses of the two processes.
@@ -104,8 +104,8 @@ pub struct ConnectedAgents {
     changed: Notify,
     /// The total number of topic subscriptions, excluding the trust bundle.
     topics: AtomicUsize,
-    twins: Mutex<BTreeMap<Digest, Twins>>,
-    untold: Mutex<Untold>,
+    twins: Mutex<BTreeMap<Digest, CloneRecord>>,
+    untold: Mutex<PendingAnnouncements>,
     /// Signals that there are agents to announce to the other servers.
     has_untold: Notify,
     /// Signals that an announcement to the other servers has completed.
@@ -114,32 +114,32 @@ pub struct ConnectedAgents {
 
 /// The agents to announce to the other servers, each with whether it has the newest trust bundle.
 #[derive(Debug, Default)]
-struct Untold {
+struct PendingAnnouncements {
     next: BTreeMap<Digest, bool>,
     /// The announcements that are in flight.
     now: BTreeMap<Digest, bool>,
 }
 
-impl Untold {
+impl PendingAnnouncements {
     fn has(&self, public_key: &Digest) -> bool {
         self.next.contains_key(public_key) || self.now.contains_key(public_key)
     }
 }
 
 /// Announces this server's agents to the other servers, until `stopped` becomes true.
-pub async fn tell_others(replica: Replica, agents: Arc<ConnectedAgents>, mut stopped: watch::Receiver<bool>) {
+pub async fn announce_agents(replica: Replica, agents: Arc<ConnectedAgents>, mut stopped: watch::Receiver<bool>) {
     let work = async {
-        let mut look_at = Instant::now() + TELL_AGAIN;
+        let mut look_at = Instant::now() + REANNOUNCE_INTERVAL;
         loop {
             tokio::select! {
                 () = agents.has_untold.notified() => {}
                 () = sleep_until(look_at) => {
-                    agents.look_for_twins();
-                    look_at = Instant::now() + TELL_AGAIN;
+                    agents.scan_for_clones();
+                    look_at = Instant::now() + REANNOUNCE_INTERVAL;
                 }
             }
-            while let Some(here) = agents.next_to_tell() {
-                agents.were_told(replica.tell_of_agents(&here).await);
+            while let Some(here) = agents.next_announcement() {
+                agents.handle_responses(replica.broadcast_agents(&here).await);
             }
         }
     };
@@ -162,9 +162,9 @@ impl ConnectedAgents {
     /// agents that are past their grace period or no longer registered.
     pub(crate) fn live(&self, is_known: impl Fn(&Digest) -> bool) -> (Vec<ConnectedAgent>, Option<Duration>) {
         let mut agents = self.lock();
-        agents.retain(|key, agent| agent.gone_at.is_none_or(|at| at.elapsed() < live_after() && is_known(key)));
+        agents.retain(|key, agent| agent.gone_at.is_none_or(|at| at.elapsed() < disconnect_grace() && is_known(key)));
         let left =
-            agents.values().filter_map(|agent| agent.gone_at.map(|at| live_after().saturating_sub(at.elapsed())));
+            agents.values().filter_map(|agent| agent.gone_at.map(|at| disconnect_grace().saturating_sub(at.elapsed())));
         let left = left.min();
         (agents.values().filter(|agent| !agent.is_elsewhere).cloned().collect(), left)
     }
@@ -176,7 +176,7 @@ impl ConnectedAgents {
     }
 
     /// Registers an agent's stream until the returned guard is dropped.
-    pub fn enter(
+    pub fn register_stream(
         self: &Arc<Self>,
         public_key: Digest,
         node: &Name,
@@ -193,7 +193,7 @@ impl ConnectedAgents {
             gone_at: None,
             is_elsewhere: false,
         });
-        let holder = Holder { process, address };
+        let holder = StreamOwner { process, address };
         let other = agent.streams.iter().find(|other| other.differs(&holder)).copied();
         agent.streams.push(holder);
         (agent.address, agent.is_elsewhere) = (address, false);
@@ -203,10 +203,10 @@ impl ConnectedAgents {
         drop(agents);
         self.changed.notify_one();
         if let Some(other) = other {
-            self.note_twins(public_key, address.ip(), other.address.ip(), Evidence::Seen);
+            self.record_clone(public_key, address.ip(), other.address.ip(), CloneEvidence::Observed);
         }
         if process != 0 {
-            self.tell_of(public_key, false);
+            self.queue_announcement(public_key, false);
         }
         AgentPresence {
             agents: self.clone(),
@@ -228,54 +228,57 @@ impl ConnectedAgents {
     }
 
     /// Returns whether two processes appear to use this key. A restarted agent may appear so for a few seconds.
-    pub fn has_twin(&self, public_key: &Digest) -> bool {
-        self.twins().get(public_key).is_some_and(Twins::are_known)
+    pub fn is_cloned(&self, public_key: &Digest) -> bool {
+        self.lock_clones().get(public_key).is_some_and(CloneRecord::is_suspected)
     }
 
     /// Returns the confirmed cloned agents.
-    pub fn twin_agents(&self) -> Vec<TwinAgents> {
-        let twins = self.twins();
-        let sure = twins.iter().filter(|(_, twins)| twins.are_sure());
-        sure.map(|(key, twins)| TwinAgents { public_key: *key, addresses: twins.addresses }).collect()
+    pub fn cloned_agents(&self) -> Vec<ClonedAgent> {
+        let twins = self.lock_clones();
+        let sure = twins.iter().filter(|(_, twins)| twins.is_confirmed());
+        sure.map(|(key, twins)| ClonedAgent { public_key: *key, addresses: twins.addresses }).collect()
     }
 
     /// Waits, with a short timeout, until the other servers have reported whether a process with this key is also
     /// connected to them.
-    pub async fn introduced(&self, public_key: &Digest) {
+    pub async fn wait_until_announced(&self, public_key: &Digest) {
         let told = async {
             loop {
                 let has_told = self.has_told.notified();
-                if !self.untold().has(public_key) {
+                if !self.lock_announcements().has(public_key) {
                     return;
                 }
                 has_told.await;
             }
         };
         // An unreachable server must not block agents from getting certificates.
-        drop(timeout(INTRODUCED_WITHIN, told).await);
+        drop(timeout(ANNOUNCE_TIMEOUT, told).await);
     }
 
     /// Scans for cloned agents again, and queues another announcement of the known ones.
-    fn look_for_twins(&self) {
-        let held: Vec<(Digest, Vec<Holder>)> =
+    fn scan_for_clones(&self) {
+        let held: Vec<(Digest, Vec<StreamOwner>)> =
             self.lock().iter().map(|(key, agent)| (*key, agent.streams.clone())).collect();
         for (key, streams) in held {
             let other =
                 streams.split_first().and_then(|(one, rest)| Some((one, rest.iter().find(|it| it.differs(one))?)));
             if let Some((one, other)) = other {
-                self.note_twins(key, one.address.ip(), other.address.ip(), Evidence::Seen);
+                self.record_clone(key, one.address.ip(), other.address.ip(), CloneEvidence::Observed);
             }
         }
-        self.twins().retain(|_, twins| twins.are_known());
-        let known: Vec<Digest> = self.twins().keys().copied().collect();
-        known.into_iter().filter(|key| self.lock().contains_key(key)).for_each(|key| self.tell_of(key, false));
+        self.lock_clones().retain(|_, twins| twins.is_suspected());
+        let known: Vec<Digest> = self.lock_clones().keys().copied().collect();
+        known
+            .into_iter()
+            .filter(|key| self.lock().contains_key(key))
+            .for_each(|key| self.queue_announcement(key, false));
     }
 
     /// Returns the next batch of announcements for the other servers, or `None` if there is none.
-    fn next_to_tell(&self) -> Option<AgentsHere> {
+    fn next_announcement(&self) -> Option<AgentsHere> {
         let told = {
-            let mut untold = self.untold();
-            let rest = untold.next.keys().nth(TOLD_MAX).copied();
+            let mut untold = self.lock_announcements();
+            let rest = untold.next.keys().nth(ANNOUNCED_MAX).copied();
             let rest = rest.map(|first| untold.next.split_off(&first)).unwrap_or_default();
             untold.now = std::mem::replace(&mut untold.next, rest);
             untold.now.clone()
@@ -283,57 +286,59 @@ impl ConnectedAgents {
         if told.is_empty() {
             return None;
         }
-        let (agents, twins) = (self.lock(), self.twins());
+        let (agents, twins) = (self.lock(), self.lock_clones());
         let tell = |(key, is_current): (Digest, bool)| {
             let holder = *agents.get(&key)?.streams.last()?;
             let other = twins
                 .get(&key)
-                .filter(|twins| twins.are_seen_for_long())
+                .filter(|twins| twins.is_observed_long_enough())
                 .map(|twins| twins.other_than(holder.address.ip()));
-            Some(here(&key, holder, is_current, other))
+            Some(announcement(&key, holder, is_current, other))
         };
         Some(AgentsHere { agents: told.into_iter().filter_map(tell).collect() })
     }
 
     /// Processes the other servers' responses to an announcement.
-    fn were_told(&self, answers: Vec<AgentsHere>) {
-        for there in answers.into_iter().flat_map(|answer| answer.agents).take(TOLD_MAX) {
-            let (Some(key), Ok(other)) = (key_of(&there), there.address.parse()) else { continue };
+    fn handle_responses(&self, answers: Vec<AgentsHere>) {
+        for there in answers.into_iter().flat_map(|answer| answer.agents).take(ANNOUNCED_MAX) {
+            let (Some(key), Ok(other)) = (announced_key(&there), there.address.parse()) else { continue };
             let own = self
                 .lock()
                 .get(&key)
                 .and_then(|agent| agent.streams.iter().find(|it| it.process != there.process).copied());
             if let Some(own) = own {
-                self.note_twins(key, own.address.ip(), other, Evidence::Seen);
+                self.record_clone(key, own.address.ip(), other, CloneEvidence::Observed);
             }
         }
-        self.untold().now.clear();
+        self.lock_announcements().now.clear();
         self.has_told.notify_waiters();
     }
 
-    fn tell_of(&self, public_key: Digest, is_current: bool) {
-        *self.untold().next.entry(public_key).or_default() |= is_current;
+    fn queue_announcement(&self, public_key: Digest, is_current: bool) {
+        *self.lock_announcements().next.entry(public_key).or_default() |= is_current;
         self.has_untold.notify_one();
     }
 
-    fn note_twins(&self, public_key: Digest, one: IpAddr, other: IpAddr, evidence: Evidence) {
+    fn record_clone(&self, public_key: Digest, one: IpAddr, other: IpAddr, evidence: CloneEvidence) {
         let now = Instant::now();
-        let mut twins = self.twins();
-        if twins.len() >= TOLD_MAX && !twins.contains_key(&public_key) {
+        let mut twins = self.lock_clones();
+        if twins.len() >= ANNOUNCED_MAX && !twins.contains_key(&public_key) {
             return;
         }
         let addresses = (one.min(other), one.max(other));
-        let new = Twins { addresses, seen: None, heard_at: None, is_reported: false };
+        let new = CloneRecord { addresses, seen: None, heard_at: None, is_reported: false };
         let pair = twins.entry(public_key).or_insert(new);
-        if !pair.are_known() {
+        if !pair.is_suspected() {
             *pair = new;
         }
         pair.addresses = addresses;
         match evidence {
-            Evidence::Seen => pair.seen = Some((pair.seen_lately().map_or(now, |(first, _)| first), now)),
-            Evidence::Heard => pair.heard_at = Some(now),
+            CloneEvidence::Observed => {
+                pair.seen = Some((pair.recent_observation().map_or(now, |(first, _)| first), now))
+            }
+            CloneEvidence::Reported => pair.heard_at = Some(now),
         }
-        if pair.are_sure() && !pair.is_reported {
+        if pair.is_confirmed() && !pair.is_reported {
             pair.is_reported = true;
             drop(twins);
             let node = self.lock().get(&public_key).map(|agent| agent.node.to_string()).unwrap_or_default();
@@ -346,21 +351,21 @@ impl ConnectedAgents {
         self.by_key.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn twins(&self) -> MutexGuard<'_, BTreeMap<Digest, Twins>> {
+    fn lock_clones(&self) -> MutexGuard<'_, BTreeMap<Digest, CloneRecord>> {
         self.twins.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn untold(&self) -> MutexGuard<'_, Untold> {
+    fn lock_announcements(&self) -> MutexGuard<'_, PendingAnnouncements> {
         self.untold.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl AgentRegistry for ConnectedAgents {
-    fn meet(&self, told: AgentsHere) -> AgentsHere {
+    fn find_cloned_agents(&self, told: AgentsHere) -> AgentsHere {
         let mut both = Vec::new();
-        for there in told.agents.into_iter().take(TOLD_MAX) {
-            let (Some(key), Ok(address)) = (key_of(&there), there.address.parse::<IpAddr>()) else { continue };
-            let process = Holder { process: there.process, address: SocketAddr::new(address, 0) };
+        for there in told.agents.into_iter().take(ANNOUNCED_MAX) {
+            let (Some(key), Ok(address)) = (announced_key(&there), there.address.parse::<IpAddr>()) else { continue };
+            let process = StreamOwner { process: there.process, address: SocketAddr::new(address, 0) };
             let own = self.lock().get_mut(&key).and_then(|agent| {
                 let own = agent.streams.iter().find(|own| own.differs(&process)).copied();
                 // The agent already has the newest bundle from the other server. But while it has a stream here, it
@@ -370,43 +375,43 @@ impl AgentRegistry for ConnectedAgents {
             });
             self.changed.notify_one();
             if let Some(own) = own {
-                both.push(here(&key, own, false, Some(address)));
-                self.note_twins(key, address, own.address.ip(), Evidence::Seen);
+                both.push(announcement(&key, own, false, Some(address)));
+                self.record_clone(key, address, own.address.ip(), CloneEvidence::Observed);
             }
             if let Ok(other) = there.other.parse() {
-                self.note_twins(key, address, other, Evidence::Heard);
+                self.record_clone(key, address, other, CloneEvidence::Reported);
             }
         }
         AgentsHere { agents: both }
     }
 }
 
-impl Holder {
+impl StreamOwner {
     /// Returns whether `other` is a different process. A process without an ID may be the same one.
     fn differs(&self, other: &Self) -> bool {
         self.process != 0 && other.process != 0 && self.process != other.process
     }
 }
 
-impl Twins {
-    fn seen_lately(&self) -> Option<(Instant, Instant)> {
-        self.seen.filter(|(_, last)| last.elapsed() < TWINS_FOR)
+impl CloneRecord {
+    fn recent_observation(&self) -> Option<(Instant, Instant)> {
+        self.seen.filter(|(_, last)| last.elapsed() < CLONE_EVIDENCE_TTL)
     }
 
-    fn are_heard_of(&self) -> bool {
-        self.heard_at.is_some_and(|at| at.elapsed() < TWINS_FOR)
+    fn is_reported_by_peer(&self) -> bool {
+        self.heard_at.is_some_and(|at| at.elapsed() < CLONE_EVIDENCE_TTL)
     }
 
-    fn are_seen_for_long(&self) -> bool {
-        self.seen_lately().is_some_and(|(first, last)| last.duration_since(first) >= TWINS_AFTER)
+    fn is_observed_long_enough(&self) -> bool {
+        self.recent_observation().is_some_and(|(first, last)| last.duration_since(first) >= CLONE_CONFIRMED_AFTER)
     }
 
-    fn are_known(&self) -> bool {
-        self.seen_lately().is_some() || self.are_heard_of()
+    fn is_suspected(&self) -> bool {
+        self.recent_observation().is_some() || self.is_reported_by_peer()
     }
 
-    fn are_sure(&self) -> bool {
-        self.are_seen_for_long() || self.are_heard_of()
+    fn is_confirmed(&self) -> bool {
+        self.is_observed_long_enough() || self.is_reported_by_peer()
     }
 
     fn other_than(&self, address: IpAddr) -> IpAddr {
@@ -414,7 +419,7 @@ impl Twins {
     }
 }
 
-fn here(public_key: &Digest, holder: Holder, is_current: bool, other: Option<IpAddr>) -> AgentHere {
+fn announcement(public_key: &Digest, holder: StreamOwner, is_current: bool, other: Option<IpAddr>) -> AgentHere {
     AgentHere {
         public_key: public_key.0.to_vec().into(),
         process: holder.process,
@@ -424,7 +429,7 @@ fn here(public_key: &Digest, holder: Holder, is_current: bool, other: Option<IpA
     }
 }
 
-fn key_of(told: &AgentHere) -> Option<Digest> {
+fn announced_key(told: &AgentHere) -> Option<Digest> {
     Some(Digest(told.public_key.as_ref().try_into().ok()?))
 }
 
@@ -432,7 +437,7 @@ fn key_of(told: &AgentHere) -> Option<Digest> {
 pub struct AgentPresence {
     agents: Arc<ConnectedAgents>,
     public_key: Digest,
-    holder: Holder,
+    holder: StreamOwner,
     topics: AtomicUsize,
     /// Whether the other servers have been notified that the agent has the newest trust bundle.
     is_settled: AtomicBool,
@@ -441,18 +446,18 @@ pub struct AgentPresence {
 impl AgentPresence {
     /// Records that the agent is using the trust bundle at `revision`. `newest` is this server's latest bundle
     /// revision.
-    pub fn has_bundle(&self, revision: Revision, newest: Revision) {
+    pub fn record_bundle(&self, revision: Revision, newest: Revision) {
         if let Some(agent) = self.agents.lock().get_mut(&self.public_key) {
             agent.has_bundle = agent.has_bundle.max(revision);
         }
         self.agents.changed.notify_one();
         if revision >= newest && !self.is_settled.swap(true, Ordering::Relaxed) {
-            self.agents.tell_of(self.public_key, true);
+            self.agents.queue_announcement(self.public_key, true);
         }
     }
 
     /// Records the stream's number of topic subscriptions, excluding the trust bundle.
-    pub fn follows(&self, topics: usize) {
+    pub fn set_topic_count(&self, topics: usize) {
         let former = self.topics.swap(topics, Ordering::Relaxed);
         self.agents.topics.fetch_add(topics, Ordering::Relaxed);
         self.agents.topics.fetch_sub(former, Ordering::Relaxed);
@@ -461,7 +466,7 @@ impl AgentPresence {
 
 impl Drop for AgentPresence {
     fn drop(&mut self) {
-        self.follows(0);
+        self.set_topic_count(0);
         let mut agents = self.agents.lock();
         if let Some(agent) = agents.get_mut(&self.public_key) {
             let place = agent.streams.iter().position(|holder| *holder == self.holder);

@@ -11,15 +11,15 @@ use std::{
 use carrack_authority::{State, issuance::Grant, spiffe::Name, time::Timestamp, x509::validity::Validity};
 
 /// Grace period before an overdue agent is reported, so that agents can reconnect after a datacenter outage.
-const OVERDUE_FOR: Duration = Duration::from_secs(300);
+const OVERDUE_GRACE: Duration = Duration::from_secs(300);
 /// An agent's certificate is overdue once this percentage of its lifetime has elapsed.
 const LATE_PERCENT: u128 = 80;
 /// Grace period after a join, within which the agent's first certificate is recorded.
-const JOINS_WITHIN: Duration = Duration::from_secs(300);
+const JOIN_GRACE: Duration = Duration::from_secs(300);
 
 /// An agent that is overdue for renewing its client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Overdue {
+pub struct OverdueAgent {
     /// The node name of the agent's host.
     pub node: Name,
     /// The expiry of the agent's certificate, or `None` if it has already expired.
@@ -32,9 +32,9 @@ pub struct OverdueAgents(Mutex<BTreeMap<Name, (Timestamp, Option<Timestamp>)>>);
 
 impl OverdueAgents {
     /// Checks every agent's certificate, and updates the set of overdue agents.
-    pub fn look(&self, state: &State, now: Timestamp) {
-        let overdue = state.agents().filter(|agent| now.since(agent.joined_at) >= JOINS_WITHIN).filter_map(|agent| {
-            let own = state.issuances().of_grant(&Grant::Agent(agent.node.clone())).last();
+    pub fn check(&self, state: &State, now: Timestamp) {
+        let overdue = state.agents().filter(|agent| now.since(agent.joined_at) >= JOIN_GRACE).filter_map(|agent| {
+            let own = state.issuances().for_grant(&Grant::Agent(agent.node.clone())).last();
             let dates = own.map(|record| Validity {
                 not_before: record.issuance.not_before,
                 not_after: record.issuance.not_after,
@@ -45,11 +45,11 @@ impl OverdueAgents {
     }
 
     /// Returns the agents that have been overdue for longer than the grace period, sorted by name.
-    pub fn lasting(&self, now: Timestamp) -> Vec<Overdue> {
+    pub fn past_grace(&self, now: Timestamp) -> Vec<OverdueAgent> {
         let overdue = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let lasting = overdue.iter().filter(|(_, (since, _))| now.since(*since) >= OVERDUE_FOR);
+        let lasting = overdue.iter().filter(|(_, (since, _))| now.since(*since) >= OVERDUE_GRACE);
         lasting
-            .map(|(node, (_, until))| Overdue { node: node.clone(), until: until.filter(|until| *until > now) })
+            .map(|(node, (_, until))| OverdueAgent { node: node.clone(), until: until.filter(|until| *until > now) })
             .collect()
     }
 
@@ -90,9 +90,9 @@ mod tests {
         let (agents, at) = (OverdueAgents::default(), |seconds: u64| Timestamp(1_000_000 + seconds * 1000));
         let until = at(1000);
         agents.note([(name("web-1"), Some(until)), (name("web-2"), None)].into_iter(), at(0));
-        assert_eq!(agents.lasting(at(299)), []);
+        assert_eq!(agents.past_grace(at(299)), []);
         agents.note([(name("web-1"), Some(until))].into_iter(), at(240));
-        assert_eq!(agents.lasting(at(300)), [Overdue { node: name("web-1"), until: Some(until) }]);
-        assert_eq!(agents.lasting(at(1000)), [Overdue { node: name("web-1"), until: None }]);
+        assert_eq!(agents.past_grace(at(300)), [OverdueAgent { node: name("web-1"), until: Some(until) }]);
+        assert_eq!(agents.past_grace(at(1000)), [OverdueAgent { node: name("web-1"), until: None }]);
     }
 }

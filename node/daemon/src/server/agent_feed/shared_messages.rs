@@ -7,14 +7,14 @@ use carrack_authority::{
     id::{NodeId, Revision},
     intention::DefaultPolicy,
     member::Member,
-    plan::reissue::leaving,
+    plan::reissue::early_renewal_windows,
     root::{Ca, Root},
     spiffe::Name,
 };
 use carrack_base::log;
 use carrack_proto::{
     agent,
-    convert::agent::{BundleTold, bundle_to_wire},
+    convert::agent::{BundleUpdate, bundle_to_wire},
 };
 use carrack_raft::Replica;
 use futures::future::select_all;
@@ -24,11 +24,11 @@ use tokio::{
 };
 
 /// Timeout of one wait for a state change.
-const LOOK_AGAIN: Duration = Duration::from_secs(60);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The state that is sent to every agent.
 #[derive(Clone, Debug, Default)]
-pub struct ToldToAll {
+pub struct SharedMessages {
     /// The trust bundle and the revision of its last change. `None` until the datacenter is initialized.
     pub bundle: Option<(Revision, Arc<agent::Bundle>)>,
     /// Whether this server is being removed. Its agents must move to another server before it stops receiving updates.
@@ -50,17 +50,17 @@ const WATCHED: [WatchKey; 7] = [
 const RENAMED_MAX: usize = 256;
 
 /// Keeps the shared messages up to date until `stopped` becomes true.
-pub async fn tell(
+pub async fn publish_shared_messages(
     replica: Replica,
     (node, default_policy): (NodeId, DefaultPolicy),
-    told: watch::Sender<Arc<ToldToAll>>,
+    told: watch::Sender<Arc<SharedMessages>>,
     mut stopped: watch::Receiver<bool>,
 ) {
     let work = async {
         loop {
             let state = replica.state().state.clone();
             publish(&told, &state, node, default_policy);
-            let deadline = Instant::now() + LOOK_AGAIN;
+            let deadline = Instant::now() + WATCH_TIMEOUT;
             let changes = WATCHED.iter().map(|key| Box::pin(replica.wait_for(*key, state.modified(key), deadline)));
             if let (Err(error), ..) = select_all(changes).await {
                 log::warn!(%error, "cannot watch the state; updates to agents are delayed");
@@ -74,7 +74,7 @@ pub async fn tell(
     }
 }
 
-fn publish(told: &watch::Sender<Arc<ToldToAll>>, state: &State, node: NodeId, default_policy: DefaultPolicy) {
+fn publish(told: &watch::Sender<Arc<SharedMessages>>, state: &State, node: NodeId, default_policy: DefaultPolicy) {
     let bundle = bundle(state, default_policy).map(|bundle| Arc::new(bundle_to_wire(&bundle)));
     let revision = WATCHED.iter().map(|key| state.modified(key)).max().unwrap_or_default();
     let bundle = bundle.map(|bundle| (revision, bundle));
@@ -86,7 +86,7 @@ fn publish(told: &watch::Sender<Arc<ToldToAll>>, state: &State, node: NodeId, de
             |bundle: &Option<(Revision, Arc<agent::Bundle>)>| bundle.as_ref().map(|(revision, _)| *revision);
         let is_news = revision_of(&told.bundle) != revision_of(&bundle);
         if is_news {
-            *told = Arc::new(ToldToAll { bundle, is_leaving });
+            *told = Arc::new(SharedMessages { bundle, is_leaving });
         }
         is_news
     });
@@ -94,7 +94,7 @@ fn publish(told: &watch::Sender<Arc<ToldToAll>>, state: &State, node: NodeId, de
 
 /// Builds the bundle message: the data that verifiers trust, and the addresses of this datacenter's servers. Returns
 /// `None` until the datacenter is initialized.
-pub fn bundle(state: &State, default_policy: DefaultPolicy) -> Option<BundleTold> {
+pub fn bundle(state: &State, default_policy: DefaultPolicy) -> Option<BundleUpdate> {
     let cluster = state.cluster()?;
     let stays = |member: &&Arc<Member>| !member.is_leaving;
     let bare = |root: &Arc<Root>| {
@@ -102,7 +102,7 @@ pub fn bundle(state: &State, default_policy: DefaultPolicy) -> Option<BundleTold
         root.made.sealed_key = None;
         root
     };
-    Some(BundleTold {
+    Some(BundleUpdate {
         default_policy,
         cluster: cluster.id,
         trust_domain: cluster.trust_domain.clone(),
@@ -111,7 +111,7 @@ pub fn bundle(state: &State, default_policy: DefaultPolicy) -> Option<BundleTold
         server_roots: state.roots(Ca::Server).bundle().iter().map(|root| root.made.certificate.clone()).collect(),
         servers: state.members().filter(stays).map(|member| member.addresses.grpc.clone()).collect(),
         revoked_issuers: state.revoked_issuers().clone(),
-        leaving: leaving(state),
+        leaving: early_renewal_windows(state),
         deleted_namespaces: state.deleted_namespaces().filter_map(|name| Name::parse_namespace(name).ok()).collect(),
         renamed: state
             .named_services()

@@ -20,17 +20,17 @@ use carrack_authority::{
 };
 use carrack_proto::{
     agent::{Nothing, follow_response::Told},
-    convert::agent::{RightsTold, intentions_to_wire, revoked_to_wire, rights_to_wire},
+    convert::agent::{TokenPermissions, intentions_to_wire, permissions_to_wire, revoked_to_wire},
 };
-use carrack_raft::{Changed, Replica};
+use carrack_raft::{Replica, StateChange};
 use tokio::{sync::watch, time::sleep};
 use uuid::Uuid;
 
-use self::subscription::Bell;
-pub use self::subscription::{Following, TooMuchFollowed};
+use self::subscription::Notifier;
+pub use self::subscription::{SubscriptionLimitError, Subscriptions};
 
 /// Interval at which a secondary datacenter checks whether its replicated tokens have become too stale.
-const LOOK_AT_TOKENS_EVERY: Duration = Duration::from_secs(3);
+const TOKEN_STALENESS_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Data that an agent's stream can subscribe to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,17 +49,17 @@ pub enum Topic {
 
 /// The current value of a topic, shared by all subscribers.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Found {
+pub struct TopicValue {
     /// The revision of the state that the value was computed from.
     pub revision: u64,
     /// The message for the subscribers.
     pub told: Told,
 }
 
-impl Found {
+impl TopicValue {
     /// Returns whether this value ends the subscription, because the token or agent does not exist or the data cannot
     /// be sent.
-    pub fn is_end(&self) -> bool {
+    pub fn is_terminal(&self) -> bool {
         matches!(self.told, Told::NoToken(_) | Told::Refused(_) | Told::Unavailable(_))
     }
 }
@@ -68,11 +68,11 @@ impl Found {
 pub struct Topics {
     replica: Replica,
     token_staleness_max: Option<Duration>,
-    board: Mutex<Board>,
+    board: Mutex<TopicRegistry>,
 }
 
 #[derive(Default)]
-struct Board {
+struct TopicRegistry {
     feeds: BTreeMap<Arc<Topic>, Feed>,
     by_key: BTreeMap<WatchKey, BTreeSet<Arc<Topic>>>,
     followed: usize,
@@ -81,13 +81,13 @@ struct Board {
 
 /// A topic that has subscribers.
 struct Feed {
-    found: Arc<Found>,
+    found: Arc<TopicValue>,
     /// The revision at which the topic was last evaluated.
     looked_at: u64,
     /// The watch keys that the topic depends on.
     keys: Vec<WatchKey>,
     /// The subscribers, keyed by stream ID and subscription number.
-    followers: BTreeMap<(u64, u32), Arc<Bell>>,
+    followers: BTreeMap<(u64, u32), Arc<Notifier>>,
 }
 
 impl Topics {
@@ -96,7 +96,7 @@ impl Topics {
     }
 
     /// Returns the total number of subscriptions across all streams.
-    pub fn followed(&self) -> usize {
+    pub fn subscription_count(&self) -> usize {
         self.lock().followed
     }
 
@@ -105,17 +105,17 @@ impl Topics {
         let work = async {
             let mut changes = self.replica.changes();
             // Streams that subscribed before this task started may have missed changes.
-            self.look_at(|_| true).await;
+            self.refresh_matching(|_| true).await;
             loop {
                 tokio::select! {
                     changed = changes.next() => match changed {
-                        Some(Changed::Keys(keys)) => self.look_at_keys(&keys).await,
-                        Some(Changed::Everything) => self.look_at(|_| true).await,
+                        Some(StateChange::Keys(keys)) => self.refresh_keys(&keys).await,
+                        Some(StateChange::Everything) => self.refresh_matching(|_| true).await,
                         None => return,
                     },
                     // In a secondary datacenter, tokens become stale while the primary is unreachable.
-                    () = sleep(LOOK_AT_TOKENS_EVERY), if self.token_staleness_max.is_some() => {
-                        self.look_at(|topic| matches!(topic, Topic::Token(_))).await;
+                    () = sleep(TOKEN_STALENESS_CHECK_INTERVAL), if self.token_staleness_max.is_some() => {
+                        self.refresh_matching(|topic| matches!(topic, Topic::Token(_))).await;
                     }
                 }
             }
@@ -126,23 +126,23 @@ impl Topics {
         }
     }
 
-    async fn look_at_keys(&self, keys: &BTreeSet<WatchKey>) {
+    async fn refresh_keys(&self, keys: &BTreeSet<WatchKey>) {
         let touched = {
             let board = self.lock();
             keys.iter().filter_map(|key| board.by_key.get(key)).flatten().cloned().collect()
         };
-        self.look_at_these(touched).await;
+        self.refresh_topics(touched).await;
     }
 
-    async fn look_at(&self, is_asked: impl Fn(&Topic) -> bool) {
+    async fn refresh_matching(&self, is_asked: impl Fn(&Topic) -> bool) {
         let asked = self.lock().feeds.keys().filter(|topic| is_asked(topic)).cloned().collect();
-        self.look_at_these(asked).await;
+        self.refresh_topics(asked).await;
     }
 
-    async fn look_at_these(&self, topics: BTreeSet<Arc<Topic>>) {
+    async fn refresh_topics(&self, topics: BTreeSet<Arc<Topic>>) {
         for topic in topics {
             if let Some(feed) = self.lock().feeds.get_mut(&topic) {
-                self.look(&topic, feed);
+                self.refresh(&topic, feed);
             }
             // A global change notifies thousands of streams, so yield to other tasks.
             tokio::task::consume_budget().await;
@@ -151,22 +151,22 @@ impl Topics {
 
     /// Re-evaluates a topic, and notifies its subscribers if the value has changed. The caller holds the registry's
     /// lock, so an older state is never evaluated after a newer one.
-    fn look(&self, topic: &Topic, feed: &mut Feed) {
+    fn refresh(&self, topic: &Topic, feed: &mut Feed) {
         let state = self.replica.state().state.clone();
         if feed.is_current(topic, &state) {
             return;
         }
         feed.looked_at = state.index();
-        let told = self.told(&state, topic);
+        let told = self.evaluate(&state, topic);
         if told != feed.found.told {
-            feed.found = Arc::new(Found { revision: state.index(), told });
-            feed.ring();
+            feed.found = Arc::new(TopicValue { revision: state.index(), told });
+            feed.notify_subscribers();
         }
     }
 
-    fn first_look(&self, topic: &Topic) -> Feed {
+    fn new_feed(&self, topic: &Topic) -> Feed {
         let state = self.replica.state().state.clone();
-        let told = self.told(&state, topic);
+        let told = self.evaluate(&state, topic);
         let keys = match topic {
             Topic::Agent(key) => vec![WatchKey::Agent(*key)],
             Topic::Token(_) => {
@@ -175,16 +175,16 @@ impl Topics {
             Topic::Destination(name) | Topic::DestinationAt(name, _) => WatchKey::intentions_matching(name).to_vec(),
             Topic::Revoked => vec![WatchKey::Revocations],
         };
-        let found = Arc::new(Found { revision: state.index(), told });
+        let found = Arc::new(TopicValue { revision: state.index(), told });
         Feed { found, looked_at: state.index(), keys, followers: BTreeMap::new() }
     }
 
     /// Computes the message for a topic from the given state.
-    fn told(&self, state: &State, topic: &Topic) -> Told {
+    fn evaluate(&self, state: &State, topic: &Topic) -> Told {
         match topic {
-            Topic::Agent(key) if state.agent_of_key(key).is_some() => Told::Alive(Nothing {}),
+            Topic::Agent(key) if state.agent_by_key(key).is_some() => Told::Alive(Nothing {}),
             Topic::Agent(_) => Told::NoToken(Nothing {}),
-            Topic::Token(secret) => self.rights(state, secret),
+            Topic::Token(secret) => self.evaluate_token(state, secret),
             Topic::Destination(name) => {
                 let intentions = state.intentions().matching_destination(name);
                 Told::Intentions(intentions_to_wire(intentions.map(|intention| &**intention)))
@@ -200,13 +200,13 @@ impl Topics {
     }
 
     /// Computes the message with a token's permissions from the given state.
-    fn rights(&self, state: &State, secret: &Digest) -> Told {
-        let now = self.replica.log_time();
-        let Some(token) = state.acl().token_of_secret(secret, now) else { return Told::NoToken(Nothing {}) };
+    fn evaluate_token(&self, state: &State, secret: &Digest) -> Told {
+        let now = self.replica.cluster_time();
+        let Some(token) = state.acl().token_by_secret(secret, now) else { return Told::NoToken(Nothing {}) };
         if state.is_stale(token, now, self.token_staleness_max) {
             return Told::Refused(format!("{PERMISSION_DENIED}{}", crate::server::issuance::service::TOKEN_IS_STALE));
         }
-        Told::Rights(rights_to_wire(&RightsTold {
+        Told::Rights(permissions_to_wire(&TokenPermissions {
             accessor: token.accessor,
             expires_at: token.expires_at,
             modified: token.modified,
@@ -215,20 +215,20 @@ impl Topics {
         }))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Board> {
+    fn lock(&self) -> MutexGuard<'_, TopicRegistry> {
         // Poisoning is harmless: at worst, a panic leaves a topic without subscribers.
         self.board.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Board {
+impl TopicRegistry {
     /// Returns the shared instance of a topic.
-    fn known(&self, topic: Topic) -> Arc<Topic> {
+    fn intern(&self, topic: Topic) -> Arc<Topic> {
         self.feeds.get_key_value(&topic).map_or_else(|| Arc::new(topic), |(known, _)| known.clone())
     }
 
     /// Stores a feed if it has subscribers, and otherwise removes it from the index.
-    fn keep(&mut self, topic: Arc<Topic>, feed: Feed) {
+    fn store(&mut self, topic: Arc<Topic>, feed: Feed) {
         for key in &feed.keys {
             if !feed.followers.is_empty() {
                 self.by_key.entry(*key).or_default().insert(topic.clone());
@@ -244,12 +244,12 @@ impl Board {
         }
     }
 
-    fn leave(&mut self, topic: &Arc<Topic>, place: (u64, u32)) {
+    fn unsubscribe(&mut self, topic: &Arc<Topic>, place: (u64, u32)) {
         let Some(mut feed) = self.feeds.remove(topic) else { return };
         if feed.followers.remove(&place).is_some() {
             self.followed -= 1;
         }
-        self.keep(topic.clone(), feed);
+        self.store(topic.clone(), feed);
     }
 }
 
@@ -261,9 +261,9 @@ impl Feed {
         !matches!(topic, Topic::Token(_)) && !is_changed()
     }
 
-    fn ring(&self) {
+    fn notify_subscribers(&self) {
         for ((_, number), bell) in &self.followers {
-            bell.ring(*number, self.found.clone());
+            bell.notify(*number, self.found.clone());
         }
     }
 }

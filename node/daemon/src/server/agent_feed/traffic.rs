@@ -7,7 +7,7 @@ use carrack_authority::{
     Command, State,
     levels::FLOWS,
     time::Timestamp,
-    traffic::{FLOWS_AT_ONCE_MAX, Seen},
+    traffic::{FLOWS_PER_REPORT_MAX, TrafficObservation},
 };
 use carrack_base::log;
 use tokio::{
@@ -15,24 +15,24 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::server::{context::Context, reconciler::PROPOSE_WITHIN};
+use crate::server::{context::ServerContext, reconciler::PROPOSE_TIMEOUT};
 
 /// The interval over which reports are batched into one log entry.
-const GATHERED_FOR: Duration = Duration::from_secs(5);
+const BATCH_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval at which the last-seen time of an unchanged flow is updated.
-const SEEN_WITHIN: Duration = Duration::from_secs(3600);
+const UNCHANGED_FLOW_INTERVAL: Duration = Duration::from_secs(3600);
 /// Minimum interval between updates of a flow whose decision keeps alternating between allow and deny.
-const CHANGED_WITHIN: Duration = Duration::from_secs(300);
+const CHANGED_FLOW_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Records the agents' traffic reports until `stopped` becomes true. Counts from the last hour are lost when this
 /// server exits.
-pub async fn keep_flows(context: Arc<Context>, mut stopped: watch::Receiver<bool>) {
+pub async fn record_flows(context: Arc<ServerContext>, mut stopped: watch::Receiver<bool>) {
     let work = async {
         loop {
             if context.traffic.is_empty() {
-                context.traffic.news().await;
+                context.traffic.wait_for_new_flow().await;
             }
-            sleep(GATHERED_FOR).await;
+            sleep(BATCH_INTERVAL).await;
             record(&context).await;
         }
     };
@@ -42,18 +42,18 @@ pub async fn keep_flows(context: Arc<Context>, mut stopped: watch::Receiver<bool
     }
 }
 
-async fn record(context: &Context) {
-    let (state, now) = (context.replica.state().state.clone(), context.replica.log_time());
+async fn record(context: &ServerContext) {
+    let (state, now) = (context.replica.state().state.clone(), context.replica.cluster_time());
     if !state.supports(FLOWS) {
         return;
     }
-    let due = context.traffic.take(FLOWS_AT_ONCE_MAX, |seen| is_due(&state, seen, now));
+    let due = context.traffic.take(FLOWS_PER_REPORT_MAX, |seen| is_due(&state, seen, now));
     if due.is_empty() {
         return;
     }
-    let deadline = Instant::now() + PROPOSE_WITHIN;
+    let deadline = Instant::now() + PROPOSE_TIMEOUT;
     let outcome = match context.replica.propose(Command::NoteFlows(due.clone()), deadline).await {
-        Ok(proposed) => proposed.outcome.accepted().map_err(|rejection| rejection.to_string()),
+        Ok(proposed) => proposed.outcome.into_result().map_err(|rejection| rejection.to_string()),
         Err(error) => Err(error.to_string()),
     };
     if let Err(reason) = outcome {
@@ -62,8 +62,8 @@ async fn record(context: &Context) {
     }
 }
 
-fn is_due(state: &State, seen: &Seen, now: Timestamp) -> bool {
-    let Some(known) = state.flows().of(&seen.destination, &seen.source) else { return true };
+fn is_due(state: &State, seen: &TrafficObservation, now: Timestamp) -> bool {
+    let Some(known) = state.flows().find(&seen.destination, &seen.source) else { return true };
     let is_changed = known.seen.is_allowed != seen.is_allowed || known.seen.decider != seen.decider;
-    now.since(known.last_at) >= if is_changed { CHANGED_WITHIN } else { SEEN_WITHIN }
+    now.since(known.last_at) >= if is_changed { CHANGED_FLOW_INTERVAL } else { UNCHANGED_FLOW_INTERVAL }
 }

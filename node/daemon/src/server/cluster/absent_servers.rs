@@ -17,12 +17,12 @@ pub(crate) const ABSENT_AFTER: Duration = Duration::from_secs(60);
 
 /// The leader's view of which other servers are reachable.
 #[derive(Default)]
-pub struct Presence {
+pub struct ServerPresence {
     /// The term in which this server is the leader, and the time at which that was first observed.
     leads: Mutex<Option<(u64, Instant)>>,
 }
 
-impl Presence {
+impl ServerPresence {
     /// Returns the servers that have not responded for [`ABSENT_AFTER`]. The set is empty unless this server has been
     /// the leader for at least that long, because it cannot know otherwise.
     pub fn absent(&self, replica: &Replica) -> BTreeSet<NodeId> {

@@ -7,7 +7,7 @@ use carrack_base::config::duration;
 use carrack_raft::Status;
 
 /// Returns the reason why clock skew has stopped issuance, if it has.
-pub(crate) fn issuing_stands(state: &State) -> Option<String> {
+pub(crate) fn issuance_blocker(state: &State) -> Option<String> {
     let clock = state.clock();
     clock.is_too_far_ahead().then(|| {
         format!(
@@ -18,11 +18,11 @@ pub(crate) fn issuing_stands(state: &State) -> Option<String> {
 }
 
 /// Returns the reason why a leaf that is issued now would not be valid yet, if there is one.
-pub fn leaves_are_early(state: &State, now: Timestamp, status: &Status) -> Option<String> {
-    if let Some(reason) = issuing_stands(state) {
+pub fn not_yet_valid_problem(state: &State, now: Timestamp, status: &Status) -> Option<String> {
+    if let Some(reason) = issuance_blocker(state) {
         return Some(reason);
     }
-    let ahead = ahead(state, status);
+    let ahead = cluster_time_skew(state, status);
     if !state.supports(CLOCKS) && ahead > BACKDATING {
         return Some(format!(
             "cluster time is {} ahead of the servers' clocks, which were wrong for a while; new leaves become valid that much too late until `carrack upgrade finish` has raised the feature level",
@@ -38,8 +38,8 @@ pub fn leaves_are_early(state: &State, now: Timestamp, status: &Status) -> Optio
 }
 
 /// Returns a warning about skew that does not affect the validity of leaves.
-pub fn gap(state: &State, status: &Status) -> Option<String> {
-    let ahead = ahead(state, status);
+pub fn skew_warning(state: &State, status: &Status) -> Option<String> {
+    let ahead = cluster_time_skew(state, status);
     (ahead > AHEAD_MIN).then(|| {
         format!(
             "cluster time is {} ahead of the servers' clocks, which were wrong for a while; leaves are dated by the clocks, and cluster time runs slower until both agree, unless you reset it with `carrack clock set-back`",
@@ -50,7 +50,7 @@ pub fn gap(state: &State, status: &Status) -> Option<String> {
 
 /// Returns the message for a server whose clock is `ahead_ms` milliseconds ahead of the majority, or behind it if
 /// negative.
-pub fn wrong(server: &str, ahead_ms: i64) -> String {
+pub fn server_clock_problem(server: &str, ahead_ms: i64) -> String {
     let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
     let seconds = Duration::from_secs(ahead_ms.unsigned_abs() / 1000);
     format!(
@@ -61,7 +61,7 @@ pub fn wrong(server: &str, ahead_ms: i64) -> String {
 
 /// Returns how far cluster time is ahead of the servers' clocks. It is the larger of the recorded skew and the leader's
 /// own measurement, which is the only source at feature levels that do not record the skew.
-pub(crate) fn ahead(state: &State, status: &Status) -> Duration {
+pub(crate) fn cluster_time_skew(state: &State, status: &Status) -> Duration {
     let behind = u64::try_from(status.leadership.clock.median_ahead_ms.saturating_neg()).unwrap_or_default();
     state.clock().ahead.max(Duration::from_millis(behind))
 }

@@ -14,27 +14,27 @@ use carrack_authority::{
     id::{Digest, NodeId},
     member::Addresses,
     spiffe::Name,
-    time::{Timestamp, readable},
+    time::{Timestamp, format_short_duration},
     x509::ServerId,
 };
 use carrack_base::{config::HostPort, data_directory::NodeIdentity, tls::any_server::AnyServerDialer};
 use carrack_proto::server::{FindRequest, FindResponse, Peer, cluster_client::ClusterClient};
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 use futures::future::join_all;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::{
-    peers::{Peers, Place},
+    peers::{PeerAddresses, Peers},
     transport::recorded_keys,
 };
-use crate::server::grpc_client::{connect, reason};
+use crate::server::grpc_client::{connect, failure_reason};
 
 /// Timeout for connecting to one server and receiving its response.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client and server sides of peer discovery.
-pub struct Search {
+pub struct PeerDiscovery {
     pub own: NodeIdentity,
     /// This server's configured addresses.
     pub addresses: Addresses,
@@ -46,33 +46,38 @@ pub struct Search {
 
 /// A server's response to a discovery request.
 #[derive(Clone, Debug)]
-pub struct Told {
+pub struct DiscoveryResponse {
     /// The responder's identity, from its certificate.
     pub server: ServerId,
     /// The time at which the requesting server was removed, if it was.
     pub(crate) removed_at: Option<Timestamp>,
-    servers: Vec<(NodeId, Place)>,
+    servers: Vec<(NodeId, PeerAddresses)>,
     wan_addresses: Vec<String>,
 }
 
 /// The result of the discovery request to each address.
-pub(crate) type Asked = BTreeMap<String, Result<Told, String>>;
+pub(crate) type DiscoveryResults = BTreeMap<String, Result<DiscoveryResponse, String>>;
 
-impl Search {
+impl PeerDiscovery {
     /// Queries every address at which a server of this datacenter may be, and records the addresses that they report.
     /// `unapplied` is searched too: after all servers have crashed, their new addresses may be in the Raft log but not
     /// yet in the state.
-    pub async fn look(&self, state: &State, unapplied: Vec<Command>) -> Asked {
+    pub async fn discover(&self, state: &State, unapplied: Vec<Command>) -> DiscoveryResults {
         let announced = unapplied.into_iter().filter_map(|command| match command {
             Command::AnnounceServer { addresses, .. } => Some(addresses.grpc),
             _ => None,
         });
         let recorded = state.members().map(|member| member.addresses.grpc.clone());
-        let said = self.peers.heard_of().into_iter().flat_map(|node| self.peers.said_of(node)).map(|place| place.grpc);
-        let asked = self.ask_all(self.configured.iter().cloned().chain(recorded).chain(announced).chain(said)).await;
+        let said = self
+            .peers
+            .learned_peers()
+            .into_iter()
+            .flat_map(|node| self.peers.learned_addresses(node))
+            .map(|place| place.grpc);
+        let asked = self.query_all(self.configured.iter().cloned().chain(recorded).chain(announced).chain(said)).await;
         for told in asked.values().flatten().filter(|told| told.server.cluster == self.own.cluster) {
             for (node, place) in &told.servers {
-                self.peers.hear(*node, place.clone(), *node == told.server.node);
+                self.peers.learn_address(*node, place.clone(), *node == told.server.node);
             }
         }
         asked
@@ -82,7 +87,7 @@ impl Search {
     /// of each address that failed.
     pub(crate) async fn wan_addresses_of(&self, datacenter: &Name) -> (Vec<String>, Vec<String>) {
         let (mut found, mut failures) = (Vec::new(), Vec::new());
-        for (address, told) in self.ask_all(self.configured.iter().cloned()).await {
+        for (address, told) in self.query_all(self.configured.iter().cloned()).await {
             match told {
                 Ok(told) if told.server.datacenter == *datacenter => found.extend(told.wan_addresses),
                 Ok(_) => {}
@@ -94,17 +99,18 @@ impl Search {
         (found, failures)
     }
 
-    async fn ask_all(&self, addresses: impl Iterator<Item = String>) -> Asked {
+    async fn query_all(&self, addresses: impl Iterator<Item = String>) -> DiscoveryResults {
         let addresses: BTreeSet<String> = addresses.filter(|address| *address != self.addresses.grpc).collect();
         let asking = addresses.into_iter().map(|address| async move {
-            let told = timeout(ANSWER_WITHIN, self.ask(&address)).await;
-            let told = told.unwrap_or_else(|_| Err(format!("no response within {}", readable(ANSWER_WITHIN))));
+            let told = timeout(REQUEST_TIMEOUT, self.query(&address)).await;
+            let told =
+                told.unwrap_or_else(|_| Err(format!("no response within {}", format_short_duration(REQUEST_TIMEOUT))));
             (address, told)
         });
         join_all(asking).await.into_iter().collect()
     }
 
-    async fn ask(&self, address: &str) -> Result<Told, String> {
+    async fn query(&self, address: &str) -> Result<DiscoveryResponse, String> {
         let server = Arc::new(OnceLock::new());
         let (dialer, to, seen) = (self.dialer.clone(), address.to_owned(), server.clone());
         let dial = move || {
@@ -115,7 +121,7 @@ impl Search {
                 Ok(stream)
             }
         };
-        let channel = connect(|endpoint| endpoint, dial).await.map_err(|error| chain_of(&error))?;
+        let channel = connect(|endpoint| endpoint, dial).await.map_err(|error| format_chain(&error))?;
         let request = FindRequest {
             cluster_id: self.own.cluster.as_bytes().to_vec().into(),
             node_id: self.own.node.0,
@@ -125,12 +131,13 @@ impl Search {
         };
         let response = ClusterClient::new(channel).find(request).await.map_err(|status| match status.code() {
             Code::Unimplemented => "the server runs a release that is too old to support discovery".into(),
-            _ => reason(&status),
+            _ => failure_reason(&status),
         })?;
         let FindResponse { removed_at_ms, servers, wan_addresses } = response.into_inner();
         let server = server.get().cloned().ok_or("received a response without an authenticated connection")?;
-        let place = |peer: Peer| (NodeId(peer.node_id), Place { raft: peer.raft_address, grpc: peer.grpc_address });
-        Ok(Told {
+        let place =
+            |peer: Peer| (NodeId(peer.node_id), PeerAddresses { raft: peer.raft_address, grpc: peer.grpc_address });
+        Ok(DiscoveryResponse {
             server,
             removed_at: removed_at_ms.map(Timestamp),
             servers: servers.into_iter().map(place).collect(),
@@ -140,16 +147,24 @@ impl Search {
 
     /// Handles a discovery request from another server. `shown` is the digest of the key that the peer presented in the
     /// TLS handshake.
-    pub fn answer(&self, state: &State, shown: Option<Digest>, request: FindRequest) -> Result<FindResponse, Status> {
+    pub fn handle_request(
+        &self,
+        state: &State,
+        shown: Option<Digest>,
+        request: FindRequest,
+    ) -> Result<FindResponse, Status> {
         if *request.cluster_id != self.own.cluster.as_bytes()[..] {
-            return self.answer_elsewhere(state, &request.cluster_id);
+            return self.handle_other_datacenter(state, &request.cluster_id);
         }
         let node = NodeId(request.node_id);
         let removed = state.removed_member(node).filter(|removed| removed.store.0[..] == *request.store_id);
         let keys = state.member(node).map(recorded_keys).unwrap_or_default();
         if shown.is_some_and(|key| keys.contains(&key)) {
-            let place = Place { raft: checked(request.raft_address)?, grpc: checked(request.grpc_address)? };
-            self.peers.hear(node, place, true);
+            let place = PeerAddresses {
+                raft: validate_address(request.raft_address)?,
+                grpc: validate_address(request.grpc_address)?,
+            };
+            self.peers.learn_address(node, place, true);
         }
         Ok(FindResponse {
             removed_at_ms: removed.map(|removed| removed.removed_at.0),
@@ -158,7 +173,7 @@ impl Search {
         })
     }
 
-    fn answer_elsewhere(&self, state: &State, cluster: &[u8]) -> Result<FindResponse, Status> {
+    fn handle_other_datacenter(&self, state: &State, cluster: &[u8]) -> Result<FindResponse, Status> {
         if !state.datacenters().any(|other| other.cluster.as_bytes()[..] == *cluster) {
             let text = format!(
                 "datacenter {} does not know this server's datacenter, which never joined or was removed from the federation",
@@ -175,8 +190,8 @@ impl Search {
     fn peer(&self, member: &Arc<carrack_authority::member::Member>) -> Peer {
         let Addresses { raft, grpc, .. } =
             if member.node == self.own.node { &self.addresses } else { &member.addresses };
-        let recorded = Place { raft: raft.clone(), grpc: grpc.clone() };
-        let place = self.peers.said_of(member.node).into_iter().next().unwrap_or(recorded);
+        let recorded = PeerAddresses { raft: raft.clone(), grpc: grpc.clone() };
+        let place = self.peers.learned_addresses(member.node).into_iter().next().unwrap_or(recorded);
         Peer {
             node_id: member.node.0,
             node_name: member.name.to_string(),
@@ -186,9 +201,11 @@ impl Search {
     }
 }
 
-fn checked(address: String) -> Result<String, Status> {
+fn validate_address(address: String) -> Result<String, Status> {
     match address.parse::<HostPort>() {
         Ok(_) => Ok(address),
-        Err(reason) => Err(Status::invalid_argument(format!("an address in the discovery request cannot be used: {reason}"))),
+        Err(reason) => {
+            Err(Status::invalid_argument(format!("an address in the discovery request cannot be used: {reason}")))
+        }
     }
 }

@@ -13,18 +13,18 @@ use futures::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
 use super::{
-    discovery::{Asked, Search, Told},
+    discovery::{DiscoveryResponse, DiscoveryResults, PeerDiscovery},
     quorum_check::name,
 };
-use crate::server::reconciler::{Runs, Step, StepError, Task};
+use crate::server::reconciler::{Step, StepError, Task, TaskScope};
 
 /// Time without a leader before this server queries the others. This is longer than an election takes.
 const SEARCH_AFTER: Duration = Duration::from_secs(3);
 /// Time without a leader before the problem is reported to the operator. By then, the servers that were found should
 /// have elected one.
-const TELL_AFTER: Duration = Duration::from_secs(15);
+const REPORT_AFTER: Duration = Duration::from_secs(15);
 /// Interval between checks.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The name of this task in `status`.
 pub const NAME: &str = "find the other servers";
@@ -32,7 +32,7 @@ pub const NAME: &str = "find the other servers";
 /// The task that searches for the other servers while no leader is known.
 pub struct LeaderlessTask {
     pub replica: Replica,
-    pub search: Arc<Search>,
+    pub search: Arc<PeerDiscovery>,
     pub since: Mutex<Option<Instant>>,
 }
 
@@ -41,8 +41,8 @@ impl Task for LeaderlessTask {
         NAME
     }
 
-    fn runs(&self) -> Runs {
-        Runs::Everywhere
+    fn scope(&self) -> TaskScope {
+        TaskScope::Everywhere
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -51,20 +51,20 @@ impl Task for LeaderlessTask {
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            let Some(since) = self.leaderless_since() else { return Ok(Step::Idle(LOOK)) };
+            let Some(since) = self.leaderless_since() else { return Ok(Step::Idle(CHECK_INTERVAL)) };
             if self.search.peers.removal().is_some() {
-                return Ok(Step::Idle(LOOK));
+                return Ok(Step::Idle(CHECK_INTERVAL));
             }
             if since.elapsed() < SEARCH_AFTER || observed.state.member(self.search.own.node).is_none() {
-                return Ok(Step::Idle(LOOK));
+                return Ok(Step::Idle(CHECK_INTERVAL));
             }
-            let asked = self.search.look(&observed.state, self.replica.unapplied()).await;
-            if let Some(removed) = removed(&observed.state, &self.search, &asked) {
-                self.search.peers.was_removed(removed);
-                return Ok(Step::Idle(LOOK));
+            let asked = self.search.discover(&observed.state, self.replica.unapplied()).await;
+            if let Some(removed) = removal_message(&observed.state, &self.search, &asked) {
+                self.search.peers.record_removal(removed);
+                return Ok(Step::Idle(CHECK_INTERVAL));
             }
-            if since.elapsed() < TELL_AFTER || self.leaderless_since().is_none() {
-                return Ok(Step::Idle(LOOK));
+            if since.elapsed() < REPORT_AFTER || self.leaderless_since().is_none() {
+                return Ok(Step::Idle(CHECK_INTERVAL));
             }
             let voters = self.replica.subscribe().borrow().membership.voters.len();
             Err(report(&observed.state, &self.search, voters, &asked).into())
@@ -77,7 +77,7 @@ impl LeaderlessTask {
     /// Returns the time since which this server has had no contact with a leader, or `None` if it has contact.
     fn leaderless_since(&self) -> Option<Instant> {
         let mut since = self.since.lock().unwrap_or_else(PoisonError::into_inner);
-        if self.replica.heard_leader().is_some() {
+        if self.replica.reachable_leader().is_some() {
             *since = None;
             return None;
         }
@@ -86,7 +86,7 @@ impl LeaderlessTask {
 }
 
 /// Returns an error message if a server of this datacenter reports that this server was removed.
-fn removed(state: &State, search: &Search, asked: &Asked) -> Option<String> {
+fn removal_message(state: &State, search: &PeerDiscovery, asked: &DiscoveryResults) -> Option<String> {
     let of_here = asked.values().flatten().filter(|told| told.server.cluster == search.own.cluster);
     let told = of_here.into_iter().find(|told| told.removed_at.is_some())?;
     let (by, at) = (name(state, told.server.node), told.removed_at?);
@@ -97,29 +97,33 @@ fn removed(state: &State, search: &Search, asked: &Asked) -> Option<String> {
 
 /// Describes where each server was found, and what the operator should do. The advice must never be to discard a
 /// server's data, because restoring the quorum may need it.
-fn report(state: &State, search: &Search, voters: usize, asked: &Asked) -> String {
+fn report(state: &State, search: &PeerDiscovery, voters: usize, asked: &DiscoveryResults) -> String {
     let own = state.member(search.own.node).map(|member| &member.addresses);
     let moved = own.filter(|recorded| **recorded != search.addresses).map_or_else(String::new, |recorded| {
         let configured = &search.addresses.raft;
         format!(" This server is recorded at {}, and configured to be at {configured}.", recorded.raft)
     });
     let others = state.members().filter(|member| member.node != search.own.node);
-    let others: Vec<String> = others.map(|member| standing(member, asked)).collect();
+    let others: Vec<String> = others.map(|member| describe_member(member, asked)).collect();
     let is_recorded = |address: &str| state.members().any(|member| member.addresses.grpc == address);
     let configured = search.configured.iter().filter(|address| !is_recorded(address));
     let configured: Vec<String> =
-        configured.filter_map(|address| Some(configured_one(address, asked.get(address)?))).collect();
+        configured.filter_map(|address| Some(describe_configured_address(address, asked.get(address)?))).collect();
     format!(
         "this server knows no leader: {} of the {voters} voters must be running and able to reach each other.{moved} {}.{} Start the servers that are down. If their addresses have changed, start each with `--server-address HOST[:8503]`, set to the address of a running server. Keep every data directory: the datacenter needs their contents to recover",
         voters / 2 + 1,
         others.join("; "),
-        if configured.is_empty() { String::new() } else { format!(" Configured addresses: {}.", configured.join("; ")) }
+        if configured.is_empty() {
+            String::new()
+        } else {
+            format!(" Configured addresses: {}.", configured.join("; "))
+        }
     )
 }
 
-fn standing(member: &Arc<Member>, asked: &Asked) -> String {
+fn describe_member(member: &Arc<Member>, asked: &DiscoveryResults) -> String {
     let Member { name, addresses, .. } = &**member;
-    let is_it = |told: &Told| told.server.node == member.node;
+    let is_it = |told: &DiscoveryResponse| told.server.node == member.node;
     let found = asked.iter().find(|(_, told)| told.as_ref().is_ok_and(is_it));
     match (found, asked.get(&addresses.grpc)) {
         (Some((address, _)), _) if *address == addresses.grpc => format!("{name} responds at {address}"),
@@ -131,7 +135,7 @@ fn standing(member: &Arc<Member>, asked: &Asked) -> String {
     }
 }
 
-fn configured_one(address: &str, told: &Result<Told, String>) -> String {
+fn describe_configured_address(address: &str, told: &Result<DiscoveryResponse, String>) -> String {
     match told {
         Ok(told) => format!("{address} is {}", told.server),
         Err(reason) => format!("{address} does not respond: {reason}"),

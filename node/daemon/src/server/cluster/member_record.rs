@@ -8,7 +8,7 @@ use carrack_authority::{
     id::{Digest, NodeId, Revision},
     key::{Der, KeyKind},
     member::{Addresses, ServerCertificateRequest},
-    plan::renew::{LOOK_AGAIN, OwnRecord, keeps_key, own_record},
+    plan::renew::{OwnRecordStep, RECHECK_INTERVAL, keeps_key, own_record},
     root::Ca,
     x509::request::{RequestedName, build_csr},
 };
@@ -25,15 +25,15 @@ use tokio::time::Instant;
 
 use super::transport::{Transport, chain_pem};
 use crate::server::{
-    enroll::bootstrap::behind,
-    reconciler::{PROPOSE_WITHIN, Runs, Step, StepError, Task},
+    enroll::bootstrap::served_ca_chain,
+    reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope},
 };
 
 /// The key type of server certificates. It is fixed, because carrack controls both ends of the connection.
 pub const SERVER_KEY_KIND: KeyKind = KeyKind::EcP256;
 
 /// The task that keeps this server's membership record accurate and renews its certificate.
-pub struct OwnRecordTask {
+pub struct MemberRecordTask {
     pub node: NodeId,
     pub addresses: Addresses,
     pub replica: Replica,
@@ -41,13 +41,13 @@ pub struct OwnRecordTask {
     pub transport: Arc<Transport>,
 }
 
-impl Task for OwnRecordTask {
+impl Task for MemberRecordTask {
     fn name(&self) -> &'static str {
         "update this server's member record"
     }
 
-    fn runs(&self) -> Runs {
-        Runs::Everywhere
+    fn scope(&self) -> TaskScope {
+        TaskScope::Everywhere
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -55,24 +55,24 @@ impl Task for OwnRecordTask {
     }
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
-        async move { self.keep(&observed.state).await }.boxed()
+        async move { self.reconcile(&observed.state).await }.boxed()
     }
 }
 
-impl OwnRecordTask {
-    async fn keep(&self, state: &State) -> Result<Step, StepError> {
-        let is_key_gone = !self.show_newest(state)?;
-        let now = self.replica.log_time();
-        match own_record(state, self.node, now, &self.addresses, self.replica.supports()) {
-            OwnRecord::Good { .. } if is_key_gone => self.request_certificate(false).await,
-            OwnRecord::Good { renew_at } => Ok(Step::Idle(renew_at.since(now).min(LOOK_AGAIN))),
-            OwnRecord::WaitForCertificate | OwnRecord::Removed => Ok(Step::Idle(LOOK_AGAIN)),
-            OwnRecord::Announce => {
-                let supports = self.replica.supports();
+impl MemberRecordTask {
+    async fn reconcile(&self, state: &State) -> Result<Step, StepError> {
+        let is_key_gone = !self.install_certificate(state)?;
+        let now = self.replica.cluster_time();
+        match own_record(state, self.node, now, &self.addresses, self.replica.supported_level()) {
+            OwnRecordStep::UpToDate { .. } if is_key_gone => self.request_certificate(false).await,
+            OwnRecordStep::UpToDate { renew_at } => Ok(Step::Idle(renew_at.since(now).min(RECHECK_INTERVAL))),
+            OwnRecordStep::WaitForCertificate | OwnRecordStep::Removed => Ok(Step::Idle(RECHECK_INTERVAL)),
+            OwnRecordStep::Announce => {
+                let supports = self.replica.supported_level();
                 let addresses = self.addresses.clone();
                 self.propose(Command::AnnounceServer { node: self.node, addresses, supports }).await
             }
-            OwnRecord::RequestCertificate => {
+            OwnRecordStep::RequestCertificate => {
                 self.request_certificate(!is_key_gone && keeps_key(state, self.node, now)).await
             }
         }
@@ -91,11 +91,11 @@ impl OwnRecordTask {
     /// Starts presenting the recorded certificate, followed by the server CA's roots. Returns `false` if the
     /// certificate's key is missing. A new certificate must then be requested while this server still has the previous
     /// one.
-    fn show_newest(&self, state: &State) -> Result<bool, StepError> {
+    fn install_certificate(&self, state: &State) -> Result<bool, StepError> {
         let Some(member) = state.member(self.node) else { return Ok(true) };
         let Some(recorded) = &member.certificate else { return Ok(true) };
-        let chain = chain_pem(&recorded.certificate, &behind(state.roots(Ca::Server)));
-        if self.transport.shows(&chain) {
+        let chain = chain_pem(&recorded.certificate, &served_ca_chain(state.roots(Ca::Server)));
+        if self.transport.is_presenting(&chain) {
             return Ok(true);
         }
         let credential = match self.keys.activate_server(&chain) {
@@ -106,16 +106,16 @@ impl OwnRecordTask {
             }
             Err(error) => return Err(error.into()),
         };
-        self.transport.show(&credential)?;
+        self.transport.present(&credential)?;
         log::info!(until = %recorded.not_after, "this server now presents a new certificate to its peers");
         Ok(true)
     }
 
     async fn propose(&self, command: Command) -> Result<Step, StepError> {
-        let proposed = self.replica.propose(command, Instant::now() + PROPOSE_WITHIN).await?;
-        proposed.outcome.accepted()?;
+        let proposed = self.replica.propose(command, Instant::now() + PROPOSE_TIMEOUT).await?;
+        proposed.outcome.into_result()?;
         // Wait until the command is applied locally. Otherwise the next step would propose it again.
-        self.replica.wait_index(proposed.index, Instant::now() + PROPOSE_WITHIN).await;
+        self.replica.wait_index(proposed.index, Instant::now() + PROPOSE_TIMEOUT).await;
         Ok(Step::Acted)
     }
 }

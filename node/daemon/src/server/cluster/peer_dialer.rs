@@ -23,8 +23,9 @@ pub struct PeerDialer {
 impl Dialer for PeerDialer {
     fn dial(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>> {
         let peers = self.peers.clone();
-        let recorded = self.dialer.dial(node, address).inspect(move |ended| peers.dialled(node, ended)).boxed();
-        let said = self.peers.said_of(node).into_iter().filter(|place| place.raft != address);
+        let recorded =
+            self.dialer.dial(node, address).inspect(move |ended| peers.record_dial_result(node, ended)).boxed();
+        let said = self.peers.learned_addresses(node).into_iter().filter(|place| place.raft != address);
         let said: Vec<_> = said.map(|place| self.dialer.dial(node, &place.raft)).collect();
         if said.is_empty() {
             return recorded;

@@ -16,20 +16,20 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_base::{log, tls::peer::PeerRefusal};
-use carrack_raft::ports::{PeerDirectory, Refusal};
+use carrack_raft::ports::{PeerDirectory, PeerRejection};
 use uuid::Uuid;
 
 use crate::server::monitoring::reports::Reports;
 
 /// Maximum number of servers with learned addresses: the known members, plus as many again that joined while this
 /// server was down.
-const HEARD_MAX: usize = 2 * MEMBERS_MAX;
+const LEARNED_PEERS_MAX: usize = 2 * MEMBERS_MAX;
 /// Maximum number of learned addresses per server. Every connection to the server tries all of them.
-const PLACES_MAX: usize = 4;
+const LEARNED_ADDRESSES_MAX: usize = 4;
 
 /// The `host:port` addresses at which other servers of the datacenter reach a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct PeerAddresses {
     pub raft: String,
     pub grpc: String,
 }
@@ -39,7 +39,7 @@ pub struct Peers {
     own: NodeId,
     cluster: Uuid,
     state: ArcSwap<State>,
-    heard: Mutex<BTreeMap<NodeId, Heard>>,
+    heard: Mutex<BTreeMap<NodeId, LearnedAddresses>>,
     /// The servers that present an expired certificate although it has been replaced, each with its expiry.
     outdated: Mutex<BTreeMap<NodeId, Timestamp>>,
     /// The message from another server that reported this server's removal. A removed server's ID is never reused.
@@ -50,10 +50,10 @@ pub struct Peers {
 /// The learned addresses of a server. They apply only while `recorded` matches its membership record, because a changed
 /// record is newer.
 #[derive(Default)]
-struct Heard {
-    recorded: Option<Place>,
+struct LearnedAddresses {
+    recorded: Option<PeerAddresses>,
     /// The addresses, most recent first.
-    places: Vec<Place>,
+    places: Vec<PeerAddresses>,
 }
 
 impl Peers {
@@ -70,7 +70,7 @@ impl Peers {
     }
 
     /// Records that another server has reported this server's removal. From then on, this server makes no decisions.
-    pub(crate) fn was_removed(&self, text: String) {
+    pub(crate) fn record_removal(&self, text: String) {
         if self.removal.get().is_none() {
             log::error!("{text}");
         }
@@ -84,9 +84,9 @@ impl Peers {
 
     /// Records the result of dialing a server. A server that presents an expired certificate although it was issued a
     /// newer one is running from an old copy of its data directory.
-    pub(crate) fn dialled<T>(&self, node: NodeId, ended: &io::Result<T>) {
+    pub(crate) fn record_dial_result<T>(&self, node: NodeId, ended: &io::Result<T>) {
         let mut outdated = self.outdated.lock().unwrap_or_else(PoisonError::into_inner);
-        match ended.as_ref().map_err(PeerRefusal::inside) {
+        match ended.as_ref().map_err(PeerRefusal::find_in) {
             Ok(_) => drop(outdated.remove(&node)),
             Err(Some(PeerRefusal::Expired { node, not_after })) => drop(outdated.insert(*node, *not_after)),
             Err(_) => {}
@@ -99,34 +99,34 @@ impl Peers {
     }
 
     /// Updates the membership from the applied state.
-    pub fn follow(&self, state: &State) {
+    pub fn update(&self, state: &State) {
         self.state.store(Arc::new(state.clone()));
     }
 
     /// Records a learned address of a server. A server's own report replaces all earlier ones. The address is only a
     /// hint: the peer at that address must still authenticate with its certificate.
-    pub(crate) fn hear(&self, node: NodeId, place: Place, is_its_own_word: bool) {
+    pub(crate) fn learn_address(&self, node: NodeId, place: PeerAddresses, is_its_own_word: bool) {
         if node == self.own {
             return;
         }
         let recorded = self.recorded(node);
         let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        if heard.len() >= HEARD_MAX && !heard.contains_key(&node) {
+        if heard.len() >= LEARNED_PEERS_MAX && !heard.contains_key(&node) {
             return;
         }
         let known = heard.entry(node).or_default();
         if known.recorded != recorded || is_its_own_word {
-            *known = Heard { recorded, places: Vec::new() };
+            *known = LearnedAddresses { recorded, places: Vec::new() };
         }
         if known.recorded.as_ref() != Some(&place) && !known.places.contains(&place) {
             log::info!(%node, raft = place.raft, grpc = place.grpc, "a server's address differs from its recorded address");
             known.places.insert(0, place);
-            known.places.truncate(PLACES_MAX);
+            known.places.truncate(LEARNED_ADDRESSES_MAX);
         }
     }
 
     /// Returns a server's learned addresses, most recent first, excluding the recorded one.
-    pub(crate) fn said_of(&self, node: NodeId) -> Vec<Place> {
+    pub(crate) fn learned_addresses(&self, node: NodeId) -> Vec<PeerAddresses> {
         let recorded = self.recorded(node);
         let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
         let known = heard.get(&node).filter(|known| known.recorded == recorded);
@@ -134,14 +134,14 @@ impl Peers {
     }
 
     /// Returns every server that has learned addresses.
-    pub(crate) fn heard_of(&self) -> Vec<NodeId> {
+    pub(crate) fn learned_peers(&self) -> Vec<NodeId> {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
     }
 
-    fn recorded(&self, node: NodeId) -> Option<Place> {
+    fn recorded(&self, node: NodeId) -> Option<PeerAddresses> {
         let state = self.state.load();
         let addresses = &state.member(node)?.addresses;
-        Some(Place { raft: addresses.raft.clone(), grpc: addresses.grpc.clone() })
+        Some(PeerAddresses { raft: addresses.raft.clone(), grpc: addresses.grpc.clone() })
     }
 }
 
@@ -149,18 +149,18 @@ impl PeerDirectory for Peers {
     /// Accepts an unknown server on the strength of its certificate, because it may have been admitted after this
     /// server's last applied entry. Always rejects a removed server, and a server whose store ID differs from the
     /// recorded one.
-    fn check(&self, node: NodeId, store: StoreId, cluster: Uuid) -> Result<(), Refusal> {
+    fn check(&self, node: NodeId, store: StoreId, cluster: Uuid) -> Result<(), PeerRejection> {
         if cluster != self.cluster {
-            return Err(Refusal::OtherCluster { found: cluster, expected: self.cluster });
+            return Err(PeerRejection::OtherCluster { found: cluster, expected: self.cluster });
         }
         let state = self.state.load();
         if let Some(removed) = state.removed_member(node) {
             let reason = format!("it was removed at {}, and its ID is never used again", removed.removed_at);
-            return Err(Refusal::NotMember { node, reason });
+            return Err(PeerRejection::NotMember { node, reason });
         }
         match state.member(node) {
             Some(member) if member.store != store => {
-                Err(Refusal::OtherStore { node, found: store, expected: member.store })
+                Err(PeerRejection::OtherStore { node, found: store, expected: member.store })
             }
             _ => Ok(()),
         }
@@ -175,21 +175,21 @@ impl PeerDirectory for Peers {
 mod tests {
     use super::*;
 
-    fn place(number: u64) -> Place {
-        Place { raft: format!("h{number}:8300"), grpc: format!("h{number}:8503") }
+    fn place(number: u64) -> PeerAddresses {
+        PeerAddresses { raft: format!("h{number}:8300"), grpc: format!("h{number}:8503") }
     }
 
     #[test]
     fn what_a_server_says_of_itself_ends_what_others_said_and_no_list_grows_without_end() {
         let peers = Peers::new(NodeId(1), Uuid::nil());
-        (1..=9).for_each(|number| peers.hear(NodeId(2), place(number), false));
-        peers.hear(NodeId(2), place(9), false);
-        assert_eq!(peers.said_of(NodeId(2)), [9, 8, 7, 6].map(place));
-        peers.hear(NodeId(2), place(3), true);
-        assert_eq!(peers.said_of(NodeId(2)), [place(3)]);
-        peers.hear(NodeId(1), place(5), false);
-        assert_eq!(peers.said_of(NodeId(1)), [], "this server knows itself where it is");
-        (10..100).for_each(|node| peers.hear(NodeId(node), place(node), false));
-        assert_eq!(peers.heard_of().len(), HEARD_MAX);
+        (1..=9).for_each(|number| peers.learn_address(NodeId(2), place(number), false));
+        peers.learn_address(NodeId(2), place(9), false);
+        assert_eq!(peers.learned_addresses(NodeId(2)), [9, 8, 7, 6].map(place));
+        peers.learn_address(NodeId(2), place(3), true);
+        assert_eq!(peers.learned_addresses(NodeId(2)), [place(3)]);
+        peers.learn_address(NodeId(1), place(5), false);
+        assert_eq!(peers.learned_addresses(NodeId(1)), [], "this server knows itself where it is");
+        (10..100).for_each(|node| peers.learn_address(NodeId(node), place(node), false));
+        assert_eq!(peers.learned_peers().len(), LEARNED_PEERS_MAX);
     }
 }

@@ -7,12 +7,12 @@ use carrack_authority::{State, id::NodeId};
 
 /// The reachability of the voters that would remain after one is removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Staying {
+pub struct RemainingVoters {
     answering: usize,
     silent: Vec<String>,
 }
 
-impl Staying {
+impl RemainingVoters {
     /// Evaluates the voters that would remain without `node`.
     pub fn without(node: NodeId, state: &State, voters: &BTreeSet<NodeId>, answers: impl Fn(&NodeId) -> bool) -> Self {
         let stay: Vec<&NodeId> = voters.iter().filter(|voter| **voter != node && voters.contains(&node)).collect();
@@ -23,7 +23,7 @@ impl Staying {
 
     /// Returns the reason why the server cannot be removed yet, with advice. Returns `None` if the remaining voters
     /// have a quorum.
-    pub fn hold(&self) -> Option<String> {
+    pub fn removal_blocker(&self) -> Option<String> {
         let all = self.answering + self.silent.len();
         let needed = all / 2 + 1;
         if all == 0 || self.answering >= needed {
@@ -48,7 +48,8 @@ mod tests {
 
     fn hold(voters: &[u64], answering: &[u64], leaves: u64) -> Option<String> {
         let voters = voters.iter().copied().map(NodeId).collect();
-        Staying::without(NodeId(leaves), &State::default(), &voters, |node| answering.contains(&node.0)).hold()
+        RemainingVoters::without(NodeId(leaves), &State::default(), &voters, |node| answering.contains(&node.0))
+            .removal_blocker()
     }
 
     #[test]

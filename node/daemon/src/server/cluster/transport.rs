@@ -18,16 +18,16 @@ use carrack_base::{
         clock::TlsClock,
         dialer::ServerDialer,
         identity::ServerIdentity,
-        tap::Taps,
+        tap::TapFactory,
         trust::{ServerTrust, TrustedServers},
         wan_dialer::WanDialer,
         wan_trust::{TrustedDatacenter, WanTrust},
     },
 };
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 
 use super::{peer_dialer::PeerDialer, peers::Peers};
-use crate::server::{enroll::bootstrap::trusted, reconciler::StepError};
+use crate::server::{enroll::bootstrap::peer_trust_roots, reconciler::StepError};
 
 /// This server's TLS identity, and its trust stores for the servers of this and other datacenters.
 pub struct Transport {
@@ -36,7 +36,7 @@ pub struct Transport {
     pub trust: Arc<ServerTrust>,
     pub wan_trust: Arc<WanTrust>,
     pub peers: Arc<Peers>,
-    pub taps: Option<Taps>,
+    pub taps: Option<TapFactory>,
     data: Arc<DataDirectory>,
     shown: Mutex<String>,
 }
@@ -48,30 +48,30 @@ impl Transport {
         own: NodeIdentity,
         credential: Option<&ServerCredential>,
         data: Arc<DataDirectory>,
-        taps: Option<Taps>,
+        taps: Option<TapFactory>,
     ) -> Result<Self, StepError> {
         let peers = Arc::new(Peers::new(own.node, own.cluster));
         let wan_trust = Arc::new(WanTrust::new(own.datacenter.clone(), own.cluster));
         let (identity, trust, shown) = (Arc::default(), Arc::default(), Mutex::default());
         let transport = Self { own, identity, trust, wan_trust, peers, taps, data, shown };
         if let Some(credential) = credential {
-            transport.show(credential)?;
+            transport.present(credential)?;
             let roots = pem::decode_certificates(&credential.chain_pem)?.into_iter().skip(1).collect();
-            transport.trust.replace(transport.trusted(roots, &State::default()))?;
+            transport.trust.replace(transport.trusted_servers(roots, &State::default()))?;
         }
         Ok(transport)
     }
 
     /// Updates the peer list, the trust stores and the server CA file from `state`.
-    pub fn follow(&self, state: &State) -> Result<(), StepError> {
-        self.peers.follow(state);
-        self.follow_datacenters(state);
+    pub fn update_trust(&self, state: &State) -> Result<(), StepError> {
+        self.peers.update(state);
+        self.update_wan_trust(state);
         let roots = state.roots(Ca::Server);
-        let trusted = trusted(roots);
+        let trusted = peer_trust_roots(roots);
         if !trusted.is_empty() {
             // Update the trust store before writing the file, so that a disk failure cannot keep a removed peer
             // trusted.
-            self.trust.replace(self.trusted(trusted, state))?;
+            self.trust.replace(self.trusted_servers(trusted, state))?;
             let bundle = roots.bundle().into_iter().map(|root| root.made.certificate.clone());
             self.data.write_server_ca(&pem::encode_certificates(&bundle.collect::<Vec<_>>()))?;
         }
@@ -79,7 +79,7 @@ impl Transport {
     }
 
     /// Updates the WAN trust store with the other datacenters in `state`.
-    fn follow_datacenters(&self, state: &State) {
+    fn update_wan_trust(&self, state: &State) {
         let others = state.datacenters().map(|other| TrustedDatacenter {
             name: other.name.clone(),
             cluster: other.cluster,
@@ -87,17 +87,14 @@ impl Transport {
             servers: state.servers_of(&other.name).cloned(),
         });
         for problem in self.wan_trust.replace(others.collect()) {
-            log::error!(
-                problem = chain_of(&problem),
-                "part of the record of another datacenter cannot be used"
-            );
+            log::error!(problem = format_chain(&problem), "part of the record of another datacenter cannot be used");
         }
     }
 
     /// Presents this certificate in all later TLS handshakes.
-    pub fn show(&self, credential: &ServerCredential) -> Result<(), StepError> {
-        self.identity.show(credential)?;
-        credential.chain_pem.clone_into(&mut self.shown());
+    pub fn present(&self, credential: &ServerCredential) -> Result<(), StepError> {
+        self.identity.set_credential(credential)?;
+        credential.chain_pem.clone_into(&mut self.presented_chain());
         Ok(())
     }
 
@@ -120,15 +117,15 @@ impl Transport {
     }
 
     /// Returns whether this server currently presents `chain_pem`.
-    pub(crate) fn shows(&self, chain_pem: &str) -> bool {
-        *self.shown() == chain_pem
+    pub(crate) fn is_presenting(&self, chain_pem: &str) -> bool {
+        *self.presented_chain() == chain_pem
     }
 
-    fn shown(&self) -> std::sync::MutexGuard<'_, String> {
+    fn presented_chain(&self) -> std::sync::MutexGuard<'_, String> {
         self.shown.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn trusted(&self, roots: Vec<Der>, state: &State) -> TrustedServers {
+    fn trusted_servers(&self, roots: Vec<Der>, state: &State) -> TrustedServers {
         TrustedServers {
             cluster: self.own.cluster,
             datacenter: self.own.datacenter.clone(),

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use carrack_authority::{WatchKey, plan::renew::LOOK_AGAIN, root::Ca};
+use carrack_authority::{WatchKey, plan::renew::RECHECK_INTERVAL, root::Ca};
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
 
 use super::transport::Transport;
-use crate::server::reconciler::{Runs, Step, StepError, Task};
+use crate::server::reconciler::{Step, StepError, Task, TaskScope};
 
 /// The task that applies membership, server CA and datacenter changes to the [`Transport`].
 pub struct TrustTask {
@@ -20,8 +20,8 @@ impl Task for TrustTask {
         "update the trusted servers"
     }
 
-    fn runs(&self) -> Runs {
-        Runs::Everywhere
+    fn scope(&self) -> TaskScope {
+        TaskScope::Everywhere
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -29,6 +29,6 @@ impl Task for TrustTask {
     }
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
-        async move { self.transport.follow(&observed.state).map(|()| Step::Idle(LOOK_AGAIN)) }.boxed()
+        async move { self.transport.update_trust(&observed.state).map(|()| Step::Idle(RECHECK_INTERVAL)) }.boxed()
     }
 }

@@ -19,7 +19,7 @@ use super::{
     one_time_token::{CreateTokenError, NewToken, commit},
     token_format::{BadToken, TokenKind, TokenParts, TokenSecret},
 };
-use crate::server::context::Context;
+use crate::server::context::ServerContext;
 
 const KIND: TokenKind =
     TokenKind { kind: "agent", prefix: "carrack-agent-1.", command: "carrack token agent --node <name>" };
@@ -73,16 +73,16 @@ impl FromStr for AgentTokenText {
             secret: parts.secret,
             pin: parts.pin,
             addresses: parts.addresses,
-            trust_domain: KIND.own(parts.trust_domain)?,
+            trust_domain: KIND.require(parts.trust_domain)?,
             datacenter: parts.datacenter,
-            node: KIND.own(parts.node)?,
+            node: KIND.require(parts.node)?,
         })
     }
 }
 
 /// Creates an agent token for one host. Returns the token and its expiry time.
 pub async fn create_agent_token(
-    context: &Context,
+    context: &ServerContext,
     node: Name,
     ttl: Duration,
 ) -> Result<(AgentTokenText, Timestamp), CreateTokenError> {

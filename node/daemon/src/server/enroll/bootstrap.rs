@@ -11,7 +11,7 @@ use carrack_authority::{
     id::{FeatureLevel, NodeId, Revision},
     key::Der,
     member::{Addresses, Member, ServerCertificate},
-    plan::renew::LOOK_AGAIN,
+    plan::renew::RECHECK_INTERVAL,
     root::{NewRoot, Root, RootPhase, RootSet},
     state::Cluster,
     time::Timestamp,
@@ -22,13 +22,13 @@ use carrack_base::{
     keys::{serial::random_serial, server_keys::ServerKeys},
     log,
 };
-use carrack_integrations::provider::{BuiltinProvider, SealTo, builtin::ServerToSign};
+use carrack_integrations::provider::{BuiltinProvider, SealRecipients, builtin::ServerToSign};
 use carrack_raft::{AppliedState, Replica, ports::Entropy};
 use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::{
     cluster::{member_record::SERVER_KEY_KIND, transport::chain_pem},
-    reconciler::{Runs, Step, StepError, Task, propose},
+    reconciler::{Step, StepError, Task, TaskScope, propose},
 };
 
 /// The node id of the first server in every datacenter. The id is never reused.
@@ -36,7 +36,7 @@ pub const FIRST_NODE: NodeId = NodeId(1);
 
 /// The settings that an operator chooses once, when bootstrapping a datacenter.
 #[derive(Clone, Debug)]
-pub struct Beginning {
+pub struct BootstrapSettings {
     /// The advertised addresses of the first server.
     pub addresses: Addresses,
     /// The operator's age recipient, to which root keys are also sealed for recovery.
@@ -49,22 +49,22 @@ pub struct Beginning {
 
 /// The task that bootstraps the datacenter unless it is already bootstrapped. Only the first server can be the leader
 /// before bootstrap, so no other server ever does this.
-pub struct BeginTask {
+pub struct BootstrapTask {
     pub identity: NodeIdentity,
-    pub beginning: Option<Beginning>,
+    pub beginning: Option<BootstrapSettings>,
     pub replica: Replica,
     pub builtin: Arc<BuiltinProvider>,
     pub keys: Arc<ServerKeys>,
     pub entropy: Arc<dyn Entropy>,
 }
 
-impl Task for BeginTask {
+impl Task for BootstrapTask {
     fn name(&self) -> &'static str {
         "bootstrap the datacenter"
     }
 
-    fn runs(&self) -> Runs {
-        Runs::OnLeader
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -74,7 +74,7 @@ impl Task for BeginTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             if observed.state.cluster().is_some() {
-                return Ok(Step::Idle(LOOK_AGAIN));
+                return Ok(Step::Idle(RECHECK_INTERVAL));
             }
             let bootstrap = Box::new(self.bootstrap()?);
             let primary = self.beginning.as_ref().and_then(|beginning| beginning.primary.clone());
@@ -90,7 +90,7 @@ impl Task for BeginTask {
     }
 }
 
-impl BeginTask {
+impl BootstrapTask {
     /// Generates the server CA and this server's certificate, saves the certificate in the key store, and returns the
     /// bootstrap command. A retry after a crash generates both again, which is safe because nothing was committed.
     fn bootstrap(&self) -> Result<Bootstrap, StepError> {
@@ -98,18 +98,18 @@ impl BeginTask {
         let beginning = self.beginning.as_ref().ok_or(
             "the datacenter was never bootstrapped: start this server with `--recovery-recipient` or `--without-recovery`",
         )?;
-        let now = self.replica.log_time();
+        let now = self.replica.cluster_time();
         let sealing_recipient = self.keys.sealing()?.recipient().to_string();
         let slots = vec![(identity.node, sealing_recipient.clone())];
-        let seal_to = SealTo { slots, recovery: beginning.recovery.clone() };
-        let server_root = self.builtin.make_server_root(&identity.cluster, &identity.datacenter, now, &seal_to)?;
-        let mut member = first_member(identity, beginning, sealing_recipient, self.replica.supports(), now);
+        let seal_to = SealRecipients { slots, recovery: beginning.recovery.clone() };
+        let server_root = self.builtin.generate_server_root(&identity.cluster, &identity.datacenter, now, &seal_to)?;
+        let mut member = first_member(identity, beginning, sealing_recipient, self.replica.supported_level(), now);
         member.certificate = Some(self.certificate(beginning, &member, &server_root, now)?);
         Ok(Bootstrap {
             cluster: identity.cluster,
             datacenter: identity.datacenter.clone(),
             trust_domain: identity.trust_domain.clone(),
-            feature_level: self.replica.supports(),
+            feature_level: self.replica.supported_level(),
             recovery: beginning.recovery.clone(),
             member,
             server_root,
@@ -119,15 +119,15 @@ impl BeginTask {
 
     fn certificate(
         &self,
-        beginning: &Beginning,
+        beginning: &BootstrapSettings,
         member: &Member,
         server_root: &NewRoot,
         now: Timestamp,
     ) -> Result<ServerCertificate, StepError> {
-        let root = unpublished(server_root.clone(), now);
-        let cluster = cluster_of(&self.identity, beginning);
+        let root = initial_root(server_root.clone(), now);
+        let cluster = initial_cluster(&self.identity, beginning);
         let key = self.keys.pending_server_key(SERVER_KEY_KIND)?;
-        let csr = VerifiedServerCsr::of_own_key(&*self.keys.signer(&key)?);
+        let csr = VerifiedServerCsr::for_local_key(&*self.keys.signer(&key)?);
         let public_key = csr.public_key().digest();
         let (ttl, serial) = (beginning.server_certificate_ttl, random_serial(&*self.entropy));
         let signed =
@@ -140,7 +140,7 @@ impl BeginTask {
 
 fn first_member(
     identity: &NodeIdentity,
-    beginning: &Beginning,
+    beginning: &BootstrapSettings,
     sealing_recipient: String,
     supports: FeatureLevel,
     now: Timestamp,
@@ -162,7 +162,7 @@ fn first_member(
     }
 }
 
-fn cluster_of(identity: &NodeIdentity, beginning: &Beginning) -> Cluster {
+fn initial_cluster(identity: &NodeIdentity, beginning: &BootstrapSettings) -> Cluster {
     Cluster {
         id: identity.cluster,
         datacenter: identity.datacenter.clone(),
@@ -174,14 +174,14 @@ fn cluster_of(identity: &NodeIdentity, beginning: &Beginning) -> Cluster {
 }
 
 /// Returns the root as the bootstrap command will record it.
-fn unpublished(made: NewRoot, now: Timestamp) -> Root {
+fn initial_root(made: NewRoot, now: Timestamp) -> Root {
     let (created, modified) = (Revision::default(), Revision::default());
     Root { made, phase: RootPhase::Active, activation: 1, bridge: None, phase_since: now, created, modified }
 }
 
 /// Returns the server CA certificates to send after a server's own certificate. The cross-signed certificates from an
 /// old root to the active root come first, because some verifiers use the first issuer that they find.
-pub(crate) fn behind(roots: &RootSet) -> Vec<Der> {
+pub(crate) fn served_ca_chain(roots: &RootSet) -> Vec<Der> {
     let bundle = roots.bundle();
     let active = bundle.iter().filter(|root| root.phase == RootPhase::Active);
     let certificates = active.flat_map(|root| &root.made.chain).chain(bundle.iter().map(|root| &root.made.certificate));
@@ -196,7 +196,7 @@ pub(crate) fn behind(roots: &RootSet) -> Vec<Der> {
 
 /// Returns the roots that the servers of this datacenter use to authenticate each other. Retired roots are excluded,
 /// because a removed server may have their keys.
-pub(crate) fn trusted(roots: &RootSet) -> Vec<Der> {
+pub(crate) fn peer_trust_roots(roots: &RootSet) -> Vec<Der> {
     let trusted = roots.bundle().into_iter().filter(|root: &Arc<Root>| root.phase != RootPhase::Retired);
     trusted.map(|root| root.made.certificate.clone()).collect()
 }

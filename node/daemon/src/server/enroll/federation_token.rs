@@ -11,7 +11,7 @@ use carrack_authority::{
     acl::token::federation_secret_digest,
     federation::{Datacenter, FEDERATION_TOKEN_TTL_MAX, FederationToken, WAN_ADDRESSES_MAX},
     id::{Digest, Revision},
-    redacted::Given,
+    redacted::Redacted,
     spiffe::{Name, TrustDomain},
     time::Timestamp,
 };
@@ -23,7 +23,7 @@ use super::{
     token_format::{BadToken, TokenKind, TokenParts, TokenSecret},
 };
 use crate::server::{
-    context::Context,
+    context::ServerContext,
     federation::wan::nat::{merge, with_hosts_of},
 };
 
@@ -99,8 +99,8 @@ impl FromStr for FederationTokenText {
             pin: parts.pin,
             addresses,
             wan_addresses: wan.iter().filter_map(|it| it.strip_prefix(WAN_PREFIX)).map(Into::into).collect(),
-            primary: KIND.own(parts.primary)?,
-            trust_domain: KIND.own(parts.trust_domain)?,
+            primary: KIND.require(parts.primary)?,
+            trust_domain: KIND.require(parts.trust_domain)?,
             datacenter: parts.datacenter,
         })
     }
@@ -129,7 +129,7 @@ fn resolve(given: &[String], advertised: &[String]) -> Result<Vec<String>, Creat
             _ if bare.parse::<HostPort>().is_ok() => resolved.extend(with_hosts_of(&[bare], advertised)),
             _ => {
                 let text =
-                    format!("the external address `{}` is invalid: expected HOST or HOST:PORT", Given::new(text));
+                    format!("the external address `{}` is invalid: expected HOST or HOST:PORT", Redacted::new(text));
                 return Err(CreateTokenError::BadAddress(text));
             }
         }
@@ -139,7 +139,7 @@ fn resolve(given: &[String], advertised: &[String]) -> Result<Vec<String>, Creat
 
 /// Creates a federation token for the named datacenter. Returns the token and its expiry time.
 pub async fn create_federation_token(
-    context: &Context,
+    context: &ServerContext,
     datacenter: Name,
     ttl: Duration,
 ) -> Result<(FederationTokenText, Timestamp), CreateTokenError> {
@@ -148,7 +148,7 @@ pub async fn create_federation_token(
 
 /// Like [`create_federation_token`], for a datacenter that reaches the primary at `external` addresses.
 pub async fn create_federation_token_via(
-    context: &Context,
+    context: &ServerContext,
     datacenter: Name,
     ttl: Duration,
     external: &ExternalAddresses,

@@ -13,12 +13,12 @@ use carrack_base::{
     },
 };
 use carrack_raft::{
-    error_chain::{chain_of, find_cause},
+    error_chain::{find_cause, format_chain},
     ports::BoxedStream,
 };
 use tonic::{Code, Status, transport::Channel};
 
-use crate::server::grpc_client::{connect, reason};
+use crate::server::grpc_client::{connect, failure_reason};
 
 /// A client for the servers listed in a one-time token.
 pub(crate) struct FirstContact<'a> {
@@ -44,7 +44,7 @@ pub(crate) enum FirstContactError {
 impl FirstContact<'_> {
     /// Sends the request to each server in turn. Returns the address and the response of the first server that
     /// succeeds.
-    pub(crate) async fn ask<T, F>(&self, call: impl Fn(Channel) -> F) -> Result<(String, T), FirstContactError>
+    pub(crate) async fn try_servers<T, F>(&self, call: impl Fn(Channel) -> F) -> Result<(String, T), FirstContactError>
     where
         F: Future<Output = Result<T, Status>>,
     {
@@ -55,7 +55,7 @@ impl FirstContact<'_> {
                 Err(error) => {
                     let refusal = find_cause::<PeerRefusal>(&error);
                     is_untrusted |= refusal.is_some();
-                    Err(Status::unavailable(refusal.map_or_else(|| chain_of(&error), ToString::to_string)))
+                    Err(Status::unavailable(refusal.map_or_else(|| format_chain(&error), ToString::to_string)))
                 }
             };
             let address = address.clone();
@@ -64,7 +64,7 @@ impl FirstContact<'_> {
                 Err(status) if is_final(&status) => {
                     return Err(FirstContactError::Refused { address, reason: status.message().into() });
                 }
-                Err(status) => tried.push(format!("{address}: {}", reason(&status))),
+                Err(status) => tried.push(format!("{address}: {}", failure_reason(&status))),
             }
         }
         let tried = tried.join("; ");

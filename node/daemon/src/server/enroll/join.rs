@@ -24,12 +24,12 @@ use super::{
 };
 use crate::server::{
     cluster::{member_record::joining_request, transport::chain_pem},
-    grpc_client::within,
+    grpc_client::call_with_timeout,
     reconciler::StepError,
 };
 
 /// Timeout of a join request to one server. It includes waiting for the leader to sign the certificate.
-const ANSWER_WITHIN: Duration = Duration::from_secs(40);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The reason why this server could not join a datacenter.
 #[derive(Debug, thiserror::Error)]
@@ -50,10 +50,7 @@ pub enum JoinError {
     },
     /// A server rejected the join request.
     #[error("server {address} rejected the join request: {reason}")]
-    Refused {
-        address: String,
-        reason: String,
-    },
+    Refused { address: String, reason: String },
     /// None of the servers listed in the token was reachable.
     #[error(
         "cannot reach any server listed in the join token ({tried}); check that the servers are running and that their gRPC port is reachable, then repeat the same command"
@@ -70,7 +67,7 @@ pub enum JoinError {
     },
     /// A server sent an invalid join response.
     #[error("the join response from server {address} has an invalid {what}")]
-    BadAnswer {
+    InvalidResponse {
         address: String,
         /// The invalid field.
         what: &'static str,
@@ -91,7 +88,7 @@ impl From<FirstContactError> for JoinError {
 }
 
 /// The details that a joining server sends in addition to its name and key.
-pub struct Joiner {
+pub struct JoiningServer {
     /// The addresses that the joining server advertises.
     pub addresses: Addresses,
     /// The id of the joining server's Raft store.
@@ -103,22 +100,22 @@ pub struct Joiner {
 /// Joins the datacenter with `token`, stores the issued certificate, and returns this server's new identity.
 pub async fn join(
     token: &JoinTokenText,
-    joiner: &Joiner,
+    joiner: &JoiningServer,
     keys: &ServerKeys,
     network: &Arc<dyn Network>,
     clock: &TlsClock,
 ) -> Result<NodeIdentity, JoinError> {
     let request = request(token, joiner, keys).map_err(JoinError::OwnKeys)?;
     let contact = FirstContact { addresses: &token.addresses, pin: token.pin, network, clock };
-    let joined = contact.ask(|channel| {
+    let joined = contact.try_servers(|channel| {
         let mut client = ClusterClient::new(channel);
-        within(ANSWER_WITHIN, request.clone(), |request| async move { client.join(request).await })
+        call_with_timeout(RESPONSE_TIMEOUT, request.clone(), |request| async move { client.join(request).await })
     });
     let (address, response) = joined.await?;
     accept(token, &address, joiner.store, keys, &response)
 }
 
-fn request(token: &JoinTokenText, joiner: &Joiner, keys: &ServerKeys) -> Result<JoinRequest, StepError> {
+fn request(token: &JoinTokenText, joiner: &JoiningServer, keys: &ServerKeys) -> Result<JoinRequest, StepError> {
     let addresses = &joiner.addresses;
     let csr = joining_request(keys)?;
     Ok(JoinRequest {
@@ -141,7 +138,7 @@ fn accept(
     keys: &ServerKeys,
     response: &JoinResponse,
 ) -> Result<NodeIdentity, JoinError> {
-    let bad = |what| JoinError::BadAnswer { address: address.to_owned(), what };
+    let bad = |what| JoinError::InvalidResponse { address: address.to_owned(), what };
     let datacenter = Name::parse("datacenter", &response.datacenter).map_err(|_: SpiffeError| bad("datacenter"))?;
     if datacenter != token.datacenter {
         return Err(bad("datacenter"));

@@ -5,10 +5,10 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     WatchKey,
-    federation::{Datacenter, DatacenterFacts, Table},
+    federation::{Datacenter, DatacenterInfo, Table},
     id::Revision,
     key::Der,
-    plan::renew::LOOK_AGAIN,
+    plan::renew::RECHECK_INTERVAL,
     root::Ca,
     spiffe::{Name, TrustDomain},
     time::Timestamp,
@@ -26,12 +26,12 @@ use super::{
     first_contact::{FirstContact, FirstContactError},
 };
 use crate::server::{
-    grpc_client::within,
-    reconciler::{Runs, Step, StepError, Task},
+    grpc_client::call_with_timeout,
+    reconciler::{Step, StepError, Task, TaskScope},
 };
 
 /// Timeout of a request to one server of the primary.
-const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The name of [`JoinPrimaryTask`] in logs and in `carrack status`.
 pub const JOIN_PRIMARY: &str = "join the primary";
@@ -53,19 +53,15 @@ pub enum JoinPrimaryError {
     #[error(
         "the primary's trust domain is `{primary}`, but the configuration sets `{configured}`: remove trust_domain, because all datacenters share one trust domain and it cannot change"
     )]
-    OtherTrustDomain {
-        primary: TrustDomain,
-        configured: TrustDomain,
-    },
+    OtherTrustDomain { primary: TrustDomain, configured: TrustDomain },
     /// This server's WAN listener is disabled.
-    #[error("listen.wan is off, but the servers of a secondary need the WAN port to connect to the primary and to accept its connections")]
+    #[error(
+        "listen.wan is off, but the servers of a secondary need the WAN port to connect to the primary and to accept its connections"
+    )]
     NoWan,
     /// A server of the primary rejected the request.
     #[error("server {address} of the primary rejected the request: {reason}")]
-    Refused {
-        address: String,
-        reason: String,
-    },
+    Refused { address: String, reason: String },
     /// None of the servers listed in the token was reachable.
     #[error(
         "cannot reach any server listed in the federation token ({tried}); check that the primary is running and that its gRPC port is reachable from here, then repeat the same command; if the primary is behind NAT, add `--server-address` with its external address"
@@ -82,7 +78,7 @@ pub enum JoinPrimaryError {
     },
     /// A server of the primary sent an invalid response.
     #[error("the response from server {address} of the primary has an invalid {what}")]
-    BadAnswer {
+    InvalidResponse {
         address: String,
         /// The invalid field.
         what: &'static str,
@@ -108,20 +104,20 @@ pub struct PrimaryContact {
 
 impl PrimaryContact {
     /// Fetches the primary's identity, server CA and WAN addresses. This does not consume the token.
-    pub async fn welcome(&self) -> Result<Datacenter, JoinPrimaryError> {
+    pub async fn fetch_primary(&self) -> Result<Datacenter, JoinPrimaryError> {
         let request =
             WelcomeRequest { secret: self.token.secret.to_vec().into(), datacenter: self.token.datacenter.to_string() };
         let servers = self.servers();
-        let welcomed = servers.ask(|channel| {
+        let welcomed = servers.try_servers(|channel| {
             let mut client = FederationClient::new(channel);
-            within(ANSWER_WITHIN, request.clone(), |request| async move { client.welcome(request).await })
+            call_with_timeout(RESPONSE_TIMEOUT, request.clone(), |request| async move { client.welcome(request).await })
         });
         let (address, response) = welcomed.await?;
         self.primary(&address, response)
     }
 
     /// Requests that the primary admit this datacenter.
-    async fn join(&self, facts: &DatacenterFacts) -> Result<(), JoinPrimaryError> {
+    async fn join(&self, facts: &DatacenterInfo) -> Result<(), JoinPrimaryError> {
         let request = JoinFederationRequest {
             secret: self.token.secret.to_vec().into(),
             datacenter: facts.name.to_string(),
@@ -130,9 +126,9 @@ impl PrimaryContact {
             wan_addresses: facts.wan_addresses.clone(),
         };
         let servers = self.servers();
-        let joined = servers.ask(|channel| {
+        let joined = servers.try_servers(|channel| {
             let mut client = FederationClient::new(channel);
-            within(ANSWER_WITHIN, request.clone(), |request| async move { client.join(request).await })
+            call_with_timeout(RESPONSE_TIMEOUT, request.clone(), |request| async move { client.join(request).await })
         });
         joined.await?;
         Ok(())
@@ -144,7 +140,7 @@ impl PrimaryContact {
     }
 
     fn primary(&self, address: &str, response: WelcomeResponse) -> Result<Datacenter, JoinPrimaryError> {
-        let bad = |what| JoinPrimaryError::BadAnswer { address: address.to_owned(), what };
+        let bad = |what| JoinPrimaryError::InvalidResponse { address: address.to_owned(), what };
         let name = Name::parse("datacenter", &response.primary).map_err(|_| bad("datacenter"))?;
         if name != self.token.primary {
             return Err(bad("datacenter"));
@@ -185,34 +181,34 @@ impl Task for JoinPrimaryTask {
         JOIN_PRIMARY
     }
 
-    fn runs(&self) -> Runs {
-        Runs::Everywhere
+    fn scope(&self) -> TaskScope {
+        TaskScope::Everywhere
     }
 
     fn watches(&self) -> &'static [WatchKey] {
-        &[WatchKey::Cluster, WatchKey::Members, WatchKey::Roots(Ca::Server), WatchKey::Followed]
+        &[WatchKey::Cluster, WatchKey::Members, WatchKey::Roots(Ca::Server), WatchKey::Replication]
     }
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            let Some(text) = self.keys.federation_token()? else { return Ok(Step::Idle(LOOK_AGAIN)) };
-            let Some(own) = observed.state.own_datacenter() else { return Ok(Step::Idle(LOOK_AGAIN)) };
-            if observed.state.progress(Table::Datacenters).heard_at != Timestamp::EPOCH {
+            let Some(text) = self.keys.federation_token()? else { return Ok(Step::Idle(RECHECK_INTERVAL)) };
+            let Some(own) = observed.state.own_datacenter() else { return Ok(Step::Idle(RECHECK_INTERVAL)) };
+            if observed.state.replication_progress(Table::Datacenters).heard_at != Timestamp::EPOCH {
                 // The primary accepts this datacenter's connections, so the join succeeded and only its response was
                 // lost.
-                self.keys.forget_federation_token()?;
+                self.keys.delete_federation_token()?;
                 return Ok(Step::Acted);
             }
             let token = text.parse::<FederationTokenText>()?;
             let contact = PrimaryContact { token, network: self.network.clone(), clock: self.clock.clone() };
-            let facts = DatacenterFacts {
+            let facts = DatacenterInfo {
                 name: own.name,
                 cluster: own.cluster,
                 server_roots: own.server_roots,
                 wan_addresses: own.wan_addresses,
             };
             contact.join(&facts).await?;
-            self.keys.forget_federation_token()?;
+            self.keys.delete_federation_token()?;
             log::info!(primary = %contact.token.primary, "this datacenter has joined the primary");
             Ok(Step::Acted)
         }

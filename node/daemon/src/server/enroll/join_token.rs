@@ -9,7 +9,7 @@ use carrack_authority::{
     Command,
     acl::{AccessorId, token::join_secret_digest},
     id::{Digest, Revision},
-    levels::VOUCHERS,
+    levels::JOIN_TOKEN_CREATORS,
     member::JoinToken,
     spiffe::Name,
     time::Timestamp,
@@ -20,7 +20,7 @@ use super::{
     one_time_token::{CreateTokenError, NewToken, commit},
     token_format::{BadToken, TokenKind, TokenParts, TokenSecret},
 };
-use crate::server::context::Context;
+use crate::server::context::ServerContext;
 
 const KIND: TokenKind =
     TokenKind { kind: "join", prefix: "carrack-join-1.", command: "carrack token join --node <name>" };
@@ -75,7 +75,7 @@ impl FromStr for JoinTokenText {
             pin: parts.pin,
             addresses: parts.addresses,
             datacenter: parts.datacenter,
-            node_name: KIND.own(parts.node)?,
+            node_name: KIND.require(parts.node)?,
         })
     }
 }
@@ -86,7 +86,7 @@ pub const JOIN_TOKEN_TTL_MAX: Duration = Duration::from_secs(7 * 86_400);
 /// Creates a join token for the named server. Returns the token and its expiry time. `maker` is the accessor id of the
 /// caller's ACL token.
 pub async fn create_join_token(
-    context: &Context,
+    context: &ServerContext,
     node_name: Name,
     ttl: Duration,
     maker: Option<AccessorId>,
@@ -103,7 +103,7 @@ pub async fn create_join_token(
     };
     let (secret, created) = (text.digest(), Revision::default());
     let token = JoinToken { secret, node_name, expires_at, consumed: None, created };
-    let command = match maker.filter(|_| applied.state.supports(VOUCHERS)) {
+    let command = match maker.filter(|_| applied.state.supports(JOIN_TOKEN_CREATORS)) {
         Some(maker) => Command::CreateJoinTokenBy { token, maker },
         None => Command::CreateJoinToken(token),
     };

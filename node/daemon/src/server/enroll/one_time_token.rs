@@ -6,21 +6,21 @@ use carrack_authority::{
     Command, Rejection, State,
     id::Digest,
     root::Ca,
-    time::{Timestamp, span},
+    time::{Timestamp, format_go_duration},
 };
 use carrack_raft::ProposeError;
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use super::token_format::{SECRET_BYTES, TokenKind, TokenSecret};
-use crate::server::{context::Context, reconciler::PROPOSE_WITHIN};
+use crate::server::{context::ServerContext, reconciler::PROPOSE_TIMEOUT};
 
 /// The TTL of a one-time token if the request specifies none.
 pub const TOKEN_TTL_DEFAULT: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, thiserror::Error)]
 pub enum CreateTokenError {
-    #[error("the TTL of the {kind} token must be between 1s and {}, but is {}", span(*max), span(*ttl))]
+    #[error("the TTL of the {kind} token must be between 1s and {}, but is {}", format_go_duration(*max), format_go_duration(*ttl))]
     BadTtl { kind: &'static str, ttl: Duration, max: Duration },
     /// An external address of a federation token is invalid, or there are too many.
     #[error("{0}")]
@@ -50,7 +50,7 @@ pub(super) struct NewToken {
 impl NewToken {
     /// Checks the TTL, and generates the secret.
     pub(super) fn generate(
-        context: &Context,
+        context: &ServerContext,
         state: &State,
         kind: TokenKind,
         ttl: Duration,
@@ -66,13 +66,13 @@ impl NewToken {
             secret,
             pin: root.made.certificate.digest(),
             addresses: state.members().map(|member| member.addresses.grpc.clone()).collect(),
-            expires_at: context.replica.log_time().plus(ttl),
+            expires_at: context.replica.cluster_time().plus(ttl),
         })
     }
 }
 
 /// Commits the command that stores a token's digest.
-pub(super) async fn commit(context: &Context, command: Command) -> Result<(), CreateTokenError> {
-    context.replica.propose(command, Instant::now() + PROPOSE_WITHIN).await?.outcome.accepted()?;
+pub(super) async fn commit(context: &ServerContext, command: Command) -> Result<(), CreateTokenError> {
+    context.replica.propose(command, Instant::now() + PROPOSE_TIMEOUT).await?.outcome.into_result()?;
     Ok(())
 }

@@ -72,7 +72,7 @@ pub(crate) struct TokenParts {
 /// The JSON object inside a token. Older releases reject unknown fields.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Fields {
+struct TokenJson {
     secret: String,
     pin: String,
     addresses: Vec<String>,
@@ -88,7 +88,7 @@ struct Fields {
 impl TokenKind {
     /// Encodes `parts` as a token string. The result is a secret.
     pub(crate) fn encode(self, parts: &TokenParts) -> Zeroizing<String> {
-        let fields = Fields {
+        let fields = TokenJson {
             secret: URL_SAFE_NO_PAD.encode(*parts.secret),
             pin: parts.pin.to_string(),
             addresses: parts.addresses.clone(),
@@ -111,7 +111,7 @@ impl TokenKind {
         let encoded = text.strip_prefix(prefix).ok_or(BadToken::Prefix { kind, prefix, command })?;
         let json = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| self.damaged("it is not valid base64url"))?;
         let fields = serde_json::from_slice(&Zeroizing::new(json));
-        let fields: Fields = fields.map_err(|_| self.damaged("its JSON content is invalid"))?;
+        let fields: TokenJson = fields.map_err(|_| self.damaged("its JSON content is invalid"))?;
         if fields.addresses.is_empty() {
             return Err(self.damaged("it lists no server address"));
         }
@@ -129,7 +129,7 @@ impl TokenKind {
     }
 
     /// Unwraps an optional field that this kind of token requires.
-    pub(crate) fn own<T>(self, part: Option<T>) -> Result<T, BadToken> {
+    pub(crate) fn require<T>(self, part: Option<T>) -> Result<T, BadToken> {
         part.ok_or_else(|| self.damaged("a field is missing"))
     }
 

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 /// The result of the last fetch of each federated bundle. It is kept in memory only.
 #[derive(Default)]
-pub struct BundleTroubles(Mutex<BTreeMap<TrustDomain, LastFetch>>);
+pub struct BundleFetchStatus(Mutex<BTreeMap<TrustDomain, LastFetch>>);
 
 pub(crate) struct LastFetch {
     /// The bundle's record after the fetch. The result no longer applies once the record's endpoint or document is
@@ -31,9 +31,9 @@ impl LastFetch {
     }
 }
 
-impl BundleTroubles {
+impl BundleFetchStatus {
     /// Returns the error of the last fetch of this bundle, if that fetch failed.
-    pub fn of(&self, bundle: &FederatedBundle) -> Option<String> {
+    pub fn last_error(&self, bundle: &FederatedBundle) -> Option<String> {
         self.lock().get(&bundle.trust_domain).filter(|last| last.applies_to(bundle))?.error.clone()
     }
 
@@ -78,12 +78,12 @@ mod tests {
             created: Revision(1),
             modified: Revision(1),
         };
-        let troubles = BundleTroubles::default();
+        let troubles = BundleFetchStatus::default();
         let (old, new) = (Arc::new(bundle("old")), bundle("new"));
         let (next, error) = (Instant::now() + Duration::from_secs(3600), Some("unreachable".to_owned()));
         troubles.record(LastFetch { bundle: old.clone(), was_leader: false, next, error: error.clone() });
         assert!(!troubles.due_in(&old, false).is_zero());
         assert!(troubles.due_in(&old, true).is_zero() && troubles.due_in(&new, false).is_zero());
-        assert_eq!((troubles.of(&old), troubles.of(&new)), (error, None));
+        assert_eq!((troubles.last_error(&old), troubles.last_error(&new)), (error, None));
     }
 }

@@ -6,11 +6,11 @@ use std::{fmt, sync::Arc, time::Duration};
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode};
 use bytes::Bytes;
 use carrack_authority::{
-    State, federation::Datacenter, redacted::Given, spiffe::Name, stable_text::NO_PATH_TO_DATACENTER,
+    State, federation::Datacenter, redacted::Redacted, spiffe::Name, stable_text::NO_PATH_TO_DATACENTER,
 };
 use carrack_federation::WanError;
 use carrack_proto::{
-    convert::wan::BadMessage,
+    convert::wan::MalformedMessage,
     wan::{CallRequest, CallResponse, Header, calls_client::CallsClient},
 };
 use carrack_raft::Replica;
@@ -18,11 +18,11 @@ use futures::future::{BoxFuture, FutureExt};
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
-use super::wan::{Reached, WAN_MESSAGE_BYTES_MAX, WanChannels};
-use crate::server::grpc_client::within;
+use super::wan::{WAN_MESSAGE_BYTES_MAX, WanChannels, WanServerChannel};
+use crate::server::grpc_client::call_with_timeout;
 
 /// The minimum time that must remain before the deadline to retry on another server.
-const RETRY_WITHIN: Duration = Duration::from_secs(1);
+const RETRY_TIME_MIN: Duration = Duration::from_secs(1);
 /// The maximum length of the path and query. It equals the limit of the HTTP server.
 const PATH_BYTES_MAX: usize = 16 * 1024;
 /// The maximum number of headers in a forwarded request or response. The HTTP API forwards only a few.
@@ -60,9 +60,9 @@ pub struct ForwardedResponse {
 
 /// The reason why a request that was forwarded to another datacenter got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CallError {
+pub enum WanForwardError {
     /// The datacenter does not exist.
-    #[error("{NO_PATH_TO_DATACENTER} `{}`; known datacenters: {}", Given::new(datacenter), known.join(", "))]
+    #[error("{NO_PATH_TO_DATACENTER} `{}`; known datacenters: {}", Redacted::new(datacenter), known.join(", "))]
     Unknown {
         /// The requested name.
         datacenter: String,
@@ -81,44 +81,46 @@ pub enum CallError {
 }
 
 /// A client that forwards HTTP requests to other datacenters.
-pub trait OtherDatacenters: Send + Sync {
+pub trait DatacenterForwarder: Send + Sync {
     /// Forwards `request` to `datacenter` and returns the response. Times out after `duration`.
     fn call<'a>(
         &'a self,
         datacenter: &'a str,
         request: ForwardedRequest,
         duration: Duration,
-    ) -> BoxFuture<'a, Result<ForwardedResponse, CallError>>;
+    ) -> BoxFuture<'a, Result<ForwardedResponse, WanForwardError>>;
 }
 
 /// Forwards requests over the WAN to the datacenters in the replicated state.
-pub struct WanCalls {
+pub struct WanForwarder {
     pub replica: Replica,
     pub channels: Arc<WanChannels>,
 }
 
-impl OtherDatacenters for WanCalls {
+impl DatacenterForwarder for WanForwarder {
     fn call<'a>(
         &'a self,
         datacenter: &'a str,
         request: ForwardedRequest,
         duration: Duration,
-    ) -> BoxFuture<'a, Result<ForwardedResponse, CallError>> {
+    ) -> BoxFuture<'a, Result<ForwardedResponse, WanForwardError>> {
         async move {
             let applied = self.replica.state();
             let found = Name::parse("datacenter", datacenter).ok();
             let found = found.and_then(|name| applied.state.datacenter(&name).cloned());
             let known = || known_datacenters(&applied.state);
             let found =
-                found.ok_or_else(|| CallError::Unknown { datacenter: datacenter.to_owned(), known: known() })?;
+                found.ok_or_else(|| WanForwardError::Unknown { datacenter: datacenter.to_owned(), known: known() })?;
             let (deadline, is_read) = (Instant::now() + duration, request.method == Method::GET);
-            let answered = self.ask(&found, request.clone(), deadline).await;
-            let is_time_left = deadline.saturating_duration_since(Instant::now()) >= RETRY_WITHIN;
+            let answered = self.send_once(&found, request.clone(), deadline).await;
+            let is_time_left = deadline.saturating_duration_since(Instant::now()) >= RETRY_TIME_MIN;
             match answered {
                 // The connected server became unreachable. A read is safe to retry on another server.
-                Err(first @ CallError::OutcomeUnknown(WanError::Unreachable { .. })) if is_read && is_time_left => {
-                    match self.ask(&found, request, deadline).await {
-                        Err(CallError::Unreachable(_)) => Err(first),
+                Err(first @ WanForwardError::OutcomeUnknown(WanError::Unreachable { .. }))
+                    if is_read && is_time_left =>
+                {
+                    match self.send_once(&found, request, deadline).await {
+                        Err(WanForwardError::Unreachable(_)) => Err(first),
                         answered => answered,
                     }
                 }
@@ -129,45 +131,46 @@ impl OtherDatacenters for WanCalls {
     }
 }
 
-impl WanCalls {
-    async fn ask(
+impl WanForwarder {
+    async fn send_once(
         &self,
         datacenter: &Datacenter,
         request: ForwardedRequest,
         deadline: Instant,
-    ) -> Result<ForwardedResponse, CallError> {
-        let reached = timeout_at(deadline, self.channels.reach(datacenter)).await;
+    ) -> Result<ForwardedResponse, WanForwardError> {
+        let reached = timeout_at(deadline, self.channels.connect_any(datacenter)).await;
         let reached = reached.unwrap_or_else(|_| {
             let (datacenter, reason) = (datacenter.name.clone(), "none of its servers responded in time".into());
             Err(WanError::Unreachable { datacenter, reason })
         });
-        let reached = reached.map_err(CallError::Unreachable)?;
+        let reached = reached.map_err(WanForwardError::Unreachable)?;
         let calls = CallsClient::new(reached.channel.clone());
         let mut calls =
             calls.max_decoding_message_size(WAN_MESSAGE_BYTES_MAX).max_encoding_message_size(WAN_MESSAGE_BYTES_MAX);
         let left = deadline.saturating_duration_since(Instant::now());
-        let answer = within(left, to_wire(request), |request| async move { calls.call(request).await }).await;
-        let answer = answer.map_err(|status| match self.failed(&reached, &status) {
-            busy @ WanError::Busy { .. } => CallError::Busy(busy),
+        let answer =
+            call_with_timeout(left, to_wire(request), |request| async move { calls.call(request).await }).await;
+        let answer = answer.map_err(|status| match self.handle_failure(&reached, &status) {
+            busy @ WanError::Busy { .. } => WanForwardError::Busy(busy),
             // The remote server refused the call before it executed the client's request.
-            refused @ WanError::Refused { .. } => CallError::Unreachable(refused),
-            other => CallError::OutcomeUnknown(other),
+            refused @ WanError::Refused { .. } => WanForwardError::Unreachable(refused),
+            other => WanForwardError::OutcomeUnknown(other),
         })?;
-        let unreadable = |error: BadMessage| {
+        let unreadable = |error: MalformedMessage| {
             let (datacenter, reason) = (datacenter.name.clone(), error.to_string());
-            CallError::OutcomeUnknown(WanError::Unreadable { datacenter, reason })
+            WanForwardError::OutcomeUnknown(WanError::Unreadable { datacenter, reason })
         };
         response_from_wire(answer).map_err(unreadable)
     }
 
     /// Converts a failed call into a [`WanError`]. A timeout does not cause a failover, because the server may only be
     /// slow. Keep-alive probes detect a server that is down.
-    fn failed(&self, reached: &Reached, status: &Status) -> WanError {
+    fn handle_failure(&self, reached: &WanServerChannel, status: &Status) -> WanError {
         match status.code() {
             Code::DeadlineExceeded => {
                 WanError::Unreachable { datacenter: reached.datacenter.clone(), reason: status.message().into() }
             }
-            _ => self.channels.failed(reached, status),
+            _ => self.channels.handle_failure(reached, status),
         }
     }
 }
@@ -188,15 +191,15 @@ pub fn to_wire(request: ForwardedRequest) -> CallRequest {
 }
 
 /// Validates and converts a request that a server of another datacenter sent.
-pub fn request_from_wire(message: CallRequest) -> Result<ForwardedRequest, BadMessage> {
+pub fn request_from_wire(message: CallRequest) -> Result<ForwardedRequest, MalformedMessage> {
     if message.path_and_query.len() > PATH_BYTES_MAX {
-        return Err(bad(
+        return Err(bad_message(
             "path",
             format!("it is {} bytes long, but the limit is {PATH_BYTES_MAX}", message.path_and_query.len()),
         ));
     }
     Ok(ForwardedRequest {
-        method: message.method.parse().map_err(|error| bad("method", error))?,
+        method: message.method.parse().map_err(|error| bad_message("method", error))?,
         path_and_query: message.path_and_query,
         headers: headers_from_wire(message.headers)?,
         body: message.body,
@@ -214,10 +217,10 @@ pub fn response_to_wire(response: ForwardedResponse) -> CallResponse {
 }
 
 /// Validates and converts a response that a server of another datacenter sent.
-pub fn response_from_wire(message: CallResponse) -> Result<ForwardedResponse, BadMessage> {
-    let status = u16::try_from(message.status).map_err(|error| bad("status", error))?;
+pub fn response_from_wire(message: CallResponse) -> Result<ForwardedResponse, MalformedMessage> {
+    let status = u16::try_from(message.status).map_err(|error| bad_message("status", error))?;
     Ok(ForwardedResponse {
-        status: StatusCode::from_u16(status).map_err(|error| bad("status", error))?,
+        status: StatusCode::from_u16(status).map_err(|error| bad_message("status", error))?,
         headers: headers_from_wire(message.headers)?,
         body: message.body,
         index: message.index,
@@ -232,21 +235,24 @@ fn headers_to_wire(headers: &[(HeaderName, HeaderValue)]) -> Vec<Header> {
     headers.iter().map(header).collect()
 }
 
-fn headers_from_wire(headers: Vec<Header>) -> Result<Vec<(HeaderName, HeaderValue)>, BadMessage> {
+fn headers_from_wire(headers: Vec<Header>) -> Result<Vec<(HeaderName, HeaderValue)>, MalformedMessage> {
     if headers.len() > HEADERS_MAX {
-        return Err(bad("headers", format!("there are {} headers, but the limit is {HEADERS_MAX}", headers.len())));
+        return Err(bad_message(
+            "headers",
+            format!("there are {} headers, but the limit is {HEADERS_MAX}", headers.len()),
+        ));
     }
     let header = |header: Header| {
-        let name = header.name.parse().map_err(|error| bad("header", error))?;
-        let mut value = HeaderValue::from_bytes(&header.value).map_err(|error| bad("header", error))?;
+        let name = header.name.parse().map_err(|error| bad_message("header", error))?;
+        let mut value = HeaderValue::from_bytes(&header.value).map_err(|error| bad_message("header", error))?;
         value.set_sensitive(true);
         Ok((name, value))
     };
     headers.into_iter().map(header).collect()
 }
 
-fn bad(what: &'static str, reason: impl ToString) -> BadMessage {
-    BadMessage { what, reason: reason.to_string() }
+fn bad_message(what: &'static str, reason: impl ToString) -> MalformedMessage {
+    MalformedMessage { what, reason: reason.to_string() }
 }
 
 #[cfg(test)]

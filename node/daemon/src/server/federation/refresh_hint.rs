@@ -3,12 +3,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use carrack_authority::{WatchKey, id::NodeId, partners::BundleHost, plan::renew::LOOK_AGAIN};
+use carrack_authority::{WatchKey, id::NodeId, partners::BundleHost, plan::renew::RECHECK_INTERVAL};
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
-use crate::server::reconciler::{PROPOSE_WITHIN, Runs, Step, StepError, Task};
+use crate::server::reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope};
 
 /// The task that keeps this server's refresh hint in the replicated state equal to the configured one.
 pub struct RefreshHintTask {
@@ -23,8 +23,8 @@ impl Task for RefreshHintTask {
         "record the bundle refresh hint"
     }
 
-    fn runs(&self) -> Runs {
-        Runs::Everywhere
+    fn scope(&self) -> TaskScope {
+        TaskScope::Everywhere
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -36,12 +36,12 @@ impl Task for RefreshHintTask {
             let state = &observed.state;
             let update = state.refresh_hint_update(BundleHost::Server(self.node), self.refresh_hint);
             let Some(update) = update.filter(|_| state.member(self.node).is_some()) else {
-                return Ok(Step::Idle(LOOK_AGAIN));
+                return Ok(Step::Idle(RECHECK_INTERVAL));
             };
-            let proposed = self.replica.propose(update, Instant::now() + PROPOSE_WITHIN).await?;
-            proposed.outcome.accepted()?;
+            let proposed = self.replica.propose(update, Instant::now() + PROPOSE_TIMEOUT).await?;
+            proposed.outcome.into_result()?;
             // Wait until the update is applied locally, or the next step would propose it again.
-            self.replica.wait_index(proposed.index, Instant::now() + PROPOSE_WITHIN).await;
+            self.replica.wait_index(proposed.index, Instant::now() + PROPOSE_TIMEOUT).await;
             Ok(Step::Acted)
         }
         .boxed()

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use carrack_authority::{WatchKey, id::Revision, plan::renew::LOOK_AGAIN};
+use carrack_authority::{WatchKey, id::Revision, plan::renew::RECHECK_INTERVAL};
 use carrack_base::log;
 use carrack_federation::{
-    FromPrimary, Log,
+    Log, PrimaryPort,
     secondary::{SecondaryStatus, run},
 };
 use carrack_raft::{Leadership, Replica};
@@ -16,10 +16,10 @@ use tokio::{
 
 /// Replicates from the primary whenever this server is the leader, until `stopped` becomes `true`. Does nothing in the
 /// primary datacenter.
-pub async fn follow_primary(
+pub async fn replicate_from_primary(
     replica: Replica,
     log: Arc<dyn Log>,
-    primary: Arc<dyn FromPrimary>,
+    primary: Arc<dyn PrimaryPort>,
     status: watch::Sender<Option<SecondaryStatus>>,
     mut stopped: watch::Receiver<bool>,
 ) {
@@ -28,13 +28,13 @@ pub async fn follow_primary(
             return;
         }
         loop {
-            lead(&replica, Leadership::is_ready_leader).await;
+            wait_for_leadership(&replica, Leadership::is_ready_leader).await;
             let shown = watch::Sender::new(SecondaryStatus::default());
             let mut seen = shown.subscribe();
             tokio::select! {
                 () = run(log.clone(), primary.clone(), shown) => {}
                 () = publish(&status, &mut seen) => {}
-                () = lead(&replica, |leadership| !leadership.is_ready_leader()) => {}
+                () = wait_for_leadership(&replica, |leadership| !leadership.is_ready_leader()) => {}
             }
             // This server lost leadership, so its replication status is stale.
             status.send_replace(None);
@@ -53,7 +53,7 @@ async fn is_secondary(replica: &Replica) -> bool {
         if state.cluster().is_some() {
             return state.primary().is_some();
         }
-        let deadline = Instant::now() + LOOK_AGAIN;
+        let deadline = Instant::now() + RECHECK_INTERVAL;
         if let Err(error) = replica.wait_for(WatchKey::Cluster, Revision(0), deadline).await {
             log::debug!(%error, "cannot watch for the datacenter's bootstrap; checking again later");
             sleep_until(deadline).await;
@@ -61,7 +61,7 @@ async fn is_secondary(replica: &Replica) -> bool {
     }
 }
 
-async fn lead(replica: &Replica, is_so: impl FnMut(&Leadership) -> bool) {
+async fn wait_for_leadership(replica: &Replica, is_so: impl FnMut(&Leadership) -> bool) {
     // The sender is dropped only with the replica. In that case, wait for the stop signal to end this task.
     if replica.subscribe().wait_for(is_so).await.is_err() {
         std::future::pending::<()>().await;

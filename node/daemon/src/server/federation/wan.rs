@@ -26,20 +26,21 @@ use carrack_base::{
     tls::{error::TlsFailure, wan_dialer::WanDialer},
 };
 use carrack_federation::{
-    Announcement, Digests, Following, FromPrimary, Heard, IssuerSigner, Log, LogError, WanError,
-    ports::{IssuerAsked, IssuerToSign},
+    Announcement, IssuerSigner, Log, LogError, PrimaryPort, ReplicationMessage, ReplicationStream, TableDigests,
+    WanError,
+    ports::{IssuerSigningRequest, IssuerToSign},
 };
 use carrack_integrations::provider;
 use carrack_proto::{
     convert::wan::{
-        cursor_to_wire, der_from_wire, der_to_wire, ending_digest, followed_digest, heard_from_wire,
-        rotation::standing_to_wire, servers_to_wire, table_to_wire,
+        cursor_to_wire, der_from_wire, der_to_wire, expiring_records_digest, follow_response_from_wire,
+        replicated_table_digest, rotation::rotation_progress_to_wire, servers_to_wire, table_to_wire,
     },
     wan::{AnnounceRequest, FollowRequest, PublishJwtKeyRequest, SignIssuerRequest, wan_client::WanClient},
 };
 use carrack_raft::{
     Replica,
-    error_chain::chain_of,
+    error_chain::format_chain,
     ports::{Entropy, Workers},
 };
 use futures::{
@@ -58,8 +59,8 @@ use tonic::{
 
 use self::nat::{keep_external_addresses, with_hosts_of};
 use crate::server::{
-    cluster::{absent_servers::Presence, discovery::Search},
-    grpc_client::{connect, reason, within},
+    cluster::{absent_servers::ServerPresence, discovery::PeerDiscovery},
+    grpc_client::{call_with_timeout, connect, failure_reason},
 };
 
 /// The maximum size of a message between datacenters. A message holds a batch of table records, or a forwarded request
@@ -70,23 +71,23 @@ pub const WAN_MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// Timeout for connecting to any server of another datacenter. It allows for a lost SYN, but keeps clients from waiting
 /// long.
-const REACH_WITHIN: Duration = Duration::from_secs(4);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a failure to reach a datacenter is cached, so that a burst of requests does not dial once per request.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const REDIAL_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for opening a replication stream from the primary.
-const OPEN_WITHIN: Duration = Duration::from_secs(5);
+const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a unary request to another datacenter.
-const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The federation's [`Log`] port, backed by this datacenter's Raft log.
 pub struct ReplicaLog {
     replica: Replica,
-    presence: Arc<Presence>,
+    presence: Arc<ServerPresence>,
     workers: Arc<dyn Workers>,
 }
 
 impl ReplicaLog {
-    pub const fn new(replica: Replica, presence: Arc<Presence>, workers: Arc<dyn Workers>) -> Self {
+    pub const fn new(replica: Replica, presence: Arc<ServerPresence>, workers: Arc<dyn Workers>) -> Self {
         Self { replica, presence, workers }
     }
 }
@@ -96,11 +97,11 @@ impl Log for ReplicaLog {
         self.replica.state().state.clone()
     }
 
-    fn log_time(&self) -> Timestamp {
-        self.replica.log_time()
+    fn cluster_time(&self) -> Timestamp {
+        self.replica.cluster_time()
     }
 
-    fn confirmed(&self, within: Duration) -> BoxFuture<'_, Result<State, LogError>> {
+    fn confirmed_state(&self, within: Duration) -> BoxFuture<'_, Result<State, LogError>> {
         async move {
             let read = self.replica.read_linearizable(Instant::now() + within).await;
             read.map(|applied| applied.state.clone()).map_err(|error| LogError(error.to_string()))
@@ -130,7 +131,7 @@ impl Log for ReplicaLog {
         async move { self.replica.wait_index(index, deadline).await.is_some() }.boxed()
     }
 
-    fn absent(&self) -> BTreeSet<NodeId> {
+    fn absent_servers(&self) -> BTreeSet<NodeId> {
         self.presence.absent(&self.replica)
     }
 
@@ -145,8 +146,8 @@ impl Log for ReplicaLog {
             let (done, digest) = oneshot::channel();
             let work = async move {
                 let digest = match ending_after {
-                    None => followed_digest(&state, table, reads),
-                    Some(after) => ending_digest(&state, table, reads, after),
+                    None => replicated_table_digest(&state, table, reads),
+                    Some(after) => expiring_records_digest(&state, table, reads, after),
                 };
                 if done.send(digest).is_err() {
                     log::debug!(%table, "the replication stream closed before the table digest was computed");
@@ -186,8 +187,9 @@ impl IssuerSigner for ProviderSigner {
             let IssuerToSign { csr, datacenter, server, now, ttl } = issuer;
             let serial = random_serial(&*self.entropy);
             let to_sign = provider::IssuerToSign { csr, datacenter, server, now, ttl, serial };
-            let provider = self.providers.of(&self.replica.state().state, root).map_err(|error| chain_of(&error))?;
-            provider.sign_issuer(root, to_sign).await.map_err(|error| chain_of(&error))
+            let provider =
+                self.providers.for_root(&self.replica.state().state, root).map_err(|error| format_chain(&error))?;
+            provider.sign_issuer(root, to_sign).await.map_err(|error| format_chain(&error))
         }
         .boxed()
     }
@@ -196,13 +198,13 @@ impl IssuerSigner for ProviderSigner {
 /// The pool of WAN connections. It holds one connection per datacenter, to the first server that responds.
 pub struct WanChannels {
     dialer: WanDialer,
-    search: Arc<Search>,
-    ways: Mutex<BTreeMap<Name, Way>>,
+    search: Arc<PeerDiscovery>,
+    ways: Mutex<BTreeMap<Name, DatacenterConnection>>,
 }
 
 /// The connection state for one datacenter.
 #[derive(Default)]
-struct Way {
+struct DatacenterConnection {
     /// The address and channel of the connected server.
     open: Option<(String, Channel)>,
     /// The datacenter's recorded WAN addresses at the time when the connection was opened.
@@ -217,19 +219,22 @@ struct Way {
 
 /// The failed attempts to connect to one datacenter.
 #[derive(Default)]
-struct Attempts {
+struct FailedDials {
     /// Each address with its error.
     errors: Vec<String>,
     /// Whether a server was reachable and TLS failed.
     has_tls_failure: bool,
 }
 
-impl Attempts {
+impl FailedDials {
     fn into_error(mut self, datacenter: Name) -> WanError {
         // Sort, so that the message does not depend on the order in which the attempts failed.
         self.errors.sort();
-        let reason =
-            if self.errors.is_empty() { "it has not advertised any server address".into() } else { self.errors.join("; ") };
+        let reason = if self.errors.is_empty() {
+            "it has not advertised any server address".into()
+        } else {
+            self.errors.join("; ")
+        };
         if self.has_tls_failure {
             WanError::Tls { datacenter, reason }
         } else {
@@ -239,13 +244,13 @@ impl Attempts {
 }
 
 /// A connection to a server of another datacenter.
-pub struct Reached {
+pub struct WanServerChannel {
     pub channel: Channel,
     pub datacenter: Name,
     address: String,
 }
 
-impl Reached {
+impl WanServerChannel {
     fn wan(&self) -> WanClient<Channel> {
         let client = WanClient::new(self.channel.clone());
         client.max_decoding_message_size(WAN_MESSAGE_BYTES_MAX).max_encoding_message_size(WAN_MESSAGE_BYTES_MAX)
@@ -253,28 +258,28 @@ impl Reached {
 }
 
 impl WanChannels {
-    pub fn new(dialer: WanDialer, search: Arc<Search>) -> Self {
+    pub fn new(dialer: WanDialer, search: Arc<PeerDiscovery>) -> Self {
         Self { dialer, search, ways: Mutex::default() }
     }
 
     /// Returns the current connection to `datacenter`, or connects to any reachable server there.
-    pub(crate) async fn reach(&self, datacenter: &Datacenter) -> Result<Reached, WanError> {
+    pub(crate) async fn connect_any(&self, datacenter: &Datacenter) -> Result<WanServerChannel, WanError> {
         let (address, channel) = self.channel(datacenter).await?;
-        Ok(Reached { channel, datacenter: datacenter.name.clone(), address })
+        Ok(WanServerChannel { channel, datacenter: datacenter.name.clone(), address })
     }
 
     async fn channel(&self, datacenter: &Datacenter) -> Result<(String, Channel), WanError> {
-        if let Some(known) = self.known(datacenter) {
+        if let Some(known) = self.cached(datacenter) {
             return known;
         }
         let name = &datacenter.name;
         let dialling = self.lock().entry(name.clone()).or_default().dialling.clone();
         let _turn = dialling.lock().await;
-        if let Some(known) = self.known(datacenter) {
+        if let Some(known) = self.cached(datacenter) {
             return known;
         }
-        let (first, last) = self.in_turn(datacenter);
-        let mut tried = Attempts::default();
+        let (first, last) = self.dial_order(datacenter);
+        let mut tried = FailedDials::default();
         for addresses in [first, last] {
             if let Some(open) = self.open(datacenter, &addresses, &mut tried).await {
                 return Ok(open);
@@ -293,7 +298,7 @@ impl WanChannels {
             return Ok(open);
         }
         let error = tried.into_error(name.clone());
-        self.lock().entry(name.clone()).or_default().unreachable = Some((Instant::now() + ASK_AGAIN, error.clone()));
+        self.lock().entry(name.clone()).or_default().unreachable = Some((Instant::now() + REDIAL_DELAY, error.clone()));
         Err(error)
     }
 
@@ -302,9 +307,9 @@ impl WanChannels {
         &self,
         datacenter: &Datacenter,
         addresses: &[String],
-        tried: &mut Attempts,
+        tried: &mut FailedDials,
     ) -> Option<(String, Channel)> {
-        match timeout(REACH_WITHIN, self.race(&datacenter.name, addresses, tried)).await {
+        match timeout(CONNECT_TIMEOUT, self.race(&datacenter.name, addresses, tried)).await {
             Ok(Some(open)) => {
                 let mut ways = self.lock();
                 let way = ways.entry(datacenter.name.clone()).or_default();
@@ -314,14 +319,18 @@ impl WanChannels {
             }
             Ok(None) => None,
             Err(_) => {
-                tried.errors.push(format!("{}: no response within {} s", addresses.join(", "), REACH_WITHIN.as_secs()));
+                tried.errors.push(format!(
+                    "{}: no response within {} s",
+                    addresses.join(", "),
+                    CONNECT_TIMEOUT.as_secs()
+                ));
                 None
             }
         }
     }
 
     /// Returns the cached connection, or the cached error if the datacenter was just found unreachable.
-    fn known(&self, datacenter: &Datacenter) -> Option<Result<(String, Channel), WanError>> {
+    fn cached(&self, datacenter: &Datacenter) -> Option<Result<(String, Channel), WanError>> {
         let ways = self.lock();
         let way = ways.get(&datacenter.name)?;
         // A connection to a discovered address stays in use until the datacenter's recorded addresses change.
@@ -336,7 +345,12 @@ impl WanChannels {
 
     /// Dials all `addresses` concurrently and returns the first connection that succeeds. Failures are added to
     /// `tried`.
-    async fn race(&self, datacenter: &Name, addresses: &[String], tried: &mut Attempts) -> Option<(String, Channel)> {
+    async fn race(
+        &self,
+        datacenter: &Name,
+        addresses: &[String],
+        tried: &mut FailedDials,
+    ) -> Option<(String, Channel)> {
         let dialing = addresses.iter().map(|address| async move { (address, self.connect(datacenter, address).await) });
         let mut dialing: FuturesUnordered<_> = dialing.collect();
         while let Some((address, connected)) = dialing.next().await {
@@ -344,7 +358,7 @@ impl WanChannels {
                 Ok(channel) => return Some((address.clone(), channel)),
                 Err(error) => {
                     tried.has_tls_failure |= TlsFailure::find(&error).is_some();
-                    tried.errors.push(format!("{address}: {}", chain_of(&error)));
+                    tried.errors.push(format!("{address}: {}", format_chain(&error)));
                 }
             }
         }
@@ -352,7 +366,7 @@ impl WanChannels {
     }
 
     /// Splits the datacenter's addresses into those to try first and the one that failed most recently.
-    fn in_turn(&self, datacenter: &Datacenter) -> (Vec<String>, Vec<String>) {
+    fn dial_order(&self, datacenter: &Datacenter) -> (Vec<String>, Vec<String>) {
         let failed = self.lock().get(&datacenter.name).and_then(|way| way.failed.clone());
         datacenter.wan_addresses.iter().cloned().partition(|address| Some(address) != failed.as_ref())
     }
@@ -371,7 +385,7 @@ impl WanChannels {
 
     /// Converts a failed request into a [`WanError`]. After a connection or server failure, the next request goes to
     /// another server.
-    pub fn failed(&self, reached: &Reached, status: &Status) -> WanError {
+    pub fn handle_failure(&self, reached: &WanServerChannel, status: &Status) -> WanError {
         let refusals = [
             Code::PermissionDenied,
             Code::InvalidArgument,
@@ -389,13 +403,13 @@ impl WanChannels {
         if status.code() == Code::ResourceExhausted {
             return WanError::Busy { datacenter, reason: status.message().into() };
         }
-        self.leave(&datacenter, &reached.address);
-        WanError::Unreachable { datacenter, reason: reason(status) }
+        self.fail_over(&datacenter, &reached.address);
+        WanError::Unreachable { datacenter, reason: failure_reason(status) }
     }
 
     /// Returns whether a server of `datacenter` rejects this datacenter as unknown, and none of its servers accepts it.
     pub(crate) async fn is_unknown_to(&self, datacenter: &Datacenter) -> bool {
-        let probe = |address| timeout(REACH_WITHIN, self.dialer.connect_confirmed(&datacenter.name, address));
+        let probe = |address| timeout(CONNECT_TIMEOUT, self.dialer.connect_confirmed(&datacenter.name, address));
         let results = join_all(datacenter.wan_addresses.iter().map(String::as_str).map(probe)).await;
         let is_unknown = |error| matches!(TlsFailure::find(error), Some(TlsFailure::NotFederated));
         let finished = || results.iter().flatten();
@@ -403,7 +417,7 @@ impl WanChannels {
     }
 
     /// Drops the connection to `datacenter` if it goes to `address`, so that the next request prefers another server.
-    fn leave(&self, datacenter: &Name, address: &str) {
+    fn fail_over(&self, datacenter: &Name, address: &str) {
         let mut ways = self.lock();
         let way = ways.entry(datacenter.clone()).or_default();
         if way.open.as_ref().is_some_and(|(open, _)| address == open) {
@@ -412,36 +426,36 @@ impl WanChannels {
         }
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<Name, Way>> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<Name, DatacenterConnection>> {
         self.ways.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// A secondary's gRPC client for the primary datacenter.
-pub struct ToPrimary(pub Arc<WanChannels>);
+pub struct PrimaryWanClient(pub Arc<WanChannels>);
 
-impl FromPrimary for ToPrimary {
-    fn follow<'a>(
+impl PrimaryPort for PrimaryWanClient {
+    fn watch_table<'a>(
         &'a self,
         primary: &'a Datacenter,
         table: Table,
         from: Cursor,
         reads: FeatureLevel,
-    ) -> BoxFuture<'a, Result<Following, WanError>> {
+    ) -> BoxFuture<'a, Result<ReplicationStream, WanError>> {
         async move {
-            let reached = self.0.reach(primary).await?;
+            let reached = self.0.connect_any(primary).await?;
             let from = Some(cursor_to_wire(&from));
             let request = FollowRequest { table: table_to_wire(table).into(), from, reads: reads.0 };
-            let opened = timeout(OPEN_WITHIN, async { reached.wan().follow(request).await }).await;
+            let opened = timeout(STREAM_OPEN_TIMEOUT, async { reached.wan().follow(request).await }).await;
             let opened = opened.unwrap_or_else(|_| {
-                let reason = format!("the replication stream did not open within {} s", OPEN_WITHIN.as_secs());
+                let reason = format!("the replication stream did not open within {} s", STREAM_OPEN_TIMEOUT.as_secs());
                 Err(Status::deadline_exceeded(reason))
             });
-            let opened = opened.map_err(|status| self.0.failed(&reached, &status))?;
+            let opened = opened.map_err(|status| self.0.handle_failure(&reached, &status))?;
             let (channels, server) = (self.0.clone(), reached.address.clone());
             let recorded = primary.wan_addresses.clone();
             let heard = opened.into_inner().map(move |item| {
-                let response = item.map_err(|status| channels.failed(&reached, &status))?;
+                let response = item.map_err(|status| channels.handle_failure(&reached, &status))?;
                 let unreadable = |error: &dyn std::error::Error| WanError::Unreadable {
                     datacenter: reached.datacenter.clone(),
                     reason: error.to_string(),
@@ -449,28 +463,32 @@ impl FromPrimary for ToPrimary {
                 let digest = |bytes: &[u8]| bytes.try_into().ok().map(Digest);
                 let ending =
                     digest(&response.ending_digest).map(|digest| (Timestamp(response.ending_after_ms), digest));
-                let digests = Digests { lasting: digest(&response.digest), ending };
+                let digests = TableDigests { lasting: digest(&response.digest), ending };
                 let (mut change, to, is_all, primary_revision) =
-                    heard_from_wire(response).map_err(|error| unreadable(&error))?;
+                    follow_response_from_wire(response).map_err(|error| unreadable(&error))?;
                 if let Change::DatacentersAndServers(all) = &mut change
                     && let Some(primary) = all.iter_mut().find(|known| known.datacenter.is_primary)
                 {
                     keep_external_addresses(&mut primary.datacenter.wan_addresses, &reached.address, &recorded);
                 }
-                Ok(Heard { change, to, is_all, primary_revision, digests })
+                Ok(ReplicationMessage { change, to, is_all, primary_revision, digests })
             });
-            Ok(Following { server, heard: heard.boxed() })
+            Ok(ReplicationStream { server, heard: heard.boxed() })
         }
         .boxed()
     }
 
-    fn distrust(&self, primary: &Datacenter, server: &str) {
-        self.0.leave(&primary.name, server);
+    fn avoid_server(&self, primary: &Datacenter, server: &str) {
+        self.0.fail_over(&primary.name, server);
     }
 
-    fn sign_issuer<'a>(&'a self, primary: &'a Datacenter, asked: IssuerAsked) -> BoxFuture<'a, Result<Der, WanError>> {
+    fn sign_issuer<'a>(
+        &'a self,
+        primary: &'a Datacenter,
+        asked: IssuerSigningRequest,
+    ) -> BoxFuture<'a, Result<Der, WanError>> {
         async move {
-            let reached = self.0.reach(primary).await?;
+            let reached = self.0.connect_any(primary).await?;
             let request = SignIssuerRequest {
                 node_id: asked.node.0,
                 node_name: asked.node_name.to_string(),
@@ -479,8 +497,13 @@ impl FromPrimary for ToPrimary {
             };
             let mut client = reached.wan();
             let signed =
-                within(ANSWER_WITHIN, request, |request| async move { client.sign_issuer(request).await }).await;
-            let signed = signed.map_err(|status| self.0.failed(&reached, &status))?;
+                call_with_timeout(
+                    RESPONSE_TIMEOUT,
+                    request,
+                    |request| async move { client.sign_issuer(request).await },
+                )
+                .await;
+            let signed = signed.map_err(|status| self.0.handle_failure(&reached, &status))?;
             Ok(der_from_wire(&signed.certificate))
         }
         .boxed()
@@ -488,7 +511,7 @@ impl FromPrimary for ToPrimary {
 
     fn announce<'a>(&'a self, primary: &'a Datacenter, told: Announcement) -> BoxFuture<'a, Result<(), WanError>> {
         async move {
-            let reached = self.0.reach(primary).await?;
+            let reached = self.0.connect_any(primary).await?;
             let request = AnnounceRequest {
                 server_roots: told.facts.server_roots.iter().map(der_to_wire).collect(),
                 wan_addresses: told.facts.wan_addresses,
@@ -499,30 +522,43 @@ impl FromPrimary for ToPrimary {
                 refresh_hint_seconds: told.refresh_hint.map_or(0, |hint| hint.as_secs()),
             };
             let mut client = reached.wan();
-            let told = within(ANSWER_WITHIN, request, |request| async move { client.announce(request).await }).await;
-            told.map(drop).map_err(|status| self.0.failed(&reached, &status))
+            let told =
+                call_with_timeout(RESPONSE_TIMEOUT, request, |request| async move { client.announce(request).await })
+                    .await;
+            told.map(drop).map_err(|status| self.0.handle_failure(&reached, &status))
         }
         .boxed()
     }
 
-    fn stand<'a>(&'a self, primary: &'a Datacenter, standing: Standing) -> BoxFuture<'a, Result<(), WanError>> {
+    fn report_rotation_status<'a>(
+        &'a self,
+        primary: &'a Datacenter,
+        standing: Standing,
+    ) -> BoxFuture<'a, Result<(), WanError>> {
         async move {
-            let reached = self.0.reach(primary).await?;
+            let reached = self.0.connect_any(primary).await?;
             let mut client = reached.wan();
-            let request = standing_to_wire(&standing);
-            let told = within(ANSWER_WITHIN, request, |request| async move { client.stand(request).await }).await;
-            told.map(drop).map_err(|status| self.0.failed(&reached, &status))
+            let request = rotation_progress_to_wire(&standing);
+            let told =
+                call_with_timeout(RESPONSE_TIMEOUT, request, |request| async move { client.stand(request).await })
+                    .await;
+            told.map(drop).map_err(|status| self.0.handle_failure(&reached, &status))
         }
         .boxed()
     }
 
     fn publish_jwt_key<'a>(&'a self, primary: &'a Datacenter, key: PublicKey) -> BoxFuture<'a, Result<(), WanError>> {
         async move {
-            let reached = self.0.reach(primary).await?;
+            let reached = self.0.connect_any(primary).await?;
             let mut client = reached.wan();
             let request = PublishJwtKeyRequest { public_key: der_to_wire(&key.spki) };
-            let told = within(ANSWER_WITHIN, request, |request| async move { client.publish_jwt_key(request).await });
-            told.await.map(drop).map_err(|status| self.0.failed(&reached, &status))
+            let told =
+                call_with_timeout(
+                    RESPONSE_TIMEOUT,
+                    request,
+                    |request| async move { client.publish_jwt_key(request).await },
+                );
+            told.await.map(drop).map_err(|status| self.0.handle_failure(&reached, &status))
         }
         .boxed()
     }

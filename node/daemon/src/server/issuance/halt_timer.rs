@@ -6,12 +6,12 @@ use carrack_authority::time::Timestamp;
 
 /// The cluster time at which this server first observed the current halt.
 #[derive(Debug, Default)]
-pub struct HaltSeen(Mutex<Option<Timestamp>>);
+pub struct HaltTimer(Mutex<Option<Timestamp>>);
 
-impl HaltSeen {
+impl HaltTimer {
     /// Records whether issuing is halted `now`. Returns the time at which the current halt was first observed, or
     /// `None` if issuing is not halted. The halt may have started earlier.
-    pub fn look(&self, is_halted: bool, now: Timestamp) -> Option<Timestamp> {
+    pub fn observe(&self, is_halted: bool, now: Timestamp) -> Option<Timestamp> {
         let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         *since = is_halted.then(|| since.unwrap_or(now));
         *since
@@ -24,9 +24,9 @@ mod tests {
 
     #[test]
     fn a_halt_lasts_from_its_first_look_until_one_finds_it_over() {
-        let (seen, at) = (HaltSeen::default(), Timestamp::from_seconds);
-        assert_eq!(seen.look(false, at(1)), None);
-        assert_eq!([seen.look(true, at(2)), seen.look(true, at(9))], [Some(at(2)); 2]);
-        assert_eq!([seen.look(false, at(10)), seen.look(true, at(11))], [None, Some(at(11))]);
+        let (seen, at) = (HaltTimer::default(), Timestamp::from_seconds);
+        assert_eq!(seen.observe(false, at(1)), None);
+        assert_eq!([seen.observe(true, at(2)), seen.observe(true, at(9))], [Some(at(2)); 2]);
+        assert_eq!([seen.observe(false, at(10)), seen.observe(true, at(11))], [None, Some(at(11))]);
     }
 }

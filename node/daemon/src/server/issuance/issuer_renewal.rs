@@ -12,14 +12,14 @@ use carrack_authority::{
     federation::Table,
     id::{KeyId, NodeId, Revision},
     issuer::{Issuer, IssuerPhase, IssuerRequest},
-    plan::renew::{LOOK_AGAIN, OwnIssuer, issuer_renewed_at, own_issuers, to_ask},
+    plan::renew::{OwnIssuerStatus, RECHECK_INTERVAL, issuer_renewal_time, next_root_to_request, own_issuers},
     root::Ca,
     time::Timestamp,
     x509::{
         CertificateFacts, RequestedName, build_csr,
         chain::check_issuer,
         csr::{CsrLimits, VerifiedIssuerCsr},
-        served_chain::Above,
+        served_chain::ParentCertificates,
     },
 };
 use carrack_base::{keys::server_keys::ServerKeys, log};
@@ -27,8 +27,8 @@ use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
-use super::service::{ActiveIssuer, IssuingDesk};
-use crate::server::reconciler::{PROPOSE_WITHIN, Runs, Step, StepError, Task};
+use super::service::{ActiveIssuer, IssuanceService};
+use crate::server::reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope};
 
 /// The name of [`OwnIssuerTask`] in logs and in `carrack status`.
 pub const OWN_ISSUER: &str = "renew this server's issuer";
@@ -38,10 +38,10 @@ pub const OWN_ISSUER: &str = "renew this server's issuer";
 /// If cluster time is ahead by about an issuer's TTL, a correctly dated issuer can be due for renewal on arrival. A
 /// replacement would be due as well, so renewal waits for half of the issuer's remaining lifetime.
 #[derive(Default)]
-struct FreshIssuers(Mutex<BTreeMap<KeyId, Option<Timestamp>>>);
+struct RequestedIssuers(Mutex<BTreeMap<KeyId, Option<Timestamp>>>);
 
-impl FreshIssuers {
-    fn expect(&self, issuer: KeyId) {
+impl RequestedIssuers {
+    fn track(&self, issuer: KeyId) {
         self.lock().insert(issuer, None);
     }
 
@@ -51,7 +51,12 @@ impl FreshIssuers {
 
     /// Returns, for each root, the time until which renewal is deferred because a usable issuer was already due on
     /// arrival.
-    fn rest(&self, state: &State, now: Timestamp, signs: impl Fn(&Issuer) -> bool) -> BTreeMap<KeyId, Timestamp> {
+    fn deferred_until(
+        &self,
+        state: &State,
+        now: Timestamp,
+        signs: impl Fn(&Issuer) -> bool,
+    ) -> BTreeMap<KeyId, Timestamp> {
         let mut fresh = self.lock();
         let is_asked_for = |id: &KeyId| state.issuer_requests().any(|request| request.key == *id);
         fresh.retain(|id, _| state.issuer(id).is_some() || is_asked_for(id));
@@ -59,7 +64,7 @@ impl FreshIssuers {
             let issuer = state.issuer(id).filter(|issuer| signs(issuer))?;
             let came_at = *came_at.get_or_insert(now);
             let until = came_at.plus(issuer.not_after.since(came_at) / 2);
-            (issuer_renewed_at(issuer) <= came_at && now < until).then_some((issuer.root, until))
+            (issuer_renewal_time(issuer) <= came_at && now < until).then_some((issuer.root, until))
         });
         rests.collect()
     }
@@ -75,17 +80,21 @@ impl FreshIssuers {
 /// A replacement helps if the primary's clocks were ahead and have been corrected. It does not help if the secondary's
 /// clocks are behind. The server cannot distinguish the two cases, so it backs off exponentially.
 #[derive(Default)]
-struct Early(Mutex<BTreeMap<KeyId, Wait>>);
+struct NotYetValidBackoff(Mutex<BTreeMap<KeyId, KeyBackoff>>);
 
-impl Early {
+impl NotYetValidBackoff {
     /// Returns, for each root, the time until which no replacement for these not-yet-valid issuers is requested.
-    fn rest<'a>(&self, early: impl Iterator<Item = &'a Issuer>, now: Timestamp) -> BTreeMap<KeyId, Timestamp> {
+    fn deferred_until<'a>(
+        &self,
+        early: impl Iterator<Item = &'a Issuer>,
+        now: Timestamp,
+    ) -> BTreeMap<KeyId, Timestamp> {
         let mut waits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (former, mut rests) = (std::mem::take(&mut *waits), BTreeMap::new());
         for issuer in early {
-            let wait = Wait::after(former.get(&issuer.root).copied(), issuer.id, now);
+            let wait = KeyBackoff::after(former.get(&issuer.root).copied(), issuer.id, now);
             waits.insert(issuer.root, wait);
-            let until = wait.since.plus(wait.patience).min(issuer_renewed_at(issuer));
+            let until = wait.since.plus(wait.patience).min(issuer_renewal_time(issuer));
             rests.extend((now < until).then_some((issuer.root, until)));
         }
         rests
@@ -97,45 +106,45 @@ impl Early {
 /// The primary always returns the same certificate for the same key. If it signed that certificate while its clocks
 /// were hours ahead, the certificate is not valid here, and only a request with a new key helps.
 #[derive(Default)]
-struct Waiting(Mutex<Option<Wait>>);
+struct PendingRequestTimer(Mutex<Option<KeyBackoff>>);
 
 #[derive(Clone, Copy)]
-struct Wait {
+struct KeyBackoff {
     key: KeyId,
     since: Timestamp,
     patience: Duration,
 }
 
-impl Wait {
-    const PATIENCE_MIN: Duration = Duration::from_secs(60);
+impl KeyBackoff {
+    const DELAY_MIN: Duration = Duration::from_secs(60);
     /// The backoff grows to an hour, because the primary keeps a record of every issuer that it signs until that issuer
     /// expires.
-    const PATIENCE_MAX: Duration = Duration::from_secs(3600);
+    const DELAY_MAX: Duration = Duration::from_secs(3600);
 
     /// Returns the backoff for `key`. Continues `former` if it is for the same key, and otherwise starts a wait that is
     /// twice as long.
     fn after(former: Option<Self>, key: KeyId, now: Timestamp) -> Self {
         match former {
             Some(wait) if wait.key == key => Self { since: wait.since.min(now), ..wait },
-            Some(wait) => Self { key, since: now, patience: (wait.patience * 2).min(Self::PATIENCE_MAX) },
-            None => Self { key, since: now, patience: Self::PATIENCE_MIN },
+            Some(wait) => Self { key, since: now, patience: (wait.patience * 2).min(Self::DELAY_MAX) },
+            None => Self { key, since: now, patience: Self::DELAY_MIN },
         }
     }
 }
 
-impl Waiting {
+impl PendingRequestTimer {
     /// Returns the key of the pending request if that request has timed out: the primary was reachable for long enough,
     /// but sent no certificate that is valid here.
-    fn in_vain(&self, state: &State, node: NodeId, now: Timestamp) -> Option<KeyId> {
+    fn timed_out_key(&self, state: &State, node: NodeId, now: Timestamp) -> Option<KeyId> {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let request = state.issuer_requests().find(|request| request.node == node);
         let Some(request) = request.filter(|_| state.primary().is_some() && !state.is_halted()) else {
             *waiting = None;
             return None;
         };
-        let wait = Wait::after(*waiting, request.key, now);
+        let wait = KeyBackoff::after(*waiting, request.key, now);
         *waiting = Some(wait);
-        let was_heard = state.progress(Table::Ca).heard_at > wait.since.plus(wait.patience / 2);
+        let was_heard = state.replication_progress(Table::Ca).heard_at > wait.since.plus(wait.patience / 2);
         (was_heard && now >= wait.since.plus(wait.patience)).then_some(wait.key)
     }
 }
@@ -145,10 +154,10 @@ pub struct OwnIssuerTask {
     node: NodeId,
     replica: Replica,
     keys: Arc<ServerKeys>,
-    desk: Arc<IssuingDesk>,
-    fresh: FreshIssuers,
-    early: Early,
-    waiting: Waiting,
+    desk: Arc<IssuanceService>,
+    fresh: RequestedIssuers,
+    early: NotYetValidBackoff,
+    waiting: PendingRequestTimer,
 }
 
 impl Task for OwnIssuerTask {
@@ -156,8 +165,8 @@ impl Task for OwnIssuerTask {
         OWN_ISSUER
     }
 
-    fn runs(&self) -> Runs {
-        Runs::Everywhere
+    fn scope(&self) -> TaskScope {
+        TaskScope::Everywhere
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -165,53 +174,53 @@ impl Task for OwnIssuerTask {
     }
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
-        async move { self.keep_issuers(&observed.state).await }.boxed()
+        async move { self.reconcile_issuers(&observed.state).await }.boxed()
     }
 }
 
 impl OwnIssuerTask {
-    pub fn new(node: NodeId, replica: Replica, keys: Arc<ServerKeys>, desk: Arc<IssuingDesk>) -> Self {
+    pub fn new(node: NodeId, replica: Replica, keys: Arc<ServerKeys>, desk: Arc<IssuanceService>) -> Self {
         Self {
             node,
             replica,
             keys,
             desk,
-            fresh: FreshIssuers::default(),
-            early: Early::default(),
-            waiting: Waiting::default(),
+            fresh: RequestedIssuers::default(),
+            early: NotYetValidBackoff::default(),
+            waiting: PendingRequestTimer::default(),
         }
     }
 
-    async fn keep_issuers(&self, state: &State) -> Result<Step, StepError> {
+    async fn reconcile_issuers(&self, state: &State) -> Result<Step, StepError> {
         if state.member(self.node).is_none() {
-            self.desk.withdraw();
-            return Ok(Step::Idle(LOOK_AGAIN));
+            self.desk.clear_issuer();
+            return Ok(Step::Idle(RECHECK_INTERVAL));
         }
-        self.keep_certified_key(state)?;
+        self.promote_certified_keys(state)?;
         let held = self.keys.held_issuers()?;
-        if let Err(error) = self.put_to_work(state, &held) {
+        if let Err(error) = self.activate_newest_issuer(state, &held) {
             // The current issuer may be retired. The log would reject all of its leaves while this server reported no
             // problem, so deactivate it.
             let is_live = self.desk.issuer().and_then(|id| state.issuer(&id)).is_some_and(|issuer| self.is_own(issuer));
             if !is_live {
-                self.desk.withdraw();
+                self.desk.clear_issuer();
             }
             return Err(error);
         }
-        let now = self.replica.log_time();
-        let mut pause = LOOK_AGAIN;
-        let in_vain = self.waiting.in_vain(state, self.node, now);
+        let now = self.replica.cluster_time();
+        let mut pause = RECHECK_INTERVAL;
+        let in_vain = self.waiting.timed_out_key(state, self.node, now);
         let own = own_issuers(state, self.node, now, |id| held.contains(id) && Some(*id) != in_vain);
-        let rests = self.rests(state, now, &held);
-        if let Some(root) = to_ask(&own, |root| rests.contains_key(root)) {
-            self.ask(root, in_vain).await?;
+        let rests = self.deferred_until(state, now, &held);
+        if let Some(root) = next_root_to_request(&own, |root| rests.contains_key(root)) {
+            self.request_issuer(root, in_vain).await?;
             return Ok(Step::Acted);
         }
         for until in rests.values() {
             pause = pause.min(until.since(now));
         }
         for own in own {
-            if let OwnIssuer::Good { renew_at, .. } = own {
+            if let OwnIssuerStatus::Valid { renew_at, .. } = own {
                 pause = pause.min(renew_at.since(now));
             }
         }
@@ -220,20 +229,20 @@ impl OwnIssuerTask {
     }
 
     /// Returns, for each root, the time until which this server does not request a new issuer.
-    fn rests(&self, state: &State, now: Timestamp, held: &BTreeSet<KeyId>) -> BTreeMap<KeyId, Timestamp> {
+    fn deferred_until(&self, state: &State, now: Timestamp, held: &BTreeSet<KeyId>) -> BTreeMap<KeyId, Timestamp> {
         let signs = |issuer: &Issuer| self.is_own(issuer) && held.contains(&issuer.id);
-        let mut rests = self.fresh.rest(state, now, signs);
+        let mut rests = self.fresh.deferred_until(state, now, signs);
         if state.primary().is_some() {
-            let clocks = state.clock().by_clocks(now);
+            let clocks = state.clock().to_wall_time(now);
             let early = state.issuers().filter(|it| signs(it) && it.not_before > clocks && self.fresh.has(&it.id));
-            rests.extend(self.early.rest(early.map(|issuer| &**issuer), now));
+            rests.extend(self.early.deferred_until(early.map(|issuer| &**issuer), now));
         }
         rests
     }
 
     /// Promotes a pending key whose certificate is recorded under any root, so that the next pending key does not
     /// overwrite it.
-    fn keep_certified_key(&self, state: &State) -> Result<(), StepError> {
+    fn promote_certified_keys(&self, state: &State) -> Result<(), StepError> {
         let (held, active) = (self.keys.held_issuers()?, self.keys.issuers()?);
         for id in held.into_iter().filter(|id| !active.contains(id)) {
             if state.issuer(&id).is_some_and(|issuer| self.is_own(issuer)) {
@@ -245,15 +254,15 @@ impl OwnIssuerTask {
 
     /// Requests an issuer with a new key. Checks the need again with a linearizable read, because a restarted server
     /// may not have applied its earlier request or the response yet.
-    async fn ask(&self, root: KeyId, in_vain: Option<KeyId>) -> Result<(), StepError> {
-        let read = self.replica.read_linearizable(Instant::now() + PROPOSE_WITHIN).await?;
+    async fn request_issuer(&self, root: KeyId, in_vain: Option<KeyId>) -> Result<(), StepError> {
+        let read = self.replica.read_linearizable(Instant::now() + PROPOSE_TIMEOUT).await?;
         let state = &read.state;
-        self.keep_certified_key(state)?;
+        self.promote_certified_keys(state)?;
         let held = self.keys.held_issuers()?;
         let has_key = |id: &KeyId| held.contains(id) && Some(*id) != in_vain;
-        let now = self.replica.log_time();
-        let (own, rests) = (own_issuers(state, self.node, now, has_key), self.rests(state, now, &held));
-        if to_ask(&own, |root| rests.contains_key(root)) != Some(root) {
+        let now = self.replica.cluster_time();
+        let (own, rests) = (own_issuers(state, self.node, now, has_key), self.deferred_until(state, now, &held));
+        if next_root_to_request(&own, |root| rests.contains_key(root)) != Some(root) {
             return Ok(());
         }
         let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
@@ -269,18 +278,18 @@ impl OwnIssuerTask {
             key_kind: public_key.kind,
             revision: Revision::default(),
         };
-        let proposed = self.replica.propose(Command::RequestIssuer(request), Instant::now() + PROPOSE_WITHIN).await?;
-        proposed.outcome.accepted()?;
-        self.fresh.expect(public_key.id);
+        let proposed = self.replica.propose(Command::RequestIssuer(request), Instant::now() + PROPOSE_TIMEOUT).await?;
+        proposed.outcome.into_result()?;
+        self.fresh.track(public_key.id);
         // Wait until the request is applied locally, or the next step would repeat it.
-        self.replica.wait_index(proposed.index, Instant::now() + PROPOSE_WITHIN).await;
+        self.replica.wait_index(proposed.index, Instant::now() + PROPOSE_TIMEOUT).await;
         Ok(())
     }
 
     /// Activates the newest live issuer under the active root for which this server has the key. An issuer whose key is
     /// lost is skipped, and gets replaced.
-    fn put_to_work(&self, state: &State, held: &BTreeSet<KeyId>) -> Result<(), StepError> {
-        let (active, now) = (state.roots(Ca::Mesh).active(), self.replica.log_time());
+    fn activate_newest_issuer(&self, state: &State, held: &BTreeSet<KeyId>) -> Result<(), StepError> {
+        let (active, now) = (state.roots(Ca::Mesh).active(), self.replica.cluster_time());
         let newest = active.and_then(|root| {
             let own = state.issuers().filter(|issuer| self.is_own(issuer) && issuer.root == root.made.id);
             // An expired issuer stays in the state for a while after a long outage of the datacenter. A not-yet-valid
@@ -290,12 +299,12 @@ impl OwnIssuerTask {
             own.max_by_key(|issuer| issuer.created).map(|issuer| (root, issuer))
         });
         let Some((root, issuer)) = newest else {
-            self.desk.withdraw();
+            self.desk.clear_issuer();
             return Ok(());
         };
         let former = root.bridge.as_ref().and_then(|bridge| state.roots(Ca::Mesh).find(&bridge.signed_by));
-        let above = Above::new(root, former.map(|former| &**former))?;
-        if self.desk.works_with(&issuer.id, &above) {
+        let above = ParentCertificates::new(root, former.map(|former| &**former))?;
+        if self.desk.is_active_issuer(&issuer.id, &above) {
             return Ok(());
         }
         let key = self.keys.activate_issuer(issuer.id)?;
@@ -304,16 +313,18 @@ impl OwnIssuerTask {
         let (trust_domain, datacenter) = (cluster.trust_domain.clone(), cluster.datacenter.clone());
         let root_facts = CertificateFacts::read(root.made.certificate.as_bytes())?;
         let certificate = issuer.certificate.as_bytes();
-        check_issuer(certificate, signer.public_key(), &root_facts, &trust_domain, self.replica.log_time())?;
+        check_issuer(certificate, signer.public_key(), &root_facts, &trust_domain, self.replica.cluster_time())?;
         // Self-test the key, so that invalid signatures are detected here instead of by every client.
         let test = build_csr(&*signer, &RequestedName::Issuer(&trust_domain))?;
         if let Err(error) = VerifiedIssuerCsr::verify(test.as_bytes(), &CsrLimits::default()) {
             self.keys.delete_issuer(issuer.id)?;
-            let text =
-                format!("the key of issuer {} produces invalid signatures and was deleted; requesting another issuer", issuer.id);
+            let text = format!(
+                "the key of issuer {} produces invalid signatures and was deleted; requesting another issuer",
+                issuer.id
+            );
             return Err(StepError::from(format!("{text}: {error}")));
         }
-        self.desk.work_with(ActiveIssuer::new(root, above, issuer, signer, trust_domain, datacenter)?);
+        self.desk.set_issuer(ActiveIssuer::new(root, above, issuer, signer, trust_domain, datacenter)?);
         log::info!(issuer = %issuer.id, root = %root.made.id, until = %issuer.not_after, "activated this server's issuer");
         Ok(())
     }
@@ -330,7 +341,7 @@ impl OwnIssuerTask {
         if held.iter().all(|id| is_live(state, id)) {
             return Ok(());
         }
-        let read = self.replica.read_linearizable(Instant::now() + PROPOSE_WITHIN).await?;
+        let read = self.replica.read_linearizable(Instant::now() + PROPOSE_TIMEOUT).await?;
         for id in held {
             if !is_live(&read.state, &id) {
                 self.keys.delete_issuer(id)?;

@@ -9,14 +9,14 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{WatchKey, backoff::Backoff, plan::renew::LOOK_AGAIN};
+use carrack_authority::{WatchKey, backoff::Backoff, plan::renew::RECHECK_INTERVAL};
 use carrack_base::log;
-use carrack_raft::{AppliedState, error_chain::chain_of};
+use carrack_raft::{AppliedState, error_chain::format_chain};
 use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::{
-    context::Context,
-    reconciler::{Runs, Step, StepError, Task},
+    context::ServerContext,
+    reconciler::{Step, StepError, Task, TaskScope},
 };
 
 /// The first delay after a failure. It doubles up to [`RETRY_MAX`].
@@ -31,13 +31,13 @@ const FAILURES_BEFORE_WARNING: u32 = 5;
 /// A failure is logged but not reported as a problem in `carrack status`. Many datacenters never sign a JWT-SVID, and a
 /// failed request returns its own error.
 pub struct JwtKeyTask {
-    context: Arc<Context>,
+    context: Arc<ServerContext>,
     consecutive_failures: AtomicU32,
 }
 
 impl JwtKeyTask {
     /// Creates the task for the server of `context`.
-    pub const fn new(context: Arc<Context>) -> Self {
+    pub const fn new(context: Arc<ServerContext>) -> Self {
         Self { context, consecutive_failures: AtomicU32::new(0) }
     }
 }
@@ -47,8 +47,8 @@ impl Task for JwtKeyTask {
         "publish the JWT key"
     }
 
-    fn runs(&self) -> Runs {
-        Runs::Everywhere
+    fn scope(&self) -> TaskScope {
+        TaskScope::Everywhere
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -59,9 +59,9 @@ impl Task for JwtKeyTask {
         async move {
             let Err(error) = self.context.svids.keys.publish_if_due().await else {
                 self.consecutive_failures.store(0, Ordering::Relaxed);
-                return Ok(Step::Idle(LOOK_AGAIN));
+                return Ok(Step::Idle(RECHECK_INTERVAL));
             };
-            let (earlier, error) = (self.consecutive_failures.fetch_add(1, Ordering::Relaxed), chain_of(&*error));
+            let (earlier, error) = (self.consecutive_failures.fetch_add(1, Ordering::Relaxed), format_chain(&*error));
             if earlier == FAILURES_BEFORE_WARNING {
                 log::warn!(%error, "cannot publish this server's next JWT key; retrying in the background");
             } else {

@@ -14,20 +14,20 @@ use carrack_authority::{
     plan::jwt_key::is_jwt_key_due,
     spiffe::Name,
     time::Timestamp,
-    trust::{JwtKey, KEY_SIGNS_FOR},
+    trust::{JWT_KEY_SIGNING_PERIOD, JwtKey},
 };
 use carrack_base::{keys::server_keys::ServerKeys, log};
-use carrack_federation::FromPrimary;
+use carrack_federation::PrimaryPort;
 use carrack_raft::Replica;
 use tokio::time::{Instant, timeout_at};
 
 use crate::server::reconciler::StepError;
 
 /// How long a request waits for every datacenter to publish this server's first key.
-const READY_WITHIN: Duration = Duration::from_secs(8);
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(8);
 /// The longest plausible signing period. A key with a longer one was created while cluster time was ahead, and is
 /// replaced immediately.
-const SIGNS_FOR_AT_MOST: Duration = KEY_SIGNS_FOR.saturating_add(Duration::from_secs(3600));
+const SIGNING_PERIOD_MAX: Duration = JWT_KEY_SIGNING_PERIOD.saturating_add(Duration::from_secs(3600));
 
 /// This server's signing keys for JWT-SVIDs.
 pub struct JwtKeys {
@@ -36,7 +36,7 @@ pub struct JwtKeys {
     kind: KeyKind,
     replica: Replica,
     keys: Arc<ServerKeys>,
-    primary: Arc<dyn FromPrimary>,
+    primary: Arc<dyn PrimaryPort>,
     /// Held while a key is being published.
     publishing: tokio::sync::Mutex<()>,
     signers: Mutex<BTreeMap<KeyId, Arc<dyn Signer>>>,
@@ -48,7 +48,7 @@ impl JwtKeys {
         kind: KeyKind,
         replica: Replica,
         keys: Arc<ServerKeys>,
-        primary: Arc<dyn FromPrimary>,
+        primary: Arc<dyn PrimaryPort>,
     ) -> Self {
         let (publishing, signers) = (tokio::sync::Mutex::default(), Mutex::default());
         Self { datacenter, node, kind, replica, keys, primary, publishing, signers }
@@ -62,15 +62,14 @@ impl JwtKeys {
     /// Returns a signer whose public key every datacenter has published. If there is none yet, waits a few seconds for
     /// one.
     pub async fn signer(&self) -> Result<Arc<dyn Signer>, String> {
-        let deadline = Instant::now() + READY_WITHIN;
+        let deadline = Instant::now() + PUBLISH_TIMEOUT;
         if let Some(signer) = self.current() {
             return Ok(signer);
         }
         // Concurrent requests wait for the same key instead of each publishing one.
         let turn = timeout_at(deadline, self.publishing.lock()).await;
-        let _turn =
-            turn.map_err(|_| "this server's JWT signing key is still being published: try again".to_owned())?;
-        if self.own(&self.replica.state().state).is_none() {
+        let _turn = turn.map_err(|_| "this server's JWT signing key is still being published: try again".to_owned())?;
+        if self.published_key(&self.replica.state().state).is_none() {
             let published = self.publish(deadline).await;
             published.map_err(|error| format!("cannot publish this server's JWT signing key: {error}"))?;
         }
@@ -79,8 +78,8 @@ impl JwtKeys {
                 return Ok(signer);
             }
             let state = self.replica.state().state.clone();
-            if !self.changed(&state, deadline).await {
-                return Err(self.waits_for(&state));
+            if !self.wait_for_change(&state, deadline).await {
+                return Err(self.not_ready_reason(&state));
             }
         }
     }
@@ -90,29 +89,34 @@ impl JwtKeys {
     }
 
     /// Returns a published key of this server that can sign now or once all datacenters confirm it.
-    fn own<'a>(&self, state: &'a State) -> Option<&'a Arc<JwtKey>> {
-        let now = self.replica.log_time();
-        state.jwt_keys().find(|key| self.is_own(key) && is_in_time(key, now) && self.held(&key.public_key.id).is_some())
+    fn published_key<'a>(&self, state: &'a State) -> Option<&'a Arc<JwtKey>> {
+        let now = self.replica.cluster_time();
+        state.jwt_keys().find(|key| {
+            self.is_own(key) && is_in_signing_period(key, now) && self.load_signer(&key.public_key.id).is_some()
+        })
     }
 
     /// Returns the signer to use now. If two keys are usable, picks the older one, so that verifiers have as long as
     /// possible to fetch the newer one.
     fn current(&self) -> Option<Arc<dyn Signer>> {
-        let (applied, now) = (self.replica.state(), self.replica.log_time());
-        let own = applied.state.jwt_keys().filter(|key| self.is_own(key) && is_in_time(key, now) && key.signs(now));
-        let held = own.filter_map(|key| Some((key.signs_until, self.held(&key.public_key.id)?)));
+        let (applied, now) = (self.replica.state(), self.replica.cluster_time());
+        let own = applied
+            .state
+            .jwt_keys()
+            .filter(|key| self.is_own(key) && is_in_signing_period(key, now) && key.can_sign(now));
+        let held = own.filter_map(|key| Some((key.signs_until, self.load_signer(&key.public_key.id)?)));
         held.min_by_key(|(signs_until, _)| *signs_until).map(|(_, signer)| signer)
     }
 
     /// Returns the signer for `id`, if this server has the private key.
-    fn held(&self, id: &KeyId) -> Option<Arc<dyn Signer>> {
+    fn load_signer(&self, id: &KeyId) -> Option<Arc<dyn Signer>> {
         let mut signers = self.signers.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(signer) = signers.get(id) {
             return Some(signer.clone());
         }
         let read = || Ok::<_, StepError>(self.keys.jwt_key(*id)?.map(|key| self.keys.signer(&key)).transpose()?);
         let signer = read().unwrap_or_else(|error| {
-            log::error!(key = %id, error = %carrack_raft::error_chain::chain_of(&*error), "a JWT signing key cannot be read and will be replaced");
+            log::error!(key = %id, error = %carrack_raft::error_chain::format_chain(&*error), "a JWT signing key cannot be read and will be replaced");
             None
         })?;
         signers.insert(*id, signer.clone());
@@ -123,16 +127,16 @@ impl JwtKeys {
     pub(crate) async fn publish_if_due(&self) -> Result<(), StepError> {
         let is_due = || {
             let applied = self.replica.state();
-            is_jwt_key_due(&applied.state, self.node, applied.log_time(), |id| self.held(id).is_some())
+            is_jwt_key_due(&applied.state, self.node, applied.cluster_time(), |id| self.load_signer(id).is_some())
         };
         if !is_due() {
             return Ok(());
         }
         // After a restart the local state may not contain a key that is already published.
-        self.replica.read_linearizable(Instant::now() + READY_WITHIN).await?;
+        self.replica.read_linearizable(Instant::now() + PUBLISH_TIMEOUT).await?;
         let _turn = self.publishing.lock().await;
         if is_due() {
-            self.publish(Instant::now() + READY_WITHIN).await?;
+            self.publish(Instant::now() + PUBLISH_TIMEOUT).await?;
         }
         Ok(())
     }
@@ -156,7 +160,7 @@ impl JwtKeys {
                 state.check_may_publish_jwt_key(&self.datacenter, self.node)?;
                 let key = JwtKey::new(self.datacenter.clone(), self.node, public_key);
                 let proposed = self.replica.propose(Command::PublishJwtKey(Box::new(key)), deadline).await?;
-                proposed.outcome.accepted()?;
+                proposed.outcome.into_result()?;
             }
         }
         loop {
@@ -164,9 +168,9 @@ impl JwtKeys {
             if state.jwt_key(&id).is_some() {
                 self.keys.activate_jwt_key(id)?;
                 log::info!(key = %id, "published this server's next JWT signing key");
-                return self.delete_ended(&state);
+                return self.delete_unpublished(&state);
             }
-            if !self.changed(&state, deadline).await {
+            if !self.wait_for_change(&state, deadline).await {
                 return Err("the key did not appear in this server's replicated state in time".into());
             }
         }
@@ -174,7 +178,7 @@ impl JwtKeys {
 
     /// Deletes the private keys that are no longer published. `state` must contain the newest key, which guarantees
     /// that it is current for all earlier keys.
-    fn delete_ended(&self, state: &State) -> Result<(), StepError> {
+    fn delete_unpublished(&self, state: &State) -> Result<(), StepError> {
         for id in self.keys.jwt_keys()?.into_iter().filter(|id| state.jwt_key(id).is_none()) {
             self.keys.delete_jwt_key(id)?;
             self.signers.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
@@ -183,14 +187,15 @@ impl JwtKeys {
     }
 
     /// Waits for the published keys to change. Returns `false` if the deadline passed or the wait failed.
-    async fn changed(&self, state: &State, deadline: Instant) -> bool {
+    async fn wait_for_change(&self, state: &State, deadline: Instant) -> bool {
         let waited = self.replica.wait_for(WatchKey::JwtKeys, state.modified(&WatchKey::JwtKeys), deadline).await;
         waited.is_ok() && Instant::now() < deadline
     }
 
     /// Returns a message that explains why the key cannot be used for signing yet.
-    fn waits_for(&self, state: &State) -> String {
-        let waiting = self.own(state).map(|key| key.unconfirmed.iter().map(Name::to_string).collect::<Vec<_>>());
+    fn not_ready_reason(&self, state: &State) -> String {
+        let waiting =
+            self.published_key(state).map(|key| key.unconfirmed.iter().map(Name::to_string).collect::<Vec<_>>());
         match waiting.filter(|waiting| !waiting.is_empty()) {
             Some(waiting) => format!(
                 "this server's JWT signing key cannot be used until every datacenter has published it; still waiting for {}: see `carrack federation show`",
@@ -201,6 +206,6 @@ impl JwtKeys {
     }
 }
 
-fn is_in_time(key: &JwtKey, now: Timestamp) -> bool {
-    now < key.signs_until && key.signs_until <= now.plus(SIGNS_FOR_AT_MOST)
+fn is_in_signing_period(key: &JwtKey, now: Timestamp) -> bool {
+    now < key.signs_until && key.signs_until <= now.plus(SIGNING_PERIOD_MAX)
 }

@@ -9,29 +9,29 @@ use carrack_authority::{
 };
 use carrack_base::config::LinkerdSettings;
 
-use super::listener_leaf::OwnLeaf;
-use crate::server::{context::Context, reconciler::StepError};
+use super::listener_leaf::ListenerLeaf;
+use crate::server::{context::ServerContext, reconciler::StepError};
 
 /// The settings and the certificate of the Linkerd identity listener.
-pub struct Linkerd {
+pub struct LinkerdListener {
     pub settings: LinkerdSettings,
     /// The certificate that the listener presents.
-    pub leaf: Arc<OwnLeaf>,
+    pub leaf: Arc<ListenerLeaf>,
 }
 
-impl Linkerd {
+impl LinkerdListener {
     pub fn new(settings: LinkerdSettings) -> Self {
-        let leaf = OwnLeaf::new("linkerd", "certificate for Linkerd's proxies", identity);
+        let leaf = ListenerLeaf::new("linkerd", "certificate for Linkerd's proxies", identity);
         Self { settings, leaf: Arc::new(leaf) }
     }
 
     /// Returns the Linkerd identity name of the proxies that run under a service account.
     pub fn name(&self, account: &str, namespace: &str, trust_domain: &str) -> Result<DnsName, DnsNameError> {
-        DnsName::of_linkerd(account, namespace, &self.settings.namespace, trust_domain)
+        DnsName::for_linkerd(account, namespace, &self.settings.namespace, trust_domain)
     }
 }
 
-fn identity(context: &Context) -> Result<Identity, StepError> {
+fn identity(context: &ServerContext) -> Result<Identity, StepError> {
     let linkerd = context.linkerd.as_ref().ok_or("the Linkerd identity listener is not enabled")?;
     let (namespace, trust_domain) = (&linkerd.settings.namespace, context.identity.trust_domain.as_str());
     Ok(Identity::LinkerdDns(linkerd.name(LINKERD_SERVICE, namespace, trust_domain)?.into_linkerd()?))

@@ -11,7 +11,7 @@ use carrack_authority::{
     id::KeyId,
     issuance::Keeper,
     key::KeyKind,
-    plan::renew::{LOOK_AGAIN, renew_at},
+    plan::renew::{RECHECK_INTERVAL, renew_at},
     root::{Ca, RootPhase},
     spiffe::{Identity, SpiffeId, SpiffePath},
     time::Timestamp,
@@ -21,42 +21,46 @@ use carrack_base::{keys::server_keys::ServerCredential, log, tls::identity::Serv
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
 
-use super::service::{DnsNames, Granted, IssueRequest};
+use super::service::{DnsNameSelection, IssuanceCredential, IssueRequest};
 use crate::server::{
     cluster::transport::chain_pem,
-    context::Context,
-    reconciler::{Runs, Step, StepError, Task},
+    context::ServerContext,
+    reconciler::{Step, StepError, Task, TaskScope},
 };
 
 /// The interval for polling until this server has an issuer. It has none just after startup.
-const ISSUER_EVERY: Duration = Duration::from_secs(1);
+const ISSUER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The mesh certificate of one listener.
-pub struct OwnLeaf {
+pub struct ListenerLeaf {
     /// The TLS identity that the listener presents.
     pub shown: Arc<ServerIdentity>,
     /// The slot that distinguishes this leaf from the server's other leaves.
     slot: &'static str,
     /// The name of the renewal task in logs and in `carrack status`.
     about: &'static str,
-    identity: fn(&Context) -> Result<Identity, StepError>,
-    kept: Mutex<Option<Kept>>,
+    identity: fn(&ServerContext) -> Result<Identity, StepError>,
+    kept: Mutex<Option<LeafRenewalSchedule>>,
 }
 
 /// The issuer and the renewal time of the current leaf.
 #[derive(Clone, Copy)]
-struct Kept {
+struct LeafRenewalSchedule {
     issuer: KeyId,
     at: Timestamp,
 }
 
-impl OwnLeaf {
-    pub fn new(slot: &'static str, about: &'static str, identity: fn(&Context) -> Result<Identity, StepError>) -> Self {
+impl ListenerLeaf {
+    pub fn new(
+        slot: &'static str,
+        about: &'static str,
+        identity: fn(&ServerContext) -> Result<Identity, StepError>,
+    ) -> Self {
         Self { shown: Arc::default(), slot, about, identity, kept: Mutex::default() }
     }
 
     /// Creates the bundle endpoint's leaf, which has this server's own SPIFFE ID.
-    pub fn of_server() -> Self {
+    pub fn for_bundle_endpoint() -> Self {
         Self::new("bundle", "certificate for other trust domains", |context| {
             let own = &context.identity;
             let path = SpiffePath::Server { datacenter: own.datacenter.clone() };
@@ -66,18 +70,18 @@ impl OwnLeaf {
 }
 
 /// The task that issues and renews a listener's leaf.
-pub struct OwnLeafTask {
-    pub context: Arc<Context>,
-    pub leaf: Arc<OwnLeaf>,
+pub struct ListenerLeafTask {
+    pub context: Arc<ServerContext>,
+    pub leaf: Arc<ListenerLeaf>,
 }
 
-impl Task for OwnLeafTask {
+impl Task for ListenerLeafTask {
     fn name(&self) -> &'static str {
         self.leaf.about
     }
 
-    fn runs(&self) -> Runs {
-        Runs::Everywhere
+    fn scope(&self) -> TaskScope {
+        TaskScope::Everywhere
     }
 
     fn watches(&self) -> &'static [WatchKey] {
@@ -85,19 +89,19 @@ impl Task for OwnLeafTask {
     }
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
-        async move { self.keep(&observed.state).await }.boxed()
+        async move { self.renew_if_due(&observed.state).await }.boxed()
     }
 }
 
-impl OwnLeafTask {
-    async fn keep(&self, state: &State) -> Result<Step, StepError> {
+impl ListenerLeafTask {
+    async fn renew_if_due(&self, state: &State) -> Result<Step, StepError> {
         if self.context.desk.issuer().is_none() {
-            return Ok(Step::Idle(ISSUER_EVERY));
+            return Ok(Step::Idle(ISSUER_POLL_INTERVAL));
         }
-        let now = self.context.replica.log_time();
+        let now = self.context.replica.cluster_time();
         let kept = *self.leaf.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        match kept.filter(|kept| kept.at > now && is_good(state, &kept.issuer)) {
-            Some(kept) => Ok(Step::Idle(kept.at.since(now).min(LOOK_AGAIN))),
+        match kept.filter(|kept| kept.at > now && is_issuer_trusted(state, &kept.issuer)) {
+            Some(kept) => Ok(Step::Idle(kept.at.since(now).min(RECHECK_INTERVAL))),
             None => self.renew().await,
         }
     }
@@ -105,17 +109,17 @@ impl OwnLeafTask {
     async fn renew(&self) -> Result<Step, StepError> {
         let context = &self.context;
         let identity = (self.leaf.identity)(context)?;
-        let key = context.key_maker.make(KeyKind::EcP256)?;
+        let key = context.key_maker.generate(KeyKind::EcP256)?;
         let signer = context.key_maker.signer(&key)?;
         let csr = build_csr(&*signer, &RequestedName::Leaf(&identity))?.as_bytes().to_vec();
         let (keeper, slot) = (Keeper::Server(context.identity.node), Some(self.leaf.slot.to_owned()));
-        let (granted, dns_names) = (Granted::Server, DnsNames::AsAsked);
+        let (granted, dns_names) = (IssuanceCredential::Server, DnsNameSelection::Requested);
         let issued = context.desk.issue(IssueRequest { csr, granted, keeper, slot, ttl: None, dns_names }).await?;
         let chain_pem = chain_pem(&issued.certificate, &issued.chain);
-        self.leaf.shown.show(&ServerCredential { key, chain_pem })?;
+        self.leaf.shown.set_credential(&ServerCredential { key, chain_pem })?;
         let issuance = &issued.issuance;
         let at = renew_at(issuance.not_before, issuance.not_after, &issuance.public_key.0);
-        let kept = Kept { issuer: issuance.issuer, at };
+        let kept = LeafRenewalSchedule { issuer: issuance.issuer, at };
         *self.leaf.kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(kept);
         log::info!(name = %identity, until = %issuance.not_after, "installed a new mesh certificate on a listener");
         Ok(Step::Acted)
@@ -123,7 +127,7 @@ impl OwnLeafTask {
 }
 
 /// Returns whether leaves from this issuer will stay trusted: its root is the active root, and it is not revoked.
-fn is_good(state: &State, issuer: &KeyId) -> bool {
+fn is_issuer_trusted(state: &State, issuer: &KeyId) -> bool {
     let root = state.issuer(issuer).and_then(|issuer| state.roots(Ca::Mesh).find(&issuer.root));
     root.is_some_and(|root| root.phase == RootPhase::Active) && state.revoked_issuers().find(issuer).is_none()
 }

@@ -14,14 +14,14 @@ const BURST: Duration = Duration::from_secs(1);
 
 /// A virtual-scheduling leaky bucket (GCRA, ITU-T I.371). It stores the theoretical arrival time of the next request.
 #[derive(Debug, Default)]
-pub struct Admission {
+pub struct CsrRateLimiter {
     next: Mutex<Option<Instant>>,
 }
 
-impl Admission {
+impl CsrRateLimiter {
     /// Admits one request under a rate that is split evenly among `servers`, or returns the time to wait before a
     /// retry. A rate of 0 means no limit.
-    pub fn take(&self, per_second: u32, servers: u32, now: Instant) -> Result<(), Duration> {
+    pub fn try_acquire(&self, per_second: u32, servers: u32, now: Instant) -> Result<(), Duration> {
         if per_second == 0 {
             return Ok(());
         }
@@ -43,37 +43,37 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_server_admits_its_share_of_the_rate_and_a_second_of_burst() {
-        let admission = Admission::default();
+        let admission = CsrRateLimiter::default();
         let begin = Instant::now();
         let mut admitted = 0;
         for millisecond in 0..10_000 {
             let now = begin + Duration::from_millis(millisecond);
-            admitted += u32::from(admission.take(30, 3, now).is_ok());
+            admitted += u32::from(admission.try_acquire(30, 3, now).is_ok());
         }
         assert!((100..=110).contains(&admitted), "{admitted}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_refusal_says_when_to_come_back_and_that_is_true() {
-        let admission = Admission::default();
+        let admission = CsrRateLimiter::default();
         let now = Instant::now();
-        while admission.take(10, 1, now).is_ok() {}
-        let pause = admission.take(10, 1, now).unwrap_err();
-        assert!(admission.take(10, 1, now + pause / 2).is_err());
-        assert_eq!(admission.take(10, 1, now + pause), Ok(()));
+        while admission.try_acquire(10, 1, now).is_ok() {}
+        let pause = admission.try_acquire(10, 1, now).unwrap_err();
+        assert!(admission.try_acquire(10, 1, now + pause / 2).is_err());
+        assert_eq!(admission.try_acquire(10, 1, now + pause), Ok(()));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_rate_of_less_than_one_each_second_admits_one_at_once() {
-        let admission = Admission::default();
+        let admission = CsrRateLimiter::default();
         let now = Instant::now();
-        assert_eq!(admission.take(1, 5, now), Ok(()));
-        assert_eq!(admission.take(1, 5, now), Err(Duration::from_secs(5)));
+        assert_eq!(admission.try_acquire(1, 5, now), Ok(()));
+        assert_eq!(admission.try_acquire(1, 5, now), Err(Duration::from_secs(5)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn zero_admits_everything() {
-        let admission = Admission::default();
-        assert!((0..10_000).all(|_| admission.take(0, 3, Instant::now()).is_ok()));
+        let admission = CsrRateLimiter::default();
+        assert!((0..10_000).all(|_| admission.try_acquire(0, 3, Instant::now()).is_ok()));
     }
 }

@@ -37,7 +37,7 @@ use carrack_authority::{
         dns_constraints::DnsConstraints,
         dns_name::DnsName,
         facts::CertificateFacts,
-        served_chain::Above,
+        served_chain::ParentCertificates,
     },
 };
 use carrack_base::{
@@ -55,24 +55,24 @@ use tokio::{
 };
 
 pub use self::error::IssueError;
-use super::rate_limit::Admission;
+use super::rate_limit::CsrRateLimiter;
 use crate::server::{cluster::clock_problems, reconciler::StepError};
 
 /// Timeout for committing the record of a leaf. Clients use a longer timeout.
-pub const ISSUE_WITHIN: Duration = Duration::from_secs(10);
+pub const ISSUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of concurrent requests, which is also the default if `CSRMaxConcurrent` is 0. It is roughly the
 /// number of records that the log commits per second on two cores, and bounds memory use during a spike.
 pub const IN_FLIGHT_MAX: usize = 8192;
 
 /// How long a request waits for the new issuer after a rotation or renewal has replaced the issuer that signed its
 /// leaf.
-const REPLACED_WITHIN: Duration = Duration::from_secs(2);
+const NEW_ISSUER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The HTTP header and gRPC metadata key that carries the machine-readable error code.
 pub const ERROR_CODE: &str = "x-carrack-error-code";
 /// The code of [`IssueError::HaltUnknown`].
 pub const HALT_UNKNOWN: &str = "halt_unknown";
-/// The code of [`IssueError::NoRoom`].
+/// The code of [`IssueError::NoDiskSpace`].
 pub const NO_ROOM: &str = "no_room";
 
 /// The error message for a global token in a secondary that has had no contact with the primary for too long.
@@ -80,7 +80,7 @@ pub const TOKEN_IS_STALE: &str = "this datacenter has had no contact with the pr
 
 /// The credential that authorizes a request for a leaf.
 #[derive(Clone, Debug)]
-pub enum Granted {
+pub enum IssuanceCredential {
     /// An ACL token.
     Token(Arc<Token>),
     /// An ACL token, and the identity that the request specifies separately from its CSR.
@@ -88,7 +88,7 @@ pub enum Granted {
     /// An agent that requests its own certificate.
     Agent(Name),
     /// An Istio or Linkerd proxy that a Kubernetes token review has authenticated.
-    Reviewed(Arc<Review>, Identity),
+    TokenReview(Arc<Review>, Identity),
     /// This server, which requests a certificate for one of its own listeners.
     Server,
 }
@@ -99,7 +99,7 @@ pub struct IssueRequest {
     /// The DER-encoded PKCS#10 request.
     pub csr: Vec<u8>,
     /// The credential that authorizes the request.
-    pub granted: Granted,
+    pub granted: IssuanceCredential,
     /// The party that will hold the leaf.
     pub keeper: Keeper,
     /// Distinguishes several leaves that one holder has for the same identity. If `None`, the slot is derived from the
@@ -107,14 +107,14 @@ pub struct IssueRequest {
     pub slot: Option<String>,
     /// The requested TTL, which is capped at `LeafCertTTL`.
     pub ttl: Option<Duration>,
-    pub dns_names: DnsNames,
+    pub dns_names: DnsNameSelection,
 }
 
 /// Selects which of a service's registered DNS names are added to its leaf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DnsNames {
+pub enum DnsNameSelection {
     /// Only the names that the CSR requests.
-    AsAsked,
+    Requested,
     /// All registered names, unless the CSR requests specific ones.
     All,
 }
@@ -124,7 +124,7 @@ type SignedLeaf = (Issuance, BTreeSet<DnsName>, SignedCertificate);
 
 /// A leaf whose record is committed.
 #[derive(Clone, Debug)]
-pub struct Issued {
+pub struct RecordedLeaf {
     /// The committed record.
     pub issuance: Issuance,
     pub certificate: Der,
@@ -142,14 +142,14 @@ pub struct Issued {
 pub struct ActiveIssuer {
     id: KeyId,
     leaf_issuer: LeafIssuer,
-    above: Above,
+    above: ParentCertificates,
     constraints: DnsConstraints,
 }
 
 impl ActiveIssuer {
     pub fn new(
         root: &Root,
-        above: Above,
+        above: ParentCertificates,
         issuer: &Issuer,
         signer: Arc<dyn Signer>,
         trust_domain: TrustDomain,
@@ -158,23 +158,23 @@ impl ActiveIssuer {
         let root_facts = CertificateFacts::read(root.made.certificate.as_bytes())?;
         let certificate = issuer.certificate.clone();
         let leaf_issuer = LeafIssuer::new(certificate, &root_facts, signer, trust_domain, datacenter)?;
-        Ok(Self { id: issuer.id, leaf_issuer, above, constraints: DnsConstraints::of_root(&root.made)? })
+        Ok(Self { id: issuer.id, leaf_issuer, above, constraints: DnsConstraints::for_root(&root.made)? })
     }
 
     /// Returns the certificates to send after a leaf that expires at `not_after`.
     fn chain(&self, not_after: Timestamp) -> Vec<Der> {
-        self.above.serve(self.leaf_issuer.certificate(), not_after)
+        self.above.chain_for_leaf(self.leaf_issuer.certificate(), not_after)
     }
 }
 
 /// Issues leaves on this server.
-pub struct IssuingDesk {
+pub struct IssuanceService {
     node: NodeId,
     replica: Replica,
     pub pool: SigningPool,
     entropy: Arc<dyn Entropy>,
     metrics: Arc<Metrics>,
-    admission: Admission,
+    admission: CsrRateLimiter,
     in_flight: AtomicUsize,
     active: ArcSwapOption<ActiveIssuer>,
     /// Notifies requests that wait for the next issuer.
@@ -183,7 +183,7 @@ pub struct IssuingDesk {
     halt_staleness_max: Option<Duration>,
 }
 
-impl IssuingDesk {
+impl IssuanceService {
     /// Creates the service. It issues nothing until the issuer renewal task activates an issuer.
     pub fn new(
         node: NodeId,
@@ -194,7 +194,7 @@ impl IssuingDesk {
         token_staleness_max: Option<Duration>,
         halt_staleness_max: Option<Duration>,
     ) -> Self {
-        let (admission, in_flight) = (Admission::default(), AtomicUsize::new(0));
+        let (admission, in_flight) = (CsrRateLimiter::default(), AtomicUsize::new(0));
         Self {
             node,
             replica,
@@ -216,49 +216,49 @@ impl IssuingDesk {
     }
 
     /// Returns whether the service already signs with issuer `id` and serves `above` as the rest of the chain.
-    pub(crate) fn works_with(&self, id: &KeyId, above: &Above) -> bool {
+    pub(crate) fn is_active_issuer(&self, id: &KeyId, above: &ParentCertificates) -> bool {
         self.active.load().as_ref().is_some_and(|active| active.id == *id && active.above == *above)
     }
 
     /// Makes `issuer` the active issuer, and wakes the requests that wait for one.
-    pub(crate) fn work_with(&self, issuer: ActiveIssuer) {
+    pub(crate) fn set_issuer(&self, issuer: ActiveIssuer) {
         self.active.store(Some(Arc::new(issuer)));
         self.changed.notify_waiters();
     }
 
     /// Removes the active issuer, so that the service stops signing.
-    pub(crate) fn withdraw(&self) {
+    pub(crate) fn clear_issuer(&self) {
         self.active.store(None);
     }
 
     /// Verifies the request, signs the leaf, records it, and only then returns it.
-    pub async fn issue(&self, request: IssueRequest) -> Result<Issued, IssueError> {
+    pub async fn issue(&self, request: IssueRequest) -> Result<RecordedLeaf, IssueError> {
         let result = self.issue_uncounted(request).await;
         self.metrics.count_issuance(outcome_label(&result));
         result
     }
 
-    async fn issue_uncounted(&self, request: IssueRequest) -> Result<Issued, IssueError> {
+    async fn issue_uncounted(&self, request: IssueRequest) -> Result<RecordedLeaf, IssueError> {
         let applied = self.replica.state();
         let state = &applied.state;
-        let now = self.replica.log_time();
-        self.check_switch(state, now)?;
-        if let Some(reason) = clock_problems::issuing_stands(state) {
+        let now = self.replica.cluster_time();
+        self.check_issuing_enabled(state, now)?;
+        if let Some(reason) = clock_problems::issuance_blocker(state) {
             return Err(IssueError::Unavailable(reason));
         }
-        if let Some(lack) = self.replica.lack() {
+        if let Some(lack) = self.replica.disk_shortage_error() {
             self.metrics.count_rejection(NO_ROOM);
-            return Err(IssueError::NoRoom(lack));
+            return Err(IssueError::NoDiskSpace(lack));
         }
-        let active = self.active.load_full().ok_or_else(|| self.no_issuer(state))?;
+        let active = self.active.load_full().ok_or_else(|| self.no_issuer_error(state))?;
         let _place = self.admit(state)?;
         if request.slot.as_ref().is_some_and(|slot| slot.len() > SLOT_BYTES_MAX) {
-            return Err(IssueError::CallerMistake(format!("the slot is longer than {SLOT_BYTES_MAX} bytes")));
+            return Err(IssueError::InvalidRequest(format!("the slot is longer than {SLOT_BYTES_MAX} bytes")));
         }
         match self.sign_and_record(&active, request.clone()).await {
             // A rotation or renewal replaced the issuer during the request. Retry with the new issuer instead of
             // returning an error.
-            Err(IssueError::IssuerRefused(reason)) => match self.replaced(active.id).await {
+            Err(IssueError::IssuerRefused(reason)) => match self.wait_for_new_issuer(active.id).await {
                 Some(active) => self.sign_and_record(&active, request).await,
                 None => Err(IssueError::IssuerRefused(reason)),
             },
@@ -266,13 +266,17 @@ impl IssuingDesk {
         }
     }
 
-    async fn sign_and_record(&self, active: &Arc<ActiveIssuer>, request: IssueRequest) -> Result<Issued, IssueError> {
+    async fn sign_and_record(
+        &self,
+        active: &Arc<ActiveIssuer>,
+        request: IssueRequest,
+    ) -> Result<RecordedLeaf, IssueError> {
         let applied = self.replica.state();
-        let (state, now) = (&applied.state, self.replica.log_time());
+        let (state, now) = (&applied.state, self.replica.cluster_time());
         // Check with the same `now` that the record's deadline is based on, so that no leaf is recorded later than the
         // last contact with the primary allows.
-        self.check_switch(state, now)?;
-        if let Granted::Token(token) | Granted::TokenFor(token, _) = &request.granted
+        self.check_issuing_enabled(state, now)?;
+        if let IssuanceCredential::Token(token) | IssuanceCredential::TokenFor(token, _) = &request.granted
             && state.is_stale(token, now, self.token_staleness_max)
         {
             return Err(IssueError::denied(TOKEN_IS_STALE));
@@ -283,17 +287,17 @@ impl IssuingDesk {
         let (sequence, index) = self.record(&issuance, names).await?;
         let chain = active.chain(issuance.not_after);
         let named_at = Revision(state.index());
-        Ok(Issued { issuance, certificate: signed.der, chain, sequence, index, named_at })
+        Ok(RecordedLeaf { issuance, certificate: signed.der, chain, sequence, index, named_at })
     }
 
     /// Fails if this server does not participate in the cluster, if issuing is halted, or if the primary may have
     /// halted issuing and is unreachable.
-    fn check_switch(&self, state: &State, now: Timestamp) -> Result<(), IssueError> {
-        self.replica.refusal().map_or(Ok(()), |refusal| Err(IssueError::Unavailable(refusal)))?;
+    fn check_issuing_enabled(&self, state: &State, now: Timestamp) -> Result<(), IssueError> {
+        self.replica.exclusion_reason().map_or(Ok(()), |refusal| Err(IssueError::Unavailable(refusal)))?;
         let refusal = if state.is_halted() {
             Some((Rejection::Halted.code(), IssueError::Halted))
         } else {
-            halt_unknown(state, now, self.halt_staleness_max)
+            halt_unknown_reason(state, now, self.halt_staleness_max)
                 .map(|reason| (HALT_UNKNOWN, IssueError::HaltUnknown(reason)))
         };
         match refusal {
@@ -306,8 +310,8 @@ impl IssuingDesk {
     }
 
     /// Waits briefly for an issuer other than `former` to become active.
-    async fn replaced(&self, former: KeyId) -> Option<Arc<ActiveIssuer>> {
-        let deadline = Instant::now() + REPLACED_WITHIN;
+    async fn wait_for_new_issuer(&self, former: KeyId) -> Option<Arc<ActiveIssuer>> {
+        let deadline = Instant::now() + NEW_ISSUER_TIMEOUT;
         loop {
             let changed = self.changed.notified();
             if let Some(active) = self.active.load_full().filter(|active| active.id != former) {
@@ -317,25 +321,27 @@ impl IssuingDesk {
         }
     }
 
-    fn no_issuer(&self, state: &State) -> IssueError {
+    fn no_issuer_error(&self, state: &State) -> IssueError {
         let member = state.member(self.node);
         IssueError::Unavailable(match member {
             None => format!("server {} is not a member of this datacenter", self.node),
             Some(member) if member.is_leaving => format!("server {} is leaving this datacenter", member.name),
-            Some(member) => format!("server {} has {}: see `carrack status`", member.name, lacks_issuer(state)),
+            Some(member) => {
+                format!("server {} has {}: see `carrack status`", member.name, missing_issuer_reason(state))
+            }
         })
     }
 
-    fn admit(&self, state: &State) -> Result<Place<'_>, IssueError> {
+    fn admit(&self, state: &State) -> Result<IssuancePermit<'_>, IssueError> {
         let config = &state.ca_config().config;
         let servers = u32::try_from(state.members().count()).unwrap_or(u32::MAX).max(1);
-        self.admission.take(config.csr_max_per_second, servers, Instant::now()).map_err(|retry_after| {
+        self.admission.try_acquire(config.csr_max_per_second, servers, Instant::now()).map_err(|retry_after| {
             let reason = format!("CSRMaxPerSecond is {} for this datacenter", config.csr_max_per_second);
             IssueError::RateLimited { reason, retry_after }
         })?;
         let configured = usize::try_from(config.csr_max_concurrent).unwrap_or(usize::MAX);
         let limit = if configured == 0 { IN_FLIGHT_MAX } else { configured.min(IN_FLIGHT_MAX) };
-        let place = Place::take(&self.in_flight, limit);
+        let place = IssuancePermit::try_acquire(&self.in_flight, limit);
         place.ok_or_else(|| IssueError::RateLimited {
             reason: format!("{limit} requests are already in progress"),
             retry_after: Duration::from_secs(1),
@@ -371,13 +377,13 @@ impl IssuingDesk {
             true => Command::RecordIssuance(issuance),
             false => Command::RecordNamedIssuance { issuance, names },
         };
-        let proposed = self.replica.propose(command, began + ISSUE_WITHIN).await.map_err(of_propose_error)?;
+        let proposed = self.replica.propose(command, began + ISSUE_TIMEOUT).await.map_err(map_propose_error)?;
         self.metrics.observe_commit(began.elapsed());
         match proposed.outcome {
             Outcome::Recorded { sequence } => Ok((sequence, proposed.index)),
             Outcome::Rejected(rejection) => {
                 self.metrics.count_rejection(rejection.code());
-                Err(of_rejection(rejection, &self.replica.state().state, &identity))
+                Err(map_rejection(rejection, &self.replica.state().state, &identity))
             }
             other => Err(IssueError::Unavailable(format!("unexpected result: {}", variant_words(&other)))),
         }
@@ -386,7 +392,7 @@ impl IssuingDesk {
 
 /// Returns the error message for a secondary that must stop issuing because it cannot know whether the primary has
 /// halted issuing. Returns `None` if its last contact with the primary is recent enough.
-pub fn halt_unknown(state: &State, now: Timestamp, staleness_max: Option<Duration>) -> Option<String> {
+pub fn halt_unknown_reason(state: &State, now: Timestamp, staleness_max: Option<Duration>) -> Option<String> {
     let (primary, most) = (state.primary()?, staleness_max?);
     state.is_halt_unknown(now, staleness_max).then(|| {
         format!(
@@ -397,7 +403,7 @@ pub fn halt_unknown(state: &State, now: Timestamp, staleness_max: Option<Duratio
 }
 
 /// Describes why a server has no issuer and what to do. The result completes the phrase "this server has ...".
-pub fn lacks_issuer(state: &State) -> String {
+pub fn missing_issuer_reason(state: &State) -> String {
     let what = "no valid issuer under the active root";
     let has_ended = state.roots(Ca::Mesh).active().is_some_and(|root| root.made.not_after <= state.now());
     match (has_ended, state.primary()) {
@@ -412,7 +418,7 @@ pub fn lacks_issuer(state: &State) -> String {
 
 /// Derives the default slot from the public key, so that only a leaf with the same key supersedes the leaf. 64 bits are
 /// enough to distinguish one holder's keys.
-fn slot_of_key(public_key: &Digest) -> String {
+fn default_slot(public_key: &Digest) -> String {
     public_key.0[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
@@ -426,18 +432,19 @@ fn sign_leaf(
     now: Timestamp,
     ttl: Duration,
 ) -> Result<SignedLeaf, IssueError> {
-    let mistake = |error: &dyn std::error::Error| IssueError::CallerMistake(carrack_raft::error_chain::chain_of(error));
+    let mistake =
+        |error: &dyn std::error::Error| IssueError::InvalidRequest(carrack_raft::error_chain::format_chain(error));
     let csr = VerifiedCsr::verify(&request.csr, &CsrLimits::default()).map_err(IssueError::CsrRefused)?;
     let grant = check_grant(state, node, &request.granted, csr.identity())?;
-    let clocks = state.clock().by_clocks(now);
+    let clocks = state.clock().to_wall_time(now);
     let profile = LeafProfile { csr: &csr, serial, now, clocks, ttl };
     let names = dns_names::select(state, &active.constraints, &csr, request.dns_names)?;
     let signed = active.leaf_issuer.sign_with(&profile, &names).map_err(|error| match error {
         authority::IssueError::Foreign(_) | authority::IssueError::ForeignTrustDomain { .. } => mistake(&error),
-        error => IssueError::Unavailable(carrack_raft::error_chain::chain_of(&error)),
+        error => IssueError::Unavailable(carrack_raft::error_chain::format_chain(&error)),
     })?;
     let public_key = csr.public_key().digest();
-    let slot = request.slot.filter(|slot| !slot.is_empty()).unwrap_or_else(|| slot_of_key(&public_key));
+    let slot = request.slot.filter(|slot| !slot.is_empty()).unwrap_or_else(|| default_slot(&public_key));
     let issuance = Issuance {
         serial,
         identity: Arc::new(csr.identity().clone()),
@@ -448,19 +455,24 @@ fn sign_leaf(
         not_after: signed.facts.not_after,
         issuer: active.id,
         holder: Arc::new(Holder { keeper: request.keeper, slot: slot.into() }),
-        deadline: now.plus(ISSUE_WITHIN),
+        deadline: now.plus(ISSUE_TIMEOUT),
     };
     Ok((issuance, names, signed))
 }
 
 /// Authorizes the request against the local state, to reject it early. The state machine checks again when it applies
 /// the record.
-fn check_grant(state: &State, node: NodeId, granted: &Granted, identity: &Identity) -> Result<Grant, IssueError> {
+fn check_grant(
+    state: &State,
+    node: NodeId,
+    granted: &IssuanceCredential,
+    identity: &Identity,
+) -> Result<Grant, IssueError> {
     let token = match granted {
         // The state machine checks the agent's name and key.
-        Granted::Agent(node) => return Ok(Grant::Agent(node.clone())),
-        Granted::Server => return Ok(Grant::Server(node)),
-        Granted::Reviewed(review, entitled) => {
+        IssuanceCredential::Agent(node) => return Ok(Grant::Agent(node.clone())),
+        IssuanceCredential::Server => return Ok(Grant::Server(node)),
+        IssuanceCredential::TokenReview(review, entitled) => {
             return match identity == entitled {
                 true => Ok(Grant::Review(review.clone())),
                 false => Err(IssueError::PermissionDenied {
@@ -469,17 +481,17 @@ fn check_grant(state: &State, node: NodeId, granted: &Granted, identity: &Identi
                 }),
             };
         }
-        Granted::TokenFor(_, named) if identity != named => {
-            return Err(IssueError::OtherIdentity { asked: identity.clone(), named: named.clone() });
+        IssuanceCredential::TokenFor(_, named) if identity != named => {
+            return Err(IssueError::IdentityMismatch { asked: identity.clone(), named: named.clone() });
         }
-        Granted::Token(token) | Granted::TokenFor(token, _) => token,
+        IssuanceCredential::Token(token) | IssuanceCredential::TokenFor(token, _) => token,
     };
     let authorizer = state.authorizer(token);
     let Identity::Spiffe(id) = identity else {
         return Err(IssueError::denied("a token grants access to SPIFFE IDs, not to DNS names"));
     };
-    let may_be = authorizer.may_be(&id.path).map(|()| Grant::Token(token.accessor));
-    may_be.map_err(|lacks| IssueError::denied(lacks.of(token.accessor)))
+    let may_be = authorizer.check_identity(&id.path).map(|()| Grant::Token(token.accessor));
+    may_be.map_err(|lacks| IssueError::denied(lacks.message_for(token.accessor)))
 }
 
 /// Returns the namespace of `identity` if that namespace does not exist. A deleted namespace exists until it is purged.
@@ -488,7 +500,7 @@ fn missing_namespace<'a>(state: &State, identity: &'a Identity) -> Option<&'a st
     Some(service.namespace()).filter(|name| !state.has_namespace(name) && state.namespace(name).is_none())
 }
 
-fn of_rejection(rejection: Rejection, state: &State, identity: &Identity) -> IssueError {
+fn map_rejection(rejection: Rejection, state: &State, identity: &Identity) -> IssueError {
     let text = rejection.to_string();
     match rejection {
         // The rejection's frozen wire format has no typed cause, so the local state supplies it.
@@ -499,15 +511,15 @@ fn of_rejection(rejection: Rejection, state: &State, identity: &Identity) -> Iss
         Rejection::Halted => IssueError::Halted,
         Rejection::IssuerRefused { .. } => IssueError::IssuerRefused(text),
         Rejection::DeadlinePassed { .. } => IssueError::OutcomeUnknown,
-        Rejection::LimitReached { .. } => IssueError::ShareUsed(text),
+        Rejection::LimitReached { .. } => IssueError::QuotaExceeded(text),
         _ => IssueError::Unavailable(text),
     }
 }
 
-fn of_propose_error(error: ProposeError) -> IssueError {
+fn map_propose_error(error: ProposeError) -> IssueError {
     match error {
         ProposeError::OutcomeUnknown => IssueError::OutcomeUnknown,
-        ProposeError::NoRoom(lack) => IssueError::NoRoom(lack),
+        ProposeError::InsufficientDiskSpace(lack) => IssueError::NoDiskSpace(lack),
         ProposeError::Overloaded => {
             IssueError::RateLimited { reason: error.to_string(), retry_after: Duration::from_secs(1) }
         }
@@ -515,7 +527,7 @@ fn of_propose_error(error: ProposeError) -> IssueError {
     }
 }
 
-fn outcome_label(result: &Result<Issued, IssueError>) -> IssuanceOutcome {
+fn outcome_label(result: &Result<RecordedLeaf, IssueError>) -> IssuanceOutcome {
     match result {
         Ok(_) => IssuanceOutcome::Recorded,
         Err(IssueError::OutcomeUnknown) => IssuanceOutcome::Unknown,
@@ -524,10 +536,10 @@ fn outcome_label(result: &Result<Issued, IssueError>) -> IssuanceOutcome {
 }
 
 /// A permit for one in-flight request. Dropping it releases the permit.
-struct Place<'a>(&'a AtomicUsize);
+struct IssuancePermit<'a>(&'a AtomicUsize);
 
-impl<'a> Place<'a> {
-    fn take(places: &'a AtomicUsize, limit: usize) -> Option<Self> {
+impl<'a> IssuancePermit<'a> {
+    fn try_acquire(places: &'a AtomicUsize, limit: usize) -> Option<Self> {
         let taken = places.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |taken| {
             if taken < limit { Some(taken + 1) } else { None }
         });
@@ -535,7 +547,7 @@ impl<'a> Place<'a> {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for IssuancePermit<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

@@ -10,8 +10,8 @@ use carrack_authority::{
     federation::Datacenter,
     id::{KeyId, NodeId},
     plan::{
-        compromise::{self, Response, respond},
-        rotate::{LacksHere, Next, Waits, rotate},
+        compromise::{self, CompromiseStep, respond},
+        rotate::{LocalPrerequisite, RotationBlocker, RotationPlan, rotate},
     },
     root::{Ca, Root, RootPhase},
     rotation::{Rotation, RotationCause},
@@ -20,7 +20,7 @@ use carrack_authority::{
 };
 
 use super::reports::lock;
-use crate::{leader::rotate::ROTATE, server::context::Context};
+use crate::{leader::rotate::ROTATE, server::context::ServerContext};
 
 /// A rotation without progress for this long is stalled. Restarting a server delays a healthy rotation by up to two
 /// minutes.
@@ -41,9 +41,9 @@ fn primary(state: &State) -> Option<&Datacenter> {
 }
 
 /// Returns the compromised and tainted roots in this datacenter's trust bundle.
-pub fn compromised_roots(context: &Context, state: &State) -> Vec<RootAlert> {
+pub fn compromised_roots(context: &ServerContext, state: &State) -> Vec<RootAlert> {
     // A compromised root never becomes safe again, so even an outdated report is used.
-    let report = primary(state).and_then(|primary| context.reports().latest(primary, context.replica.log_time()));
+    let report = primary(state).and_then(|primary| context.reports().latest(primary, context.replica.cluster_time()));
     let bundle = state.roots(Ca::Mesh).bundle();
     let alerts = bundle.iter().filter_map(|root| {
         let id = root.made.id;
@@ -98,20 +98,23 @@ fn replacement_step(state: &State, server: Option<&CompromisedServer>) -> String
         return "Run `carrack ca status` in this datacenter to see why it has not switched to the new root".into();
     }
     match server.map(|server| (server.node, respond(state, server))) {
-        Some((node, Response::Wait(compromise::Waits::RemovalElsewhere(datacenter)))) => {
+        Some((node, CompromiseStep::Wait(compromise::CompromiseBlocker::RemovalElsewhere(datacenter)))) => {
             return format!("Start the rotation by running `carrack members remove {node}` in datacenter {datacenter}");
         }
-        Some((node, Response::Wait(compromise::Waits::Removal))) => {
+        Some((node, CompromiseStep::Wait(compromise::CompromiseBlocker::Removal))) => {
             return format!("The rotation starts when the server is removed: run `carrack members remove {node}`");
         }
-        Some((_, Response::Wait(compromise::Waits::Clocks))) => {
-            return "The rotation is blocked because cluster time has jumped: check it with `carrack clock status`".into();
+        Some((_, CompromiseStep::Wait(compromise::CompromiseBlocker::Clocks))) => {
+            return "The rotation is blocked because cluster time has jumped: check it with `carrack clock status`"
+                .into();
         }
-        Some((_, Response::Wait(compromise::Waits::Room))) => {
+        Some((_, CompromiseStep::Wait(compromise::CompromiseBlocker::BundleFull))) => {
             let bundle = state.roots(Ca::Mesh).bundle();
             if let Some(oldest) = bundle.iter().find(|root| root.phase == RootPhase::Retired) {
                 let id = oldest.made.id;
-                return format!("The trust bundle is full: make room for a new root with `carrack ca revoke --root {id} --force`");
+                return format!(
+                    "The trust bundle is full: make room for a new root with `carrack ca revoke --root {id} --force`"
+                );
             }
         }
         _ => {}
@@ -130,31 +133,31 @@ fn replacement_step(state: &State, server: Option<&CompromisedServer>) -> String
 
 /// Plans the rotation's next step. Also returns the last time at which the rotation was waiting intentionally, because
 /// such time does not count towards a stall.
-pub(crate) fn observe_rotation(context: &Context, state: &State) -> (Next, Timestamp) {
-    let now = context.replica.log_time();
-    let absent: BTreeSet<NodeId> = context.silence.lasting(now).into_iter().map(|(node, _)| node).collect();
+pub(crate) fn observe_rotation(context: &ServerContext, state: &State) -> (RotationPlan, Timestamp) {
+    let now = context.replica.cluster_time();
+    let absent: BTreeSet<NodeId> = context.silence.unreachable_servers(now).into_iter().map(|(node, _)| node).collect();
     let next = rotate(state, now, &absent, context.polled_refresh_hint);
     let mut held_at = lock(&context.reports().rotation_held_at);
-    if is_held(&next.waits) {
+    if is_waiting_intentionally(&next.waits) {
         *held_at = now;
     }
     (next, *held_at)
 }
 
-fn is_held(waits: &[Waits]) -> bool {
-    waits.iter().any(|waits| matches!(waits, Waits::Paused | Waits::Partners { .. }))
+fn is_waiting_intentionally(waits: &[RotationBlocker]) -> bool {
+    waits.iter().any(|waits| matches!(waits, RotationBlocker::Paused | RotationBlocker::Partners { .. }))
 }
 
 /// Returns the problem to report if the root rotation is stalled.
-pub fn stalled_rotation(context: &Context, state: &State) -> Option<String> {
-    let now = context.replica.log_time();
+pub fn stalled_rotation(context: &ServerContext, state: &State) -> Option<String> {
+    let now = context.replica.cluster_time();
     if let Some(primary) = primary(state) {
         let problem = context.reports().current(primary, now)?.stalled_rotation?;
         return Some(format!("in the primary datacenter {}, {problem}", primary.name));
     }
     let error = match context.replica.status().heard_leader {
         Some(leader) if leader != context.identity.node => context.reports().rotation_error_of(leader),
-        _ => context.troubles.of(ROTATE),
+        _ => context.troubles.error_for(ROTATE),
     };
     let Some(rotation) = state.rotation() else {
         return error.map(|error| format!("the root rotation is stalled and has not started: {error}"));
@@ -169,7 +172,7 @@ pub fn stalled_rotation(context: &Context, state: &State) -> Option<String> {
 
 fn stall_reason(
     rotation: &Rotation,
-    waits: &[Waits],
+    waits: &[RotationBlocker],
     error: Option<String>,
     is_compromise: bool,
     (progress_at, now): (Timestamp, Timestamp),
@@ -178,26 +181,29 @@ fn stall_reason(
     if let Some(error) = error {
         return Some(format!("its next step fails: {error}. The leader keeps retrying. Fix the cause, or {rollback}"));
     }
-    if waits.contains(&Waits::Paused) {
+    if waits.contains(&RotationBlocker::Paused) {
         return is_compromise
             .then(|| "it is paused although a server is compromised. Continue it with `carrack ca resume`".into());
     }
-    if !waits.contains(&Waits::Decision) && (is_held(waits) || now.since(progress_at) < STALLED_AFTER) {
+    if !waits.contains(&RotationBlocker::Decision)
+        && (is_waiting_intentionally(waits) || now.since(progress_at) < STALLED_AFTER)
+    {
         return None;
     }
     let list = |names: &[Name]| names.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
     let causes = waits.iter().filter_map(|waits| match waits {
-        Waits::Here(LacksHere::Agents { servers, .. }) => {
+        RotationBlocker::Local(LocalPrerequisite::Agents { servers, .. }) => {
             Some(format!("; the agents connected to {} do not have the new root", list(servers)))
         }
-        Waits::Here(LacksHere::Issuers { servers }) => {
+        RotationBlocker::Local(LocalPrerequisite::Issuers { servers }) => {
             Some(format!("; there is no issuer under the new root on {}", list(servers)))
         }
-        Waits::Datacenter { name, lacks, .. } => Some(format!("; datacenter {name} {lacks}")),
-        Waits::Paused | Waits::Decision | Waits::Partners { .. } => None,
+        RotationBlocker::Datacenter { name, lacks, .. } => Some(format!("; datacenter {name} {lacks}")),
+        RotationBlocker::Paused | RotationBlocker::Decision | RotationBlocker::Partners { .. } => None,
     });
-    let can_force =
-        waits.iter().any(|it| matches!(it, Waits::Datacenter { .. } | Waits::Here(LacksHere::Agents { .. })));
+    let can_force = waits.iter().any(|it| {
+        matches!(it, RotationBlocker::Datacenter { .. } | RotationBlocker::Local(LocalPrerequisite::Agents { .. }))
+    });
     let force = if can_force { " stop waiting with `carrack ca rotate --force-activate`," } else { "" };
     Some(format!(
         "it has made no progress since {progress_at}{}. Fix the cause (see `carrack ca status` on the leader),{force} or {rollback}",
@@ -207,11 +213,16 @@ fn stall_reason(
 
 #[cfg(test)]
 mod tests {
-    use carrack_authority::{id::Revision, plan::rotate::Lacks, rotation::ACK_TIMEOUT};
+    use carrack_authority::{id::Revision, plan::rotate::RemotePrerequisite, rotation::ACK_TIMEOUT};
 
     use super::*;
 
-    fn reason(waits: &[Waits], error: Option<&str>, is_compromise: bool, idle_seconds: u64) -> Option<String> {
+    fn reason(
+        waits: &[RotationBlocker],
+        error: Option<&str>,
+        is_compromise: bool,
+        idle_seconds: u64,
+    ) -> Option<String> {
         let rotation = Rotation {
             id: Revision(7),
             cause: RotationCause::Operator,
@@ -233,15 +244,16 @@ mod tests {
     #[test]
     fn a_rotation_is_stalled_by_a_failing_step_or_a_long_wait_but_not_by_a_deliberate_wait() {
         let name = Name::parse("datacenter", "dc2").unwrap();
-        let behind = [Waits::Datacenter { name, heard_at: None, lacks: Lacks::Root, has_active: true }];
+        let behind =
+            [RotationBlocker::Datacenter { name, heard_at: None, lacks: RemotePrerequisite::Root, has_active: true }];
         assert_eq!(reason(&behind, None, false, 299), None);
         let stalled = reason(&behind, None, false, 300).unwrap();
         assert!(stalled.contains("datacenter dc2 does not have the new root"), "{stalled}");
         assert!(stalled.contains("--force-activate") && stalled.contains("ca rollback 7"), "{stalled}");
-        assert!(reason(&[Waits::Decision], None, false, 1).is_some());
+        assert!(reason(&[RotationBlocker::Decision], None, false, 1).is_some());
         assert!(reason(&[], Some("Vault is sealed"), false, 0).unwrap().contains("Vault is sealed"));
-        assert_eq!(reason(&[Waits::Partners { until: Timestamp::EPOCH }], None, false, 9000), None);
-        assert_eq!(reason(&[Waits::Decision, Waits::Paused], None, false, 9000), None);
-        assert!(reason(&[Waits::Paused], None, true, 0).unwrap().contains("carrack ca resume"));
+        assert_eq!(reason(&[RotationBlocker::Partners { until: Timestamp::EPOCH }], None, false, 9000), None);
+        assert_eq!(reason(&[RotationBlocker::Decision, RotationBlocker::Paused], None, false, 9000), None);
+        assert!(reason(&[RotationBlocker::Paused], None, true, 0).unwrap().contains("carrack ca resume"));
     }
 }

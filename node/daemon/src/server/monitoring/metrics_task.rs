@@ -21,45 +21,47 @@ use carrack_raft::{Role, Status};
 use tokio::{sync::watch, time::Instant};
 
 use super::alerts;
-use crate::server::{cluster::clock_problems, context::Context};
+use crate::server::{cluster::clock_problems, context::ServerContext};
 
 /// The refresh interval of metrics that are not updated by events. It is half of a typical scrape interval.
-const REFRESH: Duration = Duration::from_secs(5);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The interval between scans of all agent certificates. It is long because there may be 100,000 agents.
-const LOOK_AT_AGENTS: Duration = Duration::from_secs(60);
+const AGENT_SCAN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Refreshes the metrics until `stopped` becomes `true`.
-pub async fn observe(context: Arc<Context>, mut stopped: watch::Receiver<bool>) {
+pub async fn refresh_metrics(context: Arc<ServerContext>, mut stopped: watch::Receiver<bool>) {
     let mut alarms = ExpiryAlarms::default();
     let mut look_at_agents = Instant::now();
     loop {
         let status = context.replica.status();
-        context.metrics.show_raft(&reading(&status));
-        context.metrics.show_log_bytes(status.log_bytes_on_disk);
-        context.metrics.show_log_time_ahead(clock_problems::ahead(&context.replica.state().state, &status));
-        context.metrics.show_federation(&federation(&context));
-        context.halt_seen.look(context.replica.state().state.is_halted(), context.replica.log_time());
+        context.metrics.set_raft_status(&raft_reading(&status));
+        context.metrics.set_log_bytes(status.log_bytes_on_disk);
+        context
+            .metrics
+            .set_cluster_time_ahead(clock_problems::cluster_time_skew(&context.replica.state().state, &status));
+        context.metrics.set_federation_status(&federation_reading(&context));
+        context.halt_seen.observe(context.replica.state().state.is_halted(), context.replica.cluster_time());
         alerts::observe_rotation(&context, &context.replica.state().state);
         let watched = watched_certificates(&context.replica.state().state);
-        for (certificate, alarm) in alarms.observe(&watched, context.replica.log_time()) {
+        for (certificate, alarm) in alarms.observe(&watched, context.replica.cluster_time()) {
             log::warn!(kind = %certificate.kind, id = %certificate.id, until = %certificate.not_after, alarm = %carrack_authority::error_text::variant_words(&alarm), "a certificate expires soon");
         }
         context.metrics.watch_certificates(watched);
         if Instant::now() >= look_at_agents {
-            let now = context.replica.log_time();
-            context.overdue_agents.look(&context.replica.state().state, now);
-            context.metrics.show_overdue_agents(context.overdue_agents.lasting(now).len());
-            look_at_agents = Instant::now() + LOOK_AT_AGENTS;
+            let now = context.replica.cluster_time();
+            context.overdue_agents.check(&context.replica.state().state, now);
+            context.metrics.set_overdue_agents(context.overdue_agents.past_grace(now).len());
+            look_at_agents = Instant::now() + AGENT_SCAN_INTERVAL;
         }
-        let pause = tokio::time::timeout(REFRESH, stopped.wait_for(|stopped| *stopped));
+        let pause = tokio::time::timeout(REFRESH_INTERVAL, stopped.wait_for(|stopped| *stopped));
         if pause.await.is_ok() {
             return;
         }
     }
 }
 
-fn reading(status: &Status) -> RaftReading {
+fn raft_reading(status: &Status) -> RaftReading {
     RaftReading {
         role: match status.leadership.role {
             Role::Leader => RaftRole::Leader,
@@ -77,14 +79,14 @@ fn reading(status: &Status) -> RaftReading {
 }
 
 /// Returns the metrics of replication from the primary. They are empty in the primary itself.
-fn federation(context: &Context) -> FederationReading {
+fn federation_reading(context: &ServerContext) -> FederationReading {
     let applied = context.replica.state();
     if applied.state.primary().is_none() {
         return FederationReading::default();
     }
-    let (now, known) = (context.replica.log_time(), context.secondary.borrow());
+    let (now, known) = (context.replica.cluster_time(), context.secondary.borrow());
     let table = |table: Table| {
-        let progress = applied.state.progress(table);
+        let progress = applied.state.replication_progress(table);
         let stream = known.as_ref().and_then(|known| known.streams.get(&table));
         TableReading {
             name: table.as_str(),

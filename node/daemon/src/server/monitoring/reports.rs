@@ -28,11 +28,11 @@ use self::settings::{Scope, SettingValues};
 use super::alerts;
 use crate::{
     leader::rotate::ROTATE,
-    server::{cluster::transport::recorded_keys, context::Context},
+    server::{cluster::transport::recorded_keys, context::ServerContext},
 };
 
 /// A datacenter's report is current for this long, which covers a leader election and several lost exchanges.
-const CURRENT_FOR: Duration = Duration::from_secs(60);
+const REPORT_TTL: Duration = Duration::from_secs(60);
 /// The maximum length of a reported problem. Longer ones are truncated.
 const TEXT_CHARACTERS_MAX: usize = 2048;
 
@@ -80,14 +80,14 @@ impl Reports {
             // future was received before `carrack clock set-back`.
             report.datacenter == datacenter.name.as_str()
                 && (datacenter.is_primary || received_at >= datacenter.joined_at)
-                && received_at.since(now) < CURRENT_FOR
+                && received_at.since(now) < REPORT_TTL
         };
         relayed.chain(&own).filter(is_usable).max_by_key(|report| report.received_at_ms).cloned()
     }
 
     /// Returns the newest report from `datacenter`, unless it is outdated.
     pub fn current(&self, datacenter: &Datacenter, now: Timestamp) -> Option<DatacenterReport> {
-        self.latest(datacenter, now).filter(|report| now.since(Timestamp(report.received_at_ms)) < CURRENT_FOR)
+        self.latest(datacenter, now).filter(|report| now.since(Timestamp(report.received_at_ms)) < REPORT_TTL)
     }
 
     /// Returns the rotation error that another server of this datacenter reported.
@@ -103,7 +103,7 @@ impl Reports {
 
 /// Returns every server of this datacenter with its settings in `scope`. The settings are empty for a server that has
 /// not responded.
-fn local_servers(context: &Context, state: &State, scope: Scope) -> Vec<ServerSettings> {
+fn local_servers(context: &ServerContext, state: &State, scope: Scope) -> Vec<ServerSettings> {
     let reports = context.reports();
     let peers = lock(&reports.peers);
     let servers = state.members().map(|member| {
@@ -124,19 +124,19 @@ pub fn has_recorded_key(member: &Arc<Member>, key: Digest) -> bool {
 }
 
 /// Returns this server's report for the other servers of its datacenter.
-pub fn server_report(context: &Context) -> ReportResponse {
+pub fn server_report(context: &ServerContext) -> ReportResponse {
     let reports = context.reports();
     ReportResponse {
         settings: reports.own_settings.get().cloned().unwrap_or_default(),
-        rotation_error: context.troubles.of(ROTATE),
+        rotation_error: context.troubles.error_for(ROTATE),
         datacenters: lock(&reports.datacenters).values().cloned().collect(),
     }
 }
 
 /// Returns this datacenter's report for another datacenter.
-pub fn datacenter_report(context: &Context, state: &State) -> DatacenterReport {
+pub fn datacenter_report(context: &ServerContext, state: &State) -> DatacenterReport {
     let revision = |table| {
-        let cursor = state.progress(table).cursor;
+        let cursor = state.replication_progress(table).cursor;
         if cursor.reading.is_none() && cursor.after.is_none() { cursor.revision.0 } else { 0 }
     };
     let mut report = DatacenterReport {

@@ -92,11 +92,11 @@ struct CacheEntry {
 
 /// A cache of the key sets of all auth methods with `JWKSURL` or `OIDCDiscoveryURL`.
 #[derive(Default)]
-pub struct PlatformKeys {
+pub struct JwksCache {
     entries: Mutex<BTreeMap<KeyEndpoint, CacheEntry>>,
 }
 
-impl PlatformKeys {
+impl JwksCache {
     /// Verifies the signature. A login waits for a fetch only if no cached key verifies its token.
     pub(crate) async fn verify<'a>(
         &self,

@@ -40,7 +40,7 @@ impl ClaimMappings {
                 values.remove(name);
                 continue;
             };
-            let text = scalar_text(value).map_err(|found| {
+            let text = scalar_to_string(value).map_err(|found| {
                 let advice = if value.is_array() { "; map it with ListClaimMappings" } else { "" };
                 format!("the claim `{claim}` is {found}, which ClaimMappings cannot convert to a string{advice}")
             })?;
@@ -52,7 +52,7 @@ impl ClaimMappings {
                 Some(Value::Array(elements)) => elements.as_slice(),
                 Some(single) => std::slice::from_ref(single),
             };
-            let texts = elements.iter().map(scalar_text).collect::<Result<Vec<_>, _>>().map_err(|found| {
+            let texts = elements.iter().map(scalar_to_string).collect::<Result<Vec<_>, _>>().map_err(|found| {
                 format!("the claim `{claim}` contains {found}, which ListClaimMappings cannot convert to a string")
             })?;
             lists.insert(name.clone(), texts.into());
@@ -67,7 +67,7 @@ fn find<'a>(claims: &'a Value, claim: &str) -> Option<&'a Value> {
 }
 
 /// Converts a JSON scalar to a string. For any other value, the error describes its type.
-fn scalar_text(value: &Value) -> Result<String, &'static str> {
+fn scalar_to_string(value: &Value) -> Result<String, &'static str> {
     match value {
         Value::String(text) => Ok(text.clone()),
         Value::Bool(flag) => Ok(flag.to_string()),

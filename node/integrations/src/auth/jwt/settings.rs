@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_authority::redacted::Given;
+use carrack_authority::redacted::Redacted;
 use carrack_base::{
     config::duration,
     json_fields::{FieldError, Fields},
@@ -12,7 +12,7 @@ use carrack_base::{
 use serde_json::Value;
 
 use super::{ConfigError, JwtMethod, KeyEndpoint, KeySource, mappings::ClaimMappings};
-use crate::auth::endpoint::Remote;
+use crate::auth::endpoint::RemoteEndpoint;
 
 /// Consul's default for `ExpirationLeeway` and `NotBeforeLeeway`.
 const DEFAULT_LEEWAY: Duration = Duration::from_secs(150);
@@ -36,14 +36,14 @@ impl JwtMethod {
 
     /// Parses new or stored settings.
     pub fn read(config: Value) -> Result<Self, ConfigError> {
-        let mut fields = Fields::of_value("Config", config)?;
+        let mut fields = Fields::from_value("Config", config)?;
         let keys = key_source(&mut fields)?;
         let names = strings(&mut fields, "JWTSupportedAlgs")?;
         let algorithms = names.iter().map(|name| algorithm(name)).collect::<Result<Vec<_>, _>>()?;
         let method = Self {
             keys,
             algorithms: if algorithms.is_empty() { Algorithm::ALL.into() } else { algorithms },
-            issuer: fields.some_text("BoundIssuer")?,
+            issuer: fields.non_empty_text("BoundIssuer")?,
             audiences: strings(&mut fields, "BoundAudiences")?,
             mappings: ClaimMappings::take(&mut fields)?,
             expiration_leeway: leeway(&mut fields, "ExpirationLeeway", DEFAULT_LEEWAY)?,
@@ -64,9 +64,9 @@ impl JwtMethod {
 
 fn key_source(fields: &mut Fields) -> Result<KeySource, ConfigError> {
     let texts = strings(fields, "JWTValidationPubKeys")?;
-    let remote = |url: Option<String>, ca: Option<String>| url.map(|url| Remote { url, ca });
-    let jwks = remote(fields.some_text("JWKSURL")?, fields.some_text("JWKSCACert")?);
-    let discovery = remote(fields.some_text("OIDCDiscoveryURL")?, fields.some_text("OIDCDiscoveryCACert")?);
+    let remote = |url: Option<String>, ca: Option<String>| url.map(|url| RemoteEndpoint { url, ca });
+    let jwks = remote(fields.non_empty_text("JWKSURL")?, fields.non_empty_text("JWKSCACert")?);
+    let discovery = remote(fields.non_empty_text("OIDCDiscoveryURL")?, fields.non_empty_text("OIDCDiscoveryCACert")?);
     match (texts.is_empty(), jwks, discovery) {
         (false, None, None) => Ok(KeySource::Static(texts)),
         (true, Some(remote), None) => Ok(KeySource::Remote(KeyEndpoint::Jwks(remote))),
@@ -115,7 +115,7 @@ fn wrong_type(name: &str, expected: &str) -> ConfigError {
 
 fn algorithm(name: &str) -> Result<Algorithm, ConfigError> {
     Algorithm::from_name(name).ok_or_else(|| {
-        let (name, known) = (Given::new(name), Algorithm::join(&Algorithm::ALL));
+        let (name, known) = (Redacted::new(name), Algorithm::join(&Algorithm::ALL));
         invalid(format!("the algorithm `{name}` in JWTSupportedAlgs is not supported; use one of {known}"))
     })
 }

@@ -6,12 +6,12 @@ use std::fmt;
 use serde_json::{Map, Value};
 
 /// The prefix of a login token's description. The text is Consul's.
-pub const DESCRIPTION: &str = "token created via login";
+pub const LOGIN_DESCRIPTION: &str = "token created via login";
 /// The metadata key for the service account, as `namespace/name`.
 const ACCOUNT: &str = "serviceaccount";
 const UID: &str = "serviceaccount.uid";
 /// The prefix of a service account's Kubernetes username. The namespace and the name follow it.
-const USER: &str = "system:serviceaccount:";
+const USERNAME_PREFIX: &str = "system:serviceaccount:";
 
 /// A Kubernetes service account.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,8 +24,8 @@ pub struct Account {
 
 impl Account {
     /// Parses a Kubernetes username. Returns `None` unless it names a valid service account.
-    pub(super) fn of_user(username: &str, uid: &str) -> Option<Self> {
-        let (namespace, name) = username.strip_prefix(USER)?.split_once(':')?;
+    pub(super) fn from_username(username: &str, uid: &str) -> Option<Self> {
+        let (namespace, name) = username.strip_prefix(USERNAME_PREFIX)?.split_once(':')?;
         Self::new(namespace, name, uid)
     }
 
@@ -39,17 +39,17 @@ impl Account {
     }
 
     /// Reserved keys that clients may not set in a login's `Meta`.
-    pub const NOTED: [&str; 2] = [ACCOUNT, UID];
+    pub const RESERVED_META_KEYS: [&str; 2] = [ACCOUNT, UID];
 
     /// Adds this service account to the metadata of a token description.
-    pub fn note(&self, meta: &mut Map<String, Value>) {
+    pub fn add_to_meta(&self, meta: &mut Map<String, Value>) {
         meta.insert(ACCOUNT.into(), format!("{}/{}", self.namespace, self.name).into());
         meta.insert(UID.into(), self.uid.clone().into());
     }
 
     /// Returns the service account that is recorded in a token description.
-    pub fn noted(description: &str) -> Option<Self> {
-        let meta = description.strip_prefix(DESCRIPTION)?.strip_prefix(": ")?;
+    pub fn from_description(description: &str) -> Option<Self> {
+        let meta = description.strip_prefix(LOGIN_DESCRIPTION)?.strip_prefix(": ")?;
         let meta: Map<String, Value> = serde_json::from_str(meta).ok()?;
         let (namespace, name) = meta.get(ACCOUNT)?.as_str()?.split_once('/')?;
         Self::new(namespace, name, meta.get(UID)?.as_str()?)
@@ -79,9 +79,9 @@ mod tests {
     #[test]
     fn only_what_kubernetes_can_name_so_is_an_account() {
         let uid = "8f7b2c1d-0000-4000-8000-1234567890ab";
-        let web = Account::of_user("system:serviceaccount:shop:web", uid).unwrap();
+        let web = Account::from_username("system:serviceaccount:shop:web", uid).unwrap();
         assert_eq!(web.to_string(), "the service account web of the namespace shop");
-        assert!(Account::of_user("system:serviceaccount:shop:web.v2", uid).is_some());
+        assert!(Account::from_username("system:serviceaccount:shop:web.v2", uid).is_some());
         for user in [
             "system:admin",
             "web",
@@ -95,26 +95,26 @@ mod tests {
             "system:serviceaccount:shop:web%2f",
             "system:serviceaccount:shop:Web",
         ] {
-            assert_eq!(Account::of_user(user, uid), None, "{user}");
+            assert_eq!(Account::from_username(user, uid), None, "{user}");
         }
-        assert_eq!(Account::of_user("system:serviceaccount:shop:web", ""), None);
+        assert_eq!(Account::from_username("system:serviceaccount:shop:web", ""), None);
     }
 
     #[test]
     fn a_description_remembers_the_account_beside_what_the_client_says() {
-        let web = Account::of_user("system:serviceaccount:shop:web", "u1").unwrap();
+        let web = Account::from_username("system:serviceaccount:shop:web", "u1").unwrap();
         let mut meta = Map::from_iter([("pod".to_owned(), Value::from("web-1"))]);
-        web.note(&mut meta);
-        let description = format!("{DESCRIPTION}: {}", Value::Object(meta));
+        web.add_to_meta(&mut meta);
+        let description = format!("{LOGIN_DESCRIPTION}: {}", Value::Object(meta));
         assert_eq!(
             description,
             r#"token created via login: {"pod":"web-1","serviceaccount":"shop/web","serviceaccount.uid":"u1"}"#
         );
-        assert_eq!(Account::noted(&description), Some(web));
+        assert_eq!(Account::from_description(&description), Some(web));
         for other in
-            [DESCRIPTION, "noted", "token created via login: {\"pod\":\"web-1\"}", "token created via login: x"]
+            [LOGIN_DESCRIPTION, "noted", "token created via login: {\"pod\":\"web-1\"}", "token created via login: x"]
         {
-            assert_eq!(Account::noted(other), None, "{other}");
+            assert_eq!(Account::from_description(other), None, "{other}");
         }
     }
 }

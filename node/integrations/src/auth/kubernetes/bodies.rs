@@ -22,7 +22,7 @@ struct TokenReviewSpec<'a> {
 }
 
 impl<'a> TokenReview<'a> {
-    pub(super) const fn of(token: &'a str, audiences: &'a [String]) -> Self {
+    pub(super) const fn new(token: &'a str, audiences: &'a [String]) -> Self {
         let spec = TokenReviewSpec { token, audiences };
         Self { api_version: "authentication.k8s.io/v1", kind: "TokenReview", spec }
     }
@@ -30,7 +30,7 @@ impl<'a> TokenReview<'a> {
 
 /// The response to a TokenReview.
 #[derive(Deserialize)]
-pub(super) struct Reviewed {
+pub(super) struct TokenReviewResponse {
     pub(super) status: ReviewStatus,
 }
 
@@ -55,7 +55,7 @@ pub(super) struct User {
 
 impl User {
     /// Returns the first value of the extra attribute `authentication.kubernetes.io/NAME`, or an empty string.
-    pub(super) fn known(&self, name: &str) -> String {
+    pub(super) fn extra_value(&self, name: &str) -> String {
         let found = self.extra.get(&format!("authentication.kubernetes.io/{name}"));
         found.and_then(|texts| texts.first()).cloned().unwrap_or_default()
     }
@@ -112,7 +112,7 @@ pub(super) struct ResourceAttributes {
 }
 
 impl SelfSubjectAccessReview {
-    pub(super) const fn of(resource_attributes: ResourceAttributes) -> Self {
+    pub(super) const fn new(resource_attributes: ResourceAttributes) -> Self {
         let spec = AccessReviewSpec { resource_attributes };
         Self { api_version: "authorization.k8s.io/v1", kind: "SelfSubjectAccessReview", spec }
     }
@@ -120,7 +120,7 @@ impl SelfSubjectAccessReview {
 
 /// The response to a SelfSubjectAccessReview.
 #[derive(Deserialize)]
-pub(super) struct AccessReviewed {
+pub(super) struct AccessReviewResponse {
     pub(super) status: AccessStatus,
 }
 

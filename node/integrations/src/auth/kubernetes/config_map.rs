@@ -1,12 +1,12 @@
 //! Publishes the server CA in a ConfigMap. Agents and clients in pods use it to trust the servers, even after the
 //! server CA's root has been rotated.
 
-use carrack_authority::{redacted::Given, spiffe::Name};
+use carrack_authority::{redacted::Redacted, spiffe::Name};
 use reqwest::StatusCode;
 use serde_json::json;
 
-use super::{Kubernetes, Trouble, settings::Settings, subject};
-use crate::auth::http_client::Asked;
+use super::{Kubernetes, KubernetesError, settings::Settings, subject};
+use crate::auth::http_client::KubeApiRequest;
 
 /// The ConfigMap's name in each namespace.
 pub(crate) const CONFIG_MAP: &str = "carrack-server-ca";
@@ -21,26 +21,30 @@ impl Kubernetes {
         settings: &Settings,
         namespace: &str,
         roots: &str,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), KubernetesError> {
         let reviewer = self.reviewer(method, settings).await?;
-        let _turn = reviewer.server.turn(reviewer.deadline).await?;
+        let _turn = reviewer.server.acquire_permit(reviewer.deadline).await?;
         // Server-side apply creates the ConfigMap if it is missing, and is idempotent.
         let path = format!("/api/v1/namespaces/{namespace}/configmaps/{CONFIG_MAP}?fieldManager=carrack&force=true");
         let map = json!({
             "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": CONFIG_MAP }, "data": { KEY: roots },
         });
-        let asked = Asked::Apply(map.to_string().into_bytes());
-        let answer = reviewer.server.ask((&path, asked), &reviewer.token, reviewer.deadline).await?;
+        let asked = KubeApiRequest::Apply(map.to_string().into_bytes());
+        let answer = reviewer.server.request((&path, asked), &reviewer.token, reviewer.deadline).await?;
         match answer.status {
             StatusCode::FORBIDDEN => {
                 let user = subject(&reviewer.token);
-                let user = user.as_deref().map_or("the reviewer's service account".into(), |user| Given::new(user).to_string());
-                Err(Trouble::Reviewer(format!(
+                let user = user
+                    .as_deref()
+                    .map_or("the reviewer's service account".into(), |user| Redacted::new(user).to_string());
+                Err(KubernetesError::ReviewerToken(format!(
                     "{user} may not create and patch configmaps in the Kubernetes namespace {namespace}; bind it to a Role in that namespace that allows both"
                 )))
             }
-            StatusCode::NOT_FOUND => Err(Trouble::Away(format!("the Kubernetes namespace {namespace} does not exist"))),
-            status => reviewer.expect(status, "patch configmaps"),
+            StatusCode::NOT_FOUND => {
+                Err(KubernetesError::Unavailable(format!("the Kubernetes namespace {namespace} does not exist")))
+            }
+            status => reviewer.check_status(status, "patch configmaps"),
         }
     }
 }

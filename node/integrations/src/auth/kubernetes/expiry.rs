@@ -6,7 +6,7 @@ use std::time::Duration;
 use carrack_authority::{spiffe::Name, time::Timestamp};
 use serde::Deserialize;
 
-use super::{Kubernetes, Trouble, pod::read_token, settings::Settings, unverified_claims};
+use super::{Kubernetes, KubernetesError, pod::read_token, settings::Settings, unverified_claims};
 
 /// Bounds of the expiry warning period for a stored reviewer token. Within these bounds, the period is the last third
 /// of the token's lifetime.
@@ -63,7 +63,7 @@ impl Kubernetes {
         method: &Name,
         settings: &Settings,
         now: Timestamp,
-    ) -> Result<Option<String>, Trouble> {
+    ) -> Result<Option<String>, KubernetesError> {
         self.stored_expiry(method, settings, now, Validity::stored_notice)
     }
 
@@ -74,7 +74,7 @@ impl Kubernetes {
         method: &Name,
         settings: &Settings,
         now: Timestamp,
-    ) -> Result<Option<String>, Trouble> {
+    ) -> Result<Option<String>, KubernetesError> {
         self.stored_expiry(method, settings, now, |_| NOTICE_MAX)
     }
 
@@ -84,8 +84,8 @@ impl Kubernetes {
         settings: &Settings,
         now: Timestamp,
         notice: impl FnOnce(&Validity) -> Duration,
-    ) -> Result<Option<String>, Trouble> {
-        let validity = self.unsealed(method, settings)?.and_then(|token| Validity::from_token(&token));
+    ) -> Result<Option<String>, KubernetesError> {
+        let validity = self.unseal_reviewer_token(method, settings)?.and_then(|token| Validity::from_token(&token));
         Ok(validity.and_then(|validity| validity.describe(now, notice(&validity))).map(|expiry| {
             format!(
                 "the reviewer token (ServiceAccountJWT) of the auth method `{method}` {expiry}; renew it with `carrack acl auth-method \
@@ -97,11 +97,11 @@ impl Kubernetes {
 
 impl Settings {
     /// Fails if the reviewer token is in a file that is unreadable or overdue for renewal on this server.
-    pub async fn check_token_file(&self, now: Timestamp) -> Result<(), Trouble> {
+    pub async fn check_token_file(&self, now: Timestamp) -> Result<(), KubernetesError> {
         let Some(file) = &self.token_file else { return Ok(()) };
         let validity = Validity::from_token(&read_token(file.as_ref()).await?);
         validity.and_then(|validity| validity.describe(now, validity.file_notice())).map_or(Ok(()), |expiry| {
-            Err(Trouble::Reviewer(format!(
+            Err(KubernetesError::ReviewerToken(format!(
                 "the reviewer token in ServiceAccountJWTFile {expiry}; renew that file on every server"
             )))
         })

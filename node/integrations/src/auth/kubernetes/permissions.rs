@@ -4,16 +4,16 @@ use carrack_authority::spiffe::Name;
 use reqwest::StatusCode;
 
 use super::{
-    Kubernetes, Trouble,
+    Kubernetes, KubernetesError,
     account::Account,
-    bodies::{AccessReviewed, ResourceAttributes, SelfSubjectAccessReview},
+    bodies::{AccessReviewResponse, ResourceAttributes, SelfSubjectAccessReview},
     server::post,
     settings::Settings,
     subject,
 };
 
 /// The permissions that the reviewer token needs.
-pub(super) const NEEDED: [ResourceAttributes; 2] = [
+pub(super) const REQUIRED_PERMISSIONS: [ResourceAttributes; 2] = [
     ResourceAttributes { verb: "create", group: "authentication.k8s.io", resource: "tokenreviews" },
     ResourceAttributes { verb: "get", group: "", resource: "serviceaccounts" },
 ];
@@ -24,20 +24,22 @@ impl Kubernetes {
     ///
     /// A token that can read service accounts in only some namespaces still works for those. In that case, returns a
     /// warning with the manifest that grants access to the others.
-    pub async fn check_reviewer(&self, method: &Name, settings: &Settings) -> Result<Option<String>, Trouble> {
+    pub async fn check_reviewer(&self, method: &Name, settings: &Settings) -> Result<Option<String>, KubernetesError> {
         let reviewer = self.reviewer(method, settings).await?;
         let mut missing = Vec::new();
-        for right in NEEDED {
-            let body = SelfSubjectAccessReview::of(right);
+        for right in REQUIRED_PERMISSIONS {
+            let body = SelfSubjectAccessReview::new(right);
             let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
             let asked = (path, post(&body)?);
-            let answer = reviewer.server.ask(asked, &reviewer.token, reviewer.deadline).await?;
+            let answer = reviewer.server.request(asked, &reviewer.token, reviewer.deadline).await?;
             if answer.status == StatusCode::FORBIDDEN {
                 // The permissions cannot be checked, so a missing one only shows at the first login.
-                return Err(Trouble::Away("the API server does not allow the reviewer token to check its own permissions".into()));
+                return Err(KubernetesError::Unavailable(
+                    "the API server does not allow the reviewer token to check its own permissions".into(),
+                ));
             }
-            reviewer.expect(answer.status, "create selfsubjectaccessreviews")?;
-            let reviewed: AccessReviewed = answer.read("SelfSubjectAccessReview")?;
+            reviewer.check_status(answer.status, "create selfsubjectaccessreviews")?;
+            let reviewed: AccessReviewResponse = answer.read("SelfSubjectAccessReview")?;
             if !reviewed.status.allowed {
                 missing.push(right);
             }
@@ -45,16 +47,16 @@ impl Kubernetes {
         match missing[..] {
             [] => Ok(None),
             [ResourceAttributes { resource: "serviceaccounts", .. }] => {
-                Ok(Some(what_to_apply(&missing, &reviewer.token)))
+                Ok(Some(missing_permissions_message(&missing, &reviewer.token)))
             }
-            _ => Err(Trouble::Reviewer(what_to_apply(&missing, &reviewer.token))),
+            _ => Err(KubernetesError::ReviewerToken(missing_permissions_message(&missing, &reviewer.token))),
         }
     }
 }
 
-pub(super) fn what_to_apply(missing: &[ResourceAttributes], token: &str) -> String {
+pub(super) fn missing_permissions_message(missing: &[ResourceAttributes], token: &str) -> String {
     let missing: Vec<String> = missing.iter().map(|right| format!("{} {}", right.verb, right.resource)).collect();
-    let account = subject(token).and_then(|user| Account::of_user(&user, "any"));
+    let account = subject(token).and_then(|user| Account::from_username(&user, "any"));
     let (namespace, name) = account.map_or(("NAMESPACE".into(), "ACCOUNT".into()), |it| (it.namespace, it.name));
     format!(
         "its account may not {} in every namespace of Kubernetes. Apply this with `kubectl apply -f -`, then write the auth method again:

@@ -10,7 +10,7 @@ use carrack_authority::x509::pem::PEM_BYTES_MAX;
 use carrack_base::{input_file::read_text, jwt::token::UnverifiedToken, log};
 use zeroize::Zeroizing;
 
-use super::{TOKEN_BYTES_MAX, Trouble, settings::base_url};
+use super::{KubernetesError, TOKEN_BYTES_MAX, settings::base_url};
 
 /// The directory with the service account token and the cluster's CA, unless the pod has opted out of mounting it.
 const DIRECTORY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -24,37 +24,40 @@ pub struct Pod {
 
 impl Pod {
     /// Reads the in-cluster configuration from the environment of this process.
-    pub fn of_process() -> Self {
+    pub fn from_env() -> Self {
         let variable = |name| std::env::var(name).ok().filter(|text| !text.is_empty());
         let address = variable("KUBERNETES_SERVICE_HOST").zip(variable("KUBERNETES_SERVICE_PORT"));
         Self { address, directory: DIRECTORY.into() }
     }
 
     /// Returns whether this server runs in a pod.
-    pub const fn is_there(&self) -> bool {
+    pub const fn is_in_cluster(&self) -> bool {
         self.address.is_some()
     }
 
     /// Returns the in-cluster URL of the API server.
-    pub(super) fn url(&self) -> Result<String, Trouble> {
+    pub(super) fn url(&self) -> Result<String, KubernetesError> {
         let why = "Host is not set, and this server does not run in a Kubernetes pod";
-        let (host, port) = self.address.as_ref().ok_or_else(|| Trouble::Away(why.into()))?;
+        let (host, port) = self.address.as_ref().ok_or_else(|| KubernetesError::Unavailable(why.into()))?;
         let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
-        base_url(&format!("{host}:{port}")).map_err(Trouble::Away)
+        base_url(&format!("{host}:{port}")).map_err(KubernetesError::Unavailable)
     }
 
     /// Reads the cluster's CA. Returns `None` if the pod has no CA file.
-    pub(super) async fn ca(&self) -> Result<Option<String>, Trouble> {
+    pub(super) async fn ca(&self) -> Result<Option<String>, KubernetesError> {
         let path = self.directory.join("ca.crt");
         match read_text(&path, PEM_BYTES_MAX).await {
             Ok(text) => Ok(Some(text.to_string())),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(Trouble::Away(format!("the cluster's CA in {} cannot be read: {error}", path.display()))),
+            Err(error) => Err(KubernetesError::Unavailable(format!(
+                "the cluster's CA in {} cannot be read: {error}",
+                path.display()
+            ))),
         }
     }
 
     /// Reads the pod's current service account token.
-    pub(super) async fn token(&self) -> Result<Zeroizing<String>, Trouble> {
+    pub(super) async fn token(&self) -> Result<Zeroizing<String>, KubernetesError> {
         read_token(&self.directory.join("token")).await
     }
 
@@ -67,11 +70,14 @@ impl Pod {
 
 /// Reads a reviewer token from a file. Content that is not a JWT is never sent: the user who chooses the API server is
 /// not necessarily allowed to read this machine's files.
-pub(super) async fn read_token(path: &Path) -> Result<Zeroizing<String>, Trouble> {
+pub(super) async fn read_token(path: &Path) -> Result<Zeroizing<String>, KubernetesError> {
     let failed = |why: &str| {
         // Do not disclose file paths to clients that log in.
         log::warn!(path = %path.display(), why, "the reviewer token file cannot be read");
-        Trouble::Reviewer("the token file on this server cannot be read or does not contain a JWT; see the server's log for details".into())
+        KubernetesError::ReviewerToken(
+            "the token file on this server cannot be read or does not contain a JWT; see the server's log for details"
+                .into(),
+        )
     };
     let text = read_text(path, TOKEN_BYTES_MAX).await.map_err(|error| failed(&error.to_string()))?;
     let token = Zeroizing::new(text.trim().to_owned());

@@ -11,20 +11,20 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use super::{Trouble, settings::TIMEOUT_MAX};
+use super::{KubernetesError, settings::TIMEOUT_MAX};
 use crate::auth::{
-    endpoint::Remote,
-    http_client::{ApiClient, ApiServers, Asked},
+    endpoint::RemoteEndpoint,
+    http_client::{ApiClient, ApiClientFactory, KubeApiRequest},
 };
 
 /// Maximum number of logins that call one API server concurrently.
-pub(super) const ASKING_MAX: usize = 64;
+pub(super) const CONCURRENT_REQUESTS_MAX: usize = 64;
 /// Maximum number of queued logins. The queue absorbs the burst when a Deployment starts.
 const WAITING_MAX: usize = 1024;
 /// Maximum number of attempts per request.
-const TRIES: u32 = 4;
+const ATTEMPTS_MAX: u32 = 4;
 /// Delay before the first retry. It doubles with each retry.
-const PAUSE: Duration = Duration::from_millis(100);
+const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A Kubernetes API server and its connection pool.
 pub(super) struct ApiServer {
@@ -35,71 +35,76 @@ pub(super) struct ApiServer {
 }
 
 /// Builds a POST request with a JSON body.
-pub(super) fn post<T: Serialize>(question: &T) -> Result<Asked, Trouble> {
+pub(super) fn post<T: Serialize>(question: &T) -> Result<KubeApiRequest, KubernetesError> {
     let body = serde_json::to_vec(question);
-    body.map(Asked::Post).map_err(|error| Trouble::Away(format!("cannot serialize the request: {error}")))
+    body.map(KubeApiRequest::Post)
+        .map_err(|error| KubernetesError::Unavailable(format!("cannot serialize the request: {error}")))
 }
 
 /// A response from the Kubernetes API server.
-pub(super) struct Answer {
+pub(super) struct ApiServerResponse {
     pub(super) status: StatusCode,
     body: Vec<u8>,
 }
 
-impl Answer {
+impl ApiServerResponse {
     /// Deserializes the body. `what` names the expected object in the error message.
-    pub(super) fn read<T: DeserializeOwned>(&self, what: &str) -> Result<T, Trouble> {
+    pub(super) fn read<T: DeserializeOwned>(&self, what: &str) -> Result<T, KubernetesError> {
         // Omit the parse error, because it could contain a token.
         serde_json::from_slice(&self.body)
-            .map_err(|_| Trouble::Away(format!("the response is not a valid {what}")))
+            .map_err(|_| KubernetesError::Unavailable(format!("the response is not a valid {what}")))
     }
 }
 
 impl ApiServer {
-    pub(super) fn new(servers: &dyn ApiServers, remote: &Remote, entropy: Arc<dyn Entropy>) -> Result<Self, String> {
+    pub(super) fn new(
+        servers: &dyn ApiClientFactory,
+        remote: &RemoteEndpoint,
+        entropy: Arc<dyn Entropy>,
+    ) -> Result<Self, String> {
         Ok(Self {
             client: servers.client(&remote.url, remote.ca.as_deref(), TIMEOUT_MAX)?,
             entropy,
-            asking: Semaphore::new(ASKING_MAX),
+            asking: Semaphore::new(CONCURRENT_REQUESTS_MAX),
             waiting: Semaphore::new(WAITING_MAX),
         })
     }
 
     /// Waits for a concurrency permit until the deadline.
-    pub(super) async fn turn(&self, deadline: Instant) -> Result<SemaphorePermit<'_>, Trouble> {
+    pub(super) async fn acquire_permit(&self, deadline: Instant) -> Result<SemaphorePermit<'_>, KubernetesError> {
         if let Ok(turn) = self.asking.try_acquire() {
             return Ok(turn);
         }
-        let _place = self.waiting.try_acquire().map_err(|_| Trouble::Busy)?;
+        let _place = self.waiting.try_acquire().map_err(|_| KubernetesError::Busy)?;
         let turn = timeout_at(deadline, self.asking.acquire()).await;
-        turn.ok().and_then(Result::ok).ok_or(Trouble::Busy)
+        turn.ok().and_then(Result::ok).ok_or(KubernetesError::Busy)
     }
 
     /// Sends a request and returns the response, even if it has an error status. Transient failures are retried until
     /// the deadline.
-    pub(super) async fn ask(
+    pub(super) async fn request(
         &self,
-        (path, asked): (&str, Asked),
+        (path, asked): (&str, KubeApiRequest),
         token: &str,
         deadline: Instant,
-    ) -> Result<Answer, Trouble> {
-        let (mut pause, mut tried) = (PAUSE, 1);
+    ) -> Result<ApiServerResponse, KubernetesError> {
+        let (mut pause, mut tried) = (INITIAL_RETRY_DELAY, 1);
         loop {
             let Ok(answer) = timeout_at(deadline, self.client.send(path, asked.clone(), token)).await else {
-                return Err(Trouble::Away("the request timed out".into()));
+                return Err(KubernetesError::Unavailable("the request timed out".into()));
             };
             let answer = answer.and_then(|answer| {
                 let status = StatusCode::from_u16(answer.status).map_err(|error| error.to_string())?;
-                Ok(Answer { status, body: answer.body })
+                Ok(ApiServerResponse { status, body: answer.body })
             });
             let why = match answer {
-                Ok(answer) if !is_passing(answer.status) => return Ok(answer),
+                Ok(answer) if !is_transient(answer.status) => return Ok(answer),
                 Ok(answer) => format!("the API server responded with HTTP status {}", answer.status.as_u16()),
                 Err(why) => why,
             };
             let wait = pause + up_to_half(pause, &*self.entropy);
-            if tried >= TRIES || Instant::now() + wait >= deadline {
-                return Err(Trouble::Away(why));
+            if tried >= ATTEMPTS_MAX || Instant::now() + wait >= deadline {
+                return Err(KubernetesError::Unavailable(why));
             }
             sleep(wait).await;
             (pause, tried) = (pause * 2, tried + 1);
@@ -107,6 +112,6 @@ impl ApiServer {
     }
 }
 
-fn is_passing(status: StatusCode) -> bool {
+fn is_transient(status: StatusCode) -> bool {
     status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
 }

@@ -55,7 +55,7 @@ pub struct Settings {
 
 impl Settings {
     /// Parses stored settings.
-    pub fn stored(config: &str) -> Result<Self, String> {
+    pub fn from_stored(config: &str) -> Result<Self, String> {
         serde_json::from_str(config).map_err(|error| format!("the stored settings cannot be read: {error}"))
     }
 
@@ -89,7 +89,10 @@ pub fn base_url(host: &str) -> Result<String, String> {
     let url = Url::parse(&text).map_err(|error| format!("it is not a valid host, host:port or URL: {error}"))?;
     let has_more = !url.username().is_empty() || url.password().is_some() || url.query().or(url.fragment()).is_some();
     if url.host_str().is_none() || has_more {
-        return Err("it must be a host, host:port or URL such as https://10.0.0.1:6443, without credentials, query or fragment".into());
+        return Err(
+            "it must be a host, host:port or URL such as https://10.0.0.1:6443, without credentials, query or fragment"
+                .into(),
+        );
     }
     Ok(text.trim_end_matches('/').into())
 }
@@ -135,7 +138,7 @@ mod tests {
         let settings = Settings { host: Some("k8s".into()), allows_annotation: true, ..Settings::default() };
         let stored = serde_json::to_string(&settings).unwrap();
         assert_eq!(stored, r#"{"Host":"k8s","AllowServiceNameAnnotation":true}"#);
-        assert_eq!(Settings::stored(&stored), Ok(settings));
-        assert_eq!(Settings::stored("{}"), Ok(Settings::default()));
+        assert_eq!(Settings::from_stored(&stored), Ok(settings));
+        assert_eq!(Settings::from_stored("{}"), Ok(Settings::default()));
     }
 }

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{
-    permissions::{NEEDED, what_to_apply},
+    permissions::{REQUIRED_PERMISSIONS, missing_permissions_message},
     *,
 };
 
@@ -19,9 +19,9 @@ async fn a_pod_has_all_that_it_needs_in_files_that_are_read_again() {
     let pod = Pod::at(Some(("10.96.0.1", "443")), directory.path());
     assert_eq!(pod.url(), Ok("https://10.96.0.1:443".into()));
     assert_eq!(Pod::at(Some(("fd00::1", "443")), directory.path()).url(), Ok("https://[fd00::1]:443".into()));
-    assert!(matches!(Pod::at(None, directory.path()).url(), Err(Trouble::Away(_))));
+    assert!(matches!(Pod::at(None, directory.path()).url(), Err(KubernetesError::Unavailable(_))));
     assert_eq!(pod.ca().await, Ok(None));
-    assert!(matches!(pod.token().await, Err(Trouble::Reviewer(_))));
+    assert!(matches!(pod.token().await, Err(KubernetesError::ReviewerToken(_))));
     fs::write(directory.path().join("ca.crt"), "of the cluster").unwrap();
     assert_eq!(pod.ca().await, Ok(Some("of the cluster".into())));
     for user in ["system:serviceaccount:carrack:server", "system:serviceaccount:carrack:renewed"] {
@@ -57,20 +57,20 @@ fn the_reason_for_a_refusal_is_shown_without_tokens() {
 #[test]
 fn a_ca_is_read_as_files_and_as_kubeconfig_have_it() {
     let pem = "-----BEGIN CERTIFICATE-----\nMHc=\n-----END CERTIFICATE-----";
-    assert_eq!(ca_text(pem), pem);
-    assert_eq!(ca_text(&base64::engine::general_purpose::STANDARD.encode(pem)), pem);
-    assert_eq!(ca_text("nothing"), "nothing");
+    assert_eq!(decode_ca_pem(pem), pem);
+    assert_eq!(decode_ca_pem(&base64::engine::general_purpose::STANDARD.encode(pem)), pem);
+    assert_eq!(decode_ca_pem("nothing"), "nothing");
 }
 
 #[test]
 fn what_is_missing_is_said_with_what_to_apply() {
-    let text = what_to_apply(&NEEDED, &token_of("system:serviceaccount:carrack:server"));
+    let text = missing_permissions_message(&REQUIRED_PERMISSIONS, &token_of("system:serviceaccount:carrack:server"));
     assert!(
         text.starts_with("its account may not create tokenreviews, nor get serviceaccounts in every namespace"),
         "{text}"
     );
     assert!(text.ends_with("- kind: ServiceAccount\n  namespace: carrack\n  name: server\n"), "{text}");
-    let text = what_to_apply(&NEEDED, &token_of("somebody\\nelse: true"));
+    let text = missing_permissions_message(&REQUIRED_PERMISSIONS, &token_of("somebody\\nelse: true"));
     assert!(text.ends_with("  namespace: NAMESPACE\n  name: ACCOUNT\n"), "{text}");
 }
 
@@ -78,17 +78,20 @@ fn what_is_missing_is_said_with_what_to_apply() {
 async fn who_gets_no_turn_is_told_to_come_again() {
     let key = rcgen::KeyPair::generate().unwrap();
     let ca = rcgen::CertificateParams::default().self_signed(&key).unwrap().pem();
-    let remote = Remote { url: "https://localhost".into(), ca: Some(ca) };
-    let server =
-        ApiServer::new(&crate::auth::http_client::Https, &remote, Arc::new(carrack_base::system::MachineEntropy))
-            .unwrap();
+    let remote = RemoteEndpoint { url: "https://localhost".into(), ca: Some(ca) };
+    let server = ApiServer::new(
+        &crate::auth::http_client::HttpsClientFactory,
+        &remote,
+        Arc::new(carrack_base::system::SystemEntropy),
+    )
+    .unwrap();
     let deadline = || Instant::now() + std::time::Duration::from_secs(10);
     let mut turns = Vec::new();
-    for _ in 0..server::ASKING_MAX {
-        turns.push(server.turn(deadline()).await.unwrap());
+    for _ in 0..server::CONCURRENT_REQUESTS_MAX {
+        turns.push(server.acquire_permit(deadline()).await.unwrap());
     }
-    assert!(matches!(server.turn(deadline()).await, Err(Trouble::Busy)));
-    let waits = server.turn(deadline());
+    assert!(matches!(server.acquire_permit(deadline()).await, Err(KubernetesError::Busy)));
+    let waits = server.acquire_permit(deadline());
     turns.pop();
     assert!(waits.await.is_ok());
 }

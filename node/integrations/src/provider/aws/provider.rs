@@ -10,28 +10,28 @@ use std::{
 use carrack_authority::{
     id::KeyId,
     key::{Der, KeyKind},
-    root::{Bridge, NewRoot, Root},
-    time::{Timestamp, span},
+    root::{CrossCert, NewRoot, Root},
+    time::{Timestamp, format_go_duration},
     x509::{
         CertificateFacts, SignedCertificate,
-        chain::{check_bridge, check_issuer},
+        chain::{check_cross_cert, check_issuer},
         pem,
-        supplied::{SuppliedFor, check_supplied},
+        supplied::{SuppliedRootRequirements, check_supplied},
     },
 };
 use carrack_aws_pca::{AwsError, Certificate, KeyAlgorithm, PathLength, PrivateCa, Settings};
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 use futures::future::{BoxFuture, FutureExt};
 use tokio::sync::OnceCell;
 
 use super::AwsSettings;
 use crate::provider::{
-    BridgeToSign, CaProvider, IssuerToSign, Outlook, ProviderError, RootRequest, certificate_error,
-    external::OutsidePorts,
+    CaProvider, CrossCertToSign, IssuerToSign, ProviderCheck, ProviderError, RootRequest, certificate_error,
+    external::ExternalProviderPorts,
 };
 
 /// Margin before the CA's expiry. A certificate must not outlive its CA, and AWS checks that against its own clock.
-const BEFORE_THE_END: Duration = Duration::from_secs(60);
+const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
 
 /// The longest issuer lifetime in short-lived certificate mode: AWS allows seven days, and backdates a certificate by one hour.
 const SHORT_LIVED_TTL_MAX: Duration = Duration::from_hours(7 * 24 - 1);
@@ -45,7 +45,7 @@ pub(super) struct AwsProvider {
 }
 
 impl AwsProvider {
-    pub(super) fn new(id: &str, settings: AwsSettings, _: &OutsidePorts) -> Self {
+    pub(super) fn new(id: &str, settings: AwsSettings, _: &ExternalProviderPorts) -> Self {
         Self { id: id.into(), settings, client: OnceCell::new(), arns: Mutex::default() }
     }
 
@@ -54,7 +54,7 @@ impl AwsProvider {
     }
 
     fn failed(&self, error: &AwsError) -> ProviderError {
-        self.refused(chain_of(error))
+        self.refused(format_chain(error))
     }
 
     async fn client(&self) -> Result<&PrivateCa, ProviderError> {
@@ -79,14 +79,14 @@ impl AwsProvider {
             return Err(self.refused(format!(
                 "the CA {arn} is in short-lived certificate mode, which limits certificates to 7 days, but IntermediateCertTTL is {}; use \
                  a general-purpose CA, or set IntermediateCertTTL to {} or less",
-                span(intermediate_ttl),
-                span(SHORT_LIVED_TTL_MAX)
+                format_go_duration(intermediate_ttl),
+                format_go_duration(SHORT_LIVED_TTL_MAX)
             )));
         }
         self.check(&self.certificate(arn).await?, request)
     }
 
-    fn first(&self, text: &str) -> Result<SignedCertificate, ProviderError> {
+    fn first_certificate(&self, text: &str) -> Result<SignedCertificate, ProviderError> {
         let found = pem::decode_certificates(text).ok().and_then(|found| found.into_iter().next());
         let der = found.ok_or_else(|| self.refused("the response from AWS does not contain a certificate".into()))?;
         let facts = CertificateFacts::read(der.as_bytes()).map_err(certificate_error)?;
@@ -95,9 +95,9 @@ impl AwsProvider {
 
     /// Returns the ARN of the CA for the next root. That is the configured CA, unless it is already in the trust
     /// bundle. Otherwise, creates a CA if `makes` is set, and returns `None` if it is not.
-    async fn next(&self, request: &RootRequest, makes: bool) -> Result<Option<String>, ProviderError> {
+    async fn next_root_arn(&self, request: &RootRequest, makes: bool) -> Result<Option<String>, ProviderError> {
         if let Some(arn) = &self.settings.existing_arn {
-            let found = self.first(&self.certificate(arn).await?.pem)?;
+            let found = self.first_certificate(&self.certificate(arn).await?.pem)?;
             let bundle = request.bundle_facts().map_err(certificate_error)?;
             if !bundle.iter().any(|root| root.public_key == found.facts.public_key) {
                 return Ok(Some(arn.clone()));
@@ -107,7 +107,7 @@ impl AwsProvider {
             return Ok(None);
         }
         let (key, ends) = (self.algorithm(request.key_kind)?, system_time(request.now.plus(request.ttl)));
-        let made = self.client().await?.make_root(&request.name, key, request.trust_domain.as_str(), ends).await;
+        let made = self.client().await?.create_root(&request.name, key, request.trust_domain.as_str(), ends).await;
         made.map(Some).map_err(|error| self.failed(&error))
     }
 
@@ -152,22 +152,24 @@ impl AwsProvider {
         let facts = CertificateFacts::read(root.made.certificate.as_bytes()).map_err(certificate_error)?;
         let mut found = None;
         if let Some(arn) = &self.settings.existing_arn {
-            let is_it = self.first(&self.certificate(arn).await?.pem)?.facts.public_key == facts.public_key;
+            let is_it = self.first_certificate(&self.certificate(arn).await?.pem)?.facts.public_key == facts.public_key;
             found = is_it.then(|| arn.clone());
         }
         if found.is_none() {
             let name = carrack_authority::x509::common_name(&facts.subject).unwrap_or_default();
-            found = self.client().await?.of_common_name(&name).await.map_err(|error| self.failed(&error))?;
+            found = self.client().await?.find_by_common_name(&name).await.map_err(|error| self.failed(&error))?;
         }
-        let arn = found.ok_or_else(|| self.refused(format!("the CA of root {} no longer exists in AWS", root.made.id)))?;
+        let arn =
+            found.ok_or_else(|| self.refused(format!("the CA of root {} no longer exists in AWS", root.made.id)))?;
         self.arns.lock().unwrap_or_else(PoisonError::into_inner).insert(root.made.id, arn.clone());
         Ok(arn)
     }
 
     fn check(&self, certificate: &Certificate, request: &RootRequest) -> Result<NewRoot, ProviderError> {
-        let (own, bundle) = (self.first(&certificate.pem)?, request.bundle_facts().map_err(certificate_error)?);
+        let (own, bundle) =
+            (self.first_certificate(&certificate.pem)?, request.bundle_facts().map_err(certificate_error)?);
         let (leaf_ttl, intermediate_ttl) = request.lives_below;
-        let wanted = SuppliedFor {
+        let wanted = SuppliedRootRequirements {
             key: &own.facts.public_key,
             trust_domain: &request.trust_domain,
             leaf_ttl,
@@ -208,7 +210,7 @@ impl AwsProvider {
         let (arn, csr) = (self.arn(root).await?, pem::encode(pem::CERTIFICATE_REQUEST, csr));
         let (not_before, not_after) = (not_before.map(system_time), system_time(not_after));
         let signed = self.client().await?.sign(&arn, &csr, path_length, not_before, not_after, "carrack").await;
-        Ok(self.first(&signed.map_err(|error| self.failed(&error))?)?.der)
+        Ok(self.first_certificate(&signed.map_err(|error| self.failed(&error))?)?.der)
     }
 }
 
@@ -221,9 +223,12 @@ impl CaProvider for AwsProvider {
         &self.id
     }
 
-    fn make_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
+    fn create_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
         async move {
-            let arn = self.next(&request, true).await?.ok_or_else(|| self.refused("AWS did not create a CA".into()))?;
+            let arn = self
+                .next_root_arn(&request, true)
+                .await?
+                .ok_or_else(|| self.refused("AWS did not create a CA".into()))?;
             let made = self.adopt(&arn, &request).await?;
             self.arns.lock().unwrap_or_else(PoisonError::into_inner).insert(made.id, arn);
             Ok(made)
@@ -237,13 +242,14 @@ impl CaProvider for AwsProvider {
         wanted: IssuerToSign,
     ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>> {
         async move {
-            let ends = wanted.now.plus(wanted.ttl).min(root.made.not_after.minus(BEFORE_THE_END));
+            let ends = wanted.now.plus(wanted.ttl).min(root.made.not_after.minus(EXPIRY_MARGIN));
             let der = self.sign(root, wanted.csr.der(), PathLength::Zero, (None, ends)).await?;
             let root = CertificateFacts::read(root.made.certificate.as_bytes()).map_err(certificate_error)?;
             let checked =
                 check_issuer(der.as_bytes(), wanted.csr.public_key(), &root, wanted.csr.trust_domain(), wanted.now);
-            let facts = checked
-                .map_err(|error| self.refused(format!("the issuer certificate that AWS signed cannot be used: {error}")))?;
+            let facts = checked.map_err(|error| {
+                self.refused(format!("the issuer certificate that AWS signed cannot be used: {error}"))
+            })?;
             Ok(SignedCertificate { der, facts })
         }
         .boxed()
@@ -253,11 +259,15 @@ impl CaProvider for AwsProvider {
         true
     }
 
-    fn bridges_by_request(&self) -> bool {
+    fn needs_cross_sign_csr(&self) -> bool {
         true
     }
 
-    fn cross_sign<'a>(&'a self, root: &'a Root, wanted: BridgeToSign) -> BoxFuture<'a, Result<Bridge, ProviderError>> {
+    fn cross_sign<'a>(
+        &'a self,
+        root: &'a Root,
+        wanted: CrossCertToSign,
+    ) -> BoxFuture<'a, Result<CrossCert, ProviderError>> {
         async move {
             let read = |der: &Der| CertificateFacts::read(der.as_bytes()).map_err(certificate_error);
             let (old_root, new_root) = (read(&root.made.certificate)?, read(&wanted.next_root)?);
@@ -265,11 +275,11 @@ impl CaProvider for AwsProvider {
                 self.refused("AWS can cross-sign only a root whose provider can create a CSR; run `carrack ca rollback`, then rotate with `--without-cross-signing`".into())
             })?;
             let begins = old_root.not_before.max(new_root.not_before);
-            let ends = old_root.not_after.minus(BEFORE_THE_END).min(new_root.not_after);
+            let ends = old_root.not_after.minus(EXPIRY_MARGIN).min(new_root.not_after);
             let certificate = self.sign(root, &request, PathLength::One, (Some(begins), ends)).await?;
-            let checked = check_bridge(certificate.as_bytes(), &old_root, &new_root);
+            let checked = check_cross_cert(certificate.as_bytes(), &old_root, &new_root);
             let facts = checked.map_err(|error| self.refused(format!("the cross-signed certificate from AWS cannot be used: {error}")))?;
-            Ok(Bridge {
+            Ok(CrossCert {
                 certificate,
                 signed_by: root.made.id,
                 not_before: facts.not_before,
@@ -279,9 +289,9 @@ impl CaProvider for AwsProvider {
         .boxed()
     }
 
-    fn try_next<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {
+    fn check_next_root<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {
         async move {
-            match self.next(request, false).await? {
+            match self.next_root_arn(request, false).await? {
                 Some(arn) => {
                     self.adopt(&arn, request).await?;
                     Ok(format!("the CA {arn} ({})", self.unchecked_permissions(false)))
@@ -301,7 +311,7 @@ impl CaProvider for AwsProvider {
         .boxed()
     }
 
-    fn try_bridge<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<(), ProviderError>> {
+    fn check_cross_signing<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<(), ProviderError>> {
         async move {
             let arn = self.arn(root).await?;
             self.certificate(&arn).await?;
@@ -315,18 +325,18 @@ impl CaProvider for AwsProvider {
         .boxed()
     }
 
-    fn watch<'a>(&'a self, active: Option<&'a Root>) -> BoxFuture<'a, Result<Outlook, ProviderError>> {
+    fn check_health<'a>(&'a self, active: Option<&'a Root>) -> BoxFuture<'a, Result<ProviderCheck, ProviderError>> {
         async move {
             match active {
                 Some(active) => drop(self.certificate(&self.arn(active).await?).await?),
                 None => drop(self.client().await?),
             }
-            Ok(Outlook::default())
+            Ok(ProviderCheck::default())
         }
         .boxed()
     }
 
-    fn leave<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<(), ProviderError>> {
+    fn release_root<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<(), ProviderError>> {
         async move {
             if !self.settings.deletes_on_exit {
                 return Ok(());

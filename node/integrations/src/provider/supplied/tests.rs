@@ -5,7 +5,7 @@ use carrack_authority::{
     root::Root,
     x509::pem::decode_certificates,
 };
-use carrack_base::keys::aws_lc::AwsLcKeyMaker;
+use carrack_base::keys::aws_lc::AwsLcKeyFactory;
 use expect_test::expect;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, SerialNumber,
@@ -13,7 +13,7 @@ use rcgen::{
 
 use super::*;
 use crate::provider::{
-    BridgeToSign, CaProvider as _,
+    CaProvider as _, CrossCertToSign,
     testing::{DAY, Fixture, NOW, below, expect_verified, facts, published, serial, trust_domain},
 };
 
@@ -48,7 +48,7 @@ impl Company {
 
     /// A CA for the mesh: its key, and its certificate.
     fn mesh_ca(&self, kind: KeyKind) -> (SecretKey, String) {
-        let key = AwsLcKeyMaker.make(kind).unwrap();
+        let key = AwsLcKeyFactory.generate(kind).unwrap();
         let pair = KeyPair::try_from(key.expose_pkcs8()).unwrap();
         let issuer = Issuer::from_params(&self.params, &self.pair);
         let certificate = params(&format!("Example Mesh CA {kind}")).signed_by(&pair, &issuer).unwrap();
@@ -79,7 +79,7 @@ fn refusal(private_key: &str, root_cert: &str) -> String {
 }
 
 fn make(kind: KeyKind) -> SecretKey {
-    AwsLcKeyMaker.make(kind).unwrap()
+    AwsLcKeyFactory.generate(kind).unwrap()
 }
 
 #[tokio::test]
@@ -116,7 +116,7 @@ async fn a_companys_intermediate_of_each_kind_becomes_a_root_and_is_crossed_both
 
 async fn cross(fixture: &Fixture, old: &Root, new: &Root) -> Der {
     let next_root = new.made.certificate.clone();
-    let wanted = BridgeToSign { next_root, request: None, trust_domain: trust_domain(), now: NOW, serial: serial() };
+    let wanted = CrossCertToSign { next_root, request: None, trust_domain: trust_domain(), now: NOW, serial: serial() };
     fixture.provider.cross_sign(old, wanted).await.unwrap().certificate
 }
 
@@ -128,7 +128,7 @@ async fn a_key_alone_gets_a_self_signed_root() {
         let made = import(&fixture, &supplied(&key.to_pem(), " \n")).unwrap();
         let read = facts(&made.certificate);
         assert!(read.is_self_issued() && read.uris == ["spiffe://example.org"], "{kind}");
-        let public_key = AwsLcKeyMaker.signer(&key).unwrap().public_key().clone();
+        let public_key = AwsLcKeyFactory.signer(&key).unwrap().public_key().clone();
         assert_eq!((&read.public_key, made.id, made.key_kind), (&public_key, public_key.id, kind));
         let root = published(made);
         let under = below(&fixture, &root).await;

@@ -26,16 +26,16 @@ use zeroize::Zeroizing;
 
 use super::{
     settings::VaultSettings,
-    tls::{self, Files},
+    tls::{self, TlsFiles},
 };
-use crate::auth::endpoint::{body_of, failed};
+use crate::auth::endpoint::{describe_request_error, read_body};
 
 /// Timeout of one request, so that a sealed or unreachable Vault does not block the caller.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(8);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// Size limit of a response. The largest response is the list of a mount's issuers.
-const ANSWER_BYTES_MAX: usize = 1024 * 1024;
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of characters that are quoted from Vault's error message.
-const SHOWN_CHARACTERS: usize = 300;
+const ERROR_CHARACTERS_MAX: usize = 300;
 /// Maximum number of files in `CAPath`.
 const CA_FILES_MAX: usize = 256;
 /// Delays between retries after HTTP 412. A Vault replica returns that status until it has caught up with a recent
@@ -46,15 +46,15 @@ const CLIENTS_MAX: usize = 4;
 
 /// A failed Vault request, with a message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Trouble {
+pub(super) enum VaultError {
     /// Vault is unreachable or returned an unusable response.
     #[error("{0}")]
-    Away(String),
+    Unavailable(String),
     /// Authentication failed, so changing the policy does not help.
     #[error(
         "Vault rejected the credentials ({what}: {why}): they are wrong, revoked or expired; set new ones with `carrack ca config`"
     )]
-    Unknown {
+    Unauthenticated {
         /// The method and path of the request.
         what: String,
         /// Vault's error message.
@@ -83,7 +83,7 @@ pub(super) enum Trouble {
 }
 
 /// A request to the Vault API.
-pub(super) struct Asked<'a> {
+pub(super) struct VaultRequest<'a> {
     pub(super) method: Method,
     /// The path relative to `/v1/`, with an optional query string.
     pub(super) path: &'a str,
@@ -92,7 +92,7 @@ pub(super) struct Asked<'a> {
     pub(super) body: Option<&'a Value>,
 }
 
-impl Asked<'_> {
+impl VaultRequest<'_> {
     /// Returns whether this request exchanges credentials for a token.
     fn is_login(&self) -> bool {
         self.token.is_none() && self.path.starts_with("auth/")
@@ -109,7 +109,7 @@ impl Asked<'_> {
 pub(super) struct Connection {
     settings: Arc<VaultSettings>,
     /// The clients by host and port, with the TLS files that they were built from.
-    clients: Mutex<BTreeMap<String, (Files, reqwest::Client)>>,
+    clients: Mutex<BTreeMap<String, (TlsFiles, reqwest::Client)>>,
 }
 
 impl Connection {
@@ -118,7 +118,7 @@ impl Connection {
     }
 
     /// Sends a request and returns the JSON body of the response, or null if it has no content.
-    pub(super) async fn ask(&self, asked: &Asked<'_>) -> Result<Value, Trouble> {
+    pub(super) async fn request(&self, asked: &VaultRequest<'_>) -> Result<Value, VaultError> {
         let mut answer = self.send_following_redirect(asked).await?;
         for pause in STALE_RETRY_PAUSES_MS {
             if answer.status() != StatusCode::PRECONDITION_FAILED {
@@ -128,40 +128,51 @@ impl Connection {
             answer = self.send_following_redirect(asked).await?;
         }
         let status = answer.status().as_u16();
-        let body = body_of(answer, ANSWER_BYTES_MAX).await.map_err(Trouble::Away)?;
+        let body = read_body(answer, RESPONSE_BYTES_MAX).await.map_err(VaultError::Unavailable)?;
         let read = serde_json::from_slice::<Value>(&body);
         let what = || format!("{} {}", asked.method, asked.path);
         let message = || {
             let errors = read.as_ref().ok().and_then(|body| body["errors"].as_array());
             let errors = errors.into_iter().flatten().filter_map(Value::as_str);
             let errors = errors.map(str::trim).collect::<Vec<_>>().join("; ");
-            let shown: String = errors.chars().filter(|it| !it.is_control()).take(SHOWN_CHARACTERS).collect();
+            let shown: String = errors.chars().filter(|it| !it.is_control()).take(ERROR_CHARACTERS_MAX).collect();
             (!shown.is_empty()).then_some(shown)
         };
         let why = || message().unwrap_or_else(|| format!("status {status}"));
         match status {
             204 => Ok(Value::Null),
-            200..=299 => {
-                read.map_err(|_| Trouble::Away("the response is not valid JSON; check that Address points to a Vault server".into()))
-            }
+            200..=299 => read.map_err(|_| {
+                VaultError::Unavailable(
+                    "the response is not valid JSON; check that Address points to a Vault server".into(),
+                )
+            }),
             403 if asked.is_login() || why().contains("invalid token") => {
-                Err(Trouble::Unknown { what: what(), why: why() })
+                Err(VaultError::Unauthenticated { what: what(), why: why() })
             }
-            403 => Err(Trouble::Forbidden { what: what(), why: why(), needs_mount: asked.needs_mount() }),
-            412 => Err(Trouble::Away(format!("the Vault replica has not caught up with the active server ({})", why()))),
-            429 => Err(Trouble::Away("Vault is rate limiting requests; carrack will retry".into())),
-            503 => Err(Trouble::Away(format!("Vault is sealed or not ready ({}); ask a Vault operator to unseal it", why()))),
-            _ => {
-                Err(Trouble::Refused { what: what(), why: why(), is_empty_list: status == 404 && message().is_none() })
-            }
+            403 => Err(VaultError::Forbidden { what: what(), why: why(), needs_mount: asked.needs_mount() }),
+            412 => Err(VaultError::Unavailable(format!(
+                "the Vault replica has not caught up with the active server ({})",
+                why()
+            ))),
+            429 => Err(VaultError::Unavailable("Vault is rate limiting requests; carrack will retry".into())),
+            503 => Err(VaultError::Unavailable(format!(
+                "Vault is sealed or not ready ({}); ask a Vault operator to unseal it",
+                why()
+            ))),
+            _ => Err(VaultError::Refused {
+                what: what(),
+                why: why(),
+                is_empty_list: status == 404 && message().is_none(),
+            }),
         }
     }
 
     /// Sends a request and follows one redirect. A Vault standby redirects clients to the active server, unless it
     /// forwards their requests.
-    async fn send_following_redirect(&self, asked: &Asked<'_>) -> Result<reqwest::Response, Trouble> {
+    async fn send_following_redirect(&self, asked: &VaultRequest<'_>) -> Result<reqwest::Response, VaultError> {
         let url = Url::parse(&self.settings.address).and_then(|address| address.join(&format!("/v1/{}", asked.path)));
-        let url = url.map_err(|error| Trouble::Away(format!("the configured Address cannot be used: {error}")))?;
+        let url =
+            url.map_err(|error| VaultError::Unavailable(format!("the configured Address cannot be used: {error}")))?;
         let answer = self.send_to(url.clone(), asked).await?;
         if !matches!(answer.status().as_u16(), 307 | 308) {
             return Ok(answer);
@@ -170,14 +181,15 @@ impl Connection {
         let is_local_http = |url: &Url| url.scheme() == "http" && url.host_str().is_some_and(is_loopback_host);
         let target = location.filter(|to| to.scheme() == "https" || (is_local_http(&url) && is_local_http(to)));
         let target = target.ok_or_else(|| {
-            Trouble::Away(
-                "Vault redirected to an address without HTTPS, which would expose the token; check Vault's api_addr".into(),
+            VaultError::Unavailable(
+                "Vault redirected to an address without HTTPS, which would expose the token; check Vault's api_addr"
+                    .into(),
             )
         })?;
         self.send_to(target, asked).await
     }
 
-    async fn send_to(&self, mut url: Url, asked: &Asked<'_>) -> Result<reqwest::Response, Trouble> {
+    async fn send_to(&self, mut url: Url, asked: &VaultRequest<'_>) -> Result<reqwest::Response, VaultError> {
         let files = self.files().await?;
         // The proxy depends on the real destination, not on `TLSServerName`.
         let proxy = proxy_for(&url);
@@ -190,14 +202,16 @@ impl Connection {
             url.scheme() == "https" && (is_resolved_here || files.authorities.is_none())
         });
         if let Some(name) = server_name {
-            url.set_host(Some(name)).map_err(|error| Trouble::Away(format!("TLSServerName is invalid: {error}")))?;
+            url.set_host(Some(name))
+                .map_err(|error| VaultError::Unavailable(format!("TLSServerName is invalid: {error}")))?;
         }
         let mut clients = self.clients.lock().await;
         let cached = clients.get(&key).filter(|(read, _)| *read == files).map(|(_, client)| client.clone());
         let client = if let Some(client) = cached {
             client
         } else {
-            let client = self.connect(&files, proxy, server_name.map(|_| host.as_str())).map_err(Trouble::Away)?;
+            let client =
+                self.connect(&files, proxy, server_name.map(|_| host.as_str())).map_err(VaultError::Unavailable)?;
             if clients.len() >= CLIENTS_MAX {
                 clients.clear();
             }
@@ -211,21 +225,23 @@ impl Connection {
     /// Builds an HTTP client. `real_host` is the host to connect to if the URL contains `TLSServerName` instead.
     fn connect(
         &self,
-        files: &Files,
+        files: &TlsFiles,
         proxy: Option<String>,
         real_host: Option<&str>,
     ) -> Result<reqwest::Client, String> {
-        let mut builder = reqwest::Client::builder().no_proxy().redirect(Policy::none()).timeout(ANSWERS_WITHIN);
+        let mut builder = reqwest::Client::builder().no_proxy().redirect(Policy::none()).timeout(REQUEST_TIMEOUT);
         if let Some(proxy) = proxy {
             // The value may contain a password, so the error does not repeat it.
             builder = builder.proxy(Proxy::all(proxy).map_err(|_| "HTTPS_PROXY or ALL_PROXY is not a valid URL")?);
         } else if let Some(host) = real_host {
-            builder = builder.dns_resolver(Arc::new(AddressOf(host.trim_matches(['[', ']']).to_owned())));
+            builder = builder.dns_resolver(Arc::new(FixedHostResolver(host.trim_matches(['[', ']']).to_owned())));
         }
-        tls::configure(builder, files, self.settings.tls_server_name.as_deref())?.build().map_err(failed)
+        tls::configure(builder, files, self.settings.tls_server_name.as_deref())?
+            .build()
+            .map_err(describe_request_error)
     }
 
-    async fn files(&self) -> Result<Files, Trouble> {
+    async fn files(&self) -> Result<TlsFiles, VaultError> {
         let VaultSettings { ca_file, ca_path, cert_file, key_file, .. } = &*self.settings;
         let mut authorities = String::new();
         for path in ca_file.iter().map(Into::into).chain(ca_files(ca_path.as_deref()).await?) {
@@ -236,11 +252,11 @@ impl Connection {
             (Some(certificates), Some(key)) => Some((read(certificates.as_ref()).await?, read(key.as_ref()).await?)),
             _ => None,
         };
-        Ok(Files { authorities: (!authorities.is_empty()).then_some(authorities), identity })
+        Ok(TlsFiles { authorities: (!authorities.is_empty()).then_some(authorities), identity })
     }
 }
 
-async fn send(client: &reqwest::Client, url: Url, asked: &Asked<'_>) -> Result<reqwest::Response, Trouble> {
+async fn send(client: &reqwest::Client, url: Url, asked: &VaultRequest<'_>) -> Result<reqwest::Response, VaultError> {
     let mut request = client.request(asked.method.clone(), url).header("X-Vault-Request", "true");
     if let Some(token) = asked.token {
         request = request.header("X-Vault-Token", token);
@@ -252,14 +268,17 @@ async fn send(client: &reqwest::Client, url: Url, asked: &Asked<'_>) -> Result<r
         request = request.header(CONTENT_TYPE, "application/json").body(body.to_string());
     }
     request.send().await.map_err(|error| {
-        Trouble::Away(tls::explain(&error).unwrap_or_else(|| format!("cannot reach Vault: {}", failed(error))))
+        VaultError::Unavailable(
+            tls::explain(&error).unwrap_or_else(|| format!("cannot reach Vault: {}", describe_request_error(error))),
+        )
     })
 }
 
-async fn ca_files(directory: Option<&str>) -> Result<Vec<PathBuf>, Trouble> {
+async fn ca_files(directory: Option<&str>) -> Result<Vec<PathBuf>, VaultError> {
     let Some(directory) = directory else { return Ok(Vec::new()) };
-    let failed =
-        |error: std::io::Error| Trouble::Away(format!("CAPath {directory} cannot be read on this server: {error}"));
+    let failed = |error: std::io::Error| {
+        VaultError::Unavailable(format!("CAPath {directory} cannot be read on this server: {error}"))
+    };
     let mut entries = tokio::fs::read_dir(directory).await.map_err(failed)?;
     let mut paths = Vec::new();
     while let Some(entry) = entries.next_entry().await.map_err(failed)? {
@@ -269,7 +288,7 @@ async fn ca_files(directory: Option<&str>) -> Result<Vec<PathBuf>, Trouble> {
             paths.push(entry.path());
         }
         if paths.len() > CA_FILES_MAX {
-            return Err(Trouble::Away(format!("CAPath {directory} has more than {CA_FILES_MAX} files")));
+            return Err(VaultError::Unavailable(format!("CAPath {directory} has more than {CA_FILES_MAX} files")));
         }
     }
     paths.sort();
@@ -277,15 +296,15 @@ async fn ca_files(directory: Option<&str>) -> Result<Vec<PathBuf>, Trouble> {
 }
 
 /// Reads a file that the settings refer to.
-pub(super) async fn read(path: &Path) -> Result<Zeroizing<String>, Trouble> {
+pub(super) async fn read(path: &Path) -> Result<Zeroizing<String>, VaultError> {
     let text = read_text(path, PEM_BYTES_MAX).await;
-    text.map_err(|error| Trouble::Away(format!("{} cannot be read on this server: {error}", path.display())))
+    text.map_err(|error| VaultError::Unavailable(format!("{} cannot be read on this server: {error}", path.display())))
 }
 
 /// A DNS resolver that resolves every name to one fixed host.
-struct AddressOf(String);
+struct FixedHostResolver(String);
 
-impl Resolve for AddressOf {
+impl Resolve for FixedHostResolver {
     fn resolve(&self, _: Name) -> Resolving {
         let host = self.0.clone();
         Box::pin(async move {

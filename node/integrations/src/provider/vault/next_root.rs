@@ -8,14 +8,14 @@ use carrack_authority::{
     id::KeyId,
     key::KeyKind,
     time::Timestamp,
-    x509::{CertificateFacts, ca_common_name, name_text, supplied::is_below_another},
+    x509::{CertificateFacts, ca_common_name, name_text, supplied::has_parent_ca},
 };
 use futures::future::try_join_all;
 use reqwest::Method;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::{Found, ISSUERS_MAX, MADE_HERE, NO_MOUNT, VaultProvider, connection::Trouble};
+use super::{GENERATED_NAME_PREFIX, ISSUERS_MAX, NO_MOUNT, VaultIssuer, VaultProvider, connection::VaultError};
 use crate::provider::{Adoption, ProviderError, RootRequest, certificate_error};
 
 /// Vault's default `not_before_duration`.
@@ -31,7 +31,7 @@ const NAMES_MAX: usize = 8;
 /// The source of the next root.
 pub(super) enum NextRoot {
     /// An issuer that already exists in the mount.
-    Existing(Box<Found>),
+    Existing(Box<VaultIssuer>),
     /// A new key with this issuer name. Its certificate must not be valid before `after`.
     Generate { name: String, after: Timestamp },
 }
@@ -54,7 +54,7 @@ impl VaultProvider {
     /// Selects the next root without changing anything in Vault. Dry runs and real rotations both call this, so a dry
     /// run predicts the rotation.
     pub(super) async fn select_next_root(&self, request: &RootRequest) -> Result<NextRoot, ProviderError> {
-        let (history, place) = (&request.history, self.settings.place());
+        let (history, place) = (&request.history, self.settings.location());
         let bundle = request.bundle_facts().map_err(certificate_error)?;
         let was_used = |ca: &CertificateFacts| {
             history.is_former_root(ca) || bundle.iter().any(|root| root.public_key == ca.public_key)
@@ -66,7 +66,7 @@ impl VaultProvider {
             return Ok(own);
         }
         let default = self.issuer("default").await?.filter(|found| !found.is_generated());
-        let is_new = |found: &Found| {
+        let is_new = |found: &VaultIssuer| {
             !was_used(&found.facts) && usage.newest.is_none_or(|newest| found.facts.not_before > newest)
         };
         let is_default_company_signed = default.as_ref().is_some_and(|found| !found.facts.is_self_issued());
@@ -92,7 +92,7 @@ impl VaultProvider {
         if history.allows_self_signed || matches!(&next, NextRoot::Existing(found) if !found.facts.is_self_issued()) {
             return Ok(next);
         }
-        if usage.has_active_root && history.active.as_ref().is_some_and(is_below_another) {
+        if usage.has_active_root && history.active.as_ref().is_some_and(has_parent_ca) {
             return Err(self.refused(format!(
                 "the active root at {place} is signed by your company's CA, and the next root would be self-signed; to stay under that \
                  CA, have it sign a new intermediate and make that the mount's default issuer; to leave it, run `carrack ca rotate \
@@ -125,7 +125,7 @@ impl VaultProvider {
         }
         Err(self.refused(format!(
             "{NAMES_MAX} outdated issuers at {} have the name {}; run `carrack ca rollback` and rotate again",
-            self.settings.place(),
+            self.settings.location(),
             request.name
         )))
     }
@@ -148,14 +148,14 @@ impl VaultProvider {
             Ok(issuers) => issuers,
             Err(trouble) => {
                 // Prefer the permission check's error, which lists all missing permissions together.
-                self.try_permissions(false, false).await?;
+                self.check_permissions(false, false).await?;
                 return Err(self.failed(&trouble));
             }
         };
         let active = active.map(|active| CertificateFacts::read(active.certificate.as_bytes()));
         let active_key = active.transpose().map_err(certificate_error)?.map(|active| active.public_key);
         // Issuer names have the form `carrack-CLUSTER-ROTATION`.
-        let cluster = |name: &str| Some(name.strip_prefix(MADE_HERE)?.split('-').next()?.to_owned());
+        let cluster = |name: &str| Some(name.strip_prefix(GENERATED_NAME_PREFIX)?.split('-').next()?.to_owned());
         let with_key = issuers.into_iter().filter_map(|(id, has_key)| has_key.then_some(id));
         let ids: Vec<String> = with_key.take(ISSUERS_MAX).collect();
         for ids in ids.chunks(CONCURRENT_READS) {
@@ -174,9 +174,9 @@ impl VaultProvider {
         Ok(usage)
     }
 
-    async fn check_adoptable(&self, found: &Found, request: &RootRequest) -> Result<(), ProviderError> {
+    async fn check_adoptable(&self, found: &VaultIssuer, request: &RootRequest) -> Result<(), ProviderError> {
         if !self.has_key(found).await? {
-            let (subject, place) = (name_text(&found.facts.subject), self.settings.place());
+            let (subject, place) = (name_text(&found.facts.subject), self.settings.location());
             return Err(self.refused(format!(
                 "the default issuer `{subject}` at {place} is a certificate without its key, so it cannot sign; import the key, or make another issuer the default"
             )));
@@ -189,14 +189,14 @@ impl VaultProvider {
         let path = format!("sys/internal/ui/mounts/{}", self.settings.root_path);
         // If the mount does not exist yet or the token cannot read it, validating the generated root catches a short
         // TTL.
-        let Ok(mount) = self.ask(Method::GET, &path, None).await else { return Ok(()) };
+        let Ok(mount) = self.request(Method::GET, &path, None).await else { return Ok(()) };
         let longest = mount["data"]["config"]["max_lease_ttl"].as_u64().filter(|seconds| *seconds > 0);
         let (leaf_ttl, intermediate_ttl) = request.lives_below;
         let needed = leaf_ttl.saturating_add(intermediate_ttl);
         if longest.is_none_or(|longest| Duration::from_secs(longest) >= needed) {
             return Ok(());
         }
-        let (place, hours) = (self.settings.place(), longest.unwrap_or_default() / 3600);
+        let (place, hours) = (self.settings.location(), longest.unwrap_or_default() / 3600);
         Err(self.refused(format!(
             "the mount at {place} limits certificates to {hours} h, which is too short for a root that must outlive issuers and leaves; first run `vault secrets tune -max-lease-ttl={}h {}`",
             request.ttl.as_secs() / 3600,
@@ -211,7 +211,7 @@ impl VaultProvider {
         request: &RootRequest,
         name: &str,
         after: Timestamp,
-    ) -> Result<Found, ProviderError> {
+    ) -> Result<VaultIssuer, ProviderError> {
         self.check_mount(request).await?;
         let delay = BACKDATING_MIN.saturating_mul(2).saturating_sub(request.now.since(after));
         sleep(delay).await;
@@ -239,13 +239,13 @@ impl VaultProvider {
             "not_before_duration": backdating(after, request.now.plus(delay)),
         });
         let path = self.mount("root/generate/internal");
-        match self.ask(Method::POST, &path, Some(&body)).await {
-            Err(Trouble::Refused { why, .. }) if why.contains(NO_MOUNT) => {
+        match self.request(Method::POST, &path, Some(&body)).await {
+            Err(VaultError::Refused { why, .. }) if why.contains(NO_MOUNT) => {
                 let mount =
                     json!({ "type": "pki", "description": "roots of carrack", "config": { "max_lease_ttl": ttl } });
                 let at = format!("sys/mounts/{}", self.settings.root_path);
-                self.ask(Method::POST, &at, Some(&mount)).await.map_err(|trouble| self.failed(&trouble))?;
-                self.ask(Method::POST, &path, Some(&body)).await.map_err(|trouble| self.failed(&trouble))?;
+                self.request(Method::POST, &at, Some(&mount)).await.map_err(|trouble| self.failed(&trouble))?;
+                self.request(Method::POST, &path, Some(&body)).await.map_err(|trouble| self.failed(&trouble))?;
             }
             made => drop(made.map_err(|trouble| self.failed(&trouble))?),
         }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 /// The permissions that carrack needs on one PKI mount.
-pub(super) struct Needs<'a> {
+pub(super) struct RequiredPermissions<'a> {
     pub(super) mount: &'a str,
     /// Whether carrack must generate a root. Adopting an existing root does not need that permission.
     pub(super) makes_root: bool,
@@ -11,7 +11,7 @@ pub(super) struct Needs<'a> {
     pub(super) makes_mount: bool,
 }
 
-impl Needs<'_> {
+impl RequiredPermissions<'_> {
     /// Returns each path with its required capability and its purpose.
     fn all(&self) -> Vec<(String, &'static str, &'static str)> {
         let mount = self.mount;
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn a_missing_right_is_named_with_what_it_is_for() {
-        let needs = Needs { mount: "connect-root", makes_root: false, makes_mount: false };
+        let needs = RequiredPermissions { mount: "connect-root", makes_root: false, makes_mount: false };
         let all = json!({
             "connect-root/issuers": ["list"],
             "connect-root/issuer/default/json": ["read"],
@@ -76,7 +76,7 @@ mod tests {
             missing,
             ["update connect-root/issuer/+/sign-self-issued (which signs the bridge to the next root)"]
         );
-        let needs = Needs { makes_root: true, makes_mount: true, ..needs };
+        let needs = RequiredPermissions { makes_root: true, makes_mount: true, ..needs };
         assert_eq!(needs.missing(&all)[2], "update sys/mounts/connect-root (which mounts the engine)");
         assert!(needs.policy().contains("path \"sys/mounts/connect-root\" { capabilities = [\"update\"] }\n"));
     }

@@ -4,22 +4,22 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::time::Timestamp;
-use carrack_base::system::MachineClock;
+use carrack_base::system::SystemClock;
 use carrack_raft::ports::WallClock;
 use reqwest::Method;
 use serde_json::{Map, Value, json};
 use tokio::{sync::Mutex, time::Instant};
 
 use super::{
-    connection::{Asked, Connection, Trouble, read},
+    connection::{Connection, VaultError, VaultRequest, read},
     settings::{Login, VaultSettings},
 };
 use crate::provider::secret::Secret;
 
 /// If a renewal grants less than this TTL, the token is about to reach its max TTL.
-const WORTH_RENEWING: Duration = Duration::from_secs(60);
+const RENEWED_TTL_MIN: Duration = Duration::from_secs(60);
 /// Upper bound for the TTLs that Vault reports.
-const LIFE_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
+const TTL_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// Maximum warning period before a token's final expiry.
 const EXPIRY_NOTICE: Duration = Duration::from_secs(7 * 86_400);
@@ -30,10 +30,10 @@ const LEASE_ROUNDING: Duration = Duration::from_secs(2);
 pub(super) struct Session {
     settings: Arc<VaultSettings>,
     connection: Arc<Connection>,
-    held: Mutex<Option<Held>>,
+    held: Mutex<Option<SessionToken>>,
 }
 
-struct Held {
+struct SessionToken {
     token: Arc<Secret>,
     /// The time at which half of the token's TTL has elapsed. `None` if the token does not expire or is renewed
     /// externally.
@@ -42,18 +42,18 @@ struct Held {
     is_renewable: bool,
     /// The TTL that a renewal grants unless the max TTL caps it.
     full_ttl: Duration,
-    limit: Option<Limit>,
+    limit: Option<FinalExpiry>,
 }
 
 /// The final expiry of a token, which renewals cannot extend.
 #[derive(Clone, Copy)]
-struct Limit {
+struct FinalExpiry {
     expires_at: Timestamp,
     /// The warning period before `expires_at`.
     notice: Duration,
 }
 
-impl Limit {
+impl FinalExpiry {
     /// Limits the warning period of a short-lived token to the second half of its lifetime.
     fn new(expires_at: Timestamp, lifetime: Duration) -> Self {
         Self { expires_at, notice: EXPIRY_NOTICE.min(lifetime / 2) }
@@ -61,10 +61,10 @@ impl Limit {
 }
 
 fn seconds(value: &Value) -> Duration {
-    Duration::from_secs(value.as_u64().unwrap_or_default()).min(LIFE_MAX)
+    Duration::from_secs(value.as_u64().unwrap_or_default()).min(TTL_MAX)
 }
 
-impl Held {
+impl SessionToken {
     fn new(token: Arc<Secret>, life: &Value, is_renewable: bool) -> Self {
         let life = seconds(life);
         let now = Instant::now();
@@ -89,9 +89,9 @@ impl Held {
         held.renew_at = Some(Instant::now() + remaining.saturating_sub(held.full_ttl / 2));
         held.limit = if held.is_renewable {
             let created = data["creation_time"].as_u64().filter(|_| !max_ttl.is_zero());
-            created.map(|created| Limit::new(Timestamp::from_seconds(created).plus(max_ttl), max_ttl))
+            created.map(|created| FinalExpiry::new(Timestamp::from_seconds(created).plus(max_ttl), max_ttl))
         } else {
-            Some(Limit::new(MachineClock.now().plus(remaining), held.full_ttl))
+            Some(FinalExpiry::new(SystemClock.now().plus(remaining), held.full_ttl))
         };
         held
     }
@@ -101,14 +101,14 @@ impl Held {
     fn renewed(&self, auth: &Value) -> Self {
         let renewed = Self::new(self.token.clone(), &auth["lease_duration"], auth["renewable"] == true);
         let lease = renewed.full_ttl;
-        let expires_at = MachineClock.now().plus(lease);
+        let expires_at = SystemClock.now().plus(lease);
         let limit = match self.limit {
             limit if lease + LEASE_ROUNDING >= self.full_ttl => limit,
             // Keeping the first estimate keeps the text of the warning stable, so it is logged once.
             Some(limit) if limit.expires_at <= expires_at.plus(LEASE_ROUNDING) => Some(limit),
-            _ => Some(Limit { expires_at, notice: EXPIRY_NOTICE }),
+            _ => Some(FinalExpiry { expires_at, notice: EXPIRY_NOTICE }),
         };
-        let limit = limit.filter(|limit| expires_at <= limit.expires_at.plus(WORTH_RENEWING));
+        let limit = limit.filter(|limit| expires_at <= limit.expires_at.plus(RENEWED_TTL_MIN));
         Self { full_ttl: self.full_ttl, limit, ..renewed }
     }
 }
@@ -119,7 +119,7 @@ impl Session {
     }
 
     /// Returns the current token, logging in first if necessary.
-    pub(super) async fn token(&self) -> Result<Arc<Secret>, Trouble> {
+    pub(super) async fn token(&self) -> Result<Arc<Secret>, VaultError> {
         if let Login::TokenFile(path) = &self.settings.login {
             let text = read(path.as_ref()).await?;
             return Ok(Arc::new(text.trim().to_owned().into()));
@@ -136,7 +136,7 @@ impl Session {
 
     /// Discards a token that Vault rejected. Returns `true` if an auth method can obtain a new token without an
     /// operator.
-    pub(super) async fn forget(&self, refused: &Arc<Secret>) -> bool {
+    pub(super) async fn invalidate(&self, refused: &Arc<Secret>) -> bool {
         let mut held = self.held.lock().await;
         held.take_if(|held| Arc::ptr_eq(&held.token, refused));
         matches!(self.settings.login, Login::Method { .. })
@@ -144,13 +144,13 @@ impl Session {
 
     /// Returns whether the token can look itself up. OpenBao returns the same error for an unknown token as for a
     /// missing permission.
-    pub(super) async fn knows_itself(&self) -> bool {
+    pub(super) async fn can_look_up_self(&self) -> bool {
         let Ok(token) = self.token().await else { return false };
-        self.ask("auth/token/lookup-self", Some(&token), None).await.is_ok()
+        self.request("auth/token/lookup-self", Some(&token), None).await.is_ok()
     }
 
     /// Renews or replaces the token once half of its TTL has elapsed.
-    pub(super) async fn keep(&self) -> Result<(), Trouble> {
+    pub(super) async fn renew_if_due(&self) -> Result<(), VaultError> {
         let token = self.token().await?;
         let mut held = self.held.lock().await;
         let Some(due) = held.as_ref().filter(|held| held.renew_at.is_some_and(|at| at <= Instant::now())) else {
@@ -158,16 +158,17 @@ impl Session {
         };
         let is_own = matches!(self.settings.login, Login::Method { .. });
         if due.is_renewable {
-            match self.ask("auth/token/renew-self", Some(&token), Some(&json!({}))).await {
+            match self.request("auth/token/renew-self", Some(&token), Some(&json!({}))).await {
                 Ok(answer) => {
                     let renewed = due.renewed(&answer["auth"]);
-                    let is_ending = renewed.ends_at.is_some_and(|at| at <= Instant::now() + WORTH_RENEWING);
+                    let is_ending = renewed.ends_at.is_some_and(|at| at <= Instant::now() + RENEWED_TTL_MIN);
                     *held = Some(renewed);
                     if !is_ending || !is_own {
                         return Ok(());
                     }
                 }
-                Err(Trouble::Unknown { .. } | Trouble::Forbidden { .. } | Trouble::Refused { .. }) if is_own => {}
+                Err(VaultError::Unauthenticated { .. } | VaultError::Forbidden { .. } | VaultError::Refused { .. })
+                    if is_own => {}
                 Err(trouble) => return Err(trouble),
             }
         }
@@ -182,8 +183,8 @@ impl Session {
     pub(super) async fn expiry_warning(&self) -> Option<String> {
         let Login::Token(_) = self.settings.login else { return None };
         let held = self.held.lock().await;
-        let (held, place) = (held.as_ref()?, self.settings.place());
-        let limit = held.limit.filter(|limit| limit.expires_at.since(MachineClock.now()) <= limit.notice)?;
+        let (held, place) = (held.as_ref()?, self.settings.location());
+        let limit = held.limit.filter(|limit| limit.expires_at.since(SystemClock.now()) <= limit.notice)?;
         let cause = if held.is_renewable { "reaches its max TTL" } else { "cannot be renewed" };
         Some(format!(
             "the Vault token for {place} {cause} and expires at {}; replace it with `carrack ca config Token=@FILE`, preferably with a \
@@ -192,44 +193,50 @@ impl Session {
         ))
     }
 
-    async fn log_in(&self) -> Result<Held, Trouble> {
+    async fn log_in(&self) -> Result<SessionToken, VaultError> {
         match &self.settings.login {
-            Login::Unset => Err(Trouble::Away("neither Token nor AuthMethod is configured".into())),
+            Login::Unset => Err(VaultError::Unavailable("neither Token nor AuthMethod is configured".into())),
             Login::TokenFile(path) => {
                 let text = read(path.as_ref()).await?;
-                Ok(Held::new(Arc::new(text.trim().to_owned().into()), &Value::Null, false))
+                Ok(SessionToken::new(Arc::new(text.trim().to_owned().into()), &Value::Null, false))
             }
             Login::Token(token) => {
                 let token = Arc::new(token.clone());
-                let found = self.ask("auth/token/lookup-self", Some(&token), None).await;
+                let found = self.request("auth/token/lookup-self", Some(&token), None).await;
                 match found {
-                    Ok(found) => Ok(Held::from_lookup(token, &found["data"])),
+                    Ok(found) => Ok(SessionToken::from_lookup(token, &found["data"])),
                     // A token can be valid even if it may not look itself up.
-                    Err(Trouble::Forbidden { .. }) => Ok(Held::new(token, &Value::Null, false)),
+                    Err(VaultError::Forbidden { .. }) => Ok(SessionToken::new(token, &Value::Null, false)),
                     Err(trouble) => Err(trouble),
                 }
             }
             Login::Method { .. } => {
-                let login = self.settings.login.method().map_err(Trouble::Away)?;
-                let login = login.ok_or_else(|| Trouble::Away("no AuthMethod is configured".into()))?;
+                let login = self.settings.login.method().map_err(VaultError::Unavailable)?;
+                let login = login.ok_or_else(|| VaultError::Unavailable("no AuthMethod is configured".into()))?;
                 let given = login.given.iter().map(|(name, value)| ((*name).to_owned(), Value::from(*value)));
                 let mut body: Map<String, Value> = given.collect();
                 for (name, path) in login.in_files {
                     body.insert(name.into(), read(path.as_ref()).await?.trim().into());
                 }
-                let answer = self.ask(&login.path, None, Some(&Value::Object(body))).await?;
+                let answer = self.request(&login.path, None, Some(&Value::Object(body))).await?;
                 let auth = &answer["auth"];
                 let token = auth["client_token"].as_str().filter(|token| !token.is_empty());
-                let token = token.ok_or_else(|| Trouble::Away("Vault accepted the login but returned no token".into()))?;
+                let token = token
+                    .ok_or_else(|| VaultError::Unavailable("Vault accepted the login but returned no token".into()))?;
                 let token = Arc::new(token.to_owned().into());
-                Ok(Held::new(token, &auth["lease_duration"], auth["renewable"] == true))
+                Ok(SessionToken::new(token, &auth["lease_duration"], auth["renewable"] == true))
             }
         }
     }
 
-    async fn ask(&self, path: &str, token: Option<&Arc<Secret>>, body: Option<&Value>) -> Result<Value, Trouble> {
+    async fn request(
+        &self,
+        path: &str,
+        token: Option<&Arc<Secret>>,
+        body: Option<&Value>,
+    ) -> Result<Value, VaultError> {
         let method = if body.is_some() { Method::POST } else { Method::GET };
         let (namespace, token) = (self.settings.namespace.as_str(), token.map(|token| token.expose()));
-        self.connection.ask(&Asked { method, path, namespace, token, body }).await
+        self.connection.request(&VaultRequest { method, path, namespace, token, body }).await
     }
 }

@@ -10,12 +10,12 @@ use crate::provider::secret::Secret;
 /// The path of a pod's service account token.
 const POD_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 /// Auth method parameters that name a file, each paired with the login parameter that the file contains.
-const IN_FILES: [(&str, &str); 4] =
+const FILE_PARAMETERS: [(&str, &str); 4] =
     [("token_path", "jwt"), ("path", "jwt"), ("role_id_file_path", "role_id"), ("secret_id_file_path", "secret_id")];
 /// Vault auth methods whose login parameters are all in the request body.
 const METHODS: [&str; 4] = ["kubernetes", "approle", "jwt", "cert"];
 /// Vault auth methods that take the username in the URL path.
-const METHODS_OF_USERS: [&str; 3] = ["userpass", "ldap", "okta"];
+const USERNAME_METHODS: [&str; 3] = ["userpass", "ldap", "okta"];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -75,7 +75,7 @@ pub(super) struct MethodLogin<'a> {
 
 impl VaultSettings {
     /// Returns the Vault address and the mount path.
-    pub fn place(&self) -> String {
+    pub fn location(&self) -> String {
         let namespace = self.root_namespace();
         let path =
             if namespace.is_empty() { self.root_path.clone() } else { format!("{namespace}/{}", self.root_path) };
@@ -130,7 +130,7 @@ impl VaultSettings {
                 if kind == "cert" && self.cert_file.is_none() {
                     return Err("AuthMethod `cert` needs CertFile and KeyFile".into());
                 }
-                let known = METHODS.iter().chain(&METHODS_OF_USERS);
+                let known = METHODS.iter().chain(&USERNAME_METHODS);
                 match known.clone().any(|known| known == kind) {
                     true => self.login.method().map(drop),
                     false => Err(format!(
@@ -150,7 +150,7 @@ impl Login {
         let mut login =
             MethodLogin { path: format!("auth/{mount}/login"), given: BTreeMap::new(), in_files: BTreeMap::new() };
         for (name, value) in parameters {
-            match IN_FILES.iter().find(|(file, _)| file == name) {
+            match FILE_PARAMETERS.iter().find(|(file, _)| file == name) {
                 Some((_, held)) => login.in_files.insert(held, value.expose()),
                 None => login.given.insert(name, value.expose()),
             };
@@ -162,7 +162,7 @@ impl Login {
             "kubernetes" => &["role"],
             "approle" => &["role_id"],
             "jwt" => &["role", "jwt"],
-            kind if METHODS_OF_USERS.contains(&kind) => &["username", "password"],
+            kind if USERNAME_METHODS.contains(&kind) => &["username", "password"],
             _ => &[],
         };
         if let Some(missing) =
@@ -170,7 +170,7 @@ impl Login {
         {
             return Err(format!("AuthMethod `{kind}` needs `{missing}` in its Params"));
         }
-        if METHODS_OF_USERS.contains(&kind.as_str()) {
+        if USERNAME_METHODS.contains(&kind.as_str()) {
             let user = login.given.remove("username").unwrap_or_default();
             check_path("username of AuthMethod", user)?;
             login.path = format!("auth/{mount}/login/{user}");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::{Router, body::Bytes, extract::Request, http::StatusCode, response::IntoResponse};
 use carrack_authority::key::KeyKind;
-use carrack_base::{keys::aws_lc::AwsLcKeyMaker, system::MachineEntropy};
+use carrack_base::{keys::aws_lc::AwsLcKeyFactory, system::SystemEntropy};
 use carrack_raft::ports::NamedThreads;
 use serde_json::{Value, json};
 
@@ -77,8 +77,12 @@ impl Fake {
         tokio::spawn(async move { axum::serve(listener, Router::new().fallback(answer)).await });
         let login = Login::Token(token.to_owned().into());
         let settings = VaultSettings { address, root_path: "roots".into(), login, ..VaultSettings::default() };
-        let (maker, entropy) = (Arc::new(AwsLcKeyMaker), Arc::new(MachineEntropy));
-        VaultProvider::new("vault", settings, &OutsidePorts { maker, entropy, workers: Arc::new(NamedThreads) })
+        let (maker, entropy) = (Arc::new(AwsLcKeyFactory), Arc::new(SystemEntropy));
+        VaultProvider::new(
+            "vault",
+            settings,
+            &ExternalProviderPorts { maker, entropy, workers: Arc::new(NamedThreads) },
+        )
     }
 }
 
@@ -93,15 +97,15 @@ async fn root() -> (Fixture, Root, Fake) {
 async fn a_token_that_is_unknown_or_may_only_read_is_no_way_to_the_root() {
     let (_, root, fake) = root().await;
     let good = fake.clone().provider("good").await;
-    assert_eq!(good.watch(Some(&root)).await.unwrap(), Outlook::default());
+    assert_eq!(good.check_health(Some(&root)).await.unwrap(), ProviderCheck::default());
     for provider in
         [fake.clone().provider("wrong").await, Fake { has_no_key: true, ..fake.clone() }.provider("wrong").await]
     {
-        let refused = provider.watch(Some(&root)).await.unwrap_err().to_string();
+        let refused = provider.check_health(Some(&root)).await.unwrap_err().to_string();
         assert!(refused.contains("refuses the credentials") && !refused.contains("policy"), "{refused}");
     }
     let reads = Fake { rights: RIGHTS[..2].to_vec(), ..fake }.provider("weak").await;
-    for refused in [reads.watch(Some(&root)).await.map(drop), reads.try_bridge(&root).await] {
+    for refused in [reads.check_health(Some(&root)).await.map(drop), reads.check_cross_signing(&root).await] {
         let refused = refused.unwrap_err().to_string();
         assert!(refused.contains("may not update roots/issuer/+/sign-intermediate"), "{refused}");
         let (_, policy) = refused.split_once("nothing more:\n").unwrap();
@@ -114,19 +118,19 @@ async fn a_certificate_without_its_key_is_no_root() {
     let (fixture, root, fake) = root().await;
     let request = fixture.request(KeyKind::EcP256, DAY * 3650);
     let keyless = Fake { has_no_key: true, ..fake.clone() }.provider("good").await;
-    let refused = keyless.try_next(&request).await.unwrap_err().to_string();
+    let refused = keyless.check_next_root(&request).await.unwrap_err().to_string();
     assert!(refused.contains("is a certificate without its key"), "{refused}");
-    assert!(!keyless.holds(&root).await.unwrap());
+    assert!(!keyless.holds_key(&root).await.unwrap());
     let whole = fake.provider("good").await;
-    assert!(whole.holds(&root).await.unwrap());
-    assert!(whole.try_next(&request).await.unwrap().starts_with("the root `"));
+    assert!(whole.holds_key(&root).await.unwrap());
+    assert!(whole.check_next_root(&request).await.unwrap().starts_with("the root `"));
 }
 
 #[tokio::test]
 async fn where_nothing_is_mounted_the_token_must_be_allowed_to_mount() {
     let request = Fixture::new().request(KeyKind::EcP256, DAY * 3650);
     let rights = [&RIGHTS[..], &["root/generate/internal"]].concat();
-    let refused = Fake { rights, ..Fake::default() }.provider("weak").await.try_next(&request).await;
+    let refused = Fake { rights, ..Fake::default() }.provider("weak").await.check_next_root(&request).await;
     let refused = refused.unwrap_err().to_string();
     assert!(refused.contains("may not update sys/mounts/roots (which mounts the engine): "), "{refused}");
     assert!(refused.contains("path \"sys/mounts/roots\" { capabilities = [\"update\"] }\n"), "{refused}");
@@ -134,7 +138,7 @@ async fn where_nothing_is_mounted_the_token_must_be_allowed_to_mount() {
         Fake::default()
             .provider("good")
             .await
-            .try_next(&request)
+            .check_next_root(&request)
             .await
             .unwrap()
             .starts_with("a new root that is generated")
@@ -152,10 +156,10 @@ async fn the_default_issuer_is_adopted_only_if_it_is_newer_than_the_active_root(
         let mut request = fixture.request(KeyKind::EcP256, DAY * 3650);
         let other = fixture.root(KeyKind::EcP256, DAY * 3650).await.made;
         request.history.active = Some(NewRoot { provider: "vault".into(), not_before: active_since, ..other });
-        let next = provider.try_next(&request).await.unwrap();
+        let next = provider.check_next_root(&request).await.unwrap();
         assert_eq!(next.starts_with("the root `"), is_adopted, "{next}");
         request.history.adoption = Adoption::Required;
-        assert_eq!(provider.try_next(&request).await.is_ok(), is_adopted);
+        assert_eq!(provider.check_next_root(&request).await.is_ok(), is_adopted);
     }
 }
 
@@ -165,5 +169,5 @@ async fn an_unusable_default_issuer_does_not_block_an_automatic_rotation() {
     let mut request = fixture.request(KeyKind::EcP256, DAY * 3650);
     request.history.adoption = Adoption::Optional;
     let keyless = Fake { has_no_key: true, ..fake }.provider("good").await;
-    assert!(keyless.try_next(&request).await.unwrap().starts_with("a new root that is generated"));
+    assert!(keyless.check_next_root(&request).await.unwrap().starts_with("a new root that is generated"));
 }

@@ -18,11 +18,11 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
 use zeroize::Zeroizing;
 
-use crate::auth::endpoint::failed;
+use crate::auth::endpoint::describe_request_error;
 
 /// The contents of the configured TLS files.
 #[derive(PartialEq, Eq)]
-pub(super) struct Files {
+pub(super) struct TlsFiles {
     /// The trusted CA certificates in PEM. If `None`, the system trust store is used.
     pub(super) authorities: Option<String>,
     /// The client's certificate chain and its private key.
@@ -32,7 +32,7 @@ pub(super) struct Files {
 /// Applies the TLS files to a client.
 pub(super) fn configure(
     builder: ClientBuilder,
-    files: &Files,
+    files: &TlsFiles,
     server_name: Option<&str>,
 ) -> Result<ClientBuilder, String> {
     let invalid_identity = |error: &dyn std::fmt::Display| format!("CertFile and KeyFile: {error}");
@@ -41,7 +41,8 @@ pub(super) fn configure(
         let _ = default_provider().install_default();
         let Some((chain, key)) = &files.identity else { return Ok(builder) };
         let both = Zeroizing::new(format!("{}\n{}", chain.as_str(), key.as_str()));
-        let identity = Identity::from_pem(both.as_bytes()).map_err(|error| invalid_identity(&failed(error)))?;
+        let identity =
+            Identity::from_pem(both.as_bytes()).map_err(|error| invalid_identity(&describe_request_error(error)))?;
         return Ok(builder.identity(identity));
     };
     let server_name = server_name.map(|name| ServerName::try_from(name.to_owned())).transpose();

@@ -49,14 +49,14 @@ fn retry_backoff() -> Value {
 }
 
 impl<'a> Endpoints<'a> {
-    pub(super) fn of_program(address: &'a str) -> Self {
+    pub(super) fn for_program(address: &'a str) -> Self {
         match split(address) {
             (host, port) if host.eq_ignore_ascii_case("localhost") => Self::Localhost(port),
             other => Self::Hosts(vec![other]),
         }
     }
 
-    pub(super) fn of_upstream(addresses: &'a [String]) -> Self {
+    pub(super) fn for_upstream(addresses: &'a [String]) -> Self {
         Self::Hosts(addresses.iter().map(|address| split(address)).collect())
     }
 
@@ -154,7 +154,7 @@ fn add_failover(cluster: &mut Value) {
 }
 
 /// Configures a cluster to use HTTP/2.
-pub(super) fn by_http_2(mut cluster: Value, options: Value) -> Value {
+pub(super) fn with_http2(mut cluster: Value, options: Value) -> Value {
     cluster["typed_extension_protocol_options"] = json!({
         "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
             "@type": "type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions",

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::state::Cluster;
-use carrack_base::config::{Loaded, Recovery};
-use carrack_daemon::server::context::Context;
+use carrack_base::config::{LoadedConfig, Recovery};
+use carrack_daemon::server::context::ServerContext;
 
 /// Interval at which a starting server checks whether its replicated state contains the cluster record.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -22,7 +22,7 @@ const INITIAL_CA_SETTINGS: [&str; 7] = [
 
 /// Logs a warning for each ignored setting. Waits for the cluster record first, because a joining server has to
 /// replicate it.
-pub(super) async fn warn(loaded: Loaded, context: Arc<Context>, creates_datacenter: bool) {
+pub(super) async fn warn(loaded: LoadedConfig, context: Arc<ServerContext>, creates_datacenter: bool) {
     loop {
         let applied = context.replica.state();
         if let Some(cluster) = applied.state.cluster() {
@@ -36,10 +36,11 @@ pub(super) async fn warn(loaded: Loaded, context: Arc<Context>, creates_datacent
     }
 }
 
-fn warnings(loaded: &Loaded, cluster: &Cluster, is_secondary: bool, creates_datacenter: bool) -> Vec<String> {
+fn warnings(loaded: &LoadedConfig, cluster: &Cluster, is_secondary: bool, creates_datacenter: bool) -> Vec<String> {
     let mut warnings = Vec::new();
-    let mut ignore =
-        |names: &[&str], why: &str| warnings.extend(names.iter().filter_map(|name| loaded.no_effect(name, why)));
+    let mut ignore = |names: &[&str], why: &str| {
+        warnings.extend(names.iter().filter_map(|name| loaded.no_effect_warning(name, why)))
+    };
     if let Some(configured) = loaded.config.trust_domain.as_ref().filter(|name| **name != cluster.trust_domain) {
         let why = format!(
             "it is set to `{configured}`, but the trust domain was set to `{}` at bootstrap and cannot change",

@@ -24,7 +24,7 @@ const COMMITS: u64 = 3;
 /// Steps between two that power is lost after.
 const STEPS_PER_LOSS: u64 = 20;
 
-fn entry(index: u64) -> Indexed {
+fn entry(index: u64) -> IndexedEntry {
     (index, (0..ENTRY_BYTES as u64).map(|byte| (byte * 7 + index).to_le_bytes()[0]).collect())
 }
 

@@ -6,10 +6,10 @@ use carrack_authority::{
     acl::policy::DESCRIPTION_BYTES_MAX,
     agent::{Acknowledgement, Agent, AgentToken, LAGGING_NAMED_MAX, LaggingAgents},
     ca_config::{CaConfig, WRITTEN_BYTES_MAX, WrittenCaConfig},
-    clock::{Jump, LogClock},
+    clock::{ClusterClock, TimeJump},
     compromise::{COMPROMISED_MAX, CompromisedServer},
-    external_ca::{OUTSIDE_PROVIDERS_MAX, OutsideProvider, PLACE_BYTES_MAX, RequestedRoot},
-    federation::{DATACENTERS_MAX, FEDERATION_TOKENS_MAX, FederationToken, KnownServers, Progress},
+    external_ca::{EXTERNAL_PROVIDERS_MAX, ExternalProvider, LOCATION_BYTES_MAX, RequestedRoot},
+    federation::{DATACENTERS_MAX, FEDERATION_TOKENS_MAX, FederationToken, KnownServers, ReplicationProgress},
     id::{FeatureLevel, StoreId},
     intention::bounds::SERVICE_INTENTIONS_BYTES_MAX,
     issuance::{EMPTY_HEAD, Grant, Holder, Issuance, IssuanceRecord, Keeper, Review, SLOT_BYTES_MAX, link},
@@ -26,12 +26,12 @@ use carrack_authority::{
     revocation::{REVOKED_ISSUERS_MAX, RevokedIssuer},
     root::{BANNED_ROOT_KEYS_MAX, PROVIDER_BYTES_MAX},
     rotation::{
-        Fence, HeardActivation, HeardStanding, LastRotation, RootStanding, Rotation, RotationCause, RotationEnd,
+        Fence, LastRotation, PendingActivation, ReportedStanding, RootStanding, Rotation, RotationCause, RotationEnd,
         Standing, TaintedRoot,
     },
     service_names::{NAMES_MAX, RELEASED_MAX, ServiceNames},
     spiffe::{Identity, NAMESPACE_BYTES_MAX, SPIFFE_ID_BYTES_MAX, SpiffeId, TRUST_DOMAIN_BYTES_MAX, TrustDomain},
-    traffic::{DECIDER_BYTES_MAX, Flow, Seen},
+    traffic::{DECIDER_BYTES_MAX, Flow, TrafficObservation},
     trust::{
         ALL_BUNDLES_BYTES_MAX, BUNDLE_BYTES_MAX, BundleEndpoint, BundleProfile, BundleVersion, FederatedBundle, JwtKey,
         PUBLIC_KEY_BYTES_MAX, URL_BYTES_MAX,
@@ -177,7 +177,7 @@ fn known_datacenter(number: u32) -> [StateRecord; 3] {
     [
         datacenter(number),
         StateRecord::ServersOf(longest_name(number), servers),
-        StateRecord::Standing(longest_name(number), Arc::new(HeardStanding { standing, heard_at: AT })),
+        StateRecord::Standing(longest_name(number), Arc::new(ReportedStanding { standing, heard_at: AT })),
     ]
 }
 
@@ -212,7 +212,8 @@ fn service_names(number: u32) -> StateRecord {
 
 fn flow(number: u32) -> StateRecord {
     let (source, destination, decider) = (spiffe_id(number), service(number), text(number, DECIDER_BYTES_MAX));
-    let seen = Seen { source, destination, allowed: u64::MAX, denied: u64::MAX, is_allowed: true, decider };
+    let seen =
+        TrafficObservation { source, destination, allowed: u64::MAX, denied: u64::MAX, is_allowed: true, decider };
     StateRecord::Flow(Arc::new(Flow { seen, first_at: AT, last_at: AT }))
 }
 
@@ -242,10 +243,10 @@ fn federated_bundle(number: u32) -> StateRecord {
 }
 
 fn outside_provider(number: u32) -> StateRecord {
-    StateRecord::OutsideProvider(Arc::new(OutsideProvider {
+    StateRecord::ExternalProvider(Arc::new(ExternalProvider {
         id: text(number, PROVIDER_BYTES_MAX),
         kind: text(number, PROVIDER_BYTES_MAX),
-        place: text(number, PLACE_BYTES_MAX),
+        place: text(number, LOCATION_BYTES_MAX),
         settings: sealed(),
         written_at: AT,
         created: FIRST,
@@ -295,7 +296,7 @@ fn rotations() -> [StateRecord; 3] {
         modified: FIRST,
     };
     let last = Arc::new(LastRotation { rotation: rotation.clone(), end: RotationEnd::RolledBack, ended_at: AT });
-    [StateRecord::Rotation(Arc::new(rotation)), StateRecord::LastRotation(last.clone()), StateRecord::TakenBack(last)]
+    [StateRecord::Rotation(Arc::new(rotation)), StateRecord::LastRotation(last.clone()), StateRecord::RolledBack(last)]
 }
 
 fn issuance(number: u32) -> Issuance {
@@ -328,10 +329,10 @@ async fn the_most_that_is_known_of_other_datacenters_comes_back() {
     let mut table = vec![
         StateRecord::Primary(longest_name(1)),
         StateRecord::PrimaryHalted(true),
-        StateRecord::Followed(Table::Tokens, Progress::default()),
+        StateRecord::ReplicationProgress(Table::Tokens, ReplicationProgress::default()),
         StateRecord::Forgotten(Table::Tokens, FIRST),
         root(Ca::Mesh, 1),
-        StateRecord::HeardActivation(HeardActivation { activation: 2, root: key(1) }),
+        StateRecord::PendingActivation(PendingActivation { activation: 2, root: key(1) }),
     ];
     table.extend((0..EACH).map(|number| StateRecord::Changed(Table::Tokens, Revision(2), id(number))));
     table.extend(numbers(DATACENTERS_MAX).flat_map(known_datacenter));
@@ -362,12 +363,12 @@ async fn the_largest_jwt_keys_and_federated_bundles_come_back() {
 async fn the_largest_providers_settings_and_rotations_come_back() {
     let (keys, period) = (text(0, WRITTEN_BYTES_MAX), Duration::from_secs(86_400));
     let written = WrittenCaConfig { keys, config: CaConfig::default(), rotation_period: Some(period) };
-    let jumps = vec![Jump { from: AT, to: Timestamp(2) }; JUMPS_MAX];
+    let jumps = vec![TimeJump { from: AT, to: Timestamp(2) }; JUMPS_MAX];
     let mut table = vec![
         StateRecord::WrittenCaConfig(Arc::new(written)),
         StateRecord::Modified(WatchKey::CaConfig, FIRST),
         StateRecord::RotationPeriod(period),
-        StateRecord::Clock(Arc::new(LogClock { ahead: period, set_back_by: period, jumps })),
+        StateRecord::Clock(Arc::new(ClusterClock { ahead: period, set_back_by: period, jumps })),
         requested_root(),
     ];
     let datacenters = numbers(DATACENTERS_MAX).map(|number| BundleHost::Datacenter(longest_name(number), id(number)));
@@ -377,7 +378,7 @@ async fn the_largest_providers_settings_and_rotations_come_back() {
     table.push(StateRecord::PartnerPolling(Arc::new(polling)));
     table.extend(numbers(BANNED_ROOT_KEYS_MAX).map(|number| StateRecord::BannedRootKey(key(number))));
     table.extend(rotations());
-    table.extend(numbers(OUTSIDE_PROVIDERS_MAX).map(outside_provider));
+    table.extend(numbers(EXTERNAL_PROVIDERS_MAX).map(outside_provider));
     table.extend(numbers(ROOTS_MAX).flat_map(tainted_root));
     table.extend(numbers(REVOKED_ISSUERS_MAX).map(revoked_issuer));
     comes_back_everywhere(table).await;

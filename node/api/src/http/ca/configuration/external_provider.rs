@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use carrack_authority::{
     State,
-    external_ca::OutsideProvider,
+    external_ca::ExternalProvider,
     id::Revision,
     root::{Ca, Root},
 };
@@ -18,17 +18,17 @@ use carrack_integrations::provider::{
     pkcs11::{HsmSettings, Pin},
     vault::settings::{Login, VaultSettings},
 };
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 use serde_json::{Map, Value, json};
 
 use super::{AWS, HSM, PROVIDERS, VAULT};
-use crate::http::{error::HttpError, request::context::Call};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// The effect of the requested provider on the root.
 #[derive(Default)]
-pub(crate) struct Chosen {
+pub(crate) struct ProviderChoice {
     /// The provider record to commit first, with the revision of the record that it replaces.
-    pub(super) record: Option<(Revision, Box<OutsideProvider>)>,
+    pub(super) record: Option<(Revision, Box<ExternalProvider>)>,
     /// The provider that the root moves to. `None` if the root stays with its current provider.
     pub(super) moves_to: Option<String>,
     /// A human-readable description of the next root.
@@ -37,11 +37,11 @@ pub(crate) struct Chosen {
 
 /// Returns the external provider that holds the root that a rotation is moving to, or else the active root. Returns
 /// `None` for the built-in provider.
-pub(super) fn configured(state: &State) -> Option<&OutsideProvider> {
+pub(super) fn configured_provider(state: &State) -> Option<&ExternalProvider> {
     let to_make =
         state.rotation().and_then(|rotation| rotation.to_make.as_ref()).map(|(provider, _)| provider.as_str());
     let provider = to_make.or_else(|| configured_root(state).map(|root| root.made.provider.as_str()))?;
-    state.outside_provider(provider).map(|provider| &**provider)
+    state.external_provider(provider).map(|provider| &**provider)
 }
 
 /// Returns the root that a rotation is moving to, or else the active root. Returns `None` if the rotation has not
@@ -56,22 +56,23 @@ fn configured_root(state: &State) -> Option<&Root> {
     next.or_else(|| roots.active()).map(|root| &**root)
 }
 
-impl Chosen {
+impl ProviderChoice {
     /// Selects the built-in provider, with which the servers hold the root key.
     pub(super) fn builtin(state: &State) -> Self {
-        Self { moves_to: configured(state).map(|_| BUILTIN.to_owned()), ..Self::default() }
+        Self { moves_to: configured_provider(state).map(|_| BUILTIN.to_owned()), ..Self::default() }
     }
 
     /// Selects an external provider with these settings, and checks that it is usable.
-    pub(super) async fn outside(
-        call: &Call,
+    pub(super) async fn external(
+        call: &RequestContext,
         state: &State,
         request: RootRequest,
         settings: &Settings,
     ) -> Result<Self, HttpError> {
-        let moved = Self::moved(call, state, settings).await;
-        let (recorded, settings) = Self::record(call, moved.or_else(|| at_place(state, settings)), &request, settings)?;
-        let stays = configured(state).is_some_and(|it| it.id == recorded.id);
+        let moved = Self::find_relocated(call, state, settings).await;
+        let (recorded, settings) =
+            Self::record(call, moved.or_else(|| provider_at_location(state, settings)), &request, settings)?;
+        let stays = configured_provider(state).is_some_and(|it| it.id == recorded.id);
         let changes_key = request.key_kind != state.ca_config().config.key_kind;
         if stays && recorded.new.is_none() && !changes_key {
             return Ok(Self::default());
@@ -79,13 +80,13 @@ impl Chosen {
         let provider = call.edge.context.providers.with_settings(settings.kind(), &settings);
         // Put the provider's error last, because it may end with a policy for the operator to copy.
         let refused =
-            |error: ProviderError| HttpError::BadRequest(format!("nothing was changed: {}", chain_of(&error)));
+            |error: ProviderError| HttpError::BadRequest(format!("nothing was changed: {}", format_chain(&error)));
         let root = configured_root(state).filter(|_| stays);
         if let Some(root) = root {
-            provider.watch(Some(root)).await.map_err(refused)?;
+            provider.check_health(Some(root)).await.map_err(refused)?;
         }
-        let next_root = match root.is_none() || changes_key || settings.name_next_key() {
-            true => Some(provider.try_next(&request).await.map_err(refused)?),
+        let next_root = match root.is_none() || changes_key || settings.selects_next_key() {
+            true => Some(provider.check_next_root(&request).await.map_err(refused)?),
             false => None,
         };
         let (moves_to, next_root) =
@@ -95,37 +96,41 @@ impl Chosen {
 
     /// Returns the record of the active root's provider if that provider has moved: the settings name an unrecorded
     /// location, and the root's key is found there.
-    async fn moved<'a>(call: &Call, state: &'a State, settings: &Settings) -> Option<&'a OutsideProvider> {
+    async fn find_relocated<'a>(
+        call: &RequestContext,
+        state: &'a State,
+        settings: &Settings,
+    ) -> Option<&'a ExternalProvider> {
         let active = state.roots(Ca::Mesh).active()?;
-        let record = state.outside_provider(&active.made.provider).filter(|record| record.kind == settings.kind())?;
-        if at_place(state, settings).is_some() || settings.check().is_err() {
+        let record = state.external_provider(&active.made.provider).filter(|record| record.kind == settings.kind())?;
+        if provider_at_location(state, settings).is_some() || settings.check().is_err() {
             return None;
         }
         let there = call.edge.context.providers.with_settings(settings.kind(), settings);
         // Ignore errors here. The caller contacts the provider again, and reports the error then.
-        there.holds(active).await.is_ok_and(|holds| holds).then_some(&**record)
+        there.holds_key(active).await.is_ok_and(|holds| holds).then_some(&**record)
     }
 
     /// Returns the provider record for `settings`, and the settings with omitted secrets restored. Reuses an existing
     /// record for the same location.
-    pub(crate) fn recorded(
-        call: &Call,
+    pub(crate) fn prepare_record(
+        call: &RequestContext,
         state: &State,
         request: &RootRequest,
         settings: &Settings,
-    ) -> Result<(Recorded, Settings), HttpError> {
-        Self::record(call, at_place(state, settings), request, settings)
+    ) -> Result<(PreparedProviderRecord, Settings), HttpError> {
+        Self::record(call, provider_at_location(state, settings), request, settings)
     }
 
-    /// Like [`Self::recorded`], but `found` is the record that the settings replace.
+    /// Like [`Self::prepare_record`], but `found` is the record that the settings replace.
     fn record(
-        call: &Call,
-        found: Option<&OutsideProvider>,
+        call: &RequestContext,
+        found: Option<&ExternalProvider>,
         request: &RootRequest,
         settings: &Settings,
-    ) -> Result<(Recorded, Settings), HttpError> {
-        let opener = call.edge.context.providers.outside();
-        let unreadable = |error: ProviderError| HttpError::Unavailable(chain_of(&error));
+    ) -> Result<(PreparedProviderRecord, Settings), HttpError> {
+        let opener = call.edge.context.providers.external();
+        let unreadable = |error: ProviderError| HttpError::Unavailable(format_chain(&error));
         let former = found.map(|found| opener.settings(found)).transpose().map_err(unreadable)?;
         let settings = match &former {
             Some(former) => settings.clone().with_secrets_of(former),
@@ -133,25 +138,25 @@ impl Chosen {
         };
         settings.check().map_err(|why| HttpError::BadRequest(format!("{why}; nothing was changed")))?;
         if let Some(found) = found.filter(|_| former.as_ref() == Some(&settings)) {
-            return Ok((Recorded { id: found.id.clone(), new: None }, settings));
+            return Ok((PreparedProviderRecord { id: found.id.clone(), new: None }, settings));
         }
         let record = opener.record(&settings, found, &request.seal_to, call.now()).map_err(unreadable)?;
         let expected = found.map_or_else(Revision::default, |found| found.modified);
-        Ok((Recorded { id: record.id.clone(), new: Some((expected, Box::new(record))) }, settings))
+        Ok((PreparedProviderRecord { id: record.id.clone(), new: Some((expected, Box::new(record))) }, settings))
     }
 }
 
 /// Returns the record of the provider at the same location as `settings`.
-fn at_place<'a>(state: &'a State, settings: &Settings) -> Option<&'a OutsideProvider> {
-    let mut records = state.outside_providers().map(|record| &**record);
-    records.find(|it| it.kind == settings.kind() && it.place == settings.place())
+fn provider_at_location<'a>(state: &'a State, settings: &Settings) -> Option<&'a ExternalProvider> {
+    let mut records = state.external_providers().map(|record| &**record);
+    records.find(|it| it.kind == settings.kind() && it.place == settings.location())
 }
 
 /// The id of a provider record, and the write that stores the record.
-pub(crate) struct Recorded {
+pub(crate) struct PreparedProviderRecord {
     pub(crate) id: String,
     /// The record to commit, with the revision that it replaces. `None` if the stored record is up to date.
-    pub(crate) new: Option<(Revision, Box<OutsideProvider>)>,
+    pub(crate) new: Option<(Revision, Box<ExternalProvider>)>,
 }
 
 /// Parses the settings of an external provider. Returns `None` for the built-in provider.
@@ -178,16 +183,17 @@ fn check_provider(provider: &str) -> Result<(), HttpError> {
 /// Parses the settings of AWS Private CA, which use Consul's field names.
 fn read_aws(keys: &mut Fields) -> Result<Settings, HttpError> {
     Ok(Settings::Aws(AwsSettings {
-        existing_arn: keys.some_text("ExistingARN")?,
-        region: keys.some_text("Region")?,
-        endpoint: keys.some_text("Endpoint")?,
+        existing_arn: keys.non_empty_text("ExistingARN")?,
+        region: keys.non_empty_text("Region")?,
+        endpoint: keys.non_empty_text("Endpoint")?,
         deletes_on_exit: keys.flag("DeleteOnExit")?.unwrap_or_default(),
     }))
 }
 
 /// Parses the settings of an HSM.
 fn read_hsm(keys: &mut Fields) -> Result<Settings, HttpError> {
-    let (text, file, variable) = (keys.some_text("Pin")?, keys.some_text("PinFile")?, keys.some_text("PinVariable")?);
+    let (text, file, variable) =
+        (keys.non_empty_text("Pin")?, keys.non_empty_text("PinFile")?, keys.non_empty_text("PinVariable")?);
     let pin = match (text, file, variable) {
         (None, None, None) => Pin::Unset,
         (Some(pin), None, None) => Pin::Text(pin.trim_end_matches(['\r', '\n']).to_owned().into()),
@@ -195,59 +201,54 @@ fn read_hsm(keys: &mut Fields) -> Result<Settings, HttpError> {
         (None, None, Some(name)) => Pin::Variable(name),
         _ => return Err(HttpError::BadRequest("only one of Pin, PinFile and PinVariable may be set".into())),
     };
-    let module = keys.some_text("Module")?.unwrap_or_default();
-    let (token, key) = (keys.some_text("TokenLabel")?.unwrap_or_default(), keys.some_text("KeyLabel")?);
+    let module = keys.non_empty_text("Module")?.unwrap_or_default();
+    let (token, key) = (keys.non_empty_text("TokenLabel")?.unwrap_or_default(), keys.non_empty_text("KeyLabel")?);
     Ok(Settings::Hsm(HsmSettings { module, token, pin, key }))
 }
 
 /// Parses the settings of Vault, which use Consul's field names.
 fn read_vault(keys: &mut Fields) -> Result<Settings, HttpError> {
-    let address = keys.some_text("Address")?.unwrap_or_default();
-    let (token, token_file) = (keys.some_text("Token")?, keys.some_text("TokenFile")?);
+    let address = keys.non_empty_text("Address")?.unwrap_or_default();
+    let (token, token_file) = (keys.non_empty_text("Token")?, keys.non_empty_text("TokenFile")?);
     let login = match (token, token_file, keys.take("AuthMethod")) {
         (None, None, None) => Login::Unset,
         (Some(token), None, None) => Login::Token(token.trim().to_owned().into()),
         (None, Some(path), None) => Login::TokenFile(path),
         (None, None, Some(method)) => read_method(method)?,
         _ => {
-            return Err(HttpError::BadRequest(
-                "only one of Token, TokenFile and AuthMethod may be set".into(),
-            ));
+            return Err(HttpError::BadRequest("only one of Token, TokenFile and AuthMethod may be set".into()));
         }
     };
     if keys.flag("TLSSkipVerify")?.unwrap_or_default() {
-        let text =
-            "TLSSkipVerify is not supported, because an attacker could impersonate Vault and steal the token; set CAFile to Vault's CA certificate";
+        let text = "TLSSkipVerify is not supported, because an attacker could impersonate Vault and steal the token; set CAFile to Vault's CA certificate";
         return Err(HttpError::BadRequest(text.into()));
     }
     let path = |path: Option<String>| path.unwrap_or_default().trim_matches('/').to_owned();
     let settings = VaultSettings {
         address: address.trim().trim_end_matches('/').to_owned(),
-        namespace: path(keys.some_text("Namespace")?),
-        root_namespace: keys.some_text("RootPKINamespace")?.map(|text| path(Some(text))),
-        root_path: path(keys.some_text("RootPKIPath")?),
+        namespace: path(keys.non_empty_text("Namespace")?),
+        root_namespace: keys.non_empty_text("RootPKINamespace")?.map(|text| path(Some(text))),
+        root_path: path(keys.non_empty_text("RootPKIPath")?),
         login,
-        ca_file: keys.some_text("CAFile")?,
-        ca_path: keys.some_text("CAPath")?,
-        cert_file: keys.some_text("CertFile")?,
-        key_file: keys.some_text("KeyFile")?,
-        tls_server_name: keys.some_text("TLSServerName")?,
+        ca_file: keys.non_empty_text("CAFile")?,
+        ca_path: keys.non_empty_text("CAPath")?,
+        cert_file: keys.non_empty_text("CertFile")?,
+        key_file: keys.non_empty_text("KeyFile")?,
+        tls_server_name: keys.non_empty_text("TLSServerName")?,
     };
     // Consul has Vault sign leaves in a second mount. In carrack, the servers' own issuers sign them.
-    let is_without_use =
-        keys.some_text("IntermediatePKIPath")?.is_some() | keys.some_text("IntermediatePKINamespace")?.is_some();
+    let is_without_use = keys.non_empty_text("IntermediatePKIPath")?.is_some()
+        | keys.non_empty_text("IntermediatePKINamespace")?.is_some();
     if is_without_use {
-        log::info!(
-            "IntermediatePKIPath is ignored: the servers' own issuers sign leaves, and Vault signs the issuers"
-        );
+        log::info!("IntermediatePKIPath is ignored: the servers' own issuers sign leaves, and Vault signs the issuers");
     }
     Ok(Settings::Vault(settings))
 }
 
 fn read_method(method: Value) -> Result<Login, HttpError> {
-    let mut method = Fields::of_value("AuthMethod", method)?;
-    let kind = method.some_text("Type")?.unwrap_or_default().to_lowercase();
-    let mount = method.some_text("MountPath")?;
+    let mut method = Fields::from_value("AuthMethod", method)?;
+    let kind = method.non_empty_text("Type")?.unwrap_or_default().to_lowercase();
+    let mount = method.non_empty_text("MountPath")?;
     let parameters = method.take("Params").unwrap_or_default();
     method.finish()?;
     let parameters = match parameters {
@@ -268,15 +269,15 @@ fn read_method(method: Value) -> Result<Login, HttpError> {
 }
 
 /// The auth method parameters that are not secret.
-const SHOWN_PARAMETERS: [&str; 7] =
+const PUBLIC_PARAMETERS: [&str; 7] =
     ["role", "role_id", "username", "token_path", "path", "role_id_file_path", "secret_id_file_path"];
 
 /// Returns the settings without secrets, for responses.
-pub(super) fn shown(settings: &Settings) -> Map<String, Value> {
+pub(super) fn public_settings(settings: &Settings) -> Map<String, Value> {
     let vault = match settings {
         Settings::Vault(vault) => vault,
-        Settings::Hsm(hsm) => return shown_hsm(hsm),
-        Settings::Aws(aws) => return shown_aws(aws),
+        Settings::Hsm(hsm) => return public_hsm_settings(hsm),
+        Settings::Aws(aws) => return public_aws_settings(aws),
     };
     let VaultSettings { address, namespace, root_namespace, root_path, login, .. } = vault;
     let mut shown = Map::new();
@@ -296,7 +297,7 @@ pub(super) fn shown(settings: &Settings) -> Map<String, Value> {
         Login::Unset | Login::Token(_) => {}
         Login::TokenFile(path) => put("TokenFile", Some(path)),
         Login::Method { kind, mount, parameters } => {
-            let public = parameters.iter().filter(|(name, _)| SHOWN_PARAMETERS.contains(&name.as_str()));
+            let public = parameters.iter().filter(|(name, _)| PUBLIC_PARAMETERS.contains(&name.as_str()));
             let public: Map<String, Value> =
                 public.map(|(name, value)| (name.clone(), value.expose().into())).collect();
             shown.insert("AuthMethod".into(), json!({ "Type": kind, "MountPath": mount, "Params": public }));
@@ -305,14 +306,14 @@ pub(super) fn shown(settings: &Settings) -> Map<String, Value> {
     shown
 }
 
-fn shown_aws(settings: &AwsSettings) -> Map<String, Value> {
+fn public_aws_settings(settings: &AwsSettings) -> Map<String, Value> {
     let AwsSettings { existing_arn, region, endpoint, deletes_on_exit } = settings;
     let shown = [("ExistingARN", existing_arn), ("Region", region), ("Endpoint", endpoint)].into_iter();
     let shown = shown.filter_map(|(name, value)| Some((name.to_owned(), value.clone()?.into())));
     shown.chain([("DeleteOnExit".to_owned(), (*deletes_on_exit).into())]).collect()
 }
 
-fn shown_hsm(settings: &HsmSettings) -> Map<String, Value> {
+fn public_hsm_settings(settings: &HsmSettings) -> Map<String, Value> {
     let HsmSettings { module, token, pin, key } = settings;
     let pin = match pin {
         Pin::Unset | Pin::Text(_) => None,
@@ -333,7 +334,7 @@ pub(super) fn without_secrets(config: &Value) -> String {
         keys.iter_mut().filter(|(name, _)| is(name, "AuthMethod")).filter_map(|(_, value)| value.as_object_mut());
     for parameters in methods.flat_map(|method| method.iter_mut().filter(|(name, _)| is(name, "Params"))) {
         if let Some(parameters) = parameters.1.as_object_mut() {
-            parameters.retain(|name, _| SHOWN_PARAMETERS.contains(&name.as_str()));
+            parameters.retain(|name, _| PUBLIC_PARAMETERS.contains(&name.as_str()));
         }
     }
     Value::Object(keys).to_string()
@@ -349,11 +350,11 @@ mod tests {
     #[test]
     fn consuls_keys_are_read_and_no_secret_is_shown() {
         let written: Value = serde_json::from_str(WRITTEN).unwrap();
-        let mut keys = Fields::of_value("Config", written.clone()).unwrap();
+        let mut keys = Fields::from_value("Config", written.clone()).unwrap();
         let settings = read_vault(&mut keys).unwrap();
         assert_eq!(keys.finish(), Ok(()));
-        assert_eq!((settings.check(), settings.place().as_str()), (Ok(()), "http://localhost:8200 connect-root"));
-        let shown = Value::Object(shown(&settings)).to_string();
+        assert_eq!((settings.check(), settings.location().as_str()), (Ok(()), "http://localhost:8200 connect-root"));
+        let shown = Value::Object(public_settings(&settings)).to_string();
         for text in [shown, without_secrets(&written)] {
             assert!(text.contains("role_id") && !text.contains("hidden"), "{text}");
         }
@@ -366,7 +367,7 @@ mod tests {
             (json!({ "TLSSkipVerify": true }), "CAFile"),
             (json!({ "AuthMethod": { "Type": "jwt", "Params": { "role": [] } } }), "must be a text"),
         ] {
-            let refused = read_vault(&mut Fields::of_value("Config", body).unwrap()).unwrap_err().to_string();
+            let refused = read_vault(&mut Fields::from_value("Config", body).unwrap()).unwrap_err().to_string();
             assert!(refused.contains(part), "{refused}");
         }
     }

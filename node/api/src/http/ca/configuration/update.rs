@@ -16,7 +16,7 @@ use super::{
 use crate::http::error::HttpError;
 
 /// A requested change of the CA configuration.
-pub(super) struct Wanted {
+pub(super) struct CaConfigUpdate {
     /// All settings except the key type. Absent fields have their defaults.
     pub(super) config: CaConfig,
     key_type: Option<String>,
@@ -35,23 +35,26 @@ pub(super) struct Wanted {
     pub(super) keys: String,
 }
 
-impl fmt::Debug for Wanted {
+impl fmt::Debug for CaConfigUpdate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { config, modify_index, .. } = self;
-        f.debug_struct("Wanted").field("config", config).field("modify_index", modify_index).finish_non_exhaustive()
+        f.debug_struct("CaConfigUpdate")
+            .field("config", config)
+            .field("modify_index", modify_index)
+            .finish_non_exhaustive()
     }
 }
 
 /// The requested type of the root key, compared with the current type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Key {
+pub(super) enum KeyKindChange {
     /// The type is unchanged.
     Same(KeyKind),
     /// The type differs from the current one.
     Other(KeyKind),
 }
 
-impl Key {
+impl KeyKindChange {
     fn new(present: KeyKind, kind: KeyKind) -> Self {
         if kind == present { Self::Same(kind) } else { Self::Other(kind) }
     }
@@ -66,8 +69,8 @@ impl Key {
 /// Returns the body to forward to another datacenter. Rejects a request with a root key or provider credentials,
 /// because the servers there would see them. The body is serialized again, so that only the checked content is
 /// forwarded.
-pub(crate) fn passed_on(body: &[u8]) -> Result<Bytes, HttpError> {
-    let wanted = Wanted::read(body)?;
+pub(crate) fn forwardable_body(body: &[u8]) -> Result<Bytes, HttpError> {
+    let wanted = CaConfigUpdate::read(body)?;
     if wanted.outside.is_some() {
         return Err(HttpError::BadRequest(
             "the settings of a CA provider are not forwarded to another datacenter, whose servers would see the secrets in them; send the request to a server of the primary"
@@ -84,10 +87,10 @@ pub(crate) fn passed_on(body: &[u8]) -> Result<Bytes, HttpError> {
     ))
 }
 
-impl Wanted {
+impl CaConfigUpdate {
     pub(super) fn read(body: &[u8]) -> Result<Self, HttpError> {
-        let mut fields = Fields::of_body("the CA configuration", body)?;
-        let provider = fields.some_text("Provider")?;
+        let mut fields = Fields::from_body("the CA configuration", body)?;
+        let provider = fields.non_empty_text("Provider")?;
         let config = fields.take("Config").unwrap_or(Value::Null);
         let state = fields.take("State");
         let without_cross_signing = fields.flag("ForceWithoutCrossSigning")?.unwrap_or_default();
@@ -102,7 +105,7 @@ impl Wanted {
             return Err(HttpError::BadRequest(text.into()));
         }
         let text = without_secrets(&config);
-        let mut keys = Fields::of_value("Config", config)?;
+        let mut keys = Fields::from_value("Config", config)?;
         let outside = read_settings(&provider, &mut keys)?;
         let keys = Self::read_keys(keys)?;
         if outside.is_some() && keys.supplied.is_some() {
@@ -117,17 +120,17 @@ impl Wanted {
     fn read_keys(mut keys: Fields) -> Result<Self, HttpError> {
         let default = CaConfig::default();
         let config = CaConfig {
-            leaf_ttl: keys.span("LeafCertTTL")?.unwrap_or(default.leaf_ttl),
-            intermediate_ttl: keys.span("IntermediateCertTTL")?.unwrap_or(default.intermediate_ttl),
-            root_ttl: keys.span("RootCertTTL")?.unwrap_or(default.root_ttl),
+            leaf_ttl: keys.duration("LeafCertTTL")?.unwrap_or(default.leaf_ttl),
+            intermediate_ttl: keys.duration("IntermediateCertTTL")?.unwrap_or(default.intermediate_ttl),
+            root_ttl: keys.duration("RootCertTTL")?.unwrap_or(default.root_ttl),
             key_kind: default.key_kind,
             csr_max_per_second: keys.rate("CSRMaxPerSecond")?.unwrap_or(default.csr_max_per_second),
             csr_max_concurrent: keys.number("CSRMaxConcurrent")?.unwrap_or(default.csr_max_concurrent),
         };
-        let (key_type, key_bits) = (keys.some_text("PrivateKeyType")?, keys.number("PrivateKeyBits")?);
-        let private_key = keys.some_text("PrivateKey")?.map(Zeroizing::new);
-        let root_cert = keys.some_text("RootCert")?;
-        let rotation_period = keys.span_or_zero("RotationPeriod")?;
+        let (key_type, key_bits) = (keys.non_empty_text("PrivateKeyType")?, keys.number("PrivateKeyBits")?);
+        let private_key = keys.non_empty_text("PrivateKey")?.map(Zeroizing::new);
+        let root_cert = keys.non_empty_text("RootCert")?;
+        let rotation_period = keys.duration_or_zero("RotationPeriod")?;
         let without_cross_signing = keys.flag("ForceWithoutCrossSigning")?.unwrap_or_default();
         // In Consul, this field disables the TTL checks. carrack accepts the field, but always checks.
         keys.flag("SkipValidate")?;
@@ -152,7 +155,7 @@ impl Wanted {
     }
 
     /// Returns the requested key type, compared with the `present` one.
-    pub(super) fn key(&self, present: KeyKind) -> Result<Key, HttpError> {
+    pub(super) fn key(&self, present: KeyKind) -> Result<KeyKindChange, HttpError> {
         let key_type = self.key_type.as_deref().unwrap_or(present.consul_type());
         let bits = self.key_bits.unwrap_or_else(|| match &self.key_type {
             // As in Consul, a new key type without a size gets that type's default size.
@@ -160,19 +163,19 @@ impl Wanted {
             _ => present.consul_bits(),
         });
         let kind = KeyKind::from_consul(key_type, bits).map_err(|error| HttpError::BadRequest(error.to_string()))?;
-        Ok(Key::new(present, kind))
+        Ok(KeyKindChange::new(present, kind))
     }
 
     /// Returns the type of a supplied key. `PrivateKeyType` and `PrivateKeyBits` may also name the present type,
     /// because clients write back what they have read.
-    pub(super) fn key_beside(&self, present: KeyKind, supplied: KeyKind) -> Result<Key, HttpError> {
+    pub(super) fn key_for_supplied(&self, present: KeyKind, supplied: KeyKind) -> Result<KeyKindChange, HttpError> {
         let said = self.key(present)?.kind();
         if said != present && said != supplied {
             return Err(HttpError::BadRequest(format!(
                 "PrivateKeyType and PrivateKeyBits specify {said}, but PrivateKey is of type {supplied}: omit them, or set them to match the key"
             )));
         }
-        Ok(Key::new(present, supplied))
+        Ok(KeyKindChange::new(present, supplied))
     }
 }
 

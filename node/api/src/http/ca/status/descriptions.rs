@@ -3,21 +3,23 @@
 
 use carrack_authority::{
     State,
-    plan::rotate::{Held, Lacks, LacksHere, Next, Rotate, Waits},
+    plan::rotate::{
+        LocalPrerequisite, RemotePrerequisite, RotationBlocker, RotationPlan, RotationStep, ScheduleBlocker,
+    },
     rotation::Rotation,
     spiffe::Name,
     stable_text::FORCE_ACTIVATE,
-    state::Depends,
-    time::{Timestamp, span},
+    state::RootDependency,
+    time::{Timestamp, format_go_duration},
 };
 
 /// Returns the name of the rotation's current phase.
-pub(super) fn phase(state: &State, rotation: &Rotation, next: &Next) -> &'static str {
+pub(super) fn phase(state: &State, rotation: &Rotation, next: &RotationPlan) -> &'static str {
     match (&next.step, rotation.activated_at) {
-        (Some(Rotate::MakeRoot { .. }), _) => "making the root",
-        (Some(Rotate::Bridge { .. }), _) => "making the bridge",
-        (Some(Rotate::Activate { .. }), _) => "activating",
-        (Some(Rotate::Abandon { .. }), _) => "giving up, its root is not valid yet",
+        (Some(RotationStep::GenerateRoot { .. }), _) => "making the root",
+        (Some(RotationStep::CrossSign { .. }), _) => "making the bridge",
+        (Some(RotationStep::Activate { .. }), _) => "activating",
+        (Some(RotationStep::Abandon { .. }), _) => "giving up, its root is not valid yet",
         (_, Some(_)) => "activated, other datacenters follow",
         _ if state.is_halted() => "halted",
         _ if rotation.is_paused => "paused",
@@ -26,26 +28,29 @@ pub(super) fn phase(state: &State, rotation: &Rotation, next: &Next) -> &'static
 }
 
 /// Describes a condition that blocks a rotation.
-pub(super) fn waits(waits: &Waits, rotation: &Rotation, now: Timestamp) -> String {
+pub(super) fn describe_wait(waits: &RotationBlocker, rotation: &Rotation, now: Timestamp) -> String {
     match waits {
-        Waits::Paused => format!(
+        RotationBlocker::Paused => format!(
             "the rotation is paused before activation: `carrack ca resume` continues it, `carrack ca rollback` rolls it back (rotation {})",
             rotation.id
         ),
-        Waits::Here(lacks) => lacks_here(lacks),
-        Waits::Datacenter { name, heard_at: Some(at), lacks, .. } => {
-            format!("datacenter {name} {lacks} (last report {} ago)", carrack_authority::time::readable(now.since(*at)))
+        RotationBlocker::Local(lacks) => describe_local_wait(lacks),
+        RotationBlocker::Datacenter { name, heard_at: Some(at), lacks, .. } => {
+            format!(
+                "datacenter {name} {lacks} (last report {} ago)",
+                carrack_authority::time::format_short_duration(now.since(*at))
+            )
         }
-        Waits::Datacenter { name, heard_at: None, lacks, .. } => {
+        RotationBlocker::Datacenter { name, heard_at: None, lacks, .. } => {
             format!(
                 "datacenter {name} {lacks} (it has never reported its status; its servers may run a release that does not support root rotation)"
             )
         }
-        Waits::Partners { until } => {
+        RotationBlocker::Partners { until } => {
             format!("partners (federated trust domains) have until {until} to fetch the new root")
         }
-        Waits::Decision => {
-            let waited = span(rotation.ack_timeout);
+        RotationBlocker::Decision => {
+            let waited = format_go_duration(rotation.ack_timeout);
             format!(
                 "the rotation has waited for {waited}: `carrack ca rotate {FORCE_ACTIVATE}` activates the new root without waiting for the agents and servers that do not have it yet; they then rely on the cross-signed certificate"
             )
@@ -55,79 +60,82 @@ pub(super) fn waits(waits: &Waits, rotation: &Rotation, now: Timestamp) -> Strin
 
 /// Describes the parties that could no longer verify peer certificates if activation were forced despite `waits`. A
 /// cross-signed certificate links the new root only to the immediately preceding root.
-pub(super) fn cut_off(waits: &Waits, rotation: &Rotation) -> Option<String> {
+pub(super) fn describe_forced_impact(waits: &RotationBlocker, rotation: &Rotation) -> Option<String> {
     match waits {
-        Waits::Datacenter { lacks: Lacks::Activation | Lacks::Issuers, .. } => None,
-        Waits::Datacenter { has_active: true, .. } if rotation.is_bridged => None,
-        Waits::Datacenter { name, has_active: true, .. } => Some(format!(
+        RotationBlocker::Datacenter { lacks: RemotePrerequisite::Activation | RemotePrerequisite::Issuers, .. } => None,
+        RotationBlocker::Datacenter { has_active: true, .. } if rotation.is_bridged => None,
+        RotationBlocker::Datacenter { name, has_active: true, .. } => Some(format!(
             "agents in datacenter {name} that lack the new root cannot verify services of another datacenter until they receive it, because there is no cross-signed certificate"
         )),
-        Waits::Datacenter { name, has_active: false, .. } => Some(format!(
+        RotationBlocker::Datacenter { name, has_active: false, .. } => Some(format!(
             "datacenter {name} cannot verify peers of another datacenter until it reconnects: it has not confirmed that it has the currently active root either, and cross-signing links the new root only to that root"
         )),
-        Waits::Here(LacksHere::Agents { named, .. }) if !rotation.is_bridged && !named.is_empty() => Some(format!(
+        RotationBlocker::Local(LocalPrerequisite::Agents { named, .. }) if !rotation.is_bridged && !named.is_empty() => Some(format!(
             "workloads on {} cannot verify any service until their agents receive the new root, because there is no cross-signed certificate",
             list(named)
         )),
-        Waits::Partners { .. } if !rotation.is_bridged => Some(
+        RotationBlocker::Partners { .. } if !rotation.is_bridged => Some(
             "partners (federated trust domains) that have not fetched the new root reject all new certificates, because there is no cross-signed certificate".into(),
         ),
-        Waits::Here(_) | Waits::Paused | Waits::Decision | Waits::Partners { .. } => None,
+        RotationBlocker::Local(_) | RotationBlocker::Paused | RotationBlocker::Decision | RotationBlocker::Partners { .. } => None,
     }
 }
 
 /// Describes why scheduled root rotation is blocked.
-pub(super) const fn held(held: Held) -> &'static str {
+pub(super) const fn describe_schedule_block(held: ScheduleBlocker) -> &'static str {
     match held {
-        Held::BelowAnother => {
+        ScheduleBlocker::UnderExternalCa => {
             "the active root is signed by your own external CA, and an automatically generated root would not be; supply the next root with `carrack ca config PrivateKey=@FILE RootCert=@FILE`"
         }
-        Held::NoRoomForBridge => {
+        ScheduleBlocker::CannotCrossSign => {
             "the active root's path length constraint does not allow cross-signing the next root, so clients that verify certificates without an agent would fail; to rotate anyway, run `carrack ca rotate --without-cross-signing`"
         }
     }
 }
 
 /// Describes what this datacenter's servers and agents still need before the new root can be activated.
-pub(super) fn lacks_here(lacks: &LacksHere) -> String {
+pub(super) fn describe_local_wait(lacks: &LocalPrerequisite) -> String {
     match lacks {
         // No agent is known to lag. The server is still counting its agents, or waiting for the agents that were
         // connected before it restarted.
-        LacksHere::Agents { servers, lagging: 0, .. } => format!(
+        LocalPrerequisite::Agents { servers, lagging: 0, .. } => format!(
             "{} must still report that all its agents have the new root; a server that has just restarted waits one minute for its previous agents to reconnect",
             list(servers)
         ),
-        LacksHere::Agents { servers, lagging, named } => {
+        LocalPrerequisite::Agents { servers, lagging, named } => {
             let which = if named.is_empty() { String::new() } else { format!(", including {}", list(named)) };
             format!(
                 "agents of {} do not have the new root yet ({lagging} lagging{which}); if an agent does not recover, stop it (the rotation skips it one minute later) or remove it with `carrack agent remove`",
                 list(servers)
             )
         }
-        LacksHere::Issuers { servers } => {
+        LocalPrerequisite::Issuers { servers } => {
             format!("no issuer under the new root yet on {}; run `carrack status` to see why", list(servers))
         }
     }
 }
 
 /// Describes why a retired root is still in the trust bundle.
-pub(super) fn depends(depends: &Depends) -> String {
+pub(super) fn describe_dependency(depends: &RootDependency) -> String {
     match depends {
-        Depends::Leaves { datacenter, unexpired: 0, until } => {
-            format!("the last certificate{} has expired; the root is kept until {until} to allow for clock skew", there(datacenter.as_ref()))
+        RootDependency::Leaves { datacenter, unexpired: 0, until } => {
+            format!(
+                "the last certificate{} has expired; the root is kept until {until} to allow for clock skew",
+                in_datacenter(datacenter.as_ref())
+            )
         }
-        Depends::Leaves { datacenter, unexpired, until } => {
-            let there = there(datacenter.as_ref());
+        RootDependency::Leaves { datacenter, unexpired, until } => {
+            let there = in_datacenter(datacenter.as_ref());
             format!("{unexpired} certificates{there} are still valid; the root is kept until {until}")
         }
-        Depends::NoFence { datacenter, until } => format!(
+        RootDependency::NoFence { datacenter, until } => format!(
             "datacenter {datacenter} has not confirmed that it stopped issuing under this root; wait until its last issuer expires at {until}, or remove the datacenter with `carrack federation remove {datacenter}`"
         ),
-        Depends::NotRetired => "certificates are being issued, or will be issued, under this root".into(),
+        RootDependency::NotRetired => "certificates are being issued, or will be issued, under this root".into(),
     }
 }
 
-fn there(datacenter: Option<&Name>) -> String {
+fn in_datacenter(datacenter: Option<&Name>) -> String {
     datacenter.map_or_else(String::new, |name| format!(" in datacenter {name}"))
 }
 

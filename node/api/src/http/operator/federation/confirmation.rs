@@ -5,24 +5,24 @@ use std::time::Duration;
 use axum::response::Response;
 use carrack_authority::{
     State,
-    federation::{Cursor, Datacenter, Table, next},
+    federation::{Cursor, Datacenter, Table, next_update},
     id::Revision,
     root::Ca,
-    rotation::STANDING_TOLD_EVERY,
+    rotation::STANDING_REPORT_INTERVAL,
 };
 use carrack_daemon::server::monitoring::reports::exchange::poll_peers;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::last_contact;
-use crate::http::{error::HttpError, request::context::Call};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// How long the request waits for confirmations. A connected secondary confirms within two round trips and one commit.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Interval between polls of the other servers in this datacenter, any of which may have received the confirmation.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for one poll, which limits the delay that an unreachable server causes.
-const POLL_WITHIN: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Subject {
@@ -50,7 +50,7 @@ struct UnconfirmedEntry {
 
 /// Waits until the secondaries have applied the primary's state as of the time of the request. Later changes are not
 /// awaited.
-pub(crate) async fn wait(call: Call) -> Result<Response, HttpError> {
+pub(crate) async fn wait(call: RequestContext) -> Result<Response, HttpError> {
     let subject = match call.text() {
         "halt" => Subject::Halt,
         "roots" => Subject::Roots,
@@ -59,7 +59,7 @@ pub(crate) async fn wait(call: Call) -> Result<Response, HttpError> {
         _ => return Err(HttpError::BadRequest("the path must end with halt, roots, issuers or leaves".into())),
     };
     let view = call.committed_view().await?;
-    view.state().only_in_primary("the confirmation of a change")?;
+    view.state().require_primary("the confirmation of a change")?;
     let deadline = Instant::now() + WAIT_MAX;
     loop {
         let confirmation = check(&call, view.state(), subject);
@@ -68,11 +68,11 @@ pub(crate) async fn wait(call: Call) -> Result<Response, HttpError> {
         }
         sleep(POLL_INTERVAL).await;
         // After a timeout, the responses that did arrive are still stored.
-        let _ = timeout(POLL_WITHIN, poll_peers(&call.edge.context)).await;
+        let _ = timeout(POLL_TIMEOUT, poll_peers(&call.edge.context)).await;
     }
 }
 
-fn check(call: &Call, target: &State, subject: Subject) -> Confirmation {
+fn check(call: &RequestContext, target: &State, subject: Subject) -> Confirmation {
     let applied = call.edge.context.replica.state();
     let mut confirmation = Confirmation::default();
     for other in target.datacenters() {
@@ -91,7 +91,7 @@ fn check(call: &Call, target: &State, subject: Subject) -> Confirmation {
 /// Returns whether the datacenter `other` is halted, or `None` if it has not confirmed that it applied the state
 /// `target`.
 fn confirmed_halt_state(
-    call: &Call,
+    call: &RequestContext,
     target: &State,
     now: &State,
     other: &Datacenter,
@@ -100,7 +100,7 @@ fn confirmed_halt_state(
     let heard = now.standing_of(&other.name);
     let Some(report) = call.edge.context.reports().current(other, call.now()) else {
         // Older releases send no replication report, but their periodic status includes whether they are halted.
-        let heard = heard.filter(|heard| call.now().since(heard.heard_at) <= STANDING_TOLD_EVERY + WAIT_MAX)?;
+        let heard = heard.filter(|heard| call.now().since(heard.heard_at) <= STANDING_REPORT_INTERVAL + WAIT_MAX)?;
         let is_halted = heard.standing.is_halted;
         return (subject == Subject::Halt && is_halted == target.is_halted()).then_some(is_halted);
     };
@@ -110,7 +110,7 @@ fn confirmed_halt_state(
         Subject::Leaves => (Table::Revocations, report.revocations_revision),
     };
     let cursor = Cursor { revision: Revision(revision), ..Cursor::default() };
-    let is_replicated = next(target, table, &cursor).is_none();
+    let is_replicated = next_update(target, table, &cursor).is_none();
     // A secondary keeps a revoked root for as long as it still issues certificates under that root.
     let has_no_revoked_root =
         || heard.is_some_and(|it| it.standing.roots.iter().all(|root| now.roots(Ca::Mesh).find(&root.root).is_some()));

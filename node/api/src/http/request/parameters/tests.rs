@@ -125,11 +125,11 @@ fn flags_are_read_as_go_does() {
 #[test]
 fn who_asks_by_hash_waits_for_another_content_and_who_asks_by_index_for_a_newer_one() {
     let by_index = read("index=7").unwrap();
-    assert_eq!([by_index.is_newer(7), by_index.is_newer(8), by_index.is_other("any")], [false, true, true]);
+    assert_eq!([by_index.is_newer(7), by_index.is_newer(8), by_index.hash_differs("any")], [false, true, true]);
     let by_hash = read("index=7&hash=abc").unwrap();
-    assert_eq!([by_hash.is_newer(7), by_hash.is_other("abc"), by_hash.is_other("abd")], [true, false, true]);
+    assert_eq!([by_hash.is_newer(7), by_hash.hash_differs("abc"), by_hash.hash_differs("abd")], [true, false, true]);
     let at_once = read("").unwrap();
-    assert!(at_once.is_newer(0) && at_once.is_other(""));
+    assert!(at_once.is_newer(0) && at_once.hash_differs(""));
 }
 
 #[test]
@@ -146,6 +146,6 @@ fn only_the_staleness_that_is_taken_is_read_of_cache_control() {
         assert!(taken(&[wrong]).is_err_and(|error| error.to_string().starts_with("Invalid stale-if-error")), "{wrong}");
     }
     let parameters = Parameters { stale_if_error: Some(Duration::from_secs(5)), ..Parameters::default() };
-    assert_eq!(parameters.take_staleness(Duration::from_secs(5), String::new), Ok(()));
-    assert!(parameters.take_staleness(Duration::from_secs(6), || "none is heard".into()).is_err());
+    assert_eq!(parameters.check_staleness(Duration::from_secs(5), String::new), Ok(()));
+    assert!(parameters.check_staleness(Duration::from_secs(6), || "none is heard".into()).is_err());
 }

@@ -8,83 +8,83 @@ use std::{
 
 use tokio::sync::Notify;
 
-use super::{Found, Topic, Topics};
+use super::{Topic, TopicValue, Topics};
 
 /// Maximum number of subscriptions per stream. It is slightly higher than an agent's own limit.
-const FOLLOWED_BY_ONE_MAX: usize = 25_000;
+const STREAM_SUBSCRIPTIONS_MAX: usize = 25_000;
 /// Maximum number of subscriptions per server: 50 topics for each of 10,000 agents, at about 200 bytes each.
-const FOLLOWED_MAX: usize = 500_000;
+const SERVER_SUBSCRIPTIONS_MAX: usize = 500_000;
 
 /// A subscription limit was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TooMuchFollowed {
+pub enum SubscriptionLimitError {
     /// The limit for one stream.
-    #[error("an agent can subscribe to at most {FOLLOWED_BY_ONE_MAX} tokens and destinations")]
-    ByOne,
+    #[error("an agent can subscribe to at most {STREAM_SUBSCRIPTIONS_MAX} tokens and destinations")]
+    PerStream,
     /// The limit for all streams of this server.
     #[error(
-        "this server has reached its limit of {FOLLOWED_MAX} token and destination subscriptions from agents; either there are too few servers, or the agents are concentrated on a few of them"
+        "this server has reached its limit of {SERVER_SUBSCRIPTIONS_MAX} token and destination subscriptions from agents; either there are too few servers, or the agents are concentrated on a few of them"
     )]
-    ByAll,
+    PerServer,
 }
 
 /// The pending updates of one stream: the latest value of each changed topic, keyed by subscription number.
 #[derive(Default)]
-pub(super) struct Bell {
-    rung: Mutex<BTreeMap<u32, Arc<Found>>>,
+pub(super) struct Notifier {
+    rung: Mutex<BTreeMap<u32, Arc<TopicValue>>>,
     ringing: Notify,
 }
 
 /// The subscriptions of one stream. Dropping this value cancels them.
-pub struct Following {
+pub struct Subscriptions {
     topics: Arc<Topics>,
     stream: u64,
-    bell: Arc<Bell>,
+    bell: Arc<Notifier>,
     items: BTreeMap<u32, Arc<Topic>>,
 }
 
 impl Topics {
     /// Registers a new stream without subscriptions.
-    pub fn enter(self: &Arc<Self>) -> Following {
+    pub fn register_stream(self: &Arc<Self>) -> Subscriptions {
         let mut board = self.lock();
         board.streams += 1;
-        Following { topics: self.clone(), stream: board.streams, bell: Arc::default(), items: BTreeMap::new() }
+        Subscriptions { topics: self.clone(), stream: board.streams, bell: Arc::default(), items: BTreeMap::new() }
     }
 }
 
-impl Following {
+impl Subscriptions {
     /// Subscribes to a topic under an unused number, and returns its current value. No subscription is created if that
     /// value is terminal.
-    pub fn follow(&mut self, number: u32, topic: Topic) -> Result<Arc<Found>, TooMuchFollowed> {
-        if self.items.len() >= FOLLOWED_BY_ONE_MAX {
-            return Err(TooMuchFollowed::ByOne);
+    pub fn subscribe(&mut self, number: u32, topic: Topic) -> Result<Arc<TopicValue>, SubscriptionLimitError> {
+        if self.items.len() >= STREAM_SUBSCRIPTIONS_MAX {
+            return Err(SubscriptionLimitError::PerStream);
         }
         let mut board = self.topics.lock();
-        if board.followed >= FOLLOWED_MAX {
-            return Err(TooMuchFollowed::ByAll);
+        if board.followed >= SERVER_SUBSCRIPTIONS_MAX {
+            return Err(SubscriptionLimitError::PerServer);
         }
-        let topic = board.known(topic);
+        let topic = board.intern(topic);
         let mut feed = match board.feeds.remove(&topic) {
             Some(mut feed) => {
-                self.topics.look(&topic, &mut feed);
+                self.topics.refresh(&topic, &mut feed);
                 feed
             }
-            None => self.topics.first_look(&topic),
+            None => self.topics.new_feed(&topic),
         };
         let found = feed.found.clone();
-        if !found.is_end() {
+        if !found.is_terminal() {
             feed.followers.insert((self.stream, number), self.bell.clone());
             board.followed += 1;
             self.items.insert(number, topic.clone());
         }
-        board.keep(topic, feed);
+        board.store(topic, feed);
         Ok(found)
     }
 
     /// Cancels a subscription.
-    pub fn leave(&mut self, number: u32) {
+    pub fn unsubscribe(&mut self, number: u32) {
         let Some(topic) = self.items.remove(&number) else { return };
-        self.topics.lock().leave(&topic, (self.stream, number));
+        self.topics.lock().unsubscribe(&topic, (self.stream, number));
         self.bell.lock().remove(&number);
     }
 
@@ -110,12 +110,12 @@ impl Following {
 
     /// Waits for the next changed topic, and returns its subscription number and new value. A terminal value ends the
     /// subscription. This method is cancel safe.
-    pub async fn changed(&mut self) -> (u32, Arc<Found>) {
+    pub async fn changed(&mut self) -> (u32, Arc<TopicValue>) {
         loop {
             let rung = self.bell.lock().pop_first();
             if let Some((number, found)) = rung {
-                if found.is_end() {
-                    self.leave(number);
+                if found.is_terminal() {
+                    self.unsubscribe(number);
                 }
                 return (number, found);
             }
@@ -124,22 +124,22 @@ impl Following {
     }
 }
 
-impl Drop for Following {
+impl Drop for Subscriptions {
     fn drop(&mut self) {
         let mut board = self.topics.lock();
         for (number, topic) in std::mem::take(&mut self.items) {
-            board.leave(&topic, (self.stream, number));
+            board.unsubscribe(&topic, (self.stream, number));
         }
     }
 }
 
-impl Bell {
-    pub(super) fn ring(&self, number: u32, found: Arc<Found>) {
+impl Notifier {
+    pub(super) fn notify(&self, number: u32, found: Arc<TopicValue>) {
         self.lock().insert(number, found);
         self.ringing.notify_one();
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<Found>>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<TopicValue>>> {
         // Poisoning is harmless: each update is one map operation, so a panic leaves no partial state.
         self.rung.lock().unwrap_or_else(PoisonError::into_inner)
     }

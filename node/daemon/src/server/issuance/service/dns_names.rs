@@ -10,14 +10,14 @@ use carrack_authority::{
 };
 use carrack_base::log;
 
-use super::{DnsNames, IssueError};
+use super::{DnsNameSelection, IssueError};
 
 /// Returns the DNS names to add to the leaf for `csr`, under a root with these `constraints`.
 pub(super) fn select(
     state: &State,
     constraints: &DnsConstraints,
     csr: &VerifiedCsr,
-    wanted: DnsNames,
+    wanted: DnsNameSelection,
 ) -> Result<BTreeSet<DnsName>, IssueError> {
     let check = |name: &str| {
         constraints.check(name).map_err(|violation| {
@@ -38,7 +38,7 @@ pub(super) fn select(
     let Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) = csr.identity() else {
         return Ok(BTreeSet::new());
     };
-    let record = state.named_services().of(service).filter(|_| wanted == DnsNames::All);
+    let record = state.named_services().for_service(service).filter(|_| wanted == DnsNameSelection::All);
     let mut names = BTreeSet::new();
     for name in record.iter().flat_map(|record| &record.names) {
         match constraints.check(name.as_str()) {

@@ -8,7 +8,7 @@ use carrack_authority::{
     x509::csr::CsrError,
 };
 
-use super::ISSUE_WITHIN;
+use super::ISSUE_TIMEOUT;
 use crate::server::error_reason::ErrorReason;
 
 /// The reason why no leaf was issued.
@@ -16,13 +16,13 @@ use crate::server::error_reason::ErrorReason;
 pub enum IssueError {
     /// The request is invalid.
     #[error("{0}")]
-    CallerMistake(String),
+    InvalidRequest(String),
     /// The CSR is malformed, or requests something that is never issued.
-    #[error("{}", carrack_raft::error_chain::chain_of(.0))]
+    #[error("{}", carrack_raft::error_chain::format_chain(.0))]
     CsrRefused(CsrError),
     /// The identity in the CSR differs from the identity in the request.
     #[error("the CSR requests {asked}, but the request is for {named}")]
-    OtherIdentity {
+    IdentityMismatch {
         /// The identity in the CSR.
         asked: Identity,
         /// The identity in the request.
@@ -48,7 +48,7 @@ pub enum IssueError {
     },
     /// The limit on unexpired leaves, in total or for this token, is reached until some leaves expire.
     #[error("{RATE_LIMITED}: {0}")]
-    ShareUsed(String),
+    QuotaExceeded(String),
     /// An operator has halted issuing.
     #[error("issuing is halted in this datacenter; an operator can resume it with `carrack ca unhalt`")]
     Halted,
@@ -57,7 +57,7 @@ pub enum IssueError {
     HaltUnknown(String),
     /// Too few servers have enough free disk space for another record.
     #[error("{0}")]
-    NoRoom(String),
+    NoDiskSpace(String),
     /// This server is temporarily unable to issue.
     #[error("{0}")]
     Unavailable(String),
@@ -65,7 +65,7 @@ pub enum IssueError {
     #[error("{0}")]
     IssuerRefused(String),
     /// The commit timed out. The server discards the certificate, although its record may still be committed.
-    #[error("outcome unknown: the certificate was not recorded within {} s and was discarded; request a new one", ISSUE_WITHIN.as_secs())]
+    #[error("outcome unknown: the certificate was not recorded within {} s and was discarded; request a new one", ISSUE_TIMEOUT.as_secs())]
     OutcomeUnknown,
 }
 

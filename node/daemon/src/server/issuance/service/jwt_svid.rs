@@ -14,14 +14,14 @@ use carrack_base::{
     keys::pool::PoolError,
 };
 
-use super::{IssueError, IssuingDesk, TOKEN_IS_STALE};
+use super::{IssuanceService, IssueError, TOKEN_IS_STALE};
 use crate::server::{cluster::clock_problems, issuance::jwt_keys::JwtKeys};
 
 /// The default TTL of a JWT-SVID, which matches SPIRE's.
-const TTL: Duration = Duration::from_secs(300);
+const DEFAULT_TTL: Duration = Duration::from_secs(300);
 
 /// The keys and the issuer URL that this server signs JWT-SVIDs with.
-pub struct SvidDesk {
+pub struct JwtSvidIssuer {
     pub keys: JwtKeys,
     /// The `iss` claim: the URL at which OpenID Connect clients discover the keys. `None` omits the claim.
     pub issuer: Option<String>,
@@ -44,16 +44,16 @@ pub struct Svid {
     pub expires_at: Timestamp,
 }
 
-impl IssuingDesk {
+impl IssuanceService {
     /// Signs a JWT-SVID for the service, if the token has permission to use that service's identity.
-    pub async fn sign_svid(&self, desk: &SvidDesk, request: SvidRequest) -> Result<Svid, IssueError> {
-        self.entitled(&request)?;
+    pub async fn sign_svid(&self, desk: &JwtSvidIssuer, request: SvidRequest) -> Result<Svid, IssueError> {
+        self.authorize_svid(&request)?;
         let _place = self.admit(&self.replica.state().state)?;
         let signer = desk.keys.signer().await.map_err(IssueError::Unavailable)?;
         // Authorize again: publishing the first key takes seconds, and the token may have been deleted or issuing
         // halted in that time.
-        let (subject, issued_at) = self.entitled(&request)?;
-        let expires_at = issued_at.plus(request.ttl.unwrap_or(TTL).min(JWT_SVID_TTL_MAX));
+        let (subject, issued_at) = self.authorize_svid(&request)?;
+        let expires_at = issued_at.plus(request.ttl.unwrap_or(DEFAULT_TTL).min(JWT_SVID_TTL_MAX));
         let issuer = desk.issuer.clone();
         let work = move || {
             let (issuer, audiences) = (issuer.as_deref(), &*request.audiences);
@@ -72,14 +72,15 @@ impl IssuingDesk {
     }
 
     /// Authorizes the request. Returns the subject's SPIFFE ID and the current time according to the servers' clocks.
-    fn entitled(&self, request: &SvidRequest) -> Result<(SpiffeId, Timestamp), IssueError> {
-        let (applied, now) = (self.replica.state(), self.replica.log_time());
+    fn authorize_svid(&self, request: &SvidRequest) -> Result<(SpiffeId, Timestamp), IssueError> {
+        let (applied, now) = (self.replica.state(), self.replica.cluster_time());
         let state = &applied.state;
-        self.check_switch(state, now)?;
-        if let Some(reason) = clock_problems::issuing_stands(state) {
+        self.check_issuing_enabled(state, now)?;
+        if let Some(reason) = clock_problems::issuance_blocker(state) {
             return Err(IssueError::Unavailable(reason));
         }
-        let cluster = state.cluster().ok_or_else(|| IssueError::Unavailable("this datacenter is not initialized yet".into()))?;
+        let cluster =
+            state.cluster().ok_or_else(|| IssueError::Unavailable("this datacenter is not initialized yet".into()))?;
         let token: &Arc<Token> = state
             .acl()
             .token(request.accessor, now)
@@ -89,7 +90,10 @@ impl IssuingDesk {
         }
         let subject =
             SpiffeId::service(cluster.trust_domain.clone(), cluster.datacenter.clone(), request.service.clone());
-        state.authorizer(token).may_be(&subject.path).map_err(|lacks| IssueError::denied(lacks.of(token.accessor)))?;
+        state
+            .authorizer(token)
+            .check_identity(&subject.path)
+            .map_err(|lacks| IssueError::denied(lacks.message_for(token.accessor)))?;
         // The state machine applies the same namespace check to leaves.
         let within = request.service.namespace();
         if !state.has_namespace(within) {
@@ -98,6 +102,6 @@ impl IssuingDesk {
                 None => IssueError::namespace_not_found(within),
             });
         }
-        Ok((subject, state.clock().by_clocks(now)))
+        Ok((subject, state.clock().to_wall_time(now)))
     }
 }

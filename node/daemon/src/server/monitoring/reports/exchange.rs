@@ -12,22 +12,22 @@ use carrack_base::log;
 use carrack_proto::server::{
     ReportRequest, ReportResponse, cluster_client::ClusterClient, reports_client::ReportsClient,
 };
-use carrack_raft::error_chain::chain_of;
+use carrack_raft::error_chain::format_chain;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::transport::Channel;
 
 use super::{bounded_response, datacenter_report, lock};
 use crate::server::{
-    context::Context,
+    context::ServerContext,
     federation::wan::WanChannels,
-    grpc_client::{connect, reason, within},
+    grpc_client::{call_with_timeout, connect, failure_reason},
 };
 
 /// Interval between polls of the other servers, and between reports of an idle secondary.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of one exchange.
-const RESPONSE_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Shortest interval between reports to the primary, which rate-limits them.
 const INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// A connected secondary's leader records its contact with the primary every 30 s.
@@ -36,7 +36,7 @@ const RECORDED_CONTACT_AGE_MAX: Duration = Duration::from_secs(45);
 const CONFIRMED_TABLES: [Table; 3] = [Table::Ca, Table::Revocations, Table::RevokedIssuers];
 
 /// Exchanges reports until the server stops.
-pub async fn run(context: Arc<Context>, channels: Arc<WanChannels>) {
+pub async fn run(context: Arc<ServerContext>, channels: Arc<WanChannels>) {
     let polling = async {
         loop {
             poll_peers(&context).await;
@@ -54,12 +54,12 @@ pub async fn run(context: Arc<Context>, channels: Arc<WanChannels>) {
 }
 
 /// Fetches the report of every other server of this datacenter. Each result is stored when it arrives, so the future may be cancelled.
-pub async fn poll_peers(context: &Context) {
+pub async fn poll_peers(context: &ServerContext) {
     let (applied, peers) = (context.replica.state(), &context.reports().peers);
     lock(peers).retain(|node, _| applied.state.member(*node).is_some());
     let others = applied.state.members().filter(|member| member.node != context.identity.node);
     let polls = others.map(|member| async move {
-        let polled = timeout(RESPONSE_WITHIN, poll(context, member)).await;
+        let polled = timeout(RESPONSE_TIMEOUT, poll(context, member)).await;
         match polled.unwrap_or_else(|elapsed| Err(elapsed.to_string())) {
             Ok(report) => drop(lock(peers).insert(member.node, report)),
             // Not worth a warning: `carrack status` detects unreachable servers separately, and older releases send no
@@ -73,18 +73,19 @@ pub async fn poll_peers(context: &Context) {
     join_all(polls).await;
 }
 
-async fn poll(context: &Context, member: &Member) -> Result<(Channel, ReportResponse), String> {
+async fn poll(context: &ServerContext, member: &Member) -> Result<(Channel, ReportResponse), String> {
     let open = lock(&context.reports().peers).get(&member.node).map(|(channel, _)| channel.clone());
     let channel = match open {
         Some(channel) => channel,
-        None => connect_to(context, member).await.map_err(|error| chain_of(&error))?,
+        None => connect_to(context, member).await.map_err(|error| format_chain(&error))?,
     };
     let request = ReportRequest { node_id: context.identity.node.0 };
-    let response = ClusterClient::new(channel.clone()).report(request).await.map_err(|status| reason(&status))?;
+    let response =
+        ClusterClient::new(channel.clone()).report(request).await.map_err(|status| failure_reason(&status))?;
     Ok((channel, bounded_response(response.into_inner())))
 }
 
-async fn connect_to(context: &Context, member: &Member) -> Result<Channel, tonic::transport::Error> {
+async fn connect_to(context: &ServerContext, member: &Member) -> Result<Channel, tonic::transport::Error> {
     let (dialer, address) = (context.search.dialer.clone(), member.addresses.grpc.clone());
     let expected = (context.identity.cluster, member.node);
     let dial = move || {
@@ -100,7 +101,7 @@ async fn connect_to(context: &Context, member: &Member) -> Result<Channel, tonic
     connect(|endpoint| endpoint, dial).await
 }
 
-async fn report_to_primary(context: &Context, channels: &WanChannels) {
+async fn report_to_primary(context: &ServerContext, channels: &WanChannels) {
     loop {
         let applied = context.replica.state();
         let state = &applied.state;
@@ -112,15 +113,15 @@ async fn report_to_primary(context: &Context, channels: &WanChannels) {
         let is_exchanged = is_leader && exchange(context, channels, state, primary).await;
         let is_removed =
             !is_exchanged && has_lost_contact(context, state, primary) && channels.is_unknown_to(primary).await;
-        *lock(&context.reports().removal) = is_removed.then(|| removal(context, primary));
+        *lock(&context.reports().removal) = is_removed.then(|| removal_problem(context, primary));
         sleep(INTERVAL_MIN).await;
         wait_for_progress(context, state).await;
     }
 }
 
 /// Returns whether this datacenter has joined the primary, but this server sees no sign that it is still connected.
-fn has_lost_contact(context: &Context, state: &State, primary: &Datacenter) -> bool {
-    let (now, heard_at) = (context.replica.log_time(), state.progress(Table::Datacenters).heard_at);
+fn has_lost_contact(context: &ServerContext, state: &State, primary: &Datacenter) -> bool {
+    let (now, heard_at) = (context.replica.cluster_time(), state.replication_progress(Table::Datacenters).heard_at);
     if heard_at == Timestamp::EPOCH {
         return false;
     }
@@ -135,17 +136,18 @@ fn has_lost_contact(context: &Context, state: &State, primary: &Datacenter) -> b
 
 /// Sends this datacenter's report to the primary and stores the primary's report. Returns whether the exchange
 /// succeeded.
-async fn exchange(context: &Context, channels: &WanChannels, state: &State, primary: &Datacenter) -> bool {
+async fn exchange(context: &ServerContext, channels: &WanChannels, state: &State, primary: &Datacenter) -> bool {
     let response = async {
-        let reached = channels.reach(primary).await.map_err(|error| error.to_string())?;
+        let reached = channels.connect_any(primary).await.map_err(|error| error.to_string())?;
         let mut client = ReportsClient::new(reached.channel);
         let report = datacenter_report(context, state);
-        let response = within(RESPONSE_WITHIN, report, |request| async move { client.exchange(request).await });
-        response.await.map_err(|status| reason(&status))
+        let response =
+            call_with_timeout(RESPONSE_TIMEOUT, report, |request| async move { client.exchange(request).await });
+        response.await.map_err(|status| failure_reason(&status))
     };
     match response.await {
         Ok(report) => {
-            context.reports().receive(state, &primary.name, report, context.replica.log_time());
+            context.reports().receive(state, &primary.name, report, context.replica.cluster_time());
             true
         }
         // Not worth a warning: the replication streams report an unreachable primary, and older releases lack this
@@ -157,7 +159,7 @@ async fn exchange(context: &Context, channels: &WanChannels, state: &State, prim
     }
 }
 
-fn removal(context: &Context, primary: &Datacenter) -> String {
+fn removal_problem(context: &ServerContext, primary: &Datacenter) -> String {
     let (own, primary) = (&context.identity.datacenter, &primary.name);
     format!(
         "this datacenter was removed from the federation: the primary `{primary}` no longer knows `{own}`, after `carrack federation remove` or \
@@ -168,16 +170,16 @@ fn removal(context: &Context, primary: &Datacenter) -> String {
 }
 
 /// Waits until one of [`CONFIRMED_TABLES`] has advanced since `reported`, or for [`INTERVAL`].
-async fn wait_for_progress(context: &Context, reported: &State) {
-    let cursors = |state: &State| CONFIRMED_TABLES.map(|table| state.progress(table).cursor);
+async fn wait_for_progress(context: &ServerContext, reported: &State) {
+    let cursors = |state: &State| CONFIRMED_TABLES.map(|table| state.replication_progress(table).cursor);
     let deadline = Instant::now() + INTERVAL;
     while Instant::now() < deadline {
         let applied = context.replica.state();
         if cursors(&applied.state) != cursors(reported) {
             return;
         }
-        let seen = applied.state.modified(&WatchKey::Followed);
-        if let Err(error) = context.replica.wait_for(WatchKey::Followed, seen, deadline).await {
+        let seen = applied.state.modified(&WatchKey::Replication);
+        if let Err(error) = context.replica.wait_for(WatchKey::Replication, seen, deadline).await {
             log::debug!(%error, "cannot watch replication progress; sending the next report after the full interval");
             sleep_until(deadline).await;
         }

@@ -7,7 +7,7 @@ use carrack_base::config::{Config, UNLIMITED, duration};
 use carrack_proto::server::ServerSettings;
 
 use super::local_servers;
-use crate::server::context::Context;
+use crate::server::context::ServerContext;
 
 /// Effective values by key in the configuration file. An empty value means that the setting is not set.
 pub type SettingValues = BTreeMap<String, String>;
@@ -128,10 +128,10 @@ pub(super) fn select(values: &SettingValues, scope: Scope) -> SettingValues {
 }
 
 /// Returns one problem for each setting whose value differs between servers that must share it.
-pub fn mismatches(context: &Context, state: &State) -> Vec<String> {
+pub fn mismatches(context: &ServerContext, state: &State) -> Vec<String> {
     let mut servers = local_servers(context, state, Scope::Datacenter);
     for other in state.datacenters() {
-        let reported = context.reports().current(other, context.replica.log_time()).into_iter();
+        let reported = context.reports().current(other, context.replica.cluster_time()).into_iter();
         servers.extend(
             reported
                 .flat_map(|report| report.servers)

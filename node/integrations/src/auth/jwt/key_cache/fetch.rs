@@ -9,7 +9,7 @@ use carrack_base::{
 use reqwest::Url;
 use serde_json::Value;
 
-use crate::auth::endpoint::{Remote, body_of, failed};
+use crate::auth::endpoint::{RemoteEndpoint, describe_request_error, read_body};
 
 /// The timeout of one request, including its redirects.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -20,9 +20,9 @@ const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum KeyEndpoint {
     /// `JWKSURL`
-    Jwks(Remote),
+    Jwks(RemoteEndpoint),
     /// `OIDCDiscoveryURL`
-    Discovery(Remote),
+    Discovery(RemoteEndpoint),
 }
 
 pub(super) struct ProviderKeys {
@@ -32,7 +32,7 @@ pub(super) struct ProviderKeys {
 }
 
 impl KeyEndpoint {
-    pub(crate) const fn remote(&self) -> &Remote {
+    pub(crate) const fn remote(&self) -> &RemoteEndpoint {
         let (Self::Jwks(remote) | Self::Discovery(remote)) = self;
         remote
     }
@@ -80,14 +80,14 @@ async fn discover(client: &reqwest::Client, url: &str) -> Result<(String, String
         return Err(format!("the document's issuer is `{}`, which must equal OIDCDiscoveryURL", printable(issuer)));
     }
     let jwks_uri = document["jwks_uri"].as_str().ok_or("the document has no `jwks_uri`")?;
-    Remote { url: jwks_uri.into(), ca: None }.check().map_err(|error| format!("`jwks_uri`: {error}"))?;
+    RemoteEndpoint { url: jwks_uri.into(), ca: None }.check().map_err(|error| format!("`jwks_uri`: {error}"))?;
     Ok((jwks_uri.into(), issuer.into()))
 }
 
 async fn get(client: &reqwest::Client, url: &str) -> Result<String, String> {
-    let response = client.get(url).send().await.map_err(failed)?;
+    let response = client.get(url).send().await.map_err(describe_request_error)?;
     if !response.status().is_success() {
         return Err(format!("the provider responded with HTTP status {}", response.status().as_u16()));
     }
-    String::from_utf8(body_of(response, RESPONSE_BYTES_MAX).await?).map_err(|_| "the response is not UTF-8".into())
+    String::from_utf8(read_body(response, RESPONSE_BYTES_MAX).await?).map_err(|_| "the response is not UTF-8".into())
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::{super::tests::Issuer, *};
-use crate::auth::endpoint::Remote;
+use crate::auth::endpoint::RemoteEndpoint;
 
 #[derive(Clone)]
 enum Reply {
@@ -20,7 +20,7 @@ enum Reply {
 }
 
 struct Fixture {
-    cache: PlatformKeys,
+    cache: JwksCache,
     issuer: Issuer,
     url: String,
     reply: watch::Sender<Reply>,
@@ -50,11 +50,11 @@ impl Fixture {
             .route("/keys/moved", get(Redirect::temporary("/keys")))
             .route("/keys/loop", get(Redirect::temporary("/keys/loop")));
         tokio::spawn(async move { axum::serve(listener, router).await });
-        Self { cache: PlatformKeys::default(), issuer, url, reply, requests }
+        Self { cache: JwksCache::default(), issuer, url, reply, requests }
     }
 
     fn endpoint(&self, suffix: &str) -> KeyEndpoint {
-        KeyEndpoint::Jwks(Remote { url: format!("{}{suffix}", self.url), ca: None })
+        KeyEndpoint::Jwks(RemoteEndpoint { url: format!("{}{suffix}", self.url), ca: None })
     }
 
     async fn verify_at(&self, endpoint: KeyEndpoint, id: &str) -> Result<Option<String>, VerifyError> {

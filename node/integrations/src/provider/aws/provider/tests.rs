@@ -10,8 +10,8 @@ use carrack_authority::{
     x509::{CsrLimits, RequestedName, Usage, VerifiedCsr, VerifiedIssuerCsr, build_csr, verify_chain},
 };
 use carrack_base::{
-    keys::{aws_lc::AwsLcKeyMaker, secret::KeyMaker},
-    system::{MachineClock, MachineEntropy},
+    keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
+    system::{SystemClock, SystemEntropy},
 };
 use carrack_raft::ports::{NamedThreads, WallClock};
 
@@ -25,7 +25,7 @@ mod alone;
 mod service;
 
 fn new_key() -> std::sync::Arc<dyn Signer> {
-    AwsLcKeyMaker.signer(&AwsLcKeyMaker.make(KeyKind::EcP256).unwrap()).unwrap()
+    AwsLcKeyFactory.signer(&AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap()).unwrap()
 }
 
 /// An issuer and a leaf under a root of this provider.
@@ -54,9 +54,9 @@ async fn below(provider: &dyn CaProvider, root: &Root, now: Timestamp) -> [Der; 
 fn a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root() {
     let own = "provider::outside::aws::provider::tests::a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root";
     alone::alone(own, &[], async || {
-        let (service, fixture, now) = (service::Service::start(), Fixture::new(), MachineClock.now());
-        let (maker, entropy) = (std::sync::Arc::new(AwsLcKeyMaker), std::sync::Arc::new(MachineEntropy));
-        let ports = OutsidePorts { maker, entropy, workers: std::sync::Arc::new(NamedThreads) };
+        let (service, fixture, now) = (service::Service::start(), Fixture::new(), SystemClock.now());
+        let (maker, entropy) = (std::sync::Arc::new(AwsLcKeyFactory), std::sync::Arc::new(SystemEntropy));
+        let ports = ExternalProviderPorts { maker, entropy, workers: std::sync::Arc::new(NamedThreads) };
         let settings = service.settings();
         let settings = AwsSettings {
             endpoint: settings.endpoint,
@@ -66,11 +66,15 @@ fn a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root() {
         };
         let aws = AwsProvider::new("aws-pca-1", settings.clone(), &ports);
         let request = RootRequest { now, ..fixture.request(KeyKind::EcP256, DAY * 3650) };
-        let told = aws.try_next(&request).await.unwrap();
+        let told = aws.check_next_root(&request).await.unwrap();
         assert!(told.contains("AWS Private CA"), "{told}");
-        let old = published(aws.make_root(request.clone()).await.unwrap());
+        let old = published(aws.create_root(request.clone()).await.unwrap());
         let again = AwsProvider::new("aws-pca-1", settings, &ports);
-        assert_eq!(again.make_root(request.clone()).await.unwrap(), old.made, "asked again, it finds what it has made");
+        assert_eq!(
+            again.create_root(request.clone()).await.unwrap(),
+            old.made,
+            "asked again, it finds what it has made"
+        );
         let [issuer, leaf] = below(&again, &old, now).await;
         let anchor = old.made.certificate.clone();
         let verify = |leaf: &Der, above: &[&[u8]]| {
@@ -79,9 +83,9 @@ fn a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root() {
         assert_eq!(verify(&leaf, &[issuer.as_bytes()]), Ok(()));
 
         let next = RootRequest { is_named_by_sha1: true, bundle: vec![anchor.clone()], ..request };
-        let next = published(fixture.provider.make_root(next).await.unwrap());
-        let request = fixture.provider.request_bridge(&next, &trust_domain()).await.unwrap();
-        let wanted = |request| BridgeToSign {
+        let next = published(fixture.provider.create_root(next).await.unwrap());
+        let request = fixture.provider.create_cross_sign_csr(&next, &trust_domain()).await.unwrap();
+        let wanted = |request| CrossCertToSign {
             next_root: next.made.certificate.clone(),
             request,
             trust_domain: trust_domain(),
@@ -94,7 +98,7 @@ fn a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root() {
         let [issuer, leaf] = below(&fixture.provider, &next, now).await;
         assert_eq!(verify(&leaf, &[issuer.as_bytes(), bridge.certificate.as_bytes()]), Ok(()));
 
-        again.leave(&old).await.unwrap();
+        again.release_root(&old).await.unwrap();
         assert_eq!(service.calls("DeleteCertificateAuthority"), 1);
     });
 }
@@ -104,9 +108,9 @@ fn the_plan_checks_access_and_the_usage_mode_without_creating_a_ca() {
     let own =
         "provider::outside::aws::provider::tests::the_plan_checks_access_and_the_usage_mode_without_creating_a_ca";
     alone::alone(own, &[], async || {
-        let (service, now) = (service::Service::start(), MachineClock.now());
-        let (maker, entropy) = (std::sync::Arc::new(AwsLcKeyMaker), std::sync::Arc::new(MachineEntropy));
-        let ports = OutsidePorts { maker, entropy, workers: std::sync::Arc::new(NamedThreads) };
+        let (service, now) = (service::Service::start(), SystemClock.now());
+        let (maker, entropy) = (std::sync::Arc::new(AwsLcKeyFactory), std::sync::Arc::new(SystemEntropy));
+        let ports = ExternalProviderPorts { maker, entropy, workers: std::sync::Arc::new(NamedThreads) };
         let provider = |existing_arn| {
             let Settings { endpoint, region, .. } = service.settings();
             AwsProvider::new(
@@ -119,26 +123,26 @@ fn the_plan_checks_access_and_the_usage_mode_without_creating_a_ca() {
         let request = RootRequest { now, lives_below: (DAY, DAY * 365), ..request };
 
         service.fail("ListCertificateAuthorities", service::Fault::Denied);
-        let denied = provider(None).try_next(&request).await.unwrap_err().to_string();
+        let denied = provider(None).check_next_root(&request).await.unwrap_err().to_string();
         assert!(denied.contains("allow acm-pca:ListCertificateAuthorities"), "{denied}");
         service.heal();
-        let plan = provider(None).try_next(&request).await.unwrap();
+        let plan = provider(None).check_next_root(&request).await.unwrap();
         assert!(plan.contains("not checked") && plan.contains("CreateCertificateAuthority"), "{plan}");
         assert_eq!(service.calls("CreateCertificateAuthority"), 0);
 
-        let root = published(provider(None).make_root(request.clone()).await.unwrap());
+        let root = published(provider(None).create_root(request.clone()).await.unwrap());
         let arn = service.account().cas.keys().next().unwrap().clone();
         let existing = provider(Some(arn.clone()));
-        existing.try_next(&request).await.unwrap();
-        existing.try_bridge(&root).await.unwrap();
+        existing.check_next_root(&request).await.unwrap();
+        existing.check_cross_signing(&root).await.unwrap();
         service.account().cas.get_mut(&arn).unwrap().usage_mode = "SHORT_LIVED_CERTIFICATE";
         for refused in [
-            existing.try_next(&request).await.unwrap_err(),
-            existing.make_root(request.clone()).await.unwrap_err(),
-            existing.try_bridge(&root).await.unwrap_err(),
+            existing.check_next_root(&request).await.unwrap_err(),
+            existing.create_root(request.clone()).await.unwrap_err(),
+            existing.check_cross_signing(&root).await.unwrap_err(),
         ] {
             assert!(refused.to_string().contains("short-lived certificate mode"), "{refused}");
         }
-        existing.try_next(&RootRequest { lives_below: (DAY, DAY * 6), ..request }).await.unwrap();
+        existing.check_next_root(&RootRequest { lives_below: (DAY, DAY * 6), ..request }).await.unwrap();
     });
 }

@@ -59,8 +59,9 @@ impl Certificate {
         std::fs::write(&file, &self.pem).unwrap();
         let (ca_file, tls_server_name) = (Some(file.path().display().to_string()), Some(server_name.into()));
         let settings = VaultSettings { address, ca_file, tls_server_name, ..VaultSettings::default() };
-        let request = Asked { method: Method::GET, path: "sys/health", namespace: "", token: Some("t"), body: None };
-        Connection::new(Arc::new(settings)).ask(&request).await.map_err(|error| error.to_string())
+        let request =
+            VaultRequest { method: Method::GET, path: "sys/health", namespace: "", token: Some("t"), body: None };
+        Connection::new(Arc::new(settings)).request(&request).await.map_err(|error| error.to_string())
     }
 }
 
