@@ -18,7 +18,8 @@ fn commit_of_checkout() -> Option<String> {
     if !Path::new("../.git").exists() {
         return None;
     }
-    // The reflog changes with every commit. Cargo would rerun this script on every build for a path that does not exist.
+    // The reflog changes with every commit. Cargo would rerun this script on every build for a path that does not
+    // exist.
     let watched = ["HEAD", "logs/HEAD"].into_iter().filter_map(|name| git(&["rev-parse", "--git-path", name]));
     for path in watched.filter(|path| Path::new(path).exists()) {
         println!("cargo::rerun-if-changed={path}");

@@ -1,5 +1,5 @@
-//! Rules of the house that no compiler checks: which crate may know which, how files begin and how long they are, names, attributes.
-//! Each rule has a test with a violation made for it, so that a rule that sees nothing is noticed.
+//! Rules of the house that no compiler checks: which crate may know which, how files begin and how long they are,
+//! names, attributes. Each rule has a test with a violation made for it, so that a rule that sees nothing is noticed.
 
 mod tidy {
     pub(crate) mod advisories;
@@ -45,7 +45,8 @@ fn the_release_binary_has_no_test_feature() {
     expect_none(&features::with_test_features(&features::of_release_binary()));
 }
 
-/// Test builds get these features from other crates too, so no unit test would notice that the release binary lacks them.
+/// Test builds get these features from other crates too, so no unit test would notice that the release binary lacks
+/// them.
 #[test]
 fn the_release_binary_supports_unicode_in_regular_expressions() {
     let dependencies = features::of_release_binary();

@@ -27,7 +27,8 @@ impl Backoff {
         self.next = self.min;
     }
 
-    /// Returns the delay after `earlier_failures` consecutive failures and one more, for callers that count failures themselves.
+    /// Returns the delay after `earlier_failures` consecutive failures and one more, for callers that count failures
+    /// themselves.
     pub fn delay_after(self, earlier_failures: u32) -> Duration {
         self.min.saturating_mul(2_u32.saturating_pow(earlier_failures)).min(self.max)
     }

@@ -32,7 +32,8 @@ pub enum KeyKind {
 /// An unsupported combination of Consul's `PrivateKeyType` and `PrivateKeyBits`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "private key type `{key_type}` with {bits} bits is not supported; use one of ec 256, ec 384, ed25519 256, rsa 2048, rsa 3072 or rsa 4096"
+    "private key type `{key_type}` with {bits} bits is not supported; use one of ec 256, ec 384, ed25519 256, rsa \
+     2048, rsa 3072 or rsa 4096"
 )]
 pub struct UnknownKeyKind {
     pub key_type: String,

@@ -190,12 +190,14 @@ pub enum Rejection {
     },
     /// The node ID or store belongs to a removed server and can never be used again.
     #[error(
-        "server {node} was removed at {removed_at} and its ID is never used again; rejoin the server with a new join token and an empty data directory"
+        "server {node} was removed at {removed_at} and its ID is never used again; rejoin the server with a new \
+         join token and an empty data directory"
     )]
     Removed { node: NodeId, removed_at: Timestamp },
     /// A server does not support the cluster's feature level.
     #[error(
-        "{who} supports only feature level {supports}, but the cluster uses level {level}: install a newer carrack there first"
+        "{who} supports only feature level {supports}, but the cluster uses level {level}: install a newer carrack \
+         there first"
     )]
     TooOld {
         /// A description of the server.
@@ -240,7 +242,9 @@ pub enum Rejection {
     GrantRefused { reason: String },
     /// The ACL system has already been bootstrapped.
     #[error(
-        "{PERMISSION_DENIED}{BOOTSTRAP_NOT_ALLOWED} (reset index: {reset_index}); if all management tokens are lost, write {reset_index} to the file acl-bootstrap-reset in this server's data directory, and repeat the request on this server"
+        "{PERMISSION_DENIED}{BOOTSTRAP_NOT_ALLOWED} (reset index: {reset_index}); if all management tokens are \
+         lost, write {reset_index} to the file acl-bootstrap-reset in this server's data directory, and repeat the \
+         request on this server"
     )]
     AclBootstrapped {
         /// The index that an operator must supply to reset the bootstrap.
@@ -258,7 +262,8 @@ pub enum Rejection {
     },
     /// The federation token is unknown, expired, already used by another datacenter, or bound to another name.
     #[error(
-        "the federation token is refused: {reason}; create a new one in the primary datacenter with `carrack federation token --datacenter <name>`"
+        "the federation token is refused: {reason}; create a new one in the primary datacenter with `carrack \
+         federation token --datacenter <name>`"
     )]
     FederationTokenRefused { reason: String },
     /// The agent token is not valid for this join.
@@ -267,7 +272,8 @@ pub enum Rejection {
     /// The datacenter's feature level is too low for the command. Only a peer that knows the newer command can receive
     /// this rejection.
     #[error(
-        "this operation needs feature level {needs}, but the datacenter uses level {level}: {}`carrack upgrade finish`, then try again",
+        "this operation needs feature level {needs}, but the datacenter uses level {level}: {}`carrack upgrade \
+         finish`, then try again",
         upgrade_advice(older)
     )]
     LevelTooLow {

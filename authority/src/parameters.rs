@@ -1,5 +1,6 @@
-//! Process-wide internal parameters. They are not operator settings: the `carrack` binary always uses [`Parameters::DEFAULT`]. The simulator
-//! installs smaller bounds, so that a short run reaches them, and signature verifiers that cache their results.
+//! Process-wide internal parameters. They are not operator settings: the `carrack` binary always uses
+//! [`Parameters::DEFAULT`]. The simulator installs smaller bounds, so that a short run reaches them, and signature
+//! verifiers that cache their results.
 
 use std::{sync::OnceLock, time::Duration};
 
@@ -16,12 +17,14 @@ pub type Verifiers = &'static [&'static dyn SignatureVerificationAlgorithm];
 pub struct Parameters {
     /// The maximum number of records in one change that the primary sends to a secondary.
     pub records_per_change: usize,
-    /// The number of changed records that the primary remembers for each replicated table. A secondary that misses more rereads the table.
+    /// The number of changed records that the primary remembers for each replicated table. A secondary that misses more
+    /// rereads the table.
     pub remembered_changes: usize,
-    /// How long expired records are kept after cluster time jumps by more than [`crate::clock::AHEAD_MAX`]. It gives a time service or an
-    /// operator time to correct the clocks.
+    /// How long expired records are kept after cluster time jumps by more than [`crate::clock::AHEAD_MAX`]. It gives a
+    /// time service or an operator time to correct the clocks.
     pub clock_jump_grace: Duration,
-    /// How long an agent counts as live after its stream closes. The agent keeps serving its last trust bundle meanwhile.
+    /// How long an agent counts as live after its stream closes. The agent keeps serving its last trust bundle
+    /// meanwhile.
     pub disconnected_agent_grace: Duration,
     /// The maximum size of the payload in a storage envelope.
     pub envelope_payload_bytes: usize,

@@ -1,6 +1,8 @@
-//! Federated trust domains (partners) poll our trust bundle, so a new root is published for some time before it is activated.
+//! Federated trust domains (partners) poll our trust bundle, so a new root is published for some time before it is
+//! activated.
 //!
-//! A cross-signed certificate covers only one rotation. A partner that misses two can no longer authenticate our bundle endpoint.
+//! A cross-signed certificate covers only one rotation. A partner that misses two can no longer authenticate our bundle
+//! endpoint.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -75,7 +75,8 @@ pub fn stream_table(
             // A majority has confirmed this state, so the revisions that the secondary received are lost. This happens
             // when all servers are restored from backups.
             let index = state.index();
-            tracing::warn!(%table, %heard, index, "a secondary's replication cursor is ahead of the primary's log; restarting it with a full resync of the table");
+            tracing::warn!(%table, %heard, index, "a secondary's replication cursor is ahead of the primary's log; restarting it with a full resync \
+                 of the table");
             state = confirmed_primary_state(&*log).await?;
             cursor = Cursor::default();
             let primary_revision = Revision(state.index());

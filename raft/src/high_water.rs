@@ -106,10 +106,10 @@ pub(crate) fn check(
 /// Returns the operator instructions for replacing a server that has lost acknowledged data.
 pub fn rejoin_instructions(node: NodeId) -> String {
     format!(
-        "it must not start again as server {node}, let it rejoin under a new node id. \
-         Keep its data directory until `carrack status` on another server shows a leader: before that, the others may need it. \
-         Then, there: `carrack members remove {node}`, and `carrack token join --node <name>`. \
-         Here, once that has said that it is removed: empty the data directory, then `carrack server --join <token>`"
+        "it must not start again as server {node}, let it rejoin under a new node id. Keep its data directory until \
+         `carrack status` on another server shows a leader: before that, the others may need it. Then, there: \
+         `carrack members remove {node}`, and `carrack token join --node <name>`. Here, once that has said that it \
+         is removed: empty the data directory, then `carrack server --join <token>`"
     )
 }
 
@@ -129,7 +129,8 @@ pub enum HighWaterError {
     #[error("the high-water file was written by a newer version of carrack")]
     NewerSchema(#[source] stored::DecodeError),
     /// The log has lost entries that were durable.
-    #[error("the Raft log has lost entries: it ends at entry {found}, but this server had durably stored entry {expected}: {}", rejoin_instructions(*node))]
+    #[error("the Raft log has lost entries: it ends at entry {found}, but this server had durably stored entry \
+         {expected}: {}", rejoin_instructions(*node))]
     LogTruncated {
         node: NodeId,
         /// The last index that was known to be durable.
@@ -161,7 +162,8 @@ pub enum HighWaterError {
     },
     /// The store belongs to another server.
     #[error(
-        "this data directory belongs to server {found}, not to server {node}: start the server with its own data directory or with an empty one"
+        "this data directory belongs to server {found}, not to server {node}: start the server with its own data \
+         directory or with an empty one"
     )]
     NodeMismatch {
         /// The server that is starting.

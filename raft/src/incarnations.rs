@@ -105,7 +105,9 @@ impl IncarnationTracker {
         }
         if forgets_others {
             tracing::warn!(
-                "started with --all-restored: this server has discarded the recorded incarnations of the other servers and its own exclusion from the cluster, if any. Remove the flag before the next start, or servers that run from an old copy of their data directory will go undetected"
+                "started with --all-restored: this server has discarded the recorded incarnations of the other \
+                 servers and its own exclusion from the cluster, if any. Remove the flag before the next start, or \
+                 servers that run from an old copy of their data directory will go undetected"
             );
         }
         // After a snapshot install, the log may still end before the snapshot's index.
@@ -159,7 +161,8 @@ impl IncarnationTracker {
         // Clear the in-memory value first, because `change` preserves an exclusion that it finds there.
         if self.lock_state().content.refusal.take().is_some() {
             tracing::warn!(
-                "recovering as the only server: this server is no longer excluded from the cluster, and its state is now authoritative for the datacenter"
+                "recovering as the only server: this server is no longer excluded from the cluster, and its state \
+                 is now authoritative for the datacenter"
             );
         }
         self.update_and_persist(|content| content.refusal = None).await
@@ -235,9 +238,10 @@ impl IncarnationTracker {
             return Ok(());
         }
         self.exclude_self(format!(
-            "this server runs from an old copy of its data directory, or twice: server {from} knows it by start {} with entry {}, this is \
-             {} with entry {}. It has forgotten what it acknowledged, and the others refuse it: {}. Where every server of the \
-             datacenter was restored from a copy, docs/operations/recovery.md says how they begin again",
+            "this server runs from an old copy of its data directory, or twice: server {from} knows it by start {} \
+             with entry {}, this is {} with entry {}. It has forgotten what it acknowledged, and the others refuse \
+             it: {}. Where every server of the datacenter was restored from a copy, docs/operations/recovery.md says \
+             how they begin again",
             known.start.number,
             known.has,
             format_incarnation(self.start, known.start),
@@ -251,8 +255,8 @@ impl IncarnationTracker {
     /// Excludes this server because the leader's entry at `index` conflicts with an entry that is committed here.
     pub(crate) async fn exclude_for_log_conflict(&self, leader: NodeId, index: u64) {
         self.exclude_self(format!(
-            "this server and the leader, server {leader}, have committed different entries {index}: one of the servers went on from an old \
-             copy of its data directory. This server takes no part from here on. {}",
+            "this server and the leader, server {leader}, have committed different entries {index}: one of the \
+             servers went on from an old copy of its data directory. This server takes no part from here on. {}",
             divergence_instructions(self.me)
         ))
         .await;
@@ -269,7 +273,11 @@ impl IncarnationTracker {
         let is_undecided = |differing: &&StateDivergence| differing.odd.is_empty();
         let undecided = differing.as_ref().filter(is_undecided).map(|differing| {
             format!(
-                "{}, and no majority of the voters has the same state. Certificates are still being issued: run `carrack ca halt` to stop that. Start the servers that are down, because they may complete a majority. Keep every data directory, keep every server running, and compare the output of {COMPARED} on each. Then run `carrack members remove` for each server with the wrong state, before any of them rejoins (docs/operations/recovery.md)",
+                "{}, and no majority of the voters has the same state. Certificates are still being issued: run \
+                 `carrack ca halt` to stop that. Start the servers that are down, because they may complete a \
+                 majority. Keep every data directory, keep every server running, and compare the output of \
+                 {COMPARED} on each. Then run `carrack members remove` for each server with the wrong state, before \
+                 any of them rejoins (docs/operations/recovery.md)",
                 compared(differing)
             )
         });
@@ -368,7 +376,9 @@ impl IncarnationTracker {
         if shown.is_stale(known) {
             let known = *known;
             let text = format!(
-                "server {peer} runs from an old copy of its data directory, or is running twice: it presents start {} with a log up to entry {}, but this server has recorded {} with a log up to entry {}. Server {peer} has lost data that it acknowledged, and is refused: {}",
+                "server {peer} runs from an old copy of its data directory, or is running twice: it presents start \
+                 {} with a log up to entry {}, but this server has recorded {} with a log up to entry {}. Server \
+                 {peer} has lost data that it acknowledged, and is refused: {}",
                 shown.start.number,
                 shown.began_at,
                 format_incarnation(known.start, shown.start),
@@ -421,8 +431,9 @@ const COMPARED: &str = "`carrack acl token list --stale` and `carrack issuance e
 /// other servers may have lost a deletion.
 fn divergence_instructions(node: NodeId) -> String {
     format!(
-        "Keep its data directory: it may have what the others have forgotten, such as a deletion. Compare {COMPARED} of both sides \
-         (docs/operations/recovery.md), and do again on the others what server {node} alone has. To go on with the others then, {}",
+        "Keep its data directory: it may have what the others have forgotten, such as a deletion. Compare \
+         {COMPARED} of both sides (docs/operations/recovery.md), and do again on the others what server {node} alone \
+         has. To go on with the others then, {}",
         rejoin_instructions(node)
     )
 }

@@ -10,7 +10,8 @@ use tokio::time::{Instant, timeout};
 
 use crate::{replica::Replica, tuning::Tuning};
 
-/// The timeout of each request that measures a slow link. The first request also opens the connection, which takes two more round trips.
+/// The timeout of each request that measures a slow link. The first request also opens the connection, which takes two
+/// more round trips.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The number of requests that measure a slow link. The fastest is used, so that a handshake or a short stall is not
 /// reported as latency.

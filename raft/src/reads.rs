@@ -29,7 +29,8 @@ pub enum ReadError {
     NoLeader,
     /// The leader returned a read index, but this server did not apply that entry before the deadline.
     #[error(
-        "this server is behind the leader: it has applied log entry {applied}, but a consistent read needs entry {needed}"
+        "this server is behind the leader: it has applied log entry {applied}, but a consistent read needs entry \
+         {needed}"
     )]
     Lagging {
         /// Index of the last applied entry.

@@ -102,7 +102,8 @@ impl StateMachine {
         }
         let supports = self.supports;
         let text = format!(
-            "{what} needs feature level {needs}, but this carrack release only supports level {supports}: start a newer one"
+            "{what} needs feature level {needs}, but this carrack release only supports level {supports}: start a \
+             newer one"
         );
         (self.fatal)(&text);
         Err(io::Error::other(text))

@@ -234,7 +234,8 @@ impl Client {
     }
 }
 
-/// A copy of `server-ca.pem` survives two replacements of the server CA (docs/operations/rotation.md). After a third, clients copy the file again.
+/// A copy of `server-ca.pem` survives two replacements of the server CA (docs/operations/rotation.md). After a third,
+/// clients copy the file again.
 fn server_ca_if_outdated(shared: &RunContext, host: &str) -> Option<String> {
     const REPLACEMENTS_MAX: u64 = 2;
     let applied = shared.servers.get(host)?.context()?.replica.state();

@@ -36,7 +36,8 @@ marks! {
     LeaderChanged = "leadership has changed",
     /// Two servers believe to lead, of different terms.
     TwoLeaders = "two servers believe that they lead",
-    /// In a partial partition an old leader went on speaking to a server whose vote a majority needed, and it was elected.
+    /// In a partial partition an old leader went on speaking to a server whose vote a majority needed, and it was
+    /// elected.
     HeldVoteWon = "a majority got the vote that an old leader held back",
     /// A root was activated after the whole partner wait.
     PartnerWaitElapsed = "a rotation waited for partners",

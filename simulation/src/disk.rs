@@ -72,8 +72,8 @@ impl Disk {
         Arc::new(DiskKeys::new(self.clone()))
     }
 
-    /// Ends the process and leaves the machine up: what is not synced may have reached the operating system, where the next
-    /// process finds it, and is still not durable.
+    /// Ends the process and leaves the machine up: what is not synced may have reached the operating system, where the
+    /// next process finds it, and is still not durable.
     pub fn kill(&self) {
         self.lock().kill();
     }

@@ -104,7 +104,8 @@ pub enum Fault {
     ClockStep(FaultTarget, i64),
     /// A server starts with a clock that is wrong by so many milliseconds; it is right at the end.
     WrongStart(FaultTarget, i64),
-    /// Every server of the datacenter does so. Once the clocks are right, the operator does what `status` says of the log's time.
+    /// Every server of the datacenter does so. Once the clocks are right, the operator does what `status` says of the
+    /// log's time.
     AllStartWrong(i64),
     /// A server's clock runs too fast by so many parts in a million.
     ClockDrift(FaultTarget, i64),

@@ -85,7 +85,8 @@ pub struct InvariantContext<'a> {
     pub datacenter: usize,
     /// Every log of that datacenter.
     pub stores: &'a LogModels,
-    /// Every running server, as it was looked at last: of that datacenter, or of all to what must hold between datacenters.
+    /// Every running server, as it was looked at last: of that datacenter, or of all to what must hold between
+    /// datacenters.
     pub views: &'a BTreeMap<String, ServerView>,
 }
 

@@ -25,8 +25,8 @@ const AGENTS_MAX: usize = 3;
 /// One seed in this many has slow links between the servers of each datacenter.
 const SLOW_LINKS_EVERY: u64 = 32;
 
-/// A time after which every leaf, issuer and server certificate has ended: issuers live for at most 30 days here, as server
-/// certificates do.
+/// A time after which every leaf, issuer and server certificate has ended: issuers live for at most 30 days here, as
+/// server certificates do.
 pub(crate) const PAST_EVERY_CERTIFICATE: Duration = Duration::from_secs(31 * 86_400);
 
 /// The step of a world that is quick: twice as long is not yet slow.
@@ -100,16 +100,16 @@ pub struct FederationScenario {
     pub wan_latency: Duration,
     /// For how long a secondary honours tokens of all datacenters without having heard of the primary; none: for ever.
     pub token_staleness_max: Option<Duration>,
-    /// For how long a secondary issues without having heard of the primary, which may have halted it; none: for ever. Worlds that were
-    /// saved before there was a bound have none.
+    /// For how long a secondary issues without having heard of the primary, which may have halted it; none: for ever.
+    /// Worlds that were saved before there was a bound have none.
     #[serde(default)]
     pub halt_staleness_max: Option<Duration>,
     /// The most records of one change of what is followed; zero: as many as outside of the simulator.
     pub followed_records: usize,
     /// The changes of what is followed that are remembered; zero: as many as outside of the simulator.
     pub remembered_changes: usize,
-    /// How much time passes before the secondaries wake without the primary, when everything else has been healed; none: the primary
-    /// is not lost.
+    /// How much time passes before the secondaries wake without the primary, when everything else has been healed;
+    /// none: the primary is not lost.
     pub left_alone: Option<Duration>,
 }
 
@@ -174,8 +174,8 @@ impl Scenario {
         self.raft.election_timeout_max = default("raft.election_timeout_max");
     }
 
-    /// Whether its servers begin with the release before this one, and are upgraded while they work. The seed alone decides: a draw would
-    /// change the course of every other seed, and those that are known to find something.
+    /// Whether its servers begin with the release before this one, and are upgraded while they work. The seed alone
+    /// decides: a draw would change the course of every other seed, and those that are known to find something.
     pub const fn is_upgraded(&self) -> bool {
         self.seed % 16 == 4
     }
@@ -210,8 +210,8 @@ impl Scenario {
         matches!(self.seed % 16, 5 | 12)
     }
 
-    /// The refresh hint of a datacenter's servers, if partners poll them. They poll only the last datacenter, which may be a secondary.
-    /// The seed alone decides, as above.
+    /// The refresh hint of a datacenter's servers, if partners poll them. They poll only the last datacenter, which may
+    /// be a secondary. The seed alone decides, as above.
     pub fn polled_refresh_hint(&self, datacenter: usize) -> Option<Duration> {
         (matches!(self.seed % 16, 8 | 15) && datacenter + 1 == self.datacenters()).then_some(REFRESH_HINT)
     }

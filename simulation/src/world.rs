@@ -48,13 +48,13 @@ use crate::{
 pub const PRIMARY: usize = 0;
 /// After a long jump of the log's time nothing ends by it for so long: an hour would be longer than a world lasts.
 const CLOCK_JUMP_GRACE: Duration = Duration::from_secs(20);
-/// For so long an agent that has gone counts as live: every server that was started again waits for it before a root is activated. It is
-/// longer than the pause between two attempts of an agent.
+/// For so long an agent that has gone counts as live: every server that was started again waits for it before a root is
+/// activated. It is longer than the pause between two attempts of an agent.
 const DISCONNECTED_AGENT_GRACE: Duration = Duration::from_secs(16);
 /// How long all datacenters may take to form without faults.
 const FORMED_WITHIN: Duration = Duration::from_secs(120);
-/// How long the secondaries may take to issue, or to refuse with the reason, when the primary is lost: elections, and time for the
-/// clients' patience.
+/// How long the secondaries may take to issue, or to refuse with the reason, when the primary is lost: elections, and
+/// time for the clients' patience.
 const ALONE_WITHIN: Duration = Duration::from_secs(60);
 /// How long a healed core may take to come to rest, besides ten election timeouts.
 const RESTED_WITHIN: Duration = Duration::from_secs(60);
@@ -92,8 +92,8 @@ fn parameters(scenario: &Scenario) -> Parameters {
 }
 
 impl SimulationRun {
-    /// Builds the world of a scenario. Nothing runs yet. One world in a process: consensus draws from one source of it. The machine's
-    /// clock stops for the calling thread.
+    /// Builds the world of a scenario. Nothing runs yet. One world in a process: consensus draws from one source of it.
+    /// The machine's clock stops for the calling thread.
     pub fn build(scenario: Scenario, keep: TraceRetention) -> Self {
         carrack_still_clock::stop();
         let seed = Seed(scenario.seed);
@@ -187,7 +187,8 @@ impl SimulationRun {
         );
     }
 
-    /// Faults end; a majority is healed, in half of the worlds the rest stays away for ever; then everything comes to rest.
+    /// Faults end; a majority is healed, in half of the worlds the rest stays away for ever; then everything comes to
+    /// rest.
     fn rest(&mut self) {
         let is_whole = self.random.random_ratio(1, 2);
         self.injector.heal(&mut self.sim, is_whole);

@@ -1,4 +1,5 @@
-//! Many agents' streams on one server of a real datacenter: what each costs in memory and in rest, and how soon a change has come in all.
+//! Many agents' streams on one server of a real datacenter: what each costs in memory and in rest, and how soon a
+//! change has come in all.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -44,7 +45,8 @@ pub(crate) struct AgentsArguments {
     /// How many streams
     #[arg(long, default_value_t = 10_000)]
     streams: usize,
-    /// Over how many connections, each of an agent that has joined; a server takes 100 of one address, with 256 streams each
+    /// Over how many connections, each of an agent that has joined; a server takes 100 of one address, with 256 streams
+    /// each
     #[arg(long, default_value_t = 64)]
     connections: usize,
     /// How many other destinations there are: each stream follows one of them beside the one that all follow

@@ -1,5 +1,5 @@
-//! `POST /v1/agent/connect/authorize`: the decision alone, and over loopback HTTP on a real agent and on a real server, beside `/livez` of
-//! the same process, which is the limit of the HTTP stack.
+//! `POST /v1/agent/connect/authorize`: the decision alone, and over loopback HTTP on a real agent and on a real server,
+//! beside `/livez` of the same process, which is the limit of the HTTP stack.
 
 use std::{collections::BTreeMap, hint::black_box, net::SocketAddr, time::Duration};
 

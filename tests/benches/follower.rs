@@ -1,5 +1,6 @@
-//! Agents as their servers see them: they join with a token of their own, show their key, and follow what their workloads need. One
-//! connection carries many such streams, of one agent; each counts when what is waited for has come.
+//! Agents as their servers see them: they join with a token of their own, show their key, and follow what their
+//! workloads need. One connection carries many such streams, of one agent; each counts when what is waited for has
+//! come.
 
 use std::{
     collections::BTreeSet,

@@ -1,5 +1,5 @@
-//! A closed-loop HTTP/1.1 client that costs little beside what it measures: requests are bytes that were made beforehand, connections stay
-//! open, and of an answer only status and length are read. All clients share one thread.
+//! A closed-loop HTTP/1.1 client that costs little beside what it measures: requests are bytes that were made
+//! beforehand, connections stay open, and of an answer only status and length are read. All clients share one thread.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -107,8 +107,8 @@ fn read_head(head: &[u8]) -> anyhow::Result<(u16, usize)> {
     Ok((status, length.context("an answer does not tell its length")?))
 }
 
-/// Runs clients, each with one connection to the next of the addresses and one request at a time, until the time is over. `make`: the
-/// request of this number of this client.
+/// Runs clients, each with one connection to the next of the addresses and one request at a time, until the time is
+/// over. `make`: the request of this number of this client.
 pub(crate) async fn round(
     addresses: &[SocketAddr],
     clients: usize,

@@ -1,4 +1,5 @@
-//! Writes of intentions on three real servers: distinct destinations, one destination, few and many sources; and whom they wake.
+//! Writes of intentions on three real servers: distinct destinations, one destination, few and many sources; and whom
+//! they wake.
 
 use std::{
     net::SocketAddr,

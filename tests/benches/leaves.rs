@@ -69,7 +69,8 @@ pub(crate) fn run(arguments: &LeavesArguments) -> anyhow::Result<()> {
     print(arguments.json, &limits, &rounds)
 }
 
-/// What a round needs of the cluster; the harness asks the servers in its own way, so it is asked before the round runs.
+/// What a round needs of the cluster; the harness asks the servers in its own way, so it is asked before the round
+/// runs.
 struct Target {
     addresses: Vec<String>,
     processes: Vec<u32>,

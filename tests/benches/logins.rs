@@ -1,5 +1,6 @@
-//! `POST /v1/acl/login` on one server: by a `jwt` auth method with the platform's public key, and by a `kubernetes` one, for which an API
-//! server in this process is asked twice for each login. Each login is a token in the log, which is durable before the answer.
+//! `POST /v1/acl/login` on one server: by a `jwt` auth method with the platform's public key, and by a `kubernetes`
+//! one, for which an API server in this process is asked twice for each login. Each login is a token in the log, which
+//! is durable before the answer.
 
 use std::time::Duration;
 

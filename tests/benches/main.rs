@@ -1,5 +1,5 @@
-//! `cargo run --release -p carrack-tests --bin bench -- <what>`: real server processes under a closed-loop client, beside the raw
-//! limits of the same machine in the same run. It prints figures and judges none.
+//! `cargo run --release -p carrack-tests --bin bench -- <what>`: real server processes under a closed-loop client,
+//! beside the raw limits of the same machine in the same run. It prints figures and judges none.
 
 mod agents;
 mod authorize;

@@ -1,4 +1,5 @@
-//! What a process keeps for each thing that waits or is kept: an agent for a cached service, a server for a blocked query.
+//! What a process keeps for each thing that waits or is kept: an agent for a cached service, a server for a blocked
+//! query.
 
 use std::{
     net::SocketAddr,
@@ -38,7 +39,8 @@ const CLIENTS: usize = 16;
 const STREAMS: usize = 100;
 /// How long a process is left alone before its memory is read.
 const REST: Duration = Duration::from_secs(3);
-/// The connections of a measurement with one query each, which is how HTTP/1.1 has it; this process must be allowed so many open files.
+/// The connections of a measurement with one query each, which is how HTTP/1.1 has it; this process must be allowed so
+/// many open files.
 const CONNECTIONS: usize = 2_000;
 /// What is waited for, over HTTP/2: one thing; and three, of which one is the caller's token.
 const WATCHED: [(&str, &str); 2] = [

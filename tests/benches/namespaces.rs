@@ -1,4 +1,5 @@
-//! What decisions and lists of one namespace cost beside those of many others: the same requests in an empty datacenter, and in a full one.
+//! What decisions and lists of one namespace cost beside those of many others: the same requests in an empty
+//! datacenter, and in a full one.
 
 use std::sync::{
     Arc,

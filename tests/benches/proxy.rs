@@ -1,5 +1,5 @@
-//! Bytes through the proxy of a service, beside HAProxy and nginx with the same leaf, and how many decisions a second the agent's socket gives.
-//! The client's side is `carrack proxy` each time, so that only the other one differs.
+//! Bytes through the proxy of a service, beside HAProxy and nginx with the same leaf, and how many decisions a second
+//! the agent's socket gives. The client's side is `carrack proxy` each time, so that only the other one differs.
 
 use std::{
     fs,

@@ -1,5 +1,5 @@
-//! A rotation of the root under leaves of one agent, on three real servers: how long until leaves are issued under the new root, and until
-//! none that is in use is under the former one.
+//! A rotation of the root under leaves of one agent, on three real servers: how long until leaves are issued under the
+//! new root, and until none that is in use is under the former one.
 
 use std::time::Duration;
 

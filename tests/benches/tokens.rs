@@ -1,4 +1,5 @@
-//! How fast secondaries take over the primary's tokens, what that costs their leader, and how soon a deleted token ends there.
+//! How fast secondaries take over the primary's tokens, what that costs their leader, and how soon a deleted token ends
+//! there.
 
 use std::{
     sync::{

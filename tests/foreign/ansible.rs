@@ -1,4 +1,5 @@
-//! Ansible's modules for Consul (the collection `community.general`), unmodified: what they write a second time changes nothing.
+//! Ansible's modules for Consul (the collection `community.general`), unmodified: what they write a second time changes
+//! nothing.
 
 use carrack_tests::{cluster::Cluster, foreign::Python, openssl::expect_openssl};
 

@@ -1,4 +1,5 @@
-//! Servers whose clocks are wrong for a while after they start, as after a power failure without a network: Debian's `faketime`.
+//! Servers whose clocks are wrong for a while after they start, as after a power failure without a network: Debian's
+//! `faketime`.
 
 use std::{
     fs,

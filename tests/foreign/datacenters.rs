@@ -1,4 +1,5 @@
-//! `openssl verify` looks at leaves of either datacenter with the roots that the other one serves: before, during and after an outage.
+//! `openssl verify` looks at leaves of either datacenter with the roots that the other one serves: before, during and
+//! after an outage.
 
 use std::{fs, path::Path, time::Duration};
 

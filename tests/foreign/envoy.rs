@@ -1,5 +1,5 @@
-//! The real Envoy, with the configuration from `carrack envoy bootstrap` and secrets and decisions from a real agent. This file has the
-//! fixtures.
+//! The real Envoy, with the configuration from `carrack envoy bootstrap` and secrets and decisions from a real agent.
+//! This file has the fixtures.
 
 mod addresses;
 mod federation;
@@ -90,7 +90,8 @@ impl Mesh {
         (self.envoy("web", &[&["--listen", &listen.to_string(), "--to", program], arguments].concat()), listen)
     }
 
-    /// Starts an Envoy for `api` with these upstreams, each a target and its remote addresses. Returns it with the local addresses.
+    /// Starts an Envoy for `api` with these upstreams, each a target and its remote addresses. Returns it with the
+    /// local addresses.
     #[track_caller]
     fn api<const N: usize>(&self, upstreams: [(&str, &dyn ToString); N]) -> (Envoy, [SocketAddr; N]) {
         let listens = [(); N].map(|()| free_address());

@@ -1,4 +1,5 @@
-//! The years of one host: its agent is started by one command line, and workloads beside it open connections to each other all the time.
+//! The years of one host: its agent is started by one command line, and workloads beside it open connections to each
+//! other all the time.
 
 use std::{process::Command, time::Duration};
 

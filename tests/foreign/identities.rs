@@ -1,4 +1,5 @@
-//! Programs that get their identity at the agent's socket: SPIFFE's clients for Python and Rust, unmodified, through a rotation of the root.
+//! Programs that get their identity at the agent's socket: SPIFFE's clients for Python and Rust, unmodified, through a
+//! rotation of the root.
 
 use std::{
     fs::{self, File},

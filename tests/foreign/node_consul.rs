@@ -1,4 +1,5 @@
-//! The npm package `consul`, unmodified: of what carrack serves it knows the first token, the datacenters, the servers and the agent.
+//! The npm package `consul`, unmodified: of what carrack serves it knows the first token, the datacenters, the servers
+//! and the agent.
 
 use carrack_tests::{
     foreign::Node,

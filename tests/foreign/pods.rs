@@ -1,5 +1,5 @@
-//! A server that runs in a pod of Kubernetes: it finds the API server, its CA and its own token where Kubernetes puts them. They are mounted
-//! there for its process alone.
+//! A server that runs in a pod of Kubernetes: it finds the API server, its CA and its own token where Kubernetes puts
+//! them. They are mounted there for its process alone.
 
 use std::fs;
 

@@ -1,5 +1,5 @@
-//! Programs that take their certificate from a file serve TLS through a rotation of the root, by the configurations of `docs/guides/programs.md`:
-//! connections are opened to them all the time, and none fails.
+//! Programs that take their certificate from a file serve TLS through a rotation of the root, by the configurations of
+//! `docs/guides/programs.md`: connections are opened to them all the time, and none fails.
 
 use std::{
     fs,
@@ -63,7 +63,8 @@ impl Program {
 
 impl Drop for Program {
     fn drop(&mut self) {
-        // One that has ended already needs no signal. PostgreSQL waits for its clients until the second, which Java may ignore.
+        // One that has ended already needs no signal. PostgreSQL waits for its clients until the second, which Java may
+        // ignore.
         for signal in [Signal::TERM, Signal::INT] {
             let _ = kill_process(Pid::from_child(&self.0), signal);
         }

@@ -1,5 +1,5 @@
-//! The root moves from the servers to OpenBao, to Vault, into an HSM and back, while 200 workloads shake hands without a pause. And a company's
-//! CA signs a root whose key never was in a file.
+//! The root moves from the servers to OpenBao, to Vault, into an HSM and back, while 200 workloads shake hands without
+//! a pause. And a company's CA signs a root whose key never was in a file.
 
 mod vault_rotations;
 

@@ -1,5 +1,5 @@
-//! What is served while one root follows another, for verifiers that know only one of the two: each pair of kinds of keys, and
-//! roots that a company's own CA has signed.
+//! What is served while one root follows another, for verifiers that know only one of the two: each pair of kinds of
+//! keys, and roots that a company's own CA has signed.
 
 use std::path::Path;
 
@@ -59,7 +59,8 @@ fn openssl_gnutls_and_python_follow_the_bridge_between_each_pair_of_kinds_of_key
     python.run(include_str!("chains_verify.py"), &files).unwrap();
 }
 
-/// A company's root, and a CA for the mesh that it has signed: made by `openssl`, with names as Active Directory gives them.
+/// A company's root, and a CA for the mesh that it has signed: made by `openssl`, with names as Active Directory gives
+/// them.
 struct Company {
     root: String,
     mesh_key: String,

@@ -1,5 +1,6 @@
-//! Five rotations across two datacenters of three servers each, while 500 workloads shake hands without a pause and the leader is killed
-//! once in each phase: no handshake fails, and OpenSSL, GnuTLS and Python follow every chain by the roots of before and of after.
+//! Five rotations across two datacenters of three servers each, while 500 workloads shake hands without a pause and the
+//! leader is killed once in each phase: no handshake fails, and OpenSSL, GnuTLS and Python follow every chain by the
+//! roots of before and of after.
 
 use std::{
     path::Path,
@@ -212,7 +213,8 @@ impl Story {
         });
     }
 
-    /// The newest leaf of one workload of each datacenter, by OpenSSL and GnuTLS, and by Python at the end: by the roots of before, and of now.
+    /// The newest leaf of one workload of each datacenter, by OpenSSL and GnuTLS, and by Python at the end: by the
+    /// roots of before, and of now.
     fn check_chains(&mut self, number: usize, phase: &str, former: &[Vec<u8>]) {
         for (place, host) in self.mesh.hosts().to_vec().iter().enumerate() {
             let directory = self.directory.path().join(format!("{number}-{phase}-{place}"));

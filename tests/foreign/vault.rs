@@ -1,4 +1,5 @@
-//! Vault's own command line: it logs in by a service account, has a request signed in each form, looks at its token and gives it back.
+//! Vault's own command line: it logs in by a service account, has a request signed in each form, looks at its token and
+//! gives it back.
 
 use std::{fs, path::Path};
 

@@ -1,5 +1,5 @@
-//! Tokens, policies and limits in a datacenter of three: what one server is told holds on every server at once, and each server
-//! gives the same answer.
+//! Tokens, policies and limits in a datacenter of three: what one server is told holds on every server at once, and
+//! each server gives the same answer.
 
 use carrack_tests::{
     cluster::Cluster,

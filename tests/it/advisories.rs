@@ -1,5 +1,5 @@
-//! Holes that others had and that no other story here asks for: each test bears the advisory's name, and fails if the hole were here.
-//! `docs/reference/advisories.md` has them all.
+//! Holes that others had and that no other story here asks for: each test bears the advisory's name, and fails if the
+//! hole were here. `docs/reference/advisories.md` has them all.
 
 use std::{fs, time::Duration};
 
@@ -43,7 +43,8 @@ fn text<'a>(record: &'a Value, field: &str) -> &'a str {
     record[field].as_str().unwrap_or_else(|| panic!("no {field} in {record}"))
 }
 
-/// CVE-2021-41803 (Consul): names in a JWT were compared as they came. Here claims say what a binding rule gives, and to whom.
+/// CVE-2021-41803 (Consul): names in a JWT were compared as they came. Here claims say what a binding rule gives, and
+/// to whom.
 #[test]
 fn claims_that_are_no_names_give_neither_a_service_nor_a_node() {
     let cluster = Cluster::form(1);
@@ -93,8 +94,8 @@ fn claims_that_are_no_names_give_neither_a_service_nor_a_node() {
     assert_eq!(tokens.expect("they are listed").as_array().map(Vec::len), Some(1), "that of the one good login");
 }
 
-/// CVE-2020-12797, CVE-2020-13170, CVE-2019-8336 (Consul): a secondary did not hear of changed rules, honoured tokens that were the
-/// primary's alone, and took the marker in the place of a secret for one.
+/// CVE-2020-12797, CVE-2020-13170, CVE-2019-8336 (Consul): a secondary did not hear of changed rules, honoured tokens
+/// that were the primary's alone, and took the marker in the place of a secret for one.
 #[test]
 fn a_secondary_goes_by_the_rules_and_the_tokens_that_the_primary_has_for_it() {
     let wan = Wan::new(Duration::ZERO);
@@ -132,7 +133,8 @@ fn a_secondary_goes_by_the_rules_and_the_tokens_that_the_primary_has_for_it() {
     expect("api", "web");
 }
 
-/// CVE-2023-1297 (Consul): a service of another cluster that had the name of one here damaged what the servers here knew.
+/// CVE-2023-1297 (Consul): a service of another cluster that had the name of one here damaged what the servers here
+/// knew.
 #[test]
 fn what_becomes_of_a_name_in_another_datacenter_does_not_concern_the_same_name_here() {
     let wan = Wan::new(Duration::ZERO);

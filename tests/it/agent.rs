@@ -1,5 +1,5 @@
-//! The agent of a host beside a datacenter of real servers: it joins once, answers from memory, goes to another server, goes on without
-//! any, and serves nothing that its servers have ended.
+//! The agent of a host beside a datacenter of real servers: it joins once, answers from memory, goes to another server,
+//! goes on without any, and serves nothing that its servers have ended.
 
 use std::{fs, thread};
 
@@ -42,7 +42,8 @@ pub(crate) fn agent(cluster: &Cluster, node: &str, directory: &TempDir) -> Agent
     agent
 }
 
-/// What a workload would verify: the leaf leads to the roots that the same agent gives, and is in the log for this agent.
+/// What a workload would verify: the leaf leads to the roots that the same agent gives, and is in the log for this
+/// agent.
 fn expect_verified(client: &Http, leaf: &Value) {
     let certificates = pem::decode_certificates(leaf["CertPEM"].as_str().expect("a chain")).expect("PEM");
     let roots = get(client, "/v1/agent/connect/ca/roots?pem=true").body;
@@ -199,7 +200,8 @@ fn an_agent_token_is_good_once_and_a_removed_agent_serves_nothing_more() {
     expect_leaf(&client, "web");
 }
 
-/// What the agent knows of intentions and of revoked leaves follows their changes, and goes on deciding when no server is there.
+/// What the agent knows of intentions and of revoked leaves follows their changes, and goes on deciding when no server
+/// is there.
 #[test]
 fn an_agent_decides_on_connections_from_memory_and_hears_of_each_change() {
     let mut cluster = Cluster::form(1);
@@ -289,7 +291,8 @@ fn an_agent_that_does_not_take_a_new_bundle_over_is_named_until_it_does() {
     assert!(shown.contains("every agent has it") && !shown.contains("have not taken over"), "{shown}");
 }
 
-/// A revoked issuer signs nothing more: its leaves are renewed under another one, and whoever shows one of it is denied.
+/// A revoked issuer signs nothing more: its leaves are renewed under another one, and whoever shows one of it is
+/// denied.
 #[test]
 fn leaves_of_a_revoked_issuer_are_renewed_and_those_that_are_left_are_denied() {
     let cluster = Cluster::form(1);

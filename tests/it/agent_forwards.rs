@@ -1,4 +1,5 @@
-//! Consul's tools ask the agent of their host for everything: what it does not know its servers answer, with the caller's own token.
+//! Consul's tools ask the agent of their host for everything: what it does not know its servers answer, with the
+//! caller's own token.
 
 use carrack_tests::{cluster::Cluster, command::Carrack, http::Http, raw, wait};
 use serde_json::{Value, json};

@@ -30,8 +30,8 @@ fn serial(client: &Http, service: &str) -> Value {
     answer.json()["SerialNumber"].clone()
 }
 
-/// CVE-2020-7219, CVE-2025-11374, CVE-2025-11375 (Consul), CVE-2025-12044 (Vault): work without bounds, or before limits. CVE-2023-44487:
-/// streams that are reset as soon as they are opened.
+/// CVE-2020-7219, CVE-2025-11374, CVE-2025-11375 (Consul), CVE-2025-12044 (Vault): work without bounds, or before
+/// limits. CVE-2023-44487: streams that are reset as soon as they are opened.
 #[test]
 fn an_agent_that_is_flooded_goes_on_serving() {
     let cluster = Cluster::form(1);

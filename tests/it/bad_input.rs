@@ -1,5 +1,5 @@
-//! What strangers and clumsy clients send to a real server: each gets a status and a sentence that says why, and afterwards
-//! nothing has changed, nothing has panicked, and the server issues as before.
+//! What strangers and clumsy clients send to a real server: each gets a status and a sentence that says why, and
+//! afterwards nothing has changed, nothing has panicked, and the server issues as before.
 
 mod bodies;
 mod connections;

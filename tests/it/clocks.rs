@@ -1,4 +1,5 @@
-//! Clocks that are wrong, and a cluster that slept too long. The servers run in this process, on clocks of the test's own.
+//! Clocks that are wrong, and a cluster that slept too long. The servers run in this process, on clocks of the test's
+//! own.
 
 use std::{sync::Arc, time::Duration};
 

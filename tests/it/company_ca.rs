@@ -1,4 +1,5 @@
-//! A mesh CA under a company CA: DNS name constraints, and the file formats that enterprise CAs export. OpenSSL plays the company.
+//! A mesh CA under a company CA: DNS name constraints, and the file formats that enterprise CAs export. OpenSSL plays
+//! the company.
 
 use std::fs;
 
@@ -52,8 +53,8 @@ impl Company {
         self.openssl("crl2pkcs7 -nocrl -certfile @root.pem -certfile @mesh.pem -out @chain.p7b.pem");
     }
 
-    /// Waits until a leaf of `db` verifies under the company's root. The mesh CA is in the CA file too, because OpenSSL would otherwise follow
-    /// the cross-signed certificate to the former root.
+    /// Waits until a leaf of `db` verifies under the company's root. The mesh CA is in the CA file too, because OpenSSL
+    /// would otherwise follow the cross-signed certificate to the former root.
     fn wait_until_trusted(&self, cluster: &Cluster) {
         self.openssl("pkcs7 -in @chain.p7b.pem -print_certs -out @company.pem");
         wait::until("a leaf under the company's root", || {

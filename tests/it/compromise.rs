@@ -12,8 +12,8 @@ use crate::{
 
 const SERVER_REVOCATION: &str = "/v1/carrack/ca/server-revocation";
 
-/// Waits until a rotation because of a compromised server has finished, and answers its id. The leader begins it by itself, and it can be
-/// over in half a second: an answer of `ca revoke` names it only while it runs.
+/// Waits until a rotation because of a compromised server has finished, and answers its id. The leader begins it by
+/// itself, and it can be over in half a second: an answer of `ca revoke` names it only while it runs.
 #[track_caller]
 fn wait_until_led_away(cluster: &Cluster) -> u64 {
     wait::until("a finished rotation because of the server", || {
@@ -33,7 +33,8 @@ fn wait_for_bundle_without(client: &Http, gone: &[&Der]) -> Der {
     })
 }
 
-/// Removes `b`. On a busy machine the command may end before the removal does; only by its id is a removed server found again.
+/// Removes `b`. On a busy machine the command may end before the removal does; only by its id is a removed server found
+/// again.
 #[track_caller]
 fn remove_second(cluster: &Cluster) {
     wait::until("the removal of the server", || cluster.carrack(&["members", "remove", "2"]).output_or_reason());

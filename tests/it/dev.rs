@@ -128,7 +128,8 @@ fn its_agents_decide_and_the_lines_to_try_work() {
     let dev = Dev::start(directory.path(), offset);
     expect_shown(&dev.output());
 
-    // Every command but the one with a shell's redirection, which comes after, and the rotation, which is a story of its own.
+    // Every command but the one with a shell's redirection, which comes after, and the rotation, which is a story of
+    // its own.
     let others = |line: &&String| !line.contains(" intention ") && !line.contains(" ca rotate ");
     for line in dev.lines("carrack ").iter().filter(others) {
         let arguments: Vec<&str> = line.split_whitespace().skip(1).collect();

@@ -1,5 +1,5 @@
-//! Disks that are nearly full: nothing new is taken where a majority has no room, and what the datacenter lives on goes on. The reserve is
-//! larger than any disk here, so that no disk has to be filled.
+//! Disks that are nearly full: nothing new is taken where a majority has no room, and what the datacenter lives on goes
+//! on. The reserve is larger than any disk here, so that no disk has to be filled.
 
 use carrack_tests::{
     cluster::Cluster,

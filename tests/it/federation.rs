@@ -1,4 +1,5 @@
-//! Two datacenters over a slow line that is cut: a secondary joins, lives through the outage, and catches up; no key crosses the line.
+//! Two datacenters over a slow line that is cut: a secondary joins, lives through the outage, and catches up; no key
+//! crosses the line.
 
 use std::{fs, path::Path, time::Duration};
 

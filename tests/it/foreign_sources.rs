@@ -152,7 +152,8 @@ fn a_partners_chain_must_lead_to_the_partners_own_bundle() {
     }
 }
 
-/// Envoy verifies a certificate only during the handshake, and a SPIRE leaf has no intermediate that would trigger a check in the agent.
+/// Envoy verifies a certificate only during the handshake, and a SPIRE leaf has no intermediate that would trigger a
+/// check in the agent.
 #[test]
 fn ext_authz_verifies_a_partners_leaf_that_was_presented_without_intermediates() {
     let federation = Federation::form("deny");
@@ -162,7 +163,8 @@ fn ext_authz_verifies_a_partners_leaf_that_was_presented_without_intermediates()
     let chain = fs::read_to_string(files.leaf).expect("the leaf is saved");
     let leaf = chain.split_inclusive("-----END CERTIFICATE-----\n").next().expect("a certificate");
     let encode = |pem: &str| pem.bytes().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat();
-    // The leaf alone does not lead to the partner's root. Without the header, the proxy may have omitted the intermediates.
+    // The leaf alone does not lead to the partner's root. Without the header, the proxy may have omitted the
+    // intermediates.
     for (presented, expected) in [(Some(chain.as_str()), true), (Some(leaf), false), (None, true)] {
         let header = presented.map(|pem| ("x-forwarded-client-cert".into(), format!("Chain=\"{}\"", encode(pem))));
         let (method, path, headers) = ("GET".into(), "/".into(), header.into_iter().collect());

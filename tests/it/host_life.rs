@@ -1,4 +1,5 @@
-//! What a host does to its agent over the years: its configuration is reloaded, it is stopped while workloads wait, and it is cloned.
+//! What a host does to its agent over the years: its configuration is reloaded, it is stopped while workloads wait, and
+//! it is cloned.
 
 use std::{
     fs,
@@ -44,7 +45,8 @@ fn who_waits_for_a_change_is_answered_when_the_agent_stops() {
     let mut agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
     expect_leaf(&client, "web");
-    // The agent starts a pipelined request as soon as it has responded to the previous one, so that response shows that the query waits.
+    // The agent starts a pipelined request as soon as it has responded to the previous one, so that response shows that
+    // the query waits.
     let request = |path: &str| {
         format!("GET {path} HTTP/1.1\r\nHost: {}\r\nX-Consul-Token: {}\r\n\r\n", agent.http, cluster.token)
     };

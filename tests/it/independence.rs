@@ -1,5 +1,5 @@
-//! A secondary whose issuers grow old and end while the primary is gone, and which recovers by itself. The servers run in this process,
-//! on clocks of the test's own.
+//! A secondary whose issuers grow old and end while the primary is gone, and which recovers by itself. The servers run
+//! in this process, on clocks of the test's own.
 
 use std::{sync::Arc, time::Duration};
 

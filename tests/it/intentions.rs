@@ -1,5 +1,5 @@
-//! Intentions in real datacenters: every server gives the same answer, the command line says why, and a secondary passes on what is
-//! written and follows it.
+//! Intentions in real datacenters: every server gives the same answer, the command line says why, and a secondary
+//! passes on what is written and follows it.
 
 use std::time::{Duration, Instant};
 
@@ -250,7 +250,8 @@ fn a_fresh_secondary_has_ten_thousand_intentions_and_then_each_change() {
         assert_eq!(send(&here, "PUT", "/v1/config", Some(&body), 200).body, "true");
     }
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
-    // From when the secondary has the operator's token, which comes on a stream of its own beside that of the intentions.
+    // From when the secondary has the operator's token, which comes on a stream of its own beside that of the
+    // intentions.
     let begin = wait::now();
     let there = managed(secondary.any(), &primary.token);
     let count =

@@ -1,5 +1,5 @@
-//! Leaves in files that stay fresh: kept by `carrack leaf get --renew` and by an agent, through a new root, without servers, and with programs
-//! that do not hear of them.
+//! Leaves in files that stay fresh: kept by `carrack leaf get --renew` and by an agent, through a new root, without
+//! servers, and with programs that do not hear of them.
 
 use std::{fs, path::Path};
 

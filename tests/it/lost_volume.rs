@@ -1,4 +1,5 @@
-//! A unit or a container starts the same command line each time. Where its volume is lost, `--bootstrap` must not make a second CA.
+//! A unit or a container starts the same command line each time. Where its volume is lost, `--bootstrap` must not make
+//! a second CA.
 
 use carrack_tests::{
     cluster::Cluster,

@@ -1,4 +1,5 @@
-//! The shell blocks of the README and of `docs/guides/servers.md`, run as they stand: what a reader types first must work.
+//! The shell blocks of the README and of `docs/guides/servers.md`, run as they stand: what a reader types first must
+//! work.
 
 use std::{
     fs::{self, File},
@@ -40,7 +41,8 @@ impl Terminal {
         let programs = directory.path().join("programs");
         fs::create_dir(&programs).expect("a directory can be made");
         std::os::unix::fs::symlink(binary::carrack(), programs.join("carrack")).expect("a link can be made");
-        // `cargo run --release -- ...` is the binary under test; `dev` gets free ports, and fewer servers in an unoptimized build.
+        // `cargo run --release -- ...` is the binary under test; `dev` gets free ports, and fewer servers in an
+        // unoptimized build.
         let offset = free_offset(&dev_ports());
         let servers = if binary::is_prebuilt() { "" } else { "--servers 1" };
         let cargo = format!(

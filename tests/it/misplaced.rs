@@ -1,4 +1,5 @@
-//! Secrets in every input of the command line, each where another value belongs: standard error and the server's log lines never repeat one.
+//! Secrets in every input of the command line, each where another value belongs: standard error and the server's log
+//! lines never repeat one.
 
 use std::{fs, path::Path};
 

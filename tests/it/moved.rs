@@ -1,4 +1,5 @@
-//! Servers come back at other addresses, all of them at once too: they say where they look for whom, and one address brings them together.
+//! Servers come back at other addresses, all of them at once too: they say where they look for whom, and one address
+//! brings them together.
 
 use carrack_raft::engine::{Engine as _, SledEngine, Slot};
 use carrack_tests::{
@@ -86,7 +87,8 @@ fn servers_that_have_all_moved_say_where_they_look_and_meet_where_one_of_them_is
     cluster.servers.iter_mut().for_each(Server::wait_until_ready);
     wait_until_recorded(&cluster);
 
-    // Now it is recorded, and the setting has done its work: also after a crash that loses how far the log was committed.
+    // Now it is recorded, and the setting has done its work: also after a crash that loses how far the log was
+    // committed.
     cluster.kill_all();
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime can be made");
     for (server, committed) in cluster.servers.iter().zip(committed) {

@@ -1,4 +1,5 @@
-//! Two teams that both have a `web`, as docs/guides/namespaces.md leads through it: by the command line, a server and an agent.
+//! Two teams that both have a `web`, as docs/guides/namespaces.md leads through it: by the command line, a server and
+//! an agent.
 
 use carrack_tests::{cluster::Cluster, command::Ended, wait};
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! Data directories that come back from old copies: the server says so, the others refuse it and name it, and nothing is undone.
+//! Data directories that come back from old copies: the server says so, the others refuse it and name it, and nothing
+//! is undone.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 

@@ -1,4 +1,5 @@
-//! `?dc=` as in Consul: any server or agent sends the request to the named datacenter, which forwards global writes to the primary.
+//! `?dc=` as in Consul: any server or agent sends the request to the named datacenter, which forwards global writes to
+//! the primary.
 
 use std::time::Duration;
 
@@ -43,7 +44,8 @@ fn a_request_for_a_secondary_reaches_it_and_global_writes_go_on_to_the_primary()
     assert_eq!(roots, send(&dc2, "GET", "/v1/connect/ca/roots", &Value::Null, 200));
     send(&agent.client(), "GET", "/v1/connect/ca/roots?dc=dc9", &Value::Null, 500);
 
-    // The token is checked before the body is parsed, also where the receiving server inspects the body before it forwards it.
+    // The token is checked before the body is parsed, also where the receiving server inspects the body before it
+    // forwards it.
     let local = |policies: Value| {
         let made = send(&dc1, "PUT", "/v1/acl/token", &json!({ "Local": true, "Policies": policies }), 200);
         secondary.any().client().with_token(made["SecretID"].as_str().expect("a secret"))

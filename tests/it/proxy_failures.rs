@@ -1,4 +1,5 @@
-//! `carrack proxy` when connections break, certificates are revoked, addresses are dead, and peers belong to other trust domains.
+//! `carrack proxy` when connections break, certificates are revoked, addresses are dead, and peers belong to other
+//! trust domains.
 
 mod partners;
 mod resets;
@@ -81,7 +82,8 @@ fn connect(address: SocketAddr) -> TcpStream {
     stream
 }
 
-/// Connects through an outbound proxy to a [`Credential::serve`] server, and returns the connection and the server's name.
+/// Connects through an outbound proxy to a [`Credential::serve`] server, and returns the connection and the server's
+/// name.
 fn greet(address: SocketAddr) -> Result<(TcpStream, String), String> {
     let stream = TcpStream::connect(address).map_err(|error| error.to_string())?;
     stream.set_read_timeout(Some(READ_TIMEOUT)).expect("a timeout");

@@ -1,5 +1,6 @@
-//! The root is rotated under real servers and an agent: forth, back, with the leader killed in between, and across two datacenters. What
-//! the agent serves verifies all the while, for whoever knows the former root alone, and for whoever knows the new one alone.
+//! The root is rotated under real servers and an agent: forth, back, with the leader killed in between, and across two
+//! datacenters. What the agent serves verifies all the while, for whoever knows the former root alone, and for whoever
+//! knows the new one alone.
 
 use carrack_authority::{
     key::Der,
@@ -106,7 +107,8 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     let first = expect_leaf(&client, "web");
     let [(true, former)] = &roots(&client, ROOTS)[..] else { panic!("one root") };
 
-    // The rotation stops before it activates: nothing is issued under the new root, a second one is refused, and it can be taken back.
+    // The rotation stops before it activates: nothing is issued under the new root, a second one is refused, and it can
+    // be taken back.
     let id = rotate(&cluster, &["--key-type", "ec-p384", "--pause-before", "activate"]);
     wait_for_wait(&cluster, "it is paused before it activates");
     let refused = cluster.any().command(&cluster.token, &["ca", "rotate"]).run();

@@ -1,5 +1,6 @@
-//! No private key and no token secret outside the key files: not in logs, snapshots, identity files, log lines, metrics or
-//! answers. The root key is looked for as well: the test opens it with a server's sealing key, as only that server could.
+//! No private key and no token secret outside the key files: not in logs, snapshots, identity files, log lines, metrics
+//! or answers. The root key is looked for as well: the test opens it with a server's sealing key, as only that server
+//! could.
 
 mod needles;
 
@@ -36,8 +37,8 @@ const AGE_HEADER: &[u8] = b"age-encryption.org/v1";
 /// A prefix of lengths in the store: bincode's fixed-width integers.
 const LENGTH_BYTES: usize = 8;
 
-/// CVE-2020-28053 (Consul): whoever could read the CA's configuration read its key. CVE-2025-4166 (Vault): what was misplaced in a request came
-/// into the log.
+/// CVE-2020-28053 (Consul): whoever could read the CA's configuration read its key. CVE-2025-4166 (Vault): what was
+/// misplaced in a request came into the log.
 #[test]
 fn no_secret_is_anywhere_but_in_its_key_file_and_the_answer_that_made_it() {
     let recovery = AgeSealer.generate().expect("a recovery key can be made");
@@ -287,7 +288,8 @@ fn assert_answers_are_clean(cluster: &Cluster, client: Http, accessor: &str, nee
     assert!(read > 50, "only {read} answers");
 }
 
-/// A role, an auth method of the name that every other record is asked for, and a binding rule; the ids of role and rule.
+/// A role, an auth method of the name that every other record is asked for, and a binding rule; the ids of role and
+/// rule.
 fn make_roles_and_rules(management: &Http) -> (String, String) {
     let name = "global-management";
     let make = |path: &str, body: &Value| {

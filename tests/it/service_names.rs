@@ -1,5 +1,5 @@
-//! DNS names of services, for clients that check host names: in the leaves of an agent within seconds, by a request of one's own, by Vault's,
-//! and never another service's.
+//! DNS names of services, for clients that check host names: in the leaves of an agent within seconds, by a request of
+//! one's own, by Vault's, and never another service's.
 
 use std::fs;
 

@@ -1,4 +1,5 @@
-//! Programs get their identity at the agent's socket, by what the kernel says of them, and talk through `carrack proxy`.
+//! Programs get their identity at the agent's socket, by what the kernel says of them, and talk through
+//! `carrack proxy`.
 
 use carrack_tests::{
     agent::Agent,

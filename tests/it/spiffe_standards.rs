@@ -1,4 +1,5 @@
-//! The requirements of the SPIFFE standards that need the real binary and real TLS. `docs/reference/spiffe.md` lists them.
+//! The requirements of the SPIFFE standards that need the real binary and real TLS. `docs/reference/spiffe.md` lists
+//! them.
 
 mod partner;
 
@@ -225,7 +226,8 @@ fn https_web_checks_the_system_trust_store_and_the_host_name() {
     fs::write(&roots, public_ca.root.pem()).expect("it is written");
     let script =
         format!("#!/bin/sh\nSSL_CERT_FILE='{}' exec '{}' \"$@\"\n", roots.display(), binary::carrack().display());
-    // A child process writes the script: a file that this process opens for writing could leak into a fork and fail with ETXTBSY.
+    // A child process writes the script: a file that this process opens for writing could leak into a fork and fail
+    // with ETXTBSY.
     let install = ["-c", r#"printf %s "$0" >"$1" && chmod +x "$1""#, &script];
     assert!(Command::new("sh").args(install).arg(&program).status().expect("a shell").success());
     let cluster = Cluster::form_of(&program, 1);

@@ -1,4 +1,5 @@
-//! Restarts and joins: recorded addresses, the directory lock, settings without effect, and the advice in startup errors.
+//! Restarts and joins: recorded addresses, the directory lock, settings without effect, and the advice in startup
+//! errors.
 
 use std::net::Ipv4Addr;
 

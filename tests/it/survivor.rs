@@ -1,4 +1,5 @@
-//! The majority of a datacenter is lost for good, with no copy: the last data directory goes on alone, as docs/operations/recovery.md has it.
+//! The majority of a datacenter is lost for good, with no copy: the last data directory goes on alone, as
+//! docs/operations/recovery.md has it.
 
 use std::fs;
 

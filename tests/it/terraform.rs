@@ -1,5 +1,5 @@
-//! What Terraform's `consul` provider (2.23) asks to create, read and destroy each resource, and what it compares: after an `apply`, a `plan`
-//! must find nothing to change.
+//! What Terraform's `consul` provider (2.23) asks to create, read and destroy each resource, and what it compares:
+//! after an `apply`, a `plan` must find nothing to change.
 
 use carrack_tests::{cluster::Cluster, http::Http};
 use serde_json::{Value, json};
@@ -92,7 +92,8 @@ fn terraform_applies_plans_nothing_more_and_destroys() {
     let compared = compared.map(|source| fields.iter().map(|field| (*field, source[field].clone())).collect::<Value>());
     assert_eq!(compared.collect::<Value>(), sources, "in the order in which they were written");
 
-    // resource "consul_certificate_authority": exactly the keys and types that were written, or each plan replaces the CA.
+    // resource "consul_certificate_authority": exactly the keys and types that were written, or each plan replaces the
+    // CA.
     let config = json!({ "LeafCertTTL": "24h", "IntermediateCertTTL": "8760h", "RotationPeriod": "2160h", "CSRMaxPerSecond": 50 });
     let body = json!({ "Provider": "consul", "Config": config, "State": null, "CreateIndex": 0, "ModifyIndex": 0 });
     provider.send("PUT", "/v1/connect/ca/configuration", Some(&body));

@@ -1,5 +1,5 @@
-//! cert-manager's Vault issuer, request by request as it makes them, with the certificate requests of its `Certificate` resources; and what
-//! it makes of the answers: one chain for `tls.crt`, one root for `ca.crt`.
+//! cert-manager's Vault issuer, request by request as it makes them, with the certificate requests of its `Certificate`
+//! resources; and what it makes of the answers: one chain for `tls.crt`, one root for `ca.crt`.
 
 use std::{fs, path::Path};
 
@@ -36,7 +36,8 @@ fn assert_refused(answer: &Answer, status: u16, words: &str) {
     assert!(answer.status == status && is_said, "{words}: {} {}", answer.status, answer.body);
 }
 
-/// A cluster with the auth method `kubernetes`, whose binding rule lets each account of the namespace `shop` be the service of its name.
+/// A cluster with the auth method `kubernetes`, whose binding rule lets each account of the namespace `shop` be the
+/// service of its name.
 fn cluster_beside(kubernetes: &Kubernetes, reviewer: &str, size: usize) -> Cluster {
     let cluster = Cluster::form(size);
     let config = json!({
@@ -54,7 +55,8 @@ fn cluster_beside(kubernetes: &Kubernetes, reviewer: &str, size: usize) -> Clust
     cluster
 }
 
-/// The login before each request: a token for the issuer's account, for the audiences that cert-manager asks for and `audiences` adds.
+/// The login before each request: a token for the issuer's account, for the audiences that cert-manager asks for and
+/// `audiences` adds.
 fn log_in(server: &Server, kubernetes: &Kubernetes, role: &str) -> Answer {
     let jwt = kubernetes.token("shop", "web", &["carrack", "vault://shop/carrack", "https://carrack.example.org:8501"]);
     ask(server, None, "POST", "/v1/auth/kubernetes/login", &json!({ "role": role, "jwt": jwt }))
@@ -80,7 +82,8 @@ struct Secret {
 }
 
 impl Secret {
-    /// Has a certificate signed for a new key, as for a `Certificate` with one URI, and writes what cert-manager makes of the answer.
+    /// Has a certificate signed for a new key, as for a `Certificate` with one URI, and writes what cert-manager makes
+    /// of the answer.
     fn issue(server: &Server, kubernetes: &Kubernetes, id: &str, common_name: &str, directory: &Path) -> Self {
         fs::create_dir(directory).expect("a new directory");
         let path = |name: &str| directory.join(name).display().to_string();
@@ -130,7 +133,8 @@ fn seconds(value: &Value) -> u64 {
     value.as_u64().expect("seconds")
 }
 
-/// The certificates of an answer, from the leaf to a root. cert-manager refuses them unless they are one line without a branch.
+/// The certificates of an answer, from the leaf to a root. cert-manager refuses them unless they are one line without a
+/// branch.
 #[track_caller]
 fn line(data: &Value) -> Vec<Der> {
     let text = |value: &Value| value.as_str().expect("PEM").to_owned();
@@ -267,7 +271,8 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
     assert_eq!(ask(server, Some(&cluster.token), "POST", SIGN, &json!({ "csr": csr })).status, 200);
     assert_eq!(ask(server, Some(&cluster.token), "GET", "/v1/acl/tokens", &Value::Null).status, 403);
 
-    // While issuing is halted the issuer is not ready, which cert-manager looks at again; a request that fails waits for an hour.
+    // While issuing is halted the issuer is not ready, which cert-manager looks at again; a request that fails waits
+    // for an hour.
     server.carrack(&cluster.token, &["ca", "halt"]).expect_output();
     assert_eq!(ask(server, None, "GET", "/v1/sys/health", &Value::Null).json()["sealed"], true);
     assert_refused(&ask(server, Some(&cluster.token), "POST", SIGN, &json!({ "csr": csr })), 503, "issuing is halted");

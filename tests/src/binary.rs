@@ -11,7 +11,8 @@ const TEST_BINARY: &str = "CARRACK_TEST_BINARY";
 /// Names the binary for the benchmarks, to compare two builds on one machine.
 const BENCH_BINARY: &str = "CARRACK_BENCH_BINARY";
 
-/// The path of the `carrack` binary. It is built from the current sources, unless an environment variable names another one.
+/// The path of the `carrack` binary. It is built from the current sources, unless an environment variable names another
+/// one.
 ///
 /// # Panics
 /// Panics if it cannot be built: no black-box test means anything then.
@@ -40,7 +41,8 @@ fn build() -> PathBuf {
     cargo.args(["build", "--locked", "--quiet", "--bin", "carrack"]);
     if is_test() {
         // Features are unified over what is built together. With the workspace and one of its tests they are those of
-        // `cargo test --workspace`, which has built everything but the binary; otherwise all dependencies would be built again.
+        // `cargo test --workspace`, which has built everything but the binary; otherwise all dependencies would be
+        // built again.
         cargo.args(["--workspace", "--test", "tidy"]);
     } else {
         cargo.args(["--package", "carrack-tests", "--package", "carrack"]);

@@ -206,8 +206,9 @@ impl Cluster {
         made["Token"].as_str().expect("an agent's token has its text").to_owned()
     }
 
-    /// Runs a command with the management token, and again if it meets an election: a machine that stalls can cause one at any time. Every other
-    /// failure is given back. The first try may have taken effect, and then a command that cannot be done twice fails.
+    /// Runs a command with the management token, and again if it meets an election: a machine that stalls can cause one
+    /// at any time. Every other failure is given back. The first try may have taken effect, and then a command that
+    /// cannot be done twice fails.
     ///
     /// # Panics
     /// Panics if no server comes to lead.

@@ -1,4 +1,5 @@
-//! Certificate requests as an attacker writes them: DER by hand, so that nothing well-meant stands between a test and the server.
+//! Certificate requests as an attacker writes them: DER by hand, so that nothing well-meant stands between a test and
+//! the server.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Clients that others wrote, in `target/foreign`: a Python of its own with those of `tests/foreign/requirements.txt`, and the packages of
-//! `tests/foreign/package.json` for Node.js. Scripts are run with them.
+//! Clients that others wrote, in `target/foreign`: a Python of its own with those of `tests/foreign/requirements.txt`,
+//! and the packages of `tests/foreign/package.json` for Node.js. Scripts are run with them.
 
 use std::{
     fs,
@@ -61,7 +61,8 @@ impl Python {
         Command::new(&self.executable)
     }
 
-    /// Runs a script's text with arguments and gives its standard output; an exit code other than 0 is an error with its traceback.
+    /// Runs a script's text with arguments and gives its standard output; an exit code other than 0 is an error with
+    /// its traceback.
     pub fn run(&self, script: &str, arguments: &[&str]) -> anyhow::Result<String> {
         let output = self.command().arg("-c").arg(script).args(arguments).output();
         succeeded("a Python script", output.context("starting Python")?)
@@ -94,7 +95,8 @@ impl Node {
         Ok(Self { directory })
     }
 
-    /// Runs a script's text with arguments and gives its standard output; an exit code other than 0 is an error with what it said.
+    /// Runs a script's text with arguments and gives its standard output; an exit code other than 0 is an error with
+    /// what it said.
     pub fn run(&self, script: &str, arguments: &[&str]) -> anyhow::Result<String> {
         let output =
             Command::new("node").args(["-e", script, "--"]).args(arguments).current_dir(&self.directory).output();

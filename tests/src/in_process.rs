@@ -1,4 +1,5 @@
-//! Servers inside the test's own process, for what cannot be done to a process from outside: a wrong clock, a key maker of one's own.
+//! Servers inside the test's own process, for what cannot be done to a process from outside: a wrong clock, a key maker
+//! of one's own.
 
 use std::{
     collections::BTreeMap,
@@ -31,8 +32,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::{http::Http, ports::free_address};
 
-/// How long a condition may take to come true on a busy machine: twice the minute for which a rotation waits for agents that a restarted
-/// server does not know.
+/// How long a condition may take to come true on a busy machine: twice the minute for which a rotation waits for agents
+/// that a restarted server does not know.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// How often it is looked at.
 const LOOK: Duration = Duration::from_millis(20);
@@ -115,12 +116,14 @@ impl Place {
 
     /// Starts it.
     pub async fn start(&mut self, start: StartMode) -> anyhow::Result<()> {
-        // A program that another test starts has the files of this process until it runs, and with them the lock of a server that was stopped.
+        // A program that another test starts has the files of this process until it runs, and with them the lock of a
+        // server that was stopped.
         let lock = self.config.data_dir.join("lock");
         // Unlocked, not only closed: such a program may have this file too.
         let is_unused = |file: File| file.try_lock().is_ok() && file.unlock().is_ok();
         until("nobody uses its data directory", || File::open(&lock).map_or(true, is_unused)).await?;
-        // A test's runtime that ends takes a server's tasks one by one; that must not end the process of the other tests.
+        // A test's runtime that ends takes a server's tasks one by one; that must not end the process of the other
+        // tests.
         let name = self.name.clone();
         let fatal: FatalHook = Arc::new(move |reason| tracing::error!("server {name} cannot go on: {reason}"));
         let wall_clock = Arc::new(self.clock.clone());
@@ -221,7 +224,8 @@ impl Datacenter {
     }
 }
 
-/// Prints what the servers log, if a filter is set in [`FILTER_VARIABLE`]: for whoever looks for the cause of a failure.
+/// Prints what the servers log, if a filter is set in [`FILTER_VARIABLE`]: for whoever looks for the cause of a
+/// failure.
 fn show_logs() {
     if let Ok(level) = std::env::var(FILTER_VARIABLE) {
         // Another test of this process may have begun it already.

@@ -1,5 +1,5 @@
-//! A Kubernetes API server as far as logins know one: HTTPS with a CA of its own, and the answers that a real kube-apiserver was seen to
-//! give. It can fail, hang and lie.
+//! A Kubernetes API server as far as logins know one: HTTPS with a CA of its own, and the answers that a real
+//! kube-apiserver was seen to give. It can fail, hang and lie.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -170,7 +170,8 @@ impl Kubernetes {
         self.sign(namespace, name, audiences, None)
     }
 
-    /// Signs a token for this API server whose `exp` is this many seconds from now. The server accepts it even after that.
+    /// Signs a token for this API server whose `exp` is this many seconds from now. The server accepts it even after
+    /// that.
     ///
     /// # Panics
     /// Panics if there is no such account.
@@ -222,8 +223,8 @@ impl Kubernetes {
         self.objects().refused = count;
     }
 
-    /// A `carrack` that runs in a pod: Kubernetes tells it the address of the API server, and what is in `files` is where pods have their
-    /// token and their CA.
+    /// A `carrack` that runs in a pod: Kubernetes tells it the address of the API server, and what is in `files` is
+    /// where pods have their token and their CA.
     ///
     /// # Panics
     /// Panics if it cannot be written.

@@ -1,5 +1,5 @@
-//! Clients that ask for certificates all the time, each one request after the other and each request at the next server. They
-//! keep what they receive.
+//! Clients that ask for certificates all the time, each one request after the other and each request at the next
+//! server. They keep what they receive.
 
 use std::{
     sync::{

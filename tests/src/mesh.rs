@@ -1,5 +1,5 @@
-//! Workloads beside agents: each follows its leaf and the bundle by blocking queries, and opens mutual TLS connections to the others without
-//! a pause, each a full handshake by rustls over TCP. What fails is kept with its reason.
+//! Workloads beside agents: each follows its leaf and the bundle by blocking queries, and opens mutual TLS connections
+//! to the others without a pause, each a full handshake by rustls over TCP. What fails is kept with its reason.
 
 use std::{
     net::SocketAddr,

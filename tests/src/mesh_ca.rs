@@ -1,5 +1,5 @@
-//! Roots by the real provider in this process, leaves under them, and what is served with these as PEM files for verifiers that nobody
-//! here wrote.
+//! Roots by the real provider in this process, leaves under them, and what is served with these as PEM files for
+//! verifiers that nobody here wrote.
 
 use std::{
     fs,
@@ -157,8 +157,8 @@ impl MeshCa {
         self.runtime.block_on(self.provider.cross_sign(old, wanted)).expect("it cross-signs")
     }
 
-    /// What is served with the leaf of `new`, as files in this directory: with a bridge from the root of `old` if there is one, and what is
-    /// above that root while it is in the bundle.
+    /// What is served with the leaf of `new`, as files in this directory: with a bridge from the root of `old` if there
+    /// is one, and what is above that root while it is in the bundle.
     ///
     /// # Panics
     /// Panics if they cannot be written.

@@ -1,4 +1,5 @@
-//! Ports on loopback that nothing else takes between the choice and the server's start, or while a server is down for a while.
+//! Ports on loopback that nothing else takes between the choice and the server's start, or while a server is down for a
+//! while.
 
 use std::{
     collections::BTreeSet,
@@ -16,8 +17,8 @@ const FIRST: u16 = 12_000;
 /// How many ports there are to choose from.
 const COUNT: u16 = 20_000;
 
-/// An address on loopback whose port is free, and that no other call in this process gets. Nobody gets the port after it: a Vault
-/// in dev mode listens there too.
+/// An address on loopback whose port is free, and that no other call in this process gets. Nobody gets the port after
+/// it: a Vault in dev mode listens there too.
 ///
 /// # Panics
 /// Panics if every port of the range is taken.
@@ -35,7 +36,8 @@ pub fn free_address() -> SocketAddr {
     panic!("no port from {FIRST} to {} is free", FIRST + COUNT)
 }
 
-/// How far ports below the first one are moved so that all are free, stay below it, and no other call in this process gets any of them.
+/// How far ports below the first one are moved so that all are free, stay below it, and no other call in this process
+/// gets any of them.
 ///
 /// # Panics
 /// Panics if there is no such offset.
@@ -54,8 +56,8 @@ pub fn free_offset(ports: &[u16]) -> u16 {
     found
 }
 
-/// Binds without listening. A child that another test starts has this socket until its own program runs, and a socket that listens would keep a
-/// server from the port for that long.
+/// Binds without listening. A child that another test starts has this socket until its own program runs, and a socket
+/// that listens would keep a server from the port for that long.
 fn is_free(port: u16) -> bool {
     let socket = TcpSocket::new_v4().expect("a socket can be made");
     socket.set_reuseaddr(true).expect("a socket takes this option");

@@ -65,7 +65,8 @@ fn check_out(directory: &Path, sources: &Path) -> anyhow::Result<()> {
     fs::rename(&partial, sources).context("moving the sources to their place")
 }
 
-/// Replaces the profiles of the released sources with the current ones, so that cargo can reuse the dependencies of the test build.
+/// Replaces the profiles of the released sources with the current ones, so that cargo can reuse the dependencies of the
+/// test build.
 fn use_current_profiles(sources: &Path) -> anyhow::Result<()> {
     let read = |workspace: &Path| anyhow::Ok(fs::read_to_string(workspace.join("Cargo.toml"))?.parse::<Table>()?);
     let (current, mut manifest) = (read(binary::workspace())?, read(sources)?);
@@ -73,7 +74,8 @@ fn use_current_profiles(sources: &Path) -> anyhow::Result<()> {
     Ok(fs::write(sources.join("Cargo.toml"), manifest.to_string())?)
 }
 
-/// Copies what was compiled of other projects: cargo builds again only what differs. Times stay, because cargo compares them.
+/// Copies what was compiled of other projects: cargo builds again only what differs. Times stay, because cargo compares
+/// them.
 fn reuse_dependencies(from: &Path, to: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from).with_context(|| format!("reading {}", from.display()))? {

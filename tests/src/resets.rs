@@ -1,4 +1,5 @@
-//! HTTP/2 streams that are reset as soon as they are opened (CVE-2023-44487), and how the peer ends the connection on which they come.
+//! HTTP/2 streams that are reset as soon as they are opened (CVE-2023-44487), and how the peer ends the connection on
+//! which they come.
 
 /// HTTP/2's code for a peer that asks too much (RFC 9113 section 7).
 pub const ENHANCE_YOUR_CALM: u32 = 11;

@@ -4,8 +4,8 @@ use std::{path::Path, process::Command};
 
 /// Makes `path` a program that runs these lines of `sh`.
 ///
-/// A shell writes it. A child that another test starts has every open file of this process until its own program runs, and Linux starts no
-/// file that anybody has open for writing: "Text file busy".
+/// A shell writes it. A child that another test starts has every open file of this process until its own program runs,
+/// and Linux starts no file that anybody has open for writing: "Text file busy".
 ///
 /// # Panics
 /// Panics if it cannot be written.

@@ -1,4 +1,5 @@
-//! A steady load of connections to a program: a few threads open one after the other, and what fails is kept with its reason.
+//! A steady load of connections to a program: a few threads open one after the other, and what fails is kept with its
+//! reason.
 
 use std::{
     fs,
@@ -98,7 +99,8 @@ impl SteadyLoad {
     }
 }
 
-/// Opens a mutual TLS connection with a client's leaf, by the roots that are in a file at this moment, and asks for `/`.
+/// Opens a mutual TLS connection with a client's leaf, by the roots that are in a file at this moment, and asks for
+/// `/`.
 pub fn ask_https(address: SocketAddr, roots: &str, client: &LeafFiles) -> Result<(), String> {
     let told = |error: &dyn std::fmt::Display| error.to_string();
     let read = |path: &str| fs::read(path).map_err(|error| format!("{path}: {error}"));

@@ -1,4 +1,5 @@
-//! TLS as clients speak it that look at no name: a stranger, who believes whatever the server shows, and a workload, which has roots.
+//! TLS as clients speak it that look at no name: a stranger, who believes whatever the server shows, and a workload,
+//! which has roots.
 
 use std::{
     io::{Read, Write},
@@ -45,8 +46,8 @@ impl Credential {
     }
 }
 
-/// Speaks TLS and HTTP/2 with a port. An error says how the server broke off; TLS 1.3 tells a client of its certificate's
-/// refusal only after the handshake, so that the first frame is waited for.
+/// Speaks TLS and HTTP/2 with a port. An error says how the server broke off; TLS 1.3 tells a client of its
+/// certificate's refusal only after the handshake, so that the first frame is waited for.
 pub fn is_served_http_2(address: SocketAddr, credential: Option<&Credential>) -> Result<(), String> {
     let mut stream = connect(address, credential)?;
     let told = |error: std::io::Error| error.to_string();
@@ -62,7 +63,8 @@ pub fn is_served_http_2(address: SocketAddr, credential: Option<&Credential>) ->
 pub fn answer_to(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = connect(address, None).unwrap_or_else(|error| panic!("{address}: {error}"));
     let mut answer = Vec::new();
-    // A server that has had enough ends the connection while it is spoken to; what it said before that is what is asked for.
+    // A server that has had enough ends the connection while it is spoken to; what it said before that is what is asked
+    // for.
     let _ = stream.write_all(bytes);
     let _ = stream.read_to_end(&mut answer);
     answer
@@ -94,7 +96,8 @@ fn config(credential: Option<&Credential>) -> Result<ClientConfig, Error> {
     Ok(config)
 }
 
-/// Verifies a server's chain by these roots, and no name: a SPIFFE id has none of DNS. Without roots whatever is shown is believed.
+/// Verifies a server's chain by these roots, and no name: a SPIFFE id has none of DNS. Without roots whatever is shown
+/// is believed.
 pub(crate) fn verifier(
     provider: Arc<CryptoProvider>,
     roots: Option<Arc<RootCertStore>>,

@@ -1,4 +1,5 @@
-//! A Vault or OpenBao server of a test's own: unsealed, on loopback, and gone with everything when the test lets go of it.
+//! A Vault or OpenBao server of a test's own: unsealed, on loopback, and gone with everything when the test lets go of
+//! it.
 
 use std::{
     path::Path,

@@ -1,9 +1,10 @@
-//! Waiting for a condition: asked again and again until it holds or its time is over. The pause between two looks is no measure of anything.
+//! Waiting for a condition: asked again and again until it holds or its time is over. The pause between two looks is no
+//! measure of anything.
 
 use std::time::{Duration, Instant};
 
-/// How long a condition may take that a healthy cluster meets in about a second, on a machine that does other things too. It is
-/// twice the minute for which a rotation waits for agents that a restarted server does not know.
+/// How long a condition may take that a healthy cluster meets in about a second, on a machine that does other things
+/// too. It is twice the minute for which a rotation waits for agents that a restarted server does not know.
 pub const PATIENCE: Duration = Duration::from_secs(120);
 /// Between two looks.
 const PAUSE: Duration = Duration::from_millis(20);

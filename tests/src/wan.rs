@@ -1,4 +1,5 @@
-//! The WAN between datacenters: a proxy before each server's WAN port, which takes its time, can be cut, and keeps what it carried.
+//! The WAN between datacenters: a proxy before each server's WAN port, which takes its time, can be cut, and keeps what
+//! it carried.
 
 use std::{
     net::SocketAddr,
@@ -17,7 +18,8 @@ use crate::http::runtime;
 
 /// What is read at once.
 const CHUNK_BYTES: usize = 16 * 1024;
-/// The most chunks that are under way on a connection in one direction: a line of some hundred Mbit/s between continents.
+/// The most chunks that are under way on a connection in one direction: a line of some hundred Mbit/s between
+/// continents.
 const CHUNKS_MAX: usize = 512;
 /// The most bytes that are kept: a story carries some hundred KiB.
 const CARRIED_BYTES_MAX: usize = 64 << 20;

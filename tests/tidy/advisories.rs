@@ -1,5 +1,5 @@
-//! The table of advisories in `docs/reference/advisories.md`: each test that it names is there, and says in its comment which advisory of its row it is
-//! about; each advisory has such a test.
+//! The table of advisories in `docs/reference/advisories.md`: each test that it names is there, and says in its comment
+//! which advisory of its row it is about; each advisory has such a test.
 
 /// The page, from the root of the project.
 pub(crate) const PAGE: &str = "docs/reference/advisories.md";

@@ -1,5 +1,6 @@
-//! Which crate may know which: `tests -> { simulation, node } -> startup -> api -> daemon -> integrations -> base -> { raft, federation } -> proto ->
-//! authority`, `integrations -> aws-pca`, `integrations -> pkcs11 -> authority`, `simulation -> still-clock`, and nothing else but `workspace-hack`, which has no code.
+//! Which crate may know which: `tests -> { simulation, node } -> startup -> api -> daemon -> integrations -> base -> {
+//! raft, federation } -> proto -> authority`, `integrations -> aws-pca`, `integrations -> pkcs11 ->
+//! authority`, `simulation -> still-clock`, and nothing else but `workspace-hack`, which has no code.
 
 use std::collections::BTreeSet;
 
@@ -56,7 +57,8 @@ const PURE: [&str; 19] = [
     "zeroize",
 ];
 
-/// One line of a manifest: a package, the dependency that it declares, and `(dev)` or `(build)` after it where it is one.
+/// One line of a manifest: a package, the dependency that it declares, and `(dev)` or `(build)` after it where it is
+/// one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Arrow {
     from: String,

@@ -1,4 +1,5 @@
-//! No test is skipped, nothing is left for later, and each exception from a lint carries its reason and ends with its cause.
+//! No test is skipped, nothing is left for later, and each exception from a lint carries its reason and ends with its
+//! cause.
 
 use super::scan::{Token, tokens};
 

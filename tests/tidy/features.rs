@@ -1,5 +1,5 @@
-//! Checks the features of dependencies. All test builds must use one set, or cargo builds a crate and its dependents twice. The release
-//! binary must have no feature that is meant for tests.
+//! Checks the features of dependencies. All test builds must use one set, or cargo builds a crate and its dependents
+//! twice. The release binary must have no feature that is meant for tests.
 
 use std::{collections::BTreeSet, process::Command};
 

@@ -117,7 +117,8 @@ pub(crate) fn head_and_length(path: &str, text: &str) -> Vec<String> {
     violations
 }
 
-/// Whether a path that begins so is in a line. What stands further on in a path, as in Vault's `pki` + `/` + `root`, is another thing.
+/// Whether a path that begins so is in a line. What stands further on in a path, as in Vault's `pki` + `/` + `root`, is
+/// another thing.
 fn has_path(line: &str, start: &str) -> bool {
     let goes_on = |before: &str| before.ends_with(|last: char| last.is_alphanumeric() || last == '}');
     line.match_indices(start).any(|(at, _)| !goes_on(&line[..at]))

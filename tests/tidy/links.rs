@@ -1,4 +1,5 @@
-//! The links of the README and of `docs/`: each leads to a file of the project, and to a heading in it. Nobody asks other hosts.
+//! The links of the README and of `docs/`: each leads to a file of the project, and to a heading in it. Nobody asks
+//! other hosts.
 
 use std::collections::BTreeSet;
 

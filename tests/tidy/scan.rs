@@ -1,5 +1,5 @@
-//! Rust source as tokens: words and single punctuation marks with their lines, without comments, strings and character literals.
-//! Not a parser: enough to tell a declaration from a mention.
+//! Rust source as tokens: words and single punctuation marks with their lines, without comments, strings and character
+//! literals. Not a parser: enough to tell a declaration from a mention.
 
 /// A word (identifier, keyword, number) or one punctuation mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -376,7 +376,8 @@ impl RulesParser {
         value: &Value,
     ) -> Result<(), RulesError> {
         if self.within.is_some() {
-            let why = "is not allowed here: namespaces cannot be nested, and a policy in a namespace applies only to that namespace; put these rules in a policy in `default`";
+            let why = "is not allowed here: namespaces cannot be nested, and a policy in a namespace applies only to that \
+                 namespace; put these rules in a policy in `default`";
             return Err(RulesError::NotInNamespace { line: key.line, resource: key.text.clone(), why });
         }
         match (names, value) {
@@ -417,7 +418,8 @@ impl RulesParser {
         if self.within.is_none() || !OPERATOR_RESOURCES.contains(&resource) {
             return Ok(());
         }
-        let why = "is an operator permission, which cannot be granted in a namespace; put the rule in a policy in `default`, outside any `namespace` block";
+        let why = "is an operator permission, which cannot be granted in a namespace; put the rule in a policy in \
+             `default`, outside any `namespace` block";
         Err(RulesError::NotInNamespace { line: key.line, resource: key.text.clone(), why })
     }
 
@@ -481,7 +483,8 @@ impl RulesParser {
             return Err(RulesError::SpaceInName { line, resource, name: name.to_owned() });
         }
         if self.within.is_some() && kind.resource == Resource::Node && policy == Access::Write {
-            let why = "cannot have write access in a namespace, because nodes are datacenter-wide; put the rule in a policy in `default`, outside any `namespace` block";
+            let why = "cannot have write access in a namespace, because nodes are datacenter-wide; put the rule in a \
+                 policy in `default`, outside any `namespace` block";
             let (line, resource) = (kind.key.line, kind.key.text.clone());
             return Err(RulesError::NotInNamespace { line, resource, why });
         }

@@ -155,7 +155,8 @@ fn unnamed_client(client: &ClientId) -> AuthorizationResult {
 pub fn not_federated(client: &SpiffeUri, ours: &TrustDomain) -> String {
     let theirs = client.trust_domain();
     format!(
-        "the client's certificate is from trust domain {theirs}, but the local trust domain is {ours}, and no root of {theirs} is trusted (see `carrack bundle list`)"
+        "the client's certificate is from trust domain {theirs}, but the local trust domain is {ours}, and no root \
+         of {theirs} is trusted (see `carrack bundle list`)"
     )
 }
 
@@ -235,7 +236,8 @@ fn chain_error(
         (Some(issuer), _) => revoked_issuer_message(&issuer, "that issuer signed the client's certificate"),
         (None, Some(first)) if !is_verifiable => revoked_issuer_message(
             first,
-            "ClientCert contains only the leaf, so carrack cannot verify that a different issuer signed it: pass the client's full certificate chain",
+            "ClientCert contains only the leaf, so carrack cannot verify that a different issuer signed it: pass \
+             the client's full certificate chain",
         ),
         _ => {
             return Some((

@@ -12,7 +12,8 @@ use crate::spiffe::{Name, SpiffeId, SpiffePath};
 /// The prefix of a full SPIFFE ID.
 pub(super) const SCHEME: &str = "spiffe://";
 /// The error message for an intention source that is the full SPIFFE ID of a local service.
-pub const OWN_FULL_ID: &str = "in the local trust domain, only a service account can be named by its full SPIFFE ID: use the plain service name instead";
+pub const OWN_FULL_ID: &str = "in the local trust domain, only a service account can be named by its full SPIFFE ID: use the plain service \
+     name instead";
 
 /// The full SPIFFE ID of a Kubernetes service account: `spiffe://<trust domain>/ns/<namespace>/sa/<account>`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]

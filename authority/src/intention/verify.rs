@@ -66,7 +66,9 @@ impl EntryDraft {
         let most = bounds::SERVICE_INTENTIONS_BYTES_MAX;
         if bytes > most {
             return bad(format!(
-                "Sources total {bytes} bytes, but at most {most} are allowed in one write; each source counts {} bytes, plus its own fields, the destination's name, and the entry's Meta and JWT; write them one by one (PUT /v1/connect/intentions/exact)",
+                "Sources total {bytes} bytes, but at most {most} are allowed in one write; each source counts {} \
+                 bytes, plus its own fields, the destination's name, and the entry's Meta and JWT; write them one by \
+                 one (PUT /v1/connect/intentions/exact)",
                 bounds::FIXED_BYTES
             ));
         }
@@ -136,7 +138,8 @@ impl SourceDraft {
         for (field, value) in [("Peer", &self.peer), ("SamenessGroup", &self.sameness_group)] {
             if !value.is_empty() {
                 return bad(format!(
-                    ".{field} \"{}\" is not supported: carrack has no peers or sameness groups; omit the field, and refer to a service in another datacenter of the trust domain by its name alone",
+                    ".{field} \"{}\" is not supported: carrack has no peers or sameness groups; omit the field, and \
+                     refer to a service in another datacenter of the trust domain by its name alone",
                     Redacted::new(value)
                 ));
             }
@@ -226,7 +229,8 @@ fn check_path(field: &str, path: &str) -> Result<(), BadIntention> {
     match canonical_path(path) {
         Ok(form) if form == path => Ok(()),
         Ok(form) => bad(format!(
-            ".{field} \"{}\" can never match a request, because request paths are normalized before comparison; use \"{}\" instead",
+            ".{field} \"{}\" can never match a request, because request paths are normalized before comparison; use \
+             \"{}\" instead",
             Redacted::new(path),
             Redacted::new(&form)
         )),
@@ -332,7 +336,8 @@ fn party(text: &str, namespace: &str, otherwise: &str) -> Result<Party, BadInten
     }
     if namespace == WILDCARD && name != WILDCARD {
         return bad(
-            "Namespace: the wildcard '*' requires Name to be '*' too, because a service belongs to exactly one namespace",
+            "Namespace: the wildcard '*' requires Name to be '*' too, because a service belongs to exactly one \
+             namespace",
         );
     }
     Party::parse("name", &format!("{namespace}/{name}")).map_err(|error| BadIntention(format!("Name: {error}")))

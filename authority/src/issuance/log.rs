@@ -58,7 +58,8 @@ pub enum BadIssuance {
     },
     /// The record's hash does not match its content and the previous hash.
     #[error(
-        "issuance record {sequence} breaks the hash chain: the stored hash is {found}, but the computed hash is {computed}"
+        "issuance record {sequence} breaks the hash chain: the stored hash is {found}, but the computed hash is \
+         {computed}"
     )]
     BrokenChain { sequence: u64, found: Digest, computed: Digest },
     /// The record is superseded by an impossible sequence number, or another current record has the same holder and

@@ -37,8 +37,8 @@ pub fn is_readable<T: Serialize + ?Sized>(value: &T, level: FeatureLevel) -> boo
     nested::level(value) <= level
 }
 
-/// Returns whether a reader at `level` interprets `token` correctly. A stored anonymous token needs [`PERMISSIONS`], and
-/// roles and logins need [`ROLES`].
+/// Returns whether a reader at `level` interprets `token` correctly. A stored anonymous token needs [`PERMISSIONS`],
+/// and roles and logins need [`ROLES`].
 pub fn is_token_readable(token: &Token, level: FeatureLevel) -> bool {
     let (is_old, has_roles) = (!token.is_anonymous(), !token.roles.is_empty() || token.auth_method.is_some());
     is_readable(token, level) && (level >= PERMISSIONS || is_old) && (level >= ROLES || !has_roles)

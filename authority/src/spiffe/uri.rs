@@ -1,4 +1,5 @@
-//! SPIFFE IDs with any path, as other systems issue them (SPIFFE-ID section 2). [`SpiffeId`] holds only the forms that carrack issues.
+//! SPIFFE IDs with any path, as other systems issue them (SPIFFE-ID section 2). [`SpiffeId`] holds only the forms that
+//! carrack issues.
 
 use std::{fmt, str::FromStr, sync::Arc};
 

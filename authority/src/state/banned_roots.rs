@@ -43,7 +43,8 @@ impl State {
     pub fn check_not_banned(&self, root: &NewRoot) -> Result<(), Rejection> {
         check::has_capacity("banned root keys", self.banned_root_keys.len() + ROOTS_MAX, BANNED_ROOT_KEYS_MAX)?;
         if self.is_root_key_banned(&root_key_id(root)) {
-            let reason = "its key belongs to a root that was revoked, tainted or compromised, and can never be used again; use a new key";
+            let reason = "its key belongs to a root that was revoked, tainted or compromised, and can never be used again; \
+                 use a new key";
             return Err(check::invalid(format!("the root {}", root.id), reason));
         }
         Ok(())

@@ -309,7 +309,8 @@ impl State {
         {
             let (known, told) = (found.next, servers.next);
             let reason = format!(
-                "its next server ID {told} is too far above the previously reported {known}; at most {NEW_SERVERS_PER_REPORT_MAX} servers can join between two reports"
+                "its next server ID {told} is too far above the previously reported {known}; at most \
+                 {NEW_SERVERS_PER_REPORT_MAX} servers can join between two reports"
             );
             return Err(check::invalid(format!("the server list reported by datacenter `{name}`"), reason));
         }

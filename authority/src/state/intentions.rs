@@ -140,7 +140,8 @@ impl State {
             return self.require(FOREIGN_SOURCES);
         } else {
             format!(
-                "it belongs to trust domain {theirs}, which is not federated with this one ({ours}); run `carrack bundle federate` or `carrack bundle set` first"
+                "it belongs to trust domain {theirs}, which is not federated with this one ({ours}); run `carrack \
+                 bundle federate` or `carrack bundle set` first"
             )
         };
         Err(check::invalid(format!("the source {id}"), reason))

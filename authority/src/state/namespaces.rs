@@ -350,7 +350,8 @@ pub(super) fn check_bounds(of_namespace: &Namespace) -> Result<(), Rejection> {
 fn management_default_rejection(what: String) -> Rejection {
     check::invalid(
         what,
-        "`global-management` cannot be a default, because every token in the namespace would get full access to the datacenter",
+        "`global-management` cannot be a default, because every token in the namespace would get full access to the \
+         datacenter",
     )
 }
 

@@ -301,7 +301,8 @@ impl State {
         }
         if root.phase != RootPhase::Retired {
             let reason =
-                "only a retired root can be tainted, because its certificates must be renewed under another root; run `carrack ca rotate` first"
+                "only a retired root can be tainted, because its certificates must be renewed under another root; \
+                 run `carrack ca rotate` first"
                     .into();
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
@@ -361,7 +362,8 @@ impl State {
         let id = root.made.id;
         let refused = |reason: String| {
             let reason = format!(
-                "{reason}; once the root is revoked, its certificates are rejected until they are renewed; use `--force` to revoke it anyway"
+                "{reason}; once the root is revoked, its certificates are rejected until they are renewed; use \
+                 `--force` to revoke it anyway"
             );
             Err(check::invalid(format!("the revocation of root {id}"), reason))
         };

@@ -66,7 +66,8 @@ impl State {
         let refused = |reason: String| Err(check::invalid(format!("the revocation of issuer {issuer}"), reason));
         if let Some(datacenter) = of {
             return refused(format!(
-                "its certificates are recorded in datacenter {datacenter} and cannot be counted here; revoking the issuer makes them invalid until they are renewed; use `--force` to revoke it anyway"
+                "its certificates are recorded in datacenter {datacenter} and cannot be counted here; revoking the \
+                 issuer makes them invalid until they are renewed; use `--force` to revoke it anyway"
             ));
         }
         let count = self.issuances.counts(issuer).current;
@@ -77,7 +78,8 @@ impl State {
         let named: Vec<String> =
             current.take(EXAMPLE_IDENTITIES_MAX).map(|it| it.issuance.identity.to_string()).collect();
         refused(format!(
-            "{count} certificates under it are in use (for example {}); revoking the issuer makes them invalid until they are renewed; use `--force` to revoke it anyway",
+            "{count} certificates under it are in use (for example {}); revoking the issuer makes them invalid \
+             until they are renewed; use `--force` to revoke it anyway",
             named.join(", ")
         ))
     }

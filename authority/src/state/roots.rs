@@ -129,7 +129,9 @@ impl State {
         let is_expired =
             self.supports(EXPIRED_SERVER_CA) && active.made.not_after <= change.now && !self.clock.is_too_far_ahead();
         if self.clock.is_unreliable(change.now) && !is_expired {
-            let reason = "cluster time has jumped forward by more than a day, so other datacenters might not trust a root created now; run `carrack clock status` to see whether the time is wrong and how to set it back, or wait an hour if it is correct";
+            let reason = "cluster time has jumped forward by more than a day, so other datacenters might not trust a root \
+                 created now; run `carrack clock status` to see whether the time is wrong and how to set it back, or \
+                 wait an hour if it is correct";
             return Err(Rejection::WrongPhase { root: active.made.id, phase: "active".into(), reason: reason.into() });
         }
         self.add_prepared_root(change, Ca::Server, made)?;

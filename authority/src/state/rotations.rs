@@ -48,7 +48,8 @@ impl State {
         if let Some(rotation) = &self.rotation {
             let (id, began_at) = (rotation.id, rotation.began_at);
             let what = format!(
-                "rotation {id} (in progress since {began_at}; inspect it with `carrack ca status` or cancel it with `carrack ca rollback {id}`)"
+                "rotation {id} (in progress since {began_at}; inspect it with `carrack ca status` or cancel it with \
+                 `carrack ca rollback {id}`)"
             );
             return Err(Rejection::AlreadyExists { what });
         }
@@ -111,7 +112,8 @@ impl State {
         }
         let (id, since) = (oldest.made.id, oldest.phase_since);
         let what = format!(
-            "retired roots (the oldest is {id}, retired since {since}; `carrack ca status` shows why it is still needed)"
+            "retired roots (the oldest is {id}, retired since {since}; `carrack ca status` shows why it is still \
+             needed)"
         );
         Err(Rejection::LimitReached { what, limit: RETIRED_MAX as u64 })
     }

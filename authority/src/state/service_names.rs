@@ -91,7 +91,8 @@ impl State {
                 }
                 true => Ok(()),
                 false => refused(format!(
-                    "it belongs to service `{}`; use `--take-over` to move it to `{service}` (existing certificates keep the name until they expire)",
+                    "it belongs to service `{}`; use `--take-over` to move it to `{service}` (existing certificates \
+                     keep the name until they expire)",
                     owner.service
                 )),
             };
@@ -99,7 +100,8 @@ impl State {
         let former = self.named_services.former_owner(name, service, change.ended_by);
         match former.filter(|_| !takes_over) {
             Some((former, until)) => refused(format!(
-                "certificates of service `{}` may contain it until {until}; use `--take-over` to assign it to `{service}` before then",
+                "certificates of service `{}` may contain it until {until}; use `--take-over` to assign it to \
+                 `{service}` before then",
                 former.service
             )),
             None => Ok(()),
@@ -189,11 +191,13 @@ impl State {
         let Some(name) = foreign else { return Ok(()) };
         Err(match service {
             Some(service) => format!(
-                "the DNS name `{name}` is not assigned to service `{service}`; if no other service has it, assign it with `carrack service names {service} --dns {name}`"
+                "the DNS name `{name}` is not assigned to service `{service}`; if no other service has it, assign \
+                 it with `carrack service names {service} --dns {name}`"
             ),
             None => {
                 format!(
-                    "the DNS name `{name}` is not allowed: only services can have DNS names, and {identity} is not a service"
+                    "the DNS name `{name}` is not allowed: only services can have DNS names, and {identity} is not \
+                     a service"
                 )
             }
         })

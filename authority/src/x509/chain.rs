@@ -270,7 +270,8 @@ pub fn check_served_chain(chain: &[Der], root: &CertificateFacts) -> Result<(), 
     if leaf.is_ca || leaf.issuer != issuer.subject || !is_nested(&leaf, &issuer) {
         return Err(unsuitable(
             &leaf,
-            "the first certificate in the chain is not a leaf of its issuer, or is outside the issuer's validity period",
+            "the first certificate in the chain is not a leaf of its issuer, or is outside the issuer's validity \
+             period",
         ));
     }
     let Some(bridge) = bridge.first() else { return Ok(()) };

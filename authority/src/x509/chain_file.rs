@@ -35,7 +35,8 @@ pub enum ChainFileError {
     NoCertificate,
     /// A PEM block contains something other than certificates, such as a private key.
     #[error(
-        "the PEM block on line {line} is a `{label}`, not a certificate; supply only certificates, and never a private key"
+        "the PEM block on line {line} is a `{label}`, not a certificate; supply only certificates, and never a \
+         private key"
     )]
     OtherBlock {
         /// The 1-based line number of the block's BEGIN marker.
@@ -47,7 +48,8 @@ pub enum ChainFileError {
     DamagedBlock(usize),
     /// The input is a PKCS#12 archive or a DER private key.
     #[error(
-        "it is a PKCS#12 (.pfx) archive or a private key; export only the certificates, for example with `openssl pkcs12 -nokeys`"
+        "it is a PKCS#12 (.pfx) archive or a private key; export only the certificates, for example with `openssl \
+         pkcs12 -nokeys`"
     )]
     KeyContainer,
     /// The binary structure is neither X.509 nor PKCS#7.

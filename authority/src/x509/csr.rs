@@ -82,7 +82,8 @@ pub enum CsrError {
     UriCount { count: usize },
     /// The CSR has only a DNS name, which is allowed only for Linkerd proxies.
     #[error(
-        "the CSR requests `{name}` but lacks a URI SAN; add a SPIFFE ID of the form spiffe://<trust domain>/ns/default/dc/<datacenter>/svc/<service>, because DNS names are allowed only in addition to one"
+        "the CSR requests `{name}` but lacks a URI SAN; add a SPIFFE ID of the form spiffe://<trust \
+         domain>/ns/default/dc/<datacenter>/svc/<service>, because DNS names are allowed only in addition to one"
     )]
     UriMissing { name: DnsName },
     /// The CSR has a SAN that is not allowed.

@@ -29,7 +29,8 @@ pub enum DnsNameError {
     /// A label is empty, is too long, has an invalid character, or starts or ends with a hyphen. A trailing dot creates
     /// an empty label.
     #[error(
-        "the DNS name `{name}` has the invalid label `{label}`; a label must have 1 to {DNS_LABEL_BYTES_MAX} characters from a-z, 0-9 and -, and must not start or end with a hyphen"
+        "the DNS name `{name}` has the invalid label `{label}`; a label must have 1 to {DNS_LABEL_BYTES_MAX} \
+         characters from a-z, 0-9 and -, and must not start or end with a hyphen"
     )]
     BadLabel {
         /// The DNS name, escaped for display.
@@ -39,7 +40,8 @@ pub enum DnsNameError {
     },
     /// The name has an internationalized label, which could be a lookalike of another name.
     #[error(
-        "the DNS name `{0}` has an internationalized label (xn--), which is not allowed because it can look like another name"
+        "the DNS name `{0}` has an internationalized label (xn--), which is not allowed because it can look like \
+         another name"
     )]
     Internationalised(String),
     /// The last label is numeric, so the name could be mistaken for an IP address.
@@ -47,7 +49,8 @@ pub enum DnsNameError {
     LooksLikeAddress(String),
     /// The name is not a Linkerd proxy identity.
     #[error(
-        "the DNS name `{0}` is not a Linkerd identity of the form `<account>.<namespace>.serviceaccount.identity.<control namespace>.<trust domain>`"
+        "the DNS name `{0}` is not a Linkerd identity of the form \
+         `<account>.<namespace>.serviceaccount.identity.<control namespace>.<trust domain>`"
     )]
     NotLinkerd(String),
 }

@@ -67,7 +67,8 @@ pub enum CertificateError {
     UnexpectedName { name: AlternativeName },
     /// A key identifier is empty or longer than any hash.
     #[error(
-        "a key identifier in the certificate is {bytes} octets long, but only 1 to {KEY_IDENTIFIER_BYTES_MAX} are accepted"
+        "a key identifier in the certificate is {bytes} octets long, but only 1 to {KEY_IDENTIFIER_BYTES_MAX} are \
+         accepted"
     )]
     KeyIdLength { bytes: usize },
     /// The signature does not verify with the expected key.

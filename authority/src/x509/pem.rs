@@ -48,7 +48,8 @@ pub enum PemError {
     UnexpectedLabel { found: String, expected: &'static str },
     /// A block has lost its line breaks.
     #[error(
-        "the {label} block on line {line} of the PEM text has lost its line breaks; copy the file unchanged, with the BEGIN marker, each 64 characters of data and the END marker on separate lines"
+        "the {label} block on line {line} of the PEM text has lost its line breaks; copy the file unchanged, with \
+         the BEGIN marker, each 64 characters of data and the END marker on separate lines"
     )]
     MissingLineBreaks {
         /// The 1-based line number.

@@ -46,7 +46,8 @@ pub enum PublicKeyError {
     },
     /// The EC point is compressed or has the wrong length.
     #[error(
-        "the {kind} key's curve point is {bytes} bytes long; only the uncompressed form with {expected} bytes is accepted"
+        "the {kind} key's curve point is {bytes} bytes long; only the uncompressed form with {expected} bytes is \
+         accepted"
     )]
     EcPoint {
         kind: KeyKind,

@@ -24,7 +24,9 @@ pub enum SignatureError {
     },
     /// The RSA-PSS parameters differ from those in RFC 8446 section 4.2.3.
     #[error(
-        "RSA-PSS is accepted only with SHA-256, SHA-384 or SHA-512 as both the message and the MGF1 hash, and a salt as long as that hash; `openssl req` defaults to the maximum salt length, so add -sigopt rsa_pss_saltlen:digest"
+        "RSA-PSS is accepted only with SHA-256, SHA-384 or SHA-512 as both the message and the MGF1 hash, and a \
+         salt as long as that hash; `openssl req` defaults to the maximum salt length, so add -sigopt \
+         rsa_pss_saltlen:digest"
     )]
     PssParameters,
     /// The signature does not verify with this key.

@@ -1,5 +1,5 @@
-//! Agents in the state: a token is good once, a key is known until another takes its name's place, and an agent is entitled to its own
-//! certificate alone.
+//! Agents in the state: a token is good once, a key is known until another takes its name's place, and an agent is
+//! entitled to its own certificate alone.
 
 use std::sync::Arc;
 

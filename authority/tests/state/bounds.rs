@@ -149,8 +149,8 @@ fn a_herd_of_leaves_that_ends_at_once_does_not_stall_one_entry() {
     assert!(matches!(propose(&mut state, end, Command::RecordIssuance(again)), Outcome::Rejected(_)));
 }
 
-/// The same for tokens: those that have ended allow nothing, before they are forgotten too. CVE-2022-3867 (Nomad): who had one was served until
-/// then.
+/// The same for tokens: those that have ended allow nothing, before they are forgotten too. CVE-2022-3867 (Nomad): who
+/// had one was served until then.
 #[test]
 fn a_herd_of_tokens_that_ends_at_once_allows_nothing_before_it_is_forgotten() {
     let mut state = issuing();

@@ -1,5 +1,5 @@
-//! The memory that a record uses, and the amount of state that a write copies while a snapshot holds the previous version. These tests
-//! count sizes and copies. The `leaves` and `intentions` benchmarks measure time.
+//! The memory that a record uses, and the amount of state that a write copies while a snapshot holds the previous
+//! version. These tests count sizes and copies. The `leaves` and `intentions` benchmarks measure time.
 
 use std::{collections::BTreeSet, ptr, sync::Arc};
 

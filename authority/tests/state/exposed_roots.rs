@@ -1,5 +1,5 @@
-//! Whatever operators do before and after a server falls into other hands, the leader ends the use of each key that was sealed to that
-//! server, and of no other. The test keeps its own list of these keys, from the slots.
+//! Whatever operators do before and after a server falls into other hands, the leader ends the use of each key that was
+//! sealed to that server, and of no other. The test keeps its own list of these keys, from the slots.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,5 +1,5 @@
-//! A primary and a secondary as two states: what the one has, the other takes over, from wherever it is, and nothing of its own is
-//! lost.
+//! A primary and a secondary as two states: what the one has, the other takes over, from wherever it is, and nothing of
+//! its own is lost.
 
 use carrack_authority::{
     Command, Outcome, Rejection, State, WatchKey,

@@ -1,4 +1,5 @@
-//! How the primary's intentions are followed: who is woken by it in a secondary, and what a deletion of thousands does to a reading.
+//! How the primary's intentions are followed: who is woken by it in a secondary, and what a deletion of thousands does
+//! to a reading.
 
 use carrack_authority::{
     Command, Entry, Outcome, Proposal, State, WatchKey,

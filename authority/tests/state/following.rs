@@ -1,5 +1,5 @@
-//! How the primary's policies and tokens are followed: from wherever a secondary is, in pages and by changes, and past the local tokens of
-//! its own.
+//! How the primary's policies and tokens are followed: from wherever a secondary is, in pages and by changes, and past
+//! the local tokens of its own.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! Destinations have no letter case, as with Consul: one name decides for the other, wakes its readers, and both become one with the deny
-//! winning.
+//! Destinations have no letter case, as with Consul: one name decides for the other, wakes its readers, and both become
+//! one with the deny winning.
 
 use carrack_authority::{
     Command, State,

@@ -1,4 +1,5 @@
-//! The replicated state from outside: transcripts of commands, a model of what must hold after any of them, snapshots, cost.
+//! The replicated state from outside: transcripts of commands, a model of what must hold after any of them, snapshots,
+//! cost.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod acknowledgements;

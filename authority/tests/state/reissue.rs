@@ -59,7 +59,8 @@ fn what_is_under_a_retired_root_is_renewed_within_the_time_that_all_of_it_takes(
     assert!(refusal.contains("must not become active again, it is tainted"), "{refusal}");
 }
 
-/// A server of the primary had the root's key: nothing leads from that root to the next one, and it goes as soon as it can.
+/// A server of the primary had the root's key: nothing leads from that root to the next one, and it goes as soon as it
+/// can.
 #[test]
 fn a_compromised_root_leaves_the_bundle_when_no_leaf_in_use_is_under_it() {
     let mut state = issuing();

@@ -40,7 +40,8 @@ fn a_revoked_leaf_is_so_until_its_end_and_its_end_never_comes_nearer() {
     assert_eq!((until_of(&state, 1), state.revocations().count()), (None, 0), "it has ended by itself");
 }
 
-/// Whoever restores a snapshot sees the revocation after the leaf: all must count alike, because a root goes by these counts.
+/// Whoever restores a snapshot sees the revocation after the leaf: all must count alike, because a root goes by these
+/// counts.
 #[test]
 fn a_leaf_that_is_recorded_after_its_revocation_is_counted_as_one_that_was_revoked_later() {
     let mut state = issuing();

@@ -1,4 +1,5 @@
-//! Revoked issuers in the state: who may be revoked, that nothing more is signed by one, in every datacenter, and when it is forgotten.
+//! Revoked issuers in the state: who may be revoked, that nothing more is signed by one, in every datacenter, and when
+//! it is forgotten.
 
 use carrack_authority::{
     Command, Outcome, Rejection, State, WatchKey, federation::Table, id::KeyId, issuer::IssuerPhase,

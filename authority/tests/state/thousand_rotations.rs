@@ -1,4 +1,5 @@
-//! What a rotation leaves behind goes when nothing depends on it: after a thousand of them the state is as large as after ten.
+//! What a rotation leaves behind goes when nothing depends on it: after a thousand of them the state is as large as
+//! after ten.
 
 use std::time::Duration;
 

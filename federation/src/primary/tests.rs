@@ -1,4 +1,5 @@
-//! Tests of the primary's side of a stream, over a log in memory: what is said, in which order, and how often when there is nothing to say.
+//! Tests of the primary's side of a stream, over a log in memory: what is said, in which order, and how often when
+//! there is nothing to say.
 
 mod issuers;
 

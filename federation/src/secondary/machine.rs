@@ -542,7 +542,8 @@ fn verify(state: &State, log_time: Timestamp, request: &SignIssuer, certificate:
     let check = |at| check_issuer(certificate.as_bytes(), csr.public_key(), &root, &cluster.trust_domain, at);
     let facts = check(log_time).map_err(|error| match check(state.clock().to_wall_time(log_time)) {
         Ok(_) => format!(
-            "{}. The certificate is valid according to the servers' clocks, but cluster time is ahead of them; run `carrack clock set-back` in this datacenter",
+            "{}. The certificate is valid according to the servers' clocks, but cluster time is ahead of them; run \
+             `carrack clock set-back` in this datacenter",
             wrong(&error)
         ),
         Err(_) => wrong(&error),

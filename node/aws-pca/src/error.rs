@@ -13,7 +13,8 @@ const MESSAGE_CHARACTERS_MAX: usize = 400;
 pub enum AwsError {
     /// No AWS credentials were found.
     #[error(
-        "no AWS credentials found for this server: {reason}; attach an IAM role to its machine or pod, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, in its environment"
+        "no AWS credentials found for this server: {reason}; attach an IAM role to its machine or pod, or set \
+         AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, in its environment"
     )]
     NoCredentials {
         /// The credential sources that were tried.
@@ -21,12 +22,14 @@ pub enum AwsError {
     },
     /// No AWS region is configured.
     #[error(
-        "no region is configured for AWS Private CA; set the region in the CA configuration, or set AWS_REGION in the server's environment"
+        "no region is configured for AWS Private CA; set the region in the CA configuration, or set AWS_REGION in \
+         the server's environment"
     )]
     NoRegion,
     /// The endpoint is remote and does not use TLS.
     #[error(
-        "the AWS Private CA endpoint must begin with https://, because responses from a remote host over plain HTTP can be forged"
+        "the AWS Private CA endpoint must begin with https://, because responses from a remote host over plain HTTP \
+         can be forged"
     )]
     InsecureEndpoint,
     /// AWS rejected a request.
@@ -45,7 +48,8 @@ pub enum AwsError {
     },
     /// The request failed without a usable response, for example because it timed out.
     #[error(
-        "no usable response from AWS Private CA to {action} for {about}: {reason}; check that this server can reach the endpoint, and retry (a retry does not duplicate work that AWS has started)"
+        "no usable response from AWS Private CA to {action} for {about}: {reason}; check that this server can reach \
+         the endpoint, and retry (a retry does not duplicate work that AWS has started)"
     )]
     NoResponse {
         action: &'static str,
@@ -55,7 +59,8 @@ pub enum AwsError {
     },
     /// The response lacks a required field.
     #[error(
-        "the response from AWS Private CA to {action} for {about} is missing {missing}; check that the endpoint is AWS Private CA"
+        "the response from AWS Private CA to {action} for {about} is missing {missing}; check that the endpoint is \
+         AWS Private CA"
     )]
     InvalidResponse {
         action: &'static str,
@@ -75,7 +80,8 @@ pub enum AwsError {
     },
     /// The CA has an unsupported key algorithm.
     #[error(
-        "the CA {arn} has the unsupported key algorithm {algorithm}; use a CA with EC_prime256v1, EC_secp384r1, RSA_2048, RSA_3072 or RSA_4096"
+        "the CA {arn} has the unsupported key algorithm {algorithm}; use a CA with EC_prime256v1, EC_secp384r1, \
+         RSA_2048, RSA_3072 or RSA_4096"
     )]
     UnsupportedKey {
         arn: String,
@@ -94,7 +100,8 @@ pub enum AwsError {
     },
     /// The account has too many CAs to search.
     #[error(
-        "the CA `{name}` was not found in the first {pages_max} pages of CAs that AWS lists, and no new CA was created; delete unused CAs, or configure an existing one"
+        "the CA `{name}` was not found in the first {pages_max} pages of CAs that AWS lists, and no new CA was \
+         created; delete unused CAs, or configure an existing one"
     )]
     TooManyCas {
         name: String,

@@ -56,7 +56,8 @@ impl PrivateCa {
         }
     }
 
-    /// Performs the read-only first step of [`Self::create_root`], which checks the endpoint, the credentials and the permission to list CAs.
+    /// Performs the read-only first step of [`Self::create_root`], which checks the endpoint, the credentials and the
+    /// permission to list CAs.
     pub async fn check_access(&self, name: &str, trust_domain: &str) -> Result<(), AwsError> {
         self.find(name, &common_name(name, trust_domain)).await.map(drop)
     }

@@ -103,7 +103,8 @@ pub enum DirectoryState {
 pub enum DataDirectoryError {
     /// Another process holds the directory's lock.
     #[error(
-        "the data directory {path} is in use by another process{holder}: stop that process, or use a different directory",
+        "the data directory {path} is in use by another process{holder}: stop that process, or use a different \
+         directory",
         path = path.display(),
         holder = holder.map(|id| format!(" (process id {id})")).unwrap_or_default()
     )]
@@ -120,7 +121,11 @@ pub enum DataDirectoryError {
     Exposed { path: PathBuf, mode: u32 },
     /// The identity file exists, but a required subdirectory is missing or empty.
     #[error(
-        "the data directory {path} belongs to server {name} (node id {node}), but its `{part}` subdirectory is missing or empty. If `carrack status` on another server shows a leader, run `carrack members remove {name}` there, wait until it reports the removal, and join again with an empty directory, which gives this server a new node id. If no server shows a leader, keep this directory and start the servers that are down. Follow docs/operations/recovery.md only if at least half of the servers, including this one, are permanently lost",
+        "the data directory {path} belongs to server {name} (node id {node}), but its `{part}` subdirectory is \
+         missing or empty. If `carrack status` on another server shows a leader, run `carrack members remove {name}` \
+         there, wait until it reports the removal, and join again with an empty directory, which gives this server a \
+         new node id. If no server shows a leader, keep this directory and start the servers that are down. Follow \
+         docs/operations/recovery.md only if at least half of the servers, including this one, are permanently lost",
         path = path.display()
     )]
     PartMissing {
@@ -134,13 +139,17 @@ pub enum DataDirectoryError {
     },
     /// The directory is empty, but an initialized server was expected.
     #[error(
-        "the data directory {path} is empty: create a new datacenter with `carrack server --bootstrap`, or join an existing one with `carrack server --join TOKEN`; to get a token, run `carrack token join` on one of its servers",
+        "the data directory {path} is empty: create a new datacenter with `carrack server --bootstrap`, or join an \
+         existing one with `carrack server --join TOKEN`; to get a token, run `carrack token join` on one of its \
+         servers",
         path = path.display()
     )]
     Empty { path: PathBuf },
     /// A bootstrap or a join was interrupted.
     #[error(
-        "the data directory {path} is only partially initialized (it contains {found}), because a bootstrap or join was interrupted; repeat the same command with the same token to resume, or delete the directory to start over",
+        "the data directory {path} is only partially initialized (it contains {found}), because a bootstrap or join \
+         was interrupted; repeat the same command with the same token to resume, or delete the directory to start \
+         over",
         path = path.display(),
         found = found.join(", ")
     )]

@@ -1,4 +1,5 @@
-//! JWT parsing and verification for logins and JWT-SVIDs, the signing of JWT-SVIDs, and keys and bundles in JOSE and SPIFFE formats.
+//! JWT parsing and verification for logins and JWT-SVIDs, the signing of JWT-SVIDs, and keys and bundles in JOSE and
+//! SPIFFE formats.
 
 pub mod algorithm;
 pub mod document;

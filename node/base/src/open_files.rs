@@ -64,7 +64,8 @@ impl OpenFileLimit {
         {
             info!(
                 most,
-                "the open file limit is low and may restrict the number of client connections; to serve more clients, raise it (LimitNOFILE= in a systemd unit, or `ulimit -n` in a shell)"
+                "the open file limit is low and may restrict the number of client connections; to serve more \
+                 clients, raise it (LimitNOFILE= in a systemd unit, or `ulimit -n` in a shell)"
             );
         }
     }

@@ -1,5 +1,5 @@
-//! Operations that depend on the operating system. Linux is the supported platform. The fallbacks let `carrack dev` run on other Unix
-//! systems, and are also compiled for the tests on Linux.
+//! Operations that depend on the operating system. Linux is the supported platform. The fallbacks let `carrack dev` run
+//! on other Unix systems, and are also compiled for the tests on Linux.
 
 #[cfg(not(target_os = "linux"))]
 pub(crate) use self::fallback::*;

@@ -61,7 +61,8 @@ pub fn is_printable(text: &str) -> bool {
     classify(text).all(|(_, is_safe)| is_safe)
 }
 
-/// Sanitizes a value that must stay on one line. Line breaks and tabs become `\n`, `\r` and `\t`; other unsafe characters become `?`.
+/// Sanitizes a value that must stay on one line. Line breaks and tabs become `\n`, `\r` and `\t`; other unsafe
+/// characters become `?`.
 pub fn single_line(text: &str) -> String {
     let mut line = String::with_capacity(text.len());
     for (character, is_safe) in classify(text) {
@@ -74,7 +75,8 @@ pub fn single_line(text: &str) -> String {
     line
 }
 
-/// Sanitizes a document, such as PEM, and keeps its line breaks and tabs. Untrusted values in it need [`single_line`] first.
+/// Sanitizes a document, such as PEM, and keeps its line breaks and tabs. Untrusted values in it need [`single_line`]
+/// first.
 pub fn multi_line(text: &str) -> String {
     let replace = |(character, is_safe)| if is_safe || matches!(character, '\n' | '\t') { character } else { '?' };
     classify(&text.replace("\r\n", "\n")).map(replace).collect()

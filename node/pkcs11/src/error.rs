@@ -15,13 +15,15 @@ use crate::pin::PinDefect;
 pub enum HsmError {
     /// The PKCS#11 module file is missing or unreadable.
     #[error(
-        "the PKCS#11 module {} cannot be read: {reason}; install the HSM's software on this server, or correct the path",
+        "the PKCS#11 module {} cannot be read: {reason}; install the HSM's software on this server, or correct the \
+         path",
         path.display()
     )]
     NoModule { path: PathBuf, reason: String },
     /// The file is not a shared library, or does not implement PKCS#11.
     #[error(
-        "{} cannot be loaded as a PKCS#11 module on this server: {reason}; specify the PKCS#11 shared library from the HSM vendor",
+        "{} cannot be loaded as a PKCS#11 module on this server: {reason}; specify the PKCS#11 shared library from \
+         the HSM vendor",
         path.display()
     )]
     NotPkcs11 {
@@ -38,7 +40,8 @@ pub enum HsmError {
     },
     /// No token has this label.
     #[error(
-        "the PKCS#11 module {} has no token with the label `{label}` (available tokens: {found}); correct the label, or connect the HSM",
+        "the PKCS#11 module {} has no token with the label `{label}` (available tokens: {found}); correct the \
+         label, or connect the HSM",
         path.display()
     )]
     NoToken {
@@ -60,17 +63,21 @@ pub enum HsmError {
     MalformedPin { token: String, defect: PinDefect },
     /// The token rejected the PIN.
     #[error(
-        "the HSM token `{token}` rejected the PIN; provide the correct PIN (this one is not retried, because tokens lock after a few failed logins)"
+        "the HSM token `{token}` rejected the PIN; provide the correct PIN (this one is not retried, because tokens \
+         lock after a few failed logins)"
     )]
     WrongPin { token: String },
     /// The token rejected this PIN earlier, so no login was attempted.
     #[error(
-        "the HSM token `{token}` rejected this PIN earlier, and it is not retried because tokens lock after a few failed logins; provide the correct PIN, or restart this process if the token's PIN has since been changed to this one"
+        "the HSM token `{token}` rejected this PIN earlier, and it is not retried because tokens lock after a few \
+         failed logins; provide the correct PIN, or restart this process if the token's PIN has since been changed \
+         to this one"
     )]
     PinRefusedBefore { token: String },
     /// The token's user PIN is locked.
     #[error(
-        "the PIN of the HSM token `{token}` is locked after too many failed logins; the token's security officer can set a new PIN"
+        "the PIN of the HSM token `{token}` is locked after too many failed logins; the token's security officer \
+         can set a new PIN"
     )]
     PinLocked { token: String },
     /// A key pair cannot be generated, because its label is already in use.
@@ -88,12 +95,14 @@ pub enum HsmError {
     },
     /// The token has no private key that matches this public key.
     #[error(
-        "the HSM token `{token}` has no private key that matches the {kind} public key {id}; configure the token that holds the key, or import the private and public key with the same CKA_ID"
+        "the HSM token `{token}` has no private key that matches the {kind} public key {id}; configure the token \
+         that holds the key, or import the private and public key with the same CKA_ID"
     )]
     NoKey { token: String, kind: KeyKind, id: KeyId },
     /// The token has no public key that matches a private key.
     #[error(
-        "the HSM token `{token}` has no public key that matches its private key `{label}`; import the public key into the token with the same CKA_ID as the private key"
+        "the HSM token `{token}` has no public key that matches its private key `{label}`; import the public key \
+         into the token with the same CKA_ID as the private key"
     )]
     NoPublicKey {
         token: String,
@@ -105,7 +114,8 @@ pub enum HsmError {
     UnsupportedKey { token: String, reason: PublicKeyError },
     /// The token supports no PKCS#11 mechanism for this key type.
     #[error(
-        "the HSM token `{token}` cannot {work} {kind} keys: it has none of the mechanisms {mechanisms}; choose another key type ({ACCEPTED_KEYS}) or another token"
+        "the HSM token `{token}` cannot {work} {kind} keys: it has none of the mechanisms {mechanisms}; choose \
+         another key type ({ACCEPTED_KEYS}) or another token"
     )]
     NoMechanism {
         token: String,
@@ -117,7 +127,8 @@ pub enum HsmError {
     },
     /// The token returned a signature with the wrong length for the key type.
     #[error(
-        "the HSM token `{token}` returned a signature with the wrong length for the key type {kind}; update the HSM's PKCS#11 module, or choose another key type"
+        "the HSM token `{token}` returned a signature with the wrong length for the key type {kind}; update the \
+         HSM's PKCS#11 module, or choose another key type"
     )]
     MalformedSignature { token: String, kind: KeyKind },
     /// Any other failed PKCS#11 call.

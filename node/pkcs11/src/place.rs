@@ -17,7 +17,10 @@ pub struct HsmTokenConfig {
 
 impl fmt::Debug for HsmTokenConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HsmTokenConfig").field("module", &self.module).field("token", &self.token).finish_non_exhaustive()
+        f.debug_struct("HsmTokenConfig")
+            .field("module", &self.module)
+            .field("token", &self.token)
+            .finish_non_exhaustive()
     }
 }
 

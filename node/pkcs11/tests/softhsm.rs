@@ -1,5 +1,5 @@
-//! Keys in SoftHSM's tokens. The module reads SOFTHSM2_CONF once a process, and PKCS#11's state is the process's: so each test runs in a
-//! process of its own, with a directory and tokens of its own.
+//! Keys in SoftHSM's tokens. The module reads SOFTHSM2_CONF once a process, and PKCS#11's state is the process's: so
+//! each test runs in a process of its own, with a directory and tokens of its own.
 
 #![expect(clippy::unwrap_used, reason = "what tests share is a test's too: a panic here is a test's failure")]
 
@@ -106,7 +106,8 @@ fn root_of(key: &dyn Signer) -> SignedCertificate {
     create_root(key, &profile).unwrap()
 }
 
-/// A key of an HSM signs as its public key verifies: the request of a CA is verified with the algorithm of the key's kind.
+/// A key of an HSM signs as its public key verifies: the request of a CA is verified with the algorithm of the key's
+/// kind.
 fn assert_signs(key: &HsmKey) {
     let csr = build_csr(key, &RequestedName::Issuer(&trust_domain())).unwrap();
     let csr = VerifiedIssuerCsr::verify(csr.as_bytes(), &CsrLimits::default()).unwrap();

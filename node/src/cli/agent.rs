@@ -130,7 +130,9 @@ impl AgentArgs {
         }
         if warning.is_some() {
             warnings.push(format!(
-                "this agent displaces the agent that was registered as `{node_name}`, which stops serving if it is still running. Give each agent a unique name in the node binding rule of the auth method `{method}`, such as `${{pod.uid}}` for sidecars"
+                "this agent displaces the agent that was registered as `{node_name}`, which stops serving if it is \
+                 still running. Give each agent a unique name in the node binding rule of the auth method \
+                 `{method}`, such as `${{pod.uid}}` for sidecars"
             ));
         }
         Ok(Some(AgentLogin { token, warnings }))
@@ -148,7 +150,8 @@ impl AgentArgs {
         let has_joined = config.data_dir.join(AGENT_FILE).exists();
         if has_joined && self.join.is_some() {
             loaded.warnings.push(format!(
-                "the join token (--join) has no effect: the agent in {} has already joined. To join again, start with an empty data directory",
+                "the join token (--join) has no effect: the agent in {} has already joined. To join again, start \
+                 with an empty data directory",
                 config.data_dir.display()
             ));
         }
@@ -253,7 +256,10 @@ async fn remove(node: &str, client: &Client, output: &mut Output<'_>) -> Result<
         return output.json(&json!({ "Removed": node }));
     }
     output.line(&format!("Agent {} is removed. The servers no longer accept its key.", visible(node)))?;
-    output.line("Certificates that the agent holds stay valid until they expire. To revoke access, also delete the ACL tokens that were used on its host.")
+    output.line(
+        "Certificates that the agent holds stay valid until they expire. To revoke access, also delete the ACL \
+         tokens that were used on its host.",
+    )
 }
 
 /// The response of `GET /v1/carrack/agent/cache`: an agent's connection status and cache contents.

@@ -134,7 +134,10 @@ impl BundleCommand {
                 client.delete(&format!("{ROUTE}/{}", encode_path_segment(trust_domain))).await?;
                 match output.format() {
                     Format::Json => output.json(&json!({ "Deleted": trust_domain })),
-                    Format::Table => output.line("The bundle is deleted. Intentions with sources in this trust domain remain, but no longer allow any client."),
+                    Format::Table => output.line(
+                        "The bundle is deleted. Intentions with sources in this trust domain remain, but no longer \
+                         allow any client.",
+                    ),
                 }
             }
         }

@@ -285,7 +285,8 @@ async fn revoke(
         Format::Json => output.json(&confirmation.added_to(json!({ "Revoked": issuer }))),
         Format::Table => {
             output.line(&format!(
-                "The issuer {issuer} is revoked {}. It can no longer sign certificates. Its server generates a new issuer, and agents renew the affected certificates.",
+                "The issuer {issuer} is revoked {}. It can no longer sign certificates. Its server generates a new \
+                 issuer, and agents renew the affected certificates.",
                 confirmation.scope()
             ))?;
             confirmation.print(output)?;
@@ -293,7 +294,9 @@ async fn revoke(
             if advice.is_empty() {
                 // Older servers send no advice, so print a generic version.
                 return output.line(
-                    "While the revoked issuer's root is in the trust bundle, `authorize` denies every request without ClientCert. Rotate the root, then run `carrack ca revoke --root ID --force`; `carrack ca revoked` shows the ID.",
+                    "While the revoked issuer's root is in the trust bundle, `authorize` denies every request \
+                     without ClientCert. Rotate the root, then run `carrack ca revoke --root ID --force`; `carrack \
+                     ca revoked` shows the ID.",
                 );
             }
             advice.iter().try_for_each(|line| output.line(line))

@@ -300,7 +300,12 @@ fn replace_control_characters(text: &str) -> String {
 fn pending_message(request: &str, body: &[u8]) -> String {
     let text = serde_json::from_slice::<String>(&body[..body.len().min(ERROR_TEXT_BYTES_MAX)]);
     text.map_or_else(
-        |_| format!("{request} was accepted but has not been carried out yet; run `carrack status` against the leader to see why"),
+        |_| {
+            format!(
+                "{request} was accepted but has not been carried out yet; run `carrack status` against the leader to \
+             see why"
+            )
+        },
         |text| replace_control_characters(&text),
     )
 }

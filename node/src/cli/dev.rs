@@ -68,7 +68,8 @@ pub enum DevError {
     #[error("the agent of datacenter {name} failed to start")]
     Agent { name: Name, source: Box<AgentStartError> },
     /// An agent's authorization decision did not match the intentions within the time limit.
-    #[error("the agent's authorization decision for {caller} => {called} still does not match the intentions after {} s: {reason}", STARTUP_TIMEOUT.as_secs())]
+    #[error("the agent's authorization decision for {caller} => {called} still does not match the intentions after {} \
+         s: {reason}", STARTUP_TIMEOUT.as_secs())]
     UnexpectedDecision {
         /// The source service.
         caller: &'static str,

@@ -94,7 +94,8 @@ pub enum CliError {
     },
     /// The hash chain of the issuance log failed verification.
     #[error(
-        "the hash chain of the issuance log is broken at record {sequence}: the server reports the hash {shown}, but the computed hash is {computed}"
+        "the hash chain of the issuance log is broken at record {sequence}: the server reports the hash {shown}, \
+         but the computed hash is {computed}"
     )]
     BrokenChain {
         /// The sequence number of the record.
@@ -185,18 +186,26 @@ impl CliError {
     fn advice(&self) -> Option<String> {
         Some(match self {
             Self::Usage { next, .. } | Self::NothingToDelete { next, .. } => next.clone(),
-            Self::Config(_) => "correct the settings above; `carrack config validate` checks them without starting a server or agent".into(),
+            Self::Config(_) => {
+                "correct the settings above; `carrack config validate` checks them without starting a server or agent"
+                    .into()
+            }
             Self::Server(error) => match &**error {
                 StartError::Data(DataDirectoryError::Io { source, .. }) => storage_advice(source)?.into(),
-                StartError::Keys { .. } | StartError::Open(_) | StartError::OwnKeys(_) => storage_advice(find_cause(&**error)?)?.into(),
+                StartError::Keys { .. } | StartError::Open(_) | StartError::OwnKeys(_) => {
+                    storage_advice(find_cause(&**error)?)?.into()
+                }
                 _ => return None,
             },
             Self::Agent(error) => match &**error {
-                AgentStartError::Directory(_) | AgentStartError::Join(_) => storage_advice(find_cause(&**error)?)?.into(),
+                AgentStartError::Directory(_) | AgentStartError::Join(_) => {
+                    storage_advice(find_cause(&**error)?)?.into()
+                }
                 _ => return None,
             },
             Self::Unreachable { source, .. } if is_scheme_mismatch(source) => {
-                "the address is reachable, but only one side uses TLS: use https:// for port 8501, and http:// for port 8500"
+                "the address is reachable, but only one side uses TLS: use https:// for port 8501, and http:// for \
+                 port 8500"
                     .into()
             }
             Self::Unreachable { source, .. } if format_chain(source).contains("failed to parse header value") => {
@@ -204,11 +213,19 @@ impl CliError {
             }
             Self::Unreachable { source, .. } => match find_cause(source) {
                 Some(rustls::Error::InvalidCertificate(error)) => certificate_advice(error).into(),
-                _ => "check that a server is running at that address, or select another one with --http-addr or CARRACK_HTTP_ADDR".into(),
+                _ => "check that a server is running at that address, or select another one with --http-addr or \
+                     CARRACK_HTTP_ADDR"
+                    .into(),
             },
             Self::Refused { request, status, reason, .. } => refusal_advice(request, *status, *reason)?.into(),
-            Self::InvalidResponse { .. } => "check that the address belongs to a carrack server of the same version as this CLI".into(),
-            Self::BrokenChain { .. } => "keep this output as evidence: either a server rewrote its issuance log, or responses were modified in transit".into(),
+            Self::InvalidResponse { .. } => {
+                "check that the address belongs to a carrack server of the same version as this CLI".into()
+            }
+            Self::BrokenChain { .. } => {
+                "keep this output as evidence: either a server rewrote its issuance log, or responses were modified \
+                 in transit"
+                    .into()
+            }
             _ => return None,
         })
     }
@@ -242,7 +259,8 @@ impl CliError {
 fn storage_advice(error: &io::Error) -> Option<&'static str> {
     match error.kind() {
         io::ErrorKind::PermissionDenied => Some(
-            "run carrack as the user that owns the data directory, make the current user the owner (`chown -R`), or choose another directory with --data-dir",
+            "run carrack as the user that owns the data directory, make the current user the owner (`chown -R`), or \
+             choose another directory with --data-dir",
         ),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Some(
             "the disk is full: free some space or enlarge the volume, but do not delete anything in the data directory",
@@ -268,7 +286,8 @@ fn certificate_advice(error: &rustls::CertificateError) -> &'static str {
             "connect with the server's advertised address or its node name"
         }
         _ => {
-            "the server's certificate was not issued by a CA in the --cacert file: use the `server-ca.pem` from a server's data directory, not the mesh roots"
+            "the server's certificate was not issued by a CA in the --cacert file: use the `server-ca.pem` from a \
+             server's data directory, not the mesh roots"
         }
     }
 }
@@ -285,7 +304,8 @@ fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Op
     Some(match (reason, status) {
         // An agent does not have all the routes of a server.
         (Some(ErrorReason::UnknownRoute), _) => {
-            "the address may belong to an agent, which lacks this route; pass the address of a server with --http-addr or CARRACK_HTTP_ADDR"
+            "the address may belong to an agent, which lacks this route; pass the address of a server with \
+             --http-addr or CARRACK_HTTP_ADDR"
         }
         (Some(ErrorReason::BootstrapDone), _) => {
             "the management token has already been created: use the existing token"
@@ -294,10 +314,12 @@ fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Op
             "check the agent's log for the cause, or contact a server directly with --http-addr or CARRACK_HTTP_ADDR"
         }
         (Some(ErrorReason::BootstrapNotLocal), _) => {
-            "run this command on a server's host, or pass the contents of `acl-bootstrap-secret` from the server's data directory with --secret"
+            "run this command on a server's host, or pass the contents of `acl-bootstrap-secret` from the server's \
+             data directory with --secret"
         }
         (Some(ErrorReason::PlatformUnavailable), _) => {
-            "check that the servers can reach the identity provider of this auth method and have valid credentials for it, or change the settings with `carrack acl auth-method update`; then try again"
+            "check that the servers can reach the identity provider of this auth method and have valid credentials \
+             for it, or change the settings with `carrack acl auth-method update`; then try again"
         }
         (_, 500..=599) if request.ends_with("/v1/carrack/status") => {
             "try again, or query another server with --http-addr or CARRACK_HTTP_ADDR"
@@ -306,7 +328,8 @@ fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Op
             "check the name; `carrack acl auth-method list` shows the existing auth methods"
         }
         (Some(ErrorReason::TokenNotFound), _) => {
-            "the token is unknown in this datacenter: it is mistyped, deleted or expired; pass another one with --token or CARRACK_TOKEN"
+            "the token is unknown in this datacenter: it is mistyped, deleted or expired; pass another one with \
+             --token or CARRACK_TOKEN"
         }
         (Some(ErrorReason::NoBindingRule), _) => {
             "run the suggested `carrack acl binding-rule test` command with a token that has `acl:read`"
@@ -314,7 +337,8 @@ fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Op
         (_, 403) if request.ends_with("/v1/acl/login") => "pass a different bearer token with --bearer-token-file",
         (Some(ErrorReason::Halted), _) => "`carrack ca status` shows in which datacenters issuance is halted",
         (Some(ErrorReason::NoLeader), _) => {
-            "electing a leader requires a majority of the servers to be running and connected to each other; `carrack status` shows which are not"
+            "electing a leader requires a majority of the servers to be running and connected to each other; \
+             `carrack status` shows which are not"
         }
         (_, 400) => "correct the input that the server's message describes",
         (_, 401 | 403) => "pass a token that has the required permission with --token or CARRACK_TOKEN",

@@ -167,7 +167,9 @@ async fn show(name: Option<&str>, client: &Client, output: &mut Output<'_>) -> R
         let Some(withheld) = &other.withheld else { continue };
         let (name, level) = (visible(&other.name), or_dash(other.feature_level.map(|level| level.to_string())));
         output.line(&format!(
-            "\nDatacenter {name} is at feature level {level}, so {} policies, {} tokens and {} intentions that require a higher level are not replicated to it. Upgrade its servers, and run `carrack upgrade finish` there.",
+            "\nDatacenter {name} is at feature level {level}, so {} policies, {} tokens and {} intentions that \
+             require a higher level are not replicated to it. Upgrade its servers, and run `carrack upgrade finish` \
+             there.",
             withheld.policies, withheld.tokens, withheld.intentions
         ))?;
     }
@@ -214,7 +216,8 @@ pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> R
     if let Some(leader) = &secondary.leader {
         let leader = visible(leader);
         output.line(&format!(
-            "\nserver {leader} is the leader: query it with --http-addr to see the state and errors of the replication streams"
+            "\nserver {leader} is the leader: query it with --http-addr to see the state and errors of the \
+             replication streams"
         ))?;
     }
     for unsigned in &secondary.unsigned_issuers {
@@ -240,7 +243,8 @@ pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> R
     for HiddenTokenEntry { accessor, local } in &secondary.hidden_tokens {
         let (accessor, local) = (visible(accessor), visible(local));
         output.line(&format!(
-            "\ntoken {accessor} from the primary is ignored in this datacenter: the local token {local} has the same accessor ID or secret"
+            "\ntoken {accessor} from the primary is ignored in this datacenter: the local token {local} has the \
+             same accessor ID or secret"
         ))?;
     }
     Ok(())
@@ -250,7 +254,8 @@ pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> R
 pub fn describe_issuer_validity(secondary: &SecondaryEntry) -> String {
     if secondary.halt_unknown {
         return format!(
-            "cannot issue certificates: the primary {} has been unreachable for longer than ca.halt_staleness_max ({}), and may have halted issuance",
+            "cannot issue certificates: the primary {} has been unreachable for longer than ca.halt_staleness_max \
+             ({}), and may have halted issuance",
             visible(&secondary.primary),
             visible(&secondary.halt_staleness_max)
         );
@@ -293,7 +298,8 @@ async fn remove(name: &str, client: &Client, output: &mut Output<'_>) -> Result<
     }
     output.line(&format!("Datacenter {name} is removed. Connections from its servers are now rejected."))?;
     output.line(
-        "Removal does not revoke its issuers, which stay valid under the root until they expire. If that datacenter may be compromised, rotate the root.",
+        "Removal does not revoke its issuers, which stay valid under the root until they expire. If that datacenter \
+         may be compromised, rotate the root.",
     )
 }
 

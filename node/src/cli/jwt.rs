@@ -94,9 +94,10 @@ impl JwtCommand {
                 client.delete(&format!("{KEYS_ROUTE}/{}", encode_path_segment(id))).await?;
                 match output.format() {
                     Format::Json => output.json(&json!({ "Revoked": id })),
-                    Format::Table => {
-                        output.line("The key is revoked. Verifiers that cache keys keep accepting it until they refresh their cache.")
-                    }
+                    Format::Table => output.line(
+                        "The key is revoked. Verifiers that cache keys keep accepting it until they refresh \
+                             their cache.",
+                    ),
                 }
             }
         }

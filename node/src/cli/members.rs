@@ -49,7 +49,8 @@ async fn remove(node: &str, client: &Client, output: &mut Output<'_>) -> Result<
     }
     output.line(&format!("Server {node} is removed; its node ID is never used again."))?;
     output.line(
-        "The removed server still has its private keys. Wipe its data directory. If anyone else may have a copy, treat the server as compromised.",
+        "The removed server still has its private keys. Wipe its data directory. If anyone else may have a copy, \
+         treat the server as compromised.",
     )
 }
 

@@ -226,7 +226,10 @@ async fn delete(name: &str, is_forced: bool, client: &Client, output: &mut Outpu
         let remaining = self::content(name, client).await?.login_references;
         for reference in &content.login_references {
             output.note(&if remaining.contains(reference) {
-                format!("{reference} still refers to `{name}`, and would apply to a new namespace with that name: change or delete it")
+                format!(
+                    "{reference} still refers to `{name}`, and would apply to a new namespace with that name: \
+                     change or delete it"
+                )
             } else {
                 format!("{reference} was deleted with the namespace")
             });
@@ -236,7 +239,8 @@ async fn delete(name: &str, is_forced: bool, client: &Client, output: &mut Outpu
         return output.json(&json!({ "Deleted": name }));
     }
     output.line(&format!(
-        "The namespace `{name}` is deleted, along with {}. Authorization now denies its identities. `carrack namespace read {name}` shows when the name can be reused.",
+        "The namespace `{name}` is deleted, along with {}. Authorization now denies its identities. `carrack \
+         namespace read {name}` shows when the name can be reused.",
         content.text()
     ))
 }

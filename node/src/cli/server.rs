@@ -98,7 +98,8 @@ impl ServerArgs {
         if is_initialized(&loaded.config.data_dir) && !self.all_restored {
             loaded.warnings.extend(self.first_start_flag().map(|flag| {
                 format!(
-                    "{flag} has no effect: the data directory {} already contains server {} of datacenter {}, which is being restarted. To create or join a datacenter, use an empty data directory",
+                    "{flag} has no effect: the data directory {} already contains server {} of datacenter {}, which \
+                     is being restarted. To create or join a datacenter, use an empty data directory",
                     loaded.config.data_dir.display(),
                     loaded.config.node_name,
                     loaded.config.datacenter
@@ -177,7 +178,8 @@ pub(super) fn token_text(text: &str) -> Result<String, CliError> {
         token if token.len() <= TOKEN_TEXT_BYTES_MAX && !token.is_empty() => Ok(token.into()),
         _ => Err(CliError::usage(
             format!("the file {path} does not contain a valid token"),
-            "create one with `carrack token join` or `carrack token agent`, or with `carrack federation token` in the primary",
+            "create one with `carrack token join` or `carrack token agent`, or with `carrack federation token` in \
+             the primary",
         )),
     }
 }

@@ -47,13 +47,15 @@ pub fn describe(upgrade: &UpgradeStatus) -> String {
             .map(|server| format!("server {} supports only level {}", server.node_name, server.feature_level))
             .collect();
         return format!(
-            "{level}; an upgrade to level {newest} is in progress: {}; install the new release on those servers, then run `carrack upgrade finish`",
+            "{level}; an upgrade to level {newest} is in progress: {}; install the new release on those servers, \
+             then run `carrack upgrade finish`",
             older.join(", ")
         );
     }
     match upgrade.can_finish {
         true => format!(
-            "{level}; every server supports level {newest}: `carrack upgrade finish` raises it, after which servers cannot be downgraded"
+            "{level}; every server supports level {newest}: `carrack upgrade finish` raises it, after which servers \
+             cannot be downgraded"
         ),
         false => format!("{level}; no upgrade is in progress"),
     }

@@ -1,5 +1,5 @@
-//! Property: no sequence of API calls by a namespace's administrator changes what any token, or a request without one, may do outside that
-//! namespace.
+//! Property: no sequence of API calls by a namespace's administrator changes what any token, or a request without one,
+//! may do outside that namespace.
 
 use carrack_api::http::routes::{ROUTES, Route};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};

@@ -1,4 +1,5 @@
-//! Every route either honors the request's namespace or refuses it, and a deleted namespace disappears from all of them.
+//! Every route either honors the request's namespace or refuses it, and a deleted namespace disappears from all of
+//! them.
 
 use carrack_api::http::routes::{NamespaceUse, ROUTES};
 use carrack_authority::{Command, spiffe::Name, traffic::TrafficObservation};

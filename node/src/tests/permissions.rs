@@ -34,7 +34,8 @@ fn needed(route: &Route) -> Vec<&'static str> {
     route.right.permission().into_iter().chain(route.named.iter().copied()).collect()
 }
 
-/// The path and body with which a route comes as far as its rights, and does nothing after them where that would change what others ask.
+/// The path and body with which a route comes as far as its rights, and does nothing after them where that would change
+/// what others ask.
 fn request(route: &Route) -> Option<(String, String)> {
     let path = ["{service}", "{name}"].iter().fold(route.path.to_owned(), |path, part| path.replace(part, "web"));
     let path = ["{accessor}", "{id}"].iter().fold(path, |path, part| path.replace(part, "1"));

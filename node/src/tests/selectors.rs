@@ -1,4 +1,5 @@
-//! Selectors and `?filter=`: escapes, selectors that an older release stored, and the order of authorization and compilation.
+//! Selectors and `?filter=`: escapes, selectors that an older release stored, and the order of authorization and
+//! compilation.
 
 use carrack_authority::{
     Command,

@@ -1,4 +1,5 @@
-//! What agents' streams follow, while clients write: looked up once for all of them, told of its own changes alone, gone with the last one.
+//! What agents' streams follow, while clients write: looked up once for all of them, told of its own changes alone,
+//! gone with the last one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -53,7 +54,8 @@ async fn what_many_streams_follow_is_found_once_and_only_its_own_change_is_told(
     assert!(Arc::ptr_eq(&told_one.1, &told_other.1), "and told to both");
     assert!(told_one.1.revision > first.revision);
 
-    // Of two changes that nobody took in between, the newest is told. Destinations are looked at in the order of their names.
+    // Of two changes that nobody took in between, the newest is told. Destinations are looked at in the order of their
+    // names.
     datacenter.write_row("cache", "allow").await;
     datacenter.write_row("*", "deny").await;
     assert_eq!(rows(&changed(&mut one).await.1), 2);

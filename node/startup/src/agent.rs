@@ -128,7 +128,8 @@ pub enum AgentStartError {
     #[error(transparent)]
     Join(#[from] AgentJoinError),
     /// The agent has not joined yet, and no token was given.
-    #[error("the data directory {path} holds no agent yet: create a token with `carrack token agent --node <name>`, and start the agent with --join", path = path.display())]
+    #[error("the data directory {path} holds no agent yet: create a token with `carrack token agent --node <name>`, and \
+         start the agent with --join", path = path.display())]
     NotJoined { path: PathBuf },
     /// The agent's certificate cannot be loaded for TLS.
     #[error("cannot load the agent's own certificate for TLS")]
@@ -141,7 +142,8 @@ pub enum AgentStartError {
     Socket { path: PathBuf, source: std::io::Error },
     /// The HTTP address is not a loopback address.
     #[error(
-        "--listen-http {0} is not a loopback address: responses contain private keys, so the agent serves only clients on this machine"
+        "--listen-http {0} is not a loopback address: responses contain private keys, so the agent serves only \
+         clients on this machine"
     )]
     NotLoopback(SocketAddr),
 }
@@ -354,7 +356,9 @@ async fn load_or_join(
             if let Some(token) = token.as_ref().filter(|token| token.node != joined.0.node) {
                 let path = options.data_dir.display();
                 log::warn!(
-                    "this agent continues as `{}`, the identity in the data directory {path}; the join token in the command line is for `{}` and is ignored: to join under that name, start the agent with an empty data directory",
+                    "this agent continues as `{}`, the identity in the data directory {path}; the join token in the \
+                     command line is for `{}` and is ignored: to join under that name, start the agent with an empty \
+                     data directory",
                     joined.0.node,
                     token.node
                 );
@@ -391,7 +395,8 @@ async fn detect_suspension(link: &ServerLink, followed: &StateCache) {
     loop {
         if followed.detect_suspend() {
             log::warn!(
-                "this agent was suspended, or the clock jumped forward: it fetches the bundle again before it serves any request"
+                "this agent was suspended, or the clock jumped forward: it fetches the bundle again before it \
+                 serves any request"
             );
             link.resync_after_suspend();
         }

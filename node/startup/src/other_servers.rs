@@ -42,7 +42,9 @@ pub(super) async fn ensure_no_existing_datacenter(
         }
         log::warn!(
             silent = silent.join("; "),
-            "not bootstrapping yet: the data directory is empty, and a server in `--server-address` is unreachable. If the datacenter already exists, this server has lost its volume and must not create a second CA. To create a new datacenter, start without `--server-address`"
+            "not bootstrapping yet: the data directory is empty, and a server in `--server-address` is unreachable. \
+             If the datacenter already exists, this server has lost its volume and must not create a second CA. To \
+             create a new datacenter, start without `--server-address`"
         );
         sleep(PROBE_INTERVAL).await;
     }

@@ -27,7 +27,8 @@ pub enum StartError {
     },
     /// The data directory already belongs to a server, but the command would create a new one.
     #[error(
-        "the data directory {path} already belongs to server {name} of datacenter {datacenter}: start the server without {flag}",
+        "the data directory {path} already belongs to server {name} of datacenter {datacenter}: start the server \
+         without {flag}",
         path = path.display()
     )]
     AlreadyInitialized {
@@ -42,7 +43,8 @@ pub enum StartError {
     },
     /// The configured node name or datacenter differs from the one in the data directory.
     #[error(
-        "{key} is set to `{configured}`, but the data directory has the {key} `{found}`, which cannot change: set {key} to `{found}`, or choose another data directory"
+        "{key} is set to `{configured}`, but the data directory has the {key} `{found}`, which cannot change: set \
+         {key} to `{found}`, or choose another data directory"
     )]
     IdentityMismatch {
         /// The setting that differs.
@@ -54,7 +56,8 @@ pub enum StartError {
     },
     /// No advertised address is configured, and the log has none yet.
     #[error(
-        "this server listens on all addresses of its machine, and its log has no recorded address yet: set --advertise-address"
+        "this server listens on all addresses of its machine, and its log has no recorded address yet: set \
+         --advertise-address"
     )]
     NoRecordedAddress,
     /// No advertised address is configured, and the recorded one does not match the listener.
@@ -69,7 +72,8 @@ pub enum StartError {
     },
     /// The operator chose neither a recovery recipient nor `--without-recovery`.
     #[error(
-        "to create a datacenter, pass either `--recovery-recipient age1...` or an explicit `--without-recovery`; the recipient is an age public key whose private key can decrypt the root key if all servers are lost"
+        "to create a datacenter, pass either `--recovery-recipient age1...` or an explicit `--without-recovery`; \
+         the recipient is an age public key whose private key can decrypt the root key if all servers are lost"
     )]
     NoRecoveryChoice,
     /// Joining the datacenter failed.
@@ -92,7 +96,10 @@ pub enum StartError {
     OwnKeys(#[source] StepError),
     /// A datacenter with this name already exists, and this server would bootstrap a second one.
     #[error(
-        "server {server} of datacenter `{datacenter}` is running at {address}, and this data directory is empty: bootstrapping would create a second CA with that name. If this server has lost its disk, run `carrack members remove` for it in that datacenter, then `carrack token join`, and start this server with `--join`. To create a new datacenter, omit `--server-address`"
+        "server {server} of datacenter `{datacenter}` is running at {address}, and this data directory is empty: \
+         bootstrapping would create a second CA with that name. If this server has lost its disk, run `carrack \
+         members remove` for it in that datacenter, then `carrack token join`, and start this server with `--join`. \
+         To create a new datacenter, omit `--server-address`"
     )]
     DatacenterExists {
         /// The address of the existing server.

@@ -120,7 +120,8 @@ pub enum DecodeError {
     },
     /// The data was written by a newer build.
     #[error(
-        "the data uses schema version {found}, but this build only supports up to version {newest}: start a newer carrack"
+        "the data uses schema version {found}, but this build only supports up to version {newest}: start a newer \
+         carrack"
     )]
     UnknownSchema {
         /// The schema version in the header.

@@ -1,6 +1,6 @@
-//! Golden bytes of what the log and snapshots hold: one line for each kind of command, record and outcome, in a folder for the feature
-//! level that brought it. They decode for ever; a file of a released level is never changed, that of a new one is written with
-//! `UPDATE_EXPECT=1`.
+//! Golden bytes of what the log and snapshots hold: one line for each kind of command, record and outcome, in a folder
+//! for the feature level that brought it. They decode for ever; a file of a released level is never changed, that of a
+//! new one is written with `UPDATE_EXPECT=1`.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod agents;

@@ -334,14 +334,18 @@ fn order_writes(path: &Path) -> Option<String> {
     let kind = file_system::kind(path).unwrap_or_else(|| "unknown".to_owned());
     if file_system::is_in_memory(&kind) {
         return Some(format!(
-            "{} is on an in-memory file system ({kind}): this server loses all of its data when the machine shuts down or loses power; move the data directory to a disk",
+            "{} is on an in-memory file system ({kind}): this server loses all of its data when the machine shuts \
+             down or loses power; move the data directory to a disk",
             path.display()
         ));
     }
     let refused = synchronous_writes::write_synchronously(path).err()?;
     let error = fsync_fallback::sync_each_write().err()?;
     Some(format!(
-        "{} is on a file system ({kind}) that does not support synchronous writes ({refused}), and the seccomp-based fallback failed ({error}): a power failure can lose certificate records, tokens and deletions that this server has acknowledged; allow carrack to use the seccomp system call, or move the data directory to ext4 or xfs",
+        "{} is on a file system ({kind}) that does not support synchronous writes ({refused}), and the \
+         seccomp-based fallback failed ({error}): a power failure can lose certificate records, tokens and deletions \
+         that this server has acknowledged; allow carrack to use the seccomp system call, or move the data directory \
+         to ext4 or xfs",
         path.display()
     ))
 }

@@ -94,7 +94,8 @@ impl Network {
 pub(crate) struct Peer {
     node: NodeId,
     client: Client,
-    /// The shared connection, for votes. openraft creates a `Peer` for each vote, and a new connection would take two more round trips.
+    /// The shared connection, for votes. openraft creates a `Peer` for each vote, and a new connection would take two
+    /// more round trips.
     control: Client,
     connect_timeout: Duration,
     silence_max: Duration,
@@ -110,7 +111,8 @@ pub(crate) struct Peer {
 enum ReplicationAbort {
     /// The follower cannot keep up with the log and needs a snapshot.
     #[error(
-        "the follower needs a snapshot: it has entries up to {matched}, but the log is being purged up to entry {purging}"
+        "the follower needs a snapshot: it has entries up to {matched}, but the log is being purged up to entry \
+         {purging}"
     )]
     FollowerTooFarBehind {
         /// Index of the follower's last entry.
@@ -179,7 +181,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             let published = self.published.clone();
             let messages = requests.map(move |request| current_encoding(&published).encode(&request));
             let messages = messages.take_while(is_ok).filter_map(ok);
-            // Opening a replication stream includes the handshake. openraft applies its own, shorter timeout to a heartbeat.
+            // Opening a replication stream includes the handshake. openraft applies its own, shorter timeout to a
+            // heartbeat.
             let answers = timeout(self.connect_timeout, self.client.stream_append(messages)).await;
             let answers = answers.map_err(unreachable)?.map_err(unreachable)?;
             let shown = responder_incarnation(&answers);

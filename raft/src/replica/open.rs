@@ -114,7 +114,8 @@ pub enum OpenError {
     Survivor(#[from] SurvivorError),
     /// The datacenter has been upgraded to a feature level that this release does not support.
     #[error(
-        "the datacenter uses feature level {level}, but this carrack release only supports level {supports}: start a newer one; nothing in the data directory was changed"
+        "the datacenter uses feature level {level}, but this carrack release only supports level {supports}: start \
+         a newer one; nothing in the data directory was changed"
     )]
     TooOld {
         /// The datacenter's feature level.

@@ -29,7 +29,8 @@ const PEER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub enum SurvivorError {
     /// Another server is still reachable, so recovery could cause a split brain.
     #[error(
-        "server {node} is still reachable at {address}, so it is not lost: stop it permanently first, or delete the `go-on-alone` file in this server's data directory"
+        "server {node} is still reachable at {address}, so it is not lost: stop it permanently first, or delete the \
+         `go-on-alone` file in this server's data directory"
     )]
     PeerReachable {
         /// The reachable server.
@@ -79,7 +80,8 @@ pub(super) async fn recover_as_single_server(
     }
     tracing::warn!(
         others = others.iter().map(|(node, address)| format!("{node} at {address}")).collect::<Vec<_>>().join(", "),
-        "recovering the datacenter from this server alone: changes that the other servers committed without it are lost, and none of them may be started again"
+        "recovering the datacenter from this server alone: changes that the other servers committed without it are \
+         lost, and none of them may be started again"
     );
     let last = log.get_log_state().await?.last_log_id;
     let (term, index) = last.map_or((0, 0), |last| (last.leader_id.term, last.index));

@@ -1,5 +1,5 @@
-//! The data directory of a released server opens whole: every record of its snapshot and every entry of its log leads to the state that
-//! the released server had.
+//! The data directory of a released server opens whole: every record of its snapshot and every entry of its log leads
+//! to the state that the released server had.
 
 use std::{path::Path, process::Command, sync::Arc};
 
@@ -20,8 +20,9 @@ const FORMAT_1: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/for
 /// The only server of another datacenter, which followed it. It has no snapshot yet.
 const SECONDARY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-1-secondary.tar.gz");
 
-/// A server of commit 1419eaf, stopped cleanly. Its snapshot ends at entry 99 and holds the namespace `team-a`; the log after it creates and
-/// deletes `team-b`. Each namespace got a policy, a role, a token, an intention, a binding rule and a leaf.
+/// A server of commit 1419eaf, stopped cleanly. Its snapshot ends at entry 99 and holds the namespace `team-a`; the log
+/// after it creates and deletes `team-b`. Each namespace got a policy, a role, a token, an intention, a binding rule
+/// and a leaf.
 const FORMAT_2: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-2.tar.gz");
 
 fn unpacked(archive: &str) -> tempfile::TempDir {

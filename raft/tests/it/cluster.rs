@@ -1,4 +1,5 @@
-//! The harness: each server has its own runtime, so that killing one leaves nothing of it running, and its own wall clock.
+//! The harness: each server has its own runtime, so that killing one leaves nothing of it running, and its own wall
+//! clock.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -274,7 +275,8 @@ pub(crate) struct Cluster {
     pub(crate) is_restored: bool,
     /// Whether they are told that the others are lost.
     pub(crate) is_survivor: bool,
-    /// An address of loopback that no other test has: servers go on dialling one that has ended, and another test could get its port.
+    /// An address of loopback that no other test has: servers go on dialling one that has ended, and another test could
+    /// get its port.
     host: Ipv4Addr,
 }
 

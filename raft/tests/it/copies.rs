@@ -108,8 +108,8 @@ async fn a_log_that_is_shorter_than_what_was_acknowledged_is_refused_by_the_lead
     copy(&cluster.directory(copied), kept.path());
     cluster.start(copied).await;
     known_to_all(&cluster, copied).await;
-    // Without the third server, each commit needs an acknowledgement from `copied`. The second acknowledgement shows the leader that
-    // `copied` has the first entry, which is committed by then.
+    // Without the third server, each commit needs an acknowledgement from `copied`. The second acknowledgement shows
+    // the leader that `copied` has the first entry, which is committed by then.
     cluster.stop(third).await;
     cluster.halt(leader, true).await;
     cluster.halt(leader, false).await;

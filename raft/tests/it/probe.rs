@@ -1,4 +1,5 @@
-//! The real files and the real engine behind ports that tell a test what servers do, and hold the writing of snapshots at a gate.
+//! The real files and the real engine behind ports that tell a test what servers do, and hold the writing of snapshots
+//! at a gate.
 
 use std::{
     io::{self, Read, Write},
@@ -15,7 +16,8 @@ use futures::future::BoxFuture;
 /// What the servers of a test have done, all together.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Seen {
-    /// How often the log was measured: at a start, and each time before a server decides whether a snapshot by size is due.
+    /// How often the log was measured: at a start, and each time before a server decides whether a snapshot by size is
+    /// due.
     pub(crate) looks: u64,
     /// The last entry of the newest snapshot that was begun.
     pub(crate) snapshot_begun: Option<u64>,

@@ -1,4 +1,5 @@
-//! Servers behind slow links: a snapshot takes the time that it takes, and what was written meanwhile is there afterwards.
+//! Servers behind slow links: a snapshot takes the time that it takes, and what was written meanwhile is there
+//! afterwards.
 
 use std::{
     collections::BTreeSet,

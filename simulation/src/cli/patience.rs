@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-/// How long a seed may take, of the time that counts: many times what the longest need. A host that never yields is found by this alone.
+/// How long a seed may take, of the time that counts: many times what the longest need. A host that never yields is
+/// found by this alone.
 pub(super) const SEED_WITHIN: Duration = Duration::from_secs(90);
 /// How long it is waited for at all. Beside the tests, a long seed gets a thirtieth of a core for minutes.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(3600);
@@ -29,14 +30,16 @@ pub(super) fn opinion(passed: Duration, kept_waiting: Duration) -> TimeoutVerdic
     }
 }
 
-/// For how long a process was ready and had no processor. Where the system does not tell (all but Linux), all time counts.
+/// For how long a process was ready and had no processor. Where the system does not tell (all but Linux), all time
+/// counts.
 pub(super) fn kept_waiting(process: Option<u32>) -> Duration {
     // Of its first thread, which is the one that the world runs in.
     let told = process.and_then(|id| std::fs::read_to_string(format!("/proc/{id}/schedstat")).ok());
     told.as_deref().and_then(read_schedstat).unwrap_or_default()
 }
 
-/// The second number of three: the time on a run queue, in nanoseconds (Linux, Documentation/scheduler/sched-stats.rst).
+/// The second number of three: the time on a run queue, in nanoseconds (Linux,
+/// Documentation/scheduler/sched-stats.rst).
 fn read_schedstat(text: &str) -> Option<Duration> {
     text.split_whitespace().nth(1)?.parse().ok().map(Duration::from_nanos)
 }

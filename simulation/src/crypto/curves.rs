@@ -52,13 +52,15 @@ enum CurveKey {
 
 macro_rules! deterministic_ecdsa {
     ($name:ident, $curve:ident, $order:ty, $hash:ty, $agreement:expr) => {
-        /// Signs (FIPS 186-5 section 6.4.1) with a nonce by RFC 6979 section 3.2, in DER. `None` for a chance of one in 2^255.
+        /// Signs (FIPS 186-5 section 6.4.1) with a nonce by RFC 6979 section 3.2, in DER. `None` for a chance of one in
+        /// 2^255.
         fn $name(key: &$curve::SecretKey, message: &[u8]) -> Option<Vec<u8>> {
             let digest = <$curve::Scalar as Reduce<_>>::reduce_bytes(&<$hash>::digest(message));
             let secret = *key.to_nonzero_scalar();
             let order = <$order>::ORDER.to_be_byte_array();
             let nonce = rfc6979::generate_k::<$hash, _>(&secret.to_repr(), &order, &digest.to_repr(), b"");
-            // The nonce's multiple of the base point is its public key: a tag, the abscissa, the ordinate (SEC 1 section 2.3.3).
+            // The nonce's multiple of the base point is its public key: a tag, the abscissa, the ordinate (SEC 1
+            // section 2.3.3).
             let point = agreement::PrivateKey::from_private_key($agreement, &nonce).ok()?.compute_public_key().ok()?;
             let abscissa = $curve::FieldBytes::from_slice(&point.as_ref()[1..=nonce.len()]);
             let r = <$curve::Scalar as Reduce<_>>::reduce_bytes(abscissa);

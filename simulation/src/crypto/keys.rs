@@ -39,7 +39,8 @@ pub struct SeededKeyFactory {
     entropy: SeededEntropy,
     owner: SecretOwner,
     registry: KeyRegistry,
-    /// The last ones, with the keys in PKCS#8: a server makes a signer of its key again and again, with multiplications on the curve.
+    /// The last ones, with the keys in PKCS#8: a server makes a signer of its key again and again, with multiplications
+    /// on the curve.
     signers: Mutex<VecDeque<Kept>>,
 }
 

@@ -10,8 +10,8 @@ use std::{
 pub use super::search::SecretEncoding;
 use super::search::{SearchTarget, SecretIndex};
 
-/// The most secrets of one run: the virtual year's fifteen servers and its leaves make some ten thousand keys, and 100 MB
-/// of index are affordable.
+/// The most secrets of one run: the virtual year's fifteen servers and its leaves make some ten thousand keys, and 100
+/// MB of index are affordable.
 const SECRETS_MAX: usize = 100_000;
 
 /// The owner of a secret, which determines where the secret is allowed to appear.

@@ -12,7 +12,8 @@ pub(super) const SECRET_BYTES_MIN: usize = 16;
 pub(super) const ANCHOR_BYTES: usize = 8;
 /// One line break can lie in the first anchor, none in the second: lines of PEM have 64 characters.
 const TEXT_ANCHORS: [usize; 2] = [0, ANCHOR_BYTES];
-/// The bits of the filter before the index, as a power of two: 128 KiB stay in a cache, and a thousand secrets fill 2 %.
+/// The bits of the filter before the index, as a power of two: 128 KiB stay in a cache, and a thousand secrets fill 2
+/// %.
 const FILTER_BITS_LOG2: u32 = 20;
 /// The most findings that one search answers: one is enough to fail.
 const FINDINGS_MAX: usize = 16;

@@ -39,7 +39,8 @@ pub fn install() {
     }
 }
 
-/// aws-lc with its quickest cipher suite and no key exchange: worlds try certificates, and real processes the product's preferences.
+/// aws-lc with its quickest cipher suite and no key exchange: worlds try certificates, and real processes the product's
+/// preferences.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
         let usual = aws_lc_rs::default_provider();
@@ -58,7 +59,8 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     PROVIDER.clone()
 }
 
-/// Notes a signature that the simulator's own ECDSA has just made. The second validator of paths still verifies those of certificates.
+/// Notes a signature that the simulator's own ECDSA has just made. The second validator of paths still verifies those
+/// of certificates.
 pub(super) fn note_made(key: &PublicKey, message: &[u8], signature: &[u8]) {
     let (curve, algorithm) = match key.kind {
         KeyKind::EcP256 => (alg_id::ECDSA_P256, alg_id::ECDSA_SHA256),

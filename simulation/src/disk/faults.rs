@@ -81,8 +81,8 @@ pub enum DiskFault {
     MisdirectedWrite,
     /// A durable log entry that is not the last one was never written.
     LostWrite,
-    /// As many entries at the end of the log are gone without a trace: at once if no process has the log open, and else when
-    /// it is opened again, as sled does with a damaged tail.
+    /// As many entries at the end of the log are gone without a trace: at once if no process has the log open, and else
+    /// when it is opened again, as sled does with a damaged tail.
     CutTail(u64),
     /// The newest snapshot is gone, and the one that was deleted last is back.
     RestoreOldSnapshotFile,

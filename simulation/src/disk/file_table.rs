@@ -8,7 +8,8 @@ use rand::RngExt;
 
 use crate::random::Stream;
 
-/// The files of which the disk has an older version at most. A disk's cache is finite: above it the first becomes durable.
+/// The files of which the disk has an older version at most. A disk's cache is finite: above it the first becomes
+/// durable.
 const UNSYNCED_MAX: usize = 256;
 
 /// The contents of a file.

@@ -57,7 +57,8 @@ pub enum DiskEvent {
         name: String,
         /// Its content.
         bytes: Arc<[u8]>,
-        /// Whether the process was told so. Else it was told that the disk fails, and whether the content is durable is open.
+        /// Whether the process was told so. Else it was told that the disk fails, and whether the content is durable is
+        /// open.
         is_told: bool,
     },
     /// A file was deleted.

@@ -33,8 +33,9 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault
     plan
 }
 
-/// In one world in eight, every server of a datacenter starts with the same wrong clock, once: a site that came back without its NTP server.
-/// Not where an upgrade is under way: until it is finished, the datacenter decides as the release did whose roots end by such a clock.
+/// In one world in eight, every server of a datacenter starts with the same wrong clock, once: a site that came back
+/// without its NTP server. Not where an upgrade is under way: until it is finished, the datacenter decides as the
+/// release did whose roots end by such a clock.
 pub(super) fn plan_of_all(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     if !random.random_ratio(1, 8) || scenario.is_upgraded() {
         return Vec::new();

@@ -166,7 +166,8 @@ fn leader_in_minority(random: &mut Stream, _: &Scenario) -> (Fault, Duration) {
     (Fault::LeaderInMinority(FaultTarget::Follower(random.random_range(0..4))), seconds(random, 0.5, 12.0))
 }
 
-/// A datacenter that was off: for a minute, until its issuers are about to end, or past the end of every certificate but the roots.
+/// A datacenter that was off: for a minute, until its issuers are about to end, or past the end of every certificate
+/// but the roots.
 fn sleep(random: &mut Stream, scenario: &Scenario) -> (Fault, Duration) {
     let issuers = scenario.ca.intermediate_ttl.as_secs();
     let by = match random.random_range(0..5) {
@@ -177,7 +178,8 @@ fn sleep(random: &mut Stream, scenario: &Scenario) -> (Fault, Duration) {
     (Fault::Sleep(Duration::from_secs(by)), seconds(random, 0.1, 1.0))
 }
 
-/// After half of the sleeps the keys of whoever leads first sign nothing for a while: old issuers are all that there is.
+/// After half of the sleeps the keys of whoever leads first sign nothing for a while: old issuers are all that there
+/// is.
 fn wake_without_keys(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     let wakes = plan.iter().filter(|planned| matches!(planned.fault, Fault::Sleep(_)));
     let wakes: Vec<Duration> = wakes.map(|planned| planned.at + planned.lasts).collect();
@@ -221,8 +223,8 @@ fn keep_the_root_alive(plan: &mut Vec<PlannedFault>, scenario: &Scenario) {
     });
 }
 
-/// After half of the sleeps, when many issuers are renewed, the primary's leader falls as soon as it has recorded one of another
-/// datacenter.
+/// After half of the sleeps, when many issuers are renewed, the primary's leader falls as soon as it has recorded one
+/// of another datacenter.
 fn fall_while_signing(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     if scenario.datacenters() == 1 {
         return;

@@ -11,7 +11,8 @@ use crate::{random::Stream, scenario::Scenario, world::PRIMARY};
 /// The most halts of the primary in one world.
 const HALTS_MAX: u32 = 2;
 
-/// The halts of a seed: half of the worlds with several datacenters have some. Each ends while the primary is still there.
+/// The halts of a seed: half of the worlds with several datacenters have some. Each ends while the primary is still
+/// there.
 pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let mut plan = Vec::new();
     if scenario.datacenters() == 1 || random.random_ratio(1, 2) {

@@ -401,8 +401,8 @@ impl FaultInjector {
         Some((format!("{class}: {}", text.join(" ")), Some(FaultRecovery::MendLinks(directions))))
     }
 
-    /// Whether all other clocks of the datacenter are right. A leader takes the median of a majority: two wrong clocks of three would set the
-    /// log's time.
+    /// Whether all other clocks of the datacenter are right. A leader takes the median of a majority: two wrong clocks
+    /// of three would set the log's time.
     fn leaves_right_clocks(&self, host: &str) -> bool {
         let members = self.members(self.shared.servers[host].datacenter);
         let is_right =

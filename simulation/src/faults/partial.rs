@@ -15,8 +15,8 @@ use crate::{random::Stream, scenario::Scenario, world::PRIMARY};
 const EACH_MINUTE: f64 = 1.5;
 /// The servers of a datacenter in which a leader and one follower are fewer than what is left without a majority.
 const SERVERS_OF_HELD_VOTE: usize = 5;
-/// How many of the longest election timeouts a vote is held back for, if nobody mends it: from one that a majority needs to elect without
-/// it to more than it may need.
+/// How many of the longest election timeouts a vote is held back for, if nobody mends it: from one that a majority
+/// needs to elect without it to more than it may need.
 const HELD_ELECTIONS: std::ops::Range<f64> = 6.0..20.0;
 
 /// The partial partitions of a seed: half of the worlds have none.
@@ -44,8 +44,9 @@ fn some_links(random: &mut Stream, servers: usize) -> Fault {
     Fault::Links(cut.map(|(from, to)| (FaultTarget::Any(from), FaultTarget::Any(to))).collect())
 }
 
-/// In half of the worlds that are large and long enough, the leader reaches one follower alone, another one is cut off, and the three
-/// that reach each other need the vote of the one that still hears the leader. Nothing else befalls the servers meanwhile.
+/// In half of the worlds that are large and long enough, the leader reaches one follower alone, another one is cut off,
+/// and the three that reach each other need the vote of the one that still hears the leader. Nothing else befalls the
+/// servers meanwhile.
 pub(super) fn hold_a_vote(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     if scenario.servers != SERVERS_OF_HELD_VOTE || random.random_ratio(1, 2) {
         return;
@@ -58,7 +59,8 @@ pub(super) fn hold_a_vote(plan: &mut Vec<PlannedFault>, scenario: &Scenario, ran
     plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
 }
 
-/// Five servers: the leader and its follower 0 hear each other, so do the followers 0, 1 and 2; nobody hears the follower 3.
+/// Five servers: the leader and its follower 0 hear each other, so do the followers 0, 1 and 2; nobody hears the
+/// follower 3.
 fn held_vote() -> Fault {
     let (leader, follower) = (FaultTarget::Leader, FaultTarget::Follower);
     let cut = [

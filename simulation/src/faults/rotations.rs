@@ -14,8 +14,8 @@ use crate::{random::Stream, scenario::Scenario, world::PRIMARY};
 /// The number of rotations in a minute where there are any and their rate is the middle one.
 const EACH_MINUTE: f64 = 3.0;
 
-/// The time that [`add_rollback_race`] reserves at the start of a run. A secondary records an unchanged table every 30 s, and only then
-/// is its copy compared with the primary's.
+/// The time that [`add_rollback_race`] reserves at the start of a run. A secondary records an unchanged table every 30
+/// s, and only then is its copy compared with the primary's.
 const ROLLBACK_RACE: Duration = Duration::from_secs(40);
 
 /// The rotations of a seed: half of the worlds have none.
@@ -58,8 +58,8 @@ pub(super) fn after_theft(scenario: &Scenario, random: &mut Stream) -> Option<Pl
     })
 }
 
-/// Operators who say the same within a moment, or give a roll back up: drawn from a stream of their own, so that the other faults of a seed
-/// stay as they are.
+/// Operators who say the same within a moment, or give a roll back up: drawn from a stream of their own, so that the
+/// other faults of a seed stay as they are.
 pub(super) fn take_back_twice(plan: &mut Vec<PlannedFault>, random: &mut Stream) {
     let is_back = |planned: &&PlannedFault| planned.fault == Fault::Operator(OperatorAction::RollBack);
     let mut again = Vec::new();
@@ -71,10 +71,11 @@ pub(super) fn take_back_twice(plan: &mut Vec<PlannedFault>, random: &mut Stream)
     plan.extend(again);
 }
 
-/// In one long federated run of sixteen, the primary rolls back a rotation that a secondary has replicated but not yet activated.
+/// In one long federated run of sixteen, the primary rolls back a rotation that a secondary has replicated but not yet
+/// activated.
 ///
-/// One server of the secondary cannot create its issuer, which delays the activation there. A new server of the primary cannot create an
-/// issuer under the previous root, so that root stays prepared while the secondary retires it.
+/// One server of the secondary cannot create its issuer, which delays the activation there. A new server of the primary
+/// cannot create an issuer under the previous root, so that root stays prepared while the secondary retires it.
 pub(super) fn add_rollback_race(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     if scenario.datacenters() == 1 || scenario.chaos < ROLLBACK_RACE || !random.random_ratio(1, 16) {
         return;

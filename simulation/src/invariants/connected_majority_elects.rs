@@ -12,8 +12,8 @@ use crate::coverage::CoveragePoint;
 const NAME: &str = "connected_majority_elects";
 /// How often it is asked, in steps of the world.
 const ASKED_EVERY: u64 = 32;
-/// How many of the longest election timeouts it may take. A leader that no majority answers knows that after one, is silent for four and
-/// speaks for as long: the second silence is over after thirteen.
+/// How many of the longest election timeouts it may take. A leader that no majority answers knows that after one, is
+/// silent for four and speaks for as long: the second silence is over after thirteen.
 const ELECTIONS: u32 = 16;
 
 #[derive(Default)]

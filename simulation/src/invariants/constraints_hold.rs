@@ -113,8 +113,8 @@ impl ConstraintsHold {
         self.ca(certificate, &facts)
     }
 
-    /// Forgets an issuer of another datacenter that has ended: a request that was on its way when everybody slept may be answered a
-    /// second time, and nobody ever had the first answer.
+    /// Forgets an issuer of another datacenter that has ended: a request that was on its way when everybody slept may
+    /// be answered a second time, and nobody ever had the first answer.
     fn forget_ended(&mut self, id: &KeyId, now: Timestamp) {
         if let Some((subject, _)) = self.remote.get(id).filter(|(_, end)| *end < now) {
             self.subjects.remove(subject);
@@ -268,7 +268,8 @@ mod tests {
         Der::from(own.signed_by(&key, &rcgen::Issuer::from_params(&above, &key)).unwrap().der().as_ref())
     }
 
-    /// What a received leaf with this chain breaks. The former root begins in 2025; the new one in 2020, by a clock that was behind.
+    /// What a received leaf with this chain breaks. The former root begins in 2025; the new one in 2020, by a clock
+    /// that was behind.
     fn broken_by(years: Range<i32>, chain: Vec<Der>) -> Vec<String> {
         let both = [(FORMER, RootPhase::Retired, 2025), (NEW, RootPhase::Active, 2020)].map(|(number, phase, year)| {
             let facts = read(&dated(number, number, year..2040)).unwrap();

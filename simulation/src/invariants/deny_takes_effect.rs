@@ -19,9 +19,11 @@ use crate::world::agent::AgentHost;
 const NAME: &str = "deny_takes_effect";
 /// What a wrong no is called.
 const OTHER_NAME: &str = "allow_takes_effect";
-/// A change reaches an agent within this: one message, also where messages take thirty times as long, and the time to send it.
+/// A change reaches an agent within this: one message, also where messages take thirty times as long, and the time to
+/// send it.
 const PROMPT_MICROS: u64 = 3_000_000;
-/// An agent finds out within this that its connection is dead: ten seconds of silence, after a message that may have been held back.
+/// An agent finds out within this that its connection is dead: ten seconds of silence, after a message that may have
+/// been held back.
 const SILENT_MICROS: u64 = 20_000_000;
 /// What happens within one step of the world is in no order.
 const STEP_MICROS: u64 = 30_000;

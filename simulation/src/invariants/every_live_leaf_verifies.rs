@@ -64,7 +64,8 @@ fn check(scene: &InvariantContext<'_>, leaf: &Leaf) {
     if leaf.not_after < now || begins.is_ok_and(|begins| begins > now) {
         return;
     }
-    // A server that is cut off or refused does not have a root that came without a bridge, or two rotations later. Agents leave it.
+    // A server that is cut off or refused does not have a root that came without a bridge, or two rotations later.
+    // Agents leave it.
     let has_heard = |host: &str, view: &ServerView| {
         let (at, revision) = (scene.shared.servers[host].datacenter, Revision(view.applied));
         !scene.shared.book().generations.is_too_old_for(at, revision, &leaf.chain)
@@ -75,7 +76,8 @@ fn check(scene: &InvariantContext<'_>, leaf: &Leaf) {
     let mut verified: BTreeSet<Vec<&[u8]>> = BTreeSet::new();
     for (host, bundle) in &bundles {
         let anchors: Vec<&[u8]> = bundle.iter().map(|root| root.made.certificate.as_bytes()).collect();
-        // A server that has just joined may still have an empty state; what two servers have in common is verified once.
+        // A server that has just joined may still have an empty state; what two servers have in common is verified
+        // once.
         if anchors.is_empty() || !verified.insert(anchors.clone()) {
             continue;
         }
@@ -85,7 +87,8 @@ fn check(scene: &InvariantContext<'_>, leaf: &Leaf) {
     }
 }
 
-/// Verifies a chain with both validators, by the product's as a client's; the other one wants it to be good for a server, too.
+/// Verifies a chain with both validators, by the product's as a client's; the other one wants it to be good for a
+/// server, too.
 pub fn verify_twice(leaf: &[u8], intermediates: &[&[u8]], anchors: &[&[u8]], now: Timestamp) -> Result<(), String> {
     verify_path(leaf, intermediates, anchors, now, Usage::Client).map_err(|error| error.to_string())?;
     let chain: Vec<&[u8]> = std::iter::once(leaf).chain(intermediates.iter().copied()).collect();

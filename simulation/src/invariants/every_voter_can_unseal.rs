@@ -24,7 +24,8 @@ pub(super) struct EveryVoterCanUnseal {
 
 impl Invariant for EveryVoterCanUnseal {
     fn looked(&mut self, scene: &InvariantContext<'_>, host: &str, view: &ServerView) {
-        // A server follows the membership of its log at once, and its state comes to it later: a new leader catches up first.
+        // A server follows the membership of its log at once, and its state comes to it later: a new leader catches up
+        // first.
         let is_behind = view.membership.and_then(|id| id.index()).is_some_and(|set| view.applied < set);
         if !view.leads() || is_behind {
             return;

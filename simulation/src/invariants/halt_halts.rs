@@ -26,8 +26,8 @@ use crate::{
 
 /// The invariant's name.
 const NAME: &str = "halt_halts";
-/// How old that may be which a secondary takes for the present state of the primary: it is held back on the way, and waits for what was
-/// heard before it to be committed.
+/// How old that may be which a secondary takes for the present state of the primary: it is held back on the way, and
+/// waits for what was heard before it to be committed.
 const LATE_MICROS: u64 = 30_000_000;
 /// A secondary that hears of a halt so much later was cut off.
 const CUT_OFF_MICROS: u64 = 5_000_000;
@@ -139,8 +139,8 @@ impl HaltHalts {
         }
     }
 
-    /// Takes over what was heard of the primary, which is judged by both clocks: an entry may be committed long after it was stamped, and
-    /// stamps may be ahead of the time.
+    /// Takes over what was heard of the primary, which is judged by both clocks: an entry may be committed long after
+    /// it was stamped, and stamps may be ahead of the time.
     fn follow(
         &mut self,
         scene: &InvariantContext<'_>,

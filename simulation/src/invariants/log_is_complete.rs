@@ -36,7 +36,8 @@ pub(super) struct LogIsComplete {
     heads: BTreeMap<u64, (Digest, u64)>,
     head: Digest,
     length: u64,
-    /// The latest time that the log has shown: what had ended by then is gone, also if an operator has set that back since.
+    /// The latest time that the log has shown: what had ended by then is gone, also if an operator has set that back
+    /// since.
     latest: Timestamp,
 }
 

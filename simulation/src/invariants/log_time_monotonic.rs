@@ -15,7 +15,8 @@ use crate::world::clock::SimulationClock;
 const NAME: &str = "log_time_monotonic";
 /// How far a clock is ahead that is still right. Clocks are moved by seconds, or drift.
 const RIGHT_MS: i64 = 500;
-/// How far stamps may be ahead of the true time while a majority is right: the error of right clocks, and the way of the answers.
+/// How far stamps may be ahead of the true time while a majority is right: the error of right clocks, and the way of
+/// the answers.
 const AHEAD_MS_MAX: u64 = 1500;
 /// How far the stamp of a command may be before that of the entry before it: two that were stamped in the other order.
 const BACK_MS_MAX: u64 = 50;
@@ -69,7 +70,8 @@ impl Invariant for LogTimeMonotonic {
     fn stepped(&mut self, scene: &InvariantContext<'_>) {
         let members = scene.shared.members(scene.datacenter);
         let ahead = members.iter().filter(|server| server.clock.ahead() > RIGHT_MS).count();
-        // As few as a majority may answer a new leader. The lower median is right while it is among those that are not ahead.
+        // As few as a majority may answer a new leader. The lower median is right while it is among those that are not
+        // ahead.
         let answers = members.len() / 2 + 1;
         if ahead >= answers - (answers - 1) / 2 {
             self.last_wrong_at = Some(scene.shared.clock.micros());

@@ -7,7 +7,8 @@ use super::{Invariant, InvariantContext, observations::AppliedEntry};
 
 const NAME: &str = "namespace_is_contained";
 
-/// A command does not record its author. So an administrator starts each token's description with this, followed by its own namespace.
+/// A command does not record its author. So an administrator starts each token's description with this, followed by its
+/// own namespace.
 pub const WRITTEN_BY: &str = "written by the administrator of ";
 
 pub(super) struct NamespaceIsContained;

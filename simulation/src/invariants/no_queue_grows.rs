@@ -6,8 +6,8 @@ use crate::scenario::Scenario;
 
 /// The invariant's name.
 const NAME: &str = "no_queue_grows";
-/// The readers of a server that its own tasks and the clients' last blocking queries make at most: 64, and one for each table that a
-/// background task waits for, with room for 64 of those.
+/// The readers of a server that its own tasks and the clients' last blocking queries make at most: 64, and one for each
+/// table that a background task waits for, with room for 64 of those.
 const WATCHERS_MAX: usize = 128;
 /// The entries after a snapshot beyond its threshold: what is appended while it is written.
 const SLACK_ENTRIES: u64 = 2000;

@@ -45,8 +45,8 @@ pub(super) struct NoReissueStorm {
     renamed: BTreeMap<Name, usize>,
     /// Agents whose clocks were too far from the servers' once: a new leaf was of the future for them, or had ended.
     apart: BTreeSet<Name>,
-    /// When the certificates of a server that were recorded last began and end, the oldest first: its issuers under a root, or its
-    /// server certificates.
+    /// When the certificates of a server that were recorded last began and end, the oldest first: its issuers under a
+    /// root, or its server certificates.
     servers: BTreeMap<Whose, Vec<(Timestamp, Timestamp)>>,
 }
 

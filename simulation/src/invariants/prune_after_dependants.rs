@@ -116,7 +116,8 @@ mod tests {
         Command::PruneRoot { root: ROOT, expected: Revision(1) }
     }
 
-    /// The primary prunes a root, while another datacenter has this one active, and an issuer under the pruned one until then.
+    /// The primary prunes a root, while another datacenter has this one active, and an issuer under the pruned one
+    /// until then.
     fn pruned_while(active: KeyId, issuer_ends: Timestamp) -> InvariantFixture {
         let phase = |id| if id == active { Active } else { Retired };
         let roots = [root(ROOT, phase(ROOT), 1, 1), root(OTHER, phase(OTHER), 2, 3)];

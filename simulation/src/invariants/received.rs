@@ -49,9 +49,11 @@ pub fn examine(
     // A world that slept while the answer was on its way: the leaf has perhaps ended since.
     let now = shared.clock.now();
     let now = if now.since(asked) > ANSWER_WITHIN * 2 { asked } else { now };
-    // Of two clocks the earlier one counts: a leader that reaches no third one issues in the past, where the leaf is good.
+    // Of two clocks the earlier one counts: a leader that reaches no third one issues in the past, where the leaf is
+    // good.
     let now = if was_any_clock_behind(shared) { now.min(leaf.not_after) } else { now };
-    // By clocks that are wrong alike it is another time. A root that was made then is good from there on, as `status` says.
+    // By clocks that are wrong alike it is another time. A root that was made then is good from there on, as `status`
+    // says.
     let begins = |der: &&[u8]| CertificateFacts::read(der).map_or(now, |facts| facts.not_before);
     let latest_root = anchors.iter().map(begins).max().unwrap_or(now);
     let is_another_time = shared.were_clocks_wrong() || latest_root > now;
@@ -107,8 +109,8 @@ pub fn nests(shared: &RunContext, facts: &CertificateFacts, leaf: &Leaf) {
     }
 }
 
-/// Whether it is a bridge that begins with the root that signed it, and so cannot begin earlier. The new root and its issuers can, by a
-/// clock that was behind; no path to the former root is valid then, whatever they say.
+/// Whether it is a bridge that begins with the root that signed it, and so cannot begin earlier. The new root and its
+/// issuers can, by a clock that was behind; no path to the former root is valid then, whatever they say.
 fn is_earliest_bridge(shared: &RunContext, facts: &CertificateFacts) -> bool {
     let begin_of = |root: Option<KeyId>| shared.book().generations.begin_of(&root?);
     begin_of(facts.key_id).is_some() && begin_of(facts.authority_key_id) == Some(facts.not_before)

@@ -18,7 +18,8 @@ const WHOLE: u128 = 1000;
 const WINDOW: std::ops::RangeInclusive<u128> = 449..=551;
 /// How long a leaf may be on its way to its agent.
 const ON_ITS_WAY_MAX: Duration = Duration::from_secs(30);
-/// So many leaves are planned at one part of their lives by chance in no batch of seeds: each part has one chance in a hundred.
+/// So many leaves are planned at one part of their lives by chance in no batch of seeds: each part has one chance in a
+/// hundred.
 const LOCKSTEP_MIN: usize = 5;
 
 #[derive(Default)]
@@ -66,8 +67,8 @@ impl Invariant for RenewalsPart {
     }
 }
 
-/// When an agent renews its leaves, those apart that could not be renewed, and those that its servers tell it to renew, or have told it: a
-/// root that was left may be active again since.
+/// When an agent renews its leaves, those apart that could not be renewed, and those that its servers tell it to renew,
+/// or have told it: a root that was left may be active again since.
 fn planned(scene: &InvariantContext<'_>, agent: &AgentHost) -> Vec<u128> {
     let Some(knows) = agent.knows() else { return Vec::new() };
     let bundle = knows.followed.bundle();
@@ -83,8 +84,8 @@ fn planned(scene: &InvariantContext<'_>, agent: &AgentHost) -> Vec<u128> {
     planned.map(part).collect()
 }
 
-/// The part of its life at which a leaf is renewed. One that was dated hours back, by clocks that were wrong, had spent half of it when it
-/// came: then what was left of it counts, by the agent's clock, which may be so `wrong`.
+/// The part of its life at which a leaf is renewed. One that was dated hours back, by clocks that were wrong, had spent
+/// half of it when it came: then what was left of it counts, by the agent's clock, which may be so `wrong`.
 fn part(life: Range<Timestamp>, renew_at: Timestamp, recorded_at: Option<Timestamp>, wrong: Duration) -> u128 {
     let since = |begin: Timestamp| part_of(life.end.since(begin), renew_at.since(begin));
     let whole = since(life.start);

@@ -40,7 +40,8 @@ impl Invariant for RotationResumes {
     }
 }
 
-/// Whether an entry holds the wish to take back a rotation that was taken back before, and is neither under way nor the last one.
+/// Whether an entry holds the wish to take back a rotation that was taken back before, and is neither under way nor the
+/// last one.
 fn is_said_again(applied: &AppliedEntry) -> bool {
     let before = &applied.before;
     let current = before.rotation().map(|it| it.id).or(before.last_rotation().map(|last| last.rotation.id));

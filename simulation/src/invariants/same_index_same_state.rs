@@ -16,8 +16,8 @@ use crate::random::Seed;
 
 /// The invariant's name.
 const NAME: &str = "same_index_same_state";
-/// The states that are kept to be compared with a snapshot of the same index: a snapshot is rarely older. Versions of a state share
-/// almost all of their memory.
+/// The states that are kept to be compared with a snapshot of the same index: a snapshot is rarely older. Versions of a
+/// state share almost all of their memory.
 const STATES_KEPT: usize = 4096;
 
 pub(super) struct SameIndexSameState {

@@ -187,8 +187,8 @@ impl SecondaryIsHonest {
     }
 }
 
-/// Whether a later command of the entry has followed the table further. An activation that is followed leaves the former root retired, also
-/// where the primary has prepared it again: the roots are read anew then.
+/// Whether a later command of the entry has followed the table further. An activation that is followed leaves the
+/// former root retired, also where the primary has prepared it again: the roots are read anew then.
 fn is_followed_again(applied: &AppliedEntry, position: usize, table: Table) -> bool {
     let later = applied.commands.proposals.iter().zip(&*applied.outcomes).skip(position + 1);
     let mut again = later.filter_map(|(proposal, outcome)| match (&proposal.command, outcome) {

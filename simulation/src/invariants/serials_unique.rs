@@ -16,7 +16,8 @@ use super::{Invariant, InvariantContext, observations::AppliedEntry};
 
 /// The invariant's name.
 const NAME: &str = "serials_unique";
-/// Two random serials of a run of some ten thousand have this many leading bits in common once in a hundred thousand runs.
+/// Two random serials of a run of some ten thousand have this many leading bits in common once in a hundred thousand
+/// runs.
 const ALIKE_BITS: u32 = 48;
 
 #[derive(Default)]

@@ -66,8 +66,9 @@ impl ServerView {
         }
     }
 
-    /// The memberships of which one is in force for what the server does now: the last two of its log as far as it is written, and
-    /// the one that it follows already. Of a joint one the sets are known where another server has written it.
+    /// The memberships of which one is in force for what the server does now: the last two of its log as far as it is
+    /// written, and the one that it follows already. Of a joint one the sets are known where another server has written
+    /// it.
     pub fn memberships(&self, host: &str, stores: &LogModels) -> Vec<Voters> {
         let own = stores.for_host(host).into_iter().flat_map(|store| store.memberships().take(2).cloned());
         let others = stores.all().filter_map(|(_, store)| store.memberships().next().cloned());

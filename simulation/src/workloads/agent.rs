@@ -67,7 +67,8 @@ impl AgentWorker {
         Self { shared: shared.clone(), agent: agent.clone(), random, client }
     }
 
-    /// Whether there is still work to do, after the workload has thought about it. While its machine sleeps, so does it.
+    /// Whether there is still work to do, after the workload has thought about it. While its machine sleeps, so does
+    /// it.
     pub(crate) async fn goes_on(&mut self) -> bool {
         sleep(self.shared.scenario.think.mul_f64(self.random.random_range(0.2..2.0))).await;
         self.is_awake().await

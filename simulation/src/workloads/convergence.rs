@@ -60,8 +60,9 @@ fn followed_activation(state: &State) -> u64 {
     state.pending_activation().map_or_else(|| state.roots(Ca::Mesh).activation(), |heard| heard.activation)
 }
 
-/// The first difference between a table of the primary and a secondary's copy. Revisions and times of each log do not count.
-/// `reads`: the secondary's feature level. The primary sends it no record above that, so that such records count on neither side.
+/// The first difference between a table of the primary and a secondary's copy. Revisions and times of each log do not
+/// count. `reads`: the secondary's feature level. The primary sends it no record above that, so that such records count
+/// on neither side.
 pub(crate) fn what_differs(primary: &State, secondary: &State, table: Table, reads: FeatureLevel) -> Option<String> {
     let (created, modified) = (Revision(0), Revision(0));
     match table {

@@ -76,7 +76,8 @@ impl RootLineage {
         self.former.entry(active).or_insert(former);
     }
 
-    /// [`Self::is_too_old`] for the leaf that is served with this chain. No bundle is good for one whose root was given up.
+    /// [`Self::is_too_old`] for the leaf that is served with this chain. No bundle is good for one whose root was given
+    /// up.
     pub(crate) fn is_too_old_for(&self, datacenter: usize, revision: Revision, chain: &[Der]) -> bool {
         let signer = |place: usize| CertificateFacts::read(chain.get(place)?.as_bytes()).ok()?.authority_key_id;
         // Above the issuer comes the bridge, if there is one.
@@ -85,8 +86,8 @@ impl RootLineage {
         })
     }
 
-    /// Whether a bundle of this revision of a datacenter is from before the root above a leaf, and from before the one that signed the
-    /// bridge to it, or, where none is served, from before the one that was active before it.
+    /// Whether a bundle of this revision of a datacenter is from before the root above a leaf, and from before the one
+    /// that signed the bridge to it, or, where none is served, from before the one that was active before it.
     fn is_too_old(&self, datacenter: usize, revision: Revision, root: &KeyId, bridged_from: Option<&KeyId>) -> bool {
         let is_before = |root: &KeyId| self.published.get(&(datacenter, *root)).is_some_and(|it| revision < *it);
         self.is_unknown(datacenter, revision, root)

@@ -42,7 +42,8 @@ pub(super) async fn write(mut worker: Worker) {
 fn own_pairs(worker: &Worker) -> Vec<Pair> {
     let clients = worker.shared.scenario.clients;
     let own = (0..clients).find(|number| super::client_host(*number) == worker.host).unwrap_or(0);
-    // Where programs talk through proxies, their services are written about alone, so that open connections live to see it.
+    // Where programs talk through proxies, their services are written about alone, so that open connections live to see
+    // it.
     let most = if worker.shared.scenario.has_programs() { PROGRAMS_MAX } else { usize::MAX };
     let services: Vec<String> = worker.shared.book().service_tokens.keys().take(most).cloned().collect();
     let named = services.iter().flat_map(|from| services.iter().map(move |to| (from.clone(), to.clone())));
@@ -176,7 +177,8 @@ fn note(worker: &Worker, what: &str, answer: &Result<ApiResponse, RequestFailure
     worker.shared.note_detail(&worker.host, Kind::Client, detail, format!("{what}: {text}"));
 }
 
-/// A watcher of a destination on one server after the other: its index never goes back, and it is woken by its own destination alone.
+/// A watcher of a destination on one server after the other: its index never goes back, and it is woken by its own
+/// destination alone.
 pub(super) async fn watch(mut worker: Worker) {
     worker.client.set_token(worker.shared.operator_token());
     let services: Vec<String> = worker.shared.book().service_tokens.keys().cloned().collect();

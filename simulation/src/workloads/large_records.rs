@@ -11,7 +11,8 @@ use crate::{
     trace::Kind,
 };
 
-/// What an envelope holds in these worlds: the largest command, and little more. To fill a real one would take a seed minutes.
+/// What an envelope holds in these worlds: the largest command, and little more. To fill a real one would take a seed
+/// minutes.
 pub(crate) const ENVELOPE_BYTES: usize = 576 << 10;
 /// So many of the largest policies are more than an envelope.
 const POLICIES: usize = ENVELOPE_BYTES / RULES_BYTES_MAX + 1;

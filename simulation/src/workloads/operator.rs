@@ -450,7 +450,8 @@ impl Operator {
     async fn set_time_back(&mut self, datacenter: usize, deadline: Instant) -> Result<(), String> {
         sleep(RECORDED_WITHIN).await;
         let path = "/v1/carrack/clock";
-        // While no majority can be asked nobody knows what time it is, and what follows from it comes with the leader's record.
+        // While no majority can be asked nobody knows what time it is, and what follows from it comes with the leader's
+        // record.
         let knows = |answer: &ApiResponse| {
             let clock = if answer.is_success() { answer.json() } else { return false };
             let measured = clock["MeasuredAheadSeconds"].as_u64();

@@ -168,8 +168,8 @@ impl ProbeCredentials {
     }
 }
 
-/// Whether a leaf and those above it have begun. By clocks that were wrong alike a leaf begins later, and workloads keep the one before:
-/// that every other one is valid at once is looked at when it is received.
+/// Whether a leaf and those above it have begun. By clocks that were wrong alike a leaf begins later, and workloads
+/// keep the one before: that every other one is valid at once is looked at when it is received.
 fn has_begun(leaf: &Leaf, now: Timestamp) -> bool {
     let begins = |der: &Der| CertificateFacts::read(der.as_bytes()).is_ok_and(|facts| facts.not_before <= now);
     begins(&leaf.certificate) && leaf.chain.iter().all(begins)

@@ -40,7 +40,8 @@ pub fn check_stands_alone(shared: &RunContext) -> Result<(), String> {
     lacking.map_or(Ok(()), |it| Err(format!("{} has neither issued nor given a valid reason", datacenter_name(it))))
 }
 
-/// Checks that the healed core of every datacenter has one leader, and that the operator has read and written there since.
+/// Checks that the healed core of every datacenter has one leader, and that the operator has read and written there
+/// since.
 pub fn check_live(shared: &RunContext) -> Result<(), String> {
     datacenters(shared).try_for_each(|datacenter| {
         check_one_leader(shared, datacenter)?;
@@ -52,8 +53,8 @@ pub fn check_live(shared: &RunContext) -> Result<(), String> {
     })
 }
 
-/// Checks that nothing is left to do: every running member has applied the whole log, every job is done, certificates are renewed, no rotation
-/// is in progress, and every secondary has the primary's tables.
+/// Checks that nothing is left to do: every running member has applied the whole log, every job is done, certificates
+/// are renewed, no rotation is in progress, and every secondary has the primary's tables.
 pub fn check_at_rest(shared: &RunContext) -> Result<(), String> {
     require(shared.open_jobs() == 0, || "the operator has unfinished jobs".into())?;
     require(shared.book().has_read_registers, || "the clients have not read the registers".into())?;
@@ -107,8 +108,9 @@ fn check_datacenter_rests(shared: &RunContext, datacenter: usize) -> Result<(), 
     )
 }
 
-/// Whether every rotation has come to its end (the liveness of `rotation_resumes`). One waits while nothing may be issued. The leader is done
-/// with each server in other hands too, unless it needs an operator, or the hour in which the clocks are doubted.
+/// Whether every rotation has come to its end (the liveness of `rotation_resumes`). One waits while nothing may be
+/// issued. The leader is done with each server in other hands too, unless it needs an operator, or the hour in which
+/// the clocks are doubted.
 fn is_rotated(state: &State) -> bool {
     let mut next = state.compromised_servers().map(|server| respond(state, server));
     let has_responded =
@@ -116,16 +118,19 @@ fn is_rotated(state: &State) -> bool {
     state.is_halted() || (state.rotation().is_none() && state.pending_activation().is_none() && has_responded)
 }
 
-/// Whether a server's issuer and its server certificate have more than a third of their lives left: both are renewed at half life.
+/// Whether a server's issuer and its server certificate have more than a third of their lives left: both are renewed at
+/// half life.
 fn has_renewed(shared: &RunContext, context: &ServerContext) -> bool {
     let (applied, now) = (context.replica.state(), shared.clock.now());
     let issuer = context.desk.issuer().and_then(|id| applied.state.issuer(&id).cloned());
     let member = applied.state.member(context.identity.node);
     let certificate = member.and_then(|member| member.certificate.as_ref());
     let is_young = |begins: Timestamp, ends: Timestamp| ends.since(now) > ends.since(begins) / 3;
-    // One that was signed while the clocks were behind the log's time begins earlier by the gap, which was no part of its life.
+    // One that was signed while the clocks were behind the log's time begins earlier by the gap, which was no part of
+    // its life.
     let signed_at = |issuer: &Issuer| issuer.not_after.minus(applied.state.ca_config().config.intermediate_ttl);
-    // A primary whose clocks are behind signs one that is old as it comes: the secondary renews it at half of what is left.
+    // A primary whose clocks are behind signs one that is old as it comes: the secondary renews it at half of what is
+    // left.
     let came_at = |issuer: &Issuer| shared.book().issuers_came_at.get(&issuer.id).copied().unwrap_or(issuer.not_before);
     let begins = |issuer: &Issuer| issuer.not_before.max(signed_at(issuer)).max(came_at(issuer));
     issuer.is_some_and(|issuer| is_young(begins(&issuer), issuer.not_after))

@@ -210,8 +210,8 @@ fn held_leaf(shared: &RunContext, random: &mut Stream, uri: &str) -> Option<Seri
     held.choose(random).copied()
 }
 
-/// A leaf that has ended by the clocks of a datacenter, and by its log's time: where all of them are behind, or were until just now, nobody
-/// there can know better.
+/// A leaf that has ended by the clocks of a datacenter, and by its log's time: where all of them are behind, or were
+/// until just now, nobody there can know better.
 fn ended_leaf(shared: &RunContext, datacenter: usize, random: &mut Stream) -> Option<(String, Der)> {
     let behind =
         shared.servers_of(datacenter).filter(|server| server.belongs()).map(|server| server.clock.ahead().min(0));

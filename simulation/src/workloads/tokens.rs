@@ -70,8 +70,8 @@ async fn make(worker: &mut Worker, service: &str) -> Option<(String, String)> {
     Some((accessor.to_owned(), secret.to_owned()))
 }
 
-/// Reads with the token on some server, deletes it, and reads again where the deletion was answered. Sometimes its holder asks for
-/// a leaf at the same time: that is recorded before the deletion, or never.
+/// Reads with the token on some server, deletes it, and reads again where the deletion was answered. Sometimes its
+/// holder asks for a leaf at the same time: that is recorded before the deletion, or never.
 async fn use_and_delete(worker: &mut Worker, holder: &mut Client, service: &str, accessor: &str, secret: &str) {
     let host = worker.any_server();
     holder.set_token(Some(secret.to_owned()));

@@ -79,7 +79,8 @@ async fn follow_issuances(worker: &mut Worker, host: &str, after: u64) -> u64 {
     let mut expected = after;
     for record in answer.json()["Records"].as_array().cloned().unwrap_or_default() {
         let sequence = record["Sequence"].as_u64().unwrap_or(0);
-        // What has expired is pruned, and a leaf of a shorter life before an older one: there may be gaps, but no way back.
+        // What has expired is pruned, and a leaf of a shorter life before an older one: there may be gaps, but no way
+        // back.
         if sequence <= expected {
             let text = format!("a page of {host} has sequence {sequence} after {expected}");
             worker.shared.violate("log_is_complete", text);

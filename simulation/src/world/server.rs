@@ -264,7 +264,8 @@ impl Server {
         self.process().node
     }
 
-    /// Whether the refusal may be over at the next try: nobody answered its join, or its disk failed while it was opened.
+    /// Whether the refusal may be over at the next try: nobody answered its join, or its disk failed while it was
+    /// opened.
     pub fn may_try_again(&self, reason: &str) -> bool {
         if DISK_FAILS.iter().any(|fails| reason.contains(fails)) {
             return true;

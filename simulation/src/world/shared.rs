@@ -316,7 +316,8 @@ impl RunContext {
         }
     }
 
-    /// Notes that something befalls the links or the machine of a host: what was on its way may be lost with its connection.
+    /// Notes that something befalls the links or the machine of a host: what was on its way may be lost with its
+    /// connection.
     pub fn disturb(&self, host: &str) {
         let now = self.clock.micros();
         match self.agents.get(host) {
@@ -439,8 +440,8 @@ impl RunContext {
         self.servers_of(datacenter).filter(is_voter).map(|server| server.host.clone()).collect()
     }
 
-    /// The voters of a committed configuration in whose place no other one is being put, as far as the servers that run know: a
-    /// minority of them may be lost. `None`: there is a change, or nobody knows.
+    /// The voters of a committed configuration in whose place no other one is being put, as far as the servers that run
+    /// know: a minority of them may be lost. `None`: there is a change, or nobody knows.
     pub fn settled_voters(&self, datacenter: usize) -> Option<BTreeSet<NodeId>> {
         let statuses = self.servers_of(datacenter).filter_map(|server| Some(server.context()?.replica.status()));
         let statuses: Vec<Status> = statuses.collect();
@@ -459,8 +460,8 @@ impl RunContext {
         leaders.min().map(|(_, host)| host)
     }
 
-    /// Whether a server of a datacenter is about to leave or two configurations are in force, as any server that runs or ran last
-    /// knows.
+    /// Whether a server of a datacenter is about to leave or two configurations are in force, as any server that runs
+    /// or ran last knows.
     pub fn is_membership_changing(&self, datacenter: usize) -> bool {
         self.open_jobs() > 0
             || self.servers_of(datacenter).filter_map(|server| server.context()).any(|context| {

@@ -13,8 +13,8 @@ thread_local! {
 /// Whether [`stop`] works on this system.
 pub const CAN_STOP: bool = cfg!(target_os = "linux");
 
-/// From now on, `Instant::now()` always gives the same instant in this thread. It lies before those that the thread has read so far, and a
-/// wait of the thread with a time limit may end at once.
+/// From now on, `Instant::now()` always gives the same instant in this thread. It lies before those that the thread has
+/// read so far, and a wait of the thread with a time limit may end at once.
 pub fn stop() {
     IS_STOPPED.set(true);
 }

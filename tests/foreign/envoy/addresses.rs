@@ -124,7 +124,8 @@ fn the_addresses_of_a_dns_name_are_balanced_and_dead_ones_are_skipped() {
     wait::until("both instances to respond", || wait::holds(responders(outbound) == ["one", "three"], String::new));
 }
 
-/// Whether the kernel runs a keep-alive timer for a connection whose local (column 1) or remote (column 2) address has this port.
+/// Whether the kernel runs a keep-alive timer for a connection whose local (column 1) or remote (column 2) address has
+/// this port.
 fn has_keepalive(column: usize, port: u16) -> bool {
     let table = fs::read_to_string("/proc/net/tcp").expect("Linux lists its connections");
     let mut rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());

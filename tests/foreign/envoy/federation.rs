@@ -184,8 +184,8 @@ fn two_trust_domains_exchange_traffic_while_both_rotate_twice() {
     let (our_api, [to_partner, local]) = ours.api([(PARTNER_WEB, &partner_inbound), ("web", &our_inbound)]);
     let (partner_api, [to_us]) = partner.api([(OUR_WEB, &our_inbound)]);
 
-    // Neither the default policy, the wildcard nor the bare name admits the partner's `api`. The status of our own `api` shows when the
-    // agent has received each change.
+    // Neither the default policy, the wildcard nor the bare name admits the partner's `api`. The status of our own
+    // `api` shows when the agent has received each change.
     wait_for_status(local, 200);
     wait_for_status(to_us, 403);
     for source in ["*", "api"] {

@@ -72,7 +72,8 @@ fn a_new_stream_gets_a_response_despite_an_old_nonce() {
         let response = stream.next().expect("a response");
         assert!(secrets(&response)[0].contains("PRIVATE KEY") && response.version_info != old);
 
-        // An acknowledgement and a request with a stale nonce get no response, so the next response is for the third request.
+        // An acknowledgement and a request with a stale nonce get no response, so the next response is for the third
+        // request.
         stream.send(DiscoveryRequest { response_nonce: response.nonce.clone(), ..request(&["default"]) });
         stream.send(DiscoveryRequest { response_nonce: "stale".into(), ..request(&["web"]) });
         stream.send(DiscoveryRequest { response_nonce: response.nonce, ..request(&["ROOTCA"]) });

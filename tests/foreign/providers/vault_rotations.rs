@@ -1,4 +1,5 @@
-//! Rotations inside a PKI mount, against Vault and OpenBao: every pair of key types, which issuers are adopted, and token expiry.
+//! Rotations inside a PKI mount, against Vault and OpenBao: every pair of key types, which issuers are adopted, and
+//! token expiry.
 
 use std::{fs, path::Path};
 

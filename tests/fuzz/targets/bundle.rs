@@ -1,4 +1,5 @@
-//! SPIFFE trust bundles. The stored form has the same roots and keys and nothing to ignore, and no accepted key verifies a forged JWT-SVID.
+//! SPIFFE trust bundles. The stored form has the same roots and keys and nothing to ignore, and no accepted key
+//! verifies a forged JWT-SVID.
 
 #![no_main]
 

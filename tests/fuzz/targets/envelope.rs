@@ -1,5 +1,5 @@
-//! Storage envelopes and their payloads survive a round trip.
-//! The input is tried unchanged, and with its length and checksum corrected so that mutations reach the payload decoder.
+//! Storage envelopes and their payloads survive a round trip. The input is tried unchanged, and with its length and
+//! checksum corrected so that mutations reach the payload decoder.
 
 #![no_main]
 

@@ -12,8 +12,8 @@ use super::Victim;
 /// The beginning of a TLS record that announces a handshake and never comes to its end.
 const HALF_A_HANDSHAKE: &[u8] = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
 
-/// CVE-2021-37219 (Consul): Raft took any certificate of the same CA. Here a certificate of the mesh, and one that the stranger made himself,
-/// are shown to the Raft port too.
+/// CVE-2021-37219 (Consul): Raft took any certificate of the same CA. Here a certificate of the mesh, and one that the
+/// stranger made himself, are shown to the Raft port too.
 #[test]
 fn connections_that_speak_nonsense_or_nothing_are_ended_and_disturb_nobody() {
     let mut victim = Victim::new();

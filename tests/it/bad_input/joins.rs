@@ -1,5 +1,5 @@
-//! Joining without a token: it costs the servers nothing, holds nobody up, and whoever joins sends no secret to a server that is not the
-//! token's.
+//! Joining without a token: it costs the servers nothing, holds nobody up, and whoever joins sends no secret to a
+//! server that is not the token's.
 
 use std::{
     io::Read,
@@ -43,7 +43,8 @@ fn resident_mib(process: u32) -> u64 {
     line.trim().trim_end_matches(" kB").parse::<u64>().expect("it is a number") / 1024
 }
 
-/// Vault CVE-2024-8185 and CVE-2026-5807: who was not let in filled the memory with joins, or held the one place where an operation goes on.
+/// Vault CVE-2024-8185 and CVE-2026-5807: who was not let in filled the memory with joins, or held the one place where
+/// an operation goes on.
 #[test]
 fn joins_without_a_token_cost_nothing_and_hold_nobody_up() {
     let mut victim = Victim::new();
@@ -107,7 +108,8 @@ fn moved(token: &str, address: SocketAddr) -> String {
     format!("{prefix}.{}", URL_SAFE_NO_PAD.encode(fields.to_string()))
 }
 
-/// Consul CVE-2018-19653: servers spoke in clear. Whoever listens where a joiner expects a server reads the beginning of a TLS handshake.
+/// Consul CVE-2018-19653: servers spoke in clear. Whoever listens where a joiner expects a server reads the beginning
+/// of a TLS handshake.
 #[test]
 fn a_joiner_says_nothing_in_clear() {
     let victim = Victim::new();
@@ -127,8 +129,8 @@ fn a_joiner_says_nothing_in_clear() {
     assert_eq!(heard, [0x16, 3], "a TLS handshake: {heard:?}");
 }
 
-/// Consul CVE-2019-9764: the name of a server was not verified. Here a self-made server stands where the joiner's is expected, and where the
-/// command line asks; what Consul's programs take as leave not to look changes nothing.
+/// Consul CVE-2019-9764: the name of a server was not verified. Here a self-made server stands where the joiner's is
+/// expected, and where the command line asks; what Consul's programs take as leave not to look changes nothing.
 #[test]
 fn nobody_takes_a_self_made_server_for_a_real_one() {
     let victim = Victim::new();

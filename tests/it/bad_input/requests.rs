@@ -14,7 +14,8 @@ type Bad = (&'static str, Vec<u8>, &'static str);
 
 const EXPONENT: &[u8] = &[1, 0, 1];
 
-/// CVE-2022-40716 (Consul): several URIs in a request. CVE-2022-25243 (Vault): wildcards. CVE-2023-29409 (Go): RSA keys of any size.
+/// CVE-2022-40716 (Consul): several URIs in a request. CVE-2022-25243 (Vault): wildcards. CVE-2023-29409 (Go): RSA keys
+/// of any size.
 #[test]
 fn a_request_gets_one_service_of_this_datacenter_for_its_own_good_key_or_nothing() {
     let mut victim = Victim::new();

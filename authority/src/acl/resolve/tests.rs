@@ -265,7 +265,8 @@ fn a_service_identity_is_itself_in_its_own_namespace() {
     assert!(!it.service_read(&of_team("team-b/web")) && !it.service_read(&name("web")));
 }
 
-/// Consul's decision, written down without regard to cost: merge, then look for the exact name, then for each shorter prefix.
+/// Consul's decision, written down without regard to cost: merge, then look for the exact name, then for each shorter
+/// prefix.
 fn naive(rules: &[Rule], resource: Resource, name: &str) -> Option<Access> {
     let at = |scope: &Scope| {
         let levels: Vec<Access> = rules

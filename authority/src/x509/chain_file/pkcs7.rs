@@ -1,4 +1,5 @@
-//! Extracts the certificates from a PKCS#7 or CMS `SignedData` (RFC 5652 section 5.1). Signatures on the container are ignored.
+//! Extracts the certificates from a PKCS#7 or CMS `SignedData` (RFC 5652 section 5.1). Signatures on the container are
+//! ignored.
 //!
 //! The container is BER: Bouncy Castle and NSS write indefinite lengths. The parser does not recurse.
 

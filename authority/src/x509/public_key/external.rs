@@ -50,7 +50,8 @@ impl ExternalKey {
         Ok(Self::Rsa { modulus: modulus.into(), exponent: exponent.into() })
     }
 
-    /// Extracts the subject's key. The certificate is only a container: its signature, validity and extensions are not checked.
+    /// Extracts the subject's key. The certificate is only a container: its signature, validity and extensions are not
+    /// checked.
     pub fn from_certificate(der: &[u8]) -> Result<Self, DerError> {
         let mut certificate = Reader::single(der, tag::SEQUENCE, "certificate")?.inside();
         let mut fields = certificate.expect(tag::SEQUENCE, "TBSCertificate")?.inside();

@@ -1,4 +1,5 @@
-//! Whoever trusts one of the two roots, or the company's own, verifies what is served, and is served nothing that it has.
+//! Whoever trusts one of the two roots, or the company's own, verifies what is served, and is served nothing that it
+//! has.
 
 use std::sync::Arc;
 

@@ -36,7 +36,9 @@ pub enum SuppliedError {
     NamesInUse(String),
     /// The chain is too long.
     #[error(
-        "RootCert has {count} certificates, but at most {count_max} are allowed: the root and up to {ROOT_CHAIN_MAX} parent CAs, of which the self-signed top one may be omitted; verifiers reject longer chains"
+        "RootCert has {count} certificates, but at most {count_max} are allowed: the root and up to \
+         {ROOT_CHAIN_MAX} parent CAs, of which the self-signed top one may be omitted; verifiers reject longer \
+         chains"
     )]
     TooMany { count: usize, count_max: usize },
     /// A certificate cannot be parsed, or has an unsupported key or extension.
@@ -48,7 +50,8 @@ pub enum SuppliedError {
     },
     /// The private key does not match the root's certificate.
     #[error(
-        "PrivateKey does not belong to {place}: the certificate is for key {certified}, but PrivateKey is key {supplied}; include the certificate for PrivateKey, or supply the matching private key"
+        "PrivateKey does not belong to {place}: the certificate is for key {certified}, but PrivateKey is key \
+         {supplied}; include the certificate for PrivateKey, or supply the matching private key"
     )]
     KeyMismatch {
         place: CertificateLabel,
@@ -59,12 +62,14 @@ pub enum SuppliedError {
     },
     /// A certificate is not a CA certificate.
     #[error(
-        "{0} is not a CA: its basic constraints lack CA:TRUE, so no certificate that it signs would be trusted; have it reissued as a CA certificate"
+        "{0} is not a CA: its basic constraints lack CA:TRUE, so no certificate that it signs would be trusted; \
+         have it reissued as a CA certificate"
     )]
     NotACa(CertificateLabel),
     /// A certificate's key usage lacks keyCertSign.
     #[error(
-        "{place} cannot sign certificates: its key usage is `{found}`, but keyCertSign is required (X509-SVID section 4.3); have it reissued with keyCertSign and cRLSign"
+        "{place} cannot sign certificates: its key usage is `{found}`, but keyCertSign is required (X509-SVID \
+         section 4.3); have it reissued with keyCertSign and cRLSign"
     )]
     KeyUsage {
         place: CertificateLabel,
@@ -73,7 +78,8 @@ pub enum SuppliedError {
     },
     /// A certificate's extended key usage lacks serverAuth or clientAuth.
     #[error(
-        "{place} is restricted to the extended key usages {found}: verifiers apply this to all certificates below it, and leaves need both serverAuth and clientAuth; have it reissued without an extended key usage"
+        "{place} is restricted to the extended key usages {found}: verifiers apply this to all certificates below \
+         it, and leaves need both serverAuth and clientAuth; have it reissued without an extended key usage"
     )]
     Purposes {
         place: CertificateLabel,
@@ -82,17 +88,20 @@ pub enum SuppliedError {
     },
     /// The root's subject is empty, so the certificates that it signs would have no issuer name.
     #[error(
-        "{0} has an empty subject, so the certificates that it signs would have no issuer name; have it reissued with a subject"
+        "{0} has an empty subject, so the certificates that it signs would have no issuer name; have it reissued \
+         with a subject"
     )]
     NoSubject(CertificateLabel),
     /// The root has no subject key identifier, from which carrack derives its ID.
     #[error(
-        "{0} has no subject key identifier, which is needed to identify a root and to build chains (RFC 5280 section 4.2.1.2); have it reissued with one"
+        "{0} has no subject key identifier, which is needed to identify a root and to build chains (RFC 5280 \
+         section 4.2.1.2); have it reissued with one"
     )]
     NoKeyId(CertificateLabel),
     /// More certificates follow a self-signed certificate.
     #[error(
-        "{place} is self-signed and must be the last in the chain, but {count} more follow it; remove the certificates after it"
+        "{place} is self-signed and must be the last in the chain, but {count} more follow it; remove the \
+         certificates after it"
     )]
     CertificatesAfterSelfSigned {
         place: CertificateLabel,
@@ -101,17 +110,20 @@ pub enum SuppliedError {
     },
     /// A certificate was not signed by the next one in the chain.
     #[error(
-        "{place} was not signed by {next}: {reason}; supply the certificate of the CA that signed it, and remove unrelated certificates"
+        "{place} was not signed by {next}: {reason}; supply the certificate of the CA that signed it, and remove \
+         unrelated certificates"
     )]
     NotSignedByNext { place: CertificateLabel, next: CertificateLabel, reason: String },
     /// A certificate's subject and issuer are the same, but its own key did not sign it.
     #[error(
-        "{place} names itself as its issuer, but is not signed by its own key: {reason}; supply the certificate exactly as it was issued"
+        "{place} names itself as its issuer, but is not signed by its own key: {reason}; supply the certificate \
+         exactly as it was issued"
     )]
     NotSelfSigned { place: CertificateLabel, reason: String },
     /// A certificate has a signature algorithm that verifiers do not accept.
     #[error(
-        "{place} is signed with the algorithm {found}, which is weak or does not match the signing key; have it reissued with Ed25519, or with ECDSA, RSA PKCS#1 v1.5 or RSA-PSS using SHA-256, SHA-384 or SHA-512"
+        "{place} is signed with the algorithm {found}, which is weak or does not match the signing key; have it \
+         reissued with Ed25519, or with ECDSA, RSA PKCS#1 v1.5 or RSA-PSS using SHA-256, SHA-384 or SHA-512"
     )]
     WeakSignature {
         place: CertificateLabel,
@@ -120,7 +132,9 @@ pub enum SuppliedError {
     },
     /// A path length constraint does not allow an issuer below the root.
     #[error(
-        "{place} has path length {path_length}, but at least {needed} is needed: every leaf's chain has that many CA certificates below it, including carrack's issuer, so no leaf would verify; have it reissued with path length {with_bridge} or more, or without a path length constraint"
+        "{place} has path length {path_length}, but at least {needed} is needed: every leaf's chain has that many \
+         CA certificates below it, including carrack's issuer, so no leaf would verify; have it reissued with path \
+         length {with_bridge} or more, or without a path length constraint"
     )]
     PathLength {
         place: CertificateLabel,
@@ -132,7 +146,10 @@ pub enum SuppliedError {
     },
     /// A path length constraint allows an issuer, but not a cross-signed certificate with an issuer below it.
     #[error(
-        "{place} has path length {path_length}, which allows an issuer but is too short to cross-sign the next root (that needs path length {with_bridge}), so clients that trust only this root would fail at the next rotation; have it reissued with path length {with_bridge} or more, or without a path length constraint, or accept this with ForceWithoutCrossSigning"
+        "{place} has path length {path_length}, which allows an issuer but is too short to cross-sign the next root \
+         (that needs path length {with_bridge}), so clients that trust only this root would fail at the next \
+         rotation; have it reissued with path length {with_bridge} or more, or without a path length constraint, or \
+         accept this with ForceWithoutCrossSigning"
     )]
     PathLengthForCrossCert {
         place: CertificateLabel,
@@ -148,7 +165,9 @@ pub enum SuppliedError {
     Expired { place: CertificateLabel, not_after: Timestamp, now: Timestamp },
     /// A certificate expires before one issuer TTL plus one leaf TTL have passed.
     #[error(
-        "{place} expires at {not_after}, but must be valid until {needed_until} to cover the lifetime of an issuer (IntermediateCertTTL, {}) plus that of a leaf (LeafCertTTL, {}); have it renewed, or set a shorter IntermediateCertTTL", format_go_duration(*.intermediate_ttl), format_go_duration(*.leaf_ttl)
+        "{place} expires at {not_after}, but must be valid until {needed_until} to cover the lifetime of an issuer \
+         (IntermediateCertTTL, {}) plus that of a leaf (LeafCertTTL, {}); have it renewed, or set a shorter \
+         IntermediateCertTTL", format_go_duration(*.intermediate_ttl), format_go_duration(*.leaf_ttl)
     )]
     ExpiresTooSoon {
         place: CertificateLabel,
@@ -162,7 +181,8 @@ pub enum SuppliedError {
     },
     /// The root's URI SAN names another trust domain.
     #[error(
-        "{place} has the URI SAN {found}, but the trust domain is `spiffe://{own}` and cannot be changed; supply a root with only that URI, or without a URI"
+        "{place} has the URI SAN {found}, but the trust domain is `spiffe://{own}` and cannot be changed; supply a \
+         root with only that URI, or without a URI"
     )]
     OtherTrustDomain {
         place: CertificateLabel,
@@ -173,7 +193,8 @@ pub enum SuppliedError {
     },
     /// A certificate's name constraints exclude the trust domain.
     #[error(
-        "the name constraints of {place} exclude the trust domain `{trust_domain}`: {base} is {how}; have it reissued without constraints on URIs"
+        "the name constraints of {place} exclude the trust domain `{trust_domain}`: {base} is {how}; have it \
+         reissued without constraints on URIs"
     )]
     ExcludesTrustDomain {
         place: CertificateLabel,
@@ -185,7 +206,8 @@ pub enum SuppliedError {
     },
     /// A certificate has a type of name constraint that verifiers do not implement.
     #[error(
-        "{place} has name constraints on {base}: agents and other verifiers do not support such constraints and would reject every chain below it; have it reissued without constraints on URIs or subjects"
+        "{place} has name constraints on {base}: agents and other verifiers do not support such constraints and \
+         would reject every chain below it; have it reissued without constraints on URIs or subjects"
     )]
     NameConstraints {
         place: CertificateLabel,
@@ -194,7 +216,8 @@ pub enum SuppliedError {
     },
     /// The root has the same key, key identifier or subject as a root in the trust bundle.
     #[error(
-        "the new root has the same {what} as root {other}, which is in the bundle, so verifiers could not distinguish them; supply a root with a different key and subject"
+        "the new root has the same {what} as root {other}, which is in the bundle, so verifiers could not \
+         distinguish them; supply a root with a different key and subject"
     )]
     ConflictsWithBundle {
         /// The field that both roots share.

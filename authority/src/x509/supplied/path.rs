@@ -1,5 +1,5 @@
-//! Builds the certification path from an unordered set of certificates. A PKCS#7 file has no order, and often includes a CA's earlier
-//! certificates. The caller validates the path.
+//! Builds the certification path from an unordered set of certificates. A PKCS#7 file has no order, and often includes
+//! a CA's earlier certificates. The caller validates the path.
 
 use std::cmp::Reverse;
 

@@ -434,7 +434,8 @@ fn a_weak_signature_is_refused_except_on_the_companys_own_root() {
     check(&[&mesh, &weak_company], &own).unwrap();
 }
 
-/// Consul names its roots by all 32 octets of a SHA-256; OpenSSL follows no path whose certificates name another identifier.
+/// Consul names its roots by all 32 octets of a SHA-256; OpenSSL follows no path whose certificates name another
+/// identifier.
 #[test]
 fn a_root_that_consul_made_is_taken_and_its_identifier_is_repeated_whole() {
     let (own, identifier) = (seeded(1), [0x5a; 32]);
@@ -449,7 +450,8 @@ fn a_root_that_consul_made_is_taken_and_its_identifier_is_repeated_whole() {
         (taken.facts.serial, taken.facts.key_id),
         (crate::id::Serial([0; 20]), Some(crate::id::KeyId([0x5a; 20])))
     );
-    // Each extension stands there as it was given: an OCTET STRING of 32 octets, in what names the subject and in what names the issuer.
+    // Each extension stands there as it was given: an OCTET STRING of 32 octets, in what names the subject and in what
+    // names the issuer.
     let repeats = |signed: &SignedCertificate, before: &[u8]| {
         let wanted = [before, &identifier].concat();
         signed.der.as_bytes().windows(wanted.len()).any(|octets| octets == wanted)

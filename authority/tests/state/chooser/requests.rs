@@ -1,5 +1,5 @@
-//! Commands that users cause now and then: auth methods, binding rules, logins, revocations, one-time tokens, reports. Mostly ones that fit
-//! the state, as the others.
+//! Commands that users cause now and then: auth methods, binding rules, logins, revocations, one-time tokens, reports.
+//! Mostly ones that fit the state, as the others.
 
 use std::time::Duration;
 

@@ -13,7 +13,8 @@ use carrack_authority::{
 use super::*;
 use crate::testing::{der, name, new_root};
 
-/// Requests that `openssl req -new -subj / -addext subjectAltName=URI:spiffe://...` has made: of a P-256 key for example.org,
+/// Requests that `openssl req -new -subj / -addext subjectAltName=URI:spiffe://...` has made: of a P-256 key for
+/// example.org,
 const REQUEST: &str = "\
      3081ed30819402010030003059301306072a8648ce3d020106082a8648ce3d0301070342000467f0682f9bf09939db95a8770d67edd24ceb59f455c7\
      4e92e9825f50dc1e7a9dcddc4b7a9e936586b26685aaaff0ed8769a1f5507abc9ec81a0e745f9938d446a032303006092a864886f70d01090e312330\

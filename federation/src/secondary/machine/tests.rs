@@ -383,7 +383,8 @@ async fn a_new_stream_reads_a_small_table_whole_and_goes_on_in_a_large_one() {
     }
 }
 
-/// The primary has activated a second root and prepared the first one again, to roll back. The flip here retires the first one.
+/// The primary has activated a second root and prepared the first one again, to roll back. The flip here retires the
+/// first one.
 #[tokio::test(start_paused = true)]
 async fn the_roots_are_read_anew_after_an_activation_was_followed() {
     let (mut machine, mut state, now) = (SecondaryMachine::default(), secondary(), Instant::now());

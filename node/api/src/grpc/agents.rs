@@ -1,5 +1,5 @@
-//! The `AgentsService` gRPC service. An agent joins with a token, gets its own certificates, and subscribes to the state that
-//! its workloads need.
+//! The `AgentsService` gRPC service. An agent joins with a token, gets its own certificates, and subscribes to the
+//! state that its workloads need.
 
 mod readable_intentions;
 mod stream;
@@ -165,7 +165,9 @@ fn name_taken_message(other: &Agent, context: &ServerContext) -> String {
     let (node, joined_at) = (&other.node, other.joined_at);
     let from = connected_address(other, context).map_or_else(String::new, |address| format!(", from {address}"));
     format!(
-        "another host has joined as `{node}` at {joined_at}{from}, and each host needs a unique name: create a token for this host with `carrack token agent --node <another name>`, and start the agent with `--join` and an empty data directory. If it was this host that joined again, this agent is using its old data directory"
+        "another host has joined as `{node}` at {joined_at}{from}, and each host needs a unique name: create a \
+         token for this host with `carrack token agent --node <another name>`, and start the agent with `--join` and \
+         an empty data directory. If it was this host that joined again, this agent is using its old data directory"
     )
 }
 
@@ -175,7 +177,9 @@ fn connected_address(agent: &Agent, context: &ServerContext) -> Option<IpAddr> {
 }
 
 /// The error message for an agent that was removed.
-const NOT_AN_AGENT: &str = "this key does not belong to a registered agent: it was removed, or its host has joined again; create a new token with `carrack token agent`, and start the agent with `--join` and an empty data directory. An agent that uses `--login` only needs a restart";
+const NOT_AN_AGENT: &str = "this key does not belong to a registered agent: it was removed, or its host has joined again; create a new \
+     token with `carrack token agent`, and start the agent with `--join` and an empty data directory. An agent that \
+     uses `--login` only needs a restart";
 
 impl agents_server::Agents for AgentsService {
     type FollowStream = RpcStream<FollowResponse>;
@@ -212,7 +216,8 @@ impl AgentsService {
         if let Some(former) = connected {
             log::error!(
                 %node, from = from.map(log::display), %former,
-                "an agent has joined under the name of a running agent, which can no longer serve requests; each host needs a unique name"
+                "an agent has joined under the name of a running agent, which can no longer serve requests; each \
+                 host needs a unique name"
             );
         }
         self.issue_agent_certificate(&node, csr.to_vec()).await

@@ -1,5 +1,5 @@
-//! The `ClusterService` gRPC service. It admits a server that has a join token and returns that server's first certificate. It
-//! also serves peer addresses to a server that cannot reach its peers, and status reports.
+//! The `ClusterService` gRPC service. It admits a server that has a join token and returns that server's first
+//! certificate. It also serves peer addresses to a server that cannot reach its peers, and status reports.
 
 use std::{sync::Arc, time::Duration};
 

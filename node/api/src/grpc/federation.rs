@@ -1,5 +1,5 @@
-//! The `FederationService` gRPC service. A new datacenter with a federation token first fetches the primary's identity, and is
-//! admitted after it has bootstrapped.
+//! The `FederationService` gRPC service. A new datacenter with a federation token first fetches the primary's identity,
+//! and is admitted after it has bootstrapped.
 
 use std::sync::Arc;
 

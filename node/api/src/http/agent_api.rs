@@ -82,7 +82,8 @@ impl AgentApiState {
         let most = self.staleness_max.filter(|most| self.followed.staleness() > *most)?;
         let trouble = self.followed.last_contact().trouble.unwrap_or_else(|| "the servers are not responding".into());
         Some(format!(
-            "this agent has had no contact with a server for longer than staleness_max ({}), so its cached data may be outdated; last error: {trouble}",
+            "this agent has had no contact with a server for longer than staleness_max ({}), so its cached data may \
+             be outdated; last error: {trouble}",
             duration::format(most)
         ))
     }
@@ -150,8 +151,8 @@ async fn respond(edge: Arc<AgentApiState>, route: Option<&'static Route>, reques
     response
 }
 
-/// Returns whether `?dc=` names another datacenter. An invalid query counts as local, so that [`check_request_head`] reports the
-/// error.
+/// Returns whether `?dc=` names another datacenter. An invalid query counts as local, so that [`check_request_head`]
+/// reports the error.
 fn is_for_other_datacenter(edge: &AgentApiState, request: &Request) -> bool {
     // Skips parsing for the usual request of a proxy.
     request.uri().query().is_some()
@@ -195,7 +196,8 @@ async fn check_request_head(
     }
     if let Some(datacenter) = &parameters.other_datacenter {
         return Err(HttpError::BadRequest(format!(
-            "`dc` names the datacenter `{}`, but this route describes the machine that receives the request: send the request to a server or agent in that datacenter",
+            "`dc` names the datacenter `{}`, but this route describes the machine that receives the request: send \
+             the request to a server or agent in that datacenter",
             Redacted::new(datacenter)
         )));
     }

@@ -252,7 +252,8 @@ fn has_local_token(edge: &ApiState, parameters: &Parameters) -> bool {
 fn local_token_error(primary: &Name, answered: Result<Response, HttpError>) -> HttpError {
     match answered {
         Err(HttpError::Rejected(Rejection::InSecondary { what, .. })) => HttpError::PermissionDenied(format!(
-            "{what} can be changed only in the primary datacenter `{primary}`, where this datacenter's local tokens are not valid; use a global token, which is valid in every datacenter"
+            "{what} can be changed only in the primary datacenter `{primary}`, where this datacenter's local tokens \
+             are not valid; use a global token, which is valid in every datacenter"
         )),
         Err(error) => error,
         Ok(_) => HttpError::PermissionDenied("a local token is not valid in the primary datacenter".into()),
@@ -265,7 +266,8 @@ fn refuse_namespace(route: &Route, parameters: &Parameters) -> Result<(), HttpEr
     let Some(named) = named.filter(|_| route.namespace_use == NamespaceUse::Refused) else { return Ok(()) };
     let reason = if matches!(route.right, RoutePermission::AclRead | RoutePermission::AclWrite) {
         format!(
-            "auth methods and binding rules belong to `default` (to bind into the namespace, write the BindName `{named}/NAME`)"
+            "auth methods and binding rules belong to `default` (to bind into the namespace, write the BindName \
+             `{named}/NAME`)"
         )
     } else {
         "this route is not scoped to a namespace".into()
@@ -309,7 +311,8 @@ fn read_parameters(edge: &ApiState, uri: &Uri, headers: &HeaderMap) -> Result<Pa
     Ok(parameters)
 }
 
-/// Checks the route's permission on one version of the state. Returns the request's namespace and the parsed path variable.
+/// Checks the route's permission on one version of the state. Returns the request's namespace and the parsed path
+/// variable.
 fn check_caller(
     edge: &ApiState,
     state: &State,

@@ -54,7 +54,8 @@ struct Leaf<'a> {
 /// `GET /v1/agent/connect/ca/leaf/<service>`
 pub(crate) async fn leaf(call: RequestContext) -> Result<Response, HttpError> {
     if !call.peer.is_some_and(is_loopback) {
-        let text = "this route returns a private key, so it accepts only loopback clients; generate the key where it is used, and request a certificate with `carrack leaf get` or PUT /v1/carrack/sign";
+        let text = "this route returns a private key, so it accepts only loopback clients; generate the key where it is \
+             used, and request a certificate with `carrack leaf get` or PUT /v1/carrack/sign";
         return Err(HttpError::PermissionDenied(text.into()));
     }
     let service = call.service()?;

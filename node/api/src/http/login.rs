@@ -197,7 +197,9 @@ async fn create_token(
     let namespace = parse_namespace(first.namespace())?;
     if let Some(other) = granted.iter().find(|other| other.namespace() != namespace.as_str()) {
         return Err(HttpError::PermissionDenied(format!(
-            "the binding rules of the auth method `{name}` grant {} and {}, which are in different namespaces, but a token belongs to a single namespace; make their Selectors match different logins, or create an auth method for each namespace",
+            "the binding rules of the auth method `{name}` grant {} and {}, which are in different namespaces, but \
+             a token belongs to a single namespace; make their Selectors match different logins, or create an auth \
+             method for each namespace",
             first.describe(view.state()),
             other.describe(view.state())
         )));
@@ -206,7 +208,8 @@ async fn create_token(
     let requested = call.parameters.explicit_namespace.as_ref().filter(|requested| !requested.is_default());
     if let Some(requested) = requested.filter(|requested| **requested != namespace) {
         return Err(HttpError::BadRequest(format!(
-            "the request names the namespace `{requested}`, but the auth method `{name}` puts this login in `{namespace}`; omit the namespace, or change the binding rules"
+            "the request names the namespace `{requested}`, but the auth method `{name}` puts this login in \
+             `{namespace}`; omit the namespace, or change the binding rules"
         )));
     }
     let now = call.now();

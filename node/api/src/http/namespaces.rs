@@ -257,14 +257,16 @@ fn name_unavailable_error(view: &StateView, name: &Name) -> HttpError {
         None => "it already exists".into(),
         Some(Deletion { free_at: Some(end), .. }) => {
             format!(
-                "it is deleted, but certificates with its name may be in use until {end}; the name can be reused after that"
+                "it is deleted, but certificates with its name may be in use until {end}; the name can be reused \
+                 after that"
             )
         }
         Some(Deletion { unconfirmed, .. }) => {
             let waiting: Vec<&str> = unconfirmed.iter().map(Name::as_str).collect();
             let waiting = waiting.join(", ");
             format!(
-                "it is deleted, but these datacenters have not confirmed the deletion yet: {waiting}; the name can be reused one certificate lifetime after they confirm"
+                "it is deleted, but these datacenters have not confirmed the deletion yet: {waiting}; the name can \
+                 be reused one certificate lifetime after they confirm"
             )
         }
     };

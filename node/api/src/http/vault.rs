@@ -123,7 +123,8 @@ pub(crate) fn refuse_namespace(headers: &HeaderMap) -> Result<(), HttpError> {
     if asked.is_none_or(|name| !is_named(name)) {
         return Ok(());
     }
-    let text = "X-Vault-Namespace is not supported, because carrack uses the token's namespace; leave `namespace` out of the Issuer, or unset VAULT_NAMESPACE";
+    let text = "X-Vault-Namespace is not supported, because carrack uses the token's namespace; leave `namespace` out of \
+         the Issuer, or unset VAULT_NAMESPACE";
     Err(HttpError::BadRequest(text.into()))
 }
 

@@ -233,10 +233,13 @@ fn map_login_status(status: Status) -> IdentityError {
     match status.code() {
         Code::PermissionDenied | Code::InvalidArgument => IdentityError::Denied(status.message().into()),
         Code::Unimplemented => IdentityError::Unavailable(
-            "this agent's server runs an older release that does not support login with Unix peer credentials; upgrade the server"
+            "this agent's server runs an older release that does not support login with Unix peer credentials; \
+             upgrade the server"
                 .into(),
         ),
-        _ => IdentityError::Unavailable(format!("the server failed to log this program in: {}", failure_reason(&status))),
+        _ => {
+            IdentityError::Unavailable(format!("the server failed to log this program in: {}", failure_reason(&status)))
+        }
     }
 }
 

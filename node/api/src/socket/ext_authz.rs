@@ -53,7 +53,8 @@ fn target(attributes: &AttributeContext, own: &[Name], ours: &TrustDomain) -> Re
         (Some(service), _) => Ok(service.clone()),
         (_, [only]) => Ok(only.clone()),
         _ => Err(Status::invalid_argument(format!(
-            "cannot determine the target service; set `{SERVICE_EXTENSION}` in the context_extensions of the ext_authz filter"
+            "cannot determine the target service; set `{SERVICE_EXTENSION}` in the context_extensions of the \
+             ext_authz filter"
         ))),
     }
 }

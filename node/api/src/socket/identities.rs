@@ -143,7 +143,8 @@ impl Identities {
         }
         if leaves.is_empty() {
             return Err(IdentityError::Denied(format!(
-                "no binding rule grants a service identity to this program ({caller}); create one with `--bind-type service`"
+                "no binding rule grants a service identity to this program ({caller}); create one with `--bind-type \
+                 service`"
             )));
         }
         Ok(Identity { secret, accessor: rights.accessor, leaves, roots, is_old: false })

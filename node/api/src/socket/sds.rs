@@ -1,5 +1,5 @@
-//! Envoy's secret discovery service (SDS): streams the caller's certificates and the trust bundles. This file has the xDS protocol, and
-//! `resources` maps resource names to secrets.
+//! Envoy's secret discovery service (SDS): streams the caller's certificates and the trust bundles. This file has the
+//! xDS protocol, and `resources` maps resource names to secrets.
 
 mod resources;
 
@@ -26,7 +26,8 @@ const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls
 /// Maximum number of secrets that one stream may request.
 const NAMES_MAX: usize = 64;
 
-/// The key in Envoy's node metadata that selects plain roots (`true`) or Envoy's SPIFFE validator (`false`). SPIRE reads the same key.
+/// The key in Envoy's node metadata that selects plain roots (`true`) or Envoy's SPIFFE validator (`false`). SPIRE
+/// reads the same key.
 pub const DISABLE_SPIFFE_VALIDATION: &str = "disable_spiffe_cert_validation";
 
 pub(super) struct Secrets(Arc<Identities>);
@@ -101,7 +102,8 @@ impl Subscription {
             return true;
         }
         let Some(error) = request.error_detail else { return false };
-        // Envoy's message names the trust domain whose roots it cannot load. If it names none, any of them may be the cause.
+        // Envoy's message names the trust domain whose roots it cannot load. If it names none, any of them may be the
+        // cause.
         let partners = self.resources(identity).partners_in(&self.names);
         let (named, others): (Vec<_>, Vec<_>) =
             partners.into_iter().partition(|partner| error.message.split_whitespace().any(|word| word == partner));
@@ -136,8 +138,9 @@ impl Subscription {
         if self.is_outdated_bootstrap(identity) {
             log::warn!(
                 %caller,
-                "this Envoy appears to use a configuration from an earlier `carrack envoy bootstrap`, whose upstreams accept a service of the \
-                 same name from a federated trust domain; generate the configuration again and restart Envoy"
+                "this Envoy appears to use a configuration from an earlier `carrack envoy bootstrap`, whose \
+                 upstreams accept a service of the same name from a federated trust domain; generate the \
+                 configuration again and restart Envoy"
             );
         }
         self.version = self.version.wrapping_add(1);

@@ -1,5 +1,5 @@
-//! A test in a process of its own. AWS' SDK reads the environment, and this one has dummy credentials, no machine to ask for others, and no
-//! endpoint but loopback: whatever a test forgets to set, nothing leaves this machine.
+//! A test in a process of its own. AWS' SDK reads the environment, and this one has dummy credentials, no machine to
+//! ask for others, and no endpoint but loopback: whatever a test forgets to set, nothing leaves this machine.
 
 use std::{env, process::Command};
 

@@ -1,4 +1,5 @@
-//! The client against a double of AWS Private CA on loopback. Each test runs in a process whose environment leads nowhere else.
+//! The client against a double of AWS Private CA on loopback. Each test runs in a process whose environment leads
+//! nowhere else.
 
 mod alone;
 mod certificates;

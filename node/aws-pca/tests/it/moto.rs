@@ -1,4 +1,5 @@
-//! The client against moto, a service that others wrote: it has all of the client's operations but no template of subordinate CAs.
+//! The client against moto, a service that others wrote: it has all of the client's operations but no template of
+//! subordinate CAs.
 
 use std::{
     env,

@@ -129,7 +129,8 @@ keys! {
     "data_dir", "data-dir", "DIR", "/var/lib/carrack-agent":
         "Directory for the agent's key and certificate; created if missing, and accessible only to this user";
     "server_address", "server-address", ADDRESSES, "":
-        "Address of a server in the datacenter, for when the servers that the agent knows are unreachable; default port 8503; may be repeated";
+        "Address of a server in the datacenter, for when the servers that the agent knows are unreachable; default \
+         port 8503; may be repeated";
     "staleness_max", "staleness-max", "DURATION|unlimited", "unlimited":
         "How long the agent keeps serving cached data while no server is reachable";
     "listen.http", "listen-http", "IP:PORT", "127.0.0.1:8500":
@@ -137,13 +138,15 @@ keys! {
     "listen.http_connections", "http-connections", "NUMBER|auto", "auto":
         "Maximum concurrent connections to listen.http; auto: 65536, or fewer if the open file limit is lower";
     "listen.http_names", "http-name", NAMES, "":
-        "Host name, in addition to this machine's own and localhost, under which clients without a token may reach listen.http; may be repeated";
+        "Host name, in addition to this machine's own and localhost, under which clients without a token may reach \
+         listen.http; may be repeated";
     "listen.socket", "listen-socket", "PATH|off", "off":
         "Unix socket that serves the SPIFFE Workload API, Envoy SDS and Envoy ext_authz to local workloads";
     "socket.auth_method", "socket-auth-method", "NAME", "unix":
         "Auth method whose binding rules determine the identity of workloads that connect to listen.socket";
     "socket.bearer_token_file", "socket-bearer-token-file", "FILE", "":
-        "File with the pod's platform-signed token, reread at each login; every client of listen.socket gets the pod's identity";
+        "File with the pod's platform-signed token, reread at each login; every client of listen.socket gets the \
+         pod's identity";
     "log.format", "log-format", "auto|pretty|json", "auto":
         "Log format; auto: pretty on a terminal, JSON otherwise";
     "log.level", "log-level", "FILTER", "info":
@@ -155,7 +158,8 @@ keys! {
     "data_dir", "data-dir", "DIR", "/var/lib/carrack":
         "Directory for keys, the Raft log and snapshots; created if missing, and accessible only to this user";
     "disk_reserve", "disk-reserve", "SIZE|auto", "auto":
-        "Minimum free space on the data directory's disk, below which new certificates, tokens and other records are rejected; auto: derived from the disk size";
+        "Minimum free space on the data directory's disk, below which new certificates, tokens and other records \
+         are rejected; auto: derived from the disk size";
     "datacenter", "datacenter", "NAME", "dc1":
         "Name of this server's datacenter";
     "node_name", "node-name", "NAME", "":
@@ -167,7 +171,8 @@ keys! {
     "without_recovery", "without-recovery", SWITCH, "false":
         "Bootstrap without a recovery key; the root key is then unrecoverable if the servers' keys are lost";
     "server_address", "server-address", ADDRESSES, "":
-        "Address of another server in this datacenter or in the primary, for when the recorded addresses are unreachable; default port 8503; may be repeated";
+        "Address of another server in this datacenter or in the primary, for when the recorded addresses are \
+         unreachable; default port 8503; may be repeated";
     "default_intention_policy", "default-intention-policy", "allow|deny", "":
         "Action for connections that no intention matches; default: the ACL default policy, which is deny";
     "listen.address", "listen-address", "IP", "0.0.0.0":
@@ -183,23 +188,29 @@ keys! {
     "listen.http_connections", "http-connections", "NUMBER|auto", "auto":
         "Maximum concurrent connections to listen.http; auto: 65536, or fewer if the open file limit is lower";
     "listen.http_names", "http-name", NAMES, "":
-        "Host name, in addition to this machine's own and localhost, under which clients without a token may reach listen.http; may be repeated";
+        "Host name, in addition to this machine's own and localhost, under which clients without a token may reach \
+         listen.http; may be repeated";
     "listen.https", "listen-https", "IP:PORT|off", "":
         "Listen address for the Consul-compatible HTTP API over TLS; default port 8501";
     "listen.metrics", "listen-metrics", "IP:PORT|off", "off":
         "Additional plain HTTP listener that serves only /metrics, /livez and /readyz";
     "listen.linkerd", "listen-linkerd", "IP:PORT|off", "off":
-        "Listen address for certificate requests from Linkerd proxies; replaces Linkerd's identity service, which uses port 8080";
+        "Listen address for certificate requests from Linkerd proxies; replaces Linkerd's identity service, which \
+         uses port 8080";
     "listen.istio", "listen-istio", "IP:PORT|off", "off":
         "Listen address for certificate requests from Istio proxies; point their caAddress at it";
     "listen.bundle", "listen-bundle", "IP:PORT|off", "off":
-        "Listen address from which other trust domains fetch the trust bundle and JWT-SVID keys; authenticated with this server's SPIFFE ID";
+        "Listen address from which other trust domains fetch the trust bundle and JWT-SVID keys; authenticated with \
+         this server's SPIFFE ID";
     "bundle.polled", "bundle-polled", SWITCH, "false":
-        "Declare that other trust domains poll the trust bundle, so a root rotation waits three refresh intervals before activation; implied by listen.bundle";
+        "Declare that other trust domains poll the trust bundle, so a root rotation waits three refresh intervals \
+         before activation; implied by listen.bundle";
     "bundle.refresh_hint", "bundle-refresh-hint", "DURATION", "5m":
-        "Interval at which other trust domains should poll the trust bundle (spiffe_refresh_hint); whole seconds from 1s to 24h";
+        "Interval at which other trust domains should poll the trust bundle (spiffe_refresh_hint); whole seconds \
+         from 1s to 24h";
     "jwt.issuer", "jwt-issuer", "URL", "":
-        "OpenID Connect issuer URL from which clients discover the JWT-SVID keys; used as the `iss` claim and in /.well-known/openid-configuration";
+        "OpenID Connect issuer URL from which clients discover the JWT-SVID keys; used as the `iss` claim and in \
+         /.well-known/openid-configuration";
     "jwt.key_type", "jwt-key-type", "ec-p256|ec-p384|rsa-2048|rsa-3072|rsa-4096", "ec-p256":
         "Type of the key with which this server signs JWT-SVIDs";
     "istio.auth_method", "istio-auth-method", "NAME", "":
@@ -209,13 +220,16 @@ keys! {
     "linkerd.auth_method", "linkerd-auth-method", "NAME", "":
         "Auth method of type kubernetes that authenticates Linkerd proxies; default: the oldest such method";
     "advertise.address", "advertise-address", "HOST", "":
-        "Host name or IP address at which other machines reach this server; default: listen.address, or on a restart the recorded address";
+        "Host name or IP address at which other machines reach this server; default: listen.address, or on a \
+         restart the recorded address";
     "advertise.raft", "advertise-raft", "HOST:PORT", "":
         "Address at which other servers reach listen.raft; default: advertise.address with the listener's port";
     "advertise.grpc", "advertise-grpc", "HOST:PORT", "":
-        "Address at which agents and joining servers reach listen.grpc; default: advertise.address with the listener's port";
+        "Address at which agents and joining servers reach listen.grpc; default: advertise.address with the \
+         listener's port";
     "advertise.wan", "advertise-wan", "HOST:PORT", "":
-        "Address at which servers of other datacenters reach listen.wan; default: advertise.address with the listener's port";
+        "Address at which servers of other datacenters reach listen.wan; default: advertise.address with the \
+         listener's port";
     "ca.leaf_cert_ttl", "leaf-cert-ttl", "DURATION", "72h":
         "TTL of leaf certificates; used at bootstrap only";
     "ca.intermediate_cert_ttl", "intermediate-cert-ttl", "DURATION", "8760h":
@@ -231,7 +245,8 @@ keys! {
     "ca.csr_max_concurrent", "csr-max-concurrent", "NUMBER", "0":
         "Maximum number of CSRs processed concurrently; 0: derived from the CPU; used at bootstrap only";
     "ca.halt_staleness_max", "halt-staleness-max", "DURATION|unlimited", "unlimited":
-        "How long a secondary datacenter keeps issuing after losing contact with the primary, which may have halted issuance in the meantime";
+        "How long a secondary datacenter keeps issuing after losing contact with the primary, which may have halted \
+         issuance in the meantime";
     "acl.token_staleness_max", "token-staleness-max", "DURATION|unlimited", "unlimited":
         "How long a secondary datacenter keeps accepting global ACL tokens after losing contact with the primary";
     "raft.heartbeat_interval", "raft-heartbeat-interval", "DURATION", "100ms":
@@ -243,7 +258,8 @@ keys! {
     "raft.snapshot_threshold", "raft-snapshot-threshold", "ENTRIES", "20000":
         "Number of Raft log entries between snapshots";
     "raft.trailing_logs", "raft-trailing-logs", "ENTRIES", "1000":
-        "Number of Raft log entries retained after a snapshot, so that slightly lagging servers can catch up from the log";
+        "Number of Raft log entries retained after a snapshot, so that slightly lagging servers can catch up from \
+         the log";
     "log.format", "log-format", "auto|pretty|json", "auto":
         "Log format; auto: pretty on a terminal, JSON otherwise";
     "log.level", "log-level", "FILTER", "info,openraft=error":

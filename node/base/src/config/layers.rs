@@ -103,7 +103,8 @@ impl MergedSettings {
             value.push_str("=trace");
             let given = Redacted::new(given);
             self.warnings.push(format!(
-                "{LOG_VARIABLE} is not a log level, so it is treated as a target filter: only messages from the module `{given}` are logged"
+                "{LOG_VARIABLE} is not a log level, so it is treated as a target filter: only messages from the \
+                 module `{given}` are logged"
             ));
         }
         self.set(key, value, Source::Variable(LOG_VARIABLE.into()));
@@ -207,9 +208,9 @@ fn read_table(path: &Path) -> Result<toml::Table, ConfigError> {
         let span = error.span().unwrap_or_default();
         let is_web_space = text.get(span.start..).is_some_and(|rest| rest.starts_with(NO_BREAK_SPACE));
         let reason = match is_web_space {
-            true => {
-                "found a no-break space (U+00A0), which often comes from text copied from a web page: replace it with a regular space".into()
-            }
+            true => "found a no-break space (U+00A0), which often comes from text copied from a web page: replace it \
+                 with a regular space"
+                .into(),
             false => error.message().to_owned(),
         };
         syntax_error(span.start, reason)

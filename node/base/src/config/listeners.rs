@@ -129,7 +129,8 @@ impl Listeners {
             // If `advertise.address` was set but is invalid, that problem has already been recorded.
             if reader.text("advertise.address").is_none() {
                 let why = "this server listens on all interfaces and cannot determine which address to advertise";
-                let remedy = "set it to the address at which other machines reach this one, or set listen.address to a specific IP address";
+                let remedy = "set it to the address at which other machines reach this one, or set listen.address to a \
+                     specific IP address";
                 reader.add_problem("advertise.address", why, remedy);
             }
             return None;

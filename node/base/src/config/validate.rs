@@ -386,14 +386,16 @@ fn raft(reader: &mut Reader) -> Option<RaftSettings> {
     }
     if least < heartbeat * 3 {
         let why = format!(
-            "it must be at least three heartbeat intervals ({} each), so that one lost heartbeat does not trigger an election",
+            "it must be at least three heartbeat intervals ({} each), so that one lost heartbeat does not trigger \
+             an election",
             shown(heartbeat)
         );
         reader.add_problem("raft.election_timeout_min", &why, &format!("use at least {}", shown(heartbeat * 3)));
     }
     if most <= least || most > ELECTION_TIMEOUT_MAX {
         let why = format!(
-            "it is out of range: it must be longer than raft.election_timeout_min ({}) to avoid split votes, and must not exceed the limit",
+            "it is out of range: it must be longer than raft.election_timeout_min ({}) to avoid split votes, and \
+             must not exceed the limit",
             shown(least)
         );
         let remedy = format!("use a value such as {}; the limit is {}", shown(least * 2), shown(ELECTION_TIMEOUT_MAX));

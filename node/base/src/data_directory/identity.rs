@@ -75,7 +75,8 @@ impl File {
     fn checksum(&self) -> Digest {
         let Self { format, cluster_id, datacenter, trust_domain, node_id, node_name, store_id, sha256: _ } = self;
         let lines = format!(
-            "carrack identity\n{format}\n{cluster_id}\n{datacenter}\n{trust_domain}\n{node_id}\n{node_name}\n{store_id}\n"
+            "carrack \
+             identity\n{format}\n{cluster_id}\n{datacenter}\n{trust_domain}\n{node_id}\n{node_name}\n{store_id}\n"
         );
         Digest(Sha256::digest(lines).into())
     }

@@ -26,7 +26,8 @@ pub(super) fn decode(raw: &str, keeps_unknown: bool) -> Result<String, String> {
     String::from_utf8(bytes).map_err(|_| "the escapes in a string do not form valid UTF-8".into())
 }
 
-/// Appends the value of the Go escape at the start of `text`, which follows a backslash. Returns the escape's length in bytes.
+/// Appends the value of the Go escape at the start of `text`, which follows a backslash. Returns the escape's length in
+/// bytes.
 fn decode_one(text: &str, bytes: &mut Vec<u8>) -> Option<usize> {
     let number = |start: usize, end: usize, radix: u32| {
         let digits = text.get(start..end).filter(|digits| digits.chars().all(|digit| digit.is_digit(radix)))?;

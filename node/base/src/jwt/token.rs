@@ -1,5 +1,6 @@
-//! Parses JWTs in compact serialization (RFC 7515, RFC 7519). `serde_json` limits the nesting of headers and claims to 128 levels.
-//! Unknown header parameters may have any JSON type. Keys and URLs in a header (`jwk`, `jku`, `x5c`, `x5u`) are never used.
+//! Parses JWTs in compact serialization (RFC 7515, RFC 7519). `serde_json` limits the nesting of headers and claims to
+//! 128 levels. Unknown header parameters may have any JSON type. Keys and URLs in a header (`jwk`, `jku`, `x5c`, `x5u`)
+//! are never used.
 
 use std::time::Duration;
 

@@ -33,8 +33,8 @@ pub enum PoolError {
     Stopped,
 }
 
-/// Runs signing jobs. Production servers use [`SigningThreads`]. The simulator uses [`InlineExecutor`], which runs each job
-/// immediately.
+/// Runs signing jobs. Production servers use [`SigningThreads`]. The simulator uses [`InlineExecutor`], which runs each
+/// job immediately.
 pub trait Executor: Send + Sync {
     /// Accepts a job or rejects it immediately, and never blocks. If a job is dropped without running, its caller gets
     /// [`PoolError::Stopped`].

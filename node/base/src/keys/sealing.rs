@@ -116,7 +116,8 @@ pub enum SealError {
     },
     /// A secret key was supplied where a public key is expected.
     #[error(
-        "the recipient is a secret key (AGE-SECRET-KEY-...); supply the public key `age1...` instead (`age-keygen -y` prints it)"
+        "the recipient is a secret key (AGE-SECRET-KEY-...); supply the public key `age1...` instead (`age-keygen \
+         -y` prints it)"
     )]
     SecretAsRecipient,
     /// The text is not a valid age identity.

@@ -13,7 +13,8 @@ pub struct SecretKey {
 }
 
 impl SecretKey {
-    /// Wraps a PKCS#8 DER key whose type the caller has already checked. Use [`KeyFactory::import`] for untrusted input.
+    /// Wraps a PKCS#8 DER key whose type the caller has already checked. Use [`KeyFactory::import`] for untrusted
+    /// input.
     pub fn from_checked_pkcs8(kind: KeyKind, pkcs8: Zeroizing<Vec<u8>>) -> Self {
         Self { kind, pkcs8 }
     }
@@ -83,7 +84,8 @@ pub enum KeyError {
     TooLarge { bytes: usize, bytes_max: usize },
     /// The key is corrupt or has an unsupported type.
     #[error(
-        "the private key is damaged or has an unsupported type; supported types are EC P-256 and P-384, Ed25519, and RSA 2048, 3072 and 4096"
+        "the private key is damaged or has an unsupported type; supported types are EC P-256 and P-384, Ed25519, \
+         and RSA 2048, 3072 and 4096"
     )]
     Unsupported,
     /// The key's bytes do not decode as its declared key type.

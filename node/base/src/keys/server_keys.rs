@@ -55,7 +55,10 @@ pub enum ServerKeysError {
     BadCertificate,
     /// Neither the active nor the pending server key matches the server certificate.
     #[error(
-        "neither server.key nor server.pending.key matches the certificate in server.pem; restore the missing key. If the key is lost and `carrack status` on another server shows a leader, run `carrack members remove` there to remove this server, wait until the command confirms the removal, and then rejoin with an empty data directory"
+        "neither server.key nor server.pending.key matches the certificate in server.pem; restore the missing key. \
+         If the key is lost and `carrack status` on another server shows a leader, run `carrack members remove` \
+         there to remove this server, wait until the command confirms the removal, and then rejoin with an empty \
+         data directory"
     )]
     NoKeyForCertificate,
     /// An issuer certificate was issued for a key that this server does not have.

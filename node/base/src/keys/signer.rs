@@ -10,7 +10,8 @@ use super::{
     secret::{KeyError, SecretKey},
 };
 
-/// A signer whose key is in memory: ECDSA P-256 with SHA-256, P-384 with SHA-384, Ed25519, RSA PKCS#1 v1.5 with SHA-256.
+/// A signer whose key is in memory: ECDSA P-256 with SHA-256, P-384 with SHA-384, Ed25519, RSA PKCS#1 v1.5 with
+/// SHA-256.
 pub struct SoftwareSigner {
     pair: KeyPair,
     public_key: PublicKey,

@@ -112,7 +112,8 @@ pub trait KeyStore: Send + Sync {
 pub enum KeyStoreError {
     /// A key file or the key directory is accessible to users other than its owner.
     #[error(
-        "{path} has mode {mode:04o}, so users other than its owner can access the keys; treat the keys as compromised, or run `chmod {wanted:o} {path}` if no one else uses this machine",
+        "{path} has mode {mode:04o}, so users other than its owner can access the keys; treat the keys as \
+         compromised, or run `chmod {wanted:o} {path}` if no one else uses this machine",
         path = path.display()
     )]
     Exposed {

@@ -34,12 +34,14 @@ pub enum FilesError {
     },
     /// Another process manages certificate files in the directory.
     #[error(
-        "another process manages the certificate files in {0}; use a separate directory for each service and each process"
+        "another process manages the certificate files in {0}; use a separate directory for each service and each \
+         process"
     )]
     InUse(PathBuf),
     /// The directory contains another service's files.
     #[error(
-        "{directory} contains the files of another service ({key}); use a separate directory for each service, or empty this directory"
+        "{directory} contains the files of another service ({key}); use a separate directory for each service, or \
+         empty this directory"
     )]
     OtherService {
         directory: PathBuf,

@@ -22,7 +22,8 @@ const OWNER_READ_BIT: u32 = 0o400;
 pub enum FileAccessError {
     /// The user or group does not exist.
     #[error(
-        "`{name}` is not a numeric ID and is not listed in {file}; for a {what} from a directory service such as LDAP, use the numeric ID"
+        "`{name}` is not a numeric ID and is not listed in {file}; for a {what} from a directory service such as \
+         LDAP, use the numeric ID"
     )]
     Unknown {
         /// `user` or `group`.

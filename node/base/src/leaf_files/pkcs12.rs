@@ -102,7 +102,8 @@ pub(super) fn encode(
         // Only warn: OpenSSL can open the file, and existing users of such a password must keep getting renewals.
         log::warn!(
             %service,
-            "the PKCS#12 password contains characters outside printable ASCII, so Java cannot open the file; use only ASCII letters, digits and punctuation"
+            "the PKCS#12 password contains characters outside printable ASCII, so Java cannot open the file; use \
+             only ASCII letters, digits and punctuation"
         );
     }
     let own =

@@ -45,12 +45,14 @@ pub enum ParseReloadHookError {
     NoCommand,
     /// The command uses a shell operator.
     #[error(
-        "`{0}` is shell syntax, but the command runs without a shell; write sh -c '...' around the command, or use a script"
+        "`{0}` is shell syntax, but the command runs without a shell; write sh -c '...' around the command, or use \
+         a script"
     )]
     ShellSyntax(&'static str),
     /// The value does not have the form `SIGNAL:PIDFILE`.
     #[error(
-        "expected SIGNAL:PIDFILE, for example HUP:/run/nginx.pid; supported signals are HUP, USR1, USR2, INT, TERM and QUIT"
+        "expected SIGNAL:PIDFILE, for example HUP:/run/nginx.pid; supported signals are HUP, USR1, USR2, INT, TERM \
+         and QUIT"
     )]
     NoSignal,
 }

@@ -139,7 +139,8 @@ impl LeafFileWriter {
                 Ok(not_after) => {
                     let (service, place) = (&self.settings.service, self.settings.directory.display());
                     log::info!(
-                        "updated the certificate files of {service} in {place}; the certificate is valid until {not_after}"
+                        "updated the certificate files of {service} in {place}; the certificate is valid until \
+                         {not_after}"
                     );
                     self.troubles.set(&self.settings.directory, LeafFileProblemKind::Files, None);
                     (until, is_patient) = (Some(not_after), true);

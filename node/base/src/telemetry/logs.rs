@@ -34,7 +34,8 @@ pub const FILTER_VARIABLE: &str = LOG_VARIABLE;
 pub enum LogsError {
     /// The log filter is invalid.
     #[error(
-        "`{filter}` is not a valid log filter: expected a level such as `info`, or directives such as `info,carrack_raft=debug`"
+        "`{filter}` is not a valid log filter: expected a level such as `info`, or directives such as \
+         `info,carrack_raft=debug`"
     )]
     BadFilter { filter: String, source: ParseError },
     /// This process already has a global `tracing` subscriber.

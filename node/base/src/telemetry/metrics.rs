@@ -284,13 +284,17 @@ impl Metrics {
     fn register_federation(&self, registry: &mut MetricRegistry) {
         let help = "In a secondary datacenter: the primary's revision up to which a table has been replicated";
         registry.register("federation_followed_revision", help, self.followed_revision.clone());
-        let help = "In a secondary datacenter: seconds of cluster time since the last message from the primary on a table's replication stream";
+        let help = "In a secondary datacenter: seconds of cluster time since the last message from the primary on a \
+             table's replication stream";
         registry.register("federation_silent_seconds", help, self.followed_silent.clone());
-        let help = "In the primary datacenter: seconds of cluster time since the last report from another datacenter; each reports every 20 s";
+        let help = "In the primary datacenter: seconds of cluster time since the last report from another datacenter; each \
+             reports every 20 s";
         registry.register("federation_datacenter_silent_seconds", help, self.silent_datacenters.clone());
-        let help = "On a secondary datacenter's leader: revisions by which a table lagged at the last message from the primary";
+        let help = "On a secondary datacenter's leader: revisions by which a table lagged at the last message from the \
+             primary";
         registry.register("federation_lag_revisions", help, self.followed_lag.clone());
-        let help = "On a secondary datacenter's leader: 1 if a table's replication stream is receiving messages from the primary";
+        let help = "On a secondary datacenter's leader: 1 if a table's replication stream is receiving messages from the \
+             primary";
         registry.register("federation_stream_open", help, self.followed_open.clone());
         let help =
             "On a secondary datacenter's leader: servers whose issuer the primary did not sign on the last attempt";
@@ -306,7 +310,8 @@ impl Metrics {
             "TLS handshakes that failed, by reason",
             self.handshakes_refused.clone(),
         );
-        let help = "Peer servers accepted by their recorded public key although their certificate had expired; alert on any increase";
+        let help = "Peer servers accepted by their recorded public key although their certificate had expired; alert on \
+             any increase";
         registry.register("expired_peers_accepted", help, self.expired_peers_accepted.clone());
     }
 

@@ -1,12 +1,13 @@
-//! The tables of the manual that are printed from the code: a test compares each with its page, and writes it with `UPDATE_EXPECT=1`. What
-//! stands around a table is written by hand.
+//! The tables of the manual that are printed from the code: a test compares each with its page, and writes it with
+//! `UPDATE_EXPECT=1`. What stands around a table is written by hand.
 
 use std::{fs, path::Path};
 
 /// What ends a printed table.
 const END: &str = "<!-- printed until here -->";
 
-/// Compares the tables of a page with what the code prints. Each stands in the page behind a line `<!-- printed: NAME -->`.
+/// Compares the tables of a page with what the code prints. Each stands in the page behind a line
+/// `<!-- printed: NAME -->`.
 #[track_caller]
 pub(crate) fn expect_tables(page: &str, tables: &[(&str, String)]) {
     let mut above = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|above| above.join("docs"));

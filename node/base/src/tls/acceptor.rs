@@ -262,7 +262,8 @@ impl Acceptor {
         let Some(open) = connections.eviction_warning_due() else { return };
         warn!(
             port = %self.shared.port, open,
-            "connection limit reached, so each new connection evicts the oldest one that has not presented a valid token"
+            "connection limit reached, so each new connection evicts the oldest one that has not presented a valid \
+             token"
         );
     }
 
@@ -350,7 +351,8 @@ impl AcceptorShared {
 
     fn alarm_if_expired(&self, server: &VerifiedServer, now: Timestamp) {
         if let Some(not_after) = server.expired_at(now) {
-            warn!(server = %server.id, %not_after, "a peer's certificate has expired; the peer was accepted because its key is on record or its certificate is newer than the recorded one");
+            warn!(server = %server.id, %not_after, "a peer's certificate has expired; the peer was accepted because its key is on record or its \
+                 certificate is newer than the recorded one");
             self.metrics.count_expired_peer();
         }
     }

@@ -46,25 +46,31 @@ impl EndpointVerifier {
         let (id, domain) = (&self.id, self.id.trust_domain());
         match error {
             SvidError::NoBundle(found) => {
-                format!("the server {id} was expected, but the endpoint is in the trust domain {found}; check the URL and --spiffe-id")
+                format!(
+                    "the server {id} was expected, but the endpoint is in the trust domain {found}; check the URL \
+                     and --spiffe-id"
+                )
             }
             SvidError::Chain(ChainError::Untrusted(
                 webpki::Error::UnknownIssuer
                 | webpki::Error::InvalidSignatureForPublicKey
                 | webpki::Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_),
             )) => format!(
-                "the endpoint's certificate is not signed by a root in the stored bundle of {domain}; if that trust domain has replaced \
-                 its roots, get the current bundle from its operator and run `carrack bundle set {domain} FILE`"
+                "the endpoint's certificate is not signed by a root in the stored bundle of {domain}; if that trust \
+                 domain has replaced its roots, get the current bundle from its operator and run `carrack bundle set \
+                 {domain} FILE`"
             ),
             SvidError::Chain(ChainError::Untrusted(
                 webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. },
             )) => OUTSIDE_VALIDITY.into(),
             SvidError::Chain(ChainError::Untrusted(_)) => {
-                "the endpoint's certificate chain fails X.509 path validation; inspect it with `openssl s_client -showcerts`".into()
+                "the endpoint's certificate chain fails X.509 path validation; inspect it with `openssl s_client \
+                 -showcerts`"
+                    .into()
             }
             other => format!(
-                "the endpoint's certificate is not a valid X509-SVID: {other}; check the URL, and omit --spiffe-id if the endpoint has a \
-                 Web PKI certificate"
+                "the endpoint's certificate is not a valid X509-SVID: {other}; check the URL, and omit --spiffe-id \
+                 if the endpoint has a Web PKI certificate"
             ),
         }
     }
@@ -163,7 +169,8 @@ fn causes<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (
 
 fn explain_tls_error(error: &Error) -> String {
     let Error::InvalidCertificate(error) = error else {
-        return "the TLS connection to the endpoint failed; check that it serves TLS 1.2 or 1.3 and requires no client certificate".into();
+        return "the TLS connection to the endpoint failed; check that it serves TLS 1.2 or 1.3 and requires no client \
+             certificate".into();
     };
     match error {
         CertificateError::Other(other) if other.0.is::<EndpointRefusal>() => other.0.to_string(),
@@ -175,10 +182,12 @@ fn explain_tls_error(error: &Error) -> String {
             "the endpoint's certificate is not valid for the host name in the URL; check the URL".into()
         }
         CertificateError::UnknownIssuer => {
-            "the endpoint's certificate is not signed by a CA in this server's system trust store; if it is an X509-SVID, run \
-             `carrack bundle federate` with --spiffe-id and --bundle"
+            "the endpoint's certificate is not signed by a CA in this server's system trust store; if it is an \
+             X509-SVID, run `carrack bundle federate` with --spiffe-id and --bundle"
                 .into()
         }
-        _ => "the endpoint's certificate or its handshake signature is invalid; inspect it with `openssl s_client -showcerts`".into(),
+        _ => "the endpoint's certificate or its handshake signature is invalid; inspect it with `openssl s_client \
+             -showcerts`"
+            .into(),
     }
 }

@@ -83,7 +83,8 @@ impl ConnectionSlot {
         }
         io::Error::new(
             io::ErrorKind::ConnectionAborted,
-            "this connection was evicted because the port reached its connection limit and the client had not presented a valid token",
+            "this connection was evicted because the port reached its connection limit and the client had not \
+             presented a valid token",
         )
     }
 }

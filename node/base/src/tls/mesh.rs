@@ -49,7 +49,8 @@ impl ExpectedPeer {
             Self::Service(expected) => match id.to_spiffe_id().filter(|_| trust.is_own(id)).map(|id| id.path) {
                 Some(SpiffePath::Service { service, .. }) if service == *expected => Ok(()),
                 _ if !trust.is_own(id) => Err(format!(
-                    "the service {expected} was expected, but the peer is {id} of another trust domain; to connect to it, use its full SPIFFE ID in --upstream"
+                    "the service {expected} was expected, but the peer is {id} of another trust domain; to connect \
+                     to it, use its full SPIFFE ID in --upstream"
                 )),
                 _ => Err(format!("the service {expected} was expected, but the peer is {id}")),
             },
@@ -176,7 +177,8 @@ impl MeshTls {
 }
 
 impl MeshDialer {
-    /// Completes the handshake with a server. A server that fails verification does not receive the client's certificate.
+    /// Completes the handshake with a server. A server that fails verification does not receive the client's
+    /// certificate.
     pub async fn connect(&self, stream: BoxedRelayStream) -> io::Result<(BoxedRelayStream, MeshPeer)> {
         let generation = self.trust.borrow().generation();
         establish(

@@ -86,8 +86,8 @@ pub enum PeerRefusal {
     Chain { reason: String },
     /// No presented certificate is the pinned root.
     #[error(
-        "none of the presented certificates is the pinned server CA root: the server belongs to a different cluster than the token, or its \
-         server CA was replaced; check the address, or create a new token"
+        "none of the presented certificates is the pinned server CA root: the server belongs to a different cluster \
+         than the token, or its server CA was replaced; check the address, or create a new token"
     )]
     NotPinned,
     /// The certificate cannot be parsed.
@@ -101,8 +101,8 @@ pub enum PeerRefusal {
     },
     /// The peer belongs to another cluster.
     #[error(
-        "the peer is a server of a different cluster ({found}, expected {expected}); check the address, and whether that datacenter was \
-         bootstrapped again"
+        "the peer is a server of a different cluster ({found}, expected {expected}); check the address, and whether \
+         that datacenter was bootstrapped again"
     )]
     OtherCluster { found: Uuid, expected: Uuid },
     /// The peer belongs to another datacenter.
@@ -113,7 +113,8 @@ pub enum PeerRefusal {
     Removed { node: NodeId },
     /// The peer belongs to another datacenter, which has removed it.
     #[error(
-        "{server} was removed from its datacenter, and its ID is never accepted again; to bring the server back, join it to that datacenter as a new member (see `carrack members list` there)"
+        "{server} was removed from its datacenter, and its ID is never accepted again; to bring the server back, \
+         join it to that datacenter as a new member (see `carrack members list` there)"
     )]
     RemoteRemoved { server: ServerId },
     /// The peer is not the server that was dialed.
@@ -121,8 +122,8 @@ pub enum PeerRefusal {
     OtherServer { found: NodeId, expected: NodeId },
     /// The certificate has expired, its key is not the recorded one, and it is not newer than the recorded certificate.
     #[error(
-        "the certificate of server {node} expired at {not_after} by this host's clock; correct the clock if it is wrong, otherwise run \
-         `carrack status` on that server"
+        "the certificate of server {node} expired at {not_after} by this host's clock; correct the clock if it is \
+         wrong, otherwise run `carrack status` on that server"
     )]
     Expired { node: NodeId, not_after: Timestamp },
     /// The certificate expired while the connection was open.
@@ -130,12 +131,15 @@ pub enum PeerRefusal {
     ExpiredWhileConnected { server: ServerId, not_after: Timestamp },
     /// The peer belongs to a datacenter that is not trusted.
     #[error(
-        "the peer claims to be a server of datacenter {datacenter} (cluster {cluster}), which is not in this federation: it never joined, or was removed; `carrack federation list` shows the federated datacenters"
+        "the peer claims to be a server of datacenter {datacenter} (cluster {cluster}), which is not in this \
+         federation: it never joined, or was removed; `carrack federation list` shows the federated datacenters"
     )]
     UnknownDatacenter { datacenter: Name, cluster: Uuid },
     /// The peer uses the name of a known datacenter, but belongs to another cluster.
     #[error(
-        "the peer claims to be a server of datacenter {datacenter} in cluster {found}, but the federated datacenter with that name is cluster {expected}; if the datacenter was recreated, remove the old one (see `carrack federation list`) and join it again; otherwise give it another name"
+        "the peer claims to be a server of datacenter {datacenter} in cluster {found}, but the federated datacenter \
+         with that name is cluster {expected}; if the datacenter was recreated, remove the old one (see `carrack \
+         federation list`) and join it again; otherwise give it another name"
     )]
     DatacenterClusterMismatch {
         datacenter: Name,
@@ -146,12 +150,15 @@ pub enum PeerRefusal {
     },
     /// A server of this datacenter connected over the WAN port.
     #[error(
-        "server {node} belongs to this datacenter ({datacenter}); servers in the same datacenter connect to listen.raft, not listen.wan"
+        "server {node} belongs to this datacenter ({datacenter}); servers in the same datacenter connect to \
+         listen.raft, not listen.wan"
     )]
     OwnDatacenter { node: NodeId, datacenter: Name },
     /// The certificate does not chain to the server CA of the datacenter that it claims, or has the wrong key usage.
     #[error(
-        "the peer claims to be a server of datacenter {datacenter}, but its certificate does not verify against that datacenter's server CA: {reason}; if its server CA was replaced after it expired, the datacenters must be federated again (docs/guides/servers.md)"
+        "the peer claims to be a server of datacenter {datacenter}, but its certificate does not verify against \
+         that datacenter's server CA: {reason}; if its server CA was replaced after it expired, the datacenters must \
+         be federated again (docs/guides/servers.md)"
     )]
     RemoteChain {
         /// The datacenter that the certificate claims.
@@ -160,7 +167,8 @@ pub enum PeerRefusal {
     },
     /// The certificate of another datacenter's server has expired.
     #[error(
-        "the certificate of {server} expired at {not_after} by this host's clock; correct the clock if it is wrong, otherwise that server's datacenter must renew the certificate (see `carrack status` there)"
+        "the certificate of {server} expired at {not_after} by this host's clock; correct the clock if it is wrong, \
+         otherwise that server's datacenter must renew the certificate (see `carrack status` there)"
     )]
     RemoteExpired { server: ServerId, not_after: Timestamp },
 }

@@ -119,7 +119,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for RevocableStream<S> {
 fn closed_error() -> io::Error {
     io::Error::new(
         io::ErrorKind::ConnectionAborted,
-        "the connection was closed because the peer's certificate expired, the peer is no longer trusted, or the connection was evicted",
+        "the connection was closed because the peer's certificate expired, the peer is no longer trusted, or the \
+         connection was evicted",
     )
 }
 

@@ -52,7 +52,8 @@ pub enum WanTrustProblem {
     TooManyRoots { datacenter: Name, count: usize, count_max: usize },
     /// Two clusters are recorded under the same datacenter name.
     #[error(
-        "ignoring a duplicate record of datacenter {datacenter} with cluster {cluster}; only the first record is trusted"
+        "ignoring a duplicate record of datacenter {datacenter} with cluster {cluster}; only the first record is \
+         trusted"
     )]
     DuplicateName {
         datacenter: Name,

@@ -77,10 +77,12 @@ pub enum AgentDirectoryError {
         source: io::Error,
     },
     /// The agent's identity file is invalid.
-    #[error("{path} is damaged or was edited by hand: {reason}; create a new token with `carrack token agent`, and join again with an empty data directory", path = path.display())]
+    #[error("{path} is damaged or was edited by hand: {reason}; create a new token with `carrack token agent`, and join \
+         again with an empty data directory", path = path.display())]
     Damaged { path: PathBuf, reason: String },
     /// The agent's key or certificate is missing.
-    #[error("the agent's key or certificate is missing from the data directory {path}; create a new token with `carrack token agent`, and join again with an empty data directory", path = path.display())]
+    #[error("the agent's key or certificate is missing from the data directory {path}; create a new token with `carrack \
+         token agent`, and join again with an empty data directory", path = path.display())]
     CredentialMissing { path: PathBuf },
 }
 

@@ -271,7 +271,8 @@ impl ServerLink {
             if !is_any_there && has_any_expired {
                 let now = self.followed.now();
                 troubles.push(format!(
-                    "this host's clock shows {now}; if that is wrong, correct it (`timedatectl` shows whether it is synchronised)"
+                    "this host's clock shows {now}; if that is wrong, correct it (`timedatectl` shows whether it is \
+                     synchronised)"
                 ));
             } else if !is_any_there && self.configured.is_empty() {
                 troubles.push(SERVERS_MOVED_HINT.into());

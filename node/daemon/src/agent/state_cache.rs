@@ -233,7 +233,8 @@ impl StateCache {
         }
         let trouble = trouble.unwrap_or_else(|| "no connection has been attempted yet".into());
         Some(format!(
-            "this agent has just started or resumed from a suspension, and cannot serve requests until a server has sent it the trust bundle; server status: {trouble}"
+            "this agent has just started or resumed from a suspension, and cannot serve requests until a server has \
+             sent it the trust bundle; server status: {trouble}"
         ))
     }
 
@@ -258,8 +259,8 @@ impl StateCache {
         self.slow_clock().or_else(|| self.servers_time.slow_clock(self.now()))
     }
 
-    /// Returns whether the agent was suspended for longer than [`SUSPEND_MAX`]. The first request after a suspension can
-    /// arrive before any background task runs.
+    /// Returns whether the agent was suspended for longer than [`SUSPEND_MAX`]. The first request after a suspension
+    /// can arrive before any background task runs.
     fn was_suspended(&self) -> bool {
         match self.awake_at.load(Ordering::Acquire) {
             0 => false,

@@ -88,12 +88,14 @@ impl CompromiseTask {
                 Command::TaintRoot { root, reason: RotationCause::Compromise.as_str().to_owned() }
             }
             CompromiseStep::EvictRetiredRoot(root) => {
-                log::warn!(%root, "revoking a retired root that no leaf in use depends on, to make room for a root whose key the compromised server never had");
+                log::warn!(%root, "revoking a retired root that no leaf in use depends on, to make room for a root whose key the \
+                     compromised server never had");
                 Command::RevokeRoot { root, reason: reason.clone(), is_forced: false }
             }
             CompromiseStep::Rotate => compromise_rotation(state)?,
             CompromiseStep::Close => {
-                log::warn!(%datacenter, %node, "every root that the compromised server can sign under is retired; each is removed from the trust bundle once no leaf in use depends on it");
+                log::warn!(%datacenter, %node, "every root that the compromised server can sign under is retired; each is removed from the \
+                     trust bundle once no leaf in use depends on it");
                 Command::CloseCompromise { datacenter: datacenter.clone(), node: *node }
             }
             CompromiseStep::Wait(_) => return Ok(None),

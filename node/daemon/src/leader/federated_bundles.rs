@@ -1,7 +1,7 @@
 //! Polls the bundle endpoints of federated trust domains (SPIFFE Federation sections 4 to 6), each at its own interval.
 //!
-//! Only the leader of the primary datacenter stores the results. Its followers poll too, so that `status` reports a failing endpoint
-//! on every server.
+//! Only the leader of the primary datacenter stores the results. Its followers poll too, so that `status` reports a
+//! failing endpoint on every server.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -202,8 +202,8 @@ fn endpoint_roots(state: &State, domain: &TrustDomain) -> Result<Vec<Der>, Strin
     let bundle = state.federated_bundle(domain).and_then(|bundle| document::read(&bundle.document).ok());
     bundle.map(|bundle| bundle.roots).filter(|roots| !roots.is_empty()).ok_or_else(|| {
         format!(
-            "the endpoint cannot be authenticated, because no root of {domain} is trusted; get the current bundle from its operator and \
-             run `carrack bundle set {domain} FILE`"
+            "the endpoint cannot be authenticated, because no root of {domain} is trusted; get the current bundle \
+             from its operator and run `carrack bundle set {domain} FILE`"
         )
     })
 }
@@ -213,8 +213,9 @@ fn endpoint_roots(state: &State, domain: &TrustDomain) -> Result<Vec<Der>, Strin
 fn check_sequence(domain: &TrustDomain, stored: Option<u64>, fetched: Option<u64>) -> Result<(), String> {
     match (stored, fetched) {
         (Some(stored), Some(fetched)) if fetched < stored => Err(format!(
-            "the endpoint's bundle has the sequence number {fetched}, which is lower than the stored {stored}; if {domain} has reset \
-             the number, get the current bundle from its operator and run `carrack bundle set {domain} FILE`"
+            "the endpoint's bundle has the sequence number {fetched}, which is lower than the stored {stored}; if \
+             {domain} has reset the number, get the current bundle from its operator and run `carrack bundle set \
+             {domain} FILE`"
         )),
         _ => Ok(()),
     }

@@ -64,7 +64,8 @@ impl MergeIntentionsTask {
             destination = %name,
             merged = list(&merged),
             contradictions = list(&contradictions),
-            "merged the intentions of destination names that differ only in letter case; where they conflicted, the deny intention was kept; review them with `carrack intention list`"
+            "merged the intentions of destination names that differ only in letter case; where they conflicted, the \
+             deny intention was kept; review them with `carrack intention list`"
         );
         Ok(())
     }

@@ -118,7 +118,8 @@ impl ProviderHealthTask {
             .map_err(|error| format!("cannot rotate to the provider's new root {root}: {}", format_chain(&error)))?;
         if !provider.can_cross_sign() || !can_cross_sign(&active.made) {
             return Err(format!(
-                "the CA provider `{}` has the new root {root}, but the active root cannot cross-sign it; run `carrack ca rotate --without-cross-signing` to rotate anyway",
+                "the CA provider `{}` has the new root {root}, but the active root cannot cross-sign it; run \
+                 `carrack ca rotate --without-cross-signing` to rotate anyway",
                 active.made.provider
             )
             .into());

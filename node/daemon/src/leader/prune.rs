@@ -39,7 +39,8 @@ impl PruneTask {
         };
         if let Err(error) = left {
             let (root, error) = (id, format_chain(&error));
-            log::warn!(%root, error, "the CA provider could not release a root that is being removed from the trust bundle; delete the root in the provider manually");
+            log::warn!(%root, error, "the CA provider could not release a root that is being removed from the trust bundle; delete the \
+                 root in the provider manually");
         }
     }
 }
@@ -74,7 +75,8 @@ impl Task for PruneTask {
                 let (root, reason) = (*root, RotationCause::Compromise.as_str().to_owned());
                 let result = propose(&self.replica, Command::RevokeRoot { root, reason, is_forced: false }).await;
                 if failures.check(format_args!("root {root}"), result).is_some() {
-                    log::warn!(%root, "removed the compromised root from the trust bundle, because no leaf in use depends on it any longer");
+                    log::warn!(%root, "removed the compromised root from the trust bundle, because no leaf in use depends on it \
+                         any longer");
                 }
             }
             if is_draining {

@@ -107,7 +107,8 @@ impl RotateTask {
         }
         let why = request.cause.as_str();
         Err(format!(
-            "a rotation is due ({why}), but the CA provider `{}` cannot cross-sign the next root; run `carrack ca rotate --without-cross-signing` to rotate anyway, or change the schedule with `carrack ca schedule`",
+            "a rotation is due ({why}), but the CA provider `{}` cannot cross-sign the next root; run `carrack ca \
+             rotate --without-cross-signing` to rotate anyway, or change the schedule with `carrack ca schedule`",
             active.made.provider
         )
         .into())
@@ -132,7 +133,10 @@ impl RotateTask {
                 log::warn!(
                     %rotation,
                     %begins_at,
-                    "the rotation was abandoned, and the active root is unchanged: the new root was created while the clocks were ahead, and is not valid yet. A scheduled rotation or one after a compromise restarts automatically; otherwise repeat the `carrack ca rotate` or `carrack ca config` command that started it"
+                    "the rotation was abandoned, and the active root is unchanged: the new root was created while \
+                     the clocks were ahead, and is not valid yet. A scheduled rotation or one after a compromise \
+                     restarts automatically; otherwise repeat the `carrack ca rotate` or `carrack ca config` command \
+                     that started it"
                 );
                 Ok(())
             }
@@ -154,7 +158,8 @@ impl RotateTask {
     ) -> Result<(), StepError> {
         let provider = self.providers.by_name(state, provider).map_err(|error| {
             format!(
-                "rotation {rotation} needs a root from another CA provider: {error}; run `carrack ca rollback` to cancel the rotation"
+                "rotation {rotation} needs a root from another CA provider: {error}; run `carrack ca rollback` to \
+                 cancel the rotation"
             )
         })?;
         let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;

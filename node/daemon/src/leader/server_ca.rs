@@ -54,7 +54,8 @@ impl Task for ServerCaTask {
                 }
                 Some(ServerCaStep::Prune { root, expected }) => {
                     propose(&self.replica, Command::PruneServerRoot { root, expected }).await?;
-                    log::info!(%root, "removed the server CA's retired root from the trust bundle, because no server uses a certificate issued under it");
+                    log::info!(%root, "removed the server CA's retired root from the trust bundle, because no server uses a \
+                         certificate issued under it");
                 }
                 None => {
                     let is_draining = state.roots(Ca::Server).bundle().len() > 1;

@@ -45,7 +45,8 @@ struct Round {
     left: VecDeque<AccountLogins>,
     /// The number of consecutive requests without a usable response, by method.
     unanswered: BTreeMap<Name, usize>,
-    /// The first postponed account of each method. The next round starts there, so failing accounts cannot starve later ones.
+    /// The first postponed account of each method. The next round starts there, so failing accounts cannot starve later
+    /// ones.
     postponed: BTreeMap<Name, Account>,
     /// The error of each account's latest check. It is kept across rounds.
     errors: BTreeMap<(Name, Account), String>,

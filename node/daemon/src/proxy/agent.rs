@@ -176,7 +176,9 @@ impl AgentClient {
             (None, _) => {
                 let wanted = self.describe_wanted();
                 return Err(Status::failed_precondition(format!(
-                    "this process has the identity {}, not {wanted}. A binding rule that was created after the process logged in applies only to the next login; delete the login's token, which `carrack acl token list` shows",
+                    "this process has the identity {}, not {wanted}. A binding rule that was created after the \
+                     process logged in applies only to the next login; delete the login's token, which `carrack acl \
+                     token list` shows",
                     names.join(", ")
                 )));
             }

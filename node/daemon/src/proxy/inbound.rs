@@ -149,7 +149,8 @@ impl Inbound {
             // trust bundle itself.
             why = self.agent.mesh().wait_until_distrusted(&open.peer) => why,
             () = self.agent.sleep_until(open.peer.not_after) => {
-                log::info!(client = name, "closing a connection because the client's certificate has expired; the client must reconnect with its current certificate");
+                log::info!(client = name, "closing a connection because the client's certificate has expired; the client must reconnect \
+                     with its current certificate");
                 return Ok(());
             }
             relayed = relay(&mut *client, &mut program) => return relayed,

@@ -24,7 +24,8 @@ enum Failure {
     Write(io::Error),
 }
 
-/// Relays until both directions have ended. After an error, or if this future is cancelled, dropping the connections resets them.
+/// Relays until both directions have ended. After an error, or if this future is cancelled, dropping the connections
+/// resets them.
 pub(super) async fn relay(one: &mut dyn RelayStream, other: &mut dyn RelayStream) -> io::Result<()> {
     let (one_failed, other_failed) = (AtomicBool::new(false), AtomicBool::new(false));
     let (error, deadline) = {

@@ -1,5 +1,6 @@
-//! Watches the agent's trust bundles and revocations. The stream is separate from that of the proxy's own certificate, so a revocation
-//! arrives even while no certificate can be issued. While the agent is unreachable, the last update stays in effect.
+//! Watches the agent's trust bundles and revocations. The stream is separate from that of the proxy's own certificate,
+//! so a revocation arrives even while no certificate can be issued. While the agent is unreachable, the last update
+//! stays in effect.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +73,8 @@ async fn watch_bundles(channel: Channel, apply: &mut (impl FnMut(TrustUpdate) + 
     let mut client = SpiffeWorkloadApiClient::new(channel).max_decoding_message_size(UPDATE_BYTES_MAX);
     let mut updates = client.fetch_x509_bundles(workload_request(X509BundlesRequest {})).await?.into_inner();
     log::warn!(
-        "the agent is an older release that does not report revocations, so the proxy cannot detect a revoked upstream; upgrade the agent"
+        "the agent is an older release that does not report revocations, so the proxy cannot detect a revoked \
+         upstream; upgrade the agent"
     );
     while let Some(update) = updates.message().await? {
         apply(TrustUpdate { bundles: parse_bundles(&update.bundles)?, ..TrustUpdate::default() });

@@ -1,6 +1,7 @@
 //! The errors that the CLI and agents handle specially, and how a client identifies them without reading the message.
 //!
-//! Several causes share one error code, and released codes cannot change. So a second header carries the specific cause.
+//! Several causes share one error code, and released codes cannot change. So a second header carries the specific
+//! cause.
 
 use carrack_authority::stable_text::{
     ACL_NOT_FOUND, AUTH_METHOD_NOT_FOUND, BINDING_RULE_TEST, BOOTSTRAP_NOT_ALLOWED, BOOTSTRAP_NOT_LOCAL, HALTED,

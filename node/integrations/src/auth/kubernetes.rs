@@ -149,7 +149,8 @@ impl Kubernetes {
         }
         let token = self.keys.unseal_text(sealed).map_err(|error| {
             log::warn!(method = method.as_str(), error = %format_chain(&error), "cannot decrypt the reviewer token");
-            let text = "the reviewer token is not sealed to this server yet; the leader reseals it within seconds after a server joins; if this persists, update the auth method with its ServiceAccountJWT again";
+            let text = "the reviewer token is not sealed to this server yet; the leader reseals it within seconds after a \
+                 server joins; if this persists, update the auth method with its ServiceAccountJWT again";
             KubernetesError::ReviewerToken(text.into())
         })?;
         let token = Arc::new(token);
@@ -311,12 +312,17 @@ impl Reviewer {
     fn check_status(&self, status: StatusCode, right: &str) -> Result<(), KubernetesError> {
         match status {
             status if status.is_success() => Ok(()),
-            StatusCode::UNAUTHORIZED => {
-                Err(KubernetesError::ReviewerToken("Kubernetes does not accept it: the reviewer token has expired, its service account was deleted, or it belongs to another cluster".into()))
-            }
+            StatusCode::UNAUTHORIZED => Err(KubernetesError::ReviewerToken(
+                "Kubernetes does not accept it: the reviewer token has expired, its service account was \
+                     deleted, or it belongs to another cluster"
+                    .into(),
+            )),
             StatusCode::FORBIDDEN => Err(KubernetesError::ReviewerToken(format!(
-                "{} may not {right} in Kubernetes; update the auth method again, and the response will contain the RBAC manifest to apply",
-                subject(&self.token).as_deref().map_or("the reviewer's service account".into(), |user| Redacted::new(user).to_string())
+                "{} may not {right} in Kubernetes; update the auth method again, and the response will contain the \
+                 RBAC manifest to apply",
+                subject(&self.token)
+                    .as_deref()
+                    .map_or("the reviewer's service account".into(), |user| Redacted::new(user).to_string())
             ))),
             status => Err(KubernetesError::Unavailable(format!(
                 "the server responded with HTTP status {}: is it a Kubernetes API server?",

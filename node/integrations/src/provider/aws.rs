@@ -36,7 +36,8 @@ impl AwsSettings {
     pub(crate) fn check(&self) -> Result<(), String> {
         if !cfg!(feature = "aws-pca") {
             return Err(
-                "this build does not support AWS Private CA; install a carrack package, or build with `--features aws-pca`"
+                "this build does not support AWS Private CA; install a carrack package, or build with `--features \
+                 aws-pca`"
                     .into(),
             );
         }
@@ -82,7 +83,8 @@ mod not_built {
 
     impl UnsupportedAwsProvider {
         fn refused<T: Send + 'static>(&self) -> BoxFuture<'static, Result<T, ProviderError>> {
-            let reason = "this server's build does not support AWS Private CA; install a carrack package, or build with `--features aws-pca`";
+            let reason = "this server's build does not support AWS Private CA; install a carrack package, or build with \
+                 `--features aws-pca`";
             ready(Err(ProviderError::Refused { provider: self.0.clone(), reason: reason.into() })).boxed()
         }
     }

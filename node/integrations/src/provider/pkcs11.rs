@@ -77,7 +77,8 @@ impl HsmSettings {
 
     pub(crate) fn check(&self) -> Result<(), String> {
         if !self.module.starts_with('/') {
-            return Err("Module must be the absolute path of the HSM's PKCS#11 library on each server, such as /usr/lib/softhsm/libsofthsm2.so"
+            return Err("Module must be the absolute path of the HSM's PKCS#11 library on each server, such as \
+                 /usr/lib/softhsm/libsofthsm2.so"
                 .into());
         }
         if self.token.is_empty() {
@@ -86,7 +87,9 @@ impl HsmSettings {
         match &self.pin {
             Pin::Unset => Err("the PIN is missing; set PinFile, PinVariable or Pin".into()),
             Pin::Variable(name) if !name.starts_with("CARRACK_") => {
-                Err("PinVariable must begin with CARRACK_, because a server does not read a PIN from other environment variables".into())
+                Err("PinVariable must begin with CARRACK_, because a server does not read a PIN from other \
+                     environment variables"
+                    .into())
             }
             _ => Ok(()),
         }
@@ -127,7 +130,10 @@ impl HsmProvider {
                 text.map_err(|error| self.refused(format!("PinFile {path} cannot be read: {error}")))
             }
             Pin::Variable(name) => std::env::var(name).map(Zeroizing::new).map_err(|_| {
-                self.refused(format!("the PIN variable {name} is not in this server's environment; set it on every server of the primary datacenter, because any of them can become leader"))
+                self.refused(format!(
+                    "the PIN variable {name} is not in this server's environment; set it on every server of the \
+                     primary datacenter, because any of them can become leader"
+                ))
             }),
         }?;
         // A variable that is filled from a Kubernetes Secret often ends with a newline too.
@@ -300,7 +306,10 @@ impl CaProvider for HsmProvider {
             let why = why.filter(|_| found.is_none()).unwrap_or_default();
             let needed = match &self.settings.pin {
                 Pin::Variable(name) => {
-                    format!("; every server of the primary datacenter needs the environment variable {name}, because any of them can become leader")
+                    format!(
+                        "; every server of the primary datacenter needs the environment variable {name}, because \
+                         any of them can become leader"
+                    )
                 }
                 _ => String::new(),
             };

@@ -67,8 +67,8 @@ impl Providers {
         // The provider health task reports a provider that cannot be opened.
         let provider = self.for_root(state, state.roots(Ca::Mesh).active()?).ok()?;
         (provider.needs_cross_sign_csr() && !provider.supports_cross_sign_csr()).then_some(
-            "AWS Private CA cannot cross-sign its own next root; run `carrack ca rotate --without-cross-signing`, or move the root to \
-             another provider",
+            "AWS Private CA cannot cross-sign its own next root; run `carrack ca rotate --without-cross-signing`, \
+             or move the root to another provider",
         )
     }
 

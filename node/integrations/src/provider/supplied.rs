@@ -56,31 +56,36 @@ pub enum SuppliedRootError {
     )]
     Empty,
     #[error(
-        "PrivateKey does not contain a PEM block; provide the contents of the key file, which begin with `-----BEGIN PRIVATE KEY-----`, not its path"
+        "PrivateKey does not contain a PEM block; provide the contents of the key file, which begin with \
+         `-----BEGIN PRIVATE KEY-----`, not its path"
     )]
     NoBlock,
     /// A PEM block that is not a supported private key.
     #[error(
-        "PrivateKey contains a PEM block `{label}`, which is not a supported private key; provide one PRIVATE KEY, EC PRIVATE KEY or RSA PRIVATE KEY block, and put certificates in RootCert"
+        "PrivateKey contains a PEM block `{label}`, which is not a supported private key; provide one PRIVATE KEY, \
+         EC PRIVATE KEY or RSA PRIVATE KEY block, and put certificates in RootCert"
     )]
     OtherBlock {
         /// The block's label, escaped and truncated.
         label: String,
     },
     #[error(
-        "PrivateKey contains {count} private keys, but exactly one is expected; provide the key that matches the first certificate in RootCert"
+        "PrivateKey contains {count} private keys, but exactly one is expected; provide the key that matches the \
+         first certificate in RootCert"
     )]
     SeveralKeys { count: usize },
     /// Text outside the PEM block, or an unterminated block.
     #[error(
-        "line {line} of PrivateKey is outside the PEM block, or the block is not terminated correctly; provide only the PEM block"
+        "line {line} of PrivateKey is outside the PEM block, or the block is not terminated correctly; provide only \
+         the PEM block"
     )]
     BadLine {
         /// The line number, starting at 1.
         line: usize,
     },
     #[error(
-        "PrivateKey is encrypted, and passphrases are not supported; decrypt it first, for example with `openssl pkey -in FILE` (carrack encrypts the key before storing it)"
+        "PrivateKey is encrypted, and passphrases are not supported; decrypt it first, for example with `openssl \
+         pkey -in FILE` (carrack encrypts the key before storing it)"
     )]
     Encrypted,
     /// The key cannot be parsed, or its type is not supported.
@@ -91,7 +96,8 @@ pub enum SuppliedRootError {
     Certificates(#[from] SuppliedError),
     /// The TTL of the self-signed root is too short.
     #[error(
-        "the root for PrivateKey would be valid for {} (RootCertTTL), which is less than the TTL of an issuer (IntermediateCertTTL, {}) plus that of a leaf (LeafCertTTL, {}); set a longer RootCertTTL", format_go_duration(*.root_ttl), format_go_duration(*.intermediate_ttl), format_go_duration(*.leaf_ttl)
+        "the root for PrivateKey would be valid for {} (RootCertTTL), which is less than the TTL of an issuer \
+         (IntermediateCertTTL, {}) plus that of a leaf (LeafCertTTL, {}); set a longer RootCertTTL", format_go_duration(*.root_ttl), format_go_duration(*.intermediate_ttl), format_go_duration(*.leaf_ttl)
     )]
     TooShort {
         /// `RootCertTTL`

@@ -246,9 +246,9 @@ impl VaultProvider {
             let (subject, place) = (name_text(&found.facts.subject), self.settings.location());
             let reason = match error {
                 SuppliedError::ConflictsWithBundle { what: "subject", other } => format!(
-                    "root {other} in the trust bundle has the same subject, and verifiers cannot build a path between two roots with \
-                     one name; create an issuer with a different common name and make it the mount's default, or restore the previous \
-                     default and run `carrack ca rotate`"
+                    "root {other} in the trust bundle has the same subject, and verifiers cannot build a path \
+                     between two roots with one name; create an issuer with a different common name and make it the \
+                     mount's default, or restore the previous default and run `carrack ca rotate`"
                 ),
                 error => describe_mount_error(&error),
             };
@@ -293,7 +293,10 @@ impl VaultProvider {
         let found = self.find(root).await?;
         found.ok_or_else(|| {
             let (id, place) = (root.made.id, self.settings.location());
-            self.refused(format!("the key of root {id} is no longer at {place}; restore the mount, or rotate with `carrack ca rotate --without-cross-signing`"))
+            self.refused(format!(
+                "the key of root {id} is no longer at {place}; restore the mount, or rotate with `carrack ca rotate \
+                 --without-cross-signing`"
+            ))
         })
     }
 

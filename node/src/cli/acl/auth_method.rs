@@ -208,7 +208,8 @@ fn read_settings(path: &Path) -> Result<Value, CliError> {
     Ok(Value::Object(settings))
 }
 
-/// Reads public keys from files, one entry per PEM block. Text between blocks is dropped, because tools can print private key material there.
+/// Reads public keys from files, one entry per PEM block. Text between blocks is dropped, because tools can print
+/// private key material there.
 fn public_keys(files: &[PathBuf]) -> Result<Vec<String>, CliError> {
     let mut keys = Vec::new();
     for file in files {
@@ -276,7 +277,8 @@ async fn create(
     let dropped = dropped_settings(&former, &body);
     if !dropped.is_empty() {
         output.note(&format!(
-            "replacing the auth method dropped these settings: {}; use `carrack acl auth-method update` to keep the settings that you do not specify",
+            "replacing the auth method dropped these settings: {}; use `carrack acl auth-method update` to keep the \
+             settings that you do not specify",
             dropped.join(", ")
         ));
     }
@@ -372,9 +374,13 @@ fn print_method(answer: &Value, client: &Client, output: &mut Output<'_>) -> Res
 /// Suggests a binding rule, because every login fails until the method has one.
 fn suggest_binding_rule(method: &str, output: &mut Output<'_>) -> Result<(), CliError> {
     output.line("")?;
-    output.line("Logins need a binding rule. This one maps each service account in the namespace `default` to the service with the same name:")?;
+    output.line(
+        "Logins need a binding rule. This one maps each service account in the namespace `default` to the service \
+         with the same name:",
+    )?;
     output.line(&format!(
-        "  carrack acl binding-rule create --method {method} --selector 'serviceaccount.namespace == default' --bind-type service --bind-name '${{serviceaccount.name}}'"
+        "  carrack acl binding-rule create --method {method} --selector 'serviceaccount.namespace == default' \
+         --bind-type service --bind-name '${{serviceaccount.name}}'"
     ))
 }
 

@@ -85,7 +85,8 @@ async fn discard(client: &Client, output: &mut Output<'_>) -> Result<(), CliErro
             output.line("The CSR and its private key were discarded. Any certificate signed from that CSR is unusable.")
         }
         (Format::Table, Some(PendingRootCsr { key, .. })) => output.line(&format!(
-            "The CSR was discarded, but its private key is still in the HSM with the CKA_ID {}. Delete the key with the HSM's own tools.",
+            "The CSR was discarded, but its private key is still in the HSM with the CKA_ID {}. Delete the key with \
+             the HSM's own tools.",
             visible(&key.replace(':', ""))
         )),
     }
@@ -179,7 +180,8 @@ pub(crate) async fn import(
             if answer["Bridged"] == true { "with" } else { "without" }
         )),
         Format::Table => output.line(&format!(
-            "Started rotation {} to the root that your company's CA signed. Monitor it with `carrack ca status --watch`, or undo it with `carrack ca rollback`.",
+            "Started rotation {} to the root that your company's CA signed. Monitor it with `carrack ca status \
+             --watch`, or undo it with `carrack ca rollback`.",
             answer["ID"]
         )),
     }

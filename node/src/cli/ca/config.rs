@@ -63,11 +63,13 @@ const ROOT_SETTINGS: [&str; 3] = ["PrivateKeyType", "PrivateKeyBits", "RotationP
 const TTL_CHANGE_NOTES: [(&str, &str); 3] = [
     (
         "LeafCertTTL",
-        "the new TTL applies to certificates issued from now on, capped at their issuer's expiry. Existing certificates keep their expiry.",
+        "the new TTL applies to certificates issued from now on, capped at their issuer's expiry. Existing \
+         certificates keep their expiry.",
     ),
     (
         "IntermediateCertTTL",
-        "the new TTL applies to each server's next issuer, capped at its root's expiry. Current issuers are renewed at half of their lifetime.",
+        "the new TTL applies to each server's next issuer, capped at its root's expiry. Current issuers are renewed \
+         at half of their lifetime.",
     ),
     ("RootCertTTL", "the new TTL applies to the next root. Run `carrack ca rotate` to generate one now."),
 ];
@@ -222,8 +224,14 @@ pub(crate) async fn plan_changes(
     let next = planned.next_root.as_deref().map_or_else(|| "a new root".into(), visible);
     output.line(&format!("This change would start a rotation to {next}."))?;
     output.line(match planned.bridged {
-        true => "The active root would cross-sign the new root. Nothing was changed; run the command without --plan to start the rotation.",
-        false => "The active root would not cross-sign the new root, so TLS peers without an agent would fail until they fetch the new trust bundle. Nothing was changed.",
+        true => {
+            "The active root would cross-sign the new root. Nothing was changed; run the command without --plan to \
+             start the rotation."
+        }
+        false => {
+            "The active root would not cross-sign the new root, so TLS peers without an agent would fail until they \
+             fetch the new trust bundle. Nothing was changed."
+        }
     })
 }
 

@@ -13,7 +13,8 @@ pub(crate) fn read(path: &Path) -> Result<Vec<(String, Value)>, CliError> {
     let unreadable = |reason: String| {
         CliError::usage(
             format!("the CA configuration in {} cannot be read: {reason}", path.display()),
-            "use the format of `consul connect ca set-config`, with Provider and Config, or of a Consul agent configuration, with connect { ca_config { ... } }",
+            "use the format of `consul connect ca set-config`, with Provider and Config, or of a Consul agent \
+             configuration, with connect { ca_config { ... } }",
         )
     };
     parse(&files::text(path)?).map_err(unreadable)

@@ -42,7 +42,8 @@ impl Change {
             Self::Taint => "may not be renewing the certificates under the root yet",
             Self::RootRevocation => "may still trust the root, and accept certificates under it",
             Self::IssuerRevocation => {
-                "may still accept certificates from the revoked issuer, and may keep issuing with it if the issuer belongs to that datacenter"
+                "may still accept certificates from the revoked issuer, and may keep issuing with it if the issuer \
+                 belongs to that datacenter"
             }
             Self::LeafRevocation => "may still accept a revoked certificate",
         }
@@ -124,7 +125,10 @@ impl Confirmation {
             ))?;
         }
         if !datacenters.unconfirmed.is_empty() {
-            output.line("A datacenter applies the change as soon as it reaches the primary; `carrack federation list` shows its last contact.")?;
+            output.line(
+                "A datacenter applies the change as soon as it reaches the primary; `carrack federation list` shows \
+                 its last contact.",
+            )?;
         }
         for name in datacenters.halted.iter().filter(|_| matches!(self.change, Change::Unhalt)) {
             output.line(&format!(

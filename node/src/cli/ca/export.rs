@@ -49,6 +49,7 @@ pub(crate) async fn export(directory: &Path, client: &Client, output: &mut Outpu
         visible(&sealed.recipient)
     ))?;
     output.line(
-        "Store both files away from the servers and separately from the recovery key. Export them again after each rotation. docs/operations/recovery.md explains how to restore the root from them.",
+        "Store both files away from the servers and separately from the recovery key. Export them again after each \
+         rotation. docs/operations/recovery.md explains how to restore the root from them.",
     )
 }

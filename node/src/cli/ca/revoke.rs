@@ -38,7 +38,8 @@ pub(super) async fn taint(root: &str, reason: &str, client: &Client, output: &mu
     }
     let (root, scope) = (visible(root), confirmation.scope());
     output.line(&format!(
-        "The root {root} is tainted {scope}, and agents renew the certificates under it immediately. It stays trusted until you run `carrack ca revoke --root {root}`."
+        "The root {root} is tainted {scope}, and agents renew the certificates under it immediately. It stays \
+         trusted until you run `carrack ca revoke --root {root}`."
     ))?;
     confirmation.print(output)
 }
@@ -136,11 +137,16 @@ pub(super) async fn revoke_server(
     confirmation.print(output)?;
     match &server_root {
         Some(Ok(_)) => output.line(
-            "The server CA of this datacenter has a new root whose key the compromised server never had. The old key can still be used to impersonate servers to clients that trust the retired root. Replace copies of server-ca.pem on clients, and delete unused join tokens (`carrack token list`).",
+            "The server CA of this datacenter has a new root whose key the compromised server never had. The old \
+             key can still be used to impersonate servers to clients that trust the retired root. Replace copies of \
+             server-ca.pem on clients, and delete unused join tokens (`carrack token list`).",
         )?,
-        Some(Err(error)) => output.line(&format!("Failed to rotate the server CA, which still uses a root key that the compromised server had: {error}"))?,
+        Some(Err(error)) => output.line(&format!(
+            "Failed to rotate the server CA, which still uses a root key that the compromised server had: {error}"
+        ))?,
         None if !is_own => output.line(&format!(
-            "The compromised server also had access to the key of its datacenter's server CA. To rotate that CA, run `carrack ca revoke --server {node}` in datacenter {}.",
+            "The compromised server also had access to the key of its datacenter's server CA. To rotate that CA, \
+             run `carrack ca revoke --server {node}` in datacenter {}.",
             visible(datacenter)
         ))?,
         None => {}
@@ -148,20 +154,30 @@ pub(super) async fn revoke_server(
     match revoked.rotation {
         Some(id) => {
             output.line(&format!(
-                "Rotation {id} moves to a new root whose key the compromised server never had. The new root is not cross-signed, so TLS peers without an agent must fetch the trust bundle. The retired root is removed from the bundle as soon as no certificate under it is in use. Monitor progress with `carrack ca status --watch`."
+                "Rotation {id} moves to a new root whose key the compromised server never had. The new root is not \
+                 cross-signed, so TLS peers without an agent must fetch the trust bundle. The retired root is \
+                 removed from the bundle as soon as no certificate under it is in use. Monitor progress with \
+                 `carrack ca status --watch`."
             ))?;
             print_rotation_blockers(id, client, output).await
         }
         None if !revoked.waits.is_empty() => {
-            output.line("An attacker who controls the server can still sign certificates under a root in the trust bundle. The leader will replace that root automatically, but is waiting for the following:")?;
+            output.line(
+                "An attacker who controls the server can still sign certificates under a root in the trust bundle. \
+                 The leader will replace that root automatically, but is waiting for the following:",
+            )?;
             revoked.waits.iter().try_for_each(|wait| output.line(&format!("  {}", visible(wait))))?;
-            output.line("`carrack ca status` shows the progress. The new root will not be cross-signed, so TLS peers without an agent must fetch the trust bundle.")
+            output.line(
+                "`carrack ca status` shows the progress. The new root will not be cross-signed, so TLS peers \
+                 without an agent must fetch the trust bundle.",
+            )
         }
         None if !revoked.is_member => {
             output.line("The server is removed and has no key under the active root. No further action is needed.")
         }
         None => output.line(&format!(
-            "The server is still a member of its datacenter and would request another issuer. Remove it there with `carrack members remove {node}`, then run this command again to rotate the root."
+            "The server is still a member of its datacenter and would request another issuer. Remove it there with \
+             `carrack members remove {node}`, then run this command again to rotate the root."
         )),
     }?;
     revoked_issuer_advice(client).await.iter().try_for_each(|line| output.line(line))?;
@@ -185,7 +201,10 @@ async fn print_rotation_blockers(id: u64, client: &Client, output: &mut Output<'
     if rotation.waits.is_empty() {
         return Ok(());
     }
-    output.line("Until the new root is active, certificates are still issued under the compromised root. The rotation is waiting for the following:")?;
+    output.line(
+        "Until the new root is active, certificates are still issued under the compromised root. The rotation is \
+         waiting for the following:",
+    )?;
     rotation.waits.iter().try_for_each(|wait| output.line(&format!("  {}", visible(wait))))?;
     output.line("`carrack ca rotate --force-activate` activates the new root immediately, with these consequences:")?;
     match rotation.cut_off_if_forced.is_empty() {

@@ -31,11 +31,13 @@ impl<'a> RollbackAction<'a> {
         if rotation.rolls_back {
             let text = match status.rotation {
                 Some(_) => format!(
-                    "Rotation {id} is already rolling back the latest root activation, and will make {} active again. To cancel it, run `carrack ca rollback {id}`.",
+                    "Rotation {id} is already rolling back the latest root activation, and will make {} active \
+                     again. To cancel it, run `carrack ca rollback {id}`.",
                     visible(becomes)
                 ),
                 None => format!(
-                    "The latest root activation was rolled back at {}, and {} is active again. Run `carrack ca rollback {id}` to make {} active instead.",
+                    "The latest root activation was rolled back at {}, and {} is active again. Run `carrack ca \
+                     rollback {id}` to make {} active instead.",
                     visible(rotation.ended_at.as_deref().unwrap_or("-")),
                     visible(becomes),
                     visible(&rotation.former_root)
@@ -46,14 +48,16 @@ impl<'a> RollbackAction<'a> {
         match status.taken_back.as_ref().filter(|taken| taken.id >= id && status.rotation.is_none()) {
             Some(taken) if taken.id == id => {
                 let text = format!(
-                    "Rotation {id} was already rolled back before it activated its new root. There is no other rotation to roll back."
+                    "Rotation {id} was already rolled back before it activated its new root. There is no other \
+                     rotation to roll back."
                 );
                 Self::AlreadyRolledBack(id, text)
             }
             Some(taken) => Self::AlreadyRolledBack(
                 id,
                 format!(
-                    "Rotation {} was rolled back at {}, before it activated its new root. Run `carrack ca rollback {id}` to also roll back rotation {id} and make {} active again.",
+                    "Rotation {} was rolled back at {}, before it activated its new root. Run `carrack ca rollback \
+                     {id}` to also roll back rotation {id} and make {} active again.",
                     taken.id,
                     visible(taken.ended_at.as_deref().unwrap_or("-")),
                     visible(&rotation.former_root)
@@ -91,7 +95,8 @@ pub(crate) async fn run(number: Option<u64>, client: &Client, output: &mut Outpu
             match output.format() {
                 Format::Json => output.json(&json!({ "ID": id, "Changed": true, "RootID": root })),
                 Format::Table if rotation.activated_at.is_some() => output.line(&format!(
-                    "Rotation {id} is being rolled back, and {} will become active again. Monitor progress with `carrack ca status --watch`.",
+                    "Rotation {id} is being rolled back, and {} will become active again. Monitor progress with \
+                     `carrack ca status --watch`.",
                     visible(root)
                 )),
                 Format::Table => output.line(&format!(

@@ -48,7 +48,8 @@ pub struct RotateArguments {
     /// Activate the new root without waiting for servers and agents that do not have it yet
     #[arg(long, conflicts_with_all = ["key_type", "pause_before", "without_cross_signing", "ack_timeout"])]
     force_activate: bool,
-    /// Do not wait for federated trust domains to fetch the new root; also applies to a rotation that is already waiting for them
+    /// Do not wait for federated trust domains to fetch the new root; also applies to a rotation that is already
+    /// waiting for them
     #[arg(long, conflicts_with_all = ["force_activate", "server_ca"])]
     pub(crate) skip_partner_wait: bool,
     /// Rotate this datacenter's server CA instead of the mesh root. Servers, agents and HTTPS clients use that CA to
@@ -149,11 +150,14 @@ async fn rotate_server_ca(client: &Client, output: &mut Output<'_>) -> Result<()
             visible(answer["Warning"].as_str().unwrap_or_default())
         )),
         Format::Table if answer["IsNew"] == false => output.line(&format!(
-            "The server CA of this datacenter was not rotated, because its root {} is less than ten minutes old. A client's copy of server-ca.pem stays usable for only two rotations.",
+            "The server CA of this datacenter was not rotated, because its root {} is less than ten minutes old. A \
+             client's copy of server-ca.pem stays usable for only two rotations.",
             visible(answer["RootID"].as_str().unwrap_or_default())
         )),
         Format::Table => output.line(&format!(
-            "The server CA of this datacenter has the root {} now. Servers renew their certificates under it and also present a certificate cross-signed by the retired root. Existing copies of server-ca.pem and join tokens keep working until the retired root's original expiry.",
+            "The server CA of this datacenter has the root {} now. Servers renew their certificates under it and \
+             also present a certificate cross-signed by the retired root. Existing copies of server-ca.pem and join \
+             tokens keep working until the retired root's original expiry.",
             visible(answer["RootID"].as_str().unwrap_or_default())
         )),
     }

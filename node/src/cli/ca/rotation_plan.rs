@@ -95,21 +95,33 @@ impl Plan<'_> {
             lines.push(format!("  1. A new root with {key} is generated and published in {all}."));
         }
         if self.is_company_signed {
-            lines.push("     Your company's CA signed the active root. A newly generated root is self-signed and does not chain to that CA.".into());
+            lines.push(
+                "     Your company's CA signed the active root. A newly generated root is self-signed and does not \
+                 chain to that CA."
+                    .into(),
+            );
         }
         lines.push(match self.is_bridged {
-            true => "  2. The active root cross-signs the new root. Until the cross-signed certificate expires, each chain has 3 certificates: leaf, issuer and cross-signed root.",
-            false => "  2. The new root is not cross-signed. Each chain has 2 certificates: leaf and issuer. From step 5 on, TLS peers that do not have the new root reject these chains.",
+            true => "  2. The active root cross-signs the new root. Until the cross-signed certificate expires, each \
+                 chain has 3 certificates: leaf, issuer and cross-signed root.",
+            false => "  2. The new root is not cross-signed. Each chain has 2 certificates: leaf and issuer. From step 5 \
+                 on, TLS peers that do not have the new root reject these chains.",
         }
         .to_owned());
-        lines.push("  3. Every connected agent receives the new root in its trust bundle, and its server reports this. No workload has to reload.".into());
+        lines.push(
+            "  3. Every connected agent receives the new root in its trust bundle, and its server reports this. No \
+             workload has to reload."
+                .into(),
+        );
         lines.extend(self.agentless_peer_warning());
         lines.push(format!(
-            "  4. The {servers} servers in this datacenter, and those in every other datacenter, each send a CSR for an issuer under the new root, with the same key type."
+            "  4. The {servers} servers in this datacenter, and those in every other datacenter, each send a CSR \
+             for an issuer under the new root, with the same key type."
         ));
         lines.extend(self.partner_wait.map(|wait| {
             format!(
-                "     The rotation waits {} from step 1, so that federated trust domains can fetch the new root; --skip-partner-wait skips this.",
+                "     The rotation waits {} from step 1, so that federated trust domains can fetch the new root; \
+                 --skip-partner-wait skips this.",
                 visible(wait)
             )
         }));
@@ -119,7 +131,11 @@ impl Plan<'_> {
         );
         lines.push("  6. Agents gradually renew the certificates in use:".into());
         lines.extend(self.renewal_estimates());
-        lines.push("  7. The retired root is removed from the trust bundle when the last certificate under it has expired. `carrack ca rollback` works until then.".into());
+        lines.push(
+            "  7. The retired root is removed from the trust bundle when the last certificate under it has expired. \
+             `carrack ca rollback` works until then."
+                .into(),
+        );
         lines
     }
 
@@ -127,7 +143,8 @@ impl Plan<'_> {
     fn agentless_peer_warning(&self) -> Option<String> {
         let since = &self.active.filter(|_| self.is_bridged)?.since;
         Some(format!(
-            "     TLS peers without an agent rely on the cross-signed certificate. Those that have not fetched the trust bundle since {} fail from step 5 on.",
+            "     TLS peers without an agent rely on the cross-signed certificate. Those that have not fetched the \
+             trust bundle since {} fail from step 5 on.",
             visible(since)
         ))
     }

@@ -259,13 +259,15 @@ fn unattended_lines(root: &Root) -> Vec<String> {
         let (identity, serial) = (visible(&leaf.identity), visible(&leaf.serial_number));
         if leaf.abandoned {
             return format!(
-                "  an agent replaced its certificate for {identity} after a restart, and the old one expires {}; `carrack leaf revoke {serial}` lets the root be removed earlier",
+                "  an agent replaced its certificate for {identity} after a restart, and the old one expires {}; \
+                 `carrack leaf revoke {serial}` lets the root be removed earlier",
                 visible(&leaf.not_after)
             );
         }
         let again = leaf.replacement_advice();
         format!(
-            "  the certificate for {identity} is not renewed automatically and expires {}: {again} replaces it, or `carrack leaf revoke {serial}` revokes it",
+            "  the certificate for {identity} is not renewed automatically and expires {}: {again} replaces it, or \
+             `carrack leaf revoke {serial}` revokes it",
             visible(&leaf.not_after)
         )
     };
@@ -305,8 +307,8 @@ pub(crate) async fn fetch_from_primary(client: &Client) -> Result<(CaStatus, Val
     Ok((parse(&answer, client).await?, answer))
 }
 
-/// Like [`fetch_from_primary`]. While the old root drains, also fetches the manually requested certificates of the other
-/// datacenters.
+/// Like [`fetch_from_primary`]. While the old root drains, also fetches the manually requested certificates of the
+/// other datacenters.
 pub(crate) async fn fetch_draining(client: &Client) -> Result<(CaStatus, Value), CliError> {
     let (mut status, answer) = fetch_from_primary(client).await?;
     if status.rotation.is_none() {
@@ -389,7 +391,8 @@ fn lines(status: &CaStatus) -> Vec<String> {
     if let Some(PendingActivation { activation, root, waits }) = &status.following {
         let (primary, root) = (visible(&status.primary), visible(root));
         lines.push(format!(
-            "The primary {primary} has activated root {root} (activation {activation}), but this datacenter does not issue under it yet."
+            "The primary {primary} has activated root {root} (activation {activation}), but this datacenter does \
+             not issue under it yet."
         ));
         lines.extend(waits.iter().map(|wait| format!("  waiting: {}", visible(wait))));
     }
@@ -452,7 +455,11 @@ fn suggested_commands(rotation: &Rotation) -> Vec<String> {
         ways.push("  to skip the wait for federated trust domains: `carrack ca resume --skip-partner-wait`".to_owned());
     }
     if rotation.phase == "waiting" && rotation.waits.len() > usize::from(waits_for_partners) {
-        ways.push("  to continue without waiting: `carrack ca rotate --force-activate`; otherwise the rotation continues when the servers and agents above are reachable again".to_owned());
+        ways.push(
+            "  to continue without waiting: `carrack ca rotate --force-activate`; otherwise the rotation continues \
+             when the servers and agents above are reachable again"
+                .to_owned(),
+        );
         ways.extend(rotation.cut_off_if_forced.iter().map(|who| format!("    if forced: {}", visible(who))));
     }
     if rotation.irreversible {

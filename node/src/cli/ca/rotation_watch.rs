@@ -189,13 +189,15 @@ pub(crate) fn progress(status: &CaStatus, rate: f64) -> String {
         }
         None if left > 0 && status.is_rotation_complete() => {
             format!(
-                "all automatically renewed certificates are under the active root; {left} of {all} certificates need manual renewal"
+                "all automatically renewed certificates are under the active root; {left} of {all} certificates \
+                 need manual renewal"
             )
         }
         None if left > 0 && rate > 0.0 => {
             let eta = left as f64 / rate;
             format!(
-                "draining: {left} of {all} certificates still under retired roots; {rate:.0}/s, about {eta:.0} s remaining"
+                "draining: {left} of {all} certificates still under retired roots; {rate:.0}/s, about {eta:.0} s \
+                 remaining"
             )
         }
         None if left > 0 => format!("draining: {left} of {all} certificates still under retired roots"),

@@ -35,7 +35,9 @@ impl Dev {
         let explanation: String = explanation.lines().map(|line| format!("      {line}\n")).collect();
         let explanation = explanation.replace("      \n", "\n");
         format!(
-            "\nDatacenters: {datacenters}, each with {servers} servers and an agent, running in this process; every server issues certificates.\n\n{handshake}\n{decisions}\n  carrack intention explain {CALLER} {SERVICE}\n{explanation}"
+            "\nDatacenters: {datacenters}, each with {servers} servers and an agent, running in this process; every \
+             server issues certificates.\n\n{handshake}\n{decisions}\n  carrack intention explain {CALLER} \
+             {SERVICE}\n{explanation}"
         )
     }
 
@@ -46,7 +48,9 @@ impl Dev {
             all.collect::<Vec<_>>().join(" ")
         };
         format!(
-            "  HTTP API          {}\n  Agents            {}\n  Management token  {token}\n  Data              {} (recovery key: {RECOVERY})\n  Certificates      {SERVICE}/{SERVICE}.pem and {CALLER}/{CALLER}.pem in that directory, each with its key and roots\n",
+            "  HTTP API          {}\n  Agents            {}\n  Management token  {token}\n  Data              {} \
+             (recovery key: {RECOVERY})\n  Certificates      {SERVICE}/{SERVICE}.pem and {CALLER}/{CALLER}.pem in \
+             that directory, each with its key and roots\n",
             each(&|position| self.address(position)),
             each(&|position| self.agent_address(position)),
             self.directory.display()

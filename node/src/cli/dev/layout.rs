@@ -63,7 +63,8 @@ impl Dev {
     /// Writes the `env` file for use in a second terminal.
     pub(super) fn write_environment(&self, token: &str) -> Result<(), DevError> {
         let text = format!(
-            "export CARRACK_HTTP_ADDR='{}'\nexport CARRACK_TOKEN='{token}'\nexport CARRACK_CACERT='{}'\nexport CARRACK_PROBE='{}'\nexport SPIFFE_ENDPOINT_SOCKET='unix://{}'\n",
+            "export CARRACK_HTTP_ADDR='{}'\nexport CARRACK_TOKEN='{token}'\nexport CARRACK_CACERT='{}'\nexport \
+             CARRACK_PROBE='{}'\nexport SPIFFE_ENDPOINT_SOCKET='unix://{}'\n",
             self.address(0),
             self.absolute()?.join("dc1").join(SERVERS[0]).join("server-ca.pem").display(),
             self.targets().iter().map(Target::to_string).collect::<Vec<_>>().join(","),

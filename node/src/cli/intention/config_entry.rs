@@ -57,7 +57,8 @@ fn read(path: &Path) -> Result<Vec<Value>, CliError> {
     let unreadable = |reason: String| {
         CliError::usage(
             format!("the config entry in {} cannot be read: {reason}", path.display()),
-            "use the format of `consul config write`: a Name, and a list of Sources that each have a Name and an Action",
+            "use the format of `consul config write`: a Name, and a list of Sources that each have a Name and an \
+             Action",
         )
     };
     let entries = match text.trim_start().chars().next() {

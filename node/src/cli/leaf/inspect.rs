@@ -16,7 +16,8 @@ use crate::cli::{
 
 /// The message for malformed PEM. The parser's own error is not used because it quotes the line, which may contain a
 /// private key.
-pub(crate) const NOT_PEM: &str = "it is not valid PEM: the BEGIN line, the contents and the END line must be on separate lines, and every block needs an END line";
+pub(crate) const NOT_PEM: &str = "it is not valid PEM: the BEGIN line, the contents and the END line must be on separate lines, and every block \
+     needs an END line";
 
 /// The fields of an X.509 certificate, formatted for display.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]

@@ -193,7 +193,8 @@ async fn revoke_one(
         (None, Some(namespace)) => {
             return Err(CliError::usage(
                 format!(
-                    "cannot verify that the certificate is in the namespace `{namespace}`: this datacenter has no record of it"
+                    "cannot verify that the certificate is in the namespace `{namespace}`: this datacenter has no \
+                     record of it"
                 ),
                 "run the command in the datacenter that issued it, or pass --namespace '*' to skip the check",
             ));
@@ -213,7 +214,8 @@ async fn revoke_one(
     ))?;
     confirmation.print(output)?;
     output.line(
-        "TLS peers that do not call `authorize` trust the certificate until it expires. An agent or `carrack leaf get --renew` replaces it within a minute, unless you delete its token.",
+        "TLS peers that do not call `authorize` trust the certificate until it expires. An agent or `carrack leaf \
+         get --renew` replaces it within a minute, unless you delete its token.",
     )
 }
 
@@ -264,12 +266,15 @@ async fn revoke_all(
     confirmation.print(output)?;
     if found.len() == REVOKED_AT_ONCE_MAX && outcome.is_ok() {
         let text = format!(
-            "revoked {REVOKED_AT_ONCE_MAX} certificates, the limit for one command, and more may match; to revoke this many, revoke their issuers with `carrack ca revoke --issuer`"
+            "revoked {REVOKED_AT_ONCE_MAX} certificates, the limit for one command, and more may match; to revoke \
+             this many, revoke their issuers with `carrack ca revoke --issuer`"
         );
         return Err(CliError::Pending { text });
     }
     output.line(
-        "\nAgents and `leaf get --renew` replace their revoked certificates within a minute. Anyone who has the token can request new ones, so delete it if access should stop. TLS peers that do not call `authorize` trust the revoked certificates until they expire.",
+        "\nAgents and `leaf get --renew` replace their revoked certificates within a minute. Anyone who has the \
+         token can request new ones, so delete it if access should stop. TLS peers that do not call `authorize` \
+         trust the revoked certificates until they expire.",
     )?;
     outcome
 }

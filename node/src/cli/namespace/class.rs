@@ -189,7 +189,8 @@ impl NamespaceClass {
             }
             (DatacenterWide, Some(flag)) if is_restrictive(flag) => {
                 return Err(CliError::usage(
-                    "--namespace cannot be used with this command: it acts on the whole datacenter, not on one namespace",
+                    "--namespace cannot be used with this command: it acts on the whole datacenter, not on one \
+                     namespace",
                     "remove --namespace to run the command for the whole datacenter",
                 ));
             }

@@ -180,7 +180,8 @@ pub(crate) fn is_in_selected_namespace(service: &str, client: &Client) -> bool {
     client.listed_namespace().is_none_or(|namespace| namespace.as_str() == own)
 }
 
-/// Like [`is_in_selected_namespace`], for the identity in a certificate. Identities that are not services count as `default`.
+/// Like [`is_in_selected_namespace`], for the identity in a certificate. Identities that are not services count as
+/// `default`.
 pub(crate) fn is_identity_in_selected_namespace(identity: &str, client: &Client) -> bool {
     match identity.parse() {
         Ok(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => {
@@ -195,6 +196,7 @@ pub(crate) fn outside_namespace(object: &str, client: &Client) -> CliError {
     let namespace = client.listed_namespace().unwrap_or_else(Name::default_namespace);
     CliError::usage(
         format!("nothing was changed: {object} is not in the namespace `{namespace}`"),
-        "select the correct namespace with --namespace, or omit the flag and unset CARRACK_NAMESPACE and CONSUL_NAMESPACE",
+        "select the correct namespace with --namespace, or omit the flag and unset CARRACK_NAMESPACE and \
+         CONSUL_NAMESPACE",
     )
 }

@@ -29,8 +29,11 @@ const STREAM_IDLE_TIMEOUT: &str = "3600s";
 /// reading until the connection is established.
 const EARLY_DATA_BYTES_MAX: u32 = 64 * 1024;
 
-const CLIENT_FIRST_NOTE: &str = "Envoy connects to the application only after the client has sent data and an intention has allowed it. If the server speaks first, as in MySQL, SMTP, FTP or NATS, clients will hang; use `carrack proxy` for such a protocol";
-const SERVER_FIRST_RISK: &str = "--insecure-server-first lets a denied client read everything that the application sends, for as long as the client sends nothing. This includes any client with a certificate from a federated trust domain. `carrack proxy` supports such protocols without this risk";
+const CLIENT_FIRST_NOTE: &str = "Envoy connects to the application only after the client has sent data and an intention has allowed it. If the \
+     server speaks first, as in MySQL, SMTP, FTP or NATS, clients will hang; use `carrack proxy` for such a protocol";
+const SERVER_FIRST_RISK: &str = "--insecure-server-first lets a denied client read everything that the application sends, for as long as the \
+     client sends nothing. This includes any client with a certificate from a federated trust domain. `carrack \
+     proxy` supports such protocols without this risk";
 
 /// The subcommands of `carrack envoy`.
 #[derive(Clone, Debug, Subcommand)]
@@ -44,13 +47,15 @@ pub enum EnvoyCommand {
 pub enum Protocol {
     /// HTTP, including gRPC and WebSockets; both connection-level and request-level (L7) intentions apply
     Http,
-    /// Any protocol in which the client speaks first; only connection-level intentions apply. If the server speaks first, use `carrack proxy`
+    /// Any protocol in which the client speaks first; only connection-level intentions apply. If the server speaks
+    /// first, use `carrack proxy`
     Tcp,
 }
 
 /// Help for `--listen`. The inbound listener is exposed to the network, so it is omitted if the user specifies only
 /// upstreams.
-const LISTEN_HELP: &str = "Address on which to accept mTLS connections from other services [default: 0.0.0.0:8443, or no listener if only --upstream is given]";
+const LISTEN_HELP: &str = "Address on which to accept mTLS connections from other services [default: 0.0.0.0:8443, or no listener if only \
+     --upstream is given]";
 const TO_HELP: &str =
     "Address of the local application, to which the proxy forwards traffic in plaintext [default: 127.0.0.1:8080]";
 

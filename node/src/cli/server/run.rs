@@ -211,7 +211,9 @@ fn announce(server: &Server, is_first: bool, output: &mut (dyn Write + Send)) ->
     }
     if is_first {
         text.push_str(
-            "\nThe datacenter has been created. Next, run on this host:\n  carrack acl bootstrap                 # prints the management token once; export it as CARRACK_TOKEN\n  carrack token join --node <name>      # then, on each additional server: carrack server --join <token>\n",
+            "\nThe datacenter has been created. Next, run on this host:\n  carrack acl bootstrap                 # \
+             prints the management token once; export it as CARRACK_TOKEN\n  carrack token join --node <name>      # \
+             then, on each additional server: carrack server --join <token>\n",
         );
     }
     let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());

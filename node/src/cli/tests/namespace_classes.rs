@@ -6,7 +6,8 @@ use clap::CommandFactory as _;
 
 use super::*;
 
-/// One valid command line per row, as `command: arguments`. `FILE` is a readable file, `CSR` a CSR, and `DIR` a directory.
+/// One valid command line per row, as `command: arguments`. `FILE` is a readable file, `CSR` a CSR, and `DIR` a
+/// directory.
 const DATACENTER_WIDE: &[&str] = &[
     "dev: --data-dir FILE",
     "server: --config FILE",
@@ -110,7 +111,8 @@ const SCOPED: &[&str] = &[
     "edges",
     "envoy bootstrap: web",
 ];
-/// Scoped commands that apply the namespace themselves. Each has its own test in `namespaces.rs`, here or in the integration tests.
+/// Scoped commands that apply the namespace themselves. Each has its own test in `namespaces.rs`, here or in the
+/// integration tests.
 const SCOPED_LOCALLY: &[&str] = &[
     "agent cache",
     "ca status: --probe web@localhost:1,api@localhost:1",
@@ -120,7 +122,8 @@ const SCOPED_LOCALLY: &[&str] = &[
     "proxy",
     "issuance export",
 ];
-/// These do not exit, so only their refusal is tested. Their rows have unusable arguments in case the refusal is missing.
+/// These do not exit, so only their refusal is tested. Their rows have unusable arguments in case the refusal is
+/// missing.
 const DAEMONS: [&str; 3] = ["dev", "server", "agent"];
 
 fn path(row: &str) -> &str {

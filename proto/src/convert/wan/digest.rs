@@ -49,8 +49,8 @@ pub fn replicated_table_digest(state: &State, table: Table, reads: FeatureLevel)
     Some(sum.digest())
 }
 
-/// Returns the digest of the expiring records, which [`replicated_table_digest`] omits. Only records that expire later than
-/// `after` are included.
+/// Returns the digest of the expiring records, which [`replicated_table_digest`] omits. Only records that expire later
+/// than `after` are included.
 ///
 /// Returns `None` if the table has no expiring records, or if every replication stream sends the table in full.
 pub fn expiring_records_digest(state: &State, table: Table, reads: FeatureLevel, after: Timestamp) -> Option<Digest> {

@@ -1,4 +1,5 @@
-//! Each table full of the largest records that its limits allow: what has been accepted can be written, sent and read again.
+//! Each table full of the largest records that its limits allow: what has been accepted can be written, sent and read
+//! again.
 
 mod smaller;
 
@@ -263,8 +264,8 @@ fn auth_method(number: u32) -> StateRecord {
     }))
 }
 
-/// What no record of a kind exceeds. Every kind is named, so that a new one does not compile: give it a test with its largest records,
-/// here or in `smaller`.
+/// What no record of a kind exceeds. Every kind is named, so that a new one does not compile: give it a test with its
+/// largest records, here or in `smaller`.
 fn bytes_max(record: &StateRecord) -> usize {
     match record {
         StateRecord::Root(..)

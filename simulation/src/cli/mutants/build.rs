@@ -11,7 +11,8 @@ use anyhow::{Context, ensure};
 
 use super::catalog::{self, Mutant};
 
-/// Relative to the root of the workspace. The copy has its own target directory, so no ordinary build can reuse mutated code.
+/// Relative to the root of the workspace. The copy has its own target directory, so no ordinary build can reuse mutated
+/// code.
 const SCRATCH: &str = "target/mutants";
 
 /// A simulator that contains all mutants.
@@ -46,7 +47,8 @@ impl MutatedBuild {
     }
 }
 
-/// Copies the directory `prefix`, without hidden files and build output. Unchanged files are not rewritten, so cargo does not rebuild them.
+/// Copies the directory `prefix`, without hidden files and build output. Unchanged files are not rewritten, so cargo
+/// does not rebuild them.
 fn copy(root: &Path, scratch: &Path, prefix: &str, mutated: &BTreeMap<String, String>) -> anyhow::Result<()> {
     fs::create_dir_all(scratch.join(prefix)).with_context(|| format!("cannot create {}", scratch.display()))?;
     for entry in fs::read_dir(root.join(prefix))? {

@@ -1,4 +1,5 @@
-//! Loads the mutants in `simulation/mutants` and applies their edits to source text. `tests/tidy.rs` includes this file too.
+//! Loads the mutants in `simulation/mutants` and applies their edits to source text. `tests/tidy.rs` includes this file
+//! too.
 
 use std::{collections::BTreeMap, fs, path::Path};
 

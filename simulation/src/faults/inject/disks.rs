@@ -31,7 +31,8 @@ impl FaultInjector {
         Some((format!("disk of {host}: {trouble:?} fails"), Some(FaultRecovery::HealDisk(host))))
     }
 
-    /// Damage is for one server at a time, while every other one is sound: more would be a loss of data that nothing could survive.
+    /// Damage is for one server at a time, while every other one is sound: more would be a loss of data that nothing
+    /// could survive.
     pub(super) fn damage(
         &mut self,
         sim: &mut Sim,
@@ -77,8 +78,8 @@ impl FaultInjector {
         Some(server.disk.copy())
     }
 
-    /// Puts an old copy in the place of a disk, if every other server knows that its server has been started since: nothing can know
-    /// what nobody was told.
+    /// Puts an old copy in the place of a disk, if every other server knows that its server has been started since:
+    /// nothing can know what nobody was told.
     pub(super) fn put_back(&mut self, sim: &mut Sim, host: &str, image: &DiskImage) {
         let server = self.shared.servers[host].clone();
         let (Some(node), Some(own)) = (server.node(), starts(&server)) else { return };
@@ -122,7 +123,8 @@ fn inflict_damage(server: &Server, damage: DiskDamageKind) -> bool {
         DiskDamageKind::MisdirectedWrite => disk.once(DiskFault::MisdirectedWrite),
         DiskDamageKind::LostWrite => disk.once(DiskFault::LostWrite),
         DiskDamageKind::CutTail(entries) => {
-            // The high-water file is at most a second old: an end that was lost since then is not noticed, and not promised to be.
+            // The high-water file is at most a second old: an end that was lost since then is not noticed, and not
+            // promised to be.
             let is_cut = disk.once(DiskFault::CutTail(entries));
             if !server.log_is_behind_high_water() {
                 disk.wipe();

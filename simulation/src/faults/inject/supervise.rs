@@ -73,8 +73,8 @@ impl FaultInjector {
         }
     }
 
-    /// Whether a server has not joined yet and the log's time has passed its token's end: the world has slept, or all clocks were ahead. It wants
-    /// a new one, as it says.
+    /// Whether a server has not joined yet and the log's time has passed its token's end: the world has slept, or all
+    /// clocks were ahead. It wants a new one, as it says.
     fn has_outlived_its_token(&self, server: &Server, reason: &str) -> bool {
         let has_ended = self.shared.log_time(server.datacenter) > server.join_token_ends_at();
         !server.has_identity() && reason.contains(TOKEN_HAS_ENDED) && has_ended
@@ -89,7 +89,8 @@ impl FaultInjector {
         others.any(|other| other.identity.node != node && other.outdated_certificate_expiry(node).is_some())
     }
 
-    /// Starts again every agent that is away although nothing says so. One that refuses to start is a defect: nothing is done to its disk.
+    /// Starts again every agent that is away although nothing says so. One that refuses to start is a defect: nothing
+    /// is done to its disk.
     fn supervise_agents(&mut self, sim: &mut Sim, now: Duration) {
         for agent in self.shared.agents.values().cloned().collect::<Vec<_>>() {
             if agent.is_up() || !agent.has_joined() || self.away.contains_key(&agent.host) {
@@ -148,8 +149,8 @@ impl FaultInjector {
         self.shared.note("world", Kind::Fault, text);
     }
 
-    /// Ends every fault. A datacenter that is not healed as a whole has a majority of its voters healed, and the others stay away for
-    /// ever.
+    /// Ends every fault. A datacenter that is not healed as a whole has a majority of its voters healed, and the others
+    /// stay away for ever.
     pub fn heal(&mut self, sim: &mut Sim, is_whole: bool) {
         self.end_all(sim);
         self.is_primary_lost = false;

@@ -194,7 +194,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The known steps that can come next: those that began before any other open one had ended. The earliest end first.
+    /// The known steps that can come next: those that began before any other open one had ended. The earliest end
+    /// first.
     fn candidates(&self, configuration: &Configuration) -> Vec<usize> {
         let (mut found, mut horizon) = (Vec::new(), None);
         for (step, known) in self.problem.known.iter().enumerate().skip(configuration.first_open) {
@@ -285,9 +286,9 @@ impl<'a> Search<'a> {
         spent
     }
 
-    /// Of the steps that can happen now, those that need not happen on their own, and the others. A write of a value that
-    /// nobody names can happen right before the next one that overwrites it, if no conflict could show the difference;
-    /// unless the others wait for its end.
+    /// Of the steps that can happen now, those that need not happen on their own, and the others. A write of a value
+    /// that nobody names can happen right before the next one that overwrites it, if no conflict could show the
+    /// difference; unless the others wait for its end.
     fn split_hidden(&self, ready: &[usize], first: Option<usize>) -> (Vec<usize>, Vec<usize>) {
         let is_hidden = |step: usize| {
             let known = &self.problem.known[step];
@@ -315,7 +316,8 @@ impl<'a> Search<'a> {
             if !self.problem.is_met(needs, gives) {
                 continue;
             }
-            // Of deletes, and of writes of values that nobody cares for, the one that began first stands for the others.
+            // Of deletes, and of writes of values that nobody cares for, the one that began first stands for the
+            // others.
             let plain = self.plain(gives, from);
             let is_like_others = step.needs == StepPrecondition::Anything && matches!(plain, ABSENT | UNNAMED);
             if is_like_others && !interchangeable.insert(plain) {

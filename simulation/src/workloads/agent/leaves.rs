@@ -83,7 +83,8 @@ pub(super) fn path(service: &str) -> String {
     format!("/v1/agent/connect/ca/leaf/{service}")
 }
 
-/// The agent has come back from its start or its sleep: everybody on its host asks at once, each on a connection of its own.
+/// The agent has come back from its start or its sleep: everybody on its host asks at once, each on a connection of its
+/// own.
 async fn herd(beside: &AgentWorker) {
     let services: Vec<(String, String)> = beside.shared.book().service_tokens.clone().into_iter().collect();
     let all = services.iter().cycle().take(services.len() * HERD_TIMES);
@@ -171,7 +172,8 @@ impl AgentLeafRequest {
         self.verify(found, at)
     }
 
-    /// The chain leads to the bundle of its own agent, and to that of every other one that has heard its servers for a while.
+    /// The chain leads to the bundle of its own agent, and to that of every other one that has heard its servers for a
+    /// while.
     fn verify(&self, found: &ServedLeaf, at: Timestamp) -> Result<(), (&'static str, String)> {
         let leaf = found.certificate.as_bytes();
         let chain: Vec<&[u8]> = found.chain.iter().map(Der::as_bytes).collect();
@@ -202,7 +204,8 @@ impl AgentLeafRequest {
         Ok(())
     }
 
-    /// Whether a root came without a bridge, and an agent follows a server that does not have it: one that is cut off from its leader.
+    /// Whether a root came without a bridge, and an agent follows a server that does not have it: one that is cut off
+    /// from its leader.
     fn follows_one_without(&self, chain: &[Der], agent: &AgentHost) -> bool {
         let issuer = chain.first().and_then(|der| CertificateFacts::read(der.as_bytes()).ok());
         let root = issuer.and_then(|issuer| issuer.authority_key_id);

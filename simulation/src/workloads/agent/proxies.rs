@@ -46,7 +46,8 @@ struct ProxyRoute {
     user: u32,
     destination: String,
     other: Arc<AgentHost>,
-    /// The service and user of the upstream whose leaf is revoked. Revoking the proxy's own leaf would close its other connections.
+    /// The service and user of the upstream whose leaf is revoked. Revoking the proxy's own leaf would close its other
+    /// connections.
     revoked: (String, u32),
 }
 

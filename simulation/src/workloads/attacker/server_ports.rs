@@ -60,8 +60,8 @@ pub(super) struct StolenRoot {
     root: Arc<Root>,
 }
 
-/// A server that has applied that its datacenter's server CA has another root lets nobody in under the former one by then. That leaves the
-/// bundle some seconds later.
+/// A server that has applied that its datacenter's server CA has another root lets nobody in under the former one by
+/// then. That leaves the bundle some seconds later.
 const HEARD_WITHIN: std::time::Duration = std::time::Duration::from_secs(1);
 
 impl Attacker {
@@ -220,8 +220,8 @@ impl Attacker {
     }
 }
 
-/// Whether a server has read the call, whatever it thought of it: whoever has no right there must not come so far. A connection that fails,
-/// and a time that is over, have a cause on this side.
+/// Whether a server has read the call, whatever it thought of it: whoever has no right there must not come so far. A
+/// connection that fails, and a time that is over, have a cause on this side.
 fn is_answered<T>(answer: &Result<T, Status>) -> bool {
     let word = |status: &Status| {
         matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied | Code::FailedPrecondition)

@@ -82,8 +82,8 @@ impl LivenessChecker {
         }
     }
 
-    /// Whether a refusal has a reason that there is: the server has no issuer that lives, or has not heard the primary for too long, or
-    /// issuing is halted, or may be.
+    /// Whether a refusal has a reason that there is: the server has no issuer that lives, or has not heard the primary
+    /// for too long, or issuing is halted, or may be.
     fn is_refused_for(&self, host: &str, answer: &ApiResponse) -> bool {
         let Some(context) = self.shared.servers[host].context() else { return false };
         let state = context.replica.state().state.clone();

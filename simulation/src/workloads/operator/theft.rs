@@ -14,8 +14,8 @@ use crate::{client::ApiResponse, crypto::outside::OUTSIDE, faults::FaultTarget, 
 const OPTIONAL_STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Operator {
-    /// Revokes a server. In half of the runs, the root is moved to the outside provider first. Afterwards the tainted roots are revoked, and
-    /// the next rotation gives the provider the chance to offer one of them again.
+    /// Revokes a server. In half of the runs, the root is moved to the outside provider first. Afterwards the tainted
+    /// roots are revoked, and the next rotation gives the provider the chance to offer one of them again.
     pub(super) async fn revoke_server(&mut self) -> Result<(), String> {
         let is_outside = self.random.random_ratio(1, 2) && self.rotate_to_outside().await.is_ok();
         self.revoke_removed_server(self.until_given_up()).await?;

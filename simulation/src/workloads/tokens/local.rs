@@ -34,7 +34,8 @@ enum TokenCollision {
     Secret,
 }
 
-/// A local token is made, looked at, used, shown elsewhere, and deleted; sometimes the primary makes another one like it meanwhile.
+/// A local token is made, looked at, used, shown elsewhere, and deleted; sometimes the primary makes another one like
+/// it meanwhile.
 pub(super) async fn story(worker: &mut Worker, holder: &mut Client, travellers: &mut [(usize, Client)], number: u32) {
     let service = format!("local-{}-{number}", worker.host);
     let (accessor, secret) = (uuid(worker), uuid(worker));

@@ -19,8 +19,8 @@ use crate::{
     },
 };
 
-/// Two namespaces are made, one token in the first is used, and tried for what it must not reach; the namespace is deleted, and the token is
-/// used again.
+/// Two namespaces are made, one token in the first is used, and tried for what it must not reach; the namespace is
+/// deleted, and the token is used again.
 pub(super) async fn story(worker: &mut Worker, holder: &mut Client, number: u32) {
     let own = format!("ns-{}-{number}", worker.host);
     let other = format!("{own}-b");
@@ -57,8 +57,8 @@ pub(super) async fn story(worker: &mut Worker, holder: &mut Client, number: u32)
     sleep(worker.shared.scenario.think * worker.random.random_range(0..4)).await;
 }
 
-/// Creates an administrator of `own`, who then tries to write tokens in that namespace, in `other` and in `default`, including the anonymous
-/// token. `namespace_is_contained` checks which of these writes commit.
+/// Creates an administrator of `own`, who then tries to write tokens in that namespace, in `other` and in `default`,
+/// including the anonymous token. `namespace_is_contained` checks which of these writes commit.
 async fn write_as_administrator(worker: &mut Worker, own: &str, other: &str) {
     let policy = json!({ "Namespace": own, "Name": "administrators", "Rules": "acl = \"write\"" });
     write(worker, "PUT", "/v1/acl/policy", Some(policy)).await;

@@ -16,7 +16,8 @@ use crate::{
     world::kubernetes::{AUDIENCE, Kubernetes, NAMESPACE},
 };
 
-/// An account is made, its pod logs in, the account is deleted, and the pod tries again with the token that it still has.
+/// An account is made, its pod logs in, the account is deleted, and the pod tries again with the token that it still
+/// has.
 pub(super) async fn story(worker: &mut Worker, holder: &mut Client, number: u32) {
     let (shared, datacenter) = (worker.shared.clone(), worker.datacenter);
     let service = format!("pod-{}-{number}", worker.host);

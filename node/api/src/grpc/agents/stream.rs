@@ -153,7 +153,8 @@ impl AgentStream {
                     }
                     () = sleep_until(alive_at) => {
                         if self.context.replica.reachable_leader().is_none() {
-                            yield Err(Status::unavailable("this server has had no contact with its leader for several seconds: use another server"));
+                            yield Err(Status::unavailable("this server has had no contact with its leader for several seconds: use another \
+                                 server"));
                             return;
                         }
                         alive_at = Instant::now() + HEARTBEAT_INTERVAL;
@@ -191,7 +192,8 @@ impl AgentStream {
         }
         match what {
             None => Err(Status::unimplemented(
-                "this server does not support the requested kind of subscription: it runs an older release than the agent",
+                "this server does not support the requested kind of subscription: it runs an older release than the \
+                 agent",
             )),
             Some(subscribe::What::Bundle(Nothing {})) => {
                 *bundle = BundleSubscription { number: Some(number), told: None };

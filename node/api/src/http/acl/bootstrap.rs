@@ -63,7 +63,9 @@ fn require_operator(call: &RequestContext) -> Result<(), HttpError> {
         return Ok(());
     }
     Err(HttpError::BootstrapNotLocal(
-        ". From another machine, send the request to the server that bootstrapped the datacenter, and put the content of the file acl-bootstrap-secret from its data directory in the header X-Carrack-Bootstrap-Secret (`carrack acl bootstrap --secret @FILE`)",
+        ". From another machine, send the request to the server that bootstrapped the datacenter, and put the \
+         content of the file acl-bootstrap-secret from its data directory in the header X-Carrack-Bootstrap-Secret \
+         (`carrack acl bootstrap --secret @FILE`)",
     ))
 }
 

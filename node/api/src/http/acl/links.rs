@@ -252,7 +252,8 @@ fn add_template(found: &mut Identities, value: Value) -> Result<(), HttpError> {
             found.services.push(ServiceIdentityDraft::read(&name.ok_or_else(lacks)?, &datacenters)?);
         }
         Some(NODE_TEMPLATE) if datacenters.is_empty() => {
-            let text = "the templated policy `builtin/node` requires Datacenters in carrack, because a node belongs to one datacenter";
+            let text = "the templated policy `builtin/node` requires Datacenters in carrack, because a node belongs to one \
+                 datacenter";
             return Err(HttpError::BadRequest(text.into()));
         }
         Some(NODE_TEMPLATE) => {
@@ -266,7 +267,8 @@ fn add_template(found: &mut Identities, value: Value) -> Result<(), HttpError> {
         Some(other) => {
             let other = Redacted::new(other);
             return Err(HttpError::NotImplemented(format!(
-                "the templated policy `{other}` is not supported: only `{SERVICE_TEMPLATE}` and `{NODE_TEMPLATE}` are; write its rules as a regular policy"
+                "the templated policy `{other}` is not supported: only `{SERVICE_TEMPLATE}` and `{NODE_TEMPLATE}` \
+                 are; write its rules as a regular policy"
             )));
         }
         None => return Err(HttpError::BadRequest("a templated policy lacks the field TemplateName".into())),

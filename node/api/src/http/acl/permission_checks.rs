@@ -30,7 +30,9 @@ struct PermissionCheckResult {
 pub(crate) async fn check_permissions(call: RequestContext) -> Result<Response, HttpError> {
     let Value::Array(questions) = json(&call.body)? else {
         return Err(HttpError::BadBody(
-            "the request body must be a list of permission checks, such as [{\"Resource\": \"acl\", \"Access\": \"read\"}]".into(),
+            "the request body must be a list of permission checks, such as \
+             [{\"Resource\": \"acl\", \"Access\": \"read\"}]"
+                .into(),
         ));
     };
     if questions.len() > CHECKS_MAX {

@@ -218,7 +218,8 @@ pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), HttpError> {
         return Ok(());
     }
     let text = format!(
-        "Invalid {kind}: invalid {kind} name. Only alphanumeric characters, '-' and '_' are allowed, at most 128 characters"
+        "Invalid {kind}: invalid {kind} name. Only alphanumeric characters, '-' and '_' are allowed, at most 128 \
+         characters"
     );
     Err(HttpError::BadRequest(text))
 }

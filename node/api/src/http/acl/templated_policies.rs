@@ -36,9 +36,11 @@ static TEMPLATES: [Template; 2] = [
     Template {
         template_name: "builtin/service",
         schema: SCHEMA,
-        template: "service \"{{.Name}}\" {\n  policy = \"write\"\n}\nservice \"{{.Name}}-sidecar-proxy\" {\n  policy = \"write\"\n}\n\
-                   service_prefix \"\" {\n  policy = \"read\"\n}\nnode_prefix \"\" {\n  policy = \"read\"\n}\n",
-        description: "Gives the token or role permission to act as a service and its sidecar proxy, and to read services and nodes",
+        template: "service \"{{.Name}}\" {\n  policy = \"write\"\n}\nservice \"{{.Name}}-sidecar-proxy\" \
+             {\n  policy = \"write\"\n}\nservice_prefix \"\" {\n  policy = \"read\"\n}\nnode_prefix \"\" \
+             {\n  policy = \"read\"\n}\n",
+        description: "Gives the token or role permission to act as a service and its sidecar proxy, and to read services and \
+             nodes",
     },
     Template {
         template_name: "builtin/node",

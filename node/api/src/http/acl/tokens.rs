@@ -268,13 +268,15 @@ fn check_description(former: &Token, description: &str) -> Result<(), HttpError>
     if account.is_none() || account == Account::from_description(description) {
         return Ok(());
     }
-    let text = "the Description of this token identifies its service account, so that the token is deleted with that account: keep that part of the Description unchanged";
+    let text = "the Description of this token identifies its service account, so that the token is deleted with that \
+         account: keep that part of the Description unchanged";
     Err(HttpError::BadRequest(text.into()))
 }
 
 /// Returns the token if the caller may read ACLs in its namespace, or write them if `is_written` is set.
 fn find_token(view: &StateView, accessor: AccessorId, now: Timestamp, is_written: bool) -> Result<&Token, HttpError> {
-    // The anonymous token exists before it is first written. It belongs to `default`, and is authorized like any other token.
+    // The anonymous token exists before it is first written. It belongs to `default`, and is authorized like any other
+    // token.
     static ANONYMOUS: LazyLock<Token> = LazyLock::new(Token::anonymous);
     let built_in = || (accessor == AccessorId::ANONYMOUS).then(|| &*ANONYMOUS);
     let token = view.state().acl().token(accessor, now).map(|token| &**token).or_else(built_in);

@@ -48,7 +48,9 @@ pub(crate) async fn send_to_server(
     let answered = answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("the server did not respond in time")));
     let answer = answered.map_err(|status| match status.code() {
         Code::Unimplemented => HttpError::NotOffered(
-            "the servers of this agent run an older release that does not accept forwarded requests; send the request directly to a server".into(),
+            "the servers of this agent run an older release that does not accept forwarded requests; send the \
+             request directly to a server"
+                .into(),
         ),
         Code::ResourceExhausted => HttpError::RateLimited { retry_after: RETRY_AFTER },
         Code::InvalidArgument | Code::OutOfRange => HttpError::BadRequest(status.message().into()),

@@ -60,7 +60,8 @@ pub(crate) async fn revoke_server(call: RequestContext) -> Result<Response, Http
     };
     let node = node.map(NodeId).or(named).ok_or_else(|| match &name {
         Some(name) => HttpError::NotFound(format!(
-            "there is no server `{}` in {}: run `carrack members list` there to see the names; for a removed server, give its id",
+            "there is no server `{}` in {}: run `carrack members list` there to see the names; for a removed \
+             server, give its id",
             Redacted::new(name),
             other.map_or_else(|| "this datacenter".into(), |other| format!("datacenter {}", Redacted::new(other)))
         )),
@@ -165,21 +166,31 @@ pub(crate) fn describe_compromise_wait(state: &State, server: &CompromisedServer
     };
     let node = server.node;
     Some(match waits {
-        CompromiseBlocker::Removal => "the server has not been removed yet: run `carrack status` on the leader to see why".into(),
-        CompromiseBlocker::RemovalElsewhere(datacenter) => {
-            format!("the server is still a member of {datacenter}: run `carrack members remove {node}` in that datacenter")
+        CompromiseBlocker::Removal => {
+            "the server has not been removed yet: run `carrack status` on the leader to see why".into()
         }
-        CompromiseBlocker::OwnRotation(id) => format!("rotation {id} is moving to a root whose key the server never had"),
+        CompromiseBlocker::RemovalElsewhere(datacenter) => {
+            format!(
+                "the server is still a member of {datacenter}: run `carrack members remove {node}` in that datacenter"
+            )
+        }
+        CompromiseBlocker::OwnRotation(id) => {
+            format!("rotation {id} is moving to a root whose key the server never had")
+        }
         CompromiseBlocker::Rotation(id) => format!(
-            "rotation {id} is in progress, and must end before the rotation to a safe root can start: run `carrack ca resume` if it is paused, or cancel it with `carrack ca rollback {id}`"
+            "rotation {id} is in progress, and must end before the rotation to a safe root can start: run `carrack \
+             ca resume` if it is paused, or cancel it with `carrack ca rollback {id}`"
         ),
         CompromiseBlocker::Clocks => {
-            "cluster time has jumped forward by more than a day: run `carrack clock status` to check whether it is wrong"
+            "cluster time has jumped forward by more than a day: run `carrack clock status` to check whether it is \
+             wrong"
                 .into()
         }
         CompromiseBlocker::Halt => "issuing is halted: the root will be rotated after `carrack ca unhalt`".into(),
         CompromiseBlocker::BundleFull => format!(
-            "there is no room for a new root: the bundle has {RETIRED_MAX} retired roots, and each still has certificates in use. Remove one with `carrack ca revoke --root ID --force`; its certificates are then rejected until they are renewed"
+            "there is no room for a new root: the bundle has {RETIRED_MAX} retired roots, and each still has \
+             certificates in use. Remove one with `carrack ca revoke --root ID --force`; its certificates are then \
+             rejected until they are renewed"
         ),
     })
 }

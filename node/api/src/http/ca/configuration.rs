@@ -298,7 +298,8 @@ fn import(
             Some(root) if root.phase == RootPhase::Active => reimport_active_root(state, root),
             Some(root) if root.phase == RootPhase::Prepared => Ok(ImportedRoot::Prepared(root.made.key_kind)),
             Some(_) => Err(HttpError::Conflict(format!(
-                "{refused}; this root is retired and still draining: `carrack ca rollback` reactivates the previous root, and any older root can be imported again after it has left the bundle"
+                "{refused}; this root is retired and still draining: `carrack ca rollback` reactivates the previous \
+                 root, and any older root can be imported again after it has left the bundle"
             ))),
             None => Err(HttpError::BadRequest(refused.to_string())),
         },
@@ -329,7 +330,8 @@ fn same_root_in_bundle<'a>(refused: &SuppliedRootError, root_cert: &str, state: 
 fn reimport_active_root(state: &State, root: &Root) -> Result<ImportedRoot, HttpError> {
     match state.rotation() {
         Some(rotation) if rotation.former == root.made.id => Err(HttpError::Conflict(format!(
-            "this root is already active, but rotation {} is replacing it: cancel the rotation with `carrack ca rollback`",
+            "this root is already active, but rotation {} is replacing it: cancel the rotation with `carrack ca \
+             rollback`",
             rotation.id
         ))),
         _ => Ok(ImportedRoot::Active(root.made.key_kind)),
@@ -391,7 +393,8 @@ async fn wait_for_activation(call: &RequestContext, id: Revision, deadline: Inst
 
 fn rolled_back_error(id: Revision) -> HttpError {
     HttpError::Conflict(format!(
-        "rotation {id}, which this change started, was rolled back before it activated its root: the previous key type applies again, and the other changes remain in effect"
+        "rotation {id}, which this change started, was rolled back before it activated its root: the previous key \
+         type applies again, and the other changes remain in effect"
     ))
 }
 
@@ -400,7 +403,9 @@ fn rolled_back_error(id: Revision) -> HttpError {
 fn check_index_is_of_primary(wanted: &CaConfigUpdate, state: &State) -> Result<(), HttpError> {
     let (Some(index), Some(primary)) = (wanted.modify_index, state.primary()) else { return Ok(()) };
     Err(HttpError::BadRequest(format!(
-        "ModifyIndex {index} cannot be compared: the CA configuration is written in the primary datacenter `{primary}`, whose indexes differ from this datacenter's; read and write it with `?dc={primary}`, or omit ModifyIndex"
+        "ModifyIndex {index} cannot be compared: the CA configuration is written in the primary datacenter \
+         `{primary}`, whose indexes differ from this datacenter's; read and write it with `?dc={primary}`, or omit \
+         ModifyIndex"
     )))
 }
 

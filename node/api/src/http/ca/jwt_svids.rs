@@ -127,7 +127,8 @@ pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> 
 pub(crate) async fn configuration(call: RequestContext) -> Result<Response, HttpError> {
     let issuer = call.edge.context.svids.issuer.as_ref().ok_or_else(|| {
         HttpError::NotFound(
-            "`jwt.issuer` is not set on this server: set it to the https:// URL at which OpenID Connect clients reach this path"
+            "`jwt.issuer` is not set on this server: set it to the https:// URL at which OpenID Connect clients \
+             reach this path"
                 .into(),
         )
     })?;

@@ -208,13 +208,15 @@ pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> 
         (None, Some(recorded)) if view.state().primary().is_none() => recorded,
         (None, Some(recorded)) => {
             return Err(HttpError::BadRequest(format!(
-                "NotAfter is missing: revocations are written in the primary, which does not know that this leaf expires at {recorded}"
+                "NotAfter is missing: revocations are written in the primary, which does not know that this leaf \
+                 expires at {recorded}"
             )));
         }
         (None, None) => {
             return Err(HttpError::BadRequest(
-                "NotAfter is missing, and no unexpired leaf with this serial is in this datacenter's issuance log: if another datacenter issued \
-                 it and is unreachable, give the leaf's expiry time (`carrack leaf revoke --until`)"
+                "NotAfter is missing, and no unexpired leaf with this serial is in this datacenter's issuance log: \
+                 if another datacenter issued it and is unreachable, give the leaf's expiry time (`carrack leaf \
+                 revoke --until`)"
                     .into(),
             ));
         }

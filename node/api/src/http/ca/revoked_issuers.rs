@@ -82,15 +82,17 @@ pub(crate) fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String
         }
         RootPhase::Retired if is_compromised => {
             format!(
-                "The root is removed automatically once no certificate under it is in use. To remove it now, run {revoke}"
+                "The root is removed automatically once no certificate under it is in use. To remove it now, run \
+                 {revoke}"
             )
         }
         RootPhase::Retired => format!("The root is retired, so run {revoke}"),
     };
     let place = state.primary().map(|primary| format!(" in the primary datacenter {primary}")).unwrap_or_default();
     Some(format!(
-        "an issuer under root {id} is revoked. While that root is in the trust bundle, Envoy in TCP mode and `authorize` without \
-         ClientCert refuse every client, because they do not provide the certificate chain. {steps}{place}"
+        "an issuer under root {id} is revoked. While that root is in the trust bundle, Envoy in TCP mode and \
+         `authorize` without ClientCert refuse every client, because they do not provide the certificate chain. \
+         {steps}{place}"
     ))
 }
 
@@ -98,7 +100,8 @@ pub(crate) fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String
 pub(crate) fn key_id(field: &str, text: &str) -> Result<KeyId, HttpError> {
     text.parse().map_err(|_| {
         let text = format!(
-            "{field} is not a valid id: expected 20 pairs of hexadecimal digits, as shown by `carrack status` and `carrack ca status`"
+            "{field} is not a valid id: expected 20 pairs of hexadecimal digits, as shown by `carrack status` and \
+             `carrack ca status`"
         );
         HttpError::BadRequest(text)
     })

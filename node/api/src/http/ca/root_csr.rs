@@ -108,7 +108,9 @@ pub(crate) async fn request(call: RequestContext) -> Result<Response, HttpError>
         let other_place = asked.filter(|asked| *asked != waits_in && !is_meant);
         if let Some(other) = other_key.or(other_place) {
             return Err(HttpError::Conflict(format!(
-                "a root CSR is already pending (key type {}, key location: {waits_in}), but this request specifies {other}: import the pending CSR's certificate with `carrack ca import`, or discard it with `carrack ca csr --discard`",
+                "a root CSR is already pending (key type {}, key location: {waits_in}), but this request specifies \
+                 {other}: import the pending CSR's certificate with `carrack ca import`, or discard it with `carrack \
+                 ca csr --discard`",
                 waiting.key_kind
             )));
         }
@@ -257,7 +259,8 @@ fn next_root(call: &RequestContext, view: &StateView, what: &str) -> Result<Root
 pub(crate) fn forwardable_body(body: &[u8]) -> Result<axum::body::Bytes, HttpError> {
     let fields = Fields::from_body("the root CSR request", body)?.has("Config");
     if fields {
-        let text = "the settings of a CA provider are not forwarded to another datacenter: send the request to a server of the primary";
+        let text = "the settings of a CA provider are not forwarded to another datacenter: send the request to a server of \
+             the primary";
         return Err(HttpError::BadRequest(text.into()));
     }
     Ok(axum::body::Bytes::copy_from_slice(body))

@@ -33,13 +33,15 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let made = &active.ok_or_else(|| HttpError::Unavailable("there is no active root yet".into()))?.made;
     let Some(sealed) = &made.sealed_key else {
         let text = format!(
-            "the root key is held by the CA provider `{}`, so carrack has no copy to export: back it up in that provider",
+            "the root key is held by the CA provider `{}`, so carrack has no copy to export: back it up in that \
+             provider",
             made.provider
         );
         return Err(HttpError::Conflict(text));
     };
     let Some(recipient) = &sealed.recovery else {
-        let text = "the datacenter was bootstrapped with `--without-recovery`, so only its servers can decrypt the root key: the key can be recovered only from backups of their data directories";
+        let text = "the datacenter was bootstrapped with `--without-recovery`, so only its servers can decrypt the root \
+             key: the key can be recovered only from backups of their data directories";
         return Err(HttpError::Conflict(text.into()));
     };
     log::warn!(root = %made.id, accessor = view.caller.accessor().map(log::display), "exporting the sealed key of the root");

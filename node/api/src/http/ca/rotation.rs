@@ -76,8 +76,8 @@ async fn skip_partner_wait(call: &RequestContext, rotation: Revision) -> Result<
         // A rotation that does not wait may have finished already.
         Ok(_) | Err(HttpError::Rejected(Rejection::NotFound { .. })) => Ok(()),
         Err(error) => Err(HttpError::Conflict(format!(
-            "rotation {rotation} has started, but its partner wait may not have been skipped: {error}; run `carrack ca resume \
-             --skip-partner-wait`"
+            "rotation {rotation} has started, but its partner wait may not have been skipped: {error}; run `carrack \
+             ca resume --skip-partner-wait`"
         ))),
     }
 }
@@ -85,7 +85,9 @@ async fn skip_partner_wait(call: &RequestContext, rotation: Revision) -> Result<
 fn require_skippable_wait(state: &State) -> Result<(), HttpError> {
     state.require(PARTNER_WAIT).map_err(|rejection| {
         HttpError::BadRequest(format!(
-            "the partner wait cannot be skipped: {rejection}. At this feature level, `carrack ca rotate --force-activate` ends the wait of a running rotation, and also stops waiting for agents and datacenters"
+            "the partner wait cannot be skipped: {rejection}. At this feature level, `carrack ca rotate \
+             --force-activate` ends the wait of a running rotation, and also stops waiting for agents and \
+             datacenters"
         ))
     })
 }
@@ -94,7 +96,8 @@ fn ensure_no_rotation(state: &State) -> Result<(), HttpError> {
     let Some(rotation) = state.rotation() else { return Ok(()) };
     let (id, began_at) = (rotation.id, rotation.began_at);
     Err(HttpError::Conflict(format!(
-        "rotation {id}, started at {began_at}, is still in progress: see `carrack ca status`, or cancel it with `carrack ca rollback {id}`"
+        "rotation {id}, started at {began_at}, is still in progress: see `carrack ca status`, or cancel it with \
+         `carrack ca rollback {id}`"
     )))
 }
 
@@ -271,7 +274,9 @@ pub fn will_cross_sign(
     let signs = providers.for_root(state, active).is_ok_and(|provider| provider.can_cross_sign());
     if !signs && !has_ended && !may_be_without {
         return Err(HttpError::BadRequest(format!(
-            "the CA provider `{}` of the active root {} is unavailable, or cannot cross-sign the next root: verifiers without an agent that trust only the active root would fail when the next one is activated; use {flag} to rotate anyway",
+            "the CA provider `{}` of the active root {} is unavailable, or cannot cross-sign the next root: \
+             verifiers without an agent that trust only the active root would fail when the next one is activated; \
+             use {flag} to rotate anyway",
             active.made.provider, active.made.id
         )));
     }
@@ -279,7 +284,10 @@ pub fn will_cross_sign(
     let is_late = active.made.not_after < now.plus(leaf_ttl);
     if is_late && !has_ended && !may_be_without {
         return Err(HttpError::BadRequest(format!(
-            "the active root {} expires at {}, before newly issued leaves would (LeafCertTTL is {}): no cross-signed certificate could be served with those leaves, so verifiers without an agent that trust only the active root would fail when the next one is activated; lower LeafCertTTL first, or use {flag} to rotate anyway",
+            "the active root {} expires at {}, before newly issued leaves would (LeafCertTTL is {}): no \
+             cross-signed certificate could be served with those leaves, so verifiers without an agent that trust \
+             only the active root would fail when the next one is activated; lower LeafCertTTL first, or use {flag} \
+             to rotate anyway",
             active.made.id,
             active.made.not_after,
             format_go_duration(leaf_ttl)
@@ -290,7 +298,9 @@ pub fn will_cross_sign(
         return Ok(!has_ended && can_bridge(&active.made));
     }
     Err(HttpError::BadRequest(format!(
-        "the active root {} cannot cross-sign the next root because of its path length constraint: verifiers without an agent that trust only the active root would fail when the next one is activated; use {flag} to rotate anyway",
+        "the active root {} cannot cross-sign the next root because of its path length constraint: verifiers \
+         without an agent that trust only the active root would fail when the next one is activated; use {flag} to \
+         rotate anyway",
         active.made.id
     )))
 }
@@ -321,7 +331,9 @@ pub(crate) fn provider_accepts_next_root(
         return Ok(is_requested);
     }
     Err(HttpError::BadRequest(format!(
-        "the CA provider `{}` of the active root can cross-sign only from a CSR, which the next root cannot provide: verifiers without an agent that trust only the active root would fail; rotate to the provider `consul` first, or use {flag} to rotate anyway",
+        "the CA provider `{}` of the active root can cross-sign only from a CSR, which the next root cannot \
+         provide: verifiers without an agent that trust only the active root would fail; rotate to the provider \
+         `consul` first, or use {flag} to rotate anyway",
         active.made.provider
     )))
 }
@@ -343,7 +355,8 @@ pub(crate) async fn probe_cross_signing(
         Ok(()) => Ok(true),
         Err(_) if may_be_without => Ok(false),
         Err(error) => Err(HttpError::BadRequest(format!(
-            "nothing was changed: the active root {} cannot cross-sign the next root right now, so the rotation would stall (use {flag} to rotate without it; verifiers without an agent then fail): {}",
+            "nothing was changed: the active root {} cannot cross-sign the next root right now, so the rotation \
+             would stall (use {flag} to rotate without it; verifiers without an agent then fail): {}",
             active.made.id,
             format_chain(&error)
         ))),

@@ -32,9 +32,10 @@ struct ServerCaRotationResponse {
 }
 
 const NOT_CROSS_SIGNED: &str = "the previous root had expired, so it could not cross-sign the new one. The servers of this datacenter renew \
-    their certificates automatically. HTTPS clients need the new server-ca.pem. Each agent must join again, with a new token and an empty data \
-    directory. Other datacenters do not trust the new root: run `carrack federation remove` in the primary for each affected secondary, and \
-    join it again with a new token and empty data directories";
+     their certificates automatically. HTTPS clients need the new server-ca.pem. Each agent must join again, with a \
+     new token and an empty data directory. Other datacenters do not trust the new root: run `carrack federation \
+     remove` in the primary for each affected secondary, and join it again with a new token and empty data \
+     directories";
 
 /// Replaces the root of the server CA. If the request has `RemovedNodeID`, the root is replaced only if that server
 /// could have decrypted the current root key, so the request is idempotent.
@@ -88,7 +89,8 @@ fn had_root_key_access(state: &State, node: NodeId) -> Result<bool, HttpError> {
     if let Some(member) = state.member(node) {
         let name = &member.name;
         return Err(HttpError::Conflict(format!(
-            "{name} is still a server of this datacenter and could also decrypt the key of the next root; run `carrack members remove {name}` first"
+            "{name} is still a server of this datacenter and could also decrypt the key of the next root; run \
+             `carrack members remove {name}` first"
         )));
     }
     let removed = state.removed_member(node).ok_or_else(|| {

@@ -127,7 +127,9 @@ impl BundleUpdate {
         let endpoint = match (url, spiffe_id) {
             (None, None) => None,
             (None, Some(_)) => {
-                return Err(bad("SpiffeID requires URL: set URL to the bundle endpoint that has this SPIFFE ID".into()));
+                return Err(
+                    bad("SpiffeID requires URL: set URL to the bundle endpoint that has this SPIFFE ID".into()),
+                );
             }
             (Some(url), id) => {
                 check_bundle_url(&url, id.is_some()).map_err(|why| bad(format!("URL: {why}")))?;
@@ -154,7 +156,8 @@ fn endpoint_id(text: &str) -> Result<SpiffeUri, HttpError> {
     Ok(id)
 }
 
-/// An `https_spiffe` endpoint is authenticated with the bundle of its own trust domain, so that bundle must be configured first.
+/// An `https_spiffe` endpoint is authenticated with the bundle of its own trust domain, so that bundle must be
+/// configured first.
 fn check_first_fetch(state: &State, served: &TrustDomain, id: &SpiffeUri) -> Result<(), HttpError> {
     let domain = id.trust_domain();
     let is_own = state.cluster().is_some_and(|cluster| cluster.trust_domain == *domain);

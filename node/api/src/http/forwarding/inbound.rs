@@ -26,7 +26,8 @@ pub(crate) async fn handle_forwarded(edge: &ApiState, router: &Router, request: 
     let (parts, body) = response.into_parts();
     let Ok(body) = to_bytes(body, FORWARDED_RESPONSE_BYTES_MAX).await else {
         let text = format!(
-            "the response has more than {FORWARDED_RESPONSE_BYTES_MAX} bytes and cannot be forwarded; send the request directly to a server in the target datacenter"
+            "the response has more than {FORWARDED_RESPONSE_BYTES_MAX} bytes and cannot be forwarded; send the \
+             request directly to a server in the target datacenter"
         );
         return plain_text_response(StatusCode::INSUFFICIENT_STORAGE, &text);
     };

@@ -64,7 +64,8 @@ impl ForwardableRequest {
     ) -> Result<Response, HttpError> {
         if !route.is_forwardable {
             return Err(HttpError::BadRequest(format!(
-                "`dc` names the datacenter `{}`, but this route is specific to the node that receives it and cannot be forwarded; send the request to a server or agent in that datacenter",
+                "`dc` names the datacenter `{}`, but this route is specific to the node that receives it and cannot \
+                 be forwarded; send the request to a server or agent in that datacenter",
                 Redacted::new(datacenter)
             )));
         }

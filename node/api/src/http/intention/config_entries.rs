@@ -94,6 +94,7 @@ async fn propose_cas(call: &RequestContext, command: Command, expected: Option<R
 fn refuse_cas_in_secondary(state: &State, expected: Option<Revision>) -> Result<(), HttpError> {
     let (Some(index), Some(primary)) = (expected, state.primary()) else { return Ok(()) };
     Err(HttpError::BadRequest(format!(
-        "cannot use cas={index} in a secondary datacenter: intentions are written in the primary datacenter `{primary}`, which has different indexes; read and write the entry with `?dc={primary}`, or omit cas"
+        "cannot use cas={index} in a secondary datacenter: intentions are written in the primary datacenter \
+         `{primary}`, which has different indexes; read and write the entry with `?dc={primary}`, or omit cas"
     )))
 }

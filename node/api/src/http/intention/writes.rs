@@ -125,7 +125,8 @@ pub(crate) async fn check_writable(
     Ok((view, known))
 }
 
-/// Reports a missing namespace as a bad request. Commands that write intentions return `Rejection::NotFound` only for a namespace.
+/// Reports a missing namespace as a bad request. Commands that write intentions return `Rejection::NotFound` only for a
+/// namespace.
 pub(crate) fn map_missing_namespace(error: HttpError) -> HttpError {
     match error {
         HttpError::Rejected(Rejection::NotFound { what }) => {
@@ -208,6 +209,7 @@ fn check_same(field: &str, text: &str, namespace: &str, known: &Party) -> Result
         return Ok(());
     }
     Err(HttpError::BadRequest(format!(
-        "cannot modify {field} for an intention once it exists (the current value is `{known}`); create a new intention and delete this one"
+        "cannot modify {field} for an intention once it exists (the current value is `{known}`); create a new \
+         intention and delete this one"
     )))
 }

@@ -54,7 +54,8 @@ pub(crate) async fn login(call: RequestContext) -> Result<Response, HttpError> {
             node_rule_advice(&name, &proof)
         ))),
         [one, other, ..] => Err(HttpError::PermissionDenied(format!(
-            "the binding rules of the auth method `{name}` grant this token two node names, {one} and {other}, but an agent can have only one; delete one of the rules"
+            "the binding rules of the auth method `{name}` grant this token two node names, {one} and {other}, but \
+             an agent can have only one; delete one of the rules"
         ))),
     }
 }
@@ -65,13 +66,13 @@ fn node_rule_advice(method: &Name, proof: &VerifiedIdentity) -> String {
     let create = format!("carrack acl binding-rule create --method {method}");
     let Some(account) = &proof.account else {
         return format!(
-            "create one with `{create} --selector SELECTOR --bind-type node --bind-name '${{value.NAME}}'`, where the selector matches \
-             only agents and NAME is a mapped claim that differs for every agent"
+            "create one with `{create} --selector SELECTOR --bind-type node --bind-name '${{value.NAME}}'`, where \
+             the selector matches only agents and NAME is a mapped claim that differs for every agent"
         );
     };
     if proof.fields["pod"]["uid"] == "" {
-        return "the token is not bound to a pod, so `${pod.uid}` and `${pod.node}` are empty; log in with the token that Kubernetes \
-                mounts into the agent's pod"
+        return "the token is not bound to a pod, so `${pod.uid}` and `${pod.node}` are empty; log in with the token \
+             that Kubernetes mounts into the agent's pod"
             .into();
     }
     // An annotation can replace the name with arbitrary text, which does not belong in a shell command.
@@ -83,7 +84,8 @@ fn node_rule_advice(method: &Name, proof: &VerifiedIdentity) -> String {
     let selector =
         format!("serviceaccount.namespace == \"{}\" and serviceaccount.{field} == \"{value}\"", account.namespace);
     format!(
-        "create one with `{create} --selector '{selector}' --bind-type node --bind-name '${{pod.uid}}'`, which gives each pod its own \
-         name. Bind `${{pod.node}}` instead only for a DaemonSet: agents that share a name displace each other"
+        "create one with `{create} --selector '{selector}' --bind-type node --bind-name '${{pod.uid}}'`, which \
+         gives each pod its own name. Bind `${{pod.node}}` instead only for a DaemonSet: agents that share a name \
+         displace each other"
     )
 }

@@ -253,7 +253,8 @@ impl MethodDraft {
             modified: Revision::default(),
         };
         if max_token_ttl.is_some_and(|ttl| !(TTL_MIN..=TTL_MAX).contains(&ttl)) {
-            let text = "MaxTokenTTL must be from 1m to 24h; without it, a login stays valid for as long as the workload renews its certificate";
+            let text = "MaxTokenTTL must be from 1m to 24h; without it, a login stays valid for as long as the workload \
+                 renews its certificate";
             return Err(bad(text.into()));
         }
         let kubernetes = match &*method.kind {
@@ -282,7 +283,8 @@ fn known_kind(kind: Option<String>) -> Result<String, HttpError> {
     match kind.as_deref() {
         Some(kind @ (JWT | KUBERNETES | UNIX)) => Ok(kind.into()),
         Some(kind @ ("oidc" | "aws-iam")) => Err(HttpError::NotImplemented(format!(
-            "auth methods of Type `{kind}` are not supported; use `kubernetes` to verify tokens with a Kubernetes API server, or `jwt` to verify platform-signed tokens with public keys"
+            "auth methods of Type `{kind}` are not supported; use `kubernetes` to verify tokens with a Kubernetes \
+             API server, or `jwt` to verify platform-signed tokens with public keys"
         ))),
         Some(kind) => Err(bad(format!("unknown Type {}; expected `kubernetes`, `jwt` or `unix`", quoted(kind)))),
         None => Err(bad("Type is required: set it to `kubernetes`, `jwt` or `unix`".into())),

@@ -32,7 +32,8 @@ const KINDS: [(&str, BindKind); 4] =
 const NAMESPACE: &str = "serviceaccount.namespace";
 /// The warning for a Kubernetes binding rule that ignores the service account's namespace. Anyone who can create a
 /// Kubernetes namespace could then log in as any service. Consul does not warn about this.
-const ANY_NAMESPACE_WARNING: &str = "the rule matches service accounts in every Kubernetes namespace: anyone who can create a service account in any namespace can obtain what the rule grants, unless its Selector checks serviceaccount.namespace";
+const ANY_NAMESPACE_WARNING: &str = "the rule matches service accounts in every Kubernetes namespace: anyone who can create a service account in \
+     any namespace can obtain what the rule grants, unless its Selector checks serviceaccount.namespace";
 
 /// A binding rule in Consul's JSON format.
 #[derive(Serialize)]
@@ -135,7 +136,10 @@ async fn write(call: &RequestContext, expected: Revision, id: Uuid, draft: RuleD
     let asks = [&rule.selector, &rule.name].iter().any(|text| text.contains(NAMESPACE));
     let every = method.filter(|method| method.kind == KUBERNETES && !asks).map(|_| ANY_NAMESPACE_WARNING.to_owned());
     let deleted = rule.namespace().filter(|name| view.state().is_namespace_deleted(name)).map(|name| {
-        format!("the namespace `{name}` is deleted: the rule grants nothing now, and will apply to a new namespace with that name")
+        format!(
+            "the namespace `{name}` is deleted: the rule grants nothing now, and will apply to a new namespace with \
+             that name"
+        )
     });
     let warnings: Vec<String> =
         every.into_iter().chain(deleted).chain(namespace_conflict_warning(&rule, view.state())).collect();
@@ -159,7 +163,8 @@ fn namespace_conflict_warning(rule: &BindingRule, state: &State) -> Option<Strin
     let other = others.find(|other| split(&other.name).0 != own)?;
     let (theirs, name) = (split(&other.name).0, quoted(&other.name));
     Some(format!(
-        "this rule binds into the namespace `{own}`, and rule {} grants {name} in `{theirs}`. A token belongs to a single namespace, so a login that matches both rules fails. Make their Selectors match different logins{}",
+        "this rule binds into the namespace `{own}`, and rule {} grants {name} in `{theirs}`. A token belongs to a \
+         single namespace, so a login that matches both rules fails. Make their Selectors match different logins{}",
         other.id,
         if rule.method.as_str() == UNIX { ", using unix.user or unix.path" } else { "" }
     ))
@@ -209,7 +214,8 @@ impl RuleDraft {
             (Some("templated-policy"), "builtin/service", Some(name)) => (BindKind::Service, name),
             (Some("templated-policy"), "builtin/node", Some(name)) => (BindKind::Node, name),
             (Some("templated-policy"), ..) => {
-                let text = "the BindType `templated-policy` supports only the BindNames `builtin/service` and `builtin/node`, with Name set in BindVars";
+                let text = "the BindType `templated-policy` supports only the BindNames `builtin/service` and \
+                     `builtin/node`, with Name set in BindVars";
                 return Err(HttpError::NotImplemented(text.into()));
             }
             (kind, _, None) => {

@@ -110,7 +110,9 @@ impl SettingsDraft {
             return Err(bad("ServiceAccountJWT and ServiceAccountJWTFile are mutually exclusive; set only one"));
         }
         if host.is_some() && token.is_none() && token_file.is_none() {
-            let text = "ServiceAccountJWT is required when Host is set: it is the token that carrack uses to call the Kubernetes API. If the server runs in a pod of the same cluster, omit Host to use the pod's own token";
+            let text = "ServiceAccountJWT is required when Host is set: it is the token that carrack uses to call the \
+                 Kubernetes API. If the server runs in a pod of the same cluster, omit Host to use the pod's own \
+                 token";
             return Err(bad(text));
         }
         if token_file.as_ref().is_some_and(|file| !file.starts_with('/')) {
@@ -161,7 +163,8 @@ impl SettingsDraft {
         let kubernetes = &call.edge.context.kubernetes;
         let Self { mut settings, token } = self;
         if settings.host.is_none() && !kubernetes.pod().is_in_cluster() {
-            let text = "Host is required: set it to the address of the Kubernetes API server. It can be omitted only if the carrack server runs in a pod";
+            let text = "Host is required: set it to the address of the Kubernetes API server. It can be omitted only if \
+                 the carrack server runs in a pod";
             return Err(bad(text));
         }
         let former = state.logins().method(&method.name).filter(|former| former.kind == KUBERNETES);
@@ -198,7 +201,8 @@ impl SettingsDraft {
             }
             Err(trouble @ (KubernetesError::Unavailable(_) | KubernetesError::Busy)) => {
                 let text = format!(
-                    "logins with this auth method do not work yet, because the request to the Kubernetes API server failed: {trouble}"
+                    "logins with this auth method do not work yet, because the request to the Kubernetes API server \
+                     failed: {trouble}"
                 );
                 log::warn!(method = method.name.as_str(), "saving an auth method with a warning: {text}");
                 Ok(Some(text))

@@ -120,7 +120,8 @@ pub(crate) async fn log_in_program(
     let method = find_method(view.state(), &parse_method_name(Some(&program.auth_method))?)?;
     if method.kind != UNIX {
         return Err(HttpError::BadRequest(format!(
-            "the auth method `{}` has type {}, but an agent's socket needs either an auth method of type {UNIX} or a file with a platform-signed token (socket.bearer_token_file)",
+            "the auth method `{}` has type {}, but an agent's socket needs either an auth method of type {UNIX} or \
+             a file with a platform-signed token (socket.bearer_token_file)",
             method.name, method.kind
         )));
     }

@@ -50,7 +50,8 @@ pub(crate) async fn login(call: RequestContext) -> Result<Response, HttpError> {
     for (field, method) in UNSUPPORTED_LOGIN_FIELDS {
         if fields.take(field).is_some() && jwt.is_none() {
             return Err(HttpError::BadRequest(format!(
-                "login with {method} is not supported; in the `auth` section of the cert-manager Issuer, use `kubernetes` with a `serviceAccountRef`, or a token in `tokenSecretRef`"
+                "login with {method} is not supported; in the `auth` section of the cert-manager Issuer, use \
+                 `kubernetes` with a `serviceAccountRef`, or a token in `tokenSecretRef`"
             )));
         }
     }

@@ -110,7 +110,8 @@ impl Platform {
     ) -> Result<VerifiedIdentity, HttpError> {
         if matches!(self, Self::Unix) {
             return Err(HttpError::BadRequest(format!(
-                "the auth method `{}` uses Unix peer credentials and does not accept bearer tokens; programs log in by connecting to their agent's socket (listen.socket)",
+                "the auth method `{}` uses Unix peer credentials and does not accept bearer tokens; programs log in \
+                 by connecting to their agent's socket (listen.socket)",
                 method.name
             )));
         }
@@ -142,7 +143,8 @@ impl VerifiedIdentity {
             Some(name) => {
                 let name = Redacted::new(&name).to_string();
                 let text = format!(
-                    "the service account's annotation {ANNOTATION} = {name} is ignored, because the auth method does not set AllowServiceNameAnnotation"
+                    "the service account's annotation {ANNOTATION} = {name} is ignored, because the auth method \
+                     does not set AllowServiceNameAnnotation"
                 );
                 (account.name.clone(), Some(text))
             }
@@ -169,7 +171,8 @@ fn map_kubernetes_error(method: &Name, trouble: &KubernetesError) -> HttpError {
         KubernetesError::Busy => return HttpError::RateLimited { retry_after: RETRY_AFTER },
         KubernetesError::ReviewerToken(why) => {
             format!(
-                "{PLATFORM_AUTH_METHOD}{method}` cannot verify this token because of its own reviewer token (ServiceAccountJWT): {why}"
+                "{PLATFORM_AUTH_METHOD}{method}` cannot verify this token because of its own reviewer token \
+                 (ServiceAccountJWT): {why}"
             )
         }
         KubernetesError::Unavailable(why) => {

@@ -210,7 +210,8 @@ fn primary_contact_problem(now: Timestamp, heard_at: Timestamp, primary: &str, l
 }
 
 /// Advice for reconnecting to a primary whose servers have all changed address.
-const PRIMARY_MOVED_ADVICE: &str = "If all of the primary's servers have moved or been replaced, restart this datacenter's servers with `--server-address HOST[:8503]` set to the address of one of them";
+const PRIMARY_MOVED_ADVICE: &str = "If all of the primary's servers have moved or been replaced, restart this datacenter's servers with \
+     `--server-address HOST[:8503]` set to the address of one of them";
 
 /// Returns, in the primary, one problem for each secondary that has stopped sending its status, which is due every 20
 /// s.
@@ -234,7 +235,9 @@ pub(crate) fn time_since_last_reports(state: &State, now: Timestamp) -> impl Ite
 fn secondary_contact_problem(now: Timestamp, heard_at: Timestamp, name: &Name, here: &str) -> Option<String> {
     (now.since(heard_at) >= NO_CONTACT_MAX).then(|| {
         format!(
-            "the last contact with datacenter `{name}` was at {heard_at}. Its servers may be down, partitioned, or unable to find this datacenter; run `carrack status` there for the cause. If all servers in this datacenter have moved or been replaced, restart the servers of `{name}` with `--server-address {here}`"
+            "the last contact with datacenter `{name}` was at {heard_at}. Its servers may be down, partitioned, or \
+             unable to find this datacenter; run `carrack status` there for the cause. If all servers in this \
+             datacenter have moved or been replaced, restart the servers of `{name}` with `--server-address {here}`"
         )
     })
 }
@@ -264,7 +267,10 @@ fn hidden_tokens_problem(hidden: &[HiddenTokenEntry], count: usize) -> Option<St
     let first = hidden.first()?;
     let HiddenTokenEntry { accessor, local } = first;
     Some(format!(
-        "global tokens from the primary that this datacenter ignores: {count}. For example, {accessor} has the same accessor ID or secret as the local token {local}, which stays valid (`carrack federation show` lists {shown} such tokens). Delete the local token, or recreate the primary's token with another accessor ID and another secret",
+        "global tokens from the primary that this datacenter ignores: {count}. For example, {accessor} has the same \
+         accessor ID or secret as the local token {local}, which stays valid (`carrack federation show` lists \
+         {shown} such tokens). Delete the local token, or recreate the primary's token with another accessor ID and \
+         another secret",
         shown = hidden.len()
     ))
 }

@@ -70,7 +70,8 @@ pub(crate) async fn remove(call: RequestContext) -> Result<Response, HttpError> 
     let reason = removal_block_reason(&call, node).await;
     let reason = reason.unwrap_or_else(|| "run `carrack status` on the leader to see what blocks the removal".into());
     let text = format!(
-        "{name} is not removed yet, keep it running: {reason}. The removal is recorded and continues automatically; `carrack members list` shows {name} until it is complete"
+        "{name} is not removed yet, keep it running: {reason}. The removal is recorded and continues automatically; \
+         `carrack members list` shows {name} until it is complete"
     );
     Ok(call.json(&text)?.with_status(StatusCode::ACCEPTED).into_response())
 }

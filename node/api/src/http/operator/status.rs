@@ -155,8 +155,9 @@ fn privileged_anonymous_token(state: &State) -> Option<String> {
         permissions.into_iter().filter_map(|(name, is_granted)| is_granted.then_some(name)).collect();
     (!granted.is_empty()).then(|| {
         format!(
-            "the anonymous token has {}, so requests without a token have that permission; inspect it with `carrack acl token read \
-             {accessor}` and remove its policies and roles. If no operator granted this, treat the CA as compromised (see docs/reference/advisories.md)",
+            "the anonymous token has {}, so requests without a token have that permission; inspect it with `carrack \
+             acl token read {accessor}` and remove its policies and roles. If no operator granted this, treat the CA \
+             as compromised (see docs/reference/advisories.md)",
             granted.join(" and ")
         )
     })
@@ -170,7 +171,9 @@ fn unreachable_servers(call: &RequestContext, state: &State, has_leader: bool) -
         let name = &state.member(node)?.name;
         if let Some(not_after) = call.edge.context.outdated_certificate_expiry(node) {
             return Some(format!(
-                "server {name} presents a certificate that expired at {not_after}, although it has since been issued a newer one. It runs from an old copy of its data directory, so the other servers reject it; {}",
+                "server {name} presents a certificate that expired at {not_after}, although it has since been \
+                 issued a newer one. It runs from an old copy of its data directory, so the other servers reject it; \
+                 {}",
                 rejoin_instructions(node)
             ));
         }
@@ -181,7 +184,8 @@ fn unreachable_servers(call: &RequestContext, state: &State, has_leader: bool) -
             false => String::new(),
         };
         Some(format!(
-            "server {name} has not responded to this server since {since}; start it, or check the network between the two servers{next}"
+            "server {name} has not responded to this server since {since}; start it, or check the network between \
+             the two servers{next}"
         ))
     };
     silent.filter_map(tell).collect()
@@ -194,7 +198,9 @@ fn cloned_agent_problems(call: &RequestContext, state: &State) -> Vec<String> {
         let node = &state.agent_by_key(&twins.public_key)?.node;
         let (one, other) = twins.addresses;
         Some(format!(
-            "two processes run with the key of the agent `{node}`, at {one} and {other}, so one of them has a copy of the other's data directory. On the host with the copy, stop the agent, empty its data directory, and join it under a unique name (`carrack token agent --node NAME`)"
+            "two processes run with the key of the agent `{node}`, at {one} and {other}, so one of them has a copy \
+             of the other's data directory. On the host with the copy, stop the agent, empty its data directory, and \
+             join it under a unique name (`carrack token agent --node NAME`)"
         ))
     };
     twins.filter_map(tell).collect()
@@ -210,7 +216,9 @@ fn overdue_agents(call: &RequestContext) -> Vec<String> {
             None => "no longer has a valid certificate".into(),
         };
         format!(
-            "the agent `{node}` {own}, so the certificates of its host's workloads are not being renewed either. Check that the agent is running, and read its log; if the host no longer exists, run `carrack agent remove {node}`"
+            "the agent `{node}` {own}, so the certificates of its host's workloads are not being renewed either. \
+             Check that the agent is running, and read its log; if the host no longer exists, run `carrack agent \
+             remove {node}`"
         )
     };
     let more = overdue.len().saturating_sub(OVERDUE_AGENTS_LISTED_MAX);
@@ -252,7 +260,8 @@ fn low_disk_servers(call: &RequestContext, state: &State) -> Vec<String> {
     let tell = |(member, lack): (&Arc<Member>, String)| {
         if let Some((_, since)) = silent.iter().find(|(node, _)| *node == member.node) {
             return format!(
-                "{} has been unreachable since {since}, and its last report was: {lack}; make sure that it has free space before it starts again",
+                "{} has been unreachable since {since}, and its last report was: {lack}; make sure that it has free \
+                 space before it starts again",
                 member.name
             );
         }
@@ -277,10 +286,16 @@ fn overdue_certificates(state: &State, now: Timestamp) -> Vec<String> {
         let of_server = server.map(|server| format!(" of server {server}")).unwrap_or_default();
         let next = match kind {
             CertificateKind::Issuer if state.primary().is_some() => {
-                "the primary should have renewed it at half its lifetime; run `carrack federation show` to see why it did not"
+                "the primary should have renewed it at half its lifetime; run `carrack federation show` to see why \
+                 it did not"
             }
-            CertificateKind::Issuer => "the leader should have renewed it at half its lifetime; check the leader's log to see why it did not",
-            CertificateKind::Server => "that server should have renewed it at half its lifetime; check the server's log to see why it did not",
+            CertificateKind::Issuer => {
+                "the leader should have renewed it at half its lifetime; check the leader's log to see why it did not"
+            }
+            CertificateKind::Server => {
+                "that server should have renewed it at half its lifetime; check the server's log to see why it did \
+                 not"
+            }
             CertificateKind::Root => "replace it by running `carrack ca rotate` in the primary",
             CertificateKind::ServerRoot => {
                 "check the servers' clocks, then replace it with `carrack ca rotate --server-ca`"
@@ -312,7 +327,8 @@ fn lagging_agents_problem(state: &State, member: &Member, now: Timestamp) -> Opt
     let more = told.lagging.count.saturating_sub(named.len() as u64);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     Some(format!(
-        "agents of server {} have not applied trust bundle revision {} (reported {} ago): {}{more}; check their logs, and run `carrack agent cache` on their hosts",
+        "agents of server {} have not applied trust bundle revision {} (reported {} ago): {}{more}; check their \
+         logs, and run `carrack agent cache` on their hosts",
         member.name,
         state.bundle_revision(),
         format_short_duration(now.since(told.told_at)),

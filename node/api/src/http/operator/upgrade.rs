@@ -56,7 +56,8 @@ pub(crate) async fn finish(call: RequestContext) -> Result<Response, HttpError> 
 fn older_servers_message(upgrade: &UpgradeProgress) -> String {
     let older: Vec<String> = upgrade.older.iter().map(|(name, level)| format!("{name} ({level})")).collect();
     format!(
-        "cannot raise the feature level from {} to {}, because these servers do not support it yet: {}; upgrade carrack on them, or remove a server that no longer exists with `carrack members remove`",
+        "cannot raise the feature level from {} to {}, because these servers do not support it yet: {}; upgrade \
+         carrack on them, or remove a server that no longer exists with `carrack members remove`",
         upgrade.level,
         upgrade.newest,
         older.join(", ")

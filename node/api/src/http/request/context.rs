@@ -371,8 +371,8 @@ impl RequestContext {
         self.parameters.wait_time_with_jitter(&*self.edge.context.entropy)
     }
 
-    /// Authorizes a command against the object that it changes, proposes it, and waits for its outcome. Handlers write only through this
-    /// method; a repository check enforces that.
+    /// Authorizes a command against the object that it changes, proposes it, and waits for its outcome. Handlers write
+    /// only through this method; a repository check enforces that.
     pub async fn propose(&self, command: Command) -> Result<ProposalResult, HttpError> {
         let replica = &self.edge.context.replica;
         let view = self.authorized_view(replica.state(), Consistency::Default)?;

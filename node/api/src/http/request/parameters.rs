@@ -126,7 +126,8 @@ pub struct Parameters {
     /// The request's namespace. `None` means the namespace of the caller's token, which is filled in once the caller is
     /// authenticated.
     pub namespace: Option<Name>,
-    /// The namespace that `?ns=` or `X-Consul-Namespace` names, if any. Unlike `namespace`, it never falls back to the token's.
+    /// The namespace that `?ns=` or `X-Consul-Namespace` names, if any. Unlike `namespace`, it never falls back to the
+    /// token's.
     pub explicit_namespace: Option<Name>,
     /// Whether the request lists all namespaces that the caller can read (`?ns=*`).
     pub is_of_every_namespace: bool,
@@ -216,7 +217,8 @@ impl Parameters {
     /// silently select the token's namespace.
     pub fn single_namespace(&self) -> Result<Option<&Name>, HttpError> {
         if self.is_of_every_namespace {
-            let text = "Invalid query parameter: \"ns\" - `*` stands for all namespaces and is valid only in list requests; specify a single namespace";
+            let text = "Invalid query parameter: \"ns\" - `*` stands for all namespaces and is valid only in list \
+                 requests; specify a single namespace";
             return Err(HttpError::BadRequest(text.into()));
         }
         Ok(self.namespace.as_ref())
@@ -233,7 +235,8 @@ impl Parameters {
             if let Some(value) = self.text(name).filter(|value| *value != default) {
                 let value = Redacted::new(value);
                 return Err(HttpError::BadRequest(format!(
-                    "Invalid query parameter: \"{name}\" - `{value}`: carrack does not support admin partitions or cluster peering"
+                    "Invalid query parameter: \"{name}\" - `{value}`: carrack does not support admin partitions or \
+                     cluster peering"
                 )));
             }
         }

@@ -20,8 +20,8 @@ use crate::http::error::HttpError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Propose,
-    /// The command deletes an object that does not exist, so there is no namespace to authorize it against. It must not be proposed: an
-    /// object with that ID could be created in any namespace before the command commits.
+    /// The command deletes an object that does not exist, so there is no namespace to authorize it against. It must not
+    /// be proposed: an object with that ID could be created in any namespace before the command commits.
     NothingToDelete,
 }
 
@@ -38,7 +38,8 @@ pub(crate) fn authorize(
     // Include expired tokens, because they become valid again if the cluster time is set back.
     let stored_token = |accessor| state.acl().token(accessor, Timestamp::EPOCH);
     match command {
-        // These routes take no token. Their handlers verify another credential: the bootstrap secret, or a platform's JWT.
+        // These routes take no token. Their handlers verify another credential: the bootstrap secret, or a platform's
+        // JWT.
         Command::BootstrapAcl { .. } if right == RoutePermission::Public => {}
         Command::PutToken { expected, token }
             if right == RoutePermission::Public && *expected == Revision::default() && token.auth_method.is_some() => {}

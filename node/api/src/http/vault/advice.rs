@@ -17,7 +17,8 @@ pub(super) fn map_issue_error_with_advice(error: IssueError, id: &SpiffeId) -> H
         IssueError::IdentityMismatch { asked: Identity::LinkerdDns(_), .. } => uri_advice(id),
         IssueError::ForeignDnsName(_) => "or leave it out of `dnsNames` in the Certificate".into(),
         IssueError::IdentityMismatch { asked: Identity::Spiffe(_), .. } => format!(
-            "write `uris: [{id}]` in the Certificate, or end the Issuer's `path` with the name of the service that the Certificate is for"
+            "write `uris: [{id}]` in the Certificate, or end the Issuer's `path` with the name of the service that \
+             the Certificate is for"
         ),
         _ => return map_issue_error(error),
     };

@@ -88,7 +88,10 @@ impl VaultSignRequest {
         let given = issued.issuance.not_after.since(now) + Duration::from_secs(1);
         let shortened = self.ttl.filter(|ttl| *ttl > given).map(|ttl| {
             let (asked, end) = (format_go_duration(ttl), issued.issuance.not_after);
-            format!("the requested ttl {asked} exceeds the maximum certificate lifetime (LeafCertTTL); this certificate expires at {end}")
+            format!(
+                "the requested ttl {asked} exceeds the maximum certificate lifetime (LeafCertTTL); this certificate \
+                 expires at {end}"
+            )
         });
         let is_given = |name: &String| {
             let mut addresses = facts.ip_addresses.iter().map(ToString::to_string);

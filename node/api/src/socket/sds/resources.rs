@@ -1,4 +1,5 @@
-//! The secrets that SDS serves, by resource name. The names are those of SPIRE's agent, so a configuration written for SPIRE works here.
+//! The secrets that SDS serves, by resource name. The names are those of SPIRE's agent, so a configuration written for
+//! SPIRE works here.
 
 use bytes::Bytes;
 use carrack_authority::{redacted::Redacted, spiffe, x509::pem::encode_certificates};
@@ -138,7 +139,8 @@ impl<'a> Resources<'a> {
     pub(super) fn unknown(&self, name: &str) -> Status {
         let services = self.identity.leaves.iter().filter_map(|leaf| leaf.service().map(ToString::to_string));
         Status::invalid_argument(format!(
-            "there is no secret `{}` for this program; request {OWN_LEAF}, {ROOTS}, {ROOTS_BY_DOMAIN}, {SCHEME}{}, the SPIFFE ID of a federated trust domain that has roots, or one of the program's services ({})",
+            "there is no secret `{}` for this program; request {OWN_LEAF}, {ROOTS}, {ROOTS_BY_DOMAIN}, {SCHEME}{}, \
+             the SPIFFE ID of a federated trust domain that has roots, or one of the program's services ({})",
             Redacted::new(name),
             self.own.name,
             services.collect::<Vec<_>>().join(", ")

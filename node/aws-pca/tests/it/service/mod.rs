@@ -1,4 +1,5 @@
-//! A double of AWS Private CA: its JSON protocol over HTTP on loopback, after AWS' API reference. It can be told to fail.
+//! A double of AWS Private CA: its JSON protocol over HTTP on loopback, after AWS' API reference. It can be told to
+//! fail.
 
 mod authority;
 mod faults;

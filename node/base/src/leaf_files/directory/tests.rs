@@ -1,4 +1,5 @@
-//! The files of a directory while it is kept: what a reader finds at each moment, and after a process that was ended in between.
+//! The files of a directory while it is kept: what a reader finds at each moment, and after a process that was ended in
+//! between.
 
 use tempfile::TempDir;
 use zeroize::Zeroizing;

@@ -31,7 +31,8 @@ impl AlertMetrics {
         registry.register("compromised_roots", help, self.compromised_roots.clone());
         let help = "1 while certificates are issued under a compromised or tainted root";
         registry.register("active_root_compromised", help, self.active_root_compromised.clone());
-        let help = "1 while a root rotation has a failing step, has made no progress for 5 minutes, or is paused during a compromise";
+        let help = "1 while a root rotation has a failing step, has made no progress for 5 minutes, or is paused during a \
+             compromise";
         registry.register("rotation_stalled", help, self.rotation_stalled.clone());
         let help = "Settings whose values differ between servers that must share them";
         registry.register("mismatched_settings", help, self.mismatched_settings.clone());

@@ -93,7 +93,8 @@ pub(super) struct AgentMetrics {
 
 impl AgentMetrics {
     pub(super) fn register(&self, registry: &mut MetricRegistry) {
-        let help = "1-based position in the server list of the server that this agent streams updates from; 0 if there is none";
+        let help = "1-based position in the server list of the server that this agent streams updates from; 0 if there is \
+             none";
         registry.register("agent_stream_server", help, self.server.clone());
         let help = "Time of the last message from a server, as a Unix timestamp in seconds; 0 if there has been none";
         registry.register("agent_server_heard_timestamp_seconds", help, self.heard.clone());

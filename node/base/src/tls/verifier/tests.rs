@@ -60,7 +60,8 @@ fn under_a_former_root_a_member_is_known_by_its_recorded_key_and_a_thief_of_that
     assert_eq!(verify(&member).unwrap_err().code(), "removed");
 }
 
-/// What a server shows behind its certificate leads from a root of two replacements ago, for clients and other datacenters.
+/// What a server shows behind its certificate leads from a root of two replacements ago, for clients and other
+/// datacenters.
 #[test]
 fn a_client_that_knows_a_former_root_alone_finds_the_way() {
     let [first, second, third] = [(); 3].map(|()| ServerCa::new(1, "dc1"));
@@ -198,7 +199,8 @@ fn an_expired_certificate_counts_only_with_the_recorded_key() {
     assert_eq!(verdict(&agent).unwrap_err().code(), "not_a_server");
 }
 
-/// Every certificate has ended, and this server missed the renewals before that: the others are not shut out by what it missed.
+/// Every certificate has ended, and this server missed the renewals before that: the others are not shut out by what it
+/// missed.
 #[test]
 fn an_expired_certificate_that_is_newer_than_the_recorded_one_counts() {
     let ca = ServerCa::new(1, "dc1");

@@ -39,7 +39,8 @@ impl NotYetValidLeaf {
 /// Returns the error message for a host clock that is `span` behind the servers.
 pub(super) fn slow_clock_message(span: Duration) -> String {
     format!(
-        "this host's clock is about {} behind the servers' clocks, so a new certificate is not valid here yet; correct the clock (`timedatectl` shows whether it is synchronised)",
+        "this host's clock is about {} behind the servers' clocks, so a new certificate is not valid here yet; \
+         correct the clock (`timedatectl` shows whether it is synchronised)",
         carrack_authority::time::format_short_duration(span)
     )
 }

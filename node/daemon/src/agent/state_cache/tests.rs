@@ -1,4 +1,5 @@
-//! Tests of what an agent knows: asked once, told to all who wait, ended by the servers' word, bounded, and not served from before a sleep.
+//! Tests of what an agent knows: asked once, told to all who wait, ended by the servers' word, bounded, and not served
+//! from before a sleep.
 
 use carrack_authority::acl::resolve::Authorizer;
 

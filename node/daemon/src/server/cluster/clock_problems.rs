@@ -11,7 +11,8 @@ pub(crate) fn issuance_blocker(state: &State) -> Option<String> {
     let clock = state.clock();
     clock.is_too_far_ahead().then(|| {
         format!(
-            "cluster time is {} ahead of the servers' clocks, which were wrong for a while, so issuance and time-based deletion are suspended; check the clocks, then run `carrack clock set-back`",
+            "cluster time is {} ahead of the servers' clocks, which were wrong for a while, so issuance and \
+             time-based deletion are suspended; check the clocks, then run `carrack clock set-back`",
             duration::format(clock.ahead)
         )
     })
@@ -25,14 +26,17 @@ pub fn not_yet_valid_problem(state: &State, now: Timestamp, status: &Status) -> 
     let ahead = cluster_time_skew(state, status);
     if !state.supports(CLOCKS) && ahead > BACKDATING {
         return Some(format!(
-            "cluster time is {} ahead of the servers' clocks, which were wrong for a while; new leaves become valid that much too late until `carrack upgrade finish` has raised the feature level",
+            "cluster time is {} ahead of the servers' clocks, which were wrong for a while; new leaves become valid \
+             that much too late until `carrack upgrade finish` has raised the feature level",
             duration::format(ahead)
         ));
     }
     let clocks = now.minus(ahead);
     let root = state.roots(Ca::Mesh).active().filter(|root| root.made.not_before > clocks)?;
     Some(format!(
-        "the active root is not valid before {}, but the servers' clocks show {clocks}, so leaves are not valid yet either; the leader rotates to a root that is valid now, unless the active root is signed by your own CA, in which case run `carrack ca rotate`",
+        "the active root is not valid before {}, but the servers' clocks show {clocks}, so leaves are not valid yet \
+         either; the leader rotates to a root that is valid now, unless the active root is signed by your own CA, in \
+         which case run `carrack ca rotate`",
         root.made.not_before
     ))
 }
@@ -42,7 +46,9 @@ pub fn skew_warning(state: &State, status: &Status) -> Option<String> {
     let ahead = cluster_time_skew(state, status);
     (ahead > AHEAD_MIN).then(|| {
         format!(
-            "cluster time is {} ahead of the servers' clocks, which were wrong for a while; leaves are dated by the clocks, and cluster time runs slower until both agree, unless you reset it with `carrack clock set-back`",
+            "cluster time is {} ahead of the servers' clocks, which were wrong for a while; leaves are dated by the \
+             clocks, and cluster time runs slower until both agree, unless you reset it with `carrack clock \
+             set-back`",
             duration::format(ahead)
         )
     })
@@ -54,7 +60,8 @@ pub fn server_clock_problem(server: &str, ahead_ms: i64) -> String {
     let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
     let seconds = Duration::from_secs(ahead_ms.unsigned_abs() / 1000);
     format!(
-        "the clock of server {server} is {} {direction} the majority's clocks; correct it (`timedatectl` on that server shows whether it is synchronised)",
+        "the clock of server {server} is {} {direction} the majority's clocks; correct it (`timedatectl` on that \
+         server shows whether it is synchronised)",
         duration::format(seconds)
     )
 }

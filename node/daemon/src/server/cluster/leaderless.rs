@@ -91,7 +91,9 @@ fn removal_message(state: &State, search: &PeerDiscovery, asked: &DiscoveryResul
     let told = of_here.into_iter().find(|told| told.removed_at.is_some())?;
     let (by, at) = (name(state, told.server.node), told.removed_at?);
     Some(format!(
-        "server {by} reports that this server was removed at {at}. Its ID is never used again, and it no longer serves requests. To rejoin, run `carrack token join --node <name>` on that server, and start this one with `--join` and an empty data directory"
+        "server {by} reports that this server was removed at {at}. Its ID is never used again, and it no longer \
+         serves requests. To rejoin, run `carrack token join --node <name>` on that server, and start this one with \
+         `--join` and an empty data directory"
     ))
 }
 
@@ -110,7 +112,10 @@ fn report(state: &State, search: &PeerDiscovery, voters: usize, asked: &Discover
     let configured: Vec<String> =
         configured.filter_map(|address| Some(describe_configured_address(address, asked.get(address)?))).collect();
     format!(
-        "this server knows no leader: {} of the {voters} voters must be running and able to reach each other.{moved} {}.{} Start the servers that are down. If their addresses have changed, start each with `--server-address HOST[:8503]`, set to the address of a running server. Keep every data directory: the datacenter needs their contents to recover",
+        "this server knows no leader: {} of the {voters} voters must be running and able to reach each \
+         other.{moved} {}.{} Start the servers that are down. If their addresses have changed, start each with \
+         `--server-address HOST[:8503]`, set to the address of a running server. Keep every data directory: the \
+         datacenter needs their contents to recover",
         voters / 2 + 1,
         others.join("; "),
         if configured.is_empty() {

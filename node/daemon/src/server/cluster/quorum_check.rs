@@ -31,7 +31,8 @@ impl RemainingVoters {
         }
         let silent = self.silent.join(", ");
         Some(format!(
-            "{needed} of the {all} remaining voters must be reachable, but only {} responded; restart {silent}, or, if a server is permanently lost, remove that one first",
+            "{needed} of the {all} remaining voters must be reachable, but only {} responded; restart {silent}, or, \
+             if a server is permanently lost, remove that one first",
             self.answering
         ))
     }

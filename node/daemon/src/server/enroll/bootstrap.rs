@@ -96,7 +96,8 @@ impl BootstrapTask {
     fn bootstrap(&self) -> Result<Bootstrap, StepError> {
         let identity = &self.identity;
         let beginning = self.beginning.as_ref().ok_or(
-            "the datacenter was never bootstrapped: start this server with `--recovery-recipient` or `--without-recovery`",
+            "the datacenter was never bootstrapped: start this server with `--recovery-recipient` or \
+             `--without-recovery`",
         )?;
         let now = self.replica.cluster_time();
         let sealing_recipient = self.keys.sealing()?.recipient().to_string();

@@ -27,7 +27,8 @@ use crate::server::{
     federation::wan::nat::{merge, with_hosts_of},
 };
 
-/// Marks a WAN address in the token's address list. Older releases reject unknown fields, but skip an address that they cannot dial.
+/// Marks a WAN address in the token's address list. Older releases reject unknown fields, but skip an address that they
+/// cannot dial.
 const WAN_PREFIX: &str = "wan=";
 
 const KIND: TokenKind = TokenKind {
@@ -106,7 +107,8 @@ impl FromStr for FederationTokenText {
     }
 }
 
-/// The addresses at which a new datacenter reaches a primary behind NAT, each as `HOST[:PORT]`. The default port is the advertised one.
+/// The addresses at which a new datacenter reaches a primary behind NAT, each as `HOST[:PORT]`. The default port is the
+/// advertised one.
 #[derive(Clone, Debug, Default)]
 pub struct ExternalAddresses {
     /// Addresses of the gRPC ports. Default: the advertised addresses.

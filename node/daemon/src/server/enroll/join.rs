@@ -36,7 +36,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
 pub enum JoinError {
     /// The token was created for a different server name or datacenter.
     #[error(
-        "the join token is for server `{token}` in datacenter `{token_datacenter}`, but this server is `{name}` in `{datacenter}`: set node_name and datacenter to match the token, or create another token"
+        "the join token is for server `{token}` in datacenter `{token_datacenter}`, but this server is `{name}` in \
+         `{datacenter}`: set node_name and datacenter to match the token, or create another token"
     )]
     OtherServer {
         /// The server name in the token.
@@ -53,7 +54,8 @@ pub enum JoinError {
     Refused { address: String, reason: String },
     /// None of the servers listed in the token was reachable.
     #[error(
-        "cannot reach any server listed in the join token ({tried}); check that the servers are running and that their gRPC port is reachable, then repeat the same command"
+        "cannot reach any server listed in the join token ({tried}); check that the servers are running and that \
+         their gRPC port is reachable, then repeat the same command"
     )]
     Unreachable {
         /// Each address with its error.

@@ -41,7 +41,8 @@ pub const JOIN_PRIMARY: &str = "join the primary";
 pub enum JoinPrimaryError {
     /// The token was created for a different datacenter.
     #[error(
-        "the federation token is for datacenter `{token}`, but this datacenter is `{datacenter}`: set datacenter to match the token, or create another token"
+        "the federation token is for datacenter `{token}`, but this datacenter is `{datacenter}`: set datacenter to \
+         match the token, or create another token"
     )]
     OtherDatacenter {
         /// The datacenter in the token.
@@ -51,12 +52,14 @@ pub enum JoinPrimaryError {
     },
     /// The configured trust domain differs from the primary's.
     #[error(
-        "the primary's trust domain is `{primary}`, but the configuration sets `{configured}`: remove trust_domain, because all datacenters share one trust domain and it cannot change"
+        "the primary's trust domain is `{primary}`, but the configuration sets `{configured}`: remove trust_domain, \
+         because all datacenters share one trust domain and it cannot change"
     )]
     OtherTrustDomain { primary: TrustDomain, configured: TrustDomain },
     /// This server's WAN listener is disabled.
     #[error(
-        "listen.wan is off, but the servers of a secondary need the WAN port to connect to the primary and to accept its connections"
+        "listen.wan is off, but the servers of a secondary need the WAN port to connect to the primary and to \
+         accept its connections"
     )]
     NoWan,
     /// A server of the primary rejected the request.
@@ -64,7 +67,9 @@ pub enum JoinPrimaryError {
     Refused { address: String, reason: String },
     /// None of the servers listed in the token was reachable.
     #[error(
-        "cannot reach any server listed in the federation token ({tried}); check that the primary is running and that its gRPC port is reachable from here, then repeat the same command; if the primary is behind NAT, add `--server-address` with its external address"
+        "cannot reach any server listed in the federation token ({tried}); check that the primary is running and \
+         that its gRPC port is reachable from here, then repeat the same command; if the primary is behind NAT, add \
+         `--server-address` with its external address"
     )]
     Unreachable {
         /// Each address with its error.

@@ -28,7 +28,8 @@ pub enum CreateTokenError {
     #[error("this datacenter has no server CA yet: see `carrack status`")]
     NoServerCa,
     #[error(
-        "no server of this datacenter accepts connections from other datacenters: set `listen.wan` on at least one server, and restart it"
+        "no server of this datacenter accepts connections from other datacenters: set `listen.wan` on at least one \
+         server, and restart it"
     )]
     NoWan,
     #[error("cannot commit the token")]

@@ -30,7 +30,8 @@ pub enum BadToken {
     },
     /// The string is longer than [`TOKEN_TEXT_BYTES_MAX`].
     #[error(
-        "the {kind} token is {bytes} bytes long, but the limit is {TOKEN_TEXT_BYTES_MAX}: check that you did not paste more than the token"
+        "the {kind} token is {bytes} bytes long, but the limit is {TOKEN_TEXT_BYTES_MAX}: check that you did not \
+         paste more than the token"
     )]
     TooLong {
         /// The expected kind of token.

@@ -198,7 +198,8 @@ impl JwtKeys {
             self.published_key(state).map(|key| key.unconfirmed.iter().map(Name::to_string).collect::<Vec<_>>());
         match waiting.filter(|waiting| !waiting.is_empty()) {
             Some(waiting) => format!(
-                "this server's JWT signing key cannot be used until every datacenter has published it; still waiting for {}: see `carrack federation show`",
+                "this server's JWT signing key cannot be used until every datacenter has published it; still \
+                 waiting for {}: see `carrack federation show`",
                 waiting.join(", ")
             ),
             None => "this server's JWT signing key is not ready yet: try again".into(),

@@ -76,7 +76,8 @@ pub const HALT_UNKNOWN: &str = "halt_unknown";
 pub const NO_ROOM: &str = "no_room";
 
 /// The error message for a global token in a secondary that has had no contact with the primary for too long.
-pub const TOKEN_IS_STALE: &str = "this datacenter has had no contact with the primary for longer than acl.token_staleness_max, and accepts only local tokens until contact is restored";
+pub const TOKEN_IS_STALE: &str = "this datacenter has had no contact with the primary for longer than acl.token_staleness_max, and accepts only \
+     local tokens until contact is restored";
 
 /// The credential that authorizes a request for a leaf.
 #[derive(Clone, Debug)]
@@ -396,7 +397,10 @@ pub fn halt_unknown_reason(state: &State, now: Timestamp, staleness_max: Option<
     let (primary, most) = (state.primary()?, staleness_max?);
     state.is_halt_unknown(now, staleness_max).then(|| {
         format!(
-            "this datacenter has had no contact with the primary `{primary}` for longer than ca.halt_staleness_max ({}), and an operator may have halted issuing there; no certificates are issued until the primary is reachable again; `carrack federation show` shows the reason; to issue without the primary, raise ca.halt_staleness_max on the servers or set it to `{UNLIMITED}`",
+            "this datacenter has had no contact with the primary `{primary}` for longer than ca.halt_staleness_max \
+             ({}), and an operator may have halted issuing there; no certificates are issued until the primary is \
+             reachable again; `carrack federation show` shows the reason; to issue without the primary, raise \
+             ca.halt_staleness_max on the servers or set it to `{UNLIMITED}`",
             duration::format(most)
         )
     })

@@ -1,6 +1,7 @@
 //! Compromised roots and stalled rotations, for `carrack status` and the metrics of every server.
 //!
-//! Only the primary records compromised servers and rotations. A secondary uses the primary's report, and the taints that it replicates.
+//! Only the primary records compromised servers and rotations. A secondary uses the primary's report, and the taints
+//! that it replicates.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -77,17 +78,19 @@ fn root_problem(state: &State, root: &Root) -> Option<String> {
     let revoke = format!("`carrack ca revoke --root {id} --force`");
     Some(match (root.phase, state.rotation()) {
         (RootPhase::Active, _) => format!(
-            "the {what} is still active, so new certificates are issued under it. {}; then remove the root with {revoke}",
+            "the {what} is still active, so new certificates are issued under it. {}; then remove the root with \
+             {revoke}",
             replacement_step(state, server.map(|server| &**server))
         ),
         (RootPhase::Prepared, Some(rotation)) => format!(
-            "the {what} is in the trust bundle, and rotation {0} would activate it. Cancel that rotation with `carrack ca rollback {0}`, \
-             or let it finish; in both cases the leader then rotates to a safe root",
+            "the {what} is in the trust bundle, and rotation {0} would activate it. Cancel that rotation with \
+             `carrack ca rollback {0}`, or let it finish; in both cases the leader then rotates to a safe root",
             rotation.id
         ),
         _ => format!(
-            "the {what} is still in the trust bundle, so verifiers accept any certificate under it. Remove it with {revoke}; certificates \
-             under it are then rejected until they are renewed (`carrack ca status` lists them)"
+            "the {what} is still in the trust bundle, so verifiers accept any certificate under it. Remove it with \
+             {revoke}; certificates under it are then rejected until they are renewed (`carrack ca status` lists \
+             them)"
         ),
     })
 }
@@ -123,7 +126,8 @@ fn replacement_step(state: &State, server: Option<&CompromisedServer>) -> String
         _ if state.is_halted() => "Run `carrack ca unhalt`, so that the root can be rotated".into(),
         Some(rotation) if rotation.is_paused => format!("Continue rotation {} with `carrack ca resume`", rotation.id),
         Some(rotation) => format!(
-            "Wait for rotation {} (`carrack ca status --watch`), or skip its waits with `carrack ca rotate --force-activate`",
+            "Wait for rotation {} (`carrack ca status --watch`), or skip its waits with `carrack ca rotate \
+             --force-activate`",
             rotation.id
         ),
         None => "Rotate it with `carrack ca rotate --without-cross-signing`, unless the leader starts a rotation first"
@@ -206,7 +210,8 @@ fn stall_reason(
     });
     let force = if can_force { " stop waiting with `carrack ca rotate --force-activate`," } else { "" };
     Some(format!(
-        "it has made no progress since {progress_at}{}. Fix the cause (see `carrack ca status` on the leader),{force} or {rollback}",
+        "it has made no progress since {progress_at}{}. Fix the cause (see `carrack ca status` on the \
+         leader),{force} or {rollback}",
         causes.collect::<String>()
     ))
 }

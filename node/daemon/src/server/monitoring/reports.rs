@@ -1,7 +1,8 @@
 //! Reports that servers and datacenters exchange for `carrack status`: settings, replication progress and alerts.
 //!
-//! Each server polls the other servers of its datacenter. A secondary's leader exchanges reports with the primary, so the primary never has to
-//! dial a secondary. Reports are kept in memory. Older releases send none, which is not an error.
+//! Each server polls the other servers of its datacenter. A secondary's leader exchanges reports with the primary, so
+//! the primary never has to dial a secondary. Reports are kept in memory. Older releases send none, which is not an
+//! error.
 
 pub mod exchange;
 pub mod settings;

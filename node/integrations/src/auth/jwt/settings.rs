@@ -1,4 +1,5 @@
-//! Parses the `Config` of a `jwt` auth method. Keys are validated only on write, so that a stored method always remains readable.
+//! Parses the `Config` of a `jwt` auth method. Keys are validated only on write, so that a stored method always remains
+//! readable.
 
 use std::time::Duration;
 

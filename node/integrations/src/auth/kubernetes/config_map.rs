@@ -38,7 +38,8 @@ impl Kubernetes {
                     .as_deref()
                     .map_or("the reviewer's service account".into(), |user| Redacted::new(user).to_string());
                 Err(KubernetesError::ReviewerToken(format!(
-                    "{user} may not create and patch configmaps in the Kubernetes namespace {namespace}; bind it to a Role in that namespace that allows both"
+                    "{user} may not create and patch configmaps in the Kubernetes namespace {namespace}; bind it to \
+                     a Role in that namespace that allows both"
                 )))
             }
             StatusCode::NOT_FOUND => {

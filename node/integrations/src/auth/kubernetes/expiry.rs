@@ -88,8 +88,9 @@ impl Kubernetes {
         let validity = self.unseal_reviewer_token(method, settings)?.and_then(|token| Validity::from_token(&token));
         Ok(validity.and_then(|validity| validity.describe(now, notice(&validity))).map(|expiry| {
             format!(
-                "the reviewer token (ServiceAccountJWT) of the auth method `{method}` {expiry}; renew it with `carrack acl auth-method \
-                 update {method} --kubernetes-service-account-jwt FILE`, or set ServiceAccountJWTFile to a file that is renewed automatically"
+                "the reviewer token (ServiceAccountJWT) of the auth method `{method}` {expiry}; renew it with \
+                 `carrack acl auth-method update {method} --kubernetes-service-account-jwt FILE`, or set \
+                 ServiceAccountJWTFile to a file that is renewed automatically"
             )
         }))
     }

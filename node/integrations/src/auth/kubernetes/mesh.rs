@@ -73,7 +73,8 @@ impl Mesh {
         match state.logins().method(name) {
             Some(method) if method.kind == KUBERNETES => Ok(method),
             Some(method) => Err(format!(
-                "{setting} names the auth method `{name}`, which has the type {}; set it to a method of the type kubernetes",
+                "{setting} names the auth method `{name}`, which has the type {}; set it to a method of the type \
+                 kubernetes",
                 method.kind
             )),
             None => Err(format!(
@@ -96,8 +97,8 @@ impl Mesh {
         let is_ambiguous = self.configured_method.is_none() && kubernetes_methods(state).count() > 1;
         let method = self.method(state).ok().filter(|_| is_ambiguous)?;
         Some(format!(
-            "there are several auth methods of the type kubernetes, and {} proxies use only the oldest, `{}`; set {} on every server to \
-             choose one explicitly",
+            "there are several auth methods of the type kubernetes, and {} proxies use only the oldest, `{}`; set \
+             {} on every server to choose one explicitly",
             self.name, method.name, self.setting
         ))
     }
@@ -137,7 +138,9 @@ impl Mesh {
         let is_same_cluster = reviews().any(|review| review.method == *current && accounts.contains(&review.digest));
         (!is_same_cluster).then(|| {
             format!(
-                "their certificates were issued through the auth method `{former}`, but the oldest method is now `{current}`, which may belong to another cluster; set {} on every server to the correct method, and recreate that method if it was deleted",
+                "their certificates were issued through the auth method `{former}`, but the oldest method is now \
+                 `{current}`, which may belong to another cluster; set {} on every server to the correct method, and \
+                 recreate that method if it was deleted",
                 self.setting
             )
         })

@@ -33,7 +33,8 @@ use crate::provider::{
 /// Margin before the CA's expiry. A certificate must not outlive its CA, and AWS checks that against its own clock.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
 
-/// The longest issuer lifetime in short-lived certificate mode: AWS allows seven days, and backdates a certificate by one hour.
+/// The longest issuer lifetime in short-lived certificate mode: AWS allows seven days, and backdates a certificate by
+/// one hour.
 const SHORT_LIVED_TTL_MAX: Duration = Duration::from_hours(7 * 24 - 1);
 
 pub(super) struct AwsProvider {
@@ -77,8 +78,8 @@ impl AwsProvider {
         let (_, intermediate_ttl) = request.lives_below;
         if intermediate_ttl > SHORT_LIVED_TTL_MAX && self.is_short_lived(arn).await? {
             return Err(self.refused(format!(
-                "the CA {arn} is in short-lived certificate mode, which limits certificates to 7 days, but IntermediateCertTTL is {}; use \
-                 a general-purpose CA, or set IntermediateCertTTL to {} or less",
+                "the CA {arn} is in short-lived certificate mode, which limits certificates to 7 days, but \
+                 IntermediateCertTTL is {}; use a general-purpose CA, or set IntermediateCertTTL to {} or less",
                 format_go_duration(intermediate_ttl),
                 format_go_duration(SHORT_LIVED_TTL_MAX)
             )));
@@ -272,13 +273,19 @@ impl CaProvider for AwsProvider {
             let read = |der: &Der| CertificateFacts::read(der.as_bytes()).map_err(certificate_error);
             let (old_root, new_root) = (read(&root.made.certificate)?, read(&wanted.next_root)?);
             let request = wanted.request.ok_or_else(|| {
-                self.refused("AWS can cross-sign only a root whose provider can create a CSR; run `carrack ca rollback`, then rotate with `--without-cross-signing`".into())
+                self.refused(
+                    "AWS can cross-sign only a root whose provider can create a CSR; run `carrack ca rollback`, \
+                     then rotate with `--without-cross-signing`"
+                        .into(),
+                )
             })?;
             let begins = old_root.not_before.max(new_root.not_before);
             let ends = old_root.not_after.minus(EXPIRY_MARGIN).min(new_root.not_after);
             let certificate = self.sign(root, &request, PathLength::One, (Some(begins), ends)).await?;
             let checked = check_cross_cert(certificate.as_bytes(), &old_root, &new_root);
-            let facts = checked.map_err(|error| self.refused(format!("the cross-signed certificate from AWS cannot be used: {error}")))?;
+            let facts = checked.map_err(|error| {
+                self.refused(format!("the cross-signed certificate from AWS cannot be used: {error}"))
+            })?;
             Ok(CrossCert {
                 certificate,
                 signed_by: root.made.id,
@@ -317,7 +324,8 @@ impl CaProvider for AwsProvider {
             self.certificate(&arn).await?;
             if self.is_short_lived(&arn).await? {
                 return Err(self.refused(format!(
-                    "the CA {arn} is in short-lived certificate mode, and a cross-signed certificate must be valid for more than 7 days"
+                    "the CA {arn} is in short-lived certificate mode, and a cross-signed certificate must be valid \
+                     for more than 7 days"
                 )));
             }
             Ok(())

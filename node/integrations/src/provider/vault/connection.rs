@@ -52,7 +52,8 @@ pub(super) enum VaultError {
     Unavailable(String),
     /// Authentication failed, so changing the policy does not help.
     #[error(
-        "Vault rejected the credentials ({what}: {why}): they are wrong, revoked or expired; set new ones with `carrack ca config`"
+        "Vault rejected the credentials ({what}: {why}): they are wrong, revoked or expired; set new ones with \
+         `carrack ca config`"
     )]
     Unauthenticated {
         /// The method and path of the request.

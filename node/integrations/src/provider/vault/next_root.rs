@@ -84,7 +84,8 @@ impl VaultProvider {
                     "is not a new CA"
                 };
                 return Err(self.refused(format!(
-                    "the default issuer at {place} {reason}; make an issuer with a new key the default, or run `carrack ca rotate`"
+                    "the default issuer at {place} {reason}; make an issuer with a new key the default, or run \
+                     `carrack ca rotate`"
                 )));
             }
             _ => own,
@@ -94,15 +95,16 @@ impl VaultProvider {
         }
         if usage.has_active_root && history.active.as_ref().is_some_and(has_parent_ca) {
             return Err(self.refused(format!(
-                "the active root at {place} is signed by your company's CA, and the next root would be self-signed; to stay under that \
-                 CA, have it sign a new intermediate and make that the mount's default issuer; to leave it, run `carrack ca rotate \
-                 --allow-self-signed` (API: AllowSelfSigned)"
+                "the active root at {place} is signed by your company's CA, and the next root would be self-signed; \
+                 to stay under that CA, have it sign a new intermediate and make that the mount's default issuer; to \
+                 leave it, run `carrack ca rotate --allow-self-signed` (API: AllowSelfSigned)"
             )));
         }
         if is_default_company_signed && !usage.has_active_root && !usage.has_generated_root {
             return Err(self.refused(format!(
-                "the company-signed default issuer at {place} cannot be adopted, because carrack has already used it or a newer issuer \
-                 of that mount; have a new intermediate signed and make it the default, or use an empty mount for a self-signed root"
+                "the company-signed default issuer at {place} cannot be adopted, because carrack has already used \
+                 it or a newer issuer of that mount; have a new intermediate signed and make it the default, or use \
+                 an empty mount for a self-signed root"
             )));
         }
         Ok(next)
@@ -178,7 +180,8 @@ impl VaultProvider {
         if !self.has_key(found).await? {
             let (subject, place) = (name_text(&found.facts.subject), self.settings.location());
             return Err(self.refused(format!(
-                "the default issuer `{subject}` at {place} is a certificate without its key, so it cannot sign; import the key, or make another issuer the default"
+                "the default issuer `{subject}` at {place} is a certificate without its key, so it cannot sign; \
+                 import the key, or make another issuer the default"
             )));
         }
         self.check_root(found, request).map(drop)
@@ -198,7 +201,8 @@ impl VaultProvider {
         }
         let (place, hours) = (self.settings.location(), longest.unwrap_or_default() / 3600);
         Err(self.refused(format!(
-            "the mount at {place} limits certificates to {hours} h, which is too short for a root that must outlive issuers and leaves; first run `vault secrets tune -max-lease-ttl={}h {}`",
+            "the mount at {place} limits certificates to {hours} h, which is too short for a root that must outlive \
+             issuers and leaves; first run `vault secrets tune -max-lease-ttl={}h {}`",
             request.ttl.as_secs() / 3600,
             self.settings.root_path
         )))

@@ -187,8 +187,8 @@ impl Session {
         let limit = held.limit.filter(|limit| limit.expires_at.since(SystemClock.now()) <= limit.notice)?;
         let cause = if held.is_renewable { "reaches its max TTL" } else { "cannot be renewed" };
         Some(format!(
-            "the Vault token for {place} {cause} and expires at {}; replace it with `carrack ca config Token=@FILE`, preferably with a \
-             periodic token, or use AuthMethod",
+            "the Vault token for {place} {cause} and expires at {}; replace it with `carrack ca config \
+             Token=@FILE`, preferably with a periodic token, or use AuthMethod",
             limit.expires_at.floor_to_second()
         ))
     }

@@ -105,25 +105,35 @@ impl VaultSettings {
 
     pub(crate) fn check(&self) -> Result<(), String> {
         let url = Url::parse(&self.address).map_err(|error| {
-            format!("Address is not a valid URL ({error}); expected the URL of the Vault server, such as https://vault.internal:8200")
+            format!(
+                "Address is not a valid URL ({error}); expected the URL of the Vault server, such as \
+                 https://vault.internal:8200"
+            )
         })?;
         let host = url.host_str().map(|host| host.trim_matches(['[', ']']));
         let is_here = host.is_some_and(|host| {
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
         });
         if url.scheme() != "https" && !(url.scheme() == "http" && is_here) {
-            return Err("Address must begin with https://, because plain HTTP would expose the token on the network; http:// is only allowed for a Vault agent on the same machine"
+            return Err("Address must begin with https://, because plain HTTP would expose the token on the network; \
+                 http:// is only allowed for a Vault agent on the same machine"
                 .into());
         }
         if url.path() != "/" || url.query().is_some() || !url.username().is_empty() || url.password().is_some() {
-            return Err("Address must not contain a path, query or credentials; expected a URL such as https://vault.internal:8200".into());
+            return Err("Address must not contain a path, query or credentials; expected a URL such as \
+                 https://vault.internal:8200"
+                .into());
         }
         check_path("RootPKIPath", &self.root_path)?;
         if self.cert_file.is_some() != self.key_file.is_some() {
             return Err("CertFile and KeyFile must be set together, but one of them is missing".into());
         }
         match &self.login {
-            Login::Unset => Err("Token, TokenFile and AuthMethod are all missing; set one of them (stored credentials are not reused when the Address, a path or the CA changes)".into()),
+            Login::Unset => {
+                Err("Token, TokenFile and AuthMethod are all missing; set one of them (stored credentials are not \
+                 reused when the Address, a path or the CA changes)"
+                    .into())
+            }
             Login::Token(_) | Login::TokenFile(_) => Ok(()),
             Login::Method { kind, mount, .. } => {
                 check_path("MountPath of AuthMethod", mount)?;

@@ -15,8 +15,8 @@ const KEEPALIVE_INTERVAL: u32 = 10;
 const KEEPALIVE_PROBES: u32 = 3;
 /// Connection attempts for a DNS name, whose number of addresses is unknown when the configuration is generated.
 const ATTEMPTS_PER_NAME: usize = 16;
-/// Connection attempts for each IP address of a list. Concurrent connections share one round-robin position, so an attempt can repeat an
-/// address that has not been ejected yet.
+/// Connection attempts for each IP address of a list. Concurrent connections share one round-robin position, so an
+/// attempt can repeat an address that has not been ejected yet.
 const ATTEMPTS_PER_ADDRESS: usize = 3;
 /// Maximum number of concurrent HTTP retries. Envoy's default is only 3, so this uses its default limit for concurrent
 /// requests.

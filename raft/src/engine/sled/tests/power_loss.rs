@@ -1,5 +1,6 @@
-//! What a drive may keep of the database when power is lost: every write that a sync has covered, and any of the blocks written since.
-//! The engine really writes, its file is read after each step, and each image is opened by the engine again.
+//! What a drive may keep of the database when power is lost: every write that a sync has covered, and any of the blocks
+//! written since. The engine really writes, its file is read after each step, and each image is opened by the engine
+//! again.
 
 use std::{collections::BTreeSet, fs};
 
@@ -14,7 +15,8 @@ const BLOCK_BYTES: usize = 4096;
 const SEGMENT_BYTES: usize = 512 << 10;
 /// Entries of two parts: sled's segments are used up fast.
 const ENTRY_BYTES: usize = 5000;
-/// Entries between two looks at the file. In this little no part of the file is written twice, so the order of its writes is no matter.
+/// Entries between two looks at the file. In this little no part of the file is written twice, so the order of its
+/// writes is no matter.
 const STEP_ENTRIES: u64 = 2;
 /// Steps until the engine syncs: several segments, as when a follower catches up.
 const COMMIT_STEPS: u64 = 120;
@@ -96,7 +98,8 @@ fn check(store: &Path, database: &[u8], last: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// What is lost first of what the engine has acknowledged, on a drive that keeps each write when it returns, or only when the engine syncs.
+/// What is lost first of what the engine has acknowledged, on a drive that keeps each write when it returns, or only
+/// when the engine syncs.
 fn first_loss(is_synchronous: bool) -> Option<String> {
     // Beside what cargo builds: many machines have their place for temporary files in memory.
     let place: TempDir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();

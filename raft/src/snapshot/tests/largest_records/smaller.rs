@@ -1,4 +1,5 @@
-//! The tables whose records are far smaller than a command, and the records that stand alone, each at the limits of its validation.
+//! The tables whose records are far smaller than a command, and the records that stand alone, each at the limits of its
+//! validation.
 
 use std::{collections::BTreeSet, time::Duration};
 

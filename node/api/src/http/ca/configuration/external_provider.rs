@@ -173,7 +173,8 @@ fn check_provider(provider: &str) -> Result<(), HttpError> {
     match provider {
         provider if PROVIDERS.contains(&provider) => Ok(()),
         "external" => Err(HttpError::NotImplemented(
-            "this CA provider is not supported; nothing was changed. To use a root from another CA, import it with PrivateKey and RootCert, or have that CA sign a request from `carrack ca csr`"
+            "this CA provider is not supported; nothing was changed. To use a root from another CA, import it with \
+             PrivateKey and RootCert, or have that CA sign a request from `carrack ca csr`"
                 .into(),
         )),
         _ => Err(HttpError::BadRequest(format!("unknown CA provider; known providers: {}", PROVIDERS.join(", ")))),
@@ -220,7 +221,8 @@ fn read_vault(keys: &mut Fields) -> Result<Settings, HttpError> {
         }
     };
     if keys.flag("TLSSkipVerify")?.unwrap_or_default() {
-        let text = "TLSSkipVerify is not supported, because an attacker could impersonate Vault and steal the token; set CAFile to Vault's CA certificate";
+        let text = "TLSSkipVerify is not supported, because an attacker could impersonate Vault and steal the token; set \
+             CAFile to Vault's CA certificate";
         return Err(HttpError::BadRequest(text.into()));
     }
     let path = |path: Option<String>| path.unwrap_or_default().trim_matches('/').to_owned();

@@ -73,7 +73,8 @@ pub(crate) fn forwardable_body(body: &[u8]) -> Result<Bytes, HttpError> {
     let wanted = CaConfigUpdate::read(body)?;
     if wanted.outside.is_some() {
         return Err(HttpError::BadRequest(
-            "the settings of a CA provider are not forwarded to another datacenter, whose servers would see the secrets in them; send the request to a server of the primary"
+            "the settings of a CA provider are not forwarded to another datacenter, whose servers would see the \
+             secrets in them; send the request to a server of the primary"
                 .into(),
         ));
     }
@@ -82,7 +83,8 @@ pub(crate) fn forwardable_body(body: &[u8]) -> Result<Bytes, HttpError> {
         return read.map(Bytes::from).map_err(|error| HttpError::Internal(error.to_string()));
     }
     Err(HttpError::BadRequest(
-        "a request with PrivateKey is not forwarded to another datacenter, whose servers would see the key; send it to a server of the primary"
+        "a request with PrivateKey is not forwarded to another datacenter, whose servers would see the key; send it \
+         to a server of the primary"
             .into(),
     ))
 }
@@ -109,7 +111,8 @@ impl CaConfigUpdate {
         let outside = read_settings(&provider, &mut keys)?;
         let keys = Self::read_keys(keys)?;
         if outside.is_some() && keys.supplied.is_some() {
-            let text = "PrivateKey and RootCert apply only to a root that the servers hold (Provider `consul`); omit them, or set Provider to `consul`";
+            let text = "PrivateKey and RootCert apply only to a root that the servers hold (Provider `consul`); omit them, \
+                 or set Provider to `consul`";
             return Err(HttpError::BadRequest(text.into()));
         }
         // Consul clients send this flag either at the top level or in `Config`.
@@ -172,7 +175,8 @@ impl CaConfigUpdate {
         let said = self.key(present)?.kind();
         if said != present && said != supplied {
             return Err(HttpError::BadRequest(format!(
-                "PrivateKeyType and PrivateKeyBits specify {said}, but PrivateKey is of type {supplied}: omit them, or set them to match the key"
+                "PrivateKeyType and PrivateKeyBits specify {said}, but PrivateKey is of type {supplied}: omit them, \
+                 or set them to match the key"
             )));
         }
         Ok(KeyKindChange::new(present, supplied))

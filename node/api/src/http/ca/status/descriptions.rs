@@ -31,7 +31,8 @@ pub(super) fn phase(state: &State, rotation: &Rotation, next: &RotationPlan) -> 
 pub(super) fn describe_wait(waits: &RotationBlocker, rotation: &Rotation, now: Timestamp) -> String {
     match waits {
         RotationBlocker::Paused => format!(
-            "the rotation is paused before activation: `carrack ca resume` continues it, `carrack ca rollback` rolls it back (rotation {})",
+            "the rotation is paused before activation: `carrack ca resume` continues it, `carrack ca rollback` \
+             rolls it back (rotation {})",
             rotation.id
         ),
         RotationBlocker::Local(lacks) => describe_local_wait(lacks),
@@ -43,7 +44,8 @@ pub(super) fn describe_wait(waits: &RotationBlocker, rotation: &Rotation, now: T
         }
         RotationBlocker::Datacenter { name, heard_at: None, lacks, .. } => {
             format!(
-                "datacenter {name} {lacks} (it has never reported its status; its servers may run a release that does not support root rotation)"
+                "datacenter {name} {lacks} (it has never reported its status; its servers may run a release that \
+                 does not support root rotation)"
             )
         }
         RotationBlocker::Partners { until } => {
@@ -52,7 +54,9 @@ pub(super) fn describe_wait(waits: &RotationBlocker, rotation: &Rotation, now: T
         RotationBlocker::Decision => {
             let waited = format_go_duration(rotation.ack_timeout);
             format!(
-                "the rotation has waited for {waited}: `carrack ca rotate {FORCE_ACTIVATE}` activates the new root without waiting for the agents and servers that do not have it yet; they then rely on the cross-signed certificate"
+                "the rotation has waited for {waited}: `carrack ca rotate {FORCE_ACTIVATE}` activates the new root \
+                 without waiting for the agents and servers that do not have it yet; they then rely on the \
+                 cross-signed certificate"
             )
         }
     }
@@ -65,19 +69,31 @@ pub(super) fn describe_forced_impact(waits: &RotationBlocker, rotation: &Rotatio
         RotationBlocker::Datacenter { lacks: RemotePrerequisite::Activation | RemotePrerequisite::Issuers, .. } => None,
         RotationBlocker::Datacenter { has_active: true, .. } if rotation.is_bridged => None,
         RotationBlocker::Datacenter { name, has_active: true, .. } => Some(format!(
-            "agents in datacenter {name} that lack the new root cannot verify services of another datacenter until they receive it, because there is no cross-signed certificate"
+            "agents in datacenter {name} that lack the new root cannot verify services of another datacenter until \
+             they receive it, because there is no cross-signed certificate"
         )),
         RotationBlocker::Datacenter { name, has_active: false, .. } => Some(format!(
-            "datacenter {name} cannot verify peers of another datacenter until it reconnects: it has not confirmed that it has the currently active root either, and cross-signing links the new root only to that root"
+            "datacenter {name} cannot verify peers of another datacenter until it reconnects: it has not confirmed \
+             that it has the currently active root either, and cross-signing links the new root only to that root"
         )),
-        RotationBlocker::Local(LocalPrerequisite::Agents { named, .. }) if !rotation.is_bridged && !named.is_empty() => Some(format!(
-            "workloads on {} cannot verify any service until their agents receive the new root, because there is no cross-signed certificate",
-            list(named)
-        )),
+        RotationBlocker::Local(LocalPrerequisite::Agents { named, .. })
+            if !rotation.is_bridged && !named.is_empty() =>
+        {
+            Some(format!(
+                "workloads on {} cannot verify any service until their agents receive the new root, because there \
+                 is no cross-signed certificate",
+                list(named)
+            ))
+        }
         RotationBlocker::Partners { .. } if !rotation.is_bridged => Some(
-            "partners (federated trust domains) that have not fetched the new root reject all new certificates, because there is no cross-signed certificate".into(),
+            "partners (federated trust domains) that have not fetched the new root reject all new certificates, \
+             because there is no cross-signed certificate"
+                .into(),
         ),
-        RotationBlocker::Local(_) | RotationBlocker::Paused | RotationBlocker::Decision | RotationBlocker::Partners { .. } => None,
+        RotationBlocker::Local(_)
+        | RotationBlocker::Paused
+        | RotationBlocker::Decision
+        | RotationBlocker::Partners { .. } => None,
     }
 }
 
@@ -85,10 +101,13 @@ pub(super) fn describe_forced_impact(waits: &RotationBlocker, rotation: &Rotatio
 pub(super) const fn describe_schedule_block(held: ScheduleBlocker) -> &'static str {
     match held {
         ScheduleBlocker::UnderExternalCa => {
-            "the active root is signed by your own external CA, and an automatically generated root would not be; supply the next root with `carrack ca config PrivateKey=@FILE RootCert=@FILE`"
+            "the active root is signed by your own external CA, and an automatically generated root would not be; \
+             supply the next root with `carrack ca config PrivateKey=@FILE RootCert=@FILE`"
         }
         ScheduleBlocker::CannotCrossSign => {
-            "the active root's path length constraint does not allow cross-signing the next root, so clients that verify certificates without an agent would fail; to rotate anyway, run `carrack ca rotate --without-cross-signing`"
+            "the active root's path length constraint does not allow cross-signing the next root, so clients that \
+             verify certificates without an agent would fail; to rotate anyway, run `carrack ca rotate \
+             --without-cross-signing`"
         }
     }
 }
@@ -99,13 +118,15 @@ pub(super) fn describe_local_wait(lacks: &LocalPrerequisite) -> String {
         // No agent is known to lag. The server is still counting its agents, or waiting for the agents that were
         // connected before it restarted.
         LocalPrerequisite::Agents { servers, lagging: 0, .. } => format!(
-            "{} must still report that all its agents have the new root; a server that has just restarted waits one minute for its previous agents to reconnect",
+            "{} must still report that all its agents have the new root; a server that has just restarted waits one \
+             minute for its previous agents to reconnect",
             list(servers)
         ),
         LocalPrerequisite::Agents { servers, lagging, named } => {
             let which = if named.is_empty() { String::new() } else { format!(", including {}", list(named)) };
             format!(
-                "agents of {} do not have the new root yet ({lagging} lagging{which}); if an agent does not recover, stop it (the rotation skips it one minute later) or remove it with `carrack agent remove`",
+                "agents of {} do not have the new root yet ({lagging} lagging{which}); if an agent does not \
+                 recover, stop it (the rotation skips it one minute later) or remove it with `carrack agent remove`",
                 list(servers)
             )
         }
@@ -129,7 +150,8 @@ pub(super) fn describe_dependency(depends: &RootDependency) -> String {
             format!("{unexpired} certificates{there} are still valid; the root is kept until {until}")
         }
         RootDependency::NoFence { datacenter, until } => format!(
-            "datacenter {datacenter} has not confirmed that it stopped issuing under this root; wait until its last issuer expires at {until}, or remove the datacenter with `carrack federation remove {datacenter}`"
+            "datacenter {datacenter} has not confirmed that it stopped issuing under this root; wait until its last \
+             issuer expires at {until}, or remove the datacenter with `carrack federation remove {datacenter}`"
         ),
         RootDependency::NotRetired => "certificates are being issued, or will be issued, under this root".into(),
     }

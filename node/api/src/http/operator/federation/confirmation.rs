@@ -1,4 +1,5 @@
-//! `GET /v1/carrack/federation/confirmation/{name}`: waits briefly until every secondary has applied the primary's halt or revocations.
+//! `GET /v1/carrack/federation/confirmation/{name}`: waits briefly until every secondary has applied the primary's halt
+//! or revocations.
 
 use std::time::Duration;
 

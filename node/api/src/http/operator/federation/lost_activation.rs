@@ -8,12 +8,15 @@ pub(super) fn refused_roots(refused: &RefusedRoots) -> String {
     let RefusedRoots { reason, is_forgotten } = refused;
     let next = match is_forgotten {
         true => {
-            "The primary was restored from backups that predate the root under which this datacenter issues certificates. Run `carrack ca rotate` in the primary to create a root that both datacenters share. If that rotation waits for this datacenter, run `carrack ca rotate --force-activate` in the primary"
+            "The primary was restored from backups that predate the root under which this datacenter issues \
+             certificates. Run `carrack ca rotate` in the primary to create a root that both datacenters share. If \
+             that rotation waits for this datacenter, run `carrack ca rotate --force-activate` in the primary"
         }
         false => "The log of the primary's leader may have more details",
     };
     format!(
-        "this datacenter rejects the primary's roots, and applies only the primary's halts and root taints: {reason}. {next}"
+        "this datacenter rejects the primary's roots, and applies only the primary's halts and root taints: \
+         {reason}. {next}"
     )
 }
 
@@ -26,6 +29,8 @@ fn refusing_problem(state: &State, other: &Datacenter) -> Option<String> {
     let follows = state.forgotten_activation(&other.name)?;
     let name = &other.name;
     Some(format!(
-        "datacenter `{name}` issues certificates under a root (activation {follows}) that this datacenter lost when it was restored from older backups, so it rejects this datacenter's roots. Run `carrack ca rotate` to create a root that both datacenters share"
+        "datacenter `{name}` issues certificates under a root (activation {follows}) that this datacenter lost when \
+         it was restored from older backups, so it rejects this datacenter's roots. Run `carrack ca rotate` to \
+         create a root that both datacenters share"
     ))
 }

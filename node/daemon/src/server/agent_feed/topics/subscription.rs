@@ -23,7 +23,8 @@ pub enum SubscriptionLimitError {
     PerStream,
     /// The limit for all streams of this server.
     #[error(
-        "this server has reached its limit of {SERVER_SUBSCRIPTIONS_MAX} token and destination subscriptions from agents; either there are too few servers, or the agents are concentrated on a few of them"
+        "this server has reached its limit of {SERVER_SUBSCRIPTIONS_MAX} token and destination subscriptions from \
+         agents; either there are too few servers, or the agents are concentrated on a few of them"
     )]
     PerServer,
 }

@@ -26,9 +26,9 @@ impl LatencyMonitor {
         let links = slow.round_trips.iter();
         let links = links.map(|(node, time)| format!("{} ms to server {}", time.as_millis(), name(state, *node)));
         Some(format!(
-            "network latency between the servers is too high: the round-trip time is {}, and the Raft timeouts support up to {} ms. \
-             Elections and issuance can fail. Reduce the latency, or set raft.election_timeout_min to {} and \
-             raft.election_timeout_max to {} on every server and restart it",
+            "network latency between the servers is too high: the round-trip time is {}, and the Raft timeouts \
+             support up to {} ms. Elections and issuance can fail. Reduce the latency, or set \
+             raft.election_timeout_min to {} and raft.election_timeout_max to {} on every server and restart it",
             links.collect::<Vec<_>>().join(", "),
             slow.round_trip_max.as_millis(),
             duration::format(slow.suggested_election_min),

@@ -1,4 +1,5 @@
-//! Addresses of a primary behind NAT. The primary advertises internal addresses, so a secondary records the external ones in its own state.
+//! Addresses of a primary behind NAT. The primary advertises internal addresses, so a secondary records the external
+//! ones in its own state.
 
 use carrack_authority::federation::WAN_ADDRESSES_MAX;
 use carrack_base::config::HostPort;

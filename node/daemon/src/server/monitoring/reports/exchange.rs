@@ -53,7 +53,8 @@ pub async fn run(context: Arc<ServerContext>, channels: Arc<WanChannels>) {
     lock(&context.reports().peers).clear();
 }
 
-/// Fetches the report of every other server of this datacenter. Each result is stored when it arrives, so the future may be cancelled.
+/// Fetches the report of every other server of this datacenter. Each result is stored when it arrives, so the future
+/// may be cancelled.
 pub async fn poll_peers(context: &ServerContext) {
     let (applied, peers) = (context.replica.state(), &context.reports().peers);
     lock(peers).retain(|node, _| applied.state.member(*node).is_some());
@@ -162,10 +163,11 @@ async fn exchange(context: &ServerContext, channels: &WanChannels, state: &State
 fn removal_problem(context: &ServerContext, primary: &Datacenter) -> String {
     let (own, primary) = (&context.identity.datacenter, &primary.name);
     format!(
-        "this datacenter was removed from the federation: the primary `{primary}` no longer knows `{own}`, after `carrack federation remove` or \
-         a restore from an older backup. It receives no revocations, tokens or intentions, and issues certificates until its issuers expire. \
-         To retire it, stop its servers. To join again, empty their data directories and bootstrap with a new token from `carrack federation \
-         token --datacenter {own}` in {primary}"
+        "this datacenter was removed from the federation: the primary `{primary}` no longer knows `{own}`, after \
+         `carrack federation remove` or a restore from an older backup. It receives no revocations, tokens or \
+         intentions, and issues certificates until its issuers expire. To retire it, stop its servers. To join \
+         again, empty their data directories and bootstrap with a new token from `carrack federation token \
+         --datacenter {own}` in {primary}"
     )
 }
 

@@ -160,8 +160,8 @@ fn mismatch(setting: &SharedSetting, servers: &[ServerSettings]) -> Option<Strin
     });
     let datacenters = if *scope == Scope::Federation { "every datacenter" } else { "this datacenter" };
     Some(format!(
-        "the setting {key} differs between servers ({}), so {effect}. Set the same value on every server of {datacenters}, and restart the \
-         servers that you change",
+        "the setting {key} differs between servers ({}), so {effect}. Set the same value on every server of \
+         {datacenters}, and restart the servers that you change",
         groups.collect::<Vec<_>>().join("; ")
     ))
 }
