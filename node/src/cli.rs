@@ -60,7 +60,7 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// A replicated certificate authority for service meshes.
+/// A highly available certificate authority for service meshes.
 #[derive(Parser)]
 #[command(name = "carrack", version = VERSION.as_str(), propagate_version = true, max_term_width = 120)]
 pub struct Cli {

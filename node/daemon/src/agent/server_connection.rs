@@ -3,6 +3,7 @@
 //! loses its leader, or cannot sign.
 
 mod failover;
+mod session;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -14,7 +15,6 @@ use std::{
 };
 
 use carrack_authority::{
-    acl::token::secret_digest,
     backoff::Backoff,
     id::{FeatureLevel, Revision},
     intention::bounds::DESTINATION_BYTES_MAX,
@@ -35,24 +35,17 @@ use carrack_base::{
     },
 };
 use carrack_proto::{
-    agent::{
-        FollowRequest, FollowResponse, Nothing, OwnCertificate, RenewRequest, Subscribe, agents_client::AgentsClient,
-        follow_request, follow_response::Told, subscribe,
-    },
-    convert::agent::{
-        NODE_KEY, PROCESS_KEY, READS_KEY, bundle_from_wire, intentions_from_wire, permissions_from_wire,
-        revoked_from_wire,
-    },
+    agent::{FollowRequest, Nothing, OwnCertificate, RenewRequest, agents_client::AgentsClient, follow_request},
+    convert::agent::{NODE_KEY, PROCESS_KEY, READS_KEY},
 };
 use carrack_raft::{error_chain::format_chain, ports::Entropy};
-use futures::{Stream, StreamExt};
 use tokio::{
     sync::{mpsc, watch},
-    time::{Instant, sleep, sleep_until, timeout, timeout_at},
+    time::{Instant, sleep, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
-    Code, Request, Status, Streaming,
+    Code, Request, Status,
     metadata::{Ascii, MetadataMap, MetadataValue},
     transport::{Channel, Endpoint},
 };
@@ -61,7 +54,7 @@ use self::failover::SearchBackoff;
 use super::{
     data_directory::ServerContacts,
     log_limiter::LogLimiter,
-    state_cache::{StateCache, Topic, TopicRequest},
+    state_cache::{StateCache, Topic},
 };
 use crate::server::grpc_client::{call_with_timeout, connect, failure_reason};
 
@@ -423,178 +416,6 @@ impl From<Status> for StreamEnd {
     fn from(status: Status) -> Self {
         Self::Failed(status)
     }
-}
-
-impl Session<'_> {
-    async fn run(&mut self, mut told: Streaming<FollowResponse>) -> Result<Connection, StreamEnd> {
-        let followed = &self.link.followed;
-        let (mut slept, mut current) = (self.link.slept.subscribe(), self.link.current.subscribe());
-        // A failover may have happened while the stream was being opened.
-        current.mark_changed();
-        wait_until_caught_up(&mut told, followed.newest(), self.server).await?;
-        let bundle = Subscribe { number: BUNDLE_SUBSCRIPTION, what: Some(subscribe::What::Bundle(Nothing {})), by: 0 };
-        self.outgoing.push_back(follow_request::Ask::Subscribe(bundle));
-        followed.resubscribe_all();
-        let asks = self.asks.clone();
-        let (mut heard_at, mut sent_at) = (Instant::now(), Instant::now());
-        loop {
-            while self.outgoing.is_empty()
-                && let Some(ask) = followed.next_request()
-            {
-                self.enqueue(ask)?;
-            }
-            let is_asking = !self.outgoing.is_empty();
-            if !is_asking {
-                sent_at = Instant::now();
-            }
-            tokio::select! {
-                // Check for a suspension first, because messages that were in flight during it are stale.
-                biased;
-                // This cannot fail, because the client owns the sender.
-                _ = slept.changed() => return Err(Status::aborted("the agent was suspended and is fetching its state again").into()),
-                Ok(()) = current.changed() => {
-                    if let Some(next) = current.borrow().clone().filter(|next| next.server != self.server) {
-                        return Ok(next);
-                    }
-                }
-                response = next_response(&mut told, heard_at + STREAM_IDLE_TIMEOUT) => {
-                    heard_at = Instant::now();
-                    self.handle_response(response?)?;
-                }
-                place = asks.reserve(), if is_asking => {
-                    let place = place.map_err(|_| Status::unavailable("the server closed the stream"))?;
-                    place.send(FollowRequest { ask: self.outgoing.pop_front() });
-                    sent_at = Instant::now();
-                }
-                () = sleep_until(sent_at + STREAM_IDLE_TIMEOUT), if is_asking => {
-                    return Err(Status::deadline_exceeded("the server stopped reading requests").into());
-                }
-                () = followed.wait_for_request(), if !is_asking => {}
-            }
-        }
-    }
-
-    fn enqueue(&mut self, ask: TopicRequest) -> Result<(), Status> {
-        match ask {
-            TopicRequest::Subscribe(topic, secret) => {
-                self.unsubscribe(&topic);
-                self.next = self
-                    .next
-                    .checked_add(1)
-                    .ok_or_else(|| Status::aborted("the stream has run out of subscription numbers"))?;
-                let number = self.next;
-                let asks_by = secret.filter(|_| matches!(topic, Topic::Destination(_)));
-                let by = asks_by.and_then(|secret| self.by_topic.get(&Topic::Token(secret_digest(&secret))).copied());
-                let what = match (&topic, secret) {
-                    (Topic::Token(_), secret) => {
-                        subscribe::What::Token(secret.unwrap_or_default().as_bytes().to_vec().into())
-                    }
-                    (Topic::Destination(name), _) => subscribe::What::Destination(name.to_string()),
-                    (Topic::Revoked, _) => subscribe::What::Revoked(Nothing {}),
-                };
-                self.numbers.insert(number, topic.clone());
-                self.by_topic.insert(topic, number);
-                let subscribe = Subscribe { number, what: Some(what), by: by.unwrap_or_default() };
-                self.outgoing.push_back(follow_request::Ask::Subscribe(subscribe));
-            }
-            TopicRequest::Unsubscribe(topic) => self.unsubscribe(&topic),
-        }
-        Ok(())
-    }
-
-    fn unsubscribe(&mut self, topic: &Topic) {
-        if let Some(number) = self.by_topic.remove(topic) {
-            self.numbers.remove(&number);
-            self.outgoing.push_back(follow_request::Ask::Leave(number));
-        }
-    }
-
-    fn handle_response(&mut self, response: FollowResponse) -> Result<(), Status> {
-        let unreadable = |error: &dyn std::error::Error| Status::internal(format_chain(error));
-        let followed = self.link.followed.clone();
-        let revision = Revision(response.revision);
-        followed.record_contact(self.server, revision);
-        let Some(told) = response.told else { return Ok(()) };
-        let topic = self.numbers.get(&response.number).cloned();
-        match (told, topic) {
-            (Told::Alive(_), _) => {}
-            (Told::Bundle(bundle), _) => {
-                let bundle = bundle_from_wire(bundle).map_err(|error| unreadable(&error))?;
-                let contacts =
-                    ServerContacts { servers: bundle.servers.clone(), server_roots: bundle.server_roots.clone() };
-                if followed.update_bundle(revision, bundle) {
-                    *self.link.contacts.lock().unwrap_or_else(PoisonError::into_inner) = contacts;
-                    self.outgoing.push_front(follow_request::Ask::HasBundle(revision.0));
-                    // Request leaves from a server only after it has sent the trust bundle that verifies them.
-                    let own = Connection { server: self.server.to_owned(), channel: self.channel.clone() };
-                    self.link.current.send_modify(|current| *current = current.take().or(Some(own)));
-                }
-            }
-            // The subscription was cancelled in the meantime.
-            (_, None) => {}
-            (Told::Rights(rights), Some(topic)) => {
-                followed.update_permissions(&topic, permissions_from_wire(rights).map_err(|error| unreadable(&error))?);
-            }
-            (Told::Intentions(told), Some(topic)) => {
-                followed.update_intentions(&topic, intentions_from_wire(&told).map_err(|error| unreadable(&error))?);
-            }
-            (Told::Revoked(told), Some(topic)) => {
-                followed.update_revoked(&topic, revoked_from_wire(&told).map_err(|error| unreadable(&error))?);
-            }
-            (Told::NoToken(_), Some(topic)) => {
-                self.remove_subscription(response.number, &topic);
-                followed.on_token_not_found(&topic);
-            }
-            (Told::Refused(reason), Some(topic)) => {
-                self.remove_subscription(response.number, &topic);
-                followed.on_refused(&topic, reason);
-            }
-            (Told::Unavailable(reason), Some(topic)) => {
-                self.remove_subscription(response.number, &topic);
-                followed.on_unavailable(&topic, reason);
-            }
-        }
-        Ok(())
-    }
-
-    /// Removes a subscription that the server has ended.
-    fn remove_subscription(&mut self, number: u32, topic: &Topic) {
-        self.numbers.remove(&number);
-        self.by_topic.remove(topic);
-    }
-}
-
-/// Waits until the server has reached the revision that other servers have sent. A lagging server could send an
-/// intention or a permission that has since been revoked. Each server reports its revision immediately, and then every
-/// few seconds.
-async fn wait_until_caught_up(
-    told: &mut (impl Stream<Item = Result<FollowResponse, Status>> + Unpin),
-    level: Revision,
-    server: &str,
-) -> Result<(), StreamEnd> {
-    let until = Instant::now() + STREAM_IDLE_TIMEOUT;
-    loop {
-        let is_at = Revision(next_response(told, until).await?.revision);
-        if is_at >= level {
-            return Ok(());
-        }
-        log::debug!(%server, %is_at, %level, "a server has an older state than other servers have sent");
-        // The server reports again in a few seconds. Give up if that would be past the deadline.
-        if Instant::now() + REVISION_REPORT_INTERVAL > until {
-            return Err(StreamEnd::Behind(is_at));
-        }
-    }
-}
-
-async fn next_response(
-    told: &mut (impl Stream<Item = Result<FollowResponse, Status>> + Unpin),
-    until: Instant,
-) -> Result<FollowResponse, Status> {
-    let silent = || {
-        Status::deadline_exceeded(format!("the server sent no usable message for {} s", STREAM_IDLE_TIMEOUT.as_secs()))
-    };
-    let message = timeout_at(until, told.next()).await.map_err(|_| silent())?;
-    message.ok_or_else(|| Status::unavailable("the server ended the stream"))?
 }
 
 #[cfg(test)]

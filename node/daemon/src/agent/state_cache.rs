@@ -7,6 +7,7 @@ mod last_contact;
 mod not_yet_valid;
 mod revoked;
 mod server_time;
+mod updates;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -20,7 +21,7 @@ use std::{
 use carrack_authority::{
     acl::{AccessorId, token::secret_digest},
     id::{Digest, Revision, Serial},
-    intention::{Intention, IntentionsBySource},
+    intention::IntentionsBySource,
     key::Der,
     root::Root,
     spiffe::Name,
@@ -456,117 +457,6 @@ impl StateCache {
     /// Waits until another request may have been queued.
     pub(super) async fn wait_for_request(&self) {
         self.asked.notified().await;
-    }
-
-    /// Stores a trust bundle from a server, and returns `true`. Ignores a bundle that is older than the cached one,
-    /// because that server is lagging.
-    pub(super) fn update_bundle(&self, revision: Revision, told: BundleUpdate) -> bool {
-        self.bundle.send_if_modified(|held| {
-            let is_older = held.as_ref().is_some_and(|held| held.revision > revision);
-            if !is_older {
-                *held = Some(Arc::new(CachedBundle { revision, told }));
-                // Set this before waking the subscribers. Otherwise they would wait for the next bundle.
-                self.is_fresh.store(true, Ordering::Release);
-            }
-            !is_older
-        })
-    }
-
-    pub(super) fn update_permissions(&self, topic: &Topic, rights: TokenPermissions) {
-        let mut topics = self.lock();
-        let Topics { slots, by_accessor, .. } = &mut *topics;
-        if let Some(slot) = slots.get_mut(topic) {
-            slot.accessor = Some(rights.accessor);
-            by_accessor.insert(rights.accessor, topic.clone());
-            slot.is_doubted = false;
-            slot.known.send_replace(TopicState::Permissions(Arc::new(rights)));
-        }
-    }
-
-    pub(super) fn update_intentions(&self, topic: &Topic, intentions: Vec<Intention>) {
-        self.update_topic(topic, TopicState::Intentions(Arc::new(IntentionsBySource::new(intentions))));
-    }
-
-    pub(super) fn update_revoked(&self, topic: &Topic, revoked: BTreeSet<Serial>) {
-        self.update_topic(topic, TopicState::Revoked(Arc::new(revoked)));
-    }
-
-    /// Handles the server's report that no token has this secret. Its permissions are dropped immediately.
-    pub(super) fn on_token_not_found(&self, topic: &Topic) {
-        self.close_topic(topic, TopicState::TokenNotFound);
-    }
-
-    pub(super) fn on_refused(&self, topic: &Topic, reason: String) {
-        self.close_topic(topic, TopicState::Refused(reason));
-    }
-
-    /// Drops a topic that the server cannot send at the moment. The agent must not use old state that no server
-    /// updates.
-    pub(super) fn on_unavailable(&self, topic: &Topic, reason: String) {
-        self.close_topic(topic, TopicState::Unavailable(reason));
-    }
-
-    /// Rolls back to an older revision, because every server has an older state. Either the datacenter was restored
-    /// from a backup, or a server had sent state that was never committed. Every topic is fetched again before it is
-    /// used.
-    pub(super) fn roll_back_to(&self, revision: Revision) {
-        self.newest.store(revision.0, Ordering::Release);
-        self.bundle.send_modify(|held| {
-            // Reset the revision to zero, so that the next bundle is accepted.
-            *held = held
-                .as_ref()
-                .map(|held| Arc::new(CachedBundle { revision: Revision::default(), told: held.told.clone() }));
-        });
-        self.mark_stale();
-    }
-
-    fn update_topic(&self, topic: &Topic, known: TopicState) {
-        if let Some(slot) = self.lock().slots.get_mut(topic) {
-            slot.is_doubted = false;
-            slot.known.send_replace(known);
-        }
-    }
-
-    fn close_topic(&self, topic: &Topic, end: TopicState) {
-        let mut topics = self.lock();
-        if let Some(slot) = topics.slots.get(topic) {
-            slot.known.send_replace(end);
-        }
-        topics.remove(topic);
-    }
-
-    /// Returns the newest revision that any server has sent. A server with an older state could send permissions that
-    /// have since been revoked.
-    pub(super) fn newest(&self) -> Revision {
-        Revision(self.newest.load(Ordering::Acquire))
-    }
-
-    /// Records a contact with a server, and the revision of its state.
-    pub(super) fn record_contact(&self, server: &str, revision: Revision) {
-        self.newest.fetch_max(revision.0, Ordering::AcqRel);
-        let at = Some(Instant::now());
-        self.heard.send_replace(LastContact { at, server: Some(server.to_owned()), ..LastContact::default() });
-    }
-
-    /// Records that a server no longer accepts this agent's key.
-    pub(super) fn record_removal(&self, message: String) {
-        self.heard.send_modify(|heard| heard.removal = Some(message));
-    }
-
-    /// Records that no server is connected.
-    pub(super) fn record_disconnect(&self, trouble: String) {
-        self.lock().asks = None;
-        self.heard.send_modify(|heard| {
-            heard.server = None;
-            heard.trouble = Some(trouble);
-        });
-    }
-
-    /// Marks all cached state as stale, after the agent was suspended or removed. The agent serves no requests until a
-    /// server has sent the state again.
-    pub(super) fn mark_stale(&self) {
-        self.is_fresh.store(false, Ordering::Release);
-        self.lock().slots.values_mut().for_each(|slot| slot.is_doubted = true);
     }
 
     /// Returns whether a topic is stale or no longer subscribed.

@@ -1,5 +1,4 @@
-//! Roots in AWS Private CA. The AWS SDK is slow to build, so the provider is behind the `aws-pca` feature, which the
-//! released packages enable.
+//! Roots in AWS Private CA. The AWS SDK is slow to build, so the provider is behind the `aws-pca` feature.
 
 #[cfg(feature = "aws-pca")]
 mod provider;
@@ -35,11 +34,9 @@ impl AwsSettings {
 
     pub(crate) fn check(&self) -> Result<(), String> {
         if !cfg!(feature = "aws-pca") {
-            return Err(
-                "this build does not support AWS Private CA; install a carrack package, or build with `--features \
+            return Err("this build does not support AWS Private CA; build carrack with `--features \
                  aws-pca`"
-                    .into(),
-            );
+                .into());
         }
         if self
             .existing_arn
@@ -83,7 +80,7 @@ mod not_built {
 
     impl UnsupportedAwsProvider {
         fn refused<T: Send + 'static>(&self) -> BoxFuture<'static, Result<T, ProviderError>> {
-            let reason = "this server's build does not support AWS Private CA; install a carrack package, or build with \
+            let reason = "this server's build does not support AWS Private CA; build carrack with \
                  `--features aws-pca`";
             ready(Err(ProviderError::Refused { provider: self.0.clone(), reason: reason.into() })).boxed()
         }
@@ -94,7 +91,7 @@ mod not_built {
             &self.0
         }
 
-        fn make_root(&self, _: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
+        fn create_root(&self, _: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
             self.refused()
         }
 
@@ -110,7 +107,11 @@ mod not_built {
             true
         }
 
-        fn cross_sign<'a>(&'a self, _: &'a Root, _: CrossCertToSign) -> BoxFuture<'a, Result<Bridge, ProviderError>> {
+        fn cross_sign<'a>(
+            &'a self,
+            _: &'a Root,
+            _: CrossCertToSign,
+        ) -> BoxFuture<'a, Result<CrossCert, ProviderError>> {
             self.refused()
         }
     }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use futures::stream;
+use carrack_proto::agent::{FollowResponse, follow_response::Told};
+use futures::{Stream, StreamExt, stream};
 use tokio::time::sleep;
 
-use super::*;
+use super::{session::wait_until_caught_up, *};
 
 /// A server that says every three seconds how far it is.
 fn telling(revisions: &[u64]) -> impl Stream<Item = Result<FollowResponse, Status>> + Unpin {

@@ -59,7 +59,7 @@ pub(super) fn missing_permissions_message(missing: &[ResourceAttributes], token:
     let account = subject(token).and_then(|user| Account::from_username(&user, "any"));
     let (namespace, name) = account.map_or(("NAMESPACE".into(), "ACCOUNT".into()), |it| (it.namespace, it.name));
     format!(
-        "its account may not {} in every namespace of Kubernetes. Apply this with `kubectl apply -f -`, then write the auth method again:
+        "its service account lacks the cluster-wide permission to {}. Apply this with `kubectl apply -f -`, then update the auth method again:
 
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -86,6 +86,6 @@ subjects:
   namespace: {namespace}
   name: {name}
 ",
-        missing.join(", nor ")
+        missing.join(" and ")
     )
 }

@@ -1,0 +1,304 @@
+//! Inserts the records of a snapshot into a state, and rejects records that contradict each other.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use uuid::Uuid;
+
+use super::{super::State, InvalidSnapshot, StateRecord, contradiction, ensure_unique, no_history};
+use crate::{
+    agent::{Acknowledgement, Agent},
+    clock::ClusterClock,
+    federation::{Datacenter, KnownServers, Table},
+    id::{FeatureLevel, NodeId, Revision},
+    issuance::Holder,
+    levels::readers::Reader,
+    member::{Member, RemovedMember},
+    partners::PartnerPolling,
+    revocation::Revocation,
+    root::{Ca, Root, RootPhase},
+    rotation::{PendingActivation, ReportedStanding},
+    spiffe::Name,
+    trust::{FederatedBundle, JwtKey},
+};
+
+impl State {
+    pub(super) fn put_record(
+        &mut self,
+        record: StateRecord,
+        holders: &mut BTreeSet<Arc<Holder>>,
+    ) -> Result<(), InvalidSnapshot> {
+        match record {
+            StateRecord::Head(_) => Err(InvalidSnapshot::SecondHead),
+            StateRecord::Cluster(cluster) => ensure_unique("the datacenter record", self.cluster.replace(cluster)),
+            StateRecord::Member(member) => self.put_member(member),
+            StateRecord::RemovedMember(removed) => self.put_removed_member(removed),
+            StateRecord::JoinToken(token) => {
+                ensure_unique("a join token", self.join_tokens.insert(token.secret, token))
+            }
+            StateRecord::Root(ca, root) => self.put_root_record(ca, root),
+            StateRecord::Issuer(issuer) => ensure_unique("an issuer", self.issuers.insert(issuer.id, issuer)),
+            StateRecord::IssuerRequest(request) => {
+                ensure_unique("an issuer request", self.issuer_requests.insert(request.node, request))
+            }
+            StateRecord::Issuance(record) => Ok(self.issuances.restore(record, holders)?),
+            StateRecord::Token(token) => self.put_token_record(token),
+            StateRecord::Policy(policy) => self.put_policy_record(policy),
+            StateRecord::Modified(key, revision) => {
+                ensure_unique("a table's revision", self.modified.insert(key, revision))
+            }
+            StateRecord::Primary(primary) => {
+                ensure_unique("the name of the primary datacenter", self.primary.replace(primary))
+            }
+            StateRecord::Datacenter(other) => self.put_datacenter_record(other),
+            StateRecord::FederationToken(token) => {
+                ensure_unique("a federation token", self.federation_tokens.insert(token.secret, token))
+            }
+            StateRecord::RemoteIssuer(issuer) => {
+                ensure_unique("an issuer of another datacenter", self.remote_issuers.insert(issuer.id, issuer))
+            }
+            StateRecord::ReplicationProgress(table, progress) => {
+                ensure_unique("a table's replication progress", self.followed.insert(table, progress))
+            }
+            StateRecord::Changed(table, revision, key) => self.put_changed_record(table, revision, key),
+            StateRecord::Forgotten(table, revision) => self.put_forgotten_record(table, revision),
+            StateRecord::HiddenToken(token) => self.put_shadowed_token_record(token),
+            StateRecord::ServersOf(name, servers) => self.put_servers_record(name, servers),
+            StateRecord::Agent(agent) => self.put_agent_record(agent),
+            StateRecord::Revocation(revocation) => self.put_revocation_record(revocation),
+            StateRecord::AgentToken(token) => {
+                ensure_unique("an agent token", self.agent_tokens.insert(token.secret, token))
+            }
+            StateRecord::Intention(intention) => self.put_intention_record(intention),
+            StateRecord::Acknowledgement(told) => self.put_acknowledgement_record(told),
+            StateRecord::RevokedIssuer(revoked) => ensure_unique("a revoked issuer", self.revoked_issuers.put(revoked)),
+            StateRecord::Rotation(rotation) => {
+                ensure_unique("the rotation in progress", self.rotation.replace(rotation))
+            }
+            StateRecord::LastRotation(last) => ensure_unique("the previous rotation", self.last_rotation.replace(last)),
+            StateRecord::RolledBack(taken) => ensure_unique("the rolled back rotation", self.taken_back.replace(taken)),
+            StateRecord::CompromisedServer(server) => {
+                let key = (server.datacenter.clone(), server.node);
+                ensure_unique("a compromised server", self.compromised.insert(key, server))
+            }
+            StateRecord::JoinTokenBy(secret, maker) => {
+                ensure_unique("the creator of a join token", self.join_token_makers.insert(secret, maker))
+            }
+            StateRecord::AdmittedBy(node, maker) => {
+                ensure_unique("the creator of a server's join token", self.admitted_by.insert(node, maker))
+            }
+            StateRecord::RemovedBy(node, entry) => {
+                ensure_unique("the removal of a server", self.removed_by.insert(node, entry))
+            }
+            StateRecord::Fence(fence) => {
+                ensure_unique("the issuance fence of a retired root", self.fences.insert(fence.root, fence))
+            }
+            StateRecord::TaintedRoot(tainted) => {
+                ensure_unique("a tainted root", self.tainted.insert(tainted.root, tainted))
+            }
+            StateRecord::Standing(name, heard) => self.put_standing_record(name, heard),
+            StateRecord::PendingActivation(heard) => self.put_pending_activation_record(heard),
+            StateRecord::RotationPeriod(period) => {
+                ensure_unique("the RotationPeriod", self.rotation_period.replace(period))
+            }
+            StateRecord::Reader(reader, reads) => self.put_reader_record(reader, reads),
+            StateRecord::Clock(clock) => {
+                let former = std::mem::replace(&mut self.clock, clock);
+                ensure_unique(
+                    "the cluster time record",
+                    Some(former).filter(|former| **former != ClusterClock::default()),
+                )
+            }
+            StateRecord::Role(role) => self.put_role_record(role),
+            StateRecord::AuthMethod(method) => {
+                ensure_unique("an auth method", self.logins.methods.insert(method.name.clone(), method))
+            }
+            StateRecord::BindingRule(rule) => ensure_unique("a binding rule", self.logins.rules.insert(rule.id, rule)),
+            StateRecord::SourceOrder(destination, sources) => {
+                ensure_unique("the order of a destination's sources", self.source_orders.insert(destination, sources))
+            }
+            StateRecord::WrittenCaConfig(written) => {
+                ensure_unique("the submitted text of the CA configuration", self.written_config.replace(written))
+            }
+            StateRecord::NamesOfIssuance(sequence, names) => {
+                let former = self.issuances.restore_names(sequence, names);
+                ensure_unique("the DNS name list of an issuance", former.then_some(()))
+            }
+            StateRecord::ServiceNames(record) => {
+                let former = self.named_services.find_by_key(record.key()).cloned();
+                self.named_services.put(record);
+                ensure_unique("the DNS name list of a service", former)
+            }
+            StateRecord::ExternalProvider(provider) => {
+                let former = Arc::make_mut(&mut self.outside_providers).insert(provider.id.clone(), provider);
+                ensure_unique("a CA provider", former)
+            }
+            StateRecord::RequestedRoot(requested) => {
+                ensure_unique("the pending root CSR", self.requested_root.replace(requested))
+            }
+            StateRecord::JwtKey(key) => {
+                ensure_unique("a JWT-SVID signing key", self.jwt_keys.insert(JwtKey::key_of(&key.public_key.id), key))
+            }
+            StateRecord::FederatedBundle(bundle) => {
+                let key = FederatedBundle::key_of(&bundle.trust_domain);
+                ensure_unique("the bundle of another trust domain", self.federated_bundles.insert(key, bundle))
+            }
+            StateRecord::BundleVersion(version) => {
+                ensure_unique("the trust bundle's sequence number", self.bundle_version.replace(version))
+            }
+            StateRecord::Flow(flow) => ensure_unique("a traffic record", self.flows.put(Arc::unwrap_or_clone(flow))),
+            StateRecord::BannedRootKey(key) => ensure_unique("a banned root key", self.banned_root_keys.insert(key)),
+            StateRecord::PartnerPolling(polling) => {
+                let former = std::mem::replace(&mut self.partner_polling, polling);
+                ensure_unique("the partner wait", Some(former).filter(|former| **former != PartnerPolling::default()))
+            }
+            StateRecord::PrimaryHalted(is_halted) => {
+                self.is_primary_halted = is_halted;
+                Ok(())
+            }
+        }
+    }
+
+    fn put_member(&mut self, member: Arc<Member>) -> Result<(), InvalidSnapshot> {
+        self.check_node_id_assigned(member.node)?;
+        if self.members.values().any(|other| other.name == member.name || other.store == member.store) {
+            return Err(InvalidSnapshot::Duplicate {
+                what: format!("the name or Raft store ID of server {}", member.node),
+            });
+        }
+        ensure_unique("a server", self.members.insert(member.node, member))
+    }
+
+    fn put_removed_member(&mut self, removed: RemovedMember) -> Result<(), InvalidSnapshot> {
+        self.check_node_id_assigned(removed.node)?;
+        if self.members.contains_key(&removed.node) {
+            return Err(contradiction(format!("the removed server {}", removed.node), "it is also listed as a member"));
+        }
+        ensure_unique("a removed server", self.removed.insert(removed.node, removed))
+    }
+
+    /// Checks that a node ID is below the next ID to assign. IDs are assigned in ascending order, so a higher one would
+    /// later be assigned twice.
+    fn check_node_id_assigned(&self, node: NodeId) -> Result<(), InvalidSnapshot> {
+        if (1..self.next_node).contains(&node.0) {
+            return Ok(());
+        }
+        Err(contradiction(
+            format!("server {node}"),
+            format!("its ID is out of range, because the next ID to assign is {}", self.next_node),
+        ))
+    }
+
+    fn put_root_record(&mut self, ca: Ca, root: Arc<Root>) -> Result<(), InvalidSnapshot> {
+        let set = self.roots_mut(ca);
+        let (id, phase) = (root.made.id, root.phase);
+        // Only the active phase must be unique. A secondary that missed a rotation can have two prepared roots once the
+        // next one starts.
+        if phase == RootPhase::Active && set.active().is_some() {
+            return Err(contradiction(format!("root {id}"), format!("another root is {} too", phase.as_str())));
+        }
+        if root.activation > set.activation {
+            let reason =
+                format!("its activation {} is later than the latest activation {}", root.activation, set.activation);
+            return Err(contradiction(format!("root {id}"), reason));
+        }
+        ensure_unique("a root", set.roots.insert(id, root))
+    }
+
+    fn put_datacenter_record(&mut self, other: Arc<Datacenter>) -> Result<(), InvalidSnapshot> {
+        if self.datacenters.values().any(|known| known.cluster == other.cluster) {
+            return Err(InvalidSnapshot::Duplicate { what: format!("the cluster ID of datacenter {}", other.name) });
+        }
+        ensure_unique("a datacenter", self.datacenters.insert(other.name.clone(), other))
+    }
+
+    fn put_servers_record(&mut self, name: Name, servers: KnownServers) -> Result<(), InvalidSnapshot> {
+        if !self.datacenters.contains_key(&name) {
+            return Err(contradiction(
+                format!("the server list of datacenter {name}"),
+                "that datacenter does not exist",
+            ));
+        }
+        ensure_unique("the server list of a datacenter", self.servers_of.insert(name, servers))
+    }
+
+    fn put_revocation_record(&mut self, revocation: Arc<Revocation>) -> Result<(), InvalidSnapshot> {
+        if self.revocations.find_by_key(revocation.key()).is_some() {
+            return Err(InvalidSnapshot::Duplicate { what: format!("the revocation of {}", revocation.serial) });
+        }
+        self.issuances.note_revoked(&revocation.serial);
+        self.revocations.put(revocation);
+        Ok(())
+    }
+
+    fn put_agent_record(&mut self, agent: Arc<Agent>) -> Result<(), InvalidSnapshot> {
+        ensure_unique("the key of an agent", self.agent_keys.insert(agent.public_key, agent.node.clone()))?;
+        ensure_unique("an agent", self.agents.insert(agent.node.clone(), agent))
+    }
+
+    fn put_acknowledgement_record(&mut self, told: Acknowledgement) -> Result<(), InvalidSnapshot> {
+        if !self.members.contains_key(&told.node) {
+            return Err(contradiction(
+                format!("the trust bundle acknowledgement of server {}", told.node),
+                "that server is not a member",
+            ));
+        }
+        ensure_unique("a server's trust bundle acknowledgement", self.acknowledgements.insert(told.node, told))
+    }
+
+    fn put_standing_record(&mut self, name: Name, heard: Arc<ReportedStanding>) -> Result<(), InvalidSnapshot> {
+        if !self.datacenters.contains_key(&name) {
+            return Err(contradiction(
+                format!("the rotation status of datacenter {name}"),
+                "that datacenter does not exist",
+            ));
+        }
+        ensure_unique("the rotation status of a datacenter", self.standings.insert(name, heard))
+    }
+
+    fn put_reader_record(&mut self, reader: Reader, reads: FeatureLevel) -> Result<(), InvalidSnapshot> {
+        if !self.is_known_reader(&reader) {
+            return Err(contradiction(
+                format!("the feature level of {reader:?}"),
+                "that datacenter or agent is not registered",
+            ));
+        }
+        ensure_unique("the feature level of a datacenter or agent", self.readers.insert(reader, reads))
+    }
+
+    fn put_pending_activation_record(&mut self, heard: PendingActivation) -> Result<(), InvalidSnapshot> {
+        if heard.activation <= self.mesh.activation || self.mesh.find(&heard.root).is_none() {
+            let reason =
+                format!("it is not later than the applied activation {}, or its root is missing", self.mesh.activation);
+            return Err(contradiction(format!("the pending root activation {}", heard.activation), reason));
+        }
+        ensure_unique("the pending root activation", self.heard_activation.replace(heard))
+    }
+
+    fn put_changed_record(&mut self, table: Table, revision: Revision, key: Uuid) -> Result<(), InvalidSnapshot> {
+        let index = self.index;
+        let Some(history) = self.histories.for_table_mut(table) else { return Err(no_history(table)) };
+        if history.contains(key) {
+            return Err(InvalidSnapshot::Duplicate { what: format!("the last change to {key} in table {table}") });
+        }
+        if revision < history.forgotten() || revision.0 > index {
+            let reason = format!(
+                "it is not between the start of the retained history ({}) and the last index ({index})",
+                history.forgotten()
+            );
+            return Err(contradiction(format!("the change at revision {revision} in table {table}"), reason));
+        }
+        history.record(revision, key);
+        Ok(())
+    }
+
+    fn put_forgotten_record(&mut self, table: Table, revision: Revision) -> Result<(), InvalidSnapshot> {
+        let Some(history) = self.histories.for_table_mut(table) else { return Err(no_history(table)) };
+        if history.forgotten() > Revision(0) || history.entries().next().is_some() {
+            return Err(InvalidSnapshot::Duplicate {
+                what: format!("the start of the retained history of table {table}"),
+            });
+        }
+        history.set_forgotten(revision);
+        Ok(())
+    }
+}
