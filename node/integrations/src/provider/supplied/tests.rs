@@ -205,21 +205,21 @@ fn what_is_not_one_private_key_is_refused_with_the_reason_and_a_way_out() {
     ];
     expect![[r#"
         must provide a private key when providing a root cert
-        neither PrivateKey nor RootCert is given; leave both out to have a root made, or give the PEM of a private key
-        PrivateKey is not a key: it has no PEM block; give the text of the key file, which begins with `-----BEGIN PRIVATE KEY-----`, not its path
-        PrivateKey has a PEM block `CERTIFICATE`, which is no private key that is read here; give one block PRIVATE KEY, EC PRIVATE KEY or RSA PRIVATE KEY, and certificates in RootCert
-        PrivateKey has a PEM block `CERTIFICATE`, which is no private key that is read here; give one block PRIVATE KEY, EC PRIVATE KEY or RSA PRIVATE KEY, and certificates in RootCert
-        PrivateKey has 2 private keys, exactly one is expected; give the one that belongs to the first certificate of RootCert
-        line 6 of PrivateKey is outside of its PEM block, or the block does not end there; give the block and nothing beside it
-        line 4 of PrivateKey is outside of its PEM block, or the block does not end there; give the block and nothing beside it
-        PrivateKey is encrypted, and no passphrase is asked for here; decrypt it first, as `openssl pkey -in FILE` does: it is sealed before it is stored
-        PrivateKey is encrypted, and no passphrase is asked for here; decrypt it first, as `openssl pkey -in FILE` does: it is sealed before it is stored
-        PrivateKey is refused: the private key is damaged or of a kind that is not accepted; accepted are EC P-256 and P-384, Ed25519, RSA 2048, 3072 and 4096; give the whole text of one key of an accepted kind
-        PrivateKey is refused: the private key is damaged or of a kind that is not accepted; accepted are EC P-256 and P-384, Ed25519, RSA 2048, 3072 and 4096; give the whole text of one key of an accepted kind
-        PrivateKey is not a key: it has no PEM block; give the text of the key file, which begins with `-----BEGIN PRIVATE KEY-----`, not its path
-        PrivateKey is refused: the private key has 65537 bytes of PEM, at most 65536 are read; give the whole text of one key of an accepted kind
+        neither PrivateKey nor RootCert has a value; omit both to generate a root, or provide a private key in PEM
+        PrivateKey does not contain a PEM block; provide the contents of the key file, which begin with `-----BEGIN PRIVATE KEY-----`, not its path
+        PrivateKey contains a PEM block `CERTIFICATE`, which is not a supported private key; provide one PRIVATE KEY, EC PRIVATE KEY or RSA PRIVATE KEY block, and put certificates in RootCert
+        PrivateKey contains a PEM block `CERTIFICATE`, which is not a supported private key; provide one PRIVATE KEY, EC PRIVATE KEY or RSA PRIVATE KEY block, and put certificates in RootCert
+        PrivateKey contains 2 private keys, but exactly one is expected; provide the key that matches the first certificate in RootCert
+        line 6 of PrivateKey is outside the PEM block, or the block is not terminated correctly; provide only the PEM block
+        line 4 of PrivateKey is outside the PEM block, or the block is not terminated correctly; provide only the PEM block
+        PrivateKey is encrypted, and passphrases are not supported; decrypt it first, for example with `openssl pkey -in FILE` (carrack encrypts the key before storing it)
+        PrivateKey is encrypted, and passphrases are not supported; decrypt it first, for example with `openssl pkey -in FILE` (carrack encrypts the key before storing it)
+        PrivateKey is invalid: the private key is damaged or has an unsupported type; supported types are EC P-256 and P-384, Ed25519, and RSA 2048, 3072 and 4096; provide the complete PEM of one key of a supported type
+        PrivateKey is invalid: the private key is damaged or has an unsupported type; supported types are EC P-256 and P-384, Ed25519, and RSA 2048, 3072 and 4096; provide the complete PEM of one key of a supported type
+        PrivateKey does not contain a PEM block; provide the contents of the key file, which begin with `-----BEGIN PRIVATE KEY-----`, not its path
+        PrivateKey is invalid: the private key PEM has 65537 bytes, and the limit is 65536; provide the complete PEM of one key of a supported type
         RootCert cannot be read: it contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER
-        certificate 1 of RootCert is refused: the key of the certificate is refused: public keys of the algorithm 1.2.840.10045.2.1 with parameter 1.3.132.0.35 are not accepted; accepted are EC P-256, EC P-384, Ed25519, and RSA with 2048, 3072 or 4096 bits
+        certificate 1 of RootCert is refused: the certificate's public key is refused: the public key algorithm 1.2.840.10045.2.1 with parameter 1.3.132.0.35 is not accepted; accepted key types are EC P-256, EC P-384, Ed25519, and RSA with 2048, 3072 or 4096 bits
     "#]].assert_eq(&told.map(|message| message + "\n").concat());
     let other_key = refusal(&key, &company.pem);
     assert!(
