@@ -6,7 +6,17 @@ use carrack_authority::id::FeatureLevel;
 use carrack_proto::stored::{Kind, Schema, decode, encode};
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Compares values with the file of the level that brought each.
+/// Variants that were renamed after their release. The golden files never change, so they keep the serde name.
+const SERDE_NAMES: [(&str, &str); 6] = [
+    ("CrossSignRoot", "BridgeRoot"),
+    ("ExternalProvider", "OutsideProvider"),
+    ("PendingActivation", "HeardActivation"),
+    ("PutExternalProvider", "PutOutsideProvider"),
+    ("ReplicateFromPrimary", "FollowPrimary"),
+    ("ReplicationProgress", "Followed"),
+];
+
+/// Compares values with the file of the feature level that introduced each.
 pub(crate) fn check_levels<T>(file: &str, kind: Kind, values: Vec<T>, level: fn(&T) -> FeatureLevel)
 where
     T: Serialize + DeserializeOwned + PartialEq + Debug,
@@ -43,5 +53,6 @@ where
 fn line<T: Serialize + Debug>(kind: Kind, value: &T) -> String {
     let hex = encode(kind, Schema::FIRST, value).unwrap().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let name: String = format!("{value:?}").chars().take_while(|letter| letter.is_alphanumeric()).collect();
+    let name = SERDE_NAMES.iter().find(|(renamed, _)| *renamed == name).map_or(&*name, |(_, released)| released);
     format!("{name} {hex}")
 }
