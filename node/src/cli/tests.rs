@@ -14,6 +14,22 @@ mod namespace_classes;
 mod namespaces;
 mod refused_early;
 
+/// clap gives a global flag and a subcommand's flag with the same name one shared value.
+#[test]
+fn no_subcommand_redefines_a_global_flag() {
+    fn redefined(command: &clap::Command, globals: &[&str]) -> Vec<String> {
+        let own = command.get_arguments().filter(|flag| globals.contains(&flag.get_id().as_str()));
+        let own = own.map(|flag| format!("{} --{}", command.get_name(), flag.get_id()));
+        own.chain(command.get_subcommands().flat_map(|below| redefined(below, globals))).collect()
+    }
+    let root = <Cli as clap::CommandFactory>::command();
+    let globals: Vec<&str> =
+        root.get_arguments().filter(|flag| flag.is_global_set()).map(|flag| flag.get_id().as_str()).collect();
+    assert!(globals.contains(&"token"));
+    let found: Vec<String> = root.get_subcommands().flat_map(|command| redefined(command, &globals)).collect();
+    assert_eq!(found, Vec::<String>::new());
+}
+
 /// A request as the server saw it: method and path with query, token, body.
 type Seen = (String, Option<String>, Value);
 
@@ -126,22 +142,22 @@ fn status() -> Value {
 fn status_shows_leader_log_servers_ca_and_problems() {
     let server = Canned::start(vec![("GET /v1/carrack/status", 200, status().to_string())]);
     expect![[r#"
-        Datacenter     dc1
-        Trust domain   example.org
-        Leader         a (id 1)
-        Asked server   b (id 2, follower)
-        Term           3
-        Log            last 12, committed 12, applied 11, snapshot 0
-        Log time       2026-11-01T00:00:00Z
-        Issuing        on
-        Leaves         5 recorded, 4 unexpired, 3 current
-        Issuance head  ab
+        Datacenter         dc1
+        Trust domain       example.org
+        Leader             a (id 1)
+        Queried server     b (id 2, follower)
+        Term               3
+        Log                last 12, committed 12, applied 11, snapshot 0
+        Cluster time       2026-11-01T00:00:00Z
+        Issuing            on
+        Leaves             5 recorded, 4 unexpired, 3 current
+        Issuance log head  ab
 
-        Node  Id  Raft address   Role      Voter  Reachable  Lag  Certificate until     Let in by token
+        Node  ID  Raft address   Role      Voter  Reachable  Lag  Certificate expires   Join token
         a     1   10.0.0.1:8300  leader    yes    yes        0    2027-01-01T00:00:00Z  -
         b     2   10.0.0.2:8300  follower  yes    yes        0    2027-01-01T00:00:00Z  -
 
-        CA      Id     Phase   Server  Valid until
+        CA      ID     Phase   Server  Valid until
         root    aa:bb  active  -       2036-11-01T00:00:00Z
         issuer  cc:dd  active  a       2027-11-01T00:00:00Z
 
@@ -172,11 +188,11 @@ fn a_join_token_is_printed_with_the_command_to_run() {
     let answer = json!({ "Token": "T", "NodeName": "b", "ExpiresAt": "soon", "Command": "carrack server --join T" });
     let server = Canned::start(vec![("PUT /v1/carrack/join-token", 200, answer.to_string())]);
     expect![[r#"
-        A join token for b, good once, until soon:
+        A join token for b, valid for one use until soon:
 
         T
 
-        On the new server, with its own data directory:
+        Run this on the new server, with its own data directory:
 
         carrack server --join T
     "#]]
@@ -194,9 +210,9 @@ fn a_secondary_says_what_it_waits_for_and_who_knows_better() {
     let server = Canned::start(vec![("GET /v1/carrack/ca", 200, status.to_string())]);
     expect![[r#"
         Roots are rotated in the primary datacenter dc1.
-        dc1 has activated bb (activation 4), under which nothing is issued here yet.
+        The primary dc1 has activated root bb (activation 4), but this datacenter does not issue under it yet.
           waiting: agents of a do not have the new root yet: 1 lag, web-1 among them
-          Servers that do not answer are not waited for: b, which leads, knows which.
+          Unreachable servers do not block the rotation. The leader b knows which servers are unreachable.
     "#]]
     .assert_eq(&server.output(&["ca", "status"]));
 }
@@ -306,17 +322,17 @@ fn a_plan_of_a_rotation_says_what_each_step_needs_and_changes_nothing() {
         ("GET /v1/connect/ca/configuration", 200, json!({ "Config": { "CSRMaxPerSecond": 50 } }).to_string()),
     ]);
     expect![[r#"
-        From root aa:bb:
-          1. A new root with rsa-2048 is made and published in dc1, dc2.
-          2. The active root cross-signs it: each leaf comes with its issuer and that bridge, 3 certificates, while the bridge lasts.
-          3. Every connected agent receives it in its bundle, and its server reports that; no workload has to reload.
-             Verifiers without an agent have the bridge alone: those that have not fetched the bundle since 2026-01-02T00:00:00Z fail from step 5 on.
-          4. 3 servers here, and those of each other datacenter, send a CSR each for an issuer under it, with a key of that kind too.
-          5. It becomes active in the primary, and in each other datacenter when that is ready.
-          6. Agents renew the leaves in use, spread over time:
-               dc1: 10000 within about 250 s (40 a second)
-               dc2: 40 within about 1 s (40 a second)
-          7. The retired root leaves the bundle when the last leaf under it has expired; `carrack ca rollback` works until then.
+        Rotation plan from root aa:bb:
+          1. A new root with rsa-2048 is generated and published in dc1, dc2.
+          2. The active root cross-signs the new root. Until the cross-signed certificate expires, each chain has 3 certificates: leaf, issuer and cross-signed root.
+          3. Every connected agent receives the new root in its trust bundle, and its server reports this. No workload has to reload.
+             TLS peers without an agent rely on the cross-signed certificate. Those that have not fetched the trust bundle since 2026-01-02T00:00:00Z fail from step 5 on.
+          4. The 3 servers in this datacenter, and those in every other datacenter, each send a CSR for an issuer under the new root, with the same key type.
+          5. The new root becomes active in the primary, and then in each secondary datacenter when it is ready.
+          6. Agents gradually renew the certificates in use:
+               dc1: 10000 certificates in about 250 s (40 per second)
+               dc2: 40 certificates in about 1 s (40 per second)
+          7. The retired root is removed from the trust bundle when the last certificate under it has expired. `carrack ca rollback` works until then.
     "#]].assert_eq(&server.output(&["ca", "rotate", "--plan", "--key-type", "rsa-2048"]));
     assert!(server.output(&["ca", "rotate", "--plan", "--without-cross-signing"]).contains("No bridge"));
     assert!(server.seen().iter().all(|(what, _, _)| what.starts_with("GET")));
@@ -395,8 +411,8 @@ fn a_refusal_says_what_why_and_what_next_with_exit_code_1() {
     let (code, output, errors) = server.run(&["acl", "token", "list"]);
     assert_eq!((code, output.as_str()), (ExitCode::from(1), ""));
     expect![[r#"
-        error: the server at http://server refused GET /v1/acl/tokens with status 403: Permission denied:  [2J
-          next: give a token that may do this with --token or CARRACK_TOKEN
+        error: the server at http://server rejected GET /v1/acl/tokens with status 403: Permission denied:  [2J
+          next: pass a token that has the required permission with --token or CARRACK_TOKEN
     "#]]
     .assert_eq(&errors);
 }
@@ -488,8 +504,8 @@ fn an_intention_is_made_by_its_names_and_shown() {
         (delete, 200, "true".into()),
     ]);
     expect![[r#"
-        Source  Destination  Says  Precedence  Description
-        *       db           deny  8           -
+        Source  Destination  Action  Precedence  Description
+        *       db           deny    8           -
     "#]]
     .assert_eq(&server.output(&["intention", "create", "--deny", "*", "db"]));
     assert_eq!(server.seen()[0].2, json!({ "Action": "deny", "Description": "" }));
@@ -525,20 +541,20 @@ fn an_explanation_names_what_decides_and_what_it_beats() {
         Matched L7 intention: default/web => default/db (Precedence: 9, Permissions: 2)
         permission 2 of 2 fits first: deny
 
-        It beats:
-        Source  Destination  Says   Precedence  Description
-        *       db           allow  8           -
-        *       *            deny   5           -
-        Without an intention: deny, as ACLs have it.
+        This intention takes precedence over:
+        Source  Destination  Action  Precedence  Description
+        *       db           allow   8           -
+        *       *            deny    5           -
+        Default if no intention matches: deny, from the default ACL policy.
     "#]]
     .assert_eq(&server.output(&arguments));
     expect![[r#"
         web => x: allowed
         Default intention policy
 
-        No intention is about both.
-        Without an intention: allow, by default_intention_policy.
-        There are intentions for the source Web: sources are told apart by letter case.
+        No intention matches this source and destination.
+        Default if no intention matches: allow, from the setting default_intention_policy.
+        Source names are case-sensitive, and there are intentions for the source Web.
     "#]]
     .assert_eq(&server.output(&["intention", "explain", "web", "x"]));
 }

@@ -32,7 +32,7 @@ pub struct LeafListArgs {
     pub service: Option<ServiceArg>,
     /// Show only certificates requested with the token that has this accessor ID
     #[arg(long, value_name = "ID")]
-    pub token: Option<String>,
+    pub accessor: Option<String>,
     /// Show only certificates signed by the issuer with this key ID
     #[arg(long, value_name = "ID")]
     pub issuer: Option<String>,
@@ -107,7 +107,7 @@ pub(crate) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Ou
     let query = [
         ("service", &service),
         ("namespace", &namespace),
-        ("accessor", &wanted.token),
+        ("accessor", &wanted.accessor),
         ("issuer", &wanted.issuer),
         ("root", &wanted.root),
         ("dc", &wanted.datacenter),
@@ -138,7 +138,7 @@ pub(crate) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Ou
     });
     output.table(["Serial", "Identity", "Authorized by", "Held by", "Root", "Valid until", "Status"], rows)?;
     match found.is_cut {
-        true => output.line("\nThe list is truncated. Filter it with --service, --token, --issuer or --root."),
+        true => output.line("\nThe list is truncated. Filter it with --service, --accessor, --issuer or --root."),
         false => Ok(()),
     }
 }
