@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(text, "Intermediate Cert TTL must be greater or equal than 3 * LeafCertTTL (>=72h), got 24h");
         let config = CaConfig { csr_max_concurrent: CSR_LIMIT_MAX + 1, ..CaConfig::default() };
         let text = config.validate().map_err(|error| error.to_string());
-        let expected = "CSRMaxConcurrent must be at most 1000000, got 1000001; 0 derives the admission from the CPU";
+        let expected = "CSRMaxConcurrent must be at most 1000000, got 1000001; set it to 0 to derive the limit from the available CPU";
         assert_eq!(text, Err(expected.to_owned()));
     }
 }

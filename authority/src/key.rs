@@ -215,15 +215,15 @@ mod tests {
             [("ec", 224), ("ec", 521), ("rsa", 1024), ("rsa", 8192), ("dsa", 256), ("", 0), ("EC", 256)]
         {
             let error = KeyKind::from_consul(key_type, bits).unwrap_err().to_string();
-            assert!(error.contains("accepted are ec 256, ec 384, ed25519 256, rsa 2048"), "{error}");
+            assert!(error.contains("use one of ec 256, ec 384, ed25519 256, rsa 2048"), "{error}");
         }
-        let accepted = "accepted are ec-p256, ec-p384, ed25519, rsa-2048, rsa-3072, rsa-4096";
+        let accepted = "use one of ec-p256, ec-p384, ed25519, rsa-2048, rsa-3072, rsa-4096";
         for name in ["ec-p224", "ec-p521", "ec-224", "ec-521", "rsa-1024", "rsa-8192", "EC-P256", "p256", "rsa", ""] {
             let error = name.parse::<KeyKind>().unwrap_err().to_string();
-            assert_eq!(error, format!("`{name}` is no kind of key that is accepted; {accepted}"));
+            assert_eq!(error, format!("`{name}` is not a supported key type; {accepted}"));
         }
         let error = format!("\n{}", "x".repeat(1000)).parse::<KeyKind>().unwrap_err();
-        assert_eq!(error.name, "(a text of 1001 characters, not repeated here)");
+        assert_eq!(error.name, "(a value of 1001 characters, not repeated here)");
     }
 
     #[test]

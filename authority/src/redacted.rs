@@ -104,14 +104,14 @@ mod tests {
     #[test]
     fn what_may_be_a_secret_is_said_by_its_kind_and_length_alone() {
         for (text, kind) in [
-            ("3fae8f1c-5c4d-4c39-9ff9-4d4ba1d5d9a6", "a text of 36"),
-            ("3fae8f1c-5c4d-4c39", "a text of 18"),
-            ("00000000-0000-4000-8000-000000000000", "a text of 36"),
+            ("3fae8f1c-5c4d-4c39-9ff9-4d4ba1d5d9a6", "a value of 36"),
+            ("3fae8f1c-5c4d-4c39", "a value of 18"),
+            ("00000000-0000-4000-8000-000000000000", "a value of 36"),
             ("-----BEGIN PRIVATE KEY----- MHcC", "a private key of 32"),
             ("age-secret-key-1xc9", "an age identity, which is a secret key of 19"),
             ("carrack-join-1.eyJ", "a join token of 18"),
-            ("MHcCAQEEICNppWDIbO68afunemUz", "a text of 28"),
-            ("x3Vb9kQ2", "a text of 8"),
+            ("MHcCAQEEICNppWDIbO68afunemUz", "a value of 28"),
+            ("x3Vb9kQ2", "a value of 8"),
         ] {
             let shown = Redacted::new(text).to_string();
             assert_eq!(shown, format!("({kind} characters, not repeated here)"), "{text}");

@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn what_lies_outside_of_the_calendar_is_printed_all_the_same() {
         assert_eq!(Timestamp(u64::MAX).to_date_time(), None);
-        assert_eq!(Timestamp(u64::MAX).to_string(), "18446744073709551615 ms after 1970");
+        assert_eq!(Timestamp(u64::MAX).to_string(), "18446744073709551615 ms after the Unix epoch");
         let before = time::OffsetDateTime::UNIX_EPOCH - Duration::from_millis(1);
         assert_eq!(Timestamp::from_date_time(before), Timestamp::EPOCH);
         let last = Timestamp(253_402_300_799_999);

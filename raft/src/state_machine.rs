@@ -238,7 +238,7 @@ mod tests {
         header[10..].copy_from_slice(&sum.to_le_bytes());
         machine.apply(futures::stream::iter([entry(7, newer)])).await.unwrap_err();
         let reasons = told.lock().unwrap();
-        assert!(reasons[0].contains("entry 7") && reasons[0].contains("schema 200"), "{reasons:?}");
+        assert!(reasons[0].contains("entry 7") && reasons[0].contains("schema version 200"), "{reasons:?}");
         assert_eq!(machine.published().current().index, 0);
     }
 }

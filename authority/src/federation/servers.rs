@@ -94,8 +94,8 @@ mod tests {
             (servers(&many, 100), "at most 11"),
             (servers(&[2, 1], 3), "ascending"),
             (servers(&[1, 1], 3), "ascending"),
-            (servers(&[1, 3], 3), "the next id 3 is not above 3"),
-            (servers(&[], u64::MAX), "is no id"),
+            (servers(&[1, 3], 3), "the next server ID 3 is not above 3"),
+            (servers(&[], u64::MAX), "is out of range"),
         ] {
             assert!(wrong.validation_error().is_some_and(|fault| fault.contains(reason)), "{wrong:?}");
         }

@@ -496,7 +496,7 @@ mod tests {
         let foreign = ask("spiffe://evil.org/ns/default/dc/dc1/svc/web", None);
         assert!(!foreign.is_allowed && foreign.reason.contains("trust domain evil.org"), "{}", foreign.reason);
         let agent = ask("spiffe://example.org/agent/client/dc/dc1/id/web", None);
-        assert!(!agent.is_allowed && agent.reason.contains("names no service"), "{}", agent.reason);
+        assert!(!agent.is_allowed && agent.reason.contains("is not a service"), "{}", agent.reason);
         let revocation = Revocation {
             serial: Serial([7; 20]),
             until: NOW,

@@ -52,13 +52,13 @@ fn a_refusal_says_what_to_do() {
     let refused = state.require(FeatureLevel(7)).unwrap_err();
     assert_eq!(
         refused.to_string(),
-        "this needs feature level 7, and the datacenter uses 1: run `carrack upgrade finish`, then try again"
+        "this operation needs feature level 7, but the datacenter uses level 1: run `carrack upgrade finish`, then try again"
     );
     let name = |text: &str| crate::spiffe::Name::parse("name", text).unwrap();
     let (needs, level, older) = (FeatureLevel(7), FIRST, vec![name("b"), name("c")]);
     assert!(
         Rejection::LevelTooLow { needs, level, older }
             .to_string()
-            .ends_with("uses 1: install a newer carrack on b, c, run `carrack upgrade finish`, then try again")
+            .ends_with("uses level 1: install a newer carrack on b, c, run `carrack upgrade finish`, then try again")
     );
 }

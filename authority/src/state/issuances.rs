@@ -263,7 +263,7 @@ mod tests {
         assert_eq!(check_token_quota(&token, ISSUANCES_PER_TOKEN_MAX - 1), Ok(()));
         let refusal =
             check_token_quota(&token, ISSUANCES_PER_TOKEN_MAX).expect_err("it has all of its share").to_string();
-        assert!(refusal.contains("the unexpired leaves of the token") && refusal.contains("250000"), "{refusal}");
+        assert!(refusal.contains("unexpired certificates of token") && refusal.contains("250000"), "{refusal}");
         let agent = Grant::Agent(Name::parse("agent", "web-1").expect("a name"));
         assert_eq!(check_token_quota(&agent, ISSUANCES_PER_TOKEN_MAX), Ok(()));
     }

@@ -325,6 +325,6 @@ fn what_is_not_in_its_form_is_refused_by_name() {
         panic!("no intentions")
     };
     change.put[1].permissions[0].methods[0] = "get".into();
-    assert!(refusal(intentions).contains("unknown method `get`"));
+    assert!(refusal(intentions).contains("unknown HTTP method `get`"));
     assert!(table_from_wire(0).is_err() && table_from_wire(77).is_err());
 }

@@ -133,7 +133,7 @@ async fn two_servers_with_two_states_say_so_and_nobody_is_told_to_give_one_up() 
     write_until(&replica, "the difference", || replica.unresolved_divergence().is_some()).await;
     let text = replica.unresolved_divergence().unwrap();
     for advice in
-        ["Keep every data directory", "Issuing goes on", "`carrack ca halt`", "Start the servers that are off"]
+        ["Keep every data directory", "still being issued", "`carrack ca halt`", "Start the servers that are down"]
     {
         assert!(text.contains(advice), "{text}");
     }

@@ -43,7 +43,7 @@ async fn a_peer_that_is_not_who_it_says_is_refused() {
     assert_eq!(ask(1, store(1), &ours).await.unwrap_err().code(), Code::PermissionDenied);
     let error = ask(2, store(9), &ours).await.unwrap_err();
     assert_eq!(error.code(), Code::PermissionDenied);
-    assert!(error.message().contains("recorded is store"), "{error}");
+    assert!(error.message().contains("its recorded store ID is"), "{error}");
     let other = "00000000-0000-0000-0000-000000000001";
     assert_eq!(ask(2, store(2), other).await.unwrap_err().code(), Code::PermissionDenied);
     assert_eq!(ask(2, store(2), "nonsense").await.unwrap_err().code(), Code::Unauthenticated);

@@ -22,12 +22,12 @@ fn items_comments_and_escapes_are_read() {
 
 #[test]
 fn refusals_name_the_line() {
-    assert_eq!(refusal("a = \"b\"\nc"), "line 2: expected `=` or `{`, found the end of the text");
-    assert_eq!(refusal("\n\na = ]"), "line 3: expected a string in quotes or `{`, found `]`");
+    assert_eq!(refusal("a = \"b\"\nc"), "line 2: expected `=` or `{`, found the end of the input");
+    assert_eq!(refusal("\n\na = ]"), "line 3: expected a quoted string or `{`, found `]`");
     assert_eq!(refusal("\na = <<E\nx"), "line 2: expected the end of the here-document, found something else");
-    assert_eq!(refusal("a = \"${b}\""), "line 1: expected a string without a template, found `{`");
-    assert_eq!(refusal("a = \"x\ny\""), "line 1: expected the end of the string on its line, found `\\n`");
-    assert_eq!(refusal("{} x"), "line 1: expected the end of the text, found `x`");
+    assert_eq!(refusal("a = \"${b}\""), "line 1: expected a string without template syntax, found `{`");
+    assert_eq!(refusal("a = \"x\ny\""), "line 1: expected a closing quote on the same line, found `\\n`");
+    assert_eq!(refusal("{} x"), "line 1: expected the end of the input, found `x`");
     for bad in [
         "{",
         "a {",
@@ -61,7 +61,7 @@ fn nesting_is_bounded() {
         let text = format!("a = {}", open.repeat(10_000));
         assert!(matches!(parse(&text), Err(SyntaxError::TooDeep { .. } | SyntaxError::Unexpected { .. })), "{open}");
     }
-    assert_eq!(refusal(&format!("a = {}", "[".repeat(DEPTH_MAX + 1))), "line 1: values are nested deeper than 12");
+    assert_eq!(refusal(&format!("a = {}", "[".repeat(DEPTH_MAX + 1))), "line 1: values are nested more than 12 levels deep");
 }
 
 /// The same items as JSON-like values: labels become nested maps.

@@ -84,7 +84,7 @@ fn what_consul_ignores_is_ignored_and_told_with_its_line() {
     let ignored = |source: &str| parse_rules(source).unwrap_or_else(|error| panic!("{source}: {error}")).ignored;
     assert!(
         ignored("\nsevice \"web\" { policy = \"deny\" }")[0]
-            .starts_with("line 2: `sevice` has no effect: known are acl,")
+            .starts_with("line 2: `sevice` has no effect: the known resource types are acl,")
     );
     assert_eq!(
         ignored("node \"n\" {\n policy = \"read\"\n intentions = \"read\" }"),
@@ -125,10 +125,10 @@ fn a_namespace_gives_away_nothing_that_operators_have_and_nothing_of_another_one
         "event_prefix \"\" { policy = \"read\" }",
         "query \"q\" { policy = \"read\" }",
     ] {
-        assert!(refused(&format!("namespace \"x\" {{ {right} }}")).contains("right of operators"), "{right}");
+        assert!(refused(&format!("namespace \"x\" {{ {right} }}")).contains("an operator permission"), "{right}");
     }
     assert!(refused("namespace_prefix \"\" {\n node \"n\" { policy = \"write\" } }").starts_with("line 2: `node`"));
-    assert!(refused("namespace \"x\" { namespace \"y\" { } }").contains("no namespace is in another"));
+    assert!(refused("namespace \"x\" { namespace \"y\" { } }").contains("namespaces cannot be nested"));
     let team = Name::parse_namespace("team-a").unwrap();
     let within = parse_namespaced_rules(&team, "service \"web\" { policy = \"write\" }").unwrap();
     assert_eq!(within, parse_rules("namespace \"team-a\" { service \"web\" { policy = \"write\" } }").unwrap());
@@ -148,14 +148,14 @@ fn settings_and_levels_have_no_letter_case_and_empty_ones_say_nothing() {
 /// Consul refuses these too.
 #[test]
 fn a_level_that_a_resource_does_not_have_is_refused_with_its_line() {
-    assert!(refusal("\nservice \"web\" { policy = \"list\" }").starts_with("line 2: `list` is not a level of access"));
-    assert!(refusal("operator = \"list\"").contains("`list` is not a level"));
+    assert!(refusal("\nservice \"web\" { policy = \"list\" }").starts_with("line 2: `list` is not a valid access level"));
+    assert!(refusal("operator = \"list\"").contains("`list` is not a valid access level"));
     let lacks = "line 1: the `service` block has no `policy`, such as `policy = \"read\"`";
     assert_eq!(refusal("service \"web\" { policy = \"\" }"), lacks);
     let misspelt = refusal("service \"web\" { polciy = \"write\" }");
     assert_eq!(misspelt, format!("{lacks}; its setting `polciy` is unknown"));
-    assert!(refusal("service \"web\" { policy = <<E\nwrite\nE\n}").contains("is not a level"));
-    assert!(refusal("acl = read").starts_with("line 1: `acl` is written with one level"));
+    assert!(refusal("service \"web\" { policy = <<E\nwrite\nE\n}").contains("is not a valid access level"));
+    assert!(refusal("acl = read").starts_with("line 1: `acl` must be written with a single access level"));
 }
 
 #[test]
@@ -200,7 +200,7 @@ proptest! {
 fn a_deny_for_a_name_that_nothing_has_is_refused() {
     assert_eq!(
         refusal("service_prefix \"\" { policy = \"write\" }\nservice \"db \" { policy = \"deny\" }"),
-        "line 2: `service` names `db `, which has white space in it: nothing has such a name"
+        "line 2: the `service` rule for `db ` can never match, because names cannot contain white space"
     );
     assert!(refusal("node \"a b\" { policy = \"read\" }").contains("white space"));
     assert!(parse_rules("key \"a b\" { policy = \"read\" }").is_ok(), "keys are other people's");

@@ -88,7 +88,7 @@ fn the_reasons_are_consul_s() {
         "Matched L7 intention: default/web => default/db \
          (ID: 00000000-0000-0000-0000-000000000001, Precedence: 9, Permissions: 2)"
     );
-    assert!(decision.detail().contains("there was none to look at"));
+    assert!(decision.detail().contains("no HTTP request was supplied"));
     for (default, is_allowed, reason) in [
         (ACL_DENIES, false, "Default behavior configured by ACLs"),
         (DefaultPolicy::Acl(Action::Allow), true, "Default behavior configured by ACLs"),
@@ -110,9 +110,9 @@ fn the_first_permission_that_fits_decides_and_then_the_default() {
     assert!(allows("/v3", ALL_ALLOWED) && !allows("/v3", ACL_DENIES));
     let request = get("/v3", &[]);
     let decision = asked(&rows, Some(&request), ACL_DENIES);
-    assert_eq!(decision.detail(), "none of 3 permissions fits: Default behavior configured by ACLs (deny)");
+    assert_eq!(decision.detail(), "none of the 3 permissions matches: Default behavior configured by ACLs (deny)");
     let request = get("/v2/x", &[]);
-    assert_eq!(asked(&rows, Some(&request), ACL_DENIES).detail(), "permission 2 of 3 fits first: allow");
+    assert_eq!(asked(&rows, Some(&request), ACL_DENIES).detail(), "permission 2 of 3 is the first match: allow");
 }
 
 /// CVE-2021-36213 (Consul): a lone L7 deny turned into nothing, and what was denied was let through.
@@ -203,8 +203,8 @@ fn cve_2024_10006_a_header_that_comes_twice_hides_nothing() {
         let row = denied(test);
         let decision = asked(std::slice::from_ref(&row), Some(&twice), ACL_DENIES);
         assert!(!decision.is_allowed, "{row:?}");
-        let is_unclear = decision.detail().contains("a header that it names came more than once");
-        assert!(is_unclear || decision.detail().contains("fits first"), "{}", decision.detail());
+        let is_unclear = decision.detail().contains("a header that it matches on appears more than once");
+        assert!(is_unclear || decision.detail().contains("is the first match"), "{}", decision.detail());
         let once = get("/", &[("x-role", "admin")]);
         assert!(!is_allowed(&row, &once), "{row:?}");
         assert!(is_allowed(&row, &get("/", &[])), "{row:?}");
@@ -221,7 +221,7 @@ fn an_expression_that_is_not_taken_denies_whatever_its_permission_says() {
         ])];
         let request = get("/", &[]);
         let decision = asked(&rows, Some(&request), ALL_ALLOWED);
-        let detail = "permission 1 of 2 cannot be compared with the request, this version does not take its regular expression `(`: denied";
+        let detail = "permission 1 of 2 cannot be evaluated for the request because this version of carrack does not support its regular expression `(`: denied";
         assert_eq!((decision.is_allowed, decision.detail().as_str()), (false, detail));
     }
 }

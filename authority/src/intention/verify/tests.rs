@@ -136,22 +136,22 @@ fn a_permission_is_refused_in_consul_s_words() {
 #[test]
 fn what_would_fit_no_request_is_refused_with_the_form_that_does() {
     for (path, says) in [
-        ("/admin//x", "write it so"),
+        ("/admin//x", "use \"/admin/x\" instead"),
         ("/%61dmin", "\"/admin\""),
         ("/a/../b", "\"/b\""),
         ("/a%2fb", "escaped `/`"),
         ("/a\\b", "separator"),
     ] {
         let message = refusal(entry("db", &[exact(path)]));
-        assert!(message.contains("fits no request") && message.contains(says), "{message}");
+        assert!(message.contains("can never match a request") && message.contains(says), "{message}");
     }
     for regex in ["(", "a)|(b", "(a{1000}){1000}"] {
         let message = refusal(entry("db", &[l7(HttpDraft { path_regex: regex.into(), ..HttpDraft::default() })]));
         assert!(message.starts_with("Sources[0].Permissions[0].HTTP.PathRegex"), "{message}");
-        assert!(message.contains("is no regular expression that is taken"), "{message}");
+        assert!(message.contains("is not a supported regular expression"), "{message}");
     }
     let pseudo = of_header(HeaderDraft { present: true, ..header(":path") });
-    assert!(refusal(entry("db", &[pseudo])).contains("is no name of a header"));
+    assert!(refusal(entry("db", &[pseudo])).contains("is not a valid HTTP header name"));
 }
 
 #[test]
@@ -166,11 +166,11 @@ fn what_is_not_supported_is_refused_and_not_left_out() {
         with(|source| source.sameness_group = "other".into()),
         with(|source| source.partition = "other".into()),
     ] {
-        assert!(message.starts_with("Sources[0].") && message.contains("\"other\" cannot be"), "{message}");
+        assert!(message.starts_with("Sources[0].") && message.contains("\"other\" is not supported"), "{message}");
     }
     let home = Name::default_namespace();
     let other = EntryDraft { partition: "other".into(), ..entry("db", &[source("web")]) };
-    assert!(refusal(other).contains("there is one alone, `default`"));
+    assert!(refusal(other).contains("the only valid value is `default`"));
     assert_eq!(parse_party_param("default/default/db", &home), parse_party_param("db", &home));
     for path in ["other/default/db", "a/b/c/d", "", "d*", "a b", "*/db"] {
         assert!(parse_party_param(path, &home).is_err(), "{path}");
@@ -196,8 +196,8 @@ fn a_namespace_is_in_its_field_or_before_the_name_and_a_source_has_its_destinati
     }
     assert_eq!(rows("", "db", &[("", "web"), ("", "*")]).unwrap(), ["web => db", "* => db"]);
     assert_eq!(rows("*", "*", &[("", "web")]).unwrap(), ["web => */*"]);
-    assert!(rows("team-b", "team-a/db", &[("", "web")]).unwrap_err().contains("write one of them"));
-    assert!(rows("", "db", &[("*", "web")]).unwrap_err().contains("a service is of one namespace"));
+    assert!(rows("team-b", "team-a/db", &[("", "web")]).unwrap_err().contains("specify only one of them"));
+    assert!(rows("", "db", &[("*", "web")]).unwrap_err().contains("belongs to exactly one namespace"));
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn bounds_are_refused_with_what_they_are() {
     many.permissions = vec![many.permissions[0].clone(); bounds::PERMISSIONS_MAX + 1];
     assert_eq!(refusal(entry("db", &[many])), "Sources[0] is too large: permissions: 65, at most 64 are allowed");
     let long = exact(&format!("/{}", "x".repeat(bounds::TEXT_BYTES_MAX)));
-    assert!(refusal(entry("db", &[long])).contains("bytes of a path or header: 2049"));
+    assert!(refusal(entry("db", &[long])).contains("bytes in a path or header: 2049"));
     let regex = HeaderDraft { regex: "a".into(), ..header("x") };
     let mut patterns = l7(HttpDraft { header: vec![regex; 16], ..HttpDraft::default() });
     assert!(entry("db", &[patterns.clone()]).verify().is_ok());

@@ -265,7 +265,7 @@ fn a_leaf_outside_its_issuers_dates_is_refused() {
     let leaf =
         authority(&mesh.issuer, seeded(2)).sign(template, Subject::new(key.public_key()), serial(9), dates).unwrap();
     let refusal = verify(&leaf, &[&mesh.issuer], &[&mesh.root]).unwrap_err();
-    assert!(refusal.to_string().contains("its dates are not within its issuer's"), "{refusal}");
+    assert!(refusal.to_string().contains("its validity period is not within its issuer's"), "{refusal}");
 }
 
 #[test]

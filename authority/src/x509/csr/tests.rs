@@ -95,7 +95,7 @@ fn a_linkerd_proxy_asks_for_exactly_one_dns_name() {
     assert_eq!(verify(built.as_bytes()).unwrap(), verified);
     assert!(naming(&[(DNS, PROXY.as_bytes()), (DNS, PROXY.as_bytes())]).is_err());
     let refused = naming(&[(DNS, b"web.example.org")]).unwrap_err().to_string();
-    assert!(refused.contains("names `web.example.org` and lacks a URI"), "{refused}");
+    assert!(refused.contains("requests `web.example.org` but lacks a URI"), "{refused}");
     for bad in ["*.default.serviceaccount.identity.linkerd.example.org", "spiffe://example.org/x", ""] {
         assert!(matches!(naming(&[(DNS, bad.as_bytes())]), Err(CsrError::Dns(_))), "{bad}");
     }
@@ -196,7 +196,7 @@ fn usages_are_tolerated_as_far_as_a_leaf_has_them() {
         "openssl's sample asks for more, and gets what a leaf has"
     );
     let refusal = asking_beside_web(&extension(15, true, &[3, 2, 2, 0b1000_0100])).unwrap_err();
-    let text = "the CSR asks for the key usages `digitalSignature, keyCertSign`; given are `digitalSignature`";
+    let text = "the CSR requests the key usages `digitalSignature, keyCertSign`, but only `digitalSignature` can be granted";
     assert_eq!(refusal.to_string(), text);
     let purpose = |last: u8| extension(37, false, &sequence(&[&[6, 8, 0x2b, 6, 1, 5, 5, 7, 3, last]]));
     assert!(asking_beside_web(&purpose(1)).is_ok());
@@ -259,7 +259,7 @@ fn a_signature_algorithm_that_does_not_suit_the_key_is_refused() {
     for algorithm in [ECDSA_SHA256, &sha1, &[5, 0], &[]] {
         let refusal = verify(&signed_request(&*signer, &info, algorithm)).unwrap_err();
         assert!(matches!(refusal, CsrError::Signature(SignatureError::UnsupportedAlgorithm { .. })), "{refusal}");
-        assert!(refusal.to_string().contains("accepted are Ed25519"), "{refusal}");
+        assert!(refusal.to_string().contains("use Ed25519"), "{refusal}");
     }
     assert!(verify(&signed_request(&*signer, &info, &[6, 3, 0x2b, 101, 112])).is_ok());
 }

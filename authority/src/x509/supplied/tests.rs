@@ -236,8 +236,8 @@ fn four_certificates_above_a_root_are_taken_and_the_longest_chain_verifies() {
     assert_eq!(refusal, Ok(3), "without the self-signed one");
     let lowest = below((&cas[0], 1), template("Lowest CA", None), &seeded(2));
     let too_long = [&[&lowest][..], &supplied].concat();
-    assert!(check(&too_long, &seeded(2)).unwrap_err().starts_with("RootCert has 6 certificates, at most 5"));
-    assert!(check(&too_long[..5], &seeded(2)).unwrap_err().starts_with("RootCert has 5 certificates, at most 4"));
+    assert!(check(&too_long, &seeded(2)).unwrap_err().starts_with("RootCert has 6 certificates, but at most 5"));
+    assert!(check(&too_long[..5], &seeded(2)).unwrap_err().starts_with("RootCert has 5 certificates, but at most 4"));
 
     let next = make_root(&*seeded(4));
     let bridge = make_bridge(&authority(&cas[0], seeded(1)), &next);

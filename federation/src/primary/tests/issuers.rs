@@ -144,7 +144,7 @@ async fn an_issuer_is_recorded_before_it_leaves_and_the_same_key_is_answered_wit
     assert_eq!((signer.0.load(Ordering::Relaxed), log.state().remote_issuers().count()), (1, 1));
     let other = IssuerSigningRequest { node: NodeId(6), ..asked(request(REQUEST), ROOT) };
     let refused = sign(&log, &signer, "dc2", other).await.unwrap_err().to_string();
-    assert!(refused.contains("has an issuer of another server or root"), "{refused}");
+    assert!(refused.contains("an issuer of another server or under another root"), "{refused}");
     // A request may be of before the configuration changed, and its server asks with no other key until it is answered.
     let long = IssuerSigningRequest { node: NodeId(6), ..asked(request(LONG_KEY), ROOT) };
     assert!(sign(&log, &signer, "dc2", long).await.is_ok(), "whatever the kind of its key");
@@ -155,11 +155,11 @@ async fn what_may_not_be_signed_is_refused_with_its_reason_and_leaves_no_record(
     let (log, signer) = (primary(), CountingSigner::default());
     activate(&log, NEXT_ROOT, Some(ROOT));
     let cases = [
-        ("dc9", asked(request(REQUEST), NEXT_ROOT), "the datacenter `dc9` is not one of this federation"),
+        ("dc9", asked(request(REQUEST), NEXT_ROOT), "the datacenter `dc9` is not a member of this federation"),
         ("dc2", asked(der("no request"), NEXT_ROOT), "the CSR cannot be read"),
-        ("dc2", asked(request(FOREIGN), NEXT_ROOT), "the request is for the trust domain `evil.org`"),
+        ("dc2", asked(request(FOREIGN), NEXT_ROOT), "the CSR is for trust domain `evil.org`"),
         ("dc2", asked(request(REQUEST), KeyId([9; 20])), "there is no root"),
-        ("dc2", asked(request(REQUEST), ROOT), "is retired and signs nothing more"),
+        ("dc2", asked(request(REQUEST), ROOT), "is retired and can no longer sign issuers"),
     ];
     for (from, asked, reason) in cases {
         let refused = sign(&log, &signer, from, asked).await.unwrap_err();
@@ -167,10 +167,10 @@ async fn what_may_not_be_signed_is_refused_with_its_reason_and_leaves_no_record(
     }
     let removed = IssuerSigningRequest { node: NodeId(7), ..asked(request(REQUEST), NEXT_ROOT) };
     let refused = sign(&log, &signer, "dc2", removed).await.unwrap_err();
-    assert_eq!(refused, PrimaryError::Refused("the datacenter `dc2` has removed its server x (7)".into()));
+    assert_eq!(refused, PrimaryError::Refused("server x (7) has been removed from datacenter `dc2`".into()));
     let untold = IssuerSigningRequest { node: NodeId(8), ..asked(request(REQUEST), NEXT_ROOT) };
     let refused = sign(&log, &signer, "dc2", untold).await.unwrap_err();
-    let reason = "the datacenter `dc2` has not told yet that it has the server x (8)";
+    let reason = "datacenter `dc2` has not yet reported server x (8) as a member";
     assert_eq!(refused, PrimaryError::Unavailable(reason.into()), "it may tell next");
     log.apply(Command::SetHalt { halted: true });
     let refused = sign(&log, &signer, "dc2", asked(request(REQUEST), NEXT_ROOT)).await.unwrap_err();

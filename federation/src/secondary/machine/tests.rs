@@ -232,9 +232,9 @@ async fn a_refusal_a_timeout_and_a_wrong_answer_leave_the_request_open_and_show(
     assert_eq!(asks(&machine.poll(&state, now).actions), None, "it is under way");
     let dc1 = || name("dc1");
     let answers = [
-        (Err(WanError::Refused { datacenter: dc1(), reason: "rate".into() }), "refuses: rate"),
+        (Err(WanError::Refused { datacenter: dc1(), reason: "rate".into() }), "rejected the request: rate"),
         (Err(WanError::Unreachable { datacenter: dc1(), reason: "timeout".into() }), "cannot be reached: timeout"),
-        (Ok(der("no certificate")), "the own request cannot be read"),
+        (Ok(der("no certificate")), "the local issuer CSR cannot be read"),
     ];
     for (answer, shown) in answers {
         let actions = take(&mut machine, &state, now, Input::Signed(NodeId(1), revision, answer));
