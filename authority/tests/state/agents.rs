@@ -1,5 +1,5 @@
 //! Agents in the state: a token is good once, a key is known until another takes its name's place, and an agent is
-//! entitled to its own certificate alone.
+//! may only request its own certificate.
 
 use std::sync::Arc;
 
@@ -56,17 +56,17 @@ fn a_token_lets_one_agent_in_and_a_lost_answer_is_given_again() {
     let mut state = issuing();
     make(&mut state, "s", "n1");
     let unknown = join(&mut state, "other", "n1", "key").unwrap_err().to_string();
-    assert!(unknown.contains("unknown or has ended") && unknown.contains("carrack token agent"), "{unknown}");
+    assert!(unknown.contains("unknown or has expired") && unknown.contains("carrack token agent"), "{unknown}");
     let wrong = join(&mut state, "s", "n2", "key").unwrap_err().to_string();
-    assert!(wrong.contains("it is for the agent `n1`, not for `n2`"), "{wrong}");
+    assert!(wrong.contains("created for agent `n1`, not for `n2`"), "{wrong}");
     assert_eq!(join(&mut state, "s", "n1", "key"), Ok(Outcome::Done));
     assert_eq!(join(&mut state, "s", "n1", "key"), Ok(Outcome::Done), "its answer was lost");
     let stolen = join(&mut state, "s", "n1", "another key").unwrap_err().to_string();
-    assert!(stolen.contains("used already, by an agent with another key"), "{stolen}");
+    assert!(stolen.contains("already used by an agent with a different key"), "{stolen}");
     assert_eq!(state.agent_by_key(&digest("key")).unwrap().node, name("n1"));
     make(&mut state, "s2", "n2");
     let taken = join(&mut state, "s2", "n2", "key").unwrap_err().to_string();
-    assert!(taken.contains("an agent with this key, `n1`"), "{taken}");
+    assert!(taken.contains("an agent with the same key (`n1`)"), "{taken}");
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn a_host_that_is_set_up_anew_takes_its_names_place_and_a_removed_one_is_nobody(
     assert!(state.agent_by_key(&first.public_key).is_none());
     assert!(state.modified(&WatchKey::Agent(first.public_key)) > seen, "whoever holds its stream is woken");
     let late = join(&mut state, "s", "n1", "key").unwrap_err().to_string();
-    assert!(late.contains("was removed or replaced since"), "{late}");
+    assert!(late.contains("has since been removed or replaced"), "{late}");
     let remove = |expected| Command::RemoveAgent { node: name("n1"), expected };
     let bounced = propose(&mut state, START, remove(first.modified)).into_result();
     assert!(matches!(bounced, Err(Rejection::Conflict { .. })), "it was replaced since it was looked at: {bounced:?}");
@@ -103,9 +103,9 @@ fn an_agent_gets_its_own_certificate_with_its_own_key_and_nothing_else() {
     web.grant = Arc::new(Grant::Agent(name("n1")));
     for (refused, reason) in [
         (own_certificate(2, "n2", "n2", "key"), "the agent `n2` is not registered"),
-        (own_certificate(3, "n1", "n2", "key"), "entitled to its own certificate alone"),
-        (own_certificate(4, "n1", "n1", "other"), "is known by another key"),
-        (Command::RecordIssuance(web), "entitled to its own certificate alone"),
+        (own_certificate(3, "n1", "n2", "key"), "may only request its own certificate"),
+        (own_certificate(4, "n1", "n1", "other"), "is registered with a different key"),
+        (Command::RecordIssuance(web), "may only request its own certificate"),
     ] {
         let refused = propose(&mut state, START, refused).into_result().unwrap_err();
         assert!(matches!(refused, Rejection::GrantRefused { .. }) && refused.to_string().contains(reason), "{refused}");

@@ -92,7 +92,7 @@ fn the_roots_of_the_server_ca_are_never_more_than_other_datacenters_take() {
         certificate: Der::from(vec![7; bytes]),
         ..new_root(of, START.minus(HOUR), Some(sealed(&[(1, "a")])))
     };
-    let limit = ("bytes of the roots of a datacenter's server CA".to_owned(), SERVER_ROOTS_BYTES_MAX as u64);
+    let limit = ("bytes in a datacenter's server CA roots".to_owned(), SERVER_ROOTS_BYTES_MAX as u64);
     let begin = Bootstrap { server_root: root("server root", SERVER_ROOTS_BYTES_MAX + 1), ..bootstrap() };
     let refused = propose(&mut State::default(), START, Command::Bootstrap(Box::new(begin)));
     assert_eq!(limit_of(refused), limit);
@@ -121,7 +121,7 @@ fn a_server_that_always_asks_for_issuers_uses_up_its_own_share() {
         propose(&mut state, START, Command::RecordIssuer(signed)).into_result().unwrap();
     }
     let again = propose(&mut state, START, Command::RequestIssuer(issuer_request(1, "root 1", "one more")));
-    assert_eq!(limit_of(again), ("unexpired issuers of a server".into(), ISSUERS_PER_SERVER_MAX as u64));
+    assert_eq!(limit_of(again), ("unexpired issuers of one server".into(), ISSUERS_PER_SERVER_MAX as u64));
     let request = Command::RequestIssuer(issuer_request(other.0, "root 1", "other"));
     let entry = Entry { stamp: START, proposals: vec![Proposal { proposer: other, command: request }] };
     assert_eq!(state.apply(state.index() + 1, &entry).outcomes, [Outcome::Done]);

@@ -46,7 +46,7 @@ fn a_server_in_other_hands_is_kept_until_nothing_that_it_had_is_worth_anything()
     let asked = Proposal { proposer: NodeId(2), command: Command::RequestIssuer(issuer_request(2, "root 1", "next")) };
     let outcomes = state.apply(state.index() + 1, &Entry { stamp: START, proposals: vec![asked] }).outcomes;
     assert!(format!("{outcomes:?}").contains("an operator has revoked the server"), "{outcomes:?}");
-    assert!(refused(&mut state, close.clone()).contains("something about it is left to do"));
+    assert!(refused(&mut state, close.clone()).contains("the compromise is not complete yet"));
     let mut steps = Vec::new();
     loop {
         let response = next(&state);
@@ -66,7 +66,7 @@ fn a_server_in_other_hands_is_kept_until_nothing_that_it_had_is_worth_anything()
     }
     assert_eq!(steps.last().map(String::as_str), Some("ReplaceServerRoot"), "{steps:?}");
     assert_eq!(steps[..2], ["Remove(NodeId(2))", "Wait(Removal)"], "{steps:?}");
-    assert!(refused(&mut state, close).contains("something about it is left to do"));
+    assert!(refused(&mut state, close).contains("the compromise is not complete yet"));
     assert_eq!(State::from_records(state.to_records()).expect("it is kept").compromised_servers().count(), 1);
 }
 

@@ -30,8 +30,8 @@ fn the_configuration_and_the_rotation_that_it_means_come_together_or_not_at_all(
     };
     let rsa = KeyKind::Rsa2048;
     for (command, why) in [
-        (change(&state, rsa, None, None), "it has no rotation to a root of that kind"),
-        (change(&state, rsa, to("root 1", KeyKind::EcP384), None), "it has no rotation to a root of that kind"),
+        (change(&state, rsa, None, None), "no rotation to a root of the requested type"),
+        (change(&state, rsa, to("root 1", KeyKind::EcP384), None), "no rotation to a root of the requested type"),
         (change(&state, rsa, to("root 9", rsa), None), "the active root has changed"),
         (change(&state, rsa, to("root 1", rsa), Some(HOUR * 5)), "a RotationPeriod of 5h"),
     ] {
@@ -46,7 +46,7 @@ fn the_configuration_and_the_rotation_that_it_means_come_together_or_not_at_all(
         (rsa, Some(HOUR * 6), Some(("builtin".into(), rsa)))
     );
     let another = change(&state, KeyKind::EcP384, to("root 1", KeyKind::EcP384), None);
-    assert!(refused(&mut state, another).contains("the rotation"));
+    assert!(refused(&mut state, another).contains("(in progress since"));
 
     done(&mut state, Command::RollBack { rotation: begun.id });
     let config = state.ca_config().config;

@@ -153,22 +153,22 @@ fn a_datacenter_joins_once_with_its_token_and_under_its_name() {
     assert_eq!(propose(&mut raised, START, admit("federation dc2", facts())), Outcome::Done);
     let thief = DatacenterInfo { server_roots: vec![der("a root of the thief's")], ..facts() };
     let refused = rejection(propose(&mut raised, START, admit("federation dc2", thief))).to_string();
-    assert!(refused.contains("used already, by servers with other keys"), "{refused}");
+    assert!(refused.contains("already used by servers with different keys"), "{refused}");
     assert_eq!(raised.datacenter(&name("dc2")).unwrap().server_roots, facts().server_roots);
     let other = DatacenterInfo { cluster: Uuid::from_u128(9), ..facts() };
     let refused = rejection(propose(&mut primary, START, admit("federation dc2", other))).to_string();
-    assert!(refused.contains("it was used already"), "{refused}");
+    assert!(refused.contains("already used by another cluster"), "{refused}");
     let unknown = rejection(propose(&mut primary, START, admit("federation x", facts()))).to_string();
-    assert!(unknown.contains("unknown or has ended") && unknown.contains("carrack federation token"), "{unknown}");
+    assert!(unknown.contains("unknown or has expired") && unknown.contains("carrack federation token"), "{unknown}");
     for taken in ["dc1", "dc2"] {
         let token = FederationToken { secret: digest("another"), ..federation_token(taken) };
         let token = Command::CreateFederationToken(token);
         let taken = rejection(propose(&mut primary, START, token)).to_string();
-        assert!(taken.contains("exists already"), "{taken}");
+        assert!(taken.contains("already exists"), "{taken}");
     }
     assert_eq!(propose(&mut primary, START, Command::CreateFederationToken(federation_token("dc3"))), Outcome::Done);
     let wrong = rejection(propose(&mut primary, START, admit("federation dc3", facts()))).to_string();
-    assert!(wrong.contains("it is for the datacenter `dc3`, not for `dc2`"), "{wrong}");
+    assert!(wrong.contains("created for datacenter `dc3`, not for `dc2`"), "{wrong}");
     let mut known = primary.datacenters().map(|other| other.name.to_string());
     assert_eq!((known.next().as_deref(), known.next()), (Some("dc2"), None));
 }
@@ -337,7 +337,7 @@ fn an_issuer_for_another_datacenter_is_recorded_once_and_only_under_a_root_that_
         }
         let of_another = RemoteIssuer { node: NodeId(5), ..first.clone() };
         let refused = rejection(propose(&mut primary, START, record(&of_another))).to_string();
-        assert!(refused.contains("server 5 among those that the datacenter `dc2` has told of"), "{refused}");
+        assert!(refused.contains("server 5 in the server list reported by datacenter `dc2`"), "{refused}");
     }
     let first = RemoteIssuer { node: NodeId(2), ..first };
     let issuer = |key: &str, root: &str| RemoteIssuer { node: NodeId(2), ..issuer(key, root) };
@@ -441,10 +441,10 @@ fn every_datacenter_hears_which_servers_the_others_removed() {
     for (wrong, reason) in [
         (told(servers(&[2, 1], 3)), "ascending"),
         (told(servers(&[1], 1)), "not above"),
-        (told(servers(&[1], 4 + NEW_SERVERS_PER_REPORT_MAX)), "far above 3, which was told last"),
+        (told(servers(&[1], 4 + NEW_SERVERS_PER_REPORT_MAX)), "too far above the previously reported 3"),
         (
             Command::AnnounceServersOf { datacenter: name("dc2"), cluster: PRIMARY, servers: servers(&[1], 3) },
-            "recorded one has another cluster",
+            "registered with a different cluster ID",
         ),
         (
             Command::AnnounceServersOf { datacenter: name("dc3"), cluster: SECONDARY, servers: servers(&[1], 3) },

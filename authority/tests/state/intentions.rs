@@ -244,7 +244,7 @@ fn what_is_too_large_is_refused_and_10_000_sources_come_row_by_row() {
     assert!(many.contains("permissions: 65, at most 64 are allowed"), "{many}");
     let all: Vec<_> = (0..10_000).map(|number| allow(&format!("service-{number}"), "db")).collect();
     let whole = refused(propose(&mut state, START, put_all(None, "db", &all)));
-    assert!(whole.contains(&format!("more than {SERVICE_INTENTIONS_BYTES_MAX}")), "{whole}");
+    assert!(whole.contains(&format!("exceed the limit of {SERVICE_INTENTIONS_BYTES_MAX}")), "{whole}");
     for part in all.chunks(1000) {
         let outcomes = together(&mut state, part.iter().map(|row| put_intention(0, row.clone())));
         assert!(outcomes.iter().all(|outcome| *outcome == Outcome::Done));
@@ -270,7 +270,7 @@ fn a_destination_takes_rows_up_to_its_bytes_and_room_comes_back() {
         assert_eq!(together(&mut state, [row]), [Outcome::Done]);
     }
     let full = Outcome::Rejected(Rejection::LimitReached {
-        what: "bytes of the intentions of one destination".into(),
+        what: "bytes in the intentions of one destination".into(),
         limit: DESTINATION_BYTES_MAX as u64,
     });
     assert_eq!(

@@ -85,11 +85,11 @@ fn nothing_links_what_is_in_another_namespace() {
     assert_eq!(propose(&mut state, START, command), Outcome::Done);
     let of_a = |token: Token| Token { roles: vec![role_id(11)], ..token };
     for (token, why) in [
-        (of_a(of(6, "team-b/web")), "another namespace than `team-a`"),
-        (of_a(of(6, "web")), "another namespace than `team-a`"),
-        (of(6, "team-a/web"), "another namespace than `default`"),
-        (of_a(Token { policies: vec![policy_id(21)], ..token(6) }), "another namespace than `team-a`"),
-        (of_a(Token { policies: vec![PolicyId::GLOBAL_MANAGEMENT], ..token(6) }), "another namespace than `team-a`"),
+        (of_a(of(6, "team-b/web")), "another namespace, not to `team-a`"),
+        (of_a(of(6, "web")), "another namespace, not to `team-a`"),
+        (of(6, "team-a/web"), "another namespace, not to `default`"),
+        (of_a(Token { policies: vec![policy_id(21)], ..token(6) }), "another namespace, not to `team-a`"),
+        (of_a(Token { policies: vec![PolicyId::GLOBAL_MANAGEMENT], ..token(6) }), "another namespace, not to `team-a`"),
         (Token { roles: vec![role_id(11), role_id(12)], ..token(6) }, "in two namespaces"),
     ] {
         let refused = refusal(write(&mut state, &token));
@@ -98,7 +98,7 @@ fn nothing_links_what_is_in_another_namespace() {
     let moved = Token { roles: vec![role_id(12)], service_identities: Vec::new(), ..token(5) };
     let expected = state.acl().token(moved.accessor, START).unwrap().modified;
     let refused = refusal(propose(&mut state, START, Command::PutToken { expected, token: moved }));
-    assert!(refused.contains("Namespace never changes"), "{refused}");
+    assert!(refused.contains("Namespace cannot be changed"), "{refused}");
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn a_policy_of_a_namespace_has_no_rule_beyond_it() {
     let outside = policy_of(21, "team-b", "readers", "service_prefix \"\" { policy = \"read\" }").rules;
     let policy = Policy { rules: outside, ..policy_of(21, "team-a", "readers", "") };
     let refused = refusal(propose(&mut state, START, Command::PutPolicy { expected: Revision(0), policy }));
-    assert!(refused.contains("reaches beyond its namespace"), "{refused}");
+    assert!(refused.contains("grants access outside its namespace"), "{refused}");
     let policy = policy_of(22, "team-c", "readers", "");
     let refused = refusal(propose(&mut state, START, Command::PutPolicy { expected: Revision(0), policy }));
     assert_eq!(refused, "namespace `team-c` not found");
@@ -127,7 +127,7 @@ fn what_a_namespace_gives_to_all_counts_where_a_token_says_nothing_and_is_never_
     let bare = Token { service_identities: Vec::new(), ..token };
     assert!(state.authorizer(&bare).service_write(&service("team-a/api")));
     let refused = refusal(put(&mut state, &with(vec![PolicyId::GLOBAL_MANAGEMENT])));
-    assert!(refused.contains("manager of the whole datacenter"), "{refused}");
+    assert!(refused.contains("full access to the datacenter"), "{refused}");
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn with_a_namespace_goes_all_that_is_in_it_and_its_name_is_free_when_its_last_le
     let refused = refusal(write(&mut state, &Token { roles: vec![role_id(11)], ..self::token(7) }));
     assert!(refused.contains("it is deleted"), "{refused}");
     let again = refusal(put(&mut state, &namespace(11, "team-a")));
-    assert!(again.contains("free again later"), "{again}");
+    assert!(again.contains("its name cannot be reused yet"), "{again}");
 
     let drop = Command::DeleteRole { role: role_id(11) };
     assert!(refusal(propose(&mut state, START, drop.clone())).contains("may still be in use"));

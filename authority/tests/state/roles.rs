@@ -58,7 +58,7 @@ fn a_role_is_refused_with_the_name_or_the_id_of_another_record_and_with_links_to
     let command = Command::PutPolicy { expected: Revision(0), policy: policy(7) };
     assert_eq!(propose(&mut state, START, command), Outcome::Done);
     let refusal = |state: &mut State, role: Role| put(state, 0, role).into_result().unwrap_err().to_string();
-    assert_eq!(refusal(&mut state, Role { name: "role-1".into(), ..role(2) }), "a role named `role-1` exists already");
+    assert_eq!(refusal(&mut state, Role { name: "role-1".into(), ..role(2) }), "a role named `role-1` already exists");
     let id = carrack_authority::acl::RoleId(policy_id(7).0);
     assert!(refusal(&mut state, Role { id, ..role(2) }).starts_with("a policy with the id"));
     assert!(refusal(&mut state, Role { policies: vec![policy_id(9)], ..role(2) }).contains("policy"));

@@ -154,7 +154,7 @@ fn the_plan_waits_for_evidence_and_goes_through_to_the_end() {
         steps.push(format!("{command:?}").chars().take_while(|letter| letter.is_alphanumeric()).collect::<String>());
         done(&mut state, command);
     }
-    assert_eq!(steps, ["PublishRotationRoot", "BridgeRoot"]);
+    assert_eq!(steps, ["PublishRotationRoot", "CrossSignRoot"]);
     let waits = rotate(&state, state.now(), &nobody(), None).waits;
     let servers = vec![name("a")];
     let agents = LocalPrerequisite::Agents { servers: servers.clone(), lagging: 0, named: Vec::new() };
@@ -244,12 +244,15 @@ fn other_datacenters_are_waited_for_until_an_operator_decides() {
         "it cannot be reached"
     );
     let told = standing(9, |_| {}, &state);
-    assert!(refused(&mut state, told).contains("the last activation is 2"));
+    assert!(refused(&mut state, told).contains("latest activation is 2"));
     let told = standing(2, |_| {}, &state);
     done(&mut state, told);
     assert_eq!(lacks(&state), None);
     let told = standing(1, |_| {}, &state);
-    assert!(refused(&mut state, told).contains("revision 1 was expected, it has 2"), "it was long on its way");
+    assert!(
+        refused(&mut state, told).contains("revision 1 was expected, but the current revision is 2"),
+        "it was long on its way"
+    );
 }
 
 #[test]
@@ -274,7 +277,7 @@ fn a_retired_root_stays_until_nothing_anywhere_depends_on_it() {
         "{depends:?}"
     );
     let command = Command::PruneRoot { root: key_id("root 1"), expected: root(&state).modified };
-    assert!(refused(&mut state, command.clone()).contains("something depends on it"));
+    assert!(refused(&mut state, command.clone()).contains("still depend on it"));
 
     propose(&mut state, START.plus(DAY * 2 + HOUR), Command::SetHalt { halted: false });
     assert_eq!(prune(&state, state.now()).0.len(), 1);
@@ -331,7 +334,7 @@ fn a_rotation_is_rolled_back_before_and_after_it_activates() {
     done(&mut state, Command::RollBack { rotation: id });
     let root = state.roots(Ca::Mesh).find(&key_id("root 1")).unwrap().clone();
     assert_eq!((root.phase, root.activation), (RootPhase::Prepared, 1));
-    assert!(refused(&mut state, Command::RollBack { rotation: id }).contains("the rotation under way"));
+    assert!(refused(&mut state, Command::RollBack { rotation: id }).contains("the rotation in progress"));
     // Its issuers and its place in every bundle are still there.
     let mut again = state.clone();
     acknowledge(&mut state);
@@ -484,7 +487,7 @@ fn a_root_of_the_operators_own_is_published_as_the_rotation_begins() {
     let own = || Box::new(new_root("own", START.minus(HOUR), Some(sealed(&[(1, "a")]))));
     let begin = |wanted| Command::StartRotation(Box::new(RotationRequest { wanted, ..rotation_from("root 1") }));
     let stranger = Box::new(new_root("own", START, Some(sealed(&[(1, "a"), (2, "b")]))));
-    assert!(refused(&mut state, begin(RootSource::Supplied(stranger))).contains("other recipients"));
+    assert!(refused(&mut state, begin(RootSource::Supplied(stranger))).contains("recipients of the sealed key"));
     done(&mut state, begin(RootSource::Supplied(own())));
     assert_eq!(phases(&state), [("active", 1), ("prepared", 0)]);
     assert!(matches!(rotate(&state, state.now(), &nobody(), None).step, Some(RotationStep::CrossSign { .. })));
@@ -518,7 +521,7 @@ fn a_secondary_flips_when_its_own_agents_and_servers_can_and_not_before() {
     issuer_under(&mut secondary, "root 2", "own issuer");
     assert_eq!(ready_activation(&secondary, &nobody()), Some(2));
     assert_eq!(activation_blockers(&secondary, &nobody()), []);
-    assert!(refused(&mut secondary, Command::FollowActivation { activation: 3 }).contains("the activation to follow"));
+    assert!(refused(&mut secondary, Command::FollowActivation { activation: 3 }).contains("pending root activation"));
     done(&mut secondary, Command::FollowActivation { activation: 2 });
     done(&mut secondary, Command::FollowActivation { activation: 2 });
     assert_eq!(phases(&secondary), [("active", 2), ("retired", 1)]);
@@ -584,7 +587,10 @@ fn a_root_is_revoked_when_nothing_current_is_under_it_or_by_force() {
     rotate_to(&mut state, "root 2", "issuer 2");
     let revoke = |is_forced| Command::RevokeRoot { root: key_id("root 1"), reason: "stolen".into(), is_forced };
     let why = refused(&mut state, revoke(false));
-    assert!(why.contains("1 leaves under it are in use, of spiffe://example.org/ns/default/dc/dc1/svc/web"), "{why}");
+    assert!(
+        why.contains("1 certificates under it are in use (for example spiffe://example.org/ns/default/dc/dc1/svc/web)"),
+        "{why}"
+    );
     let renewed = carrack_authority::issuance::Issuance { issuer: key_id("issuer 2"), ..issuance(2, "web", START) };
     let mut drained = state.clone();
     assert!(matches!(propose(&mut drained, START, Command::RecordIssuance(renewed)), Outcome::Recorded { .. }));

@@ -51,7 +51,7 @@ fn a_name_is_one_services_until_another_takes_it_over() {
     let mut state = begun();
     give(&mut state, "web", &["web.internal", "shop.internal"]);
     let taken = put(&state, "db", &["web.internal"], false);
-    assert!(refused(&mut state, taken).contains("it is the service `web`'s"));
+    assert!(refused(&mut state, taken).contains("it belongs to service `web`"));
     let linkerd = put(&state, "db", &["db.shop.serviceaccount.identity.linkerd.example.org"], true);
     assert!(refused(&mut state, linkerd).contains("Linkerd proxy's identity"));
     let many: Vec<String> = (0..=NAMES_MAX).map(|number| format!("n{number}.internal")).collect();
@@ -73,7 +73,10 @@ fn a_leaf_has_the_names_of_its_service_and_no_others() {
         let Outcome::Rejected(refusal) = record(&mut state, number, service, &[names]) else {
             panic!("{names} is given")
         };
-        assert!(refusal.to_string().contains(&format!("`{names}` is not the service `{service}`'s")), "{refusal}");
+        assert!(
+            refusal.to_string().contains(&format!("`{names}` is not assigned to service `{service}`")),
+            "{refusal}"
+        );
     }
     assert_eq!(state.issuances().names_of(1), Some(&dns(&["web.internal"])));
     assert_ne!(state.issuances().head(), EMPTY_HEAD);
@@ -87,7 +90,7 @@ fn a_name_that_was_given_up_is_free_when_the_last_leaf_with_it_ends_or_is_revoke
     give(&mut state, "web", &[]);
     give(&mut state, "db", &["unused.internal"]);
     let early = put(&state, "cache", &["web.internal"], false);
-    assert!(refused(&mut state, early).contains("leaves of the service `web` may have it until"));
+    assert!(refused(&mut state, early).contains("certificates of service `web` may contain it until"));
 
     let mut later = state.clone();
     let at = START.plus(DAY * 2);
@@ -123,7 +126,7 @@ fn a_name_that_went_through_two_services_waits_for_both() {
     assert_eq!(propose(&mut state, later, named), Outcome::Recorded { sequence: 2 });
     give(&mut state, "db", &[]);
     let back = put(&state, "db", &["web.internal"], false);
-    assert!(refused(&mut state, back).contains("leaves of the service `web`"), "its own are no hindrance");
+    assert!(refused(&mut state, back).contains("certificates of service `web`"), "its own are no hindrance");
 }
 
 #[test]

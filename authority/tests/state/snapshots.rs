@@ -140,13 +140,20 @@ fn an_id_that_could_be_given_again_is_refused() {
             head.next_node = NodeId(3)
         }
     });
-    assert_eq!(error.to_string(), "server 3 cannot be: the next id is 3");
+    assert_eq!(
+        error.to_string(),
+        "server 3 is inconsistent with the rest of the snapshot: its ID is out of range, \
+         because the next ID to assign is 3"
+    );
     let error = error_after(|record| {
         if let StateRecord::RemovedMember(removed) = record {
             removed.node = NodeId(2);
         }
     });
-    assert_eq!(error.to_string(), "the removed server 2 cannot be: it is a member");
+    assert_eq!(
+        error.to_string(),
+        "the removed server 2 is inconsistent with the rest of the snapshot: it is also listed as a member"
+    );
 }
 
 #[test]
@@ -156,20 +163,23 @@ fn two_active_roots_are_refused() {
     let mut second = Root::clone(&root);
     second.made.id = key_id("x");
     records.push(StateRecord::Root(Ca::Mesh, Arc::new(second)));
-    assert!(error_of(records).to_string().ends_with("cannot be: another root is active too"));
+    assert!(error_of(records).to_string().ends_with("rest of the snapshot: another root is active too"));
     let error = error_after(|record| {
         if let StateRecord::Root(Ca::Mesh, root) = record {
             Arc::make_mut(root).activation = 9;
         }
     });
-    assert!(error.to_string().ends_with("cannot be: its activation 9 is after the last one, 1"));
+    assert!(error.to_string().ends_with("snapshot: its activation 9 is later than the latest activation 1"));
     assert_eq!(root.phase, RootPhase::Active);
 }
 
 #[test]
 fn records_without_a_datacenter_are_refused() {
     let records: Vec<_> = records().into_iter().filter(|record| !matches!(record, StateRecord::Cluster(_))).collect();
-    assert_eq!(error_of(records).to_string(), "a state without a datacenter cannot be: it has records");
+    assert_eq!(
+        error_of(records).to_string(),
+        "a missing datacenter record is inconsistent with the rest of the snapshot: other records are present"
+    );
 }
 
 #[test]

@@ -61,7 +61,7 @@ fn their_number_is_bounded_and_the_oldest_go() {
     let is_there = |source: &str| state.flows().find(&name("db"), &seen(source, "db", 0, 0).source).is_some();
     assert!(!is_there("s0-0") && is_there("s1-511"));
     let many = vec![seen("web", "db", 1, 0); FLOWS_PER_REPORT_MAX + 1];
-    assert!(refused(&mut state, Command::NoteFlows(many)).contains("pairs in a report"));
+    assert!(refused(&mut state, Command::NoteFlows(many)).contains("pairs in a traffic report"));
     let long = TrafficObservation { decider: "x".repeat(DECIDER_BYTES_MAX + 1), ..seen("web", "db", 1, 0) };
-    assert!(refused(&mut state, Command::NoteFlows(vec![long])).contains("what has decided"));
+    assert!(refused(&mut state, Command::NoteFlows(vec![long])).contains("the decision source"));
 }

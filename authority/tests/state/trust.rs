@@ -66,8 +66,8 @@ fn a_key_signs_once_every_datacenter_publishes_it() {
 fn a_server_publishes_its_own_keys_and_few() {
     let (mut primary, _) = federated();
     assert!(refused(&mut primary, publish("dc1", 2, "a")).contains("server 2"));
-    assert!(refused(&mut primary, publish("dc2", 7, "a")).contains("server 7 among those"));
-    assert!(refused(&mut primary, publish("dc3", 1, "a")).contains("server 1 among those"));
+    assert!(refused(&mut primary, publish("dc2", 7, "a")).contains("server 7 in the server list"));
+    assert!(refused(&mut primary, publish("dc3", 1, "a")).contains("server 1 in the server list"));
     let mut of_edwards = JwtKey::new(name("dc1"), NodeId(1), public_key("a"));
     of_edwards.public_key.kind = KeyKind::Ed25519;
     assert!(refused(&mut primary, Command::PublishJwtKey(Box::new(of_edwards))).contains("ed25519"));
@@ -76,7 +76,7 @@ fn a_server_publishes_its_own_keys_and_few() {
         // A lost answer is asked for again.
         done(&mut primary, publish("dc1", 1, &format!("k{number}")));
     }
-    assert!(refused(&mut primary, publish("dc1", 1, "one more")).contains("keys of JWT-SVIDs of one server"));
+    assert!(refused(&mut primary, publish("dc1", 1, "one more")).contains("JWT-SVID signing keys of one server"));
     assert!(refused(&mut primary, publish("dc2", 1, "k0")).contains("exists"));
 }
 
@@ -165,13 +165,13 @@ fn bundles_of_other_trust_domains_hold_in_every_datacenter() {
     let conflict = refused(&mut primary, put(0, bundle("other.org", "{2}")));
     assert!(conflict.contains("other.org"), "{conflict}");
     let own = primary.cluster().unwrap().trust_domain.to_string();
-    assert!(refused(&mut primary, put(0, bundle(&own, "{}"))).contains("own"));
+    assert!(refused(&mut primary, put(0, bundle(&own, "{}"))).contains("it is the local trust domain"));
     let long = "x".repeat(BUNDLE_BYTES_MAX + 1);
     assert!(refused(&mut primary, put(0, bundle("long.org", &long))).contains("bytes"));
     for number in 0..8 {
         done(&mut primary, put(0, bundle(&format!("b{number}.org"), &"x".repeat(BUNDLE_BYTES_MAX - 1))));
     }
-    assert!(refused(&mut primary, put(0, bundle("one-more.org", &"x".repeat(64)))).contains("bytes of the bundles"));
+    assert!(refused(&mut primary, put(0, bundle("one-more.org", &"x".repeat(64)))).contains("bytes in the bundles"));
 
     while follow(&primary, &mut dc2, Table::Policies) {}
     let documents = |state: &State| state.federated_bundles().map(|it| it.document.clone()).collect::<Vec<_>>();

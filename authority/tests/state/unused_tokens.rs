@@ -41,7 +41,7 @@ fn an_unused_token_is_deleted_and_makes_room_and_a_used_one_stays() {
     let public_key = digest("key web-1");
     let join = Command::AdmitAgent { secret: last.secret, node: name("web-1"), public_key };
     assert_eq!(propose(&mut state, START, join.clone()), Outcome::Done);
-    assert!(refused(&mut state, delete(last.secret)).contains("it was used"));
+    assert!(refused(&mut state, delete(last.secret)).contains("has already been used"));
     assert_eq!(propose(&mut state, START, join), Outcome::Done, "its answer may have been lost");
 }
 
