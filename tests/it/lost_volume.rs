@@ -21,7 +21,7 @@ fn a_server_that_has_lost_its_volume_begins_nothing_beside_its_datacenter() {
     let mut lost = Server::new("lost", place.path());
     bootstrap_beside(&mut lost, &cluster.servers[0].grpc.to_string());
     wait::until("it to be refused", || {
-        wait::holds(lost.log().contains("it would begin a second CA of that name"), || lost.log_tail())
+        wait::holds(lost.log().contains("would create a second CA with that name"), || lost.log_tail())
     });
     assert!(lost.log().contains("`carrack members remove`"), "{}", lost.log_tail());
 
@@ -29,7 +29,7 @@ fn a_server_that_has_lost_its_volume_begins_nothing_beside_its_datacenter() {
     let nobody = free_address().to_string();
     bootstrap_beside(&mut alone, &nobody);
     wait::until("it to say what it waits for", || {
-        wait::holds(alone.log().contains("nothing begins yet"), || alone.log_tail())
+        wait::holds(alone.log().contains("not bootstrapping yet"), || alone.log_tail())
     });
     assert!(alone.log().contains(&nobody), "{}", alone.log_tail());
     assert!(!alone.data_directory().join("server-ca.pem").exists(), "a CA has begun");

@@ -23,9 +23,9 @@ fn a_server_without_which_no_majority_would_answer_is_not_removed() {
     for asked in [&leader, kept] {
         let refused = cluster.server(asked).carrack(&token, &["members", "remove", kept]);
         assert_eq!(refused.code, Some(1), "{refused:?}");
-        let reason = format!("{kept} is not removed, keep it running: of the 2 voters that would stay 2 must answer");
+        let reason = format!("cannot remove {kept}; keep it running: 2 of the 2 remaining voters must be reachable");
         assert!(refused.errors.contains(&reason), "{refused:?}");
-        assert!(refused.errors.contains(&format!("start {off} again")), "{refused:?}");
+        assert!(refused.errors.contains(&format!("restart {off}")), "{refused:?}");
         let all = refused.output + &refused.errors;
         assert!(!all.to_lowercase().contains("wipe"), "{all}");
     }
@@ -38,7 +38,7 @@ fn a_server_without_which_no_majority_would_answer_is_not_removed() {
     let kept_server = cluster.servers.iter().find(|server| server.name == *kept).expect("it is one of them");
     wait::until("a follower to name the server that is off", || {
         let told = kept_server.carrack(&token, &["status", "--quiet"]);
-        let named = format!("server {off} has not answered this one since");
+        let named = format!("server {off} has not responded to this server since");
         wait::holds(told.code == Some(3) && told.output.contains(&named), || format!("{told:?}"))
     });
 
@@ -61,7 +61,7 @@ fn a_removed_server_decides_nothing_and_says_why() {
     let client = cluster.server(&name).client().with_token(&token);
     wait::until("the removed server to say that it was removed", || {
         let ready = client.send("GET", "/readyz", None)?;
-        let says_so = ready.status == 503 && ready.body.contains("this one was removed at");
+        let says_so = ready.status == 503 && ready.body.contains("this server was removed at");
         wait::holds(says_so && ready.body.lines().count() == 1, || format!("{} {}", ready.status, ready.body))
     });
     let asked = json!({ "Target": "db", "ClientCertURI": "spiffe://carrack.internal/ns/default/dc/dc1/svc/web" });
@@ -103,11 +103,11 @@ async fn a_removal_that_waits_says_so_and_is_done_when_a_server_is_back() -> any
     let waits = command(&["members", "remove", &name]);
     assert_eq!(waits.code, Some(1), "{waits:?}");
     assert!(waits.errors.contains(&format!("{name} is not removed yet, keep it running")), "{waits:?}");
-    assert!(waits.errors.contains(&format!("start {silent} again")) && !waits.errors.contains("ipe its"), "{waits:?}");
+    assert!(waits.errors.contains(&format!("restart {silent}")) && !waits.errors.contains("ipe its"), "{waits:?}");
     // Only the leader knows, and that may be either of the two by now.
     let says_why = |address: SocketAddr| {
         let status: Value = command_at(address, &["status", "--format", "json"]).expect_json();
-        let words = [format!("{name} is not removed yet, keep it running"), format!("start {silent} again")];
+        let words = [format!("{name} is not removed yet, keep it running"), format!("restart {silent}")];
         words.iter().all(|words| status["Problems"].to_string().contains(words))
     };
     until("the leader's status says what the removal waits for", || addresses.into_iter().any(says_why)).await?;

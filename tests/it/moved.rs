@@ -65,7 +65,7 @@ fn servers_that_have_all_moved_say_where_they_look_and_meet_where_one_of_them_is
     start_all(&mut cluster);
     let told = problem_with(&cluster.servers[0], &token, "this server knows no leader");
     let own = format!("This server is recorded at {raft}, and configured to be at {}.", cluster.servers[0].raft);
-    let other = format!("b is recorded at {grpc}, and does not answer there");
+    let other = format!("b is recorded at {grpc}, but does not respond there");
     for words in [own.as_str(), other.as_str(), "`--server-address HOST[:8503]`", "Keep every data directory"] {
         assert!(told.contains(words), "{words} is not in: {told}");
     }
@@ -74,7 +74,7 @@ fn servers_that_have_all_moved_say_where_they_look_and_meet_where_one_of_them_is
     });
     for server in &cluster.servers {
         let log = server.log();
-        assert!(!log.contains("empty data directory") && !log.contains("join anew"), "{}", server.log_tail());
+        assert!(!log.contains("empty data directory") && !log.contains("rejoin"), "{}", server.log_tail());
     }
 
     // Two of them are told where the first one is; that one is told nothing.
@@ -122,7 +122,7 @@ fn a_server_that_was_removed_while_it_was_off_hears_it_from_another_one() {
     cluster.server("c").stop();
     cluster.server("a").carrack(&token, &["members", "remove", "c"]).expect_output();
     cluster.server("c").start(Start::Again);
-    let told = problem_with(cluster.server("c"), &token, "says that this one was removed at");
+    let told = problem_with(cluster.server("c"), &token, "reports that this server was removed at");
     assert!(told.contains("`carrack token join --node <name>`") && told.contains("an empty data directory"), "{told}");
 }
 

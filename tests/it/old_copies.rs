@@ -118,7 +118,7 @@ fn a_majority_that_was_lost_begins_from_copies_with_the_flag_and_keeps_what_the_
 /// The primary's log has passed the secondary's cursors again, so that only digests show what it has missed.
 #[test]
 fn a_secondary_that_connects_late_to_a_restored_primary_hears_of_deleted_tokens_and_revoked_leaves() {
-    const READ_ANEW: &str = "is read anew";
+    const READ_ANEW: &str = "did not match the primary at revision";
     let wan = Wan::new(Duration::ZERO);
     let mut primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
@@ -208,7 +208,7 @@ fn a_halt_reaches_a_secondary_that_knows_later_roots_and_one_rotation_brings_it_
     primary.server("a").wait_until_ready();
     primary.carrack(&["ca", "halt"]).expect_output();
     for (cluster, problem) in
-        [(&secondary, "the primary's roots are refused"), (&primary, "datacenter `dc2` issues under a root")]
+        [(&secondary, "rejects the primary's roots"), (&primary, "datacenter `dc2` issues certificates under a root")]
     {
         wait::until("both to halt and to name what differs", || {
             let status = cluster.any().status(&cluster.token)?;

@@ -70,6 +70,10 @@ pub(crate) fn roots(client: &Http, path: &str) -> Vec<(bool, Der)> {
     roots.collect()
 }
 
+fn reports_in_progress(errors: &str, id: u64) -> bool {
+    errors.contains(&format!("rotation {id}, started at")) && errors.contains("is still in progress")
+}
+
 fn key_kind(root: &Der) -> String {
     CertificateFacts::read(root.as_bytes()).expect("a root").public_key.kind.to_string()
 }
@@ -110,10 +114,10 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     // The rotation stops before it activates: nothing is issued under the new root, a second one is refused, and it can
     // be taken back.
     let id = rotate(&cluster, &["--key-type", "ec-p384", "--pause-before", "activate"]);
-    wait_for_wait(&cluster, "it is paused before it activates");
+    wait_for_wait(&cluster, "is paused before activation");
     let refused = cluster.any().command(&cluster.token, &["ca", "rotate"]).run();
     assert_eq!(refused.code, Some(1), "{}", refused.errors);
-    assert!(refused.errors.contains(&format!("rotation {id} is still under way")), "{}", refused.errors);
+    assert!(reports_in_progress(&refused.errors, id), "{}", refused.errors);
     assert_eq!(expect_leaf(&client, "web")["SerialNumber"], first["SerialNumber"]);
     wait::until("the prepared root at the agent", || {
         let active: Vec<bool> = roots(&client, ROOTS).iter().map(|(is_active, _)| *is_active).collect();
@@ -128,7 +132,7 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
 
     // It goes through, while the leader is killed.
     let id = rotate(&cluster, &["--key-type", "ec-p384", "--pause-before", "activate"]);
-    wait_for_wait(&cluster, "it is paused before it activates");
+    wait_for_wait(&cluster, "is paused before activation");
     let leader = cluster.leader();
     cluster.server(&leader).kill();
     wait::until("another leader to let it go on", || cluster.carrack(&["ca", "resume"]).output_or_reason());
@@ -143,7 +147,7 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     assert!(leads_to(&second, &new) && leads_to(&second, former), "the bridge leads to the former root");
     assert!(leads_to(&first, former) && !leads_to(&first, &new));
     let text = cluster.carrack(&["ca", "status"]).expect_output();
-    for part in [&*format!("rotation {id} finished"), "active since", "retired since", "stays: "] {
+    for part in [&*format!("rotation {id} finished"), "active since", "retired since", "not removed yet: "] {
         assert!(text.contains(part), "{part}: {text}");
     }
 
@@ -207,14 +211,10 @@ fn a_roll_back_that_is_said_again_changes_nothing_and_is_undone_by_its_number() 
 
     // One that is given up leaves the one before alone.
     let paused = rotate(&cluster, &["--pause-before", "activate"]);
-    wait_for_wait(&cluster, "it is paused before it activates");
+    wait_for_wait(&cluster, "is paused before activation");
     let refused = run(&["ca", "rotate", "--plan"]);
-    assert!(
-        refused.code == Some(1) && refused.errors.contains(&format!("rotation {paused} is still under way")),
-        "{}",
-        refused.errors
-    );
-    assert!(run(&["ca", "rollback"]).expect_output().contains("before it has activated its root"));
+    assert!(refused.code == Some(1) && reports_in_progress(&refused.errors, paused), "{}", refused.errors);
+    assert!(run(&["ca", "rollback"]).expect_output().contains("before it activated its new root"));
     let said = run(&["ca", "rollback"]).expect_output();
     assert!(
         said.contains(&format!("`carrack ca rollback {finished}`")) && said.contains("Nothing was changed"),
@@ -241,10 +241,11 @@ fn a_watch_ends_although_nobody_renews_a_leaf_in_files_and_names_it() {
     let run = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     run(&["leaf", "get", "api", "--out", &out]);
     let watched = run(&["ca", "rotate", "--watch"]);
-    assert!(watched.contains("nobody renews") && watched.contains("`carrack leaf get api --out "), "{watched}");
+    assert!(watched.contains("not renewed automatically"), "{watched}");
+    assert!(watched.contains("`carrack leaf get api --out "), "{watched}");
     run(&["leaf", "get", "api", "--out", &out]);
     let status = run(&["ca", "status"]);
-    assert!(!status.contains("nobody renews"), "{status}");
+    assert!(!status.contains("not renewed automatically"), "{status}");
     assert!(run(&["ca", "schedule", "0"]).contains("Only an operator rotates the root"));
 }
 
@@ -273,7 +274,7 @@ fn who_is_cut_off_by_force_is_named_before_and_after() {
     assert_eq!(wait_until_over(&cluster, rotate(&cluster, &[])), "finished");
     secondary.servers[0].stop();
     let run = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
-    let cut_off = "nobody in datacenter dc2 verifies anybody of another datacenter";
+    let cut_off = "datacenter dc2 cannot verify peers of another datacenter";
     for is_cut_off in [false, true] {
         let id = rotate(&cluster, &["--ack-timeout", "1s"]);
         wait_for_wait(&cluster, "datacenter dc2 does not have the new root");
@@ -281,7 +282,7 @@ fn who_is_cut_off_by_force_is_named_before_and_after() {
         assert!(status.contains("`carrack ca rotate --force-activate`"), "{status}");
         assert_eq!(status.contains(cut_off), is_cut_off, "{status}");
         let forced = run(&["ca", "rotate", "--force-activate"]);
-        assert!(forced.contains("without: datacenter dc2"), "{forced}");
+        assert!(forced.contains("not waited for: datacenter dc2"), "{forced}");
         assert_eq!(forced.contains(cut_off), is_cut_off, "{forced}");
         assert_eq!(wait_until_over(&cluster, id), "finished");
     }

@@ -63,13 +63,13 @@ fn an_agents_leaf_follows_the_names_of_its_service() {
     let shown = expect_openssl(&["x509", "-in", &file, "-noout", "-checkhost", "web.internal"]);
     assert!(shown.contains("does match certificate"), "{shown}");
 
-    assert_refused(&cluster, &["db", "--dns", "web.internal"], "`--take-over` moves it to `db`");
+    assert_refused(&cluster, &["db", "--dns", "web.internal"], "`--take-over` to move it to `db`");
     names(&cluster, &["db", "--dns", "web.internal", "--take-over"]);
     wait_for(&["shop.internal"]);
     // Its former leaf has the name until it ends.
-    assert_refused(&cluster, &["api", "--dns", "web.internal"], "it is the service `db`'s");
+    assert_refused(&cluster, &["api", "--dns", "web.internal"], "it belongs to service `db`");
     names(&cluster, &["db", "--remove", "web.internal"]);
-    assert_refused(&cluster, &["api", "--dns", "web.internal"], "leaves of the service `web` may have it until 20");
+    assert_refused(&cluster, &["api", "--dns", "web.internal"], "of service `web` may contain it until 20");
     let all = names(&cluster, &[]);
     assert_eq!(all[0]["Released"][0]["DNSName"], "web.internal", "{all}");
     for (name, words) in [("*.internal", "wildcards are never issued"), ("10.0.0.1", "may be read as an IP address")] {

@@ -54,14 +54,14 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
     // No intention allows it.
     wait::until("the client to be denied", || {
         assert!(Talk::begin(outbound).is_err());
-        wait::holds(web.log().contains("a client is denied"), || web.log())
+        wait::holds(web.log().contains("denied a client connection"), || web.log())
     });
     manage(&["intention", "create", "--allow", "api", "web"]);
     let mut talk = wait::until("the client to be let in", || Talk::begin(outbound));
     // Whoever answers there is not the service that was asked for.
     Talk::begin(wrong).map(drop).unwrap_err();
     wait::until("it to be said", || {
-        wait::holds(api.log().contains("the service db was expected, and this is spiffe://"), || api.log())
+        wait::holds(api.log().contains("the service db was expected, but the peer is spiffe://"), || api.log())
     });
 
     // The agent is started again, and the root becomes another one.
@@ -76,7 +76,7 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
     manage(&["intention", "create", "--deny", "api", "web"]);
     let error = talk.hear().expect_err("the open connection is reset");
     assert!(error.contains("reset"), "{error}: {}", web.log());
-    assert!(web.log().contains("a client that was let in is denied now"), "{}", web.log());
+    assert!(web.log().contains("because the client is now denied"), "{}", web.log());
     let counted = Http::new(metrics).send("GET", "/metrics", None).expect("an answer comes").body;
     assert!(counted.contains("carrack_proxy_bytes_total{direction=\"in\""), "{counted}");
 
@@ -94,7 +94,7 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
     wait::until("the reason to be told for a client", || {
         drop(Talk::begin(outbound));
         let log = web.log();
-        let mut undecided = log.lines().filter(|line| line.contains("nobody decides on a client"));
+        let mut undecided = log.lines().filter(|line| line.contains("no authorization decision"));
         wait::holds(undecided.any(|line| line.contains("no binding rule of the auth method")), || log.clone())
     });
     assert!(!agent.log().contains("panicked"), "{}", agent.log());
@@ -175,7 +175,7 @@ fn a_program_that_no_rule_names_is_nobody_until_one_does() {
         .any()
         .carrack("", &["login", "--method", "unix", "--bearer-token-file", &shown, "--token-sink-file", &shown]);
     let refused = refused.output_or_reason().unwrap_err();
-    assert!(refused.contains("takes the word of a host's kernel"), "{refused}");
+    assert!(refused.contains("uses Unix peer credentials"), "{refused}");
     assert!(!agent.log().contains("panicked"), "{}", agent.log());
 }
 

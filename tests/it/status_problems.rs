@@ -48,7 +48,7 @@ fn every_server_reports_a_compromised_root_until_it_leaves_the_bundle() {
     wait_for_metric(primary.any(), "carrack_rotation_stalled 0");
 
     let unknown = primary.carrack(&["ca", "revoke", "--server", "dc2/nobody"]);
-    assert!(unknown.errors.contains("no server `nobody` is known in datacenter dc2"), "{}", unknown.errors);
+    assert!(unknown.errors.contains("there is no server `nobody` in datacenter dc2"), "{}", unknown.errors);
     let revoked = primary.carrack(&["ca", "revoke", "--server", "dc2/b", "--format", "json"]).expect_json();
     assert_eq!(revoked["NodeID"], 2);
     let servers = || primary.servers.iter().chain(&secondary.servers[..1]);

@@ -24,7 +24,7 @@ fn the_last_data_directory_goes_on_alone_once_and_new_servers_join_it() {
     cluster.server("c").start(Start::Again);
     assert!(!cluster.server("c").wait_for_end().success());
     let log = cluster.server("c").log();
-    assert!(log.contains("so it is not lost: stop it first, for good"), "{log}");
+    assert!(log.contains("so it is not lost: stop it permanently first"), "{log}");
     cluster.server("b").kill();
 
     for name in ["a", "b"] {
@@ -68,5 +68,5 @@ fn a_server_does_not_go_on_alone_while_another_one_answers_at_a_new_address() {
     last.flags.extend(["--server-address".to_owned(), address.clone()]);
     last.start(Start::Again);
     assert!(!last.wait_for_end().success());
-    assert!(last.log().contains(&format!("answers at {address}, so it is not lost")), "{}", last.log_tail());
+    assert!(last.log().contains(&format!("reachable at {address}, so it is not lost")), "{}", last.log_tail());
 }

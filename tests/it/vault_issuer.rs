@@ -116,8 +116,8 @@ impl Secret {
         assert_eq!((&facts.uris[..], facts.not_after.seconds()), (&[id.to_owned()][..], seconds(&data["expiration"])));
         assert_eq!((&answer["lease_duration"], &answer["renewable"]), (&json!(0), &json!(false)));
         let warnings = answer["warnings"].to_string();
-        assert!(warnings.contains("the ttl 2160h is longer than certificates live here"), "{warnings}");
-        assert_eq!(warnings.contains("and not `web`"), !common_name.is_empty(), "{warnings}");
+        assert!(warnings.contains("ttl 2160h exceeds the maximum certificate lifetime"), "{warnings}");
+        assert_eq!(warnings.contains("does not include `web`"), !common_name.is_empty(), "{warnings}");
         let files = LeafFiles {
             identity: id.into(),
             roots: path("ca.crt"),
@@ -222,7 +222,7 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
     let uri = San::Uri(&web);
     let write = format!("write `uris: [{web}]` in the Certificate");
     for (names, words) in [
-        (&[uri, San::Dns("web.example.org")][..], "`carrack service names web --dns web.example.org` gives it"),
+        (&[uri, San::Dns("web.example.org")][..], "assign it with `carrack service names web --dns web.example.org`"),
         (&[uri, San::Dns("*.example.org")], "leave it out of `dnsNames`"),
         (&[San::Dns("web.example.org")], &write),
         (&[uri, San::Ip([10, 0, 0, 1])], "leave `ipAddresses` out"),
@@ -230,7 +230,7 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
         (&[], &write),
         (&[uri, San::Uri(&db)], &write),
         (&[San::Uri("https://example.org/web")], &write),
-        (&[San::Uri(&db)], "or the service that it is for at the end of the Issuer's `path`"),
+        (&[San::Uri(&db)], "or end the Issuer's `path` with the name of the service"),
     ] {
         assert_refused(&sign(SIGN, names), 400, words);
     }
@@ -239,7 +239,7 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
     let csr = csr::pem(&key.request(&[uri]));
     for (body, words) in [
         (json!({ "csr": "" }), "`csr` is missing"),
-        (json!({ "csr": "none" }), "the CSR is refused"),
+        (json!({ "csr": "none" }), "the CSR is invalid"),
         (json!({ "csr": csr, "ttl": "soon" }), "`ttl`"),
         (json!({ "csr": csr, "format": "der" }), "pem or pem_bundle"),
         (json!({ "csr": csr, "not_after": "2040-01-01T00:00:00Z" }), "not_after"),
@@ -252,13 +252,14 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
     assert_refused(&answer, 400, "leave `namespace` out of the Issuer");
 
     // Of the login.
-    assert_refused(&log_in(server, &kubernetes, "db"), 403, "the binding rules give the service web");
+    assert_refused(&log_in(server, &kubernetes, "db"), 403, "the binding rules grant only the service web");
     let app_role = json!({ "role_id": "a", "secret_id": "b" });
+    let no_app_role = "AppRole is not supported; in the `auth` section of the cert-manager Issuer, use `kubernetes`";
     for (path, body, status, words) in [
-        ("/v1/auth/approle/login", app_role, 400, "logins by AppRole are not offered here: use `kubernetes`"),
-        ("/v1/auth/kubernetes/login", json!({ "jwt": "a" }), 400, "lacks `role`"),
-        ("/v1/auth/kubernetes/login", json!({ "role": "web" }), 400, "lacks `jwt`"),
-        ("/v1/auth/kubernetes/login", json!({ "role": "web", "jwt": "a.b.c" }), 400, "is no JWT"),
+        ("/v1/auth/approle/login", app_role, 400, no_app_role),
+        ("/v1/auth/kubernetes/login", json!({ "jwt": "a" }), 400, "is missing `role`"),
+        ("/v1/auth/kubernetes/login", json!({ "role": "web" }), 400, "is missing `jwt`"),
+        ("/v1/auth/kubernetes/login", json!({ "role": "web", "jwt": "a.b.c" }), 400, "is not a valid JWT"),
         ("/v1/auth/k8s/login", json!({ "role": "web", "jwt": "a.b.c" }), 403, "auth method \\\"k8s\\\" not found"),
     ] {
         assert_refused(&ask(server, None, "POST", path, &body), status, words);
