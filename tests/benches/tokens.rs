@@ -132,7 +132,7 @@ async fn make_token(client: &Http, body: &Value) -> anyhow::Result<Value> {
 /// How often a server began to read the tokens as a whole.
 fn readings(server: &Server) -> usize {
     let log = server.log();
-    log.lines().filter(|line| line.contains("is read as a whole") && line.contains("tokens")).count()
+    log.lines().filter(|line| line.contains("starting a full resync") && line.contains("tokens")).count()
 }
 
 /// Measures from the moment at which one of the servers begins to read the tokens until its state has all of them.

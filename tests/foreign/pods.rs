@@ -18,7 +18,7 @@ fn a_server_in_a_pod_needs_the_name_of_the_method_alone() {
     let manage = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     manage(&["acl", "auth-method", "create", "--type=kubernetes", "--name=k8s"]);
     let rule = ["acl", "binding-rule", "create", "--method=k8s", "--bind-type=service", "--bind-name=web"];
-    assert!(manage(&rule).contains("it chooses service accounts of every namespace alike"));
+    assert!(manage(&rule).contains("matches service accounts in every Kubernetes namespace"));
 
     let shown = json!({ "AuthMethod": "k8s", "BearerToken": kubernetes.token("shop", "web", &[]) });
     let login =

@@ -236,14 +236,14 @@ fn a_company_signs_a_root_whose_key_is_in_no_file() {
     expect_openssl(&[&ca[..], &["-config", &configuration], &files].concat());
 
     let wrong = carrack(&["ca", "import", &root]);
-    assert!(wrong.errors.contains("the request still waits"), "{}", wrong.errors);
+    assert!(wrong.errors.contains("the CSR is still pending"), "{}", wrong.errors);
     carrack(&["ca", "import", &signed, &root]).expect_output();
     wait::until_within("the company's root to be active", PATIENCE, || {
         let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca")?;
         wait::holds(status["Rotation"].is_null() && status["LastRotation"].is_object(), || status.to_string())
     });
     let again = carrack(&["ca", "import", &signed, &root]);
-    assert!(again.errors.contains("no root waits for its certificate"), "{}", again.errors);
+    assert!(again.errors.contains("there is no pending root CSR"), "{}", again.errors);
     let leaf = path("leaf");
     carrack(&["leaf", "get", "web", "--out", &leaf]).expect_output();
     let roots = carrack(&["ca", "roots", "--pem"]).expect_output();

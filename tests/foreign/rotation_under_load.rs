@@ -167,7 +167,7 @@ impl Story {
         wait::until_within("the rotation to wait for nothing but an operator", PATIENCE, || {
             let status = self.status()?;
             let waits = status["Rotation"]["Waits"].as_array().cloned().unwrap_or_default();
-            let is_paused = waits.len() == 1 && waits[0].as_str().is_some_and(|it| it.contains("it is paused"));
+            let is_paused = waits.len() == 1 && waits[0].as_str().is_some_and(|it| it.contains("paused before"));
             wait::holds(is_paused, || status["Rotation"].to_string())
         });
     }

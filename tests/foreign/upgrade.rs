@@ -181,6 +181,6 @@ fn finish(cluster: &Cluster) -> Ended {
 #[track_caller]
 fn expect_refused(finish: &Ended, older: &str) {
     assert_eq!(finish.code, Some(1), "{finish:?}");
-    assert!(finish.errors.contains("the feature level stays 2"), "{finish:?}");
+    assert!(finish.errors.contains("cannot raise the feature level from 2 to"), "{finish:?}");
     assert!(finish.errors.contains(&format!(" {older} (2)")), "{finish:?}");
 }

@@ -88,7 +88,7 @@ fn vaults_command_line_logs_in_and_has_a_request_signed() {
         assert!(refused.errors.contains(words), "{}", refused.errors);
     }
     let elsewhere = vault.run(token, &["read", "pki/roles/web"]);
-    assert!(elsewhere.errors.contains("leaves are signed at /v1/pki/sign/<service>"), "{}", elsewhere.errors);
+    assert!(elsewhere.errors.contains("certificates are signed at /v1/pki/sign/<service>"), "{}", elsewhere.errors);
 
     let own = vault.json(token, &["token", "lookup"]);
     assert_eq!((&own["data"]["policies"], &own["data"]["path"]), (&json!(["web"]), &json!("auth/k8s/login")));

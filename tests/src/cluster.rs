@@ -16,8 +16,14 @@ use crate::{
 
 /// The names of the servers, in the order in which they join.
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
-/// What a command says that met an election.
-const LEADER_LOST: [&str; 3] = ["No cluster leader", "the leader did not answer in time", "was not recorded within"];
+/// Fragments of the errors that a command reports during an election.
+const LEADER_LOST: [&str; 4] = [
+    "No cluster leader",
+    "the leader did not respond in time",
+    // The same error from the released binary, which the upgrade test runs.
+    "the leader did not answer in time",
+    "was not recorded within",
+];
 
 /// A datacenter of real servers.
 pub struct Cluster {

@@ -74,7 +74,7 @@ fn a_key_is_written_read_moved_and_emptied_and_outlives_its_process() {
     store.delete(issuer).unwrap();
     assert_eq!(store.list().unwrap(), [KeySlot::Sealing]);
     let missing = store.rename(KeySlot::ServerPending, KeySlot::Server).unwrap_err();
-    assert_eq!(missing.to_string(), "there is no server.pending.key in the key store");
+    assert_eq!(missing.to_string(), "server.pending.key is missing from the key store");
     store.write(KeySlot::Server, &vec![b'x'; KEY_FILE_BYTES_MAX + 1]).unwrap();
     assert!(matches!(store.read(KeySlot::Server), Err(KeyStoreError::TooLarge { .. })));
 }
