@@ -259,7 +259,7 @@ mod tests {
         fields.text("Description").unwrap();
         fields.ignore(&["Hash"]);
         let refusal = fields.finish().unwrap_err().to_string();
-        assert_eq!(refusal, "a token has the unknown field `Polices`; known are Description, Hash");
+        assert_eq!(refusal, "a token has the unknown field `Polices`; valid fields are Description, Hash");
     }
 
     #[test]

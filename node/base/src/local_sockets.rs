@@ -137,7 +137,7 @@ mod tests {
         let path = directory.path().join("run/agent.sock");
         let first = UnixSockets.listen(&path).unwrap();
         let busy = UnixSockets.listen(&path).map(drop).unwrap_err();
-        assert_eq!(busy.to_string(), "another process answers there");
+        assert_eq!(busy.to_string(), "another process is listening on this socket");
         drop(first);
         assert!(!path.exists());
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());

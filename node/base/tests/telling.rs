@@ -11,7 +11,7 @@ async fn a_command_that_fails_or_is_none_is_named() {
     let told = |text: &str| ReloadHook::Run(text.parse().expect("a command"));
     told("true").run().await.expect("it ends well");
     let failed = told("sh -c 'exit 3'").run().await.expect_err("it fails");
-    assert_eq!(failed.to_string(), "the command `sh -c 'exit 3'` ended with exit status: 3");
+    assert_eq!(failed.to_string(), "the command `sh -c 'exit 3'` failed with exit status: 3");
     assert!(matches!(told("no-such-program x").run().await, Err(ReloadHookError::NotStarted(..))));
 }
 

@@ -247,8 +247,10 @@ mod tests {
     #[test]
     fn a_refused_login_says_whether_the_pin_is_wrong_or_locked() {
         let said = |code| login_error("roots".into(), &Error::Pkcs11(code, Function::Login)).to_string();
-        assert!(said(RvError::PinIncorrect).starts_with("the token `roots` refused the PIN; it is not tried again"));
-        assert!(said(RvError::PinLocked).contains("is locked after too many wrong ones; its security officer can"));
+        let incorrect = said(RvError::PinIncorrect);
+        assert!(incorrect.starts_with("the HSM token `roots` rejected the PIN; "), "{incorrect}");
+        assert!(incorrect.contains("is not retried"), "{incorrect}");
+        assert!(said(RvError::PinLocked).contains("is locked after too many failed logins; the token's security"));
         let without_pin = said(RvError::UserPinNotInitialized);
         assert!(without_pin.contains("C_Login: CKR_USER_PIN_NOT_INITIALIZED"), "{without_pin}");
         assert!(without_pin.contains("set one with the HSM's own tools"), "{without_pin}");

@@ -261,7 +261,7 @@ fn a_private_key_alone_is_found_by_its_id_and_never_paired_with_a_foreign_public
         let hsm = open("roots");
         assert_signs(&hsm.find_by_public_key(&key).unwrap());
         let error = hsm.find("alone").unwrap_err().to_string();
-        let start = "the token `roots` has no public key that belongs to its private key `alone`; write the public key";
+        let start = "the HSM token `roots` has no public key that matches its private key `alone`; import the public";
         assert!(error.starts_with(start), "{error}");
         let foreign = PublicKey::from_spki(&fs::read(foreign).unwrap()).unwrap();
         assert!(matches!(hsm.find_by_public_key(&foreign), Err(HsmError::NoKey { .. })));
@@ -277,14 +277,14 @@ fn a_place_that_is_no_hsm_says_what_there_is() {
         assert!(missing.contains("missing.so cannot be read: No such file or directory"), "{missing}");
         let text = directory.join("text.so");
         fs::write(&text, "no library").unwrap();
-        assert!(with_module(text).contains("text.so is no PKCS#11 module for this server: "));
+        assert!(with_module(text).contains("text.so cannot be loaded as a PKCS#11 module on this server: "));
         let maps = fs::read_to_string("/proc/self/maps").unwrap();
         let library = maps.split_whitespace().find(|word| word.ends_with("/libc.so.6")).unwrap();
         let library = with_module(library.into());
-        assert!(library.contains("libc.so.6 is no PKCS#11 module for this server: "), "{library}");
+        assert!(library.contains("libc.so.6 cannot be loaded as a PKCS#11 module on this server: "), "{library}");
 
         let unknown = error(&place("root"));
-        assert!(unknown.contains("has no token with the label `root`, but "), "{unknown}");
+        assert!(unknown.contains("has no token with the label `root` (available tokens: "), "{unknown}");
         assert!(unknown.contains("`roots`") && unknown.contains("`spare`"), "{unknown}");
         let twins = error(&place("twin"));
         assert!(twins.starts_with("2 tokens of the PKCS#11 module "), "{twins}");
@@ -345,15 +345,16 @@ fn keys_that_cannot_be_used_say_why() {
         pkcs11_tool("roots", &["--keypairgen", "--key-type", "RSA:1024", "--label", "small", "--id", "04"]);
         let hsm = open("roots");
         let found = |label| hsm.find(label).unwrap_err().to_string();
-        assert!(found("twin").starts_with("2 private keys in the token `roots` have the label `twin`"));
-        assert!(found("large").contains("public keys of the algorithm 1.2.840.10045.2.1 with parameter 1.3.132.0.35"));
+        assert!(found("twin").starts_with("2 private keys in the HSM token `roots` have the label `twin`"));
+        assert!(found("large").contains("public key algorithm 1.2.840.10045.2.1 with parameter 1.3.132.0.35"));
         assert!(found("small").contains("an RSA key with 1024 bits is not accepted"));
 
         let taken = hsm.generate("twin", KeyKind::EcP256).unwrap_err().to_string();
-        assert!(taken.starts_with("the token `roots` has a key with the label `twin` already"), "{taken}");
+        assert!(taken.starts_with("the HSM token `roots` already has a key with the label `twin`"), "{taken}");
         let (_, _, absent) = key_files(directory, "absent", &P256);
         let error = hsm.find_by_public_key(&absent).unwrap_err().to_string();
-        let start = format!("the token `roots` has no private key that signs for the ec-p256 key {}", absent.id);
+        let start =
+            format!("the HSM token `roots` has no private key that matches the ec-p256 public key {}", absent.id);
         assert!(error.starts_with(&start), "{error}");
     });
 }
@@ -365,8 +366,8 @@ fn a_token_that_only_signs_digests_is_given_digests_and_a_missing_mechanism_is_n
         let hsm = open("roots");
         assert_signs(&hsm.generate("rsa", KeyKind::Rsa2048).unwrap());
         let error = hsm.generate("edwards", KeyKind::Ed25519).unwrap_err().to_string();
-        let start =
-            "the token `roots` cannot make ed25519 keys: it has none of the mechanisms CKM_EC_EDWARDS_KEY_PAIR_GEN";
+        let start = "the HSM token `roots` cannot generate ed25519 keys: it has none of the mechanisms \
+                     CKM_EC_EDWARDS_KEY_PAIR_GEN";
         assert!(error.starts_with(start), "{error}");
     });
 }
@@ -391,7 +392,7 @@ fn a_key_signs_again_after_its_session_ended_and_its_token_came_back() {
         restart_module();
         let error = key.sign(b"message").unwrap_err();
         assert_eq!(error.id, key.public_key().id);
-        assert!(error.reason.contains("has no token with the label `roots`, but no other token either"), "{error}");
+        assert!(error.reason.contains("has no token with the label `roots` (available tokens: none)"), "{error}");
         fs::remove_dir(&tokens).unwrap();
         fs::rename(&away, &tokens).unwrap();
         restart_module();

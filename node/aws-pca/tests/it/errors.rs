@@ -58,7 +58,7 @@ fn throttled_requests_are_made_again_and_not_for_ever() {
         assert_eq!(service.calls("DescribeCertificateAuthority") - before, 3);
         service.fail("DescribeCertificateAuthority", Fault::Throttled(u32::MAX));
         let error = client.certificate(&arn).await.unwrap_err().to_string();
-        assert!(error.contains("ThrottlingException") && error.contains("ask again later"), "{error}");
+        assert!(error.contains("ThrottlingException") && error.contains("retry later"), "{error}");
     });
 }
 
@@ -96,6 +96,6 @@ fn a_ca_that_is_not_there_or_disabled_is_named_with_what_to_do() {
         assert!(text.contains("ResourceNotFoundException") && text.contains("check the ARN and the region"), "{text}");
         service.account().cas.get_mut(&arn).unwrap().status = "DISABLED".into();
         let error = client.certificate(&arn).await.unwrap_err().to_string();
-        assert!(error.contains("is DISABLED, it must be ACTIVE"), "{error}");
+        assert!(error.contains("is DISABLED, but it must be ACTIVE"), "{error}");
     });
 }

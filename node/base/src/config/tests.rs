@@ -85,7 +85,7 @@ fn the_variable_for_log_lines_beats_every_layer_and_is_shown() {
         (&*loaded.config.log.level, loaded.source("log.level")),
         ("debgu=trace", Source::Variable("CARRACK_LOG".into()))
     );
-    assert!(loaded.warnings[0].contains("CARRACK_LOG is no level"), "{:?}", loaded.warnings);
+    assert!(loaded.warnings[0].contains("CARRACK_LOG is not a log level"), "{:?}", loaded.warnings);
 }
 
 #[test]
@@ -120,8 +120,8 @@ fn a_problem_says_key_value_source_reason_and_remedy() {
     let found = problems(with_flags(&[("listen.http", "0.0.0.0:8500")]));
     assert_eq!(
         found.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        ["listen.http = \"0.0.0.0:8500\" (--listen-http): plain HTTP carries tokens and is served on loopback only; \
-          use 127.0.0.1:8500, and listen.https for other machines"]
+        ["listen.http = \"0.0.0.0:8500\" (--listen-http): plain HTTP would expose tokens, so it must listen on a \
+          loopback address; use 127.0.0.1:8500, and use listen.https for remote clients"]
     );
 }
 
@@ -239,8 +239,8 @@ fn a_server_without_a_wan_listener_tells_no_wan_address() {
     assert_eq!(
         found.iter().map(ToString::to_string).collect::<Vec<_>>(),
         [
-            "advertise.wan = \"192.0.2.1:8302\" (--advertise-wan): listen.wan is off, so no server of another datacenter \
-          can be answered there; leave it out, or give listen.wan an address and a port"
+            "advertise.wan = \"192.0.2.1:8302\" (--advertise-wan): listen.wan is off, so servers of other datacenters \
+             cannot connect to this address; remove it, or set listen.wan to an address and a port"
         ]
     );
     let behind_a_router = with_flags(&[("advertise.wan", "wan.example.org:443")]).expect("it is valid").config;
@@ -296,7 +296,7 @@ fn a_variable_that_means_nothing_is_a_warning() {
     let environment = [("CARRACK_LISTEN_HTPS", "x"), ("CARRACK_TOKEN", "x"), ("CARRACKET", "x")];
     let flags = [("data_dir", "data"), ("listen.address", "127.0.0.1")];
     let loaded = load(&layers(None, &environment, &flags), Purpose::Start).expect("it is valid");
-    assert_eq!(loaded.warnings, ["CARRACK_LISTEN_HTPS is set, but there is no such setting: it is ignored"]);
+    assert_eq!(loaded.warnings, ["ignoring the environment variable CARRACK_LISTEN_HTPS: there is no such setting"]);
 }
 
 #[test]

@@ -58,7 +58,8 @@ fn a_directory_is_empty_then_half_made_then_a_servers() {
     let found = vec!["keys".to_owned(), "log".to_owned()];
     assert_eq!(directory.contents().unwrap(), DirectoryState::PartiallyInitialized { found });
     let text = directory.require_identity().unwrap_err().to_string();
-    assert!(text.contains("half made (keys, log)") && text.contains("repeat the same command"), "{text}");
+    assert!(text.contains("partially initialized (it contains keys, log)"), "{text}");
+    assert!(text.contains("repeat the same command"), "{text}");
 
     directory.write_identity(&identity()).unwrap();
     assert_eq!(directory.contents().unwrap(), DirectoryState::Initialised(Box::new(identity())));
@@ -78,9 +79,9 @@ fn a_server_whose_log_or_keys_are_gone_is_told_to_join_anew() {
         fs::remove_dir_all(directory.root().join(part)).unwrap();
         assert!(directory.root().join(other).exists());
         let text = directory.contents().unwrap_err().to_string();
-        assert!(text.contains(&format!("server b (node id 3) but its {part} is gone")), "{text}");
+        assert!(text.contains(&format!("server b (node id 3), but its `{part}` subdirectory is missing")), "{text}");
         assert!(text.contains("new node id"), "{text}");
-        assert!(text.contains("keep this directory and start the servers that are off"), "{text}");
+        assert!(text.contains("keep this directory and start the servers that are down"), "{text}");
         assert!(!text.contains("restore"), "{text}");
     }
 }

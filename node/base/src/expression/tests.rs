@@ -74,14 +74,18 @@ fn of_a_list_on_the_way_one_element_is_enough() {
 #[test]
 fn what_is_no_expression_is_refused_with_its_place() {
     for (text, error) in [
-        ("", "expected the name of a field, found the end at character 1"),
-        ("Name", "expected `==`, `!=`, `in`, `contains`, `matches` or `is empty`, found the end at character 5"),
-        ("Name = web", "`=` is unexpected at character 6"),
-        ("Name == web web", "expected `and`, `or` or the end, found `web` at character 13"),
-        ("Name == \"web", "a string begins and does not end at character 9"),
-        ("(Name == web", "expected `)`, found the end at character 13"),
+        ("", "expected a field name, found the end of the expression at character 1"),
+        (
+            "Name",
+            "expected `==`, `!=`, `in`, `contains`, `matches` or `is empty`, found the end of the expression at \
+             character 5",
+        ),
+        ("Name = web", "unexpected character `=` at character 6"),
+        ("Name == web web", "expected `and`, `or` or the end of the expression, found `web` at character 13"),
+        ("Name == \"web", "unterminated string at character 9"),
+        ("(Name == web", "expected `)`, found the end of the expression at character 13"),
         ("Name matches \"(\"", "`(` is not a valid regular expression (unclosed group) at character 14"),
-        ("Name is", "expected `empty`, found the end at character 8"),
+        ("Name is", "expected `empty`, found the end of the expression at character 8"),
     ] {
         assert_eq!(Expression::parse(text).unwrap_err().to_string(), error, "{text}");
     }

@@ -348,7 +348,7 @@ mod tests {
         known.slot().mark_authenticated();
         let third = connections.admit(address("::1")).unwrap();
         assert!(third.caused_eviction() && third.exceeded_limit().is_none());
-        assert!(first.slot().wait_for_eviction().await.to_string().contains("had shown no valid token"));
+        assert!(first.slot().wait_for_eviction().await.to_string().contains("had not presented a valid token"));
         first.slot().mark_authenticated();
         assert!(futures::poll!(Box::pin(second.slot().wait_for_eviction())).is_pending());
         drop(first);

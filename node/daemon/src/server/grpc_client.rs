@@ -70,7 +70,7 @@ mod tests {
             std::future::pending::<Result<Response<()>, Status>>()
         };
         let ended = call_with_timeout(Duration::from_secs(7), (), never).await.unwrap_err();
-        assert_eq!((ended.code(), ended.message()), (tonic::Code::DeadlineExceeded, "no answer within 7s"));
+        assert_eq!((ended.code(), ended.message()), (tonic::Code::DeadlineExceeded, "no response within 7s"));
         let answered = call_with_timeout(Duration::from_secs(7), 3, |request| async move {
             Ok(Response::new(request.into_inner() + 1))
         });

@@ -157,7 +157,7 @@ mod tests {
         assert_eq!(expand_bind_name("${value.ns}-${ value.sa }", &fields), Ok("shop-web".into()));
         assert_eq!(expand_bind_name("web", &fields), Ok("web".into()));
         let slash = json!({ "value": { "sa": "team-b/web" } });
-        assert!(expand_bind_name("${value.sa}", &slash).unwrap_err().contains("no name has a `/`"));
+        assert!(expand_bind_name("${value.sa}", &slash).unwrap_err().contains("must not contain `/`"));
         assert_eq!(expand_bind_name("${value.ns}/${value.sa}", &fields), Ok("shop/web".into()));
         for bad in ["${value.none}", "${value.absent}", "${value", "x${}"] {
             assert!(expand_bind_name(bad, &fields).is_err(), "{bad}");

@@ -92,7 +92,8 @@ async fn a_root_is_not_crossed_with_itself_or_with_what_is_no_root() {
     let root = fixture.root(KeyKind::EcP256, ROOT_TTL).await;
     let told = cross(&fixture, &root, &root).await.unwrap_err();
     let told = std::error::Error::source(&told).unwrap().to_string();
-    assert!(told.ends_with("cannot sign: the next root has the name of this one"), "{told}");
+    let expected = "cannot sign certificates: the next root has the same subject as the current root";
+    assert!(told.ends_with(expected), "{told}");
     let mut leaf = root.clone();
     leaf.made.certificate = below(&fixture, &root).await.leaf.der;
     assert!(cross(&fixture, &root, &leaf).await.is_err());

@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn a_kind_that_is_not_here_is_named() {
-        assert!(refused(entry(br#"{"Kind":"proxy-defaults"}"#)).contains("`proxy-defaults` are not here"));
+        assert!(refused(entry(br#"{"Kind":"proxy-defaults"}"#)).contains("`proxy-defaults` are not supported"));
         assert!(refused(entry(b"{}")).contains("Kind is required"));
         assert!(refused(entry(b"[1")).contains("not JSON"));
     }

@@ -332,8 +332,9 @@ mod tests {
         let after =
             |seconds| primary_contact_problem(heard_at.plus(Duration::from_secs(seconds)), heard_at, "dc1", Some("b"));
         assert_eq!(after(89), None);
-        let told = "the last contact with the primary `dc1` was at 2026-01-01T00:00:00Z: server b, which leads, knows why. If all of its servers have \
-                    moved or were replaced since, start those of this datacenter with `--server-address HOST[:8503]`, the address of one of them";
+        let told = "the last contact with the primary `dc1` was at 2026-01-01T00:00:00Z; the leader, server b, can \
+                    report the cause. If all of the primary's servers have moved or been replaced, restart this \
+                    datacenter's servers with `--server-address HOST[:8503]` set to the address of one of them";
         assert_eq!(after(90).as_deref(), Some(told));
         assert_eq!(
             primary_contact_problem(heard_at, Timestamp::EPOCH, "dc1", Some("b")),
@@ -352,7 +353,7 @@ mod tests {
         assert_eq!(after(89), None);
         let told = after(90).unwrap();
         assert!(told.contains("contact with datacenter `dc2` was at 2026-01-01T00:00:00Z"), "{told}");
-        assert!(told.ends_with("start those of `dc2` with `--server-address 10.0.0.1:8503`"), "{told}");
+        assert!(told.ends_with("restart the servers of `dc2` with `--server-address 10.0.0.1:8503`"), "{told}");
     }
 
     fn stream(table: Table, trouble: Option<&StreamError>) -> StreamEntry {

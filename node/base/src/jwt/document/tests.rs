@@ -115,8 +115,8 @@ fn an_unknown_or_missing_key_type_is_ignored() {
 #[test]
 fn an_unknown_or_missing_use_is_ignored() {
     assert_ignored(with(root_entry(&root()), "use", Value::Null), "no `use`");
-    assert_ignored(with(root_entry(&root()), "use", json!("X509-SVID")), "use `X509-SVID`");
-    assert_ignored(with(key_entry(), "use", json!("sig")), "use `sig`");
+    assert_ignored(with(root_entry(&root()), "use", json!("X509-SVID")), "`use` value `X509-SVID`");
+    assert_ignored(with(key_entry(), "use", json!("sig")), "`use` value `sig`");
 }
 
 #[test]

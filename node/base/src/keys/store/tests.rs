@@ -41,7 +41,7 @@ fn a_slot_is_written_read_moved_and_emptied() {
         store.delete(issuer).unwrap();
         assert_eq!(store.list().unwrap(), [KeySlot::Sealing]);
         let missing = store.rename(KeySlot::ServerPending, KeySlot::Server).unwrap_err();
-        assert_eq!(missing.to_string(), "there is no server.pending.key in the key store");
+        assert_eq!(missing.to_string(), "server.pending.key is missing from the key store");
     });
 }
 

@@ -57,7 +57,7 @@ mod tests {
     fn a_sound_server_stays_while_another_one_of_three_is_off() {
         let reason = hold(&[1, 2, 3], &[1, 2], 2).expect("server 1 alone is no majority of two");
         assert!(
-            reason.contains("of the 2 voters that would stay 2 must answer, and only 1 does: start 3 again"),
+            reason.contains("2 of the 2 remaining voters must be reachable, but only 1 responded; restart 3,"),
             "{reason}"
         );
         assert_eq!(hold(&[1, 2, 3], &[1, 2], 3), None, "the one that is off may go");

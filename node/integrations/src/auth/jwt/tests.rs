@@ -172,7 +172,7 @@ fn new_keys_must_be_public_and_well_formed() {
     set["keys"][0]["use"] = json!("enc");
     assert_refused(parse_key_set(&set.to_string()), "no key in the set can verify signatures");
     set["keys"][0]["d"] = json!("AQAB");
-    assert_refused(parse_key_set(&set.to_string()), "keys[0] has the member `d`, which is private");
+    assert_refused(parse_key_set(&set.to_string()), "keys[0] has the private member `d`");
 }
 
 const MALFORMED_PEM: &str = "-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n";

@@ -39,7 +39,7 @@ async fn what_is_no_token_leaves_no_file() {
     {
         fs::write(&path, other).unwrap();
         let refused = pod::read_token(&path).await.unwrap_err().to_string();
-        assert!(refused.contains("holds no JWT") && !refused.contains("server.key"), "{refused}");
+        assert!(refused.contains("does not contain a JWT") && !refused.contains("server.key"), "{refused}");
     }
 }
 
@@ -66,7 +66,9 @@ fn a_ca_is_read_as_files_and_as_kubeconfig_have_it() {
 fn what_is_missing_is_said_with_what_to_apply() {
     let text = missing_permissions_message(&REQUIRED_PERMISSIONS, &token_of("system:serviceaccount:carrack:server"));
     assert!(
-        text.starts_with("its account may not create tokenreviews, nor get serviceaccounts in every namespace"),
+        text.starts_with(
+            "its service account lacks the cluster-wide permission to create tokenreviews and get serviceaccounts"
+        ),
         "{text}"
     );
     assert!(text.ends_with("- kind: ServiceAccount\n  namespace: carrack\n  name: server\n"), "{text}");

@@ -137,8 +137,9 @@ async fn a_key_alone_gets_a_self_signed_root() {
     let mut short = supplied(&make(KeyKind::EcP256).to_pem(), "");
     short.intermediate_ttl = DAY * 3650;
     let told = import(&fixture, &short).unwrap_err().to_string();
-    let expected = "the root for PrivateKey would live for 87600h (RootCertTTL), less than an issuer (IntermediateCertTTL, \
-                    87600h) and a leaf (LeafCertTTL, 72h); set a longer RootCertTTL";
+    let expected = "the root for PrivateKey would be valid for 87600h (RootCertTTL), which is less than the TTL of an \
+                    issuer (IntermediateCertTTL, 87600h) plus that of a leaf (LeafCertTTL, 72h); set a longer \
+                    RootCertTTL";
     assert_eq!(told, expected);
 }
 
@@ -269,7 +270,7 @@ fn a_root_beside_its_likes_is_refused_before_anything_is_sealed() {
         let bundle = vec![made.certificate.clone()];
         let request = RootRequest { bundle, ..fixture.request(KeyKind::EcP256, DAY * 3650) };
         let told = fixture.provider.import_root(&again, &request).unwrap_err().to_string();
-        let expected = format!("the new root has the key of root {}, which is in the bundle", made.id);
+        let expected = format!("the new root has the same key as root {}, which is in the bundle", made.id);
         assert!(told.starts_with(&expected), "{told}");
     }
 }

@@ -72,10 +72,7 @@ mod tests {
             "connect-root/issuer/default/sign-self-issued": ["deny"],
         });
         let missing = needs.missing(&all);
-        assert_eq!(
-            missing,
-            ["update connect-root/issuer/+/sign-self-issued (which signs the bridge to the next root)"]
-        );
+        assert_eq!(missing, ["update connect-root/issuer/+/sign-self-issued (which cross-signs the next root)"]);
         let needs = RequiredPermissions { makes_root: true, makes_mount: true, ..needs };
         assert_eq!(needs.missing(&all)[2], "update sys/mounts/connect-root (which mounts the engine)");
         assert!(needs.policy().contains("path \"sys/mounts/connect-root\" { capabilities = [\"update\"] }\n"));

@@ -225,10 +225,10 @@ mod tests {
         };
         for (why, part) in [
             (with(|it| it.address = "http://vault:8200".into()), "https://"),
-            (with(|it| it.address = "https://vault:8200/ui".into()), "alone"),
-            (with(|it| it.address = "vault".into()), "no URL"),
-            (with(|it| it.root_path = "../sys".into()), "no path"),
-            (with(|it| it.root_path = String::new()), "no path"),
+            (with(|it| it.address = "https://vault:8200/ui".into()), "must not contain a path"),
+            (with(|it| it.address = "vault".into()), "not a valid URL"),
+            (with(|it| it.root_path = "../sys".into()), "not a valid Vault path"),
+            (with(|it| it.root_path = String::new()), "not a valid Vault path"),
             (with(|it| it.cert_file = Some("a".into())), "KeyFile"),
             (with(|it| it.login = Login::Unset), "TokenFile"),
             (with(|it| it.login = method("aws", &[])), "kubernetes"),

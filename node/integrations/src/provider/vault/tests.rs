@@ -102,7 +102,7 @@ async fn a_token_that_is_unknown_or_may_only_read_is_no_way_to_the_root() {
         [fake.clone().provider("wrong").await, Fake { has_no_key: true, ..fake.clone() }.provider("wrong").await]
     {
         let refused = provider.check_health(Some(&root)).await.unwrap_err().to_string();
-        assert!(refused.contains("refuses the credentials") && !refused.contains("policy"), "{refused}");
+        assert!(refused.contains("rejected the credentials") && !refused.contains("policy"), "{refused}");
     }
     let reads = Fake { rights: RIGHTS[..2].to_vec(), ..fake }.provider("weak").await;
     for refused in [reads.check_health(Some(&root)).await.map(drop), reads.check_cross_signing(&root).await] {
@@ -132,7 +132,7 @@ async fn where_nothing_is_mounted_the_token_must_be_allowed_to_mount() {
     let rights = [&RIGHTS[..], &["root/generate/internal"]].concat();
     let refused = Fake { rights, ..Fake::default() }.provider("weak").await.check_next_root(&request).await;
     let refused = refused.unwrap_err().to_string();
-    assert!(refused.contains("may not update sys/mounts/roots (which mounts the engine): "), "{refused}");
+    assert!(refused.contains("may not update sys/mounts/roots (which mounts the engine); "), "{refused}");
     assert!(refused.contains("path \"sys/mounts/roots\" { capabilities = [\"update\"] }\n"), "{refused}");
     assert!(
         Fake::default()

@@ -365,9 +365,9 @@ mod tests {
     #[test]
     fn one_way_to_log_in_is_enough() {
         for (body, part) in [
-            (json!({ "Token": "a", "TokenFile": "b" }), "no more"),
+            (json!({ "Token": "a", "TokenFile": "b" }), "only one of Token, TokenFile"),
             (json!({ "TLSSkipVerify": true }), "CAFile"),
-            (json!({ "AuthMethod": { "Type": "jwt", "Params": { "role": [] } } }), "must be a text"),
+            (json!({ "AuthMethod": { "Type": "jwt", "Params": { "role": [] } } }), "must be a string"),
         ] {
             let refused = read_vault(&mut Fields::from_value("Config", body).unwrap()).unwrap_err().to_string();
             assert!(refused.contains(part), "{refused}");

@@ -92,7 +92,7 @@ fn a_supplied_key_has_its_own_kind_and_what_was_read_says_nothing_against_it() {
     assert_eq!(beside(r#"{"PrivateKeyType":"ec","PrivateKeyBits":256}"#), rsa, "as it was read");
     assert_eq!(beside(r#"{"PrivateKeyType":"rsa","PrivateKeyBits":4096}"#), rsa);
     let refused = beside(r#"{"PrivateKeyType":"rsa","PrivateKeyBits":2048}"#).unwrap_err().to_string();
-    assert!(refused.contains("say rsa-2048") && refused.contains("of the kind rsa-4096"), "{refused}");
+    assert!(refused.contains("specify rsa-2048") && refused.contains("of type rsa-4096"), "{refused}");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_supplied_root_is_read_shown_nowhere_and_not_passed_on() {
     assert!(!format!("{wanted:?}").contains("SECRET"));
     assert_eq!(wanted.supplied, Some(("-----BEGIN A SECRET".to_owned().into(), "c".into())));
     let refused = forwardable_body(body).unwrap_err().to_string();
-    assert!(refused.contains("is not passed on") && !refused.contains("SECRET"), "{refused}");
+    assert!(refused.contains("is not forwarded") && !refused.contains("SECRET"), "{refused}");
     let only_cert = br#"{"Provider":"consul","Config":{"RootCert":"c"}}"#;
     assert!(forwardable_body(only_cert).is_err());
     let empty = br#"{"Provider":"consul","Config":{"PrivateKey":"","RootCert":"","LeafCertTTL":"48h"}}"#;
@@ -151,14 +151,14 @@ fn key_kinds_that_are_not_accepted_are_refused_with_the_list() {
         [r#"{"PrivateKeyBits":224}"#, r#"{"PrivateKeyBits":521}"#, r#"{"PrivateKeyType":"dsa","PrivateKeyBits":1024}"#]
     {
         let refusal = wanted(config).unwrap_err().to_string();
-        assert!(refusal.contains("accepted are ec 256, ec 384"), "{config}: {refusal}");
+        assert!(refusal.contains("use one of ec 256, ec 384"), "{config}: {refusal}");
     }
 }
 
 #[test]
 fn unknown_keys_and_changed_state_are_refused() {
     let refusal = wanted(r#"{"LeafTTL":"72h"}"#).unwrap_err().to_string();
-    assert!(refusal.contains("unknown field `LeafTTL`; known are LeafCertTTL"), "{refusal}");
+    assert!(refusal.contains("unknown field `LeafTTL`; valid fields are LeafCertTTL"), "{refusal}");
     let state = CaConfigUpdate::read(br#"{"Provider":"consul","Config":{},"State":{"a":"b"}}"#).unwrap_err();
     assert!(state.to_string().starts_with("Provider State is read-only."));
     for absent in ["null", "{}"] {

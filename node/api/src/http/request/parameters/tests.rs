@@ -52,7 +52,10 @@ fn conflicts_and_bad_values_are_refused_with_consuls_text() {
     }
     let mut filter = read("filter=Name==a").unwrap();
     assert!(filter.compile_filter(&["Name"]).is_ok());
-    for (fields, why) in [(&["ID"][..], "Selector \"Name\" is not valid; the rows have ID"), (&[], "is not filtered")] {
+    for (fields, why) in [
+        (&["ID"][..], "Selector \"Name\" is not valid; the filterable fields are ID"),
+        (&[], "does not support filtering"),
+    ] {
         assert!(filter.compile_filter(fields).unwrap_err().to_string().contains(why));
     }
     let rows = ["Policies", "Policies.Name", "Meta", "Meta.<any>"];
@@ -81,7 +84,7 @@ fn conflicts_and_bad_values_are_refused_with_consuls_text() {
 #[test]
 fn a_parameter_with_two_values_is_refused_where_one_counts() {
     for query in ["by=source&by=destination", "source=a&source=b", "index=1&wait=1s&index=2"] {
-        assert!(read(query).unwrap_err().to_string().contains("is there twice"), "{query}");
+        assert!(read(query).unwrap_err().to_string().contains("is repeated with different values"), "{query}");
     }
     let secret = read(&format!("token={A}&token={B}")).unwrap_err().to_string();
     assert!(!secret.contains(A) && !secret.contains(B), "{secret}");

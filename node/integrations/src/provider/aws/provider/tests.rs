@@ -52,7 +52,7 @@ async fn below(provider: &dyn CaProvider, root: &Root, now: Timestamp) -> [Der; 
 
 #[test]
 fn a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root() {
-    let own = "provider::outside::aws::provider::tests::a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root";
+    let own = "provider::aws::provider::tests::a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root";
     alone::alone(own, &[], async || {
         let (service, fixture, now) = (service::Service::start(), Fixture::new(), SystemClock.now());
         let (maker, entropy) = (std::sync::Arc::new(AwsLcKeyFactory), std::sync::Arc::new(SystemEntropy));
@@ -105,8 +105,7 @@ fn a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root() {
 
 #[test]
 fn the_plan_checks_access_and_the_usage_mode_without_creating_a_ca() {
-    let own =
-        "provider::outside::aws::provider::tests::the_plan_checks_access_and_the_usage_mode_without_creating_a_ca";
+    let own = "provider::aws::provider::tests::the_plan_checks_access_and_the_usage_mode_without_creating_a_ca";
     alone::alone(own, &[], async || {
         let (service, now) = (service::Service::start(), SystemClock.now());
         let (maker, entropy) = (std::sync::Arc::new(AwsLcKeyFactory), std::sync::Arc::new(SystemEntropy));
