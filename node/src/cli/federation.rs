@@ -334,8 +334,9 @@ mod tests {
         assert_eq!(with_seconds(181 * 86_400 + 5), "can issue without the primary dc1 for 181 d");
         assert_eq!(with_seconds(36 * 3600), "can issue without the primary dc1 for 36 h");
         assert_eq!(with_seconds(5400), "can issue without the primary dc1 for 90 min");
-        assert!(with_seconds(0).starts_with("cannot issue"));
-        let stopped = "issues nothing: no contact with dc1 for longer than ca.halt_staleness_max (24h), and issuing may be halted there";
+        assert!(with_seconds(0).starts_with("cannot issue certificates: this datacenter has no valid issuer"));
+        let stopped = "cannot issue certificates: the primary dc1 has been unreachable for longer than \
+                       ca.halt_staleness_max (24h), and may have halted issuance";
         assert_eq!(describe_issuer_validity(&secondary(0, true)), stopped);
     }
 }

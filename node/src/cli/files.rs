@@ -189,7 +189,7 @@ mod tests {
             assert_eq!(text(&path).expect("it is text"), "a\n", "{bytes:?}");
         }
         fs::write(&path, [SEQUENCE, 0x82, 0, 1, 7]).expect("it is written");
-        assert!(text(&path).expect_err("it is none").report().contains("is no text"));
+        assert!(text(&path).expect_err("it is none").report().contains("is not a text file"));
         assert!(pem(&path, "PUBLIC KEY").expect("it is DER").starts_with("-----BEGIN PUBLIC KEY-----\nMII"));
         assert!(pem(&path, CERTIFICATE).expect_err("it is no certificate").report().contains("not a complete X.509"));
     }
@@ -197,7 +197,7 @@ mod tests {
     #[test]
     fn a_directory_stands_for_its_files() {
         let directory = tempfile::tempdir().expect("a directory");
-        assert!(list_files(directory.path()).expect_err("it is empty").report().contains("no file is in it"));
+        assert!(list_files(directory.path()).expect_err("it is empty").report().contains("contains no files"));
         let [one, two] = ["a.pem", "b.pem"].map(|name| directory.path().join(name));
         for path in [&two, &one] {
             fs::write(path, "x").expect("it is written");

@@ -162,7 +162,7 @@ mod tests {
             bytes_total: Some(80 << 20),
             seconds: 30,
         };
-        assert_eq!(transfers(&[sent]), "on its way from a to b: 1.5 of 80.0 MiB in 30 s, up to index 4711");
+        assert_eq!(transfers(&[sent]), "transferring from a to b: 1.5 of 80.0 MiB in 30 s, up to index 4711");
         assert_eq!(transfers(&[]), "");
     }
 
@@ -187,8 +187,8 @@ mod tests {
         let received = serde_json::json!({
             "FromNode": "c", "ToNode": "a", "LastIndex": 7, "Bytes": 0, "BytesTotal": null, "Seconds": 0,
         });
-        let expected = "on its way from a to b: 0.9 of 1.0 MiB in 70 s, up to index 9; \
-                        on its way from c to a: 0.0 MiB in 0 s, up to index 7";
+        let expected = "transferring from a to b: 0.9 of 1.0 MiB in 70 s, up to index 9; \
+                        transferring from c to a: 0.0 MiB in 0 s, up to index 7";
         assert_eq!(printed(&[sent, received]).as_deref(), Some(expected));
         assert_eq!(printed(&[]), None);
     }

@@ -170,7 +170,7 @@ fn status_shows_leader_log_servers_ca_and_problems() {
     let mut leaderless = status();
     leaderless["Leader"] = Value::Null;
     let server = Canned::start(vec![("GET /v1/carrack/status", 200, leaderless.to_string())]);
-    assert!(server.output(&["status"]).contains("Issuing        stopped until there is a leader"));
+    assert!(server.output(&["status"]).contains("Issuing            stopped until a leader is elected"));
 }
 
 #[test]
@@ -227,7 +227,7 @@ fn a_follower_says_who_knows_why_a_rotation_stands_still() {
         "Leader": "b", "Roots": [], "Datacenters": [],
     });
     let told = Canned::start(vec![("GET /v1/carrack/ca", 200, status.to_string())]).output(&["ca", "status"]);
-    assert!(told.contains("if it does not go on: b, which leads, knows why"), "{told}");
+    assert!(told.contains("if the rotation makes no progress, query the leader b"), "{told}");
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn a_key_in_an_hsm_stays_there_when_its_request_is_discarded() {
         ("DELETE /v1/carrack/ca/root-request", 200, "true".into()),
     ];
     let told = Canned::start(answers).output(&["ca", "csr", "--discard"]);
-    assert!(told.contains("Its key stays in the HSM, with the CKA_ID aabb"), "{told}");
+    assert!(told.contains("key is still in the HSM with the CKA_ID aabb"), "{told}");
 }
 
 #[test]
@@ -272,7 +272,7 @@ fn the_ca_configuration_is_changed_as_a_whole() {
     "#]]
     .assert_eq(&server.output(&["ca", "config"]));
     let shown = server.output(&["ca", "config", "LeafCertTTL=24h", "PrivateKeyBits=384"]);
-    assert!(shown.contains("Rotation 7 is under way (the CA configuration changed)"), "{shown}");
+    assert!(shown.contains("Rotation 7 is in progress (the CA configuration changed)"), "{shown}");
     let written = |config: Value| {
         let written = json!({ "Provider": "builtin", "Config": config });
         server.seen().iter().any(|(what, _, body)| what.starts_with("PUT") && *body == written)
@@ -287,7 +287,7 @@ fn the_ca_configuration_is_changed_as_a_whole() {
     server.output(&["ca", "config", &format!("PrivateKey=@{}", file.display())]);
     assert!(written(json!({ "LeafCertTTL": "72h", "PrivateKey": "a key\n" })));
     for (change, words) in [
-        ("PrivateKey=-----BEGIN PRIVATE KEY-----", "is seen by everybody on this machine"),
+        ("PrivateKey=-----BEGIN PRIVATE KEY-----", "is visible to every user on this host"),
         ("PrivateKeyType=ed25519", "Envoy refuses it"),
         ("RootCert=@no/such.pem", "cannot read no/such.pem"),
     ] {
@@ -334,7 +334,7 @@ fn a_plan_of_a_rotation_says_what_each_step_needs_and_changes_nothing() {
                dc2: 40 certificates in about 1 s (40 per second)
           7. The retired root is removed from the trust bundle when the last certificate under it has expired. `carrack ca rollback` works until then.
     "#]].assert_eq(&server.output(&["ca", "rotate", "--plan", "--key-type", "rsa-2048"]));
-    assert!(server.output(&["ca", "rotate", "--plan", "--without-cross-signing"]).contains("No bridge"));
+    assert!(server.output(&["ca", "rotate", "--plan", "--without-cross-signing"]).contains("The new root is not cross-signed"));
     assert!(server.seen().iter().all(|(what, _, _)| what.starts_with("GET")));
 }
 
@@ -352,10 +352,10 @@ fn a_watch_says_at_its_end_how_handshakes_went_and_of_whom_nothing_is_heard() {
     let watch = ["ca", "status", "--watch", "--probe", &probes[0], "--probe", &probes[1]];
     let shown = server.output(&watch);
     for part in [
-        "all 0 leaves in use are under the active root\n",
-        "\nhandshakes: 0 in all, 0 failed\n  no handshakes of web@http://server: ",
+        "all 0 certificates in use are under the active root\n",
+        "\nhandshakes: 0 succeeded, 0 failed\n  cannot probe web@http://server: ",
         "with status 403: Permission denied\n",
-        "\n  no handshakes of api@http://server: ",
+        "\n  cannot probe api@http://server: ",
     ] {
         assert!(shown.contains(part), "{part}: {shown}");
     }
@@ -367,7 +367,7 @@ fn a_watch_says_at_its_end_how_handshakes_went_and_of_whom_nothing_is_heard() {
 
     server.seen();
     let (code, _, errors) = server.run(&["ca", "rotate", "--watch", "--probe", &probes[0]]);
-    assert!(code == ExitCode::from(2) && errors.contains("alone has no other workload to connect to"), "{errors}");
+    assert!(code == ExitCode::from(2) && errors.contains("needs at least two workloads"), "{errors}");
     assert_eq!(server.seen().len(), 0, "nothing is changed before");
 }
 
@@ -395,7 +395,7 @@ fn a_policy_is_deleted_by_its_name() {
         ("DELETE /v1/acl/policy/77", 200, "true".into()),
     ];
     let server = Canned::start(answers);
-    assert_eq!(server.output(&["acl", "policy", "delete", "web"]), "The policy web is deleted.\n");
+    assert_eq!(server.output(&["acl", "policy", "delete", "web"]), "The policy web was deleted.\n");
 }
 
 #[test]
@@ -422,7 +422,7 @@ fn an_answer_of_something_else_is_no_panic() {
     let server = Canned::start(vec![("GET /v1/carrack/status", 200, "<html>".into())]);
     let (code, _, errors) = server.run(&["status"]);
     assert_eq!(code, ExitCode::from(1));
-    assert!(errors.contains("is not understood\n  because: "), "{errors}");
+    assert!(errors.starts_with("error: cannot parse the response") && errors.contains("/status\n  because: "), "{errors}");
 }
 
 #[test]
@@ -431,7 +431,7 @@ fn no_server_is_exit_code_1_and_wrong_use_is_2() {
     let (code, _, errors) = nobody.run(&["status"]);
     assert_eq!(code, ExitCode::from(1));
     assert!(
-        errors.starts_with("error: no answer from the server at http://server to GET /v1/carrack/status"),
+        errors.starts_with("error: no response from the server at http://server to GET /v1/carrack/status"),
         "{errors}"
     );
     for wrong in [&["stattus"][..], &["leaf", "get", "a/b/c"], &["ca", "config", "novalue"], &["token", "join"], &[]] {
@@ -480,7 +480,7 @@ fn a_leaf_for_another_key_is_not_written() {
     let server = Canned::start(answers);
     let (code, _, errors) = server.run(&["leaf", "get", "web", "--out", out.to_str().expect("text")]);
     assert_eq!(code, ExitCode::from(1));
-    assert!(errors.contains("the leaf is for another key"), "{errors}");
+    assert!(errors.contains("the certificate is for a different public key"), "{errors}");
     assert!(!out.exists());
     let csr = server.seen().pop().expect("it was asked").2["Csr"].as_str().expect("a CSR").to_owned();
     assert!(csr.starts_with("-----BEGIN CERTIFICATE REQUEST-----"));
@@ -509,7 +509,7 @@ fn an_intention_is_made_by_its_names_and_shown() {
     "#]]
     .assert_eq(&server.output(&["intention", "create", "--deny", "*", "db"]));
     assert_eq!(server.seen()[0].2, json!({ "Action": "deny", "Description": "" }));
-    assert_eq!(server.output(&["intention", "delete", "*", "db"]), "The intention * => db is deleted.\n");
+    assert_eq!(server.output(&["intention", "delete", "*", "db"]), "The intention * => db was deleted.\n");
     let (code, _, errors) = server.run(&["intention", "create", "*", "db"]);
     assert_eq!(code, ExitCode::from(2));
     assert!(errors.contains("--allow|--deny|--permissions"), "{errors}");

@@ -58,7 +58,7 @@ async fn consuls_reset_file_allows_another_first_token_once() {
     let file = datacenter.data().join("acl-bootstrap-reset");
     std::fs::write(&file, "1").unwrap();
     let wrong = datacenter.put(path).expect(403).await;
-    assert!(wrong.text.contains("holds `1`") && wrong.text.contains(index), "{}", wrong.text);
+    assert!(wrong.text.contains("contains `1`") && wrong.text.contains(index), "{}", wrong.text);
     std::fs::write(&file, format!("{index}\r\n")).unwrap();
     datacenter.put(path).from(Some("10.0.0.9:4000"), Listener::Https).expect(403).await;
     let made = datacenter.put(path).ok().await;

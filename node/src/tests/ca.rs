@@ -164,6 +164,6 @@ async fn the_command_line_knows_every_key_of_the_configuration() {
     let datacenter = Datacenter::begin().await;
     let body = json!({ "Provider": "consul", "Config": { "LeafTTL": "72h" } });
     let refusal = datacenter.put("/v1/connect/ca/configuration").managed().json(&body).expect(400).await.text;
-    let known = refusal.trim().split_once("known are ").unwrap().1;
+    let known = refusal.trim().split_once("valid fields are ").unwrap().1;
     assert!(known.split(", ").all(crate::cli::is_ca_config_key), "{known}");
 }

@@ -68,7 +68,7 @@ async fn a_change_that_means_another_root_begins_a_rotation_and_answers_when_tha
     let before = datacenter.get(PATH).managed().expect(200).await;
     for (config, words) in [
         (json!({ "RootCert": "-----BEGIN CERTIFICATE-----" }), "must provide a private key"),
-        (json!({ "PrivateKey": "/etc/root.key" }), "is not a key"),
+        (json!({ "PrivateKey": "/etc/root.key" }), "does not contain a PEM block"),
         (json!({ "PrivateKey": *key.to_pem(), "RootCert": "no certificate" }), "certificate"),
         (json!({ "RotationPeriod": "1h" }), "a RotationPeriod of 1h"),
         (json!({ "PrivateKeyType": "rsa", "LeafCertTTL": "1m" }), "leaf cert TTL"),
@@ -88,7 +88,7 @@ async fn a_provider_is_wanted_by_its_name_and_one_that_signs_no_bridge_is_left_o
     let body = json!({ "Provider": "vault" });
     let refused = datacenter.put("/v1/carrack/ca/rotation").managed().json(&body).expect(400).await;
     assert!(
-        refused.text.contains("Provider: this server has no CA provider `vault`, it has `builtin`"),
+        refused.text.contains("Provider: this server has no CA provider `vault`; the available providers are `builtin`"),
         "{}",
         refused.text
     );
@@ -103,12 +103,12 @@ async fn a_provider_is_wanted_by_its_name_and_one_that_signs_no_bridge_is_left_o
     assert_eq!(bridged(&root, now, false), Ok(true));
     let late = root.made.not_after.minus(hour / 2);
     let refused = bridged(&root, late, false).unwrap_err().to_string();
-    assert!(refused.contains("no bridge could be served") && refused.contains("LeafCertTTL is 1h"), "{refused}");
+    assert!(refused.contains("no cross-signed certificate could be served") && refused.contains("LeafCertTTL is 1h"), "{refused}");
     assert_eq!(bridged(&root, late, true), Ok(false));
     root.made.provider = "elsewhere".into();
     let refused = bridged(&root, now, false).unwrap_err().to_string();
     assert!(
-        refused.contains("the CA provider `elsewhere`") && refused.contains("FLAG rotates nevertheless"),
+        refused.contains("the CA provider `elsewhere`") && refused.contains("use FLAG to rotate anyway"),
         "{refused}"
     );
     assert_eq!(bridged(&root, now, true), Ok(false));
@@ -183,7 +183,7 @@ async fn a_plan_is_refused_for_what_the_change_would_be() {
     let rotation = begin_paused(&datacenter, KeyKind::EcP384).await;
     let body = json!({ "Provider": "consul", "Config": { "PrivateKeyType": "rsa" } });
     let refused = datacenter.put(&format!("{PATH}?plan=true")).managed().json(&body).expect(409).await;
-    assert!(refused.text.contains(&format!("the rotation {rotation}, which began")), "{}", refused.text);
+    assert!(refused.text.contains(&format!("rotation {rotation} (in progress since")), "{}", refused.text);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -197,7 +197,7 @@ async fn a_request_that_waits_is_answered_to_whoever_asks_for_its_place_and_to_n
     }
     let hsm = json!({ "Module": "/hsm.so", "TokenLabel": "roots", "PinFile": "/pin" });
     let elsewhere = ask(json!({ "Provider": "pkcs11", "Config": hsm }), 409).await.text;
-    assert!(elsewhere.contains("in the servers, and you ask for /hsm.so roots"), "{elsewhere}");
+    assert!(elsewhere.contains("key location: the servers), but this request specifies /hsm.so roots"), "{elsewhere}");
     let without = ask(json!({ "Config": hsm }), 400).await.text;
     assert!(without.contains("add Provider=pkcs11"), "{without}");
 }

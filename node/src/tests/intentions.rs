@@ -103,11 +103,11 @@ async fn a_permission_decides_by_the_request_and_check_which_has_none_denies() {
     let without = explain("").await;
     assert_eq!(without["Reason"], "Matched L7 intention: default/web => default/db (Precedence: 9, Permissions: 2)");
     assert_eq!((&without["Allowed"], pairs(&without["Beaten"])), (&json!(false), vec!["* => db".to_owned()]));
-    assert!(without["Detail"].as_str().unwrap().contains("none to look at"), "{without}");
+    assert!(without["Detail"].as_str().unwrap().contains("no HTTP request was supplied"), "{without}");
     let fits = explain("&path=/admin/x&header=x-team:%20a").await;
-    assert_eq!((&fits["Allowed"], &fits["Detail"]), (&json!(true), &json!("permission 1 of 2 fits first: allow")));
+    assert_eq!((&fits["Allowed"], &fits["Detail"]), (&json!(true), &json!("permission 1 of 2 is the first match: allow")));
     let other = explain("&path=/admin/x&method=POST").await;
-    assert_eq!((&other["Allowed"], &other["Detail"]), (&json!(false), &json!("permission 2 of 2 fits first: deny")));
+    assert_eq!((&other["Allowed"], &other["Detail"]), (&json!(false), &json!("permission 2 of 2 is the first match: deny")));
     let tricky = explain("&path=/a%2561dmin").await;
     assert_eq!(tricky["Allowed"], false, "{tricky}");
     let headless = "/v1/carrack/intention/explain?source=web&destination=db&method=GET";
@@ -169,7 +169,7 @@ async fn a_config_entry_is_a_destination_as_a_whole_and_is_compared_by_its_index
     assert_eq!(delete("").await, json!({}), "what is not there is deleted, too");
     datacenter.put("/v1/config?cas=x").managed().json(&other).expect(400).await;
     let kind = json!({ "Kind": "proxy-defaults", "Name": "global" });
-    assert!(datacenter.put_entry(&kind).await.text.contains("`proxy-defaults` are not here"));
+    assert!(datacenter.put_entry(&kind).await.text.contains("`proxy-defaults` are not supported"));
     datacenter.get("/v1/config/proxy-defaults").managed().expect(501).await;
 }
 
@@ -261,7 +261,7 @@ async fn what_is_no_intention_is_refused_in_consuls_words() {
         ("match?name=db", "required query parameter 'by' not set"),
         ("match?by=x&name=db", "'by' parameter must be one of 'source' or 'destination'"),
         ("match?by=source", "required query parameter 'name' not set"),
-        ("match?by=source&by=destination&name=db", "\"by\" is there twice"),
+        ("match?by=source&by=destination&name=db", "\"by\" is repeated with different values"),
         ("check?source=web", "required query parameter 'destination' not set"),
         ("check?source=web&destination=db&source-type=vm", "unsupported SourceType: \"vm\""),
         ("exact?source=web", "required query parameter 'destination' not set"),
@@ -431,9 +431,9 @@ async fn an_intention_names_a_service_account_of_kubernetes_by_its_full_id() {
         assert_eq!(ask.ok().await["Authorized"], is_allowed, "{client}");
     }
     for (source, destination, why) in [
-        ("spiffe://other.org/ns/shop/sa/web", "db", "of another trust domain: this one is test.carrack"),
-        ("spiffe://test.carrack/ns/default/dc/dc1/svc/web", "db", "write a service by its name alone"),
-        ("web", web, "is no service: write its name"),
+        ("spiffe://other.org/ns/shop/sa/web", "db", "not federated with this one (test.carrack)"),
+        ("spiffe://test.carrack/ns/default/dc/dc1/svc/web", "db", "use the plain service name"),
+        ("web", web, "is not a valid service name"),
     ] {
         let refused = datacenter.put(&exact(source, destination)).managed().json(&json!({ "Action": "allow" }));
         let refused = refused.expect(400).await;

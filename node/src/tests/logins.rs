@@ -130,7 +130,7 @@ async fn a_pod_gets_the_leaf_of_its_service_for_what_kubernetes_signed() {
     let body = json!({ "AuthMethod": "kubernetes", "BearerToken": platform.token("k1", "other", "web", 600) });
     let tested = datacenter.ask("POST", "/v1/carrack/acl/binding-test").managed().json(&body).ok().await;
     assert_eq!(tested["Proven"]["value"], json!({ "namespace": "other", "account": "web" }));
-    let why = "its selector does not choose this login";
+    let why = "its selector does not match this login";
     assert_eq!(tested["Rules"], json!([{ "ID": service["ID"], "Gives": null, "WhyNot": why }]));
     login(platform.token("k1", "other", "web", 600)).expect(403).await;
 
@@ -175,10 +175,10 @@ async fn what_the_platform_has_not_signed_for_this_datacenter_now_is_refused() {
     for (token, status, why) in [
         (stranger.token("k1", "shop", "web", 600), 403, "its signature is invalid"),
         (stranger.token("k2", "shop", "web", 600), 403, "its key ID (kid) `k2` is not in the key set"),
-        (platform.token("k1", "shop", "web", -3600), 403, "it has expired at"),
-        (format!("{none}.{}.", parts[1]), 400, "is no JWT"),
+        (platform.token("k1", "shop", "web", -3600), 403, "it expired at"),
+        (format!("{none}.{}.", parts[1]), 400, "is not a valid JWT"),
         (format!("{shared}.{}.{signature}", parts[1]), 403, "it is signed by HS256"),
-        ("no token".into(), 400, "is no JWT"),
+        ("no token".into(), 400, "is not a valid JWT"),
         ("a".repeat(20_000), 400, "more than 16384 bytes"),
     ] {
         let refused = login(token.clone()).expect(status).await.text;
@@ -239,8 +239,8 @@ async fn settings_that_can_let_nobody_in_are_refused_when_they_are_written() {
         (method(json!({})), "exactly one of 'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL' must be set"),
         (method(json!({ "JWKSURL": "http://keys.example/jwks" })), "the URL must begin with https://"),
         (method(json!({ "JWTValidationPubKeys": ["none"] })), "JWTValidationPubKeys"),
-        (method(json!({ "JWTValidationPubKeys": [given], "JWTSupportedAlgs": ["HS256"] })), "is none of RS256"),
-        (json!({ "Name": "m", "Type": "ldap", "Config": {} }), "the Type \"ldap\" is not known"),
+        (method(json!({ "JWTValidationPubKeys": [given], "JWTSupportedAlgs": ["HS256"] })), "is not supported; use one of RS256"),
+        (json!({ "Name": "m", "Type": "ldap", "Config": {} }), "unknown Type \"ldap\""),
         (
             json!({ "Name": "m", "Type": "jwt", "MaxTokenTTL": "5s", "Config": {} }),
             "MaxTokenTTL must be from 1m to 24h",
@@ -252,7 +252,7 @@ async fn settings_that_can_let_nobody_in_are_refused_when_they_are_written() {
     put("/v1/acl/auth-method", &json!({ "Name": "m", "Type": "oidc", "Config": {} })).expect(501).await;
     let refused =
         put("/v1/acl/auth-method", &json!({ "Name": "m", "Type": "kubernetes", "Config": {} })).expect(400).await;
-    assert!(refused.text.contains("it lacks Host"), "{}", refused.text);
+    assert!(refused.text.contains("Host is required"), "{}", refused.text);
     // Ansible writes the names of settings so.
     let config = json!({ "Jwtvalidationpubkeys": [given], "Claimmappings": { "svc": "service" } });
     put("/v1/acl/auth-method", &method(config)).ok().await;
@@ -261,7 +261,7 @@ async fn settings_that_can_let_nobody_in_are_refused_when_they_are_written() {
         (rule("team", "a", ""), "unknown BindType \"team\""),
         (rule("service", "${value.x}", ""), "invalid BindName: unknown variable accessed: value.x"),
         (rule("service", "${value.service", ""), "invalid BindName"),
-        (rule("service", "a", "value.service = a"), "Selector is invalid: `=` is unexpected"),
+        (rule("service", "a", "value.service = a"), "Selector is invalid: unexpected character `=`"),
         (rule("service", "a", "value.svc == a"), "Selector is invalid: unknown variable accessed: value.svc"),
         (
             json!({ "AuthMethod": "x", "BindType": "service", "BindName": "a" }),
@@ -330,7 +330,7 @@ async fn a_rule_that_can_lock_out_the_programs_of_another_namespace_says_so() {
     assert_eq!((stock.get("Warning"), bind("orders").await.get("Warning")), (None, None));
     let cart = bind("team-b/cart").await;
     let warning = cart["Warning"].as_str().unwrap_or_default();
-    for word in ["`team-b`", "`default`", "logs in no more", "unix.user"] {
+    for word in ["`team-b`", "`default`", "matches both rules fails", "unix.user"] {
         assert!(warning.contains(word), "{cart}");
     }
 }

@@ -174,12 +174,12 @@ async fn a_deleted_namespace_takes_all_with_it_and_its_identities_reach_nobody()
     datacenter.get("/v1/acl/token/self").token(&a).expect(403).await;
     let answer = datacenter.put("/v1/agent/connect/authorize").managed().json(&ask).ok().await;
     assert_eq!(answer["Authorized"], json!(false));
-    assert!(answer["Reason"].as_str().unwrap().contains("`team-a` is deleted"), "{answer}");
+    assert!(answer["Reason"].as_str().unwrap().contains("`team-a` has been deleted"), "{answer}");
     datacenter.get("/v1/agent/connect/ca/leaf/web?ns=team-a").managed().expect(403).await;
     let deleted = datacenter.get("/v1/namespace/team-a").managed().ok().await;
     assert!(deleted["DeletedAt"].is_string());
     let again = datacenter.put("/v1/namespace").managed().json(&json!({ "Name": "team-a" })).expect(400).await.text;
-    assert!(again.contains("its name is free then"), "{again}");
+    assert!(again.contains("the name can be reused after that"), "{again}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -189,10 +189,10 @@ async fn what_is_no_namespace_is_refused_and_default_stays_as_it_is() {
         (json!({}), "Must specify a Name"),
         (json!({ "Name": "Team A" }), "namespace `team a` has the character ' '"),
         (json!({ "Name": "a/b" }), "'/'"),
-        (json!({ "Name": "default" }), "exists already"),
+        (json!({ "Name": "default" }), "already exists"),
         (
             json!({ "Name": "x", "ACLs": { "PolicyDefaults": [{ "Name": "global-management" }] } }),
-            "every token in it a manager",
+            "every token in the namespace would get full access",
         ),
         (json!({ "Name": "x", "Meta": { "a": 1 } }), "an object of strings"),
     ] {

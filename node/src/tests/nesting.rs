@@ -51,7 +51,7 @@ async fn nested_der_is_rejected_wherever_a_csr_certificate_or_key_is_expected() 
             ("/v1/pki/sign/web", json!({ "csr": csr }), "CSR"),
             ("/v1/agent/connect/authorize", question, "ClientCert"),
             ("/v1/carrack/ca/root-certificate", json!({ "Certificates": certificate }), "certificate"),
-            ("/v1/carrack/bundles/other.example", json!({ "Bundle": bundle }), "bundle is refused"),
+            ("/v1/carrack/bundles/other.example", json!({ "Bundle": bundle }), "bundle is invalid"),
             (CA, ca(json!({ "PrivateKey": *key, "RootCert": certificate })), "certificate"),
             (METHOD, auth("kubernetes", kubernetes), "CA certificate"),
             (METHOD, auth("jwt", json!({ "JWKSURL": URL, "JWKSCACert": certificate })), "CA certificate"),

@@ -103,5 +103,5 @@ async fn a_filter_is_not_parsed_before_the_caller_is_authorized() {
     datacenter.get(path).token(&weak).expect(403).await;
     assert!(datacenter.get(path).managed().expect(400).await.text.contains("not a valid regular expression"));
     let public = datacenter.get("/v1/status/leader?filter=ID+matches+%60(%60").expect(400).await.text;
-    assert!(public.contains("is not filtered"), "{public}");
+    assert!(public.contains("does not support filtering"), "{public}");
 }

@@ -343,7 +343,7 @@ mod tests {
         let before = json!({ "LeafCertTTL": "72h", "RootCertTTL": "87600h", "CSRMaxPerSecond": 0 });
         let after = json!({ "LeafCertTTL": "24h", "RootCertTTL": "87600h", "CSRMaxPerSecond": 9 });
         let said = ttl_change_notes(&before, &after);
-        assert!(said.len() == 1 && said[0].contains("LeafCertTTL: leaves that are issued from now on"), "{said:?}");
+        assert!(said.len() == 1 && said[0].contains("LeafCertTTL: the new TTL applies to certificates issued from now on"), "{said:?}");
         assert_eq!(ttl_change_notes(&before, &before), Vec::<String>::new());
     }
 
@@ -357,7 +357,7 @@ mod tests {
             ("auth_method", &method("secret_id")),
         ] {
             let refused = refuse_secret(key, value).unwrap_err().to_string();
-            assert!(refused.contains("is seen by everybody"), "{refused}");
+            assert!(refused.contains("is visible to every user"), "{refused}");
         }
         for (key, value) in
             [("Token", "@token"), ("AuthMethod", &method("secret_id_file_path")), ("AuthMethod", "@auth.json")]

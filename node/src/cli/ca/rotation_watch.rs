@@ -249,9 +249,9 @@ mod tests {
     #[test]
     fn what_is_left_is_told_of_each_retired_root_in_each_datacenter() {
         let draining = status(Value::Null, [0, 14]);
-        assert_eq!(remaining_leaf_lines(&draining), ["dc2?: 14 leaves in use under bb"]);
+        assert_eq!(remaining_leaf_lines(&draining), ["dc2?: 14 certificates in use under bb"]);
         assert!(!draining.is_rotation_complete());
-        assert_eq!(progress(&draining, 0.0), "draining: 14 of 25 leaves still under retired roots");
+        assert_eq!(progress(&draining, 0.0), "draining: 14 of 25 certificates still under retired roots");
         assert_eq!(remaining_leaf_lines(&status(Value::Null, [3, 14])).len(), 2);
         assert_eq!(remaining_leaf_lines(&status(Value::Null, [0, 0])), Vec::<String>::new());
     }

@@ -217,7 +217,7 @@ mod tests {
         assert_eq!((&*resolved.address, resolved.token.as_deref()), ("https://127.0.0.1:8501", Some("secret")));
         assert_eq!(resolved.cacert, Some("cas".into()));
         assert_eq!(with("0").expect("it is valid").address, "http://127.0.0.1:8501");
-        assert!(with("maybe").expect_err("it is no truth").report().contains("neither yes nor no"));
+        assert!(with("maybe").expect_err("it is no truth").report().contains("is not a boolean"));
     }
 
     #[test]

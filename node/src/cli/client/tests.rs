@@ -72,7 +72,7 @@ async fn a_server_of_another_ca_is_not() {
     let error = client(&server, Some(path)).expect("a client").read("/v1/a", &[]).await.expect_err("it is not trusted");
     assert!(matches!(error, CliError::Unreachable { .. }));
     let report = error.report();
-    assert!(report.contains("invalid peer certificate") && report.contains("give its `server-ca.pem`"), "{report}");
+    assert!(report.contains("invalid peer certificate") && report.contains("use the `server-ca.pem`"), "{report}");
     assert!(!report.contains("UnknownIssuer") && !report.contains("BadSignature"), "{report}");
 }
 
@@ -82,7 +82,7 @@ fn without_a_ca_or_with_a_useless_file_nothing_is_sent() {
     assert_eq!(client(&server, None).err().map(|error| error.exit_code()), Some(2));
     let (_file, path) = file("no certificate");
     let error = client(&server, Some(path)).err().map(|error| error.to_string()).unwrap_or_default();
-    assert!(error.ends_with("it holds no certificate"), "{error}");
+    assert!(error.ends_with("it contains no certificate"), "{error}");
 }
 
 #[test]

@@ -192,14 +192,14 @@ mod tests {
         let at = |millis: u64| start + Duration::from_millis(millis);
         let mut told = |millis: u64, shaken: u64, status: &CaStatus| live.report(status, &seen(shaken), at(millis));
         let waiting = status(rotation("waiting"), Value::Null, 0);
-        assert_eq!(told(0, 100, &waiting), ["rotation 7: waiting; handshakes: 0 in all, 0 failed"]);
+        assert_eq!(told(0, 100, &waiting), ["rotation 7: waiting; handshakes: 0 succeeded, 0 failed"]);
         assert_eq!(told(500, 200, &waiting), Vec::<String>::new(), "nothing has changed");
         let draining = |left: u64| status(Value::Null, rotation("finished"), left);
         assert_eq!(
             told(600, 220, &draining(5)),
             [
-                "draining: 5 of 5 leaves still under retired roots; handshakes: 200/s, 120 in all, 0 failed",
-                "  dc2: 5 leaves in use under aa"
+                "draining: 5 of 5 certificates still under retired roots; handshakes: 200/s, 120 succeeded, 0 failed",
+                "  dc2: 5 certificates in use under aa"
             ]
         );
         assert_eq!(told(700, 230, &draining(4)), Vec::<String>::new(), "it was told less than a second ago");
@@ -207,7 +207,7 @@ mod tests {
         assert_eq!(
             told(1700, 420, &draining(0)),
             [
-                "rotation 7 finished: all 0 leaves in use are under the active root; handshakes: 190/s, 320 in all, 0 failed"
+                "rotation 7 finished: all 0 certificates in use are under the active root; handshakes: 190/s, 320 succeeded, 0 failed"
             ]
         );
         assert!(live.is_over && live.numbers == (None, Some(7)));

@@ -103,7 +103,7 @@ mod tests {
         }
         assert_eq!(
             shown("Token=hvs.CAES", "Token=hvs.CAES"),
-            "Token=(a token of Vault of 8 characters, not repeated here)"
+            "Token=(a Vault token of 8 characters, not repeated here)"
         );
         let mut commands = vec![<crate::cli::Cli as clap::CommandFactory>::command()];
         while let Some(command) = commands.pop() {
@@ -130,6 +130,6 @@ mod tests {
             assert!(!shown.contains(secret), "{shown}");
         }
         assert!(shown.contains(&place) && shown.contains("web"), "{shown}");
-        assert!(shown.contains("cannot use '(a text of 36 characters, not repeated here)'"), "{shown}");
+        assert!(shown.contains("cannot use '(a value of 36 characters, not repeated here)'"), "{shown}");
     }
 }

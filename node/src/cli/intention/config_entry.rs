@@ -175,9 +175,9 @@ mod tests {
     #[test]
     fn what_is_not_meant_is_named_with_its_line() {
         for (text, words) in [
-            ("Name = db", "line 1: `db` needs quotes"),
-            ("Name = \"a\"\nName = \"b\"", "line 2: `Name` is there twice"),
-            ("Sources \"web\" { Action = \"allow\" }", "line 1: a block has no label here"),
+            ("Name = db", "line 1: `db` must be quoted"),
+            ("Name = \"a\"\nName = \"b\"", "line 2: duplicate key `Name`"),
+            ("Sources \"web\" { Action = \"allow\" }", "line 1: block labels are not allowed here"),
             ("Name =", "line 1: expected"),
         ] {
             let error = entry(text).unwrap_err();

@@ -85,7 +85,7 @@ mod tests {
         let text = format!("-----BEGIN PRIVATE KEY-----\nkey\n-----END PRIVATE KEY-----\n  {}", block("a"));
         assert_eq!(extract_csr(&text), Ok(block("a")));
         assert_eq!(extract_csr(&block("a").repeat(2)), Ok(block("a")), "the same twice");
-        assert!(extract_csr(&format!("{text}{}", block("b"))).is_err_and(|why| why.contains("several requests")));
-        assert!(extract_csr("").is_err_and(|why| why.contains("no block")));
+        assert!(extract_csr(&format!("{text}{}", block("b"))).is_err_and(|why| why.contains("several CSRs")));
+        assert!(extract_csr("").is_err_and(|why| why.contains("no CERTIFICATE REQUEST block")));
     }
 }

@@ -87,12 +87,12 @@ mod tests {
             assert_eq!(Target::parse(text).expect("it is valid").to_string(), shown);
         }
         for (text, why) in [
-            ("web", "names no agent"),
+            ("web", "has no agent address"),
             ("@http://127.0.0.1:8550", "service"),
             ("we b@http://127.0.0.1:8550", "service"),
-            ("web@", "is no host with a port"),
+            ("web@", "is not a valid host and port"),
             ("web@http://10.0.0.1:8500", "would send the token in clear"),
-            ("web@ftp://127.0.0.1", "has the scheme `ftp`"),
+            ("web@ftp://127.0.0.1", "has the unsupported scheme `ftp`"),
         ] {
             let error = Target::parse(text).expect_err("it is refused");
             assert!(error.exit_code() == 2 && error.to_string().contains(why), "{text}: {error}");

@@ -160,11 +160,11 @@ mod tests {
         let mut at = |millis: u64, shaken: u64| {
             view.sample(&seen(shaken, &[], &[]), start + Duration::from_millis(millis)).line()
         };
-        assert_eq!(at(0, 12_000), "handshakes: 12,000 in all, 0 failed");
-        assert_eq!(at(500, 12_100), "handshakes: 200/s, 12,100 in all, 0 failed");
-        assert_eq!(at(1000, 12_150), "handshakes: 150/s, 12,150 in all, 0 failed");
-        assert_eq!(at(2000, 12_160), "handshakes: 10/s, 12,160 in all, 0 failed");
-        assert_eq!(at(3000, 12_160), "handshakes: 0/s, 12,160 in all, 0 failed");
+        assert_eq!(at(0, 12_000), "handshakes: 12,000 succeeded, 0 failed");
+        assert_eq!(at(500, 12_100), "handshakes: 200/s, 12,100 succeeded, 0 failed");
+        assert_eq!(at(1000, 12_150), "handshakes: 150/s, 12,150 succeeded, 0 failed");
+        assert_eq!(at(2000, 12_160), "handshakes: 10/s, 12,160 succeeded, 0 failed");
+        assert_eq!(at(3000, 12_160), "handshakes: 0/s, 12,160 succeeded, 0 failed");
     }
 
     #[test]
@@ -175,11 +175,11 @@ mod tests {
         assert_eq!(news(&seen(1, &["a calls b: \u{1b}[31mred"], &[])), ["a handshake failed: a calls b: ?[31mred"]);
         let twice = ["a calls b: \u{1b}[31mred"; 2];
         assert_eq!(news(&seen(1, &twice, &[])), Vec::<String>::new());
-        assert_eq!(news(&seen(1, &twice, &["b: refused"])), ["no handshakes of b: refused"]);
+        assert_eq!(news(&seen(1, &twice, &["b: refused"])), ["cannot probe b: refused"]);
         assert_eq!(news(&seen(1, &twice, &["b: refused"])), Vec::<String>::new());
         assert_eq!(
             view.summary(&seen(1, &twice, &["b: refused"])),
-            ["handshakes: 1 in all, 2 failed", "  failed: a calls b: ?[31mred", "  no handshakes of b: refused"]
+            ["handshakes: 1 succeeded, 2 failed", "  failed: a calls b: ?[31mred", "  cannot probe b: refused"]
         );
     }
 
@@ -189,6 +189,6 @@ mod tests {
         let mut view = ProbeReporter::since(&before);
         let look = view.sample(&seen(1500, &["x"], &[]), Instant::now());
         assert_eq!((look.shaken, look.failed, look.news), (500, 0, Vec::new()));
-        assert_eq!(view.summary(&seen(1500, &["x"], &[])), ["handshakes: 500 in all, 0 failed"]);
+        assert_eq!(view.summary(&seen(1500, &["x"], &[])), ["handshakes: 500 succeeded, 0 failed"]);
     }
 }

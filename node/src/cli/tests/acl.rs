@@ -16,7 +16,7 @@ fn a_token_is_deleted_by_its_accessor_or_its_secret_and_what_is_neither_is_said_
         (path("DELETE", ACCESSOR), 200, "true".into()),
         ("GET /v1/acl/token/self", 200, token),
     ]);
-    let done = format!("The token {ACCESSOR} is deleted.\n");
+    let done = format!("The token {ACCESSOR} was deleted.\n");
     assert_eq!(server.output(&["acl", "token", "delete", ACCESSOR]), done);
     server.seen();
     assert_eq!(server.output(&["acl", "token", "delete", SECRET]), done);
@@ -27,7 +27,7 @@ fn a_token_is_deleted_by_its_accessor_or_its_secret_and_what_is_neither_is_said_
     let server = Canned::start(vec![("GET /v1/acl/token/self", 403, "ACL not found".into())]);
     let (code, output, errors) = server.run(&["acl", "token", "delete", UNKNOWN]);
     assert_eq!((code, output.as_str()), (ExitCode::SUCCESS, ""), "scripts delete twice");
-    assert!(errors.starts_with("note: nothing is deleted") && !errors.contains(UNKNOWN), "{errors}");
+    assert!(errors.starts_with("note: nothing was deleted") && !errors.contains(UNKNOWN), "{errors}");
     assert_eq!(server.run(&["acl", "token", "delete", ""]).0, ExitCode::from(2), "an empty variable");
 }
 
