@@ -93,7 +93,7 @@ fn an_agent_answers_from_memory_goes_to_another_server_and_on_without_any() {
     assert_eq!(get(&client, ROOTS).status, 200);
     wait::until("the agent to say that no server is reached", || {
         let answer = client.send("GET", &leaf_path("other"), None)?;
-        wait::holds(answer.status == 503 && answer.body.contains("no server is reached"), || answer.body.clone())
+        wait::holds(answer.status == 503 && answer.body.contains("no server is reachable"), || answer.body.clone())
     });
 
     // It is started anew while nobody is there: what it had is gone with its memory, and it says why it serves nothing.
@@ -103,7 +103,7 @@ fn an_agent_answers_from_memory_goes_to_another_server_and_on_without_any() {
     for path in [ROOTS.to_owned(), leaf_path("web")] {
         let refused = get(&client, &path);
         assert_eq!(refused.status, 503, "{}", refused.body);
-        assert!(refused.body.contains("this agent has just started, or has slept"), "{}", refused.body);
+        assert!(refused.body.contains("this agent has just started or resumed"), "{}", refused.body);
     }
 
     // They come back, and nobody does anything else.
@@ -169,7 +169,7 @@ fn an_agent_token_is_good_once_and_a_removed_agent_serves_nothing_more() {
 
     let stranger = Agent::new("stranger", directory.path()).start_in_vain(Some(&token));
     assert_eq!(stranger.code, Some(1));
-    assert!(stranger.errors.contains("used already, by an agent with another key"), "{}", stranger.errors);
+    assert!(stranger.errors.contains("already used by an agent with a different key"), "{}", stranger.errors);
     let nobody = Agent::new("nobody", directory.path()).start_in_vain(None);
     assert!(
         nobody.errors.contains("holds no agent yet") && nobody.errors.contains("carrack token agent"),
@@ -187,7 +187,7 @@ fn an_agent_token_is_good_once_and_a_removed_agent_serves_nothing_more() {
     assert!(removed.contains("n1 is removed"), "{removed}");
     wait::until("the agent to serve nothing", || {
         let answer = client.send("GET", &leaf_path("web"), None)?;
-        wait::holds(answer.status == 503 && answer.body.contains("this key is no agent's"), || answer.body.clone())
+        wait::holds(answer.status == 503 && answer.body.contains("does not belong to a registered agent"), || answer.body.clone())
     });
     let unknown = cluster.carrack(&["agent", "remove", "n1"]);
     assert!(unknown.errors.contains("no agent is named `n1`"), "{}", unknown.errors);
@@ -276,7 +276,7 @@ fn an_agent_that_does_not_take_a_new_bundle_over_is_named_until_it_does() {
     wait::until("the sleeping agent to be named", || {
         let status = cluster.any().status(&token)?;
         let problems = status["Problems"].to_string();
-        wait::holds(problems.contains("have not taken over bundle") && problems.contains(": n2;"), || {
+        wait::holds(problems.contains("have not applied trust bundle") && problems.contains(": n2;"), || {
             format!("{problems} {}", status["Bundle"])
         })
     });
@@ -288,7 +288,7 @@ fn an_agent_that_does_not_take_a_new_bundle_over_is_named_until_it_does() {
     wait::until("the new bundle to be acknowledged", || acknowledged(&cluster).map(drop));
     assert!(acknowledged(&cluster).expect("it is") > first);
     let shown = cluster.any().command(&token, &["status"]).run().expect_output();
-    assert!(shown.contains("every agent has it") && !shown.contains("have not taken over"), "{shown}");
+    assert!(shown.contains("every agent has it") && !shown.contains("have not applied"), "{shown}");
 }
 
 /// A revoked issuer signs nothing more: its leaves are renewed under another one, and whoever shows one of it is
@@ -324,7 +324,7 @@ fn leaves_of_a_revoked_issuer_are_renewed_and_those_that_are_left_are_denied() {
     let in_use = revoke(&[]);
     assert_eq!(in_use.code, Some(1));
     assert!(
-        in_use.errors.contains("leaves under it are in use") && in_use.errors.contains("--force"),
+        in_use.errors.contains("certificates under it are in use") && in_use.errors.contains("--force"),
         "{}",
         in_use.errors
     );
@@ -338,9 +338,9 @@ fn leaves_of_a_revoked_issuer_are_renewed_and_those_that_are_left_are_denied() {
     });
     expect_verified(&client, &after);
     for (leaf, is_shown, is_allowed, reason) in [
-        (&before, true, false, "it has issued the client's certificate"),
-        (&before, false, false, "without ClientCert nothing shows"),
-        (&after, false, false, "without ClientCert nothing shows"),
+        (&before, true, false, "that issuer signed the client's certificate"),
+        (&before, false, false, "without ClientCert, carrack cannot verify"),
+        (&after, false, false, "without ClientCert, carrack cannot verify"),
         (&after, true, true, "Action: ALLOW"),
     ] {
         let (allowed, why) = ask(leaf, is_shown);

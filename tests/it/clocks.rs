@@ -166,7 +166,7 @@ async fn a_cluster_that_slept_past_its_root_says_so_and_a_rotation_repairs_it() 
     let token = token(server, 11, Duration::from_secs(600)).await?;
     let refused = issue(server, &token).await.err().map(|error| error.to_string());
     assert!(
-        refused.as_ref().is_some_and(|text| text.contains("which has ended: `carrack ca rotate` replaces it")),
+        refused.as_ref().is_some_and(|text| text.contains("which has expired: replace it with `carrack ca rotate`")),
         "it says why: {refused:?}"
     );
     rotate(server, false).await?;

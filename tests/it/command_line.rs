@@ -56,10 +56,10 @@ fn an_agent_is_told_its_mistakes_at_once_too_before_it_begins() {
     }
     let servers = Carrack::new(["config", "show", "--agent", "--node-name", "a"]).run();
     assert_eq!(servers.code, Some(2));
-    assert!(servers.errors.contains("node_name is a setting of servers alone"), "{}", servers.errors);
+    assert!(servers.errors.contains("node_name applies only to servers"), "{}", servers.errors);
     let own = ["--staleness-max", "1h", "--listen-socket", "/run/a.sock"];
     let agents = Carrack::new(["config", "show"].iter().chain(&own)).run();
-    assert!(agents.errors.contains("is a setting of agents alone"), "{}", agents.errors);
+    assert!(agents.errors.contains("applies only to agents"), "{}", agents.errors);
     let shown = Carrack::new(["config", "show", "--agent"].iter().chain(&own)).env("CARRACK_LOG", "debug").run();
     let shown = shown.expect_output();
     for (line, source) in [("staleness_max = \"1h\"", "--staleness-max"), ("level = \"debug\"", "CARRACK_LOG")] {
@@ -100,9 +100,9 @@ fn the_files_that_an_agent_keeps_are_read_and_each_mistake_in_them_is_told() {
     for key in ["directory", "servcie", "service", "token_file", "mode", "exec", "signal", "owner"] {
         assert!(refused.errors.contains(&format!("\n  files.{key} ")), "{key} in {}", refused.errors);
     }
-    assert!(refused.errors.contains("in [[files]] number 2: another one has it too"), "{}", refused.errors);
+    assert!(refused.errors.contains("in [[files]] table number 2: another table uses the same directory"), "{}", refused.errors);
     let one = run("[files]\nservice = \"web\"\n", &["validate"]);
-    assert!(one.errors.contains("begin each of them with [[files]]"), "{}", one.errors);
+    assert!(one.errors.contains("start each table with [[files]]"), "{}", one.errors);
 }
 
 #[test]
@@ -124,5 +124,5 @@ fn a_file_named_with_a_dash_is_standard_input() {
     let mut command = Carrack::new(["intention", "apply", "-"]).into_command();
     let ended = command.stdin(File::open(&file).expect("it is there")).output().expect("it can be started");
     let errors = String::from_utf8_lossy(&ended.stderr);
-    assert!(errors.contains("line 2: `api` needs quotes"), "{errors}");
+    assert!(errors.contains("line 2: `api` must be quoted"), "{errors}");
 }

@@ -51,9 +51,9 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
     let [(true, former)] = &roots(&client, ROOTS)[..] else { panic!("one root") };
     let unknown = cluster.any().command(&cluster.token, &["ca", "revoke", "--server", "nobody"]).run();
     assert_eq!(unknown.code, Some(2), "{}", unknown.errors);
-    assert!(unknown.errors.contains("has this name or id"), "{}", unknown.errors);
+    assert!(unknown.errors.contains("has this name or ID"), "{}", unknown.errors);
     let elsewhere = cluster.any().command(&cluster.token, &["ca", "revoke", "--server", "dc9/3"]).run();
-    assert!(elsewhere.errors.contains("no datacenter `dc9` is known"), "{}", elsewhere.errors);
+    assert!(elsewhere.errors.contains("there is no datacenter `dc9`"), "{}", elsewhere.errors);
 
     let arguments = ["ca", "revoke", "--server", "b", "--reason", "stolen", "--format", "json"];
     // On a busy machine the command may end before the removal does, and says so: the same may be said again.
@@ -148,8 +148,8 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name()
     let refused = primary.any().client().with_token(&primary.token).send("PUT", SERVER_REVOCATION, Some(&by_name));
     assert_eq!(refused.as_ref().map(|answer| answer.status).ok(), Some(404), "{refused:?}");
     let first = revoke(&[]).expect_output();
-    assert!(first.contains("1 issuers of server 2 of dc2") && first.contains("carrack members remove 2"), "{first}");
-    assert!(first.contains("`carrack ca revoke --server 2` in dc2"), "{first}");
+    assert!(first.contains("1 issuers of server 2 in datacenter dc2") && first.contains("carrack members remove 2"), "{first}");
+    assert!(first.contains("`carrack ca revoke --server 2` in datacenter dc2"), "{first}");
     assert!(first.contains("carrack ca revoke --root") && first.contains("Envoy in TCP mode"), "{first}");
     wait::until("the secondary to have heard of it", || {
         let revoked = client.read("/v1/carrack/issuer-revocations")?;

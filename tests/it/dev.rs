@@ -111,7 +111,7 @@ impl Drop for Beside {
 
 fn expect_shown(output: &str) {
     for shown in [
-        "Datacenters: 2, with 1 servers and an agent each",
+        "Datacenters: 2, each with 1 servers and an agent",
         "/ns/default/dc/dc2/svc/api\n      leaf ",
         "the agent of dc1 allows api => web: Matched L4 intention: default/api => default/web (Precedence: 9, Action: ALLOW)",
         "the agent of dc2 denies web => api: Default behavior configured by ACLs",
@@ -187,7 +187,7 @@ fn counted(line: &str) -> Option<(u64, u64)> {
         let text = counts.split_once(end)?.0.rsplit(' ').next()?;
         text.replace(',', "").parse().ok()
     };
-    Some((number(" in all")?, number(" failed")?))
+    Some((number(" succeeded")?, number(" failed")?))
 }
 
 #[test]

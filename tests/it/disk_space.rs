@@ -24,7 +24,7 @@ fn new_records_are_refused_while_a_majority_of_the_disks_is_nearly_full_and_the_
 
     // One of three: the others go on, and say so.
     start_with_reserve(&mut cluster, "b", Some(RESERVE));
-    wait_for_problem(&cluster, "a", "b: ");
+    wait_for_problem(&cluster, "a", "b: ", "free space");
     for name in ["a", "b"] {
         let made = send(cluster.server(name), &token, "PUT", "/v1/acl/token", &json!({ "Description": "one" }));
         assert_eq!(made.status, 200, "{made:?}");
@@ -32,7 +32,7 @@ fn new_records_are_refused_while_a_majority_of_the_disks_is_nearly_full_and_the_
     start_with_reserve(&mut cluster, "c", Some(RESERVE));
     // Each server decides by what it has heard itself.
     for name in ["a", "b", "c"] {
-        wait_for_problem(&cluster, name, "no new records are taken");
+        wait_for_problem(&cluster, name, "new records are rejected", "free up disk space");
     }
 
     for (path, body) in [
@@ -89,13 +89,13 @@ fn start_with_reserve(cluster: &mut Cluster, name: &str, reserve: Option<&str>) 
 }
 
 #[track_caller]
-fn wait_for_problem(cluster: &Cluster, name: &str, words: &str) {
+fn wait_for_problem(cluster: &Cluster, name: &str, words: &str, advice: &str) {
     let server = cluster.servers.iter().find(|server| server.name == name).expect("there is one");
     wait::until(&format!("{name} to tell of it"), || {
         let problems = server.status(&cluster.token)?["Problems"].clone();
         let tells = |problem: &Value| {
             problem.as_str().is_some_and(|text| {
-                text.contains(words) && text.contains("disk_reserve") && text.contains("free space")
+                text.contains(words) && text.contains("disk_reserve") && text.contains(advice)
             })
         };
         wait::holds(problems.as_array().is_some_and(|all| all.iter().any(tells)), || problems.to_string())

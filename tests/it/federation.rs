@@ -74,7 +74,7 @@ fn wait_until_followed(secondary: &Cluster) {
 
 /// How often a server of the cluster began to read a table of the primary as a whole.
 fn whole_readings(cluster: &Cluster) -> usize {
-    cluster.servers.iter().map(|server| server.log().matches("is read as a whole").count()).sum()
+    cluster.servers.iter().map(|server| server.log().matches("starting a full resync").count()).sum()
 }
 
 fn make_token(server: &Server, token: &str, body: &Value) -> Answer {
@@ -122,7 +122,7 @@ fn a_secondary_lives_through_an_outage_of_the_primary_and_catches_up() {
     assert_they_connect(&web, &during, ["dc1", "dc2"]);
     let status = secondary.carrack(&["status"]).expect_output();
     assert!(status.contains("can issue without the primary dc1 for 364 d"), "{status}");
-    assert!(status.contains("tokens of all datacenters are honoured without it: unlimited"), "{status}");
+    assert!(status.contains("global tokens while the primary is unreachable: unlimited"), "{status}");
     wait::until("a follower to name who knows more", || {
         let (leader, followers) = (secondary.leader(), secondary.followers());
         let follower = secondary.servers.iter().find(|server| server.name == followers[0]).ok_or("it is gone")?;
@@ -235,16 +235,16 @@ fn a_wrong_join_is_refused_with_its_reason_and_leaves_nothing_behind() {
         knows(&second, &primary.token).and_then(|knows| wait::holds(knows, || "it does not yet".into()))
     });
     let of_secondary = second.carrack(&primary.token, &["federation", "token", "--datacenter", "dc4"]);
-    assert_refused(&of_secondary, "can be changed in the primary datacenter `dc1` alone");
+    assert_refused(&of_secondary, "can be changed only in the primary datacenter `dc1`");
     for taken in ["dc1", "dc2"] {
         let refused = primary.carrack(&["federation", "token", "--datacenter", taken]);
-        assert_refused(&refused, &format!("a datacenter named `{taken}` exists already"));
+        assert_refused(&refused, &format!("a datacenter named `{taken}` already exists"));
     }
     let fresh = primary.federation_token("dc3");
     let cases = [
-        (&used, "dc2", "", "it was used already, by another cluster"),
-        (&fresh, "dc4", "", "the federation token is for the datacenter `dc3`, but this one is `dc4`"),
-        (&fresh, "dc3", "evil.example", "but the configuration says `evil.example`"),
+        (&used, "dc2", "", "it was already used by another cluster"),
+        (&fresh, "dc4", "", "the federation token is for datacenter `dc3`, but this datacenter is `dc4`"),
+        (&fresh, "dc3", "evil.example", "but the configuration sets `evil.example`"),
     ];
     for (number, (token, datacenter, trust_domain, reason)) in cases.into_iter().enumerate() {
         let mut server = Server::new(&format!("y{number}"), directory.path());
@@ -338,7 +338,7 @@ fn a_primary_that_is_stopped_does_not_wait_for_its_followers() {
     wait_until_followed(&secondary);
     let server = &mut primary.servers[0];
     assert_eq!(server.stop().code(), Some(0), "{}", server.log_tail());
-    assert!(!server.log().contains("did not end within"), "{}", server.log_tail());
+    assert!(!server.log().contains("did not stop within"), "{}", server.log_tail());
     wait::until("the reason", || {
         let federation = federation(secondary.any(), &secondary.token)?;
         let trouble = federation["Secondary"]["Streams"][0]["Trouble"].as_str().unwrap_or_default().to_owned();
@@ -408,11 +408,11 @@ fn a_primary_that_cannot_be_reached_is_one_trouble_with_the_tables_named() {
     wait_until_followed(&secondary);
     wan.cut();
     let tables = Table::ALL.map(|table| format!("`{table}`")).join(", ");
-    let all = &format!("tables of the primary are not followed: {tables}: datacenter `dc1` cannot be reached");
+    let all = &format!("replication from the primary is failing for these tables: {tables}: datacenter `dc1` cannot be reached");
     wait::until("one trouble", || {
         let status = secondary.any().status(&secondary.token)?;
         let problems = status["Problems"].as_array().ok_or("no problems are shown")?;
-        let about = problems.iter().filter_map(Value::as_str).filter(|text| text.contains("tables of the primary"));
+        let about = problems.iter().filter_map(Value::as_str).filter(|text| text.contains("replication from the primary"));
         let about: Vec<&str> = about.collect();
         wait::holds(matches!(about[..], [one] if one.starts_with(all.as_str())), || format!("{problems:?}"))
     });
@@ -434,7 +434,7 @@ fn the_configuration_is_compared_in_the_log_that_it_is_written_in() {
     let here = client.read(path).expect("the configuration");
     let refused = put(path, &here["ModifyIndex"], "48h");
     assert_eq!(refused.status, 400, "{}", refused.body);
-    assert!(refused.body.contains("with `?dc=dc1`, or leave ModifyIndex out"), "{}", refused.body);
+    assert!(refused.body.contains("with `?dc=dc1`, or omit ModifyIndex"), "{}", refused.body);
     assert_eq!(life(path), "72h");
 
     let there = format!("{path}?dc=dc1");

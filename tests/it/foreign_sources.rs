@@ -127,10 +127,10 @@ fn a_source_that_could_never_match_is_refused_with_the_remedy() {
     let federation = Federation::form("deny");
     for (source, destination, remedy) in [
         ("spiffe://stranger.test/billing", "web", "carrack bundle federate"),
-        ("spiffe://ours.test/billing", "web", "by its name alone"),
+        ("spiffe://ours.test/billing", "web", "use the plain service name"),
         ("spiffe://partner.test", "web", "add the path"),
         ("spiffe://partner.test/*", "web", "name each identity in full"),
-        ("api", PARTNER_WORKLOAD, "write its name"),
+        ("api", PARTNER_WORKLOAD, "is not a valid service name"),
     ] {
         let created = federation.ours.carrack(&["intention", "create", "--allow", source, destination]);
         let error = created.output_or_reason().expect_err(source);

@@ -26,9 +26,9 @@ fn a_reload_changes_the_log_and_ends_nothing() {
     agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();
     for (text, said) in [
-        ("[log]\nlevel = \"info\"\n", "SIGHUP: the configuration is read again"),
+        ("[log]\nlevel = \"info\"\n", "SIGHUP: reloaded the configuration"),
         ("[log]\nlevel = \"info\"\nformat = \"json\"\n", "\"log.format\""),
-        ("[log]\nlevel = \"=,,[\"\n", "nothing changes"),
+        ("[log]\nlevel = \"=,,[\"\n", "keeping the current settings"),
     ] {
         fs::write(&configuration, text).expect("a file can be written");
         agent.hang_up();
@@ -58,7 +58,7 @@ fn who_waits_for_a_change_is_answered_when_the_agent_stops() {
     let mut responses = String::new();
     connection.read_to_string(&mut responses).expect("the agent closes the connection");
     assert!(responses.starts_with("HTTP/1.1 200 "), "{responses}");
-    assert!(responses.contains("HTTP/1.1 503 ") && responses.contains("ask again"), "{responses}");
+    assert!(responses.contains("HTTP/1.1 503 ") && responses.contains("is shutting down; retry"), "{responses}");
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn a_second_host_with_the_name_of_another_is_named_as_the_cause() {
     let directory = TempDir::new().expect("a temporary directory");
     let first = agent(&cluster, "ubuntu", &directory);
     let made = cluster.carrack(&["token", "agent", "--node", "ubuntu"]).expect_output();
-    assert!(made.contains("Careful: `ubuntu` has had an agent since"), "{made}");
+    assert!(made.contains("Warning: an agent named `ubuntu` already joined at"), "{made}");
     let mut second = Agent::new("second", directory.path());
     second.start(Some(&cluster.agent_token("ubuntu")));
     second.wait_until_ready();
@@ -79,7 +79,7 @@ fn a_second_host_with_the_name_of_another_is_named_as_the_cause() {
     let is_error = |line: &str| line.contains("ERROR") && line.contains(named);
     assert!(first.log().lines().any(is_error), "{}", first.log());
     let server = cluster.any().log();
-    assert!(server.contains("an agent has joined under the name of one that runs"), "{}", cluster.any().log_tail());
+    assert!(server.contains("an agent has joined under the name of a running agent"), "{}", cluster.any().log_tail());
 }
 
 #[test]
@@ -126,12 +126,12 @@ fn a_port_that_is_full_answers_monitoring_and_says_at_which_number() {
         idle.push(connect());
         let fresh = agent.client();
         let answer = fresh.send("GET", ROOTS, None)?;
-        let is_full = answer.status == 503 && answer.body.contains("as many connections as it takes");
+        let is_full = answer.status == 503 && answer.body.contains("has reached its connection limit");
         wait::holds(is_full, || format!("{} {}", answer.status, answer.body)).map(|()| fresh)
     });
     assert_eq!(get(&fresh, "/livez").status, 200);
     assert_eq!(get(&fresh, "/readyz").status, 200);
-    let said = "the port takes no more connections until some end";
+    let said = "the port rejects new connections until some close";
     assert!(agent.log().lines().any(|line| line.contains(said) && line.contains("16")), "{}", agent.log());
     drop(idle);
     wait::until("a place to be free", || {

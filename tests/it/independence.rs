@@ -71,11 +71,11 @@ async fn issuers_that_end_without_the_primary_are_told_of_refused_clearly_and_re
     let leaf = send(&client, "GET", LEAF).await?;
     assert_eq!(leaf.status, 200, "{}", leaf.body);
     let (told, standing) = problems(&secondary, &client).await?;
-    assert!(told.contains("the primary has not signed an issuer of a: datacenter `dc1` cannot be reached"), "{told}");
+    assert!(told.contains("the primary has not signed an issuer for a: datacenter `dc1` cannot be reached"), "{told}");
     assert!(
         told.contains("(issuer) of server ")
-            && told.contains("`carrack federation show` says why it was not")
-            && told.contains("more than 80 % of its life is over"),
+            && told.contains("`carrack federation show` to see why it did not")
+            && told.contains("more than 80 % of its lifetime has passed"),
         "{told}"
     );
     assert_eq!(standing["UnsignedIssuers"][0]["NodeName"], "a", "{standing}");
@@ -92,7 +92,7 @@ async fn issuers_that_end_without_the_primary_are_told_of_refused_clearly_and_re
     until("it does not issue", || !issues(&secondary)).await?;
     let refused = send(&client, "GET", "/v1/agent/connect/ca/leaf/other").await?;
     assert_eq!(refused.status, 503, "{}", refused.body);
-    let reason = "no valid issuer under the active root, and only the primary `dc1` signs one";
+    let reason = "no valid issuer under the active root, and only the primary `dc1` can sign one";
     assert!(refused.body.contains(reason), "{}", refused.body);
     let ready = send(&client, "GET", "/readyz").await?;
     assert_eq!(ready.status, 503);
@@ -305,7 +305,7 @@ async fn an_agent_that_slept_past_the_end_of_all_that_it_has_serves_nothing_of_i
     let refused = async {
         loop {
             let answer = send(&workload, "GET", LEAF).await?;
-            if answer.status == 503 && answer.body.contains("this agent has just started, or has slept") {
+            if answer.status == 503 && answer.body.contains("this agent has just started or resumed") {
                 return anyhow::Ok(());
             }
             assert_ne!(answer.status, 200, "a leaf of before the sleep: {}", answer.body);

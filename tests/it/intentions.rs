@@ -154,15 +154,15 @@ fn the_command_line_makes_and_explains(cluster: &Cluster) {
         explained.contains("Matched L4 intention: default/x => default/db (Precedence: 9, Action: DENY)"),
         "{explained}"
     );
-    let beaten: Vec<&str> = explained.lines().skip_while(|line| *line != "It beats:").skip(2).collect();
+    let beaten: Vec<&str> = explained.lines().skip_while(|line| *line != "This intention takes precedence over:").skip(2).collect();
     assert!(beaten[0].starts_with("*       db") && beaten[1].starts_with("*       *"), "{explained}");
-    assert!(explained.ends_with("Without an intention: deny, as ACLs have it.\n"), "{explained}");
+    assert!(explained.ends_with("Default if no intention matches: deny, from the default ACL policy.\n"), "{explained}");
     let of_request = run(&["intention", "explain", "web", "admin", "--path", "/v1/x"]);
-    assert!(of_request.contains("permission 1 of 1 fits first: allow"), "{of_request}");
+    assert!(of_request.contains("permission 1 of 1 is the first match: allow"), "{of_request}");
     assert!(run(&["intention", "match", "db"]).contains("no reason"));
     assert!(run(&["intention", "match", "--source", "x"]).contains("no reason"));
     assert!(run(&["intention", "list"]).lines().count() > 6);
-    assert_eq!(run(&["intention", "delete", "x", "db"]), "The intention x => db is deleted.\n");
+    assert_eq!(run(&["intention", "delete", "x", "db"]), "The intention x => db was deleted.\n");
     assert_eq!(run(&["intention", "check", "x", "db"]), "x => db: allowed\n");
 }
 
@@ -175,7 +175,7 @@ fn what_holds_without_an_intention_a_setting_says() {
     assert!(!is_allowed(&client, "web", "db"));
     let explained = cluster.carrack(&["intention", "explain", "api", "db"]).expect_output();
     assert!(explained.contains("Default intention policy"), "{explained}");
-    assert!(explained.ends_with("Without an intention: allow, by default_intention_policy.\n"), "{explained}");
+    assert!(explained.ends_with("Default if no intention matches: allow, from the setting default_intention_policy.\n"), "{explained}");
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn a_secondary_passes_on_what_is_written_follows_it_and_decides_without_the_prim
     let index = send(&there, "GET", "/v1/config/service-intentions/db", None, 200).json()["ModifyIndex"].clone();
     let denied = entry("db", std::iter::once("web".into()), "deny");
     let refused = send(&there, "PUT", &format!("/v1/config?cas={index}"), Some(&denied), 400);
-    assert!(refused.body.contains("write it with `?dc=dc1`, or leave cas out"), "{}", refused.body);
+    assert!(refused.body.contains("write the entry with `?dc=dc1`, or omit cas"), "{}", refused.body);
     let of_primary =
         send(&there, "GET", "/v1/config/service-intentions/db?dc=dc1", None, 200).json()["ModifyIndex"].clone();
     let compared = send(&there, "PUT", &format!("/v1/config?dc=dc1&cas={of_primary}"), Some(&denied), 200);
@@ -311,12 +311,12 @@ fn a_connection_is_authorized_by_intentions_its_trust_domain_and_a_serial_that_i
     let mut other = with("ClientCert", leaf["CertPEM"].clone());
     other["ClientCertSerial"] = json!("33:9b");
     let (is_allowed, why) = ask(other);
-    assert!(!is_allowed && why.contains("not the ClientCertSerial"), "{why}");
+    assert!(!is_allowed && why.contains("does not match ClientCertSerial"), "{why}");
     for (wrong, said) in [
         (json!({ "ClientCertURI": "spiffe://a/b" }), "Target service must be specified"),
         (with("ClientCertURI", json!("web")), "ClientCertURI is not a valid identity"),
         (with("ClientCert", json!("no certificate")), "ClientCert does not begin with a certificate"),
-        (with("ClientCertSerial", json!("zz")), "a serial number is 1 to 20 pairs"),
+        (with("ClientCertSerial", json!("zz")), "a serial number must be 1 to 20 pairs"),
     ] {
         let refused = send(&client, "POST", "/v1/agent/connect/authorize", Some(&wrong), 400);
         assert!(refused.body.contains(said), "{}", refused.body);
@@ -358,7 +358,7 @@ fn config_entries_of_consul_are_taken_over_from_files() {
         cluster.any().command(&cluster.token, &line).run()
     };
     let applied = apply(&[&paths[0], &paths[1]]).expect_output();
-    assert!(applied.contains("The intentions of db are those of the file."), "{applied}");
+    assert!(applied.contains("Replaced the intentions of db with those from the file."), "{applied}");
     let client = managed(cluster.any(), &cluster.token);
     let listed = client.read("/v1/connect/intentions").expect("they are listed");
     let pairs = listed.as_array().expect("a list").iter();
@@ -367,5 +367,5 @@ fn config_entries_of_consul_are_taken_over_from_files() {
 
     std::fs::write(&paths[0], "Name = db\n").expect("a file can be written");
     let refused = apply(&[&paths[1], &paths[0]]);
-    assert!(refused.code != Some(0) && refused.errors.contains("line 1: `db` needs quotes"), "{refused:?}");
+    assert!(refused.code != Some(0) && refused.errors.contains("line 1: `db` must be quoted"), "{refused:?}");
 }

@@ -60,7 +60,7 @@ fn files_follow_a_new_root_and_stay_when_the_servers_are_away() {
 
     let in_use = Renewal::start(&cluster, "web", &directory, &[]);
     wait::until("a second one to be refused", || {
-        wait::holds(in_use.log().contains("another process keeps files in"), || in_use.log())
+        wait::holds(in_use.log().contains("another process manages the certificate files in"), || in_use.log())
     });
 
     rotate(&cluster);
@@ -76,7 +76,7 @@ fn files_follow_a_new_root_and_stay_when_the_servers_are_away() {
     cluster.server("a").kill();
     wait::until("it to say until when the files are good", || {
         let log = renewal.log();
-        wait::holds(log.contains("no answer from the server") && log.contains("stay, and are good until 20"), || log)
+        wait::holds(log.contains("no response from the server") && log.contains("are valid until 20"), || log)
     });
     assert_eq!(fs::read_to_string(renewal.leaf()).expect("it is there"), last);
     assert_eq!(renewal.stop(), Some(1), "it ends as it was: without servers");
@@ -100,7 +100,7 @@ fn what_stays_wrong_ends_the_command_and_a_program_that_fails_is_named() {
     fs::write(path("file"), "").expect("it is written");
     let no_directory = run(&cluster.token, &["--out", &path("file/tls")]);
     assert!(
-        no_directory.code == Some(1) && no_directory.errors.contains("cannot make the directory"),
+        no_directory.code == Some(1) && no_directory.errors.contains("cannot create the directory"),
         "{}",
         no_directory.errors
     );
@@ -110,7 +110,7 @@ fn what_stays_wrong_ends_the_command_and_a_program_that_fails_is_named() {
     renewal.wait_for_other("");
     wait::until("it to say that nobody has heard", || {
         let log = renewal.log();
-        wait::holds(log.contains("no.pid holds no process id") && log.contains("notified again in 60 s"), || log)
+        wait::holds(log.contains(&format!("cannot read a process ID from {}", path("no.pid"))) && log.contains("retrying in 60 s"), || log)
     });
     assert_eq!(renewal.stop(), Some(1));
 }
@@ -141,8 +141,8 @@ fn an_agent_keeps_files_and_names_what_is_wrong_with_them() {
         });
     };
     trouble("both troubles", &|trouble| {
-        trouble.contains("the files of web in")
-            && trouble.contains("ended with exit status: 1")
+        trouble.contains("the new certificate files of web in")
+            && trouble.contains("failed with exit status: 1")
             && trouble.contains("token-of-api")
     });
     let directory = place.path().join("tls");
@@ -152,7 +152,7 @@ fn an_agent_keeps_files_and_names_what_is_wrong_with_them() {
     assert_eq!(leaf["CertPEM"].as_str(), Some(written.as_str()), "it is the leaf that the agent serves");
 
     fs::copy(path("token"), path("token-of-api")).expect("it is copied");
-    trouble("one trouble less", &|trouble| trouble.contains("files of web") && !trouble.contains("for api"));
+    trouble("one trouble less", &|trouble| trouble.contains("files of web") && !trouble.contains("files of api"));
     rotate(&cluster);
     wait::until("the new root's leaf in the files", || {
         let leaf = fs::read_to_string(directory.join("web.pem")).map_err(|error| error.to_string())?;

@@ -66,8 +66,8 @@ fn a_pod_is_the_service_of_its_account_until_the_account_is_gone() {
     // Nobody gets anything yet, and the refusal has the command that shows why.
     let show = ["login", "--method=k8s", "--bearer-token-file", &path("pod")];
     let refused = cluster.any().carrack("", &show).output_or_reason().unwrap_err();
-    let who = "Permission denied: no binding rule of the auth method `k8s` gives anything to the service account web of the namespace shop";
-    assert!(refused.contains(who) && refused.contains("next: run that command"), "{refused}");
+    let who = "Permission denied: no binding rule of the auth method `k8s` grants anything to the service account web of the namespace shop";
+    assert!(refused.contains(who) && refused.contains("next: run the suggested"), "{refused}");
     let (_, command) = refused.split_once("`carrack acl binding-rule test").expect("it names the command");
     let (command, _) = command.split_once('`').expect("the command ends");
     assert!(command.contains("serviceaccount.name=web serviceaccount.namespace=shop"), "{command}");
@@ -75,7 +75,7 @@ fn a_pod_is_the_service_of_its_account_until_the_account_is_gone() {
         ["acl", "binding-rule", "create", "--method=k8s", "--bind-type=service", "--bind-name=${serviceaccount.name}"];
     manage(&[&rule[..], &["--selector=serviceaccount.namespace == other"]].concat());
     let words: Vec<&str> = ["acl", "binding-rule", "test"].into_iter().chain(command.split_whitespace()).collect();
-    assert!(manage(&words).contains("its selector does not choose this login"));
+    assert!(manage(&words).contains("its selector does not match this login"));
     manage(&[&rule[..], &["--selector=serviceaccount.namespace == shop"]].concat());
     assert!(manage(&words).contains("the service web"));
 
@@ -109,14 +109,14 @@ fn a_pod_is_the_service_of_its_account_until_the_account_is_gone() {
     kubernetes.fail(Some(Fault::Status(404)));
     wait::until("the status says that nothing is known of the account", || {
         let status = leader.status(&cluster.token)?.to_string();
-        wait::holds(status.contains("whether service accounts that have logged in still stand"), || status.clone())
+        wait::holds(status.contains("whether service accounts that have logged in still exist"), || status.clone())
     });
     assert_eq!(own().expect("an answer comes").status, 200, "what is not known ends no token");
     kubernetes.fail(None);
     kubernetes.delete_account("shop", "web");
     assert_refused(&login(cluster.any(), &old), 403, "the service account web of the namespace shop has been deleted");
     kubernetes.make_account("shop", "web");
-    assert_refused(&login(cluster.any(), &old), 403, "was deleted and made again since this token was signed");
+    assert_refused(&login(cluster.any(), &old), 403, "was deleted and recreated after this token was issued");
     wait::until("the token of an account that is gone ends", || {
         let answer = own()?;
         wait::holds(answer.status == 403, || answer.body.clone())
@@ -144,15 +144,15 @@ fn each_refusal_says_which_token_is_meant_or_what_kubernetes_does() {
     assert_refused(
         &refused,
         400,
-        "its account may not create tokenreviews, nor get serviceaccounts in every namespace of Kubernetes",
+        "lacks the cluster-wide permission to create tokenreviews and get serviceaccounts",
     );
     assert_refused(&refused, 400, "- kind: ServiceAccount\n  namespace: carrack\n  name: nobody\n");
     assert_refused(&put(&kubernetes.token("carrack", "reviewer", &["vault"]), &json!({})), 400, "the reviewer's token");
     for (config, status, words) in [
         (json!({ "ConsulNamespacePrefix": "k8s-" }), 400, "need MapNamespaces"),
-        (json!({ "ServiceAccountJWT": "" }), 400, "it lacks ServiceAccountJWT"),
+        (json!({ "ServiceAccountJWT": "" }), 400, "ServiceAccountJWT is required"),
         (json!({ "ServiceAccountJWT": "<hidden>" }), 400, "none was written before"),
-        (json!({ "Host": "", "ServiceAccountJWT": "" }), 400, "it lacks Host"),
+        (json!({ "Host": "", "ServiceAccountJWT": "" }), 400, "Host is required"),
         (json!({ "Host": "http://10.0.0.1" }), 400, "must begin with https://"),
         (json!({ "CACert": "none" }), 400, "CACert: "),
     ] {
@@ -181,20 +181,20 @@ fn each_refusal_says_which_token_is_meant_or_what_kubernetes_does() {
     let read = json!({ "Description": "noted" });
     let path = format!("/v1/acl/token/{}", login(server, &good).json()["AccessorID"].as_str().expect("it has one"));
     let changed = client.send("PUT", &path, Some(&read)).expect("an answer comes");
-    assert_refused(&changed, 400, "says of which service account it is");
+    assert_refused(&changed, 400, "identifies its service account");
     kubernetes.annotate("shop", "web", "consul.hashicorp.com/service-name", "bank");
     let made = login(server, &good);
     assert_eq!(made.json()["ServiceIdentities"], json!([{ "ServiceName": "web" }]));
     assert!(made.header("x-carrack-note").is_some_and(|note| note.contains("AllowServiceNameAnnotation")));
 
     for (fault, status, words) in [
-        (Fault::NoAudiences, 403, "does not confirm that it is for the audience carrack"),
-        (Fault::User("system:serviceaccount:shop:bank".into()), 403, "but it does not say so itself"),
-        (Fault::User("system:admin".into()), 403, "it is of no service account"),
-        (Fault::User("system:serviceaccount:shop:../../secrets/x".into()), 403, "it is of no service account"),
-        (Fault::Status(500), 503, "it answers with status 500"),
+        (Fault::NoAudiences, 403, "did not confirm that the token is valid for the audience carrack"),
+        (Fault::User("system:serviceaccount:shop:bank".into()), 403, "`sub` claim does not match"),
+        (Fault::User("system:admin".into()), 403, "does not belong to a service account"),
+        (Fault::User("system:serviceaccount:shop:../../secrets/x".into()), 403, "does not belong to a service account"),
+        (Fault::Status(500), 503, "responded with HTTP status 500"),
         (Fault::Status(404), 503, "is it a Kubernetes API server?"),
-        (Fault::Silence, 503, "it does not answer in time"),
+        (Fault::Silence, 503, "the request timed out"),
     ] {
         kubernetes.fail(Some(fault));
         let refused = login(server, &good);
@@ -204,14 +204,14 @@ fn each_refusal_says_which_token_is_meant_or_what_kubernetes_does() {
     // Who writes the method is not held up by that.
     let written = put(&reviewer, &settings);
     let warning = written.json()["Warning"].to_string();
-    assert!(written.status == 200 && warning.contains("nobody can log in by it yet"), "{}", written.body);
+    assert!(written.status == 200 && warning.contains("logins with this auth method do not work yet"), "{}", written.body);
     kubernetes.fail(None);
     assert_refused(&login(server, &kubernetes.token("shop", "web", &["vault"])), 403, "Kubernetes does not accept it");
     kubernetes.end_token(&good);
     assert_refused(&login(server, &good), 403, "the auth method `k8s` refuses this token");
     kubernetes.end_token(&reviewer);
     let good = kubernetes.token("shop", "web", &["carrack"]);
-    assert_refused(&login(server, &good), 503, "because of its own (ServiceAccountJWT): Kubernetes does not accept it");
+    assert_refused(&login(server, &good), 503, "its own reviewer token (ServiceAccountJWT): Kubernetes does not accept it");
 }
 
 #[test]
@@ -332,11 +332,11 @@ fn pods_find_the_server_ca_in_a_config_map_which_follows_its_rotation() {
         let method = json!({ "Name": "k8s", "Type": "kubernetes", "Config": config });
         client.send("PUT", "/v1/acl/auth-method", Some(&method)).expect("an answer comes")
     };
-    assert_refused(&put(&json!(["shop/../kube-system"])), 400, "PublishServerCATo must be at most 256 names");
+    assert_refused(&put(&json!(["shop/../kube-system"])), 400, "PublishServerCATo must contain at most 256 valid");
     assert_eq!(put(&json!(["shop"])).status, 200);
     wait::until("the status to say what is in the way", || {
         let status = client.read("/v1/carrack/status").expect("a status").to_string();
-        let missing = "may not create and patch configmaps in the namespace shop";
+        let missing = "may not create and patch configmaps in the Kubernetes namespace shop";
         wait::holds(status.contains(missing), || status)
     });
     kubernetes.allow("carrack", "reviewer", &["patch configmaps"]);

@@ -44,13 +44,13 @@ fn a_request_gets_one_service_of_this_datacenter_for_its_own_good_key_or_nothing
 fn bad_names(victim: &Victim, key: &CsrKey) -> Vec<Bad> {
     let (web, db) = (victim.id("web"), victim.id("db"));
     let with = |other| key.request(&[San::Uri(&web), other]);
-    let only = "exactly one URI is given, and DNS names of its service";
+    let only = "only a single URI SAN and the DNS names of its service";
     vec![
         ("no extensions", key.request_with(&key.spki(), &[]), "an empty list of extensions"),
         ("an empty list of names", key.request(&[]), "invalid number of URIs: 0"),
         ("two URIs", with(San::Uri(&db)), "invalid number of URIs: 2"),
         ("the same URI twice", with(San::Uri(&web)), "invalid number of URIs: 2"),
-        ("a DNS name of another", with(San::Dns("web.example.org")), "is not the service `web`'s"),
+        ("a DNS name of another", with(San::Dns("web.example.org")), "is not assigned to service `web`"),
         ("an address too", with(San::Ip([10, 0, 0, 1])), only),
         ("an e-mail address too", with(San::Email("root@example.org")), only),
         ("an e-mail address first", key.request(&[San::Email("root@example.org"), San::Uri(&web)]), only),
@@ -107,7 +107,7 @@ fn bad_keys(victim: &Victim, key: &CsrKey) -> Vec<Bad> {
     let of = |spki: &[u8]| key.request_with(spki, &names);
     let mut tampered = of(&key.spki());
     *tampered.last_mut().expect("a request has bytes") ^= 1;
-    let accepted = "accepted are EC P-256, EC P-384, Ed25519, and RSA";
+    let accepted = "accepted key types are EC P-256, EC P-384, Ed25519, and RSA";
     vec![
         ("a changed signature", tampered, "not signed with its own key"),
         ("somebody else's key", of(&CsrKey::make().spki()), "not signed with its own key"),
@@ -131,11 +131,11 @@ fn bad_bytes(victim: &Victim, key: &CsrKey) -> Vec<Bad> {
         ("nothing", Vec::new(), "the CSR"),
         ("random bytes", random, "the CSR cannot be read"),
         ("a cut request", good[..good.len() - 10].to_vec(), "ends inside"),
-        ("a byte too many", [&good[..], &[0]].concat(), "1 bytes follow"),
+        ("a byte too many", [&good[..], &[0]].concat(), "1 unexpected bytes follow"),
         ("two requests", [&good[..], &good[..]].concat(), "follow"),
         ("a request that is too long", key.request(&[San::Uri(&"a".repeat(12_000))]), "at most 8192"),
-        ("elements in elements", nested(40), "nested deeper than 16"),
-        ("elements in elements, inside", key.request_with(&key.spki(), &[nested(40)]), "nested deeper than 16"),
+        ("elements in elements", nested(40), "nested more than 16 levels deep"),
+        ("elements in elements, inside", key.request_with(&key.spki(), &[nested(40)]), "nested more than 16 levels deep"),
         ("a length of indefinite form", vec![0x30, 0x80, 0, 0], "the CSR cannot be read"),
         ("a length beyond memory", vec![0x30, 0x88, 0x7f, 255, 255, 255, 255, 255, 255, 255], "the CSR cannot be read"),
         ("a tag number above 30", vec![0x3f, 0x81, 0x01, 0], "the CSR cannot be read"),
@@ -148,14 +148,14 @@ fn text_that_is_not_the_pem_of_one_request_is_refused() {
     let good = pem(&CsrKey::make().request(&[San::Uri(&victim.id("web"))]));
     let middle = good.len() / 2;
     for (what, text, words) in [
-        ("cut PEM", good[..middle].to_owned(), "the CSR is refused"),
-        ("two blocks", format!("{good}{good}"), "2 CERTIFICATE REQUEST blocks, exactly one expected"),
-        ("a certificate", good.replace("CERTIFICATE REQUEST", "CERTIFICATE"), "block `CERTIFICATE`"),
+        ("cut PEM", good[..middle].to_owned(), "the CSR is invalid"),
+        ("two blocks", format!("{good}{good}"), "2 CERTIFICATE REQUEST blocks, but must have exactly one"),
+        ("a certificate", good.replace("CERTIFICATE REQUEST", "CERTIFICATE"), "a `CERTIFICATE` block"),
         ("a line of hyphens before it", format!("-----\n{good}"), "line 1"),
-        ("the end of another block after it", format!("{good}-----END CERTIFICATE-----"), "the CSR is refused"),
-        ("no base64", good.replace('A', "!"), "the CSR is refused"),
-        ("DER without PEM", "0\u{1}\u{2}".into(), "the CSR is refused"),
-        ("blanks", " \n\t".into(), "exactly one expected"),
+        ("the end of another block after it", format!("{good}-----END CERTIFICATE-----"), "the CSR is invalid"),
+        ("no base64", good.replace('A', "!"), "the CSR is invalid"),
+        ("DER without PEM", "0\u{1}\u{2}".into(), "the CSR is invalid"),
+        ("blanks", " \n\t".into(), "must have exactly one"),
         ("nothing", String::new(), "Csr is missing"),
         ("very much", "A".repeat(60_000), "at most"),
     ] {
