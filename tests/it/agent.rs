@@ -187,7 +187,9 @@ fn an_agent_token_is_good_once_and_a_removed_agent_serves_nothing_more() {
     assert!(removed.contains("n1 is removed"), "{removed}");
     wait::until("the agent to serve nothing", || {
         let answer = client.send("GET", &leaf_path("web"), None)?;
-        wait::holds(answer.status == 503 && answer.body.contains("does not belong to a registered agent"), || answer.body.clone())
+        wait::holds(answer.status == 503 && answer.body.contains("does not belong to a registered agent"), || {
+            answer.body.clone()
+        })
     });
     let unknown = cluster.carrack(&["agent", "remove", "n1"]);
     assert!(unknown.errors.contains("no agent is named `n1`"), "{}", unknown.errors);

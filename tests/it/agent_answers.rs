@@ -183,7 +183,11 @@ fn what_is_known_without_servers_is_told_with_its_age_as_far_as_a_request_takes_
     for path in &paths {
         let refused = ask(&taking("max-age=60 stale-if-error=1"), path);
         assert_eq!(refused.status, 503, "{path}: {}", refused.body);
-        assert!(refused.body.contains("stale-if-error allows only 1 s; this agent has no contact with a server"), "{}", refused.body);
+        assert!(
+            refused.body.contains("stale-if-error allows only 1 s; this agent has no contact with a server"),
+            "{}",
+            refused.body
+        );
         for taken in ["stale-if-error=86400", "max-age=0, must-revalidate"] {
             let answer = ask(&taking(taken), path);
             assert_eq!((answer.status, answer.header("x-cache")), (200, Some("HIT")), "{path}: {}", answer.body);

@@ -100,7 +100,11 @@ fn the_files_that_an_agent_keeps_are_read_and_each_mistake_in_them_is_told() {
     for key in ["directory", "servcie", "service", "token_file", "mode", "exec", "signal", "owner"] {
         assert!(refused.errors.contains(&format!("\n  files.{key} ")), "{key} in {}", refused.errors);
     }
-    assert!(refused.errors.contains("in [[files]] table number 2: another table uses the same directory"), "{}", refused.errors);
+    assert!(
+        refused.errors.contains("in [[files]] table number 2: another table uses the same directory"),
+        "{}",
+        refused.errors
+    );
     let one = run("[files]\nservice = \"web\"\n", &["validate"]);
     assert!(one.errors.contains("start each table with [[files]]"), "{}", one.errors);
 }

@@ -148,7 +148,10 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name()
     let refused = primary.any().client().with_token(&primary.token).send("PUT", SERVER_REVOCATION, Some(&by_name));
     assert_eq!(refused.as_ref().map(|answer| answer.status).ok(), Some(404), "{refused:?}");
     let first = revoke(&[]).expect_output();
-    assert!(first.contains("1 issuers of server 2 in datacenter dc2") && first.contains("carrack members remove 2"), "{first}");
+    assert!(
+        first.contains("1 issuers of server 2 in datacenter dc2") && first.contains("carrack members remove 2"),
+        "{first}"
+    );
     assert!(first.contains("`carrack ca revoke --server 2` in datacenter dc2"), "{first}");
     assert!(first.contains("carrack ca revoke --root") && first.contains("Envoy in TCP mode"), "{first}");
     wait::until("the secondary to have heard of it", || {

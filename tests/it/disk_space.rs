@@ -94,9 +94,9 @@ fn wait_for_problem(cluster: &Cluster, name: &str, words: &str, advice: &str) {
     wait::until(&format!("{name} to tell of it"), || {
         let problems = server.status(&cluster.token)?["Problems"].clone();
         let tells = |problem: &Value| {
-            problem.as_str().is_some_and(|text| {
-                text.contains(words) && text.contains("disk_reserve") && text.contains(advice)
-            })
+            problem
+                .as_str()
+                .is_some_and(|text| text.contains(words) && text.contains("disk_reserve") && text.contains(advice))
         };
         wait::holds(problems.as_array().is_some_and(|all| all.iter().any(tells)), || problems.to_string())
     });

@@ -408,11 +408,14 @@ fn a_primary_that_cannot_be_reached_is_one_trouble_with_the_tables_named() {
     wait_until_followed(&secondary);
     wan.cut();
     let tables = Table::ALL.map(|table| format!("`{table}`")).join(", ");
-    let all = &format!("replication from the primary is failing for these tables: {tables}: datacenter `dc1` cannot be reached");
+    let all = &format!(
+        "replication from the primary is failing for these tables: {tables}: datacenter `dc1` cannot be reached"
+    );
     wait::until("one trouble", || {
         let status = secondary.any().status(&secondary.token)?;
         let problems = status["Problems"].as_array().ok_or("no problems are shown")?;
-        let about = problems.iter().filter_map(Value::as_str).filter(|text| text.contains("replication from the primary"));
+        let about =
+            problems.iter().filter_map(Value::as_str).filter(|text| text.contains("replication from the primary"));
         let about: Vec<&str> = about.collect();
         wait::holds(matches!(about[..], [one] if one.starts_with(all.as_str())), || format!("{problems:?}"))
     });

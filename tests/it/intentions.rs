@@ -154,9 +154,13 @@ fn the_command_line_makes_and_explains(cluster: &Cluster) {
         explained.contains("Matched L4 intention: default/x => default/db (Precedence: 9, Action: DENY)"),
         "{explained}"
     );
-    let beaten: Vec<&str> = explained.lines().skip_while(|line| *line != "This intention takes precedence over:").skip(2).collect();
+    let beaten: Vec<&str> =
+        explained.lines().skip_while(|line| *line != "This intention takes precedence over:").skip(2).collect();
     assert!(beaten[0].starts_with("*       db") && beaten[1].starts_with("*       *"), "{explained}");
-    assert!(explained.ends_with("Default if no intention matches: deny, from the default ACL policy.\n"), "{explained}");
+    assert!(
+        explained.ends_with("Default if no intention matches: deny, from the default ACL policy.\n"),
+        "{explained}"
+    );
     let of_request = run(&["intention", "explain", "web", "admin", "--path", "/v1/x"]);
     assert!(of_request.contains("permission 1 of 1 is the first match: allow"), "{of_request}");
     assert!(run(&["intention", "match", "db"]).contains("no reason"));
@@ -175,7 +179,10 @@ fn what_holds_without_an_intention_a_setting_says() {
     assert!(!is_allowed(&client, "web", "db"));
     let explained = cluster.carrack(&["intention", "explain", "api", "db"]).expect_output();
     assert!(explained.contains("Default intention policy"), "{explained}");
-    assert!(explained.ends_with("Default if no intention matches: allow, from the setting default_intention_policy.\n"), "{explained}");
+    assert!(
+        explained.ends_with("Default if no intention matches: allow, from the setting default_intention_policy.\n"),
+        "{explained}"
+    );
 }
 
 #[test]

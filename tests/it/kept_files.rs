@@ -110,7 +110,11 @@ fn what_stays_wrong_ends_the_command_and_a_program_that_fails_is_named() {
     renewal.wait_for_other("");
     wait::until("it to say that nobody has heard", || {
         let log = renewal.log();
-        wait::holds(log.contains(&format!("cannot read a process ID from {}", path("no.pid"))) && log.contains("retrying in 60 s"), || log)
+        wait::holds(
+            log.contains(&format!("cannot read a process ID from {}", path("no.pid")))
+                && log.contains("retrying in 60 s"),
+            || log,
+        )
     });
     assert_eq!(renewal.stop(), Some(1));
 }

@@ -141,11 +141,7 @@ fn each_refusal_says_which_token_is_meant_or_what_kubernetes_does() {
     // Who may do nothing is refused with what to apply.
     kubernetes.make_account("carrack", "nobody");
     let refused = put(&kubernetes.token("carrack", "nobody", &[]), &json!({}));
-    assert_refused(
-        &refused,
-        400,
-        "lacks the cluster-wide permission to create tokenreviews and get serviceaccounts",
-    );
+    assert_refused(&refused, 400, "lacks the cluster-wide permission to create tokenreviews and get serviceaccounts");
     assert_refused(&refused, 400, "- kind: ServiceAccount\n  namespace: carrack\n  name: nobody\n");
     assert_refused(&put(&kubernetes.token("carrack", "reviewer", &["vault"]), &json!({})), 400, "the reviewer's token");
     for (config, status, words) in [
@@ -204,14 +200,22 @@ fn each_refusal_says_which_token_is_meant_or_what_kubernetes_does() {
     // Who writes the method is not held up by that.
     let written = put(&reviewer, &settings);
     let warning = written.json()["Warning"].to_string();
-    assert!(written.status == 200 && warning.contains("logins with this auth method do not work yet"), "{}", written.body);
+    assert!(
+        written.status == 200 && warning.contains("logins with this auth method do not work yet"),
+        "{}",
+        written.body
+    );
     kubernetes.fail(None);
     assert_refused(&login(server, &kubernetes.token("shop", "web", &["vault"])), 403, "Kubernetes does not accept it");
     kubernetes.end_token(&good);
     assert_refused(&login(server, &good), 403, "the auth method `k8s` refuses this token");
     kubernetes.end_token(&reviewer);
     let good = kubernetes.token("shop", "web", &["carrack"]);
-    assert_refused(&login(server, &good), 503, "its own reviewer token (ServiceAccountJWT): Kubernetes does not accept it");
+    assert_refused(
+        &login(server, &good),
+        503,
+        "its own reviewer token (ServiceAccountJWT): Kubernetes does not accept it",
+    );
 }
 
 #[test]

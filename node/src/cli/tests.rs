@@ -334,7 +334,11 @@ fn a_plan_of_a_rotation_says_what_each_step_needs_and_changes_nothing() {
                dc2: 40 certificates in about 1 s (40 per second)
           7. The retired root is removed from the trust bundle when the last certificate under it has expired. `carrack ca rollback` works until then.
     "#]].assert_eq(&server.output(&["ca", "rotate", "--plan", "--key-type", "rsa-2048"]));
-    assert!(server.output(&["ca", "rotate", "--plan", "--without-cross-signing"]).contains("The new root is not cross-signed"));
+    assert!(
+        server
+            .output(&["ca", "rotate", "--plan", "--without-cross-signing"])
+            .contains("The new root is not cross-signed")
+    );
     assert!(server.seen().iter().all(|(what, _, _)| what.starts_with("GET")));
 }
 
@@ -422,7 +426,10 @@ fn an_answer_of_something_else_is_no_panic() {
     let server = Canned::start(vec![("GET /v1/carrack/status", 200, "<html>".into())]);
     let (code, _, errors) = server.run(&["status"]);
     assert_eq!(code, ExitCode::from(1));
-    assert!(errors.starts_with("error: cannot parse the response") && errors.contains("/status\n  because: "), "{errors}");
+    assert!(
+        errors.starts_with("error: cannot parse the response") && errors.contains("/status\n  because: "),
+        "{errors}"
+    );
 }
 
 #[test]

@@ -88,7 +88,9 @@ async fn a_provider_is_wanted_by_its_name_and_one_that_signs_no_bridge_is_left_o
     let body = json!({ "Provider": "vault" });
     let refused = datacenter.put("/v1/carrack/ca/rotation").managed().json(&body).expect(400).await;
     assert!(
-        refused.text.contains("Provider: this server has no CA provider `vault`; the available providers are `builtin`"),
+        refused
+            .text
+            .contains("Provider: this server has no CA provider `vault`; the available providers are `builtin`"),
         "{}",
         refused.text
     );
@@ -103,7 +105,10 @@ async fn a_provider_is_wanted_by_its_name_and_one_that_signs_no_bridge_is_left_o
     assert_eq!(bridged(&root, now, false), Ok(true));
     let late = root.made.not_after.minus(hour / 2);
     let refused = bridged(&root, late, false).unwrap_err().to_string();
-    assert!(refused.contains("no cross-signed certificate could be served") && refused.contains("LeafCertTTL is 1h"), "{refused}");
+    assert!(
+        refused.contains("no cross-signed certificate could be served") && refused.contains("LeafCertTTL is 1h"),
+        "{refused}"
+    );
     assert_eq!(bridged(&root, late, true), Ok(false));
     root.made.provider = "elsewhere".into();
     let refused = bridged(&root, now, false).unwrap_err().to_string();

@@ -105,9 +105,15 @@ async fn a_permission_decides_by_the_request_and_check_which_has_none_denies() {
     assert_eq!((&without["Allowed"], pairs(&without["Beaten"])), (&json!(false), vec!["* => db".to_owned()]));
     assert!(without["Detail"].as_str().unwrap().contains("no HTTP request was supplied"), "{without}");
     let fits = explain("&path=/admin/x&header=x-team:%20a").await;
-    assert_eq!((&fits["Allowed"], &fits["Detail"]), (&json!(true), &json!("permission 1 of 2 is the first match: allow")));
+    assert_eq!(
+        (&fits["Allowed"], &fits["Detail"]),
+        (&json!(true), &json!("permission 1 of 2 is the first match: allow"))
+    );
     let other = explain("&path=/admin/x&method=POST").await;
-    assert_eq!((&other["Allowed"], &other["Detail"]), (&json!(false), &json!("permission 2 of 2 is the first match: deny")));
+    assert_eq!(
+        (&other["Allowed"], &other["Detail"]),
+        (&json!(false), &json!("permission 2 of 2 is the first match: deny"))
+    );
     let tricky = explain("&path=/a%2561dmin").await;
     assert_eq!(tricky["Allowed"], false, "{tricky}");
     let headless = "/v1/carrack/intention/explain?source=web&destination=db&method=GET";

@@ -239,7 +239,10 @@ async fn settings_that_can_let_nobody_in_are_refused_when_they_are_written() {
         (method(json!({})), "exactly one of 'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL' must be set"),
         (method(json!({ "JWKSURL": "http://keys.example/jwks" })), "the URL must begin with https://"),
         (method(json!({ "JWTValidationPubKeys": ["none"] })), "JWTValidationPubKeys"),
-        (method(json!({ "JWTValidationPubKeys": [given], "JWTSupportedAlgs": ["HS256"] })), "is not supported; use one of RS256"),
+        (
+            method(json!({ "JWTValidationPubKeys": [given], "JWTSupportedAlgs": ["HS256"] })),
+            "is not supported; use one of RS256",
+        ),
         (json!({ "Name": "m", "Type": "ldap", "Config": {} }), "unknown Type \"ldap\""),
         (
             json!({ "Name": "m", "Type": "jwt", "MaxTokenTTL": "5s", "Config": {} }),

@@ -135,7 +135,11 @@ fn bad_bytes(victim: &Victim, key: &CsrKey) -> Vec<Bad> {
         ("two requests", [&good[..], &good[..]].concat(), "follow"),
         ("a request that is too long", key.request(&[San::Uri(&"a".repeat(12_000))]), "at most 8192"),
         ("elements in elements", nested(40), "nested more than 16 levels deep"),
-        ("elements in elements, inside", key.request_with(&key.spki(), &[nested(40)]), "nested more than 16 levels deep"),
+        (
+            "elements in elements, inside",
+            key.request_with(&key.spki(), &[nested(40)]),
+            "nested more than 16 levels deep",
+        ),
         ("a length of indefinite form", vec![0x30, 0x80, 0, 0], "the CSR cannot be read"),
         ("a length beyond memory", vec![0x30, 0x88, 0x7f, 255, 255, 255, 255, 255, 255, 255], "the CSR cannot be read"),
         ("a tag number above 30", vec![0x3f, 0x81, 0x01, 0], "the CSR cannot be read"),

@@ -61,7 +61,10 @@ fn nesting_is_bounded() {
         let text = format!("a = {}", open.repeat(10_000));
         assert!(matches!(parse(&text), Err(SyntaxError::TooDeep { .. } | SyntaxError::Unexpected { .. })), "{open}");
     }
-    assert_eq!(refusal(&format!("a = {}", "[".repeat(DEPTH_MAX + 1))), "line 1: values are nested more than 12 levels deep");
+    assert_eq!(
+        refusal(&format!("a = {}", "[".repeat(DEPTH_MAX + 1))),
+        "line 1: values are nested more than 12 levels deep"
+    );
 }
 
 /// The same items as JSON-like values: labels become nested maps.

@@ -148,7 +148,9 @@ fn settings_and_levels_have_no_letter_case_and_empty_ones_say_nothing() {
 /// Consul refuses these too.
 #[test]
 fn a_level_that_a_resource_does_not_have_is_refused_with_its_line() {
-    assert!(refusal("\nservice \"web\" { policy = \"list\" }").starts_with("line 2: `list` is not a valid access level"));
+    assert!(
+        refusal("\nservice \"web\" { policy = \"list\" }").starts_with("line 2: `list` is not a valid access level")
+    );
     assert!(refusal("operator = \"list\"").contains("`list` is not a valid access level"));
     let lacks = "line 1: the `service` block has no `policy`, such as `policy = \"read\"`";
     assert_eq!(refusal("service \"web\" { policy = \"\" }"), lacks);

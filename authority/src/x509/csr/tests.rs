@@ -196,7 +196,8 @@ fn usages_are_tolerated_as_far_as_a_leaf_has_them() {
         "openssl's sample asks for more, and gets what a leaf has"
     );
     let refusal = asking_beside_web(&extension(15, true, &[3, 2, 2, 0b1000_0100])).unwrap_err();
-    let text = "the CSR requests the key usages `digitalSignature, keyCertSign`, but only `digitalSignature` can be granted";
+    let text =
+        "the CSR requests the key usages `digitalSignature, keyCertSign`, but only `digitalSignature` can be granted";
     assert_eq!(refusal.to_string(), text);
     let purpose = |last: u8| extension(37, false, &sequence(&[&[6, 8, 0x2b, 6, 1, 5, 5, 7, 3, last]]));
     assert!(asking_beside_web(&purpose(1)).is_ok());

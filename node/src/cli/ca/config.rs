@@ -343,7 +343,10 @@ mod tests {
         let before = json!({ "LeafCertTTL": "72h", "RootCertTTL": "87600h", "CSRMaxPerSecond": 0 });
         let after = json!({ "LeafCertTTL": "24h", "RootCertTTL": "87600h", "CSRMaxPerSecond": 9 });
         let said = ttl_change_notes(&before, &after);
-        assert!(said.len() == 1 && said[0].contains("LeafCertTTL: the new TTL applies to certificates issued from now on"), "{said:?}");
+        assert!(
+            said.len() == 1 && said[0].contains("LeafCertTTL: the new TTL applies to certificates issued from now on"),
+            "{said:?}"
+        );
         assert_eq!(ttl_change_notes(&before, &before), Vec::<String>::new());
     }
 

@@ -161,9 +161,10 @@ async fn workloads_connect_until_a_bundle_lacks_a_root_and_again_when_it_has_it(
     let seen = until(&prober, |seen| seen.failed >= FAILURES_MAX as u64 + 2).await;
     let (web, api) = (one.workload("web").0, two.workload("api").0);
     let find = |beginning: String| seen.failures.iter().find(|why| why.starts_with(&beginning)).cloned();
-    let called =
-        find(format!("{web} calls {api}: the TLS handshake failed on the server side")).unwrap_or_else(|| panic!("{seen:?}"));
-    let calling = find(format!("{api} calls {web}: the TLS handshake failed on the client side")).unwrap_or_else(|| panic!("{seen:?}"));
+    let called = find(format!("{web} calls {api}: the TLS handshake failed on the server side"))
+        .unwrap_or_else(|| panic!("{seen:?}"));
+    let calling = find(format!("{api} calls {web}: the TLS handshake failed on the client side"))
+        .unwrap_or_else(|| panic!("{seen:?}"));
     for why in [called, calling] {
         assert!(why.contains("the certificate does not chain to a trusted root"), "{why}");
     }

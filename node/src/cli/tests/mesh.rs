@@ -38,7 +38,9 @@ fn an_intention_that_is_not_there_is_not_deleted() {
         ("GET /v1/carrack/intention/explain?source=Web&destination=db", 200, similar),
         ("GET /v1/carrack/intention/explain?source=wbe&destination=db", 200, "{}".into()),
     ]);
-    for (source, next) in [("Web", "case-sensitive, and there are intentions for the source web"), ("wbe", "`carrack intention list`")] {
+    for (source, next) in
+        [("Web", "case-sensitive, and there are intentions for the source web"), ("wbe", "`carrack intention list`")]
+    {
         let (code, output, errors) = server.run(&["intention", "delete", source, "db"]);
         assert_eq!((code, output.as_str()), (ExitCode::SUCCESS, ""), "scripts delete twice: {errors}");
         assert!(errors.contains(&format!("there is no intention {source} => db")) && errors.contains(next), "{errors}");
@@ -56,5 +58,8 @@ fn a_bundle_that_has_not_come_vouches_for_nobody_yet() {
     };
     assert!(federated(Value::Null).starts_with("carrack is fetching the bundle."));
     let come = federated(json!({ "keys": [] }));
-    assert!(come.starts_with("The bundle of this trust domain now has 1 root, and 2 keys for verifying JWT-SVIDs."), "{come}");
+    assert!(
+        come.starts_with("The bundle of this trust domain now has 1 root, and 2 keys for verifying JWT-SVIDs."),
+        "{come}"
+    );
 }
