@@ -109,7 +109,7 @@ pub struct RotationRequest {
     /// The new root.
     pub wanted: RootSource,
     /// Whether the old root cross-signs the new root.
-    pub is_bridged: bool,
+    pub is_cross_signed: bool,
     /// Whether the rotation pauses before activation until an operator resumes it.
     pub pauses_before_activation: bool,
     /// How long the rotation waits for acknowledgements before it reports that an operator must decide.
@@ -129,7 +129,7 @@ pub struct Rotation {
     /// The new root, once it is in the trust bundle.
     pub root: Option<KeyId>,
     /// Whether the new root must be cross-signed.
-    pub is_bridged: bool,
+    pub is_cross_signed: bool,
     /// Whether the rotation is paused before activation.
     pub is_paused: bool,
     /// Whether an operator has chosen not to wait for missing acknowledgements.

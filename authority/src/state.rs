@@ -207,7 +207,7 @@ pub struct State {
     /// The latest rotation progress report from each other datacenter. Set only in the primary.
     standings: OrdMap<Name, Arc<ReportedStanding>>,
     /// In a secondary, the root that the primary has activated but that this datacenter does not issue under yet.
-    heard_activation: Option<PendingActivation>,
+    pending_activation: Option<PendingActivation>,
     /// In a secondary, whether the primary has halted issuance in every datacenter.
     is_primary_halted: bool,
     pub(crate) histories: Histories,

@@ -77,7 +77,7 @@ async fn issue(server: &Server, token: &Arc<Token>) -> anyhow::Result<RecordedLe
         ttl: None,
         dns_names: DnsNameSelection::All,
     };
-    Ok(server.context().desk.issue(request).await?)
+    Ok(server.context().issuance_service.issue(request).await?)
 }
 
 fn assert_dated(issued: &RecordedLeaf, now: Timestamp) {
@@ -118,7 +118,7 @@ async fn a_server_whose_clock_is_an_hour_off_kills_no_token_and_dates_certificat
 }
 
 /// Away from the active root, to one of the provider's, as the commands begin it.
-async fn rotate(server: &Server, is_bridged: bool) -> anyhow::Result<()> {
+async fn rotate(server: &Server, is_cross_signed: bool) -> anyhow::Result<()> {
     let state = server.context().replica.state().state.clone();
     let active = state.roots(Ca::Mesh).active().ok_or_else(|| anyhow::anyhow!("there is no active root"))?;
     let (provider, key_kind) = (active.made.provider.clone(), KeyKind::EcP256);
@@ -126,7 +126,7 @@ async fn rotate(server: &Server, is_bridged: bool) -> anyhow::Result<()> {
         cause: RotationCause::Operator,
         expected_active: active.made.id,
         wanted: RootSource::Generated { provider, key_kind },
-        is_bridged,
+        is_cross_signed,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
     };
@@ -177,7 +177,7 @@ async fn a_cluster_that_slept_past_its_root_says_so_and_a_rotation_repairs_it() 
         until("an issuer under the active root", || {
             let state = replica.state().state.clone();
             let active = state.roots(Ca::Mesh).active().map(|root| root.made.id);
-            let issuer = place.running().context().desk.issuer();
+            let issuer = place.running().context().issuance_service.issuer();
             issuer.and_then(|id| state.issuer(&id).map(|issuer| issuer.root)) == active
         })
         .await?;

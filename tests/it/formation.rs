@@ -10,7 +10,7 @@ use carrack_tests::{
 async fn three_servers_form_a_datacenter_in_which_each_issues() -> anyhow::Result<()> {
     let datacenter = Datacenter::form(3).await?;
     for place in &datacenter.places {
-        assert!(place.running().context().desk.issuer().is_some(), "{}", place.name);
+        assert!(place.running().context().issuance_service.issuer().is_some(), "{}", place.name);
     }
     Ok(())
 }

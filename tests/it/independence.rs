@@ -41,7 +41,7 @@ async fn sleep_until_day(datacenter: &mut Datacenter, day: i64) -> anyhow::Resul
 }
 
 fn issues(datacenter: &Datacenter) -> bool {
-    datacenter.places.iter().all(|place| place.running().context().desk.issuer().is_some())
+    datacenter.places.iter().all(|place| place.running().context().issuance_service.issuer().is_some())
 }
 
 /// What the status of the first server says is wrong, once the primary was asked in vain.
@@ -61,13 +61,13 @@ async fn issuers_that_end_without_the_primary_are_told_of_refused_clearly_and_re
     let mut primary = Datacenter::form(1).await?;
     let mut secondary = Datacenter::form_secondary(1, "dc2", &[], &primary).await?;
     let client = first_token(&primary, &secondary).await?;
-    let issuer = secondary.places[0].running().context().desk.issuer();
+    let issuer = secondary.places[0].running().context().issuance_service.issuer();
     primary.places[0].stop().await;
 
     // It should have been renewed, and works.
     sleep_until_day(&mut secondary, 300).await?;
     until("it issues", || issues(&secondary)).await?;
-    assert_eq!(secondary.places[0].running().context().desk.issuer(), issuer);
+    assert_eq!(secondary.places[0].running().context().issuance_service.issuer(), issuer);
     let leaf = send(&client, "GET", LEAF).await?;
     assert_eq!(leaf.status, 200, "{}", leaf.body);
     let (told, standing) = problems(&secondary, &client).await?;
@@ -234,20 +234,22 @@ async fn a_halt_of_the_primary_stops_a_secondary_that_hears_it_until_it_is_lifte
 async fn an_issuer_is_renewed_by_the_primary_after_half_of_its_life() -> anyhow::Result<()> {
     let mut primary = Datacenter::form(1).await?;
     let mut secondary = Datacenter::form_secondary(1, "dc2", &[], &primary).await?;
-    let issuer = secondary.places[0].running().context().desk.issuer();
+    let issuer = secondary.places[0].running().context().issuance_service.issuer();
     // Its key decides when, between 45 and 55 % of a year.
     sleep_until_day(&mut primary, 160).await?;
     sleep_until_day(&mut secondary, 160).await?;
     until("it issues", || issues(&secondary)).await?;
-    assert_eq!(secondary.places[0].running().context().desk.issuer(), issuer, "it is too early");
+    assert_eq!(secondary.places[0].running().context().issuance_service.issuer(), issuer, "it is too early");
     sleep_until_day(&mut primary, 205).await?;
     sleep_until_day(&mut secondary, 205).await?;
     let context = secondary.places[0].running().context();
-    until("it issues with another one", || context.desk.issuer().is_some_and(|renewed| Some(renewed) != issuer))
-        .await?;
+    until("it issues with another one", || {
+        context.issuance_service.issuer().is_some_and(|renewed| Some(renewed) != issuer)
+    })
+    .await?;
     let state = context.replica.state().state.clone();
     let live = state.issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).map(|issuer| issuer.id);
-    assert_eq!(live.collect::<Vec<_>>(), context.desk.issuer().into_iter().collect::<Vec<_>>());
+    assert_eq!(live.collect::<Vec<_>>(), context.issuance_service.issuer().into_iter().collect::<Vec<_>>());
     Ok(())
 }
 

@@ -201,7 +201,7 @@ impl Datacenter {
                 let live = applied.state.issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).count();
                 context.replica.status().leadership.membership.voters.len() == size
                     && live >= size
-                    && context.desk.issuer().is_some()
+                    && context.issuance_service.issuer().is_some()
             })
         })
         .await

@@ -177,7 +177,7 @@ pub fn rotate(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>, own_hint
         return step(RotationStep::Abandon { rotation: rotation.id, begins_at: root.made.not_before });
     }
     let active = state.roots(Ca::Mesh).active().map(|active| active.made.id);
-    if let Some(signed_by) = active.filter(|_| rotation.is_bridged && root.bridge.is_none()) {
+    if let Some(signed_by) = active.filter(|_| rotation.is_cross_signed && root.bridge.is_none()) {
         return step(RotationStep::CrossSign { root: root.made.id, expected: root.modified, signed_by });
     }
     let waits = before_activation(state, now, rotation, root, absent, own_hint);
@@ -341,7 +341,7 @@ pub fn due_rotation(state: &State, now: Timestamp) -> Option<RotationRequest> {
         wanted,
         // Cross-signing is useless if the active root is not currently valid, because verifiers cannot build a path to
         // it.
-        is_bridged: !has_ended && !begins_later,
+        is_cross_signed: !has_ended && !begins_later,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
     })

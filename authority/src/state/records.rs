@@ -254,7 +254,7 @@ impl State {
             Box::new(self.fences.values().copied().map(StateRecord::Fence)),
             Box::new(self.tainted.values().cloned().map(StateRecord::TaintedRoot)),
             Box::new(self.standings.iter().map(|(name, heard)| StateRecord::Standing(name.clone(), heard.clone()))),
-            Box::new(self.heard_activation.map(StateRecord::PendingActivation).into_iter()),
+            Box::new(self.pending_activation.map(StateRecord::PendingActivation).into_iter()),
             Box::new(self.is_primary_halted.then_some(StateRecord::PrimaryHalted(true)).into_iter()),
             Box::new(self.rotation_period.map(StateRecord::RotationPeriod).into_iter()),
             Box::new(self.readers.iter().map(|(reader, reads)| StateRecord::Reader(reader.clone(), *reads))),

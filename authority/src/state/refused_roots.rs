@@ -28,7 +28,7 @@ impl State {
     /// Returns the number of the last activation that this secondary has received, whether or not it issues under that
     /// root yet.
     pub(super) fn received_activation(&self) -> u64 {
-        self.heard_activation.map_or(self.mesh.activation, |heard| heard.activation)
+        self.pending_activation.map_or(self.mesh.activation, |heard| heard.activation)
     }
 
     /// Builds a change that applies only the primary's halt flag and tainted roots. The rejected roots and
@@ -51,7 +51,7 @@ impl State {
     /// Returns a root with the phase that the primary reported. While an activation is pending here, the primary's
     /// active root differs from the local one.
     fn as_received(&self, root: &Root) -> Root {
-        let phase = match (&self.heard_activation, root.phase) {
+        let phase = match (&self.pending_activation, root.phase) {
             (Some(heard), _) if heard.root == root.made.id => RootPhase::Active,
             (Some(_), RootPhase::Active) => RootPhase::Retired,
             (_, phase) => phase,

@@ -197,11 +197,11 @@ impl State {
             self.drop_root(change, &id);
         }
         let active = ca.roots.iter().find(|root| root.phase == RootPhase::Active);
-        self.heard_activation = active.filter(|_| self.must_defer_activation(ca)).map(|root| {
+        self.pending_activation = active.filter(|_| self.must_defer_activation(ca)).map(|root| {
             let (activation, root) = (ca.activation, root.made.id);
             PendingActivation { activation, root }
         });
-        if self.heard_activation.is_none() {
+        if self.pending_activation.is_none() {
             self.mesh.activation = ca.activation;
         }
         for heard in &ca.roots {
@@ -224,7 +224,7 @@ impl State {
     fn replicate_root(&mut self, change: &mut ApplyContext, heard: &Root) {
         let found = self.mesh.find(&heard.made.id).cloned();
         let mut root = Root { created: change.revision(), phase_since: change.now, ..heard.clone() };
-        if self.heard_activation.is_some() {
+        if self.pending_activation.is_some() {
             // Until this datacenter switches issuance, its active root stays active and the new root stays prepared.
             let here = found.as_ref().map(|found| (found.phase, found.activation));
             (root.phase, root.activation) = match (heard.phase, here) {

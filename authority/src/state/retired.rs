@@ -72,7 +72,7 @@ impl State {
 
     /// Returns the activation that this secondary has received from the primary but has not applied yet.
     pub const fn pending_activation(&self) -> Option<&PendingActivation> {
-        self.heard_activation.as_ref()
+        self.pending_activation.as_ref()
     }
 
     /// Returns the taint record of a root, or `None` if the root is not tainted.
@@ -165,12 +165,12 @@ impl State {
         change: &mut ApplyContext,
         activation: u64,
     ) -> Result<Outcome, Rejection> {
-        if self.mesh.activation == activation && self.heard_activation.is_none() {
+        if self.mesh.activation == activation && self.pending_activation.is_none() {
             return Ok(Outcome::Done);
         }
-        let heard = self.heard_activation.filter(|heard| heard.activation == activation);
+        let heard = self.pending_activation.filter(|heard| heard.activation == activation);
         let Some(heard) = heard else {
-            let found = Revision(self.heard_activation.map_or(self.mesh.activation, |heard| heard.activation));
+            let found = Revision(self.pending_activation.map_or(self.mesh.activation, |heard| heard.activation));
             return Err(Rejection::Conflict {
                 what: "the pending root activation".into(),
                 expected: Revision(activation),
@@ -179,7 +179,7 @@ impl State {
         };
         let root = self.require_root(Ca::Mesh, &heard.root)?;
         self.switch_active_root(change, Ca::Mesh, &root, activation);
-        self.heard_activation = None;
+        self.pending_activation = None;
         Ok(Outcome::Done)
     }
 
@@ -277,7 +277,7 @@ impl State {
         }
         self.mesh.roots.remove(id);
         self.fences.remove(id);
-        self.heard_activation = self.heard_activation.filter(|heard| heard.root != *id);
+        self.pending_activation = self.pending_activation.filter(|heard| heard.root != *id);
         change.touch(WatchKey::Roots(Ca::Mesh));
         self.untaint(change, id);
         self.remove_issuers_under(change, id);

@@ -80,7 +80,7 @@ impl State {
             former: active.made.id,
             to_make: None,
             root: None,
-            is_bridged: request.is_bridged,
+            is_cross_signed: request.is_cross_signed,
             is_paused: request.pauses_before_activation,
             is_forced: false,
             ack_timeout: request.ack_timeout,
@@ -197,7 +197,7 @@ impl State {
         if rotation.is_paused {
             return refused(format!("rotation {} is paused", rotation.id));
         }
-        if rotation.is_bridged && root.bridge.is_none() {
+        if rotation.is_cross_signed && root.bridge.is_none() {
             return refused("it has not been cross-signed yet".into());
         }
         Ok(())
@@ -423,7 +423,7 @@ impl State {
             root: Some(rotation.former),
             // No cross-signing is needed: the previous root never left the trust bundle, so every verifier that has the
             // active root has it too.
-            is_bridged: false,
+            is_cross_signed: false,
             is_paused: false,
             is_forced: false,
             ack_timeout: rotation.ack_timeout,

@@ -386,7 +386,7 @@ impl<'a> Chooser<'a> {
             let mut request = rotation_from("");
             request.expected_active = state.roots(Ca::Mesh).active().unwrap().made.id;
             self.spoil(&mut request.expected_active, &[key_id("x")]);
-            request.is_bridged = self.once_in(2);
+            request.is_cross_signed = self.once_in(2);
             request.pauses_before_activation = self.once_in(4);
             let (of, sealed) = (self.of(&ROOTS), self.sealed(state));
             let root = new_root(of, START.minus(DAY), Some(sealed));

@@ -64,7 +64,7 @@ impl Story {
 
     fn start(&self, cause: RotationCause) -> Command {
         let expected_active = self.state.roots(Ca::Mesh).active().unwrap().made.id;
-        let request = RotationRequest { cause, expected_active, is_bridged: false, ..rotation_from("") };
+        let request = RotationRequest { cause, expected_active, is_cross_signed: false, ..rotation_from("") };
         Command::StartRotation(Box::new(request))
     }
 

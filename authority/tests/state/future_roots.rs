@@ -16,7 +16,7 @@ fn a_rotation_to_a_root_that_has_not_begun_is_given_up_whatever_began_it_and_the
         let mut state = issuing();
         raise(&mut state);
         done(&mut state, Command::SetRotationPeriod { period: Some(DAY * 90) });
-        let request = RotationRequest { cause, is_bridged: false, ..rotation_from("root 1") };
+        let request = RotationRequest { cause, is_cross_signed: false, ..rotation_from("root 1") };
         done(&mut state, Command::StartRotation(Box::new(request)));
         let mut publish = publish_rotation_root(&state, "root 2");
         let Command::PublishRotationRoot { root, .. } = &mut publish else { panic!("it publishes") };

@@ -69,7 +69,8 @@ fn a_compromised_root_leaves_the_bundle_when_no_leaf_in_use_is_under_it() {
         assert!(matches!(recorded, Outcome::Recorded { .. }));
     };
     record(0, &mut state);
-    let request = RotationRequest { cause: RotationCause::Compromise, is_bridged: false, ..rotation_from("root 1") };
+    let request =
+        RotationRequest { cause: RotationCause::Compromise, is_cross_signed: false, ..rotation_from("root 1") };
     done(&mut state, Command::StartRotation(Box::new(request)));
     let command = publish_rotation_root(&state, "root 2");
     done(&mut state, command);

@@ -376,7 +376,7 @@ fn the_hours_by_which_a_root_begins_earlier_than_it_was_made_do_not_count_toward
     let mut state = issuing();
     let root = NewRoot { not_after: START.plus(HOUR * 6), ..new_root("root 2", START.minus(DAY), None) };
     let wanted = RootSource::Supplied(Box::new(root));
-    let request = RotationRequest { wanted, is_bridged: false, ..rotation_from("root 1") };
+    let request = RotationRequest { wanted, is_cross_signed: false, ..rotation_from("root 1") };
     done(&mut state, Command::StartRotation(Box::new(request)));
     done(&mut state, Command::RequestIssuer(issuer_request(1, "root 2", "issuer 2")));
     let signed = SignedIssuer { certificate: der("issuer 2"), ..signed_issuer(1, state.index(), START.minus(DAY)) };
@@ -418,7 +418,7 @@ fn a_root_that_was_made_while_the_clocks_were_ahead_is_rotated_away_from_by_itse
 
     assert_eq!(due_rotation(&state, START.plus(DAY * 400)), None, "it is valid then");
     let request = due_rotation(&state, START).unwrap();
-    assert_eq!((request.cause, request.is_bridged), (RotationCause::NotYetValid, false));
+    assert_eq!((request.cause, request.is_cross_signed), (RotationCause::NotYetValid, false));
     let mut ahead = state.clone();
     done(&mut ahead, Command::RecordClocks { ahead: HOUR * 20 });
     let cause = due_rotation(&ahead, START.plus(DAY * 400 + HOUR)).map(|request| request.cause);

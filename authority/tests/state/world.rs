@@ -301,7 +301,7 @@ pub(crate) fn rotation_from(active: &str) -> RotationRequest {
         cause: RotationCause::Operator,
         expected_active: key_id(active),
         wanted: RootSource::Generated { provider: "builtin".into(), key_kind: KeyKind::EcP256 },
-        is_bridged: true,
+        is_cross_signed: true,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
     }

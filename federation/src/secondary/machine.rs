@@ -124,7 +124,7 @@ struct Stream {
     /// When opening the stream started, or `None` if the stream is closed.
     since: Option<Instant>,
     /// Whether a command that resets the table's cursor for a full resync is in flight.
-    begins_anew: bool,
+    is_resyncing: bool,
     retry: Retry,
 }
 
@@ -302,8 +302,8 @@ impl SecondaryMachine {
             stream.since = Some(now);
             // Always fetch these tables in full: each fits in one message and has no digest. A primary that was
             // restored from backup may have changed them at a revision below the cursor.
-            let is_anew = matches!(table, Table::Ca | Table::Datacenters | Table::RevokedIssuers);
-            let from = if is_anew { Cursor::default() } else { state.replication_progress(table).cursor };
+            let is_read_in_full = matches!(table, Table::Ca | Table::Datacenters | Table::RevokedIssuers);
+            let from = if is_read_in_full { Cursor::default() } else { state.replication_progress(table).cursor };
             verdict.actions.push(Action::Open(table, from));
             wake(verdict, now + STREAM_IDLE_TIMEOUT);
         } else if let Some(at) = stream.retry.at {
@@ -359,7 +359,7 @@ impl SecondaryMachine {
     fn start_resync(&mut self, state: &State, table: Table, from: Cursor) -> Option<Action> {
         let stream = self.streams.entry(table).or_default();
         stream.since?;
-        stream.begins_anew = true;
+        stream.is_resyncing = true;
         let trouble = format!(
             "the local replica did not match the primary at revision {}; starting a full resync",
             from.revision
@@ -374,9 +374,9 @@ impl SecondaryMachine {
     fn on_update_committed(&mut self, now: Instant, table: Table, result: Result<(), String>) -> Action {
         let stream = self.streams.entry(table).or_default();
         let status = self.status.streams.entry(table).or_default();
-        let begins_anew = std::mem::take(&mut stream.begins_anew);
+        let is_resyncing = std::mem::take(&mut stream.is_resyncing);
         match result {
-            Ok(()) if begins_anew => {
+            Ok(()) if is_resyncing => {
                 (stream.since, stream.retry, status.is_open) = (None, Retry::default(), false);
                 Action::Close(table)
             }

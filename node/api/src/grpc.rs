@@ -71,12 +71,12 @@ fn server_without_timeout() -> Server {
 }
 
 /// Returns the services of the gRPC listener.
-pub fn routes(context: &Arc<ServerContext>, edge: &Arc<ApiState>) -> Routes {
+pub fn routes(context: &Arc<ServerContext>, api_state: &Arc<ApiState>) -> Routes {
     let cluster = ClusterServer::new(ClusterService::new(context.clone()));
-    let agents = AgentsServer::new(AgentsService::new(context.clone(), edge.clone()));
+    let agents = AgentsServer::new(AgentsService::new(context.clone(), api_state.clone()));
     let certificates = CertificatesServer::new(CertificatesService::new(context.clone()));
     let federation = FederationServer::new(FederationService::new(context.clone()));
-    let calls = CallsServer::new(AgentCallsService::new(edge.clone(), context.stopped.clone()));
+    let calls = CallsServer::new(AgentCallsService::new(api_state.clone(), context.stopped.clone()));
     let calls = calls.max_decoding_message_size(wan::REQUEST_BYTES_MAX);
     let calls = calls.max_encoding_message_size(WAN_MESSAGE_BYTES_MAX);
     // Authenticate the agent before decoding, so that only agents can make the server allocate such large messages.

@@ -29,11 +29,11 @@ pub use self::{
 };
 
 /// Returns the router for one listener.
-pub fn router(edge: &Arc<ApiState>, listener: Listener) -> axum::Router {
-    dispatch::router(edge, listener)
+pub fn router(api_state: &Arc<ApiState>, listener: Listener) -> axum::Router {
+    dispatch::router(api_state, listener)
 }
 
-/// Returns the context of the server that `edge` belongs to.
-pub(crate) fn server_context(edge: &ApiState) -> Arc<carrack_daemon::server::context::ServerContext> {
-    edge.context.clone()
+/// Returns the context of the server that `api_state` belongs to.
+pub(crate) fn server_context(api_state: &ApiState) -> Arc<carrack_daemon::server::context::ServerContext> {
+    api_state.context.clone()
 }

@@ -100,7 +100,7 @@ impl Reviewer {
         // current certificate.
         let issued = self
             .context
-            .desk
+            .issuance_service
             .issue(IssueRequest { csr, granted, keeper, slot: None, ttl: life, dns_names: DnsNameSelection::Requested })
             .await?;
         let issuance = &issued.issuance;

@@ -55,12 +55,12 @@ impl Socket {
         sockets: &dyn LocalSockets,
         path: &Path,
         proof: CallerAuthentication,
-        edge: Arc<AgentApiState>,
+        api_state: Arc<AgentApiState>,
         share: FdQuota,
     ) -> io::Result<Self> {
-        let callers = Callers::new(proof, edge.link.clone(), edge.followed.clone());
-        let listener = Listener::open(sockets, path, share, edge.metrics.clone())?;
-        Ok(Self { listener, identities: Arc::new(Identities::new(edge, callers)) })
+        let callers = Callers::new(proof, api_state.link.clone(), api_state.state_cache.clone());
+        let listener = Listener::open(sockets, path, share, api_state.metrics.clone())?;
+        Ok(Self { listener, identities: Arc::new(Identities::new(api_state, callers)) })
     }
 
     /// Serves requests until `stopped` becomes true.

@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 use crate::{
     KeyAlgorithm, PrivateCa,
     error::{AwsError, is_in_progress, map_sdk_error},
-    patience::PollBackoff,
+    poll_backoff::PollBackoff,
     private_ca::{expect_pem, missing_field},
 };
 

@@ -3,6 +3,8 @@
 //! feature.
 
 #[cfg(feature = "sdk")]
+mod create_root;
+#[cfg(feature = "sdk")]
 mod delete;
 #[cfg(feature = "sdk")]
 mod error;
@@ -13,9 +15,7 @@ mod issue;
 #[cfg(feature = "sdk")]
 mod key_algorithm;
 #[cfg(feature = "sdk")]
-mod make_root;
-#[cfg(feature = "sdk")]
-mod patience;
+mod poll_backoff;
 #[cfg(feature = "sdk")]
 mod private_ca;
 #[cfg(feature = "sdk")]

@@ -16,9 +16,9 @@ use crate::{
     error::HsmError,
     key::HsmKey,
     module::Module,
-    place::HsmTokenConfig,
     public, search, template,
     token::{Login, SessionError, TokenSession},
+    token_config::HsmTokenConfig,
 };
 
 /// A logged-in HSM token. The login lasts until the last clone and the last of its keys are dropped. All calls may

@@ -9,15 +9,15 @@ mod hsm;
 mod key;
 mod module;
 mod pin;
-mod place;
 mod public;
 mod search;
 mod signature;
 mod template;
 mod token;
+mod token_config;
 
 pub use error::HsmError;
 pub use hsm::Hsm;
 pub use key::HsmKey;
 pub use pin::PinDefect;
-pub use place::HsmTokenConfig;
+pub use token_config::HsmTokenConfig;

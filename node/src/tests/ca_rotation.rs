@@ -142,7 +142,7 @@ async fn begin_paused(datacenter: &Datacenter, key_kind: KeyKind) -> Revision {
         cause: RotationCause::Configuration,
         expected_active: active.id,
         wanted: RootSource::Generated { provider: active.provider, key_kind },
-        is_bridged: true,
+        is_cross_signed: true,
         pauses_before_activation: true,
         ack_timeout: ACK_TIMEOUT,
     };

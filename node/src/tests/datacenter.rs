@@ -26,7 +26,7 @@ const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// A datacenter of one server, bootstrapped, with its routers.
 pub(super) struct Datacenter {
     pub(super) server: Server,
-    pub(super) edge: Arc<ApiState>,
+    pub(super) api_state: Arc<ApiState>,
     pub(super) management: String,
     directory: TempDir,
 }
@@ -73,8 +73,8 @@ impl Datacenter {
 
     /// Restarts the server with support for the newest feature level, and raises the datacenter to it.
     pub(super) async fn upgrade(self) -> Self {
-        let Self { server, edge, management, directory } = self;
-        drop(edge);
+        let Self { server, api_state, management, directory } = self;
+        drop(api_state);
         server.stop().await;
         let datacenter =
             Self { management, ..Self::start(directory, StartMode::Restart, FeatureLevel::SUPPORTED).await };
@@ -105,9 +105,9 @@ impl Datacenter {
         let fatal = std::sync::Arc::new(|reason: &str| tracing::error!("the server cannot go on: {reason}"));
         let ports = ServerPorts { fatal, supports, ..ServerPorts::for_host().unwrap() };
         let server = Server::start(config, start, ports).await.unwrap();
-        let edge = ApiState::new(server.context().clone());
-        let datacenter = Self { server, edge, management: String::new(), directory };
-        datacenter.until(|datacenter| datacenter.server.context().desk.issuer().is_some()).await;
+        let api_state = ApiState::new(server.context().clone());
+        let datacenter = Self { server, api_state, management: String::new(), directory };
+        datacenter.until(|datacenter| datacenter.server.context().issuance_service.issuer().is_some()).await;
         datacenter
     }
 
@@ -211,7 +211,7 @@ impl Asking<'_> {
         if let Some(peer) = self.peer {
             request.extensions_mut().insert(ConnectInfo(peer));
         }
-        let router: Router = router(&self.datacenter.edge, self.listener);
+        let router: Router = router(&self.datacenter.api_state, self.listener);
         let response = timeout(PATIENCE, router.oneshot(request)).await.expect("it answers").unwrap();
         let (parts, body) = response.into_parts();
         let bytes = to_bytes(body, ANSWER_BYTES_MAX).await.unwrap();

@@ -152,7 +152,7 @@ pub enum AgentStartError {
 pub struct Agent {
     identity: AgentIdentity,
     directory: Arc<AgentDirectory>,
-    edge: Arc<AgentApiState>,
+    api_state: Arc<AgentApiState>,
     stop: watch::Sender<bool>,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -198,21 +198,21 @@ impl Agent {
         let (identity, contacts) = load_or_join(&options, &directory, &ports, &clock).await?;
         let shown = Arc::new(ServerIdentity::default());
         shown.set_credential(&directory.credential(&*ports.key_maker)?)?;
-        let followed = Arc::new(StateCache::new(ports.wall_clock.clone()));
+        let state_cache = Arc::new(StateCache::new(ports.wall_clock.clone()));
         let metrics = Arc::new(Metrics::for_agent());
         let link = ServerLink::new(
             ports.network.clone(),
             ports.entropy.clone(),
             clock,
             shown.clone(),
-            followed.clone(),
+            state_cache.clone(),
             metrics.clone(),
             contacts.clone(),
         );
         let link = Arc::new(link.with_node(&identity.node, options.servers.clone()));
         let source = RemoteLeafSource {
             identity: identity.clone(),
-            followed: followed.clone(),
+            state_cache: state_cache.clone(),
             link: link.clone(),
             key_maker: ports.key_maker.clone(),
             entropy: ports.entropy.clone(),
@@ -221,10 +221,10 @@ impl Agent {
             log_limiter: LogLimiter::default(),
         };
         let leaves = Arc::new(LeafCache::new(Arc::new(source), metrics.clone()));
-        let edge = Arc::new(AgentApiState {
+        let api_state = Arc::new(AgentApiState {
             identity: identity.clone(),
             address: options.http,
-            followed: followed.clone(),
+            state_cache: state_cache.clone(),
             leaves: leaves.clone(),
             metrics: metrics.clone(),
             entropy: ports.entropy.clone(),
@@ -240,30 +240,33 @@ impl Agent {
             directory: directory.clone(),
             shown,
             link: link.clone(),
-            followed: followed.clone(),
+            state_cache: state_cache.clone(),
             key_maker: ports.key_maker.clone(),
             entropy: ports.entropy.clone(),
         };
         let mut tasks = JoinSet::new();
         let work = {
-            let (link, leaves, followed, identity) = (link.clone(), leaves, followed, identity.clone());
+            let (link, leaves, state_cache, identity) = (link.clone(), leaves, state_cache, identity.clone());
             let directory = directory.clone();
             async move {
                 tokio::join!(
                     link.run(),
                     leaves.run_renewals(),
                     own.run(),
-                    detect_suspension(&link, &followed),
-                    watch_bundles(&followed, &leaves, &directory, &identity, contacts),
-                    watch_revocations(&followed, &leaves),
+                    detect_suspension(&link, &state_cache),
+                    watch_bundles(&state_cache, &leaves, &directory, &identity, contacts),
+                    watch_revocations(&state_cache, &leaves),
                 );
             }
         };
         tasks.spawn(run_until_stopped(stop.subscribe(), work));
-        let acceptor =
-            Acceptor::plain(Port::Http, ConnectionLimits::loopback(options.http_connections), edge.metrics.clone());
-        serve_http(&edge, listener, acceptor.with_fd_quota(ports.open_files.for_one_port()), &stop, &mut tasks);
-        Ok(Self { identity, directory, edge, stop, tasks: Mutex::new(tasks) })
+        let acceptor = Acceptor::plain(
+            Port::Http,
+            ConnectionLimits::loopback(options.http_connections),
+            api_state.metrics.clone(),
+        );
+        serve_http(&api_state, listener, acceptor.with_fd_quota(ports.open_files.for_one_port()), &stop, &mut tasks);
+        Ok(Self { identity, directory, api_state, stop, tasks: Mutex::new(tasks) })
     }
 
     pub fn identity(&self) -> &AgentIdentity {
@@ -272,17 +275,17 @@ impl Agent {
 
     /// Returns the agent's cache of the trust bundle, tokens and intentions.
     pub fn state_cache(&self) -> &Arc<StateCache> {
-        &self.edge.followed
+        &self.api_state.state_cache
     }
 
     /// Returns the agent's cache of leaf certificates.
     pub fn leaves(&self) -> &Arc<LeafCache> {
-        &self.edge.leaves
+        &self.api_state.leaves
     }
 
     /// Returns the state that the agent's API handlers share.
     pub fn api_state(&self) -> &Arc<AgentApiState> {
-        &self.edge
+        &self.api_state
     }
 
     /// Starts tasks that write leaves to files and keep them renewed. Errors are logged, and reported by
@@ -290,9 +293,9 @@ impl Agent {
     pub fn start_leaf_files(&self, all: Vec<AgentFiles>, ports: &AgentPorts) {
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         for AgentFiles { files, token_file } in all {
-            let (followed, leaves) = (self.edge.followed.clone(), self.edge.leaves.clone());
-            let mut feed = FileFeed { service: files.service.clone(), token_file, followed, leaves, given: None };
-            let troubles = self.edge.followed.file_errors().clone();
+            let (state_cache, leaves) = (self.api_state.state_cache.clone(), self.api_state.leaves.clone());
+            let mut feed = FileFeed { service: files.service.clone(), token_file, state_cache, leaves, given: None };
+            let troubles = self.api_state.state_cache.file_errors().clone();
             let (clock, entropy) = (ports.wall_clock.clone(), ports.entropy.clone());
             let kept = LeafFileWriter { settings: files, troubles, clock, entropy };
             tasks.spawn(run_until_stopped(self.stop.subscribe(), async move { kept.run_forever(&mut feed).await }));
@@ -301,8 +304,8 @@ impl Agent {
 
     /// Starts a task that reports this host's service-to-service traffic to the servers.
     pub fn report_traffic(&self) {
-        let edge = self.edge.clone();
-        let work = async move { report(&edge.link, &edge.traffic).await };
+        let api_state = self.api_state.clone();
+        let work = async move { report(&api_state.link, &api_state.traffic).await };
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(run_until_stopped(self.stop.subscribe(), work));
     }
 
@@ -315,7 +318,7 @@ impl Agent {
             None => CallerAuthentication::Kernel { method },
         };
         let share = ports.open_files.divide_by(SOCKET_SHARE_DIVISOR).for_one_port();
-        let socket = Socket::open(&*ports.sockets, &path, proof, self.edge.clone(), share);
+        let socket = Socket::open(&*ports.sockets, &path, proof, self.api_state.clone(), share);
         let socket = socket.map_err(|source| AgentStartError::Socket { path, source })?;
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(socket.serve(self.stop.subscribe()));
         Ok(())
@@ -323,7 +326,7 @@ impl Agent {
 
     /// Deregisters the stopped agent from the servers, and deletes its identity from the data directory.
     pub async fn leave(&self) {
-        let left = match self.edge.link.leave().await {
+        let left = match self.api_state.link.leave().await {
             Ok(()) => self.directory.delete_identity().map_err(|error| format_chain(&error)),
             Err(status) => Err(failure_reason(&status)),
         };
@@ -371,7 +374,7 @@ async fn load_or_join(
 }
 
 fn serve_http(
-    edge: &Arc<AgentApiState>,
+    api_state: &Arc<AgentApiState>,
     listener: Box<dyn Listen>,
     acceptor: Acceptor,
     stop: &watch::Sender<bool>,
@@ -379,7 +382,7 @@ fn serve_http(
 ) {
     let (accepted, connections) = mpsc::channel(ACCEPT_QUEUE_MAX);
     tasks.spawn(acceptor.run(listener, accepted));
-    tasks.spawn(serve::serve(agent_api::router(edge), ReceiverStream::new(connections), stop.subscribe()));
+    tasks.spawn(serve::serve(agent_api::router(api_state), ReceiverStream::new(connections), stop.subscribe()));
 }
 
 async fn run_until_stopped(mut stopped: watch::Receiver<bool>, work: impl Future<Output = ()>) {
@@ -391,28 +394,28 @@ async fn run_until_stopped(mut stopped: watch::Receiver<bool>, work: impl Future
 }
 
 /// Uses the wall clock to detect that this process was paused or its machine was suspended.
-async fn detect_suspension(link: &ServerLink, followed: &StateCache) {
+async fn detect_suspension(link: &ServerLink, state_cache: &StateCache) {
     loop {
-        if followed.detect_suspend() {
+        if state_cache.detect_suspend() {
             log::warn!(
                 "this agent was suspended, or the clock jumped forward: it fetches the bundle again before it \
                  serves any request"
             );
             link.resync_after_suspend();
         }
-        followed.unsubscribe_idle();
+        state_cache.unsubscribe_idle();
         sleep(HOUSEKEEPING_INTERVAL).await;
     }
 }
 
 /// Renews cached leaves as soon as they are revoked.
-async fn watch_revocations(followed: &StateCache, leaves: &LeafCache) {
+async fn watch_revocations(state_cache: &StateCache, leaves: &LeafCache) {
     loop {
         // The delay paces retries while the server cannot send the revocation list, and polling while no leaf is
         // cached.
         sleep(REVOCATION_CHECK_INTERVAL).await;
         if !leaves.is_empty() {
-            followed.wait_for_revocation_change(|| leaves.wake()).await;
+            state_cache.wait_for_revocation_change(|| leaves.wake()).await;
         }
     }
 }
@@ -420,13 +423,13 @@ async fn watch_revocations(followed: &StateCache, leaves: &LeafCache) {
 /// Handles each new trust bundle: renews leaves under its active root immediately, and saves the server addresses for
 /// the next start.
 async fn watch_bundles(
-    followed: &StateCache,
+    state_cache: &StateCache,
     leaves: &LeafCache,
     directory: &AgentDirectory,
     identity: &AgentIdentity,
     mut kept: ServerContacts,
 ) {
-    let mut bundles = followed.bundles();
+    let mut bundles = state_cache.bundles();
     while bundles.changed().await.is_ok() {
         leaves.wake();
         let Some(bundle) = bundles.borrow_and_update().clone() else { continue };

@@ -113,13 +113,13 @@ impl BoundListeners {
         raft_port.spawn(serve_raft(context.clone(), accepted, stop.raft_port.subscribe()));
         let agents = Acceptor::agents(identity.clone(), clock, ConnectionLimits::RPC, metrics.clone());
         let accepted = accept(agents.with_fd_quota(share.clone()), self.grpc, tasks);
-        let edge = http::ApiState::new(context.clone());
-        tasks.spawn(serve_grpc(context.clone(), edge.clone(), accepted, stopped.clone()));
+        let api_state = http::ApiState::new(context.clone());
+        tasks.spawn(serve_grpc(context.clone(), api_state.clone(), accepted, stopped.clone()));
         if let Some(listener) = self.wan {
             let (trust, metrics) = (transport.wan_trust.clone(), metrics.clone());
             let others = Acceptor::wan(identity.clone(), trust, clock.clone(), ConnectionLimits::WAN, metrics, taps);
             let accepted = accept(others.with_fd_quota(share.clone()), listener, tasks);
-            tasks.spawn(serve_wan(wan, edge.clone(), accepted, stopped.clone()));
+            tasks.spawn(serve_wan(wan, api_state.clone(), accepted, stopped.clone()));
         }
         let meshes = context.kubernetes.meshes();
         if let (Some(listener), Some(linkerd), Some(mesh)) = (self.linkerd, &context.linkerd, &meshes.linkerd) {
@@ -141,7 +141,7 @@ impl BoundListeners {
         if let (Some(listener), Some(leaf)) = (self.bundle, &context.bundle_leaf) {
             let acceptor = Acceptor::bundle_endpoint(leaf.shown.clone(), clock, metrics.clone());
             let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
-            let router = http::router(&edge, http::Listener::Bundle);
+            let router = http::router(&api_state, http::Listener::Bundle);
             tasks.spawn(http::serve::serve(router, accepted, stopped.clone()));
         }
         let plain = |port, limits| Acceptor::plain(port, limits, metrics.clone());
@@ -152,10 +152,10 @@ impl BoundListeners {
         ] {
             if let Some(listener) = listener {
                 let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
-                tasks.spawn(http::serve::serve(http::router(&edge, kind), accepted, stopped.clone()));
+                tasks.spawn(http::serve::serve(http::router(&api_state, kind), accepted, stopped.clone()));
             }
         }
-        tasks.spawn(keep_leaves_fresh(edge, stopped));
+        tasks.spawn(keep_leaves_fresh(api_state, stopped));
     }
 }
 
@@ -192,11 +192,11 @@ async fn serve_raft(context: Arc<ServerContext>, accepted: AcceptedConnections, 
 
 async fn serve_grpc(
     context: Arc<ServerContext>,
-    edge: Arc<http::ApiState>,
+    api_state: Arc<http::ApiState>,
     accepted: AcceptedConnections,
     stopped: watch::Receiver<bool>,
 ) {
-    let routes = grpc::routes(&context, &edge);
+    let routes = grpc::routes(&context, &api_state);
     let serving =
         grpc::limited_server().add_routes(routes).serve_with_incoming_shutdown(accepted, wait_for_stop(stopped));
     if let Err(error) = serving.await {
@@ -206,12 +206,12 @@ async fn serve_grpc(
 
 async fn serve_wan(
     service: WanService,
-    edge: Arc<http::ApiState>,
+    api_state: Arc<http::ApiState>,
     accepted: AcceptedConnections,
     stopped: watch::Receiver<bool>,
 ) {
-    let calls = wan::forwarded_request_service(&edge, service.parts());
-    let reports = wan::reports(&edge, service.parts());
+    let calls = wan::forwarded_request_service(&api_state, service.parts());
+    let reports = wan::reports(&api_state, service.parts());
     let server = wan::limited_server().add_service(wan::service(service)).add_service(calls).add_service(reports);
     if let Err(error) = server.serve_with_incoming_shutdown(accepted, wait_for_stop(stopped)).await {
         log::error!(%error, "the WAN listener failed and no longer serves requests");
@@ -225,9 +225,9 @@ async fn serve_proxies(service: Routes, port: Port, accepted: AcceptedConnection
     }
 }
 
-async fn keep_leaves_fresh(edge: Arc<http::ApiState>, stopped: watch::Receiver<bool>) {
+async fn keep_leaves_fresh(api_state: Arc<http::ApiState>, stopped: watch::Receiver<bool>) {
     tokio::select! {
-        () = edge.keep_leaves_fresh() => {}
+        () = api_state.keep_leaves_fresh() => {}
         () = wait_for_stop(stopped) => {}
     }
 }

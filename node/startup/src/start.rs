@@ -248,7 +248,7 @@ impl ServerBuilder {
         let OpenedServer { identity, metrics, .. } = opened;
         let (replica, data) = (opened.replica.clone(), opened.data.clone());
         let TaskReceivers { secondary, told, stopped } = reported;
-        let desk = IssuanceService::new(
+        let issuance_service = IssuanceService::new(
             identity.node,
             replica.clone(),
             SigningPool::new(self.ports.executor.clone()),
@@ -278,9 +278,9 @@ impl ServerBuilder {
             kubernetes: Arc::new(kubernetes),
             linkerd: self.config.listen.linkerd.map(|_| Arc::new(LinkerdListener::new(self.config.linkerd.clone()))),
             metrics: metrics.clone(),
-            desk: Arc::new(desk),
+            issuance_service: Arc::new(issuance_service),
             svids: self.svids(opened, channels),
-            bundle_troubles: Arc::default(),
+            bundle_errors: Arc::default(),
             bundle_leaf: self.config.listen.bundle.map(|_| Arc::new(ListenerLeaf::for_bundle_endpoint())),
             refresh_hint: self.config.bundle.refresh_hint,
             polled_refresh_hint: self.config.polled_refresh_hint(),

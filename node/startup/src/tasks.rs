@@ -85,7 +85,7 @@ impl ServerBuilder {
         all.push(Arc::new(FederatedBundlesTask {
             replica: context.replica.clone(),
             clock: opened.clock.tls(),
-            troubles: context.bundle_troubles.clone(),
+            troubles: context.bundle_errors.clone(),
         }));
         let (replica, reserve) = (&context.replica, self.config.disk_reserve);
         all.push(Arc::new(DiskReserveTask::new(
@@ -171,7 +171,7 @@ impl ServerBuilder {
                 search: context.search.clone(),
                 since: Mutex::default(),
             }),
-            Arc::new(OwnIssuerTask::new(identity.node, replica.clone(), keys, context.desk.clone())),
+            Arc::new(OwnIssuerTask::new(identity.node, replica.clone(), keys, context.issuance_service.clone())),
         ]
     }
 

@@ -60,7 +60,7 @@ struct DispatchLoop {
     entries: usize,
     forwards: usize,
     paused_until: Option<Instant>,
-    scout: LeaderProbe,
+    leader_probe: LeaderProbe,
 }
 
 impl Dispatcher {
@@ -75,7 +75,7 @@ impl Dispatcher {
             entries: 0,
             forwards: 0,
             paused_until: None,
-            scout: LeaderProbe::default(),
+            leader_probe: LeaderProbe::default(),
         };
         let mut arrived = Vec::new();
         loop {
@@ -107,8 +107,8 @@ impl DispatchLoop {
     /// Returns the next time at which the loop must wake without an event: a deadline, a retry or a leader probe.
     fn wake_at(&self) -> Option<Instant> {
         let has_place = self.forwards < self.dispatcher.limits.forwards;
-        let scout_at = self.scout.wake_at().filter(|_| has_place);
-        let resume_at = self.paused_until.or(scout_at).filter(|_| !self.waiting.is_empty());
+        let leader_probe_at = self.leader_probe.wake_at().filter(|_| has_place);
+        let resume_at = self.paused_until.or(leader_probe_at).filter(|_| !self.waiting.is_empty());
         self.waiting.next_deadline().into_iter().chain(resume_at).min()
     }
 
@@ -119,13 +119,13 @@ impl DispatchLoop {
         }
         let now = Instant::now();
         if end.again.is_empty() {
-            self.scout.reset();
+            self.leader_probe.reset();
             return;
         }
         self.waiting.requeue(end.again);
         self.paused_until = Some(now + RETRY_DELAY);
         if end.way == BatchRoute::Forward {
-            self.scout.mark_stuck(self.dispatcher.leadership.borrow().leader, now);
+            self.leader_probe.mark_stuck(self.dispatcher.leadership.borrow().leader, now);
         }
     }
 
@@ -138,7 +138,7 @@ impl DispatchLoop {
         self.paused_until = None;
         let leadership = self.dispatcher.leadership.borrow().clone();
         if leadership.role == Role::Leader {
-            self.scout.reset();
+            self.leader_probe.reset();
             self.write_entries().await;
             return;
         }
@@ -153,12 +153,12 @@ impl DispatchLoop {
     /// Forwards one command to a server that may be the leader, if commands have been stuck for too long.
     fn probe_for_leader(&mut self, leadership: &Leadership, now: Instant) {
         if leadership.leader.is_none() && !self.waiting.is_empty() {
-            self.scout.mark_stuck(None, now);
+            self.leader_probe.mark_stuck(None, now);
         }
         if self.forwards >= self.dispatcher.limits.forwards {
             return;
         }
-        let Some((node, address)) = self.scout.next_target(leadership, now) else { return };
+        let Some((node, address)) = self.leader_probe.next_target(leadership, now) else { return };
         if let Some(pending) = self.waiting.take_for_probe() {
             tracing::debug!(node, "probing for the leader by forwarding a command to another server");
             self.send(node, &address, vec![pending]);

@@ -85,40 +85,42 @@ mod tests {
     #[tokio::test]
     async fn the_others_are_asked_in_turn_after_an_election_would_have_ended() {
         let (start, leaderless) = (Instant::now(), follower(None));
-        let mut scout = LeaderProbe::default();
-        assert_eq!(scout.next_target(&leaderless, start + PROBE_DELAY), None, "nothing is stuck");
-        scout.mark_stuck(None, start);
-        scout.mark_stuck(None, start + PROBE_INTERVAL);
-        assert_eq!(scout.next_target(&leaderless, start + PROBE_DELAY - PROBE_INTERVAL), None);
+        let mut leader_probe = LeaderProbe::default();
+        assert_eq!(leader_probe.next_target(&leaderless, start + PROBE_DELAY), None, "nothing is stuck");
+        leader_probe.mark_stuck(None, start);
+        leader_probe.mark_stuck(None, start + PROBE_INTERVAL);
+        assert_eq!(leader_probe.next_target(&leaderless, start + PROBE_DELAY - PROBE_INTERVAL), None);
         let mut asked = Vec::new();
         for step in 0..6 {
             asked.extend(
-                scout.next_target(&leaderless, start + PROBE_DELAY + PROBE_INTERVAL / 2 * step).map(|(node, _)| node),
+                leader_probe
+                    .next_target(&leaderless, start + PROBE_DELAY + PROBE_INTERVAL / 2 * step)
+                    .map(|(node, _)| node),
             );
         }
         assert_eq!(asked, [1, 3, 1], "never this server itself, and not faster than the pause");
-        scout.reset();
-        assert_eq!(scout.next_target(&leaderless, start + PROBE_DELAY * 2), None);
+        leader_probe.reset();
+        assert_eq!(leader_probe.next_target(&leaderless, start + PROBE_DELAY * 2), None);
     }
 
     #[tokio::test]
     async fn a_server_that_knows_no_other_looks_again_after_the_pause_and_not_at_once() {
         let (start, mut alone) = (Instant::now(), follower(None));
         alone.membership.addresses.clear();
-        let mut scout = LeaderProbe::default();
-        scout.mark_stuck(None, start);
+        let mut leader_probe = LeaderProbe::default();
+        leader_probe.mark_stuck(None, start);
         let now = start + PROBE_DELAY;
-        assert_eq!(scout.next_target(&alone, now), None);
-        assert_eq!(scout.wake_at(), Some(now + PROBE_INTERVAL));
+        assert_eq!(leader_probe.next_target(&alone, now), None);
+        assert_eq!(leader_probe.wake_at(), Some(now + PROBE_INTERVAL));
     }
 
     #[tokio::test]
     async fn a_new_leader_gets_its_time_first() {
         let start = Instant::now();
-        let mut scout = LeaderProbe::default();
-        scout.mark_stuck(Some(NodeId(1)), start);
-        scout.mark_stuck(Some(NodeId(3)), start + PROBE_DELAY);
-        assert_eq!(scout.next_target(&follower(Some(3)), start + PROBE_DELAY + PROBE_INTERVAL), None);
-        assert!(scout.next_target(&follower(Some(3)), start + PROBE_DELAY * 2).is_some());
+        let mut leader_probe = LeaderProbe::default();
+        leader_probe.mark_stuck(Some(NodeId(1)), start);
+        leader_probe.mark_stuck(Some(NodeId(3)), start + PROBE_DELAY);
+        assert_eq!(leader_probe.next_target(&follower(Some(3)), start + PROBE_DELAY + PROBE_INTERVAL), None);
+        assert!(leader_probe.next_target(&follower(Some(3)), start + PROBE_DELAY * 2).is_some());
     }
 }

@@ -207,7 +207,7 @@ impl Replica {
         let mut tasks = JoinSet::new();
         tasks.spawn(watch_leadership(raft.clone(), clock.status(), leadership, fatal.clone()));
         tasks.spawn(send_heartbeats(raft.clone(), follow.clone(), tuning.heartbeat));
-        let house = LogCompactor {
+        let compactor = LogCompactor {
             raft: raft.clone(),
             log: log.clone(),
             sending: sending.clone(),
@@ -216,7 +216,7 @@ impl Replica {
             keep: tuning.log_retention(),
             answers_within: tuning.snapshot_silence,
         };
-        tasks.spawn(house.run());
+        tasks.spawn(compactor.run());
         let dispatcher = Dispatcher {
             queue,
             raft: raft.clone(),

@@ -94,7 +94,7 @@ mod tests {
             former: FORMER,
             to_make: None,
             root: Some(NEW),
-            is_bridged: false,
+            is_cross_signed: false,
             is_paused: false,
             is_forced: false,
             ack_timeout: Duration::from_secs(60),

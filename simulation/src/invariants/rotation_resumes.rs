@@ -131,7 +131,7 @@ fn goes_on(before: &Rotation, after: &Rotation, seen: &RotationSnapshot) -> Resu
     let is_published = after.root.is_none_or(|root| seen.bundle.contains(&root));
     let is_new = before.activated_at.is_none() && after.activated_at.is_some();
     let has_bridge = || after.root.is_some_and(|root| seen.bridged.contains(&root));
-    if is_new && after.is_bridged && !has_bridge() {
+    if is_new && after.is_cross_signed && !has_bridge() {
         return Err(format!("rotation {id} has activated {:?} without its bridge", after.root));
     }
     match (is_same && has_its_root, was_activated && is_active, is_published) {
@@ -196,7 +196,7 @@ mod tests {
             former: ONE,
             to_make: None,
             root,
-            is_bridged: true,
+            is_cross_signed: true,
             is_paused: false,
             is_forced: false,
             ack_timeout: Duration::from_secs(60),

@@ -140,7 +140,7 @@ impl CoverageObserver {
                 {
                     scene.shared.mark(CoveragePoint::ProviderChanged);
                 }
-                if before.rotation().is_some_and(|it| !it.is_bridged && it.cause == RotationCause::Operator) {
+                if before.rotation().is_some_and(|it| !it.is_cross_signed && it.cause == RotationCause::Operator) {
                     scene.shared.mark(CoveragePoint::RotatedWithoutBridge);
                 }
             }

@@ -45,7 +45,8 @@ impl RootLineage {
         {
             self.note_activated(former, active);
             // As it was decided, not as it came about. A root that becomes active again keeps the bridge that it had.
-            let is_decided = |rotation: &Rotation| !rotation.is_bridged && rotation.cause != RotationCause::RollBack;
+            let is_decided =
+                |rotation: &Rotation| !rotation.is_cross_signed && rotation.cause != RotationCause::RollBack;
             if after.rotation().is_some_and(|it| it.root == Some(active) && is_decided(it)) {
                 self.without_bridge.insert(active);
             }

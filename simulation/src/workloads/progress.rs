@@ -122,7 +122,7 @@ fn is_rotated(state: &State) -> bool {
 /// half life.
 fn has_renewed(shared: &RunContext, context: &ServerContext) -> bool {
     let (applied, now) = (context.replica.state(), shared.clock.now());
-    let issuer = context.desk.issuer().and_then(|id| applied.state.issuer(&id).cloned());
+    let issuer = context.issuance_service.issuer().and_then(|id| applied.state.issuer(&id).cloned());
     let member = applied.state.member(context.identity.node);
     let certificate = member.and_then(|member| member.certificate.as_ref());
     let is_young = |begins: Timestamp, ends: Timestamp| ends.since(now) > ends.since(begins) / 3;
@@ -161,7 +161,7 @@ pub fn standing(shared: &RunContext) -> String {
             status.last_log,
             status.committed,
             status.applied,
-            context.desk.issuer().is_some(),
+            context.issuance_service.issuer().is_some(),
             has_renewed(shared, &context),
             is_rotated(&context.replica.state().state),
             context.troubles.list(),

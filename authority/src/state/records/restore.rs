@@ -271,7 +271,7 @@ impl State {
                 format!("it is not later than the applied activation {}, or its root is missing", self.mesh.activation);
             return Err(contradiction(format!("the pending root activation {}", heard.activation), reason));
         }
-        ensure_unique("the pending root activation", self.heard_activation.replace(heard))
+        ensure_unique("the pending root activation", self.pending_activation.replace(heard))
     }
 
     fn put_changed_record(&mut self, table: Table, revision: Revision, key: Uuid) -> Result<(), InvalidSnapshot> {

@@ -118,7 +118,7 @@ fn prepare(log: &MemoryLog, expected_active: KeyId, root: KeyId) {
         cause: RotationCause::Operator,
         expected_active,
         wanted: RootSource::Supplied(Box::new(new_root("next root", root))),
-        is_bridged: false,
+        is_cross_signed: false,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
     })));

@@ -55,13 +55,13 @@ const OWN_SLOT: &str = "agent";
 /// The implementation of the `AgentsService` gRPC service.
 pub(super) struct AgentsService {
     context: Arc<ServerContext>,
-    edge: Arc<ApiState>,
+    api_state: Arc<ApiState>,
     look_ups: Arc<Semaphore>,
 }
 
 impl AgentsService {
-    pub(super) fn new(context: Arc<ServerContext>, edge: Arc<ApiState>) -> Self {
-        Self { context, edge, look_ups: Arc::new(Semaphore::new(TOKEN_LOOKUPS_MAX)) }
+    pub(super) fn new(context: Arc<ServerContext>, api_state: Arc<ApiState>) -> Self {
+        Self { context, api_state, look_ups: Arc::new(Semaphore::new(TOKEN_LOOKUPS_MAX)) }
     }
 
     /// Rejects an unknown token before the server verifies or commits anything for the request.
@@ -119,7 +119,7 @@ impl AgentsService {
         let (keeper, slot) = (Keeper::Agent(node.clone()), Some(OWN_SLOT.to_owned()));
         let issued = self
             .context
-            .desk
+            .issuance_service
             .issue(IssueRequest { csr, granted, keeper, slot, ttl: None, dns_names: DnsNameSelection::Requested })
             .await;
         let issued = issued.map_err(issue_error_status)?;
@@ -240,7 +240,7 @@ impl AgentsService {
         let agent = authenticate_agent(&request, &self.context)?;
         let Caller { auth_method, uid, gid, user, group, path } = request.into_inner();
         let program = HostProgram { auth_method, uid, gid, user, group, path };
-        let secret = log_in_program(&self.edge, &agent.node, &program).await.map_err(|error| {
+        let secret = log_in_program(&self.api_state, &agent.node, &program).await.map_err(|error| {
             let text = error.to_string();
             match error.status_and_code().0 {
                 StatusCode::FORBIDDEN => Status::permission_denied(text),

@@ -83,8 +83,8 @@ impl CertificatesService {
     /// Returns the slot of a leaf. If cloned agents share one key, the process id is appended, so that their leaves do
     /// not supersede each other.
     fn slot(&self, asked: String, agent: Option<&Agent>, process: u64) -> Option<String> {
-        let has_twin = agent.is_some_and(|agent| self.context.agents.is_cloned(&agent.public_key));
-        let slot = if has_twin { format!("{asked}/{process:x}") } else { asked };
+        let has_clone = agent.is_some_and(|agent| self.context.agents.is_cloned(&agent.public_key));
+        let slot = if has_clone { format!("{asked}/{process:x}") } else { asked };
         (!slot.is_empty()).then_some(slot)
     }
 }
@@ -119,7 +119,7 @@ impl CertificatesService {
             ttl: None,
             dns_names: DnsNameSelection::All,
         };
-        let issued = self.context.desk.issue(request).await.map_err(issue_error_status)?;
+        let issued = self.context.issuance_service.issue(request).await.map_err(issue_error_status)?;
         Ok(Response::new(SignResponse {
             certificate: issued.certificate.as_bytes().to_vec().into(),
             chain: issued.chain.iter().map(|der| der.as_bytes().to_vec().into()).collect(),

@@ -29,16 +29,16 @@ const FORWARDED_REQUESTS_MAX: usize = 16_384;
 
 /// The implementation of the `AgentCallsService` gRPC service for agents.
 pub(super) struct AgentCallsService {
-    edge: Arc<ApiState>,
+    api_state: Arc<ApiState>,
     router: Router,
     places: Arc<Semaphore>,
     stopped: watch::Receiver<bool>,
 }
 
 impl AgentCallsService {
-    pub(super) fn new(edge: Arc<ApiState>, stopped: watch::Receiver<bool>) -> Self {
-        let router = http::router(&edge, Listener::Agents);
-        Self { edge, router, places: Arc::new(Semaphore::new(FORWARDED_REQUESTS_MAX)), stopped }
+    pub(super) fn new(api_state: Arc<ApiState>, stopped: watch::Receiver<bool>) -> Self {
+        let router = http::router(&api_state, Listener::Agents);
+        Self { api_state, router, places: Arc::new(Semaphore::new(FORWARDED_REQUESTS_MAX)), stopped }
     }
 }
 
@@ -57,7 +57,7 @@ impl AgentCallsService {
         let place = place.map_err(|_| Status::resource_exhausted(RATE_LIMITED))?;
         let forwarded = call_from_wire(request.get_ref()).and_then(request_from_wire);
         let forwarded = forwarded.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (edge, router, mut stopped) = (self.edge.clone(), self.router.clone(), self.stopped.clone());
+        let (api_state, router, mut stopped) = (self.api_state.clone(), self.router.clone(), self.stopped.clone());
         Ok(Response::new(Box::pin(stream! {
             let _place = place;
             // As on the HTTP listeners, in-flight requests get a grace period at shutdown, and blocking queries are
@@ -68,7 +68,7 @@ impl AgentCallsService {
                 sleep(DRAIN_TIMEOUT).await;
             };
             tokio::select! {
-                answered = handle_forwarded(&edge, &router, forwarded) => {
+                answered = handle_forwarded(&api_state, &router, forwarded) => {
                     yield Ok(call_response_to_wire(&response_to_wire(answered)));
                 }
                 () = cut_off => yield Err(Status::unavailable("this server is shutting down")),

@@ -60,7 +60,7 @@ pub struct AgentApiState {
     pub identity: AgentIdentity,
     /// The address of the HTTP listener.
     pub address: SocketAddr,
-    pub followed: Arc<StateCache>,
+    pub state_cache: Arc<StateCache>,
     pub leaves: Arc<LeafCache>,
     pub metrics: Arc<Metrics>,
     pub entropy: Arc<dyn Entropy>,
@@ -79,8 +79,9 @@ impl AgentApiState {
     /// Returns an error message if the last contact with a server is older than `staleness_max`, so that cached data
     /// must not be served.
     pub(crate) fn staleness_error(&self) -> Option<String> {
-        let most = self.staleness_max.filter(|most| self.followed.staleness() > *most)?;
-        let trouble = self.followed.last_contact().trouble.unwrap_or_else(|| "the servers are not responding".into());
+        let most = self.staleness_max.filter(|most| self.state_cache.staleness() > *most)?;
+        let trouble =
+            self.state_cache.last_contact().trouble.unwrap_or_else(|| "the servers are not responding".into());
         Some(format!(
             "this agent has had no contact with a server for longer than staleness_max ({}), so its cached data may \
              be outdated; last error: {trouble}",
@@ -91,7 +92,7 @@ impl AgentApiState {
 
 /// A request to the agent's API that has passed the route's initial checks.
 pub struct AgentRequestContext {
-    edge: Arc<AgentApiState>,
+    api_state: Arc<AgentApiState>,
     parameters: Parameters,
     variable: Option<String>,
     body: Bytes,
@@ -119,28 +120,28 @@ pub static ROUTES: &[Route] = &[
 ];
 
 /// Returns the router for the agent's HTTP listener.
-pub fn router(edge: &Arc<AgentApiState>) -> axum::Router {
+pub fn router(api_state: &Arc<AgentApiState>) -> axum::Router {
     let mut router = axum::Router::new();
     for route in ROUTES {
-        let (edge, path) = (edge.clone(), route.1);
-        let answer = move |request: Request| respond(edge.clone(), Some(route), request);
+        let (api_state, path) = (api_state.clone(), route.1);
+        let answer = move |request: Request| respond(api_state.clone(), Some(route), request);
         router = router.route(path, any(answer));
     }
-    let edge = edge.clone();
-    router.fallback(move |request: Request| respond(edge.clone(), None, request))
+    let api_state = api_state.clone();
+    router.fallback(move |request: Request| respond(api_state.clone(), None, request))
 }
 
-async fn respond(edge: Arc<AgentApiState>, route: Option<&'static Route>, request: Request) -> Response {
+async fn respond(api_state: Arc<AgentApiState>, route: Option<&'static Route>, request: Request) -> Response {
     let (method, path) = (request.method().clone(), route.map_or("unknown", |(_, path, _)| path));
     let answered = match route {
-        Some((_, path, _)) if is_for_other_datacenter(&edge, &request) && is_forwarded_to_server(path) => {
-            forwarding::forward(edge, request).await
+        Some((_, path, _)) if is_for_other_datacenter(&api_state, &request) && is_forwarded_to_server(path) => {
+            forwarding::forward(api_state, request).await
         }
-        Some(route) => dispatch(edge, route, request).await,
+        Some(route) => dispatch(api_state, route, request).await,
         None if request.uri().path() == BOOTSTRAP => {
             Err(HttpError::BootstrapNotLocal("").before_body(&UnreadBody::for_request(&request)))
         }
-        None if is_forwarded_to_server(request.uri().path()) => forwarding::forward(edge, request).await,
+        None if is_forwarded_to_server(request.uri().path()) => forwarding::forward(api_state, request).await,
         None => Err(unsupported::explain(request.uri().path()).before_body(&UnreadBody::for_request(&request))),
     };
     let mut response = answered.unwrap_or_else(|error| {
@@ -153,28 +154,28 @@ async fn respond(edge: Arc<AgentApiState>, route: Option<&'static Route>, reques
 
 /// Returns whether `?dc=` names another datacenter. An invalid query counts as local, so that [`check_request_head`]
 /// reports the error.
-fn is_for_other_datacenter(edge: &AgentApiState, request: &Request) -> bool {
+fn is_for_other_datacenter(api_state: &AgentApiState, request: &Request) -> bool {
     // Skips parsing for the usual request of a proxy.
     request.uri().query().is_some()
-        && Parameters::read(request.uri(), request.headers(), edge.identity.datacenter.as_str())
+        && Parameters::read(request.uri(), request.headers(), api_state.identity.datacenter.as_str())
             .is_ok_and(|parameters| parameters.other_datacenter.is_some())
 }
 
-async fn dispatch(edge: Arc<AgentApiState>, route: &Route, mut request: Request) -> Result<Response, HttpError> {
+async fn dispatch(api_state: Arc<AgentApiState>, route: &Route, mut request: Request) -> Result<Response, HttpError> {
     let unread = UnreadBody::for_request(&request);
-    let entered = check_request_head(&edge, route, &mut request).await;
+    let entered = check_request_head(&api_state, route, &mut request).await;
     let (variable, parameters) = entered.map_err(|error| error.before_body(&unread))?;
     let (mut parts, body) = request.into_parts();
     let place = parts.extensions.remove();
     let body = body::read(body, &parts.headers, body::BODY_BYTES_MAX).await;
     let body = body.map_err(|error| error.before_body(&unread))?;
     let (_, _, handler) = route;
-    handler(AgentRequestContext { edge, parameters, variable, body, place }).await
+    handler(AgentRequestContext { api_state, parameters, variable, body, place }).await
 }
 
 /// Runs all checks that do not need the request body. Returns the path variable and the request parameters.
 async fn check_request_head(
-    edge: &AgentApiState,
+    api_state: &AgentApiState,
     (methods, ..): &Route,
     request: &mut Request,
 ) -> Result<(Option<String>, Parameters), HttpError> {
@@ -189,10 +190,10 @@ async fn check_request_head(
         return Err(HttpError::MethodNotAllowed { method, allowed });
     }
     let variable = variable(request).await?;
-    let mut parameters = Parameters::read(request.uri(), request.headers(), edge.identity.datacenter.as_str())?;
+    let mut parameters = Parameters::read(request.uri(), request.headers(), api_state.identity.datacenter.as_str())?;
     parameters.compile_filter(&[])?;
     if parameters.secret.is_none() {
-        refuse_unknown_host(request.uri(), request.headers(), edge.identity.node.as_str(), &edge.http_names)?;
+        refuse_unknown_host(request.uri(), request.headers(), api_state.identity.node.as_str(), &api_state.http_names)?;
     }
     if let Some(datacenter) = &parameters.other_datacenter {
         return Err(HttpError::BadRequest(format!(
@@ -217,15 +218,15 @@ impl AgentRequestContext {
     /// Fails if the cached data may predate the agent's start or a suspension, or is staler than the agent or the
     /// request allows.
     fn check_fresh(&self) -> Result<(), HttpError> {
-        let followed = &self.edge.followed;
-        if let Some(reason) = followed.stale_reason() {
+        let state_cache = &self.api_state.state_cache;
+        if let Some(reason) = state_cache.stale_reason() {
             return Err(HttpError::Unavailable(reason));
         }
-        if let Some(reason) = self.edge.staleness_error() {
+        if let Some(reason) = self.api_state.staleness_error() {
             return Err(HttpError::Unavailable(reason));
         }
-        self.parameters.check_staleness(followed.staleness(), || {
-            let trouble = followed.last_contact().trouble.unwrap_or_else(|| "the servers are not responding".into());
+        self.parameters.check_staleness(state_cache.staleness(), || {
+            let trouble = state_cache.last_contact().trouble.unwrap_or_else(|| "the servers are not responding".into());
             format!("this agent has no contact with a server: {trouble}")
         })
     }
@@ -239,8 +240,12 @@ impl AgentRequestContext {
             .as_ref()
             .ok_or_else(|| HttpError::PermissionDenied("anonymous token: this request needs a token".into()))?;
         let secret = secret.as_uuid().ok_or(HttpError::AclNotFound)?;
-        let rights =
-            self.edge.followed.permissions(secret, Instant::now() + LOOKUP_TIMEOUT).await.map_err(map_lookup_error)?;
+        let rights = self
+            .api_state
+            .state_cache
+            .permissions(secret, Instant::now() + LOOKUP_TIMEOUT)
+            .await
+            .map_err(map_lookup_error)?;
         self.place.iter().for_each(ConnectionSlot::mark_authenticated);
         Ok(rights)
     }
@@ -254,26 +259,26 @@ impl AgentRequestContext {
     /// Waits until a server sends an update of the caller's permissions.
     async fn permissions_changed(&self) {
         match self.parameters.secret.as_ref().and_then(|secret| secret.as_uuid()) {
-            Some(secret) => self.edge.followed.wait_for_permission_change(secret).await,
+            Some(secret) => self.api_state.state_cache.wait_for_permission_change(secret).await,
             None => std::future::pending().await,
         }
     }
 
     /// Returns how long this request may block, including jitter.
     fn wait_time(&self) -> Duration {
-        self.parameters.wait_time_with_jitter(&*self.edge.entropy)
+        self.parameters.wait_time_with_jitter(&*self.api_state.entropy)
     }
 
     /// Returns the time since the last contact with a server, which is reported as the response's age, as Consul agents
     /// do.
     fn age(&self) -> Duration {
-        self.edge.followed.staleness()
+        self.api_state.state_cache.staleness()
     }
 
     /// Returns the freshness headers for a route that Consul would forward to a server. The leader counts as known
     /// while the agent has a stream to a server, because a server without a leader closes its streams.
     fn freshness(&self) -> Freshness {
-        let is_leader_known = self.edge.followed.last_contact().server.is_some();
+        let is_leader_known = self.api_state.state_cache.last_contact().server.is_some();
         Freshness { consistency: Consistency::Stale, is_leader_known, last_contact: self.age() }
     }
 
@@ -286,6 +291,6 @@ impl AgentRequestContext {
 
     /// Checks that the caller's token has `agent:read` on this agent.
     async fn require_agent_read(&self) -> Result<(), HttpError> {
-        self.require(&[RequiredPermission::AgentRead(&self.edge.identity.node)]).await.map(drop)
+        self.require(&[RequiredPermission::AgentRead(&self.api_state.identity.node)]).await.map(drop)
     }
 }

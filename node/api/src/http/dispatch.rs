@@ -43,7 +43,7 @@ const BUNDLE_LISTENER_PATHS: [&str; 3] =
 const SERVED_AFTER_REMOVAL: [&str; 5] = ["/livez", "/readyz", "/metrics", "/v1/agent/metrics", "/v1/carrack/status"];
 
 /// Builds the router for one listener.
-pub(crate) fn router(edge: &Arc<ApiState>, listener: Listener) -> axum::Router {
+pub(crate) fn router(api_state: &Arc<ApiState>, listener: Listener) -> axum::Router {
     let mut paths: BTreeMap<&'static str, Vec<&'static Route>> = BTreeMap::new();
     for route in ROUTES.iter().filter(|route| is_served(listener, route)) {
         paths.entry(route.path).or_default().push(route);
@@ -51,12 +51,12 @@ pub(crate) fn router(edge: &Arc<ApiState>, listener: Listener) -> axum::Router {
     let mut router = axum::Router::new();
     for (path, routes) in paths {
         let routes: Arc<[&'static Route]> = routes.into();
-        let edge = edge.clone();
-        let answer = move |request: Request| respond(edge.clone(), listener, Some(routes.clone()), request);
+        let api_state = api_state.clone();
+        let answer = move |request: Request| respond(api_state.clone(), listener, Some(routes.clone()), request);
         router = router.route(path, any(answer));
     }
-    let edge = edge.clone();
-    router.fallback(move |request: Request| respond(edge.clone(), listener, None, request))
+    let api_state = api_state.clone();
+    router.fallback(move |request: Request| respond(api_state.clone(), listener, None, request))
 }
 
 fn is_served(listener: Listener, route: &Route) -> bool {
@@ -73,7 +73,7 @@ fn is_served(listener: Listener, route: &Route) -> bool {
 /// Handles one request. The admission future is boxed and freed when it completes, so each of a server's thousands of
 /// blocking queries holds only the memory that its handler needs.
 fn respond(
-    edge: Arc<ApiState>,
+    api_state: Arc<ApiState>,
     listener: Listener,
     routes: Option<Arc<[&'static Route]>>,
     request: Request,
@@ -82,7 +82,7 @@ fn respond(
     let path = routes.as_ref().map_or("unknown", |routes| routes[0].path);
     let is_vaults = routes.as_ref().is_some_and(|routes| routes[0].is_vaults);
     let admitting = match routes {
-        Some(routes) => Ok(Box::pin(admit(edge, listener, routes, request))),
+        Some(routes) => Ok(Box::pin(admit(api_state, listener, routes, request))),
         None => Err(unsupported::explain(request.uri().path()).before_body(&UnreadBody::for_request(&request))),
     };
     async move {
@@ -121,14 +121,14 @@ enum AdmittedRequest {
 }
 
 async fn admit(
-    edge: Arc<ApiState>,
+    api_state: Arc<ApiState>,
     listener: Listener,
     routes: Arc<[&'static Route]>,
     mut request: Request,
 ) -> Result<AdmittedRequest, HttpError> {
     let unread = UnreadBody::for_request(&request);
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(peer)| *peer);
-    let entered = check_head(&edge, listener, &routes, peer, &mut request).await;
+    let entered = check_head(&api_state, listener, &routes, peer, &mut request).await;
     let CheckedHead { route, variable, parameters } = entered.map_err(|error| error.before_body(&unread))?;
     let (parts, body) = request.into_parts();
     let body = body::read(body, &parts.headers, route.body_bytes_max).await;
@@ -137,24 +137,25 @@ async fn admit(
         let passage = ForwardableRequest::new(parts, body);
         // `passed_on` parses the body, so the caller must be authorized first.
         if route.passed_on.is_some()
-            && let Err(refusal) = check_caller(&edge, &edge.context.replica.state().state, route, &parameters, None)
+            && let Err(refusal) =
+                check_caller(&api_state, &api_state.context.replica.state().state, route, &parameters, None)
         {
             if parameters.secret.is_none() {
                 return Err(refusal);
             }
-            if let Some(refusal) = passage.remote_refusal(&edge, &parameters, datacenter).await? {
+            if let Some(refusal) = passage.remote_refusal(&api_state, &parameters, datacenter).await? {
                 return Ok(AdmittedRequest::Forwarded(refusal));
             }
         }
-        return passage.forward_to(&edge, route, &parameters, datacenter).await.map(AdmittedRequest::Forwarded);
+        return passage.forward_to(&api_state, route, &parameters, datacenter).await.map(AdmittedRequest::Forwarded);
     }
     // Requests that other datacenters forwarded can be forwarded again. They cannot loop, because only a secondary
     // forwards them, and only to the primary.
     if !route.falls_back_to_primary {
-        return Ok(AdmittedRequest::Local(RequestContext { edge, route, peer, parameters, variable, body }));
+        return Ok(AdmittedRequest::Local(RequestContext { api_state, route, peer, parameters, variable, body }));
     }
     let passage = Box::new((ForwardableRequest::new(parts, body.clone()), parameters.clone()));
-    Ok(AdmittedRequest::LocalOrPrimary(RequestContext { edge, route, peer, parameters, variable, body }, passage))
+    Ok(AdmittedRequest::LocalOrPrimary(RequestContext { api_state, route, peer, parameters, variable, body }, passage))
 }
 
 /// A request that passed the checks that run before its body is read.
@@ -166,7 +167,7 @@ struct CheckedHead {
 
 /// Runs all checks that precede reading the request body.
 async fn check_head(
-    edge: &ApiState,
+    api_state: &ApiState,
     listener: Listener,
     routes: &[&'static Route],
     peer: Option<SocketAddr>,
@@ -178,24 +179,24 @@ async fn check_head(
         let allowed: Vec<&str> = routes.iter().map(|route| route.method.as_str()).collect();
         HttpError::MethodNotAllowed { method: request.method().to_string(), allowed: allowed.join(", ") }
     })?;
-    if let Some(removal) = edge.context.removal_reason().filter(|_| !SERVED_AFTER_REMOVAL.contains(&route.path)) {
+    if let Some(removal) = api_state.context.removal_reason().filter(|_| !SERVED_AFTER_REMOVAL.contains(&route.path)) {
         return Err(HttpError::Unavailable(removal.to_owned()));
     }
     let text = variable(request).await?;
-    let mut parameters = read_parameters(edge, request.uri(), request.headers())?;
+    let mut parameters = read_parameters(api_state, request.uri(), request.headers())?;
     let here = parameters.namespace.clone().unwrap_or_else(Name::default_namespace);
     let mut variable = PathVariable::parse(route.right, text.as_deref(), &here)?;
     if matches!(variable, PathVariable::Service(_) | PathVariable::Destination(_)) {
         parameters.single_namespace()?;
     }
     if listener == Listener::LoopbackHttp && parameters.secret.is_none() {
-        let context = &edge.context;
+        let context = &api_state.context;
         refuse_unknown_host(request.uri(), request.headers(), context.identity.name.as_str(), &context.http_names)?;
     }
     match &parameters.other_datacenter {
         Some(datacenter) => refuse_hops(listener, datacenter)?,
         None => {
-            let (namespace, named) = admit_caller(edge, route, &parameters, text.as_deref()).await?;
+            let (namespace, named) = admit_caller(api_state, route, &parameters, text.as_deref()).await?;
             refuse_namespace(route, &parameters)?;
             parameters.compile_filter(route.rows)?;
             (parameters.namespace, variable) = (Some(namespace), named);
@@ -221,30 +222,30 @@ async fn handle_or_forward(
     call: RequestContext,
     (passage, parameters): (ForwardableRequest, Parameters),
 ) -> Result<Response, HttpError> {
-    let (edge, route) = (call.edge.clone(), call.route);
+    let (api_state, route) = (call.api_state.clone(), call.route);
     let answered = (route.handler)(call).await;
-    match primary_to_forward_to(&edge, &answered) {
-        Some(primary) if has_local_token(&edge, &parameters) => Err(local_token_error(&primary, answered)),
-        Some(primary) => passage.forward_to(&edge, route, &parameters, primary.as_str()).await,
+    match primary_to_forward_to(&api_state, &answered) {
+        Some(primary) if has_local_token(&api_state, &parameters) => Err(local_token_error(&primary, answered)),
+        Some(primary) => passage.forward_to(&api_state, route, &parameters, primary.as_str()).await,
         None => answered,
     }
 }
 
 /// Returns the primary datacenter if the request must be forwarded to it. That is the case for a write to global data,
 /// and for an object that was not found locally but may not have been replicated yet.
-fn primary_to_forward_to(edge: &ApiState, answered: &Result<Response, HttpError>) -> Option<Name> {
+fn primary_to_forward_to(api_state: &ApiState, answered: &Result<Response, HttpError>) -> Option<Name> {
     match answered {
         Err(HttpError::Rejected(Rejection::InSecondary { primary, .. })) => Some(primary.clone()),
-        Err(HttpError::NotFound(_)) => edge.context.replica.state().state.primary().cloned(),
+        Err(HttpError::NotFound(_)) => api_state.context.replica.state().state.primary().cloned(),
         _ => None,
     }
 }
 
 /// Returns whether the caller's token is local to this datacenter. The secret of a local token must not be sent to
 /// another datacenter.
-fn has_local_token(edge: &ApiState, parameters: &Parameters) -> bool {
-    let applied = edge.context.replica.state();
-    let caller = Caller::identify(parameters.secret.as_ref(), &applied.state, edge.authorization_context().now);
+fn has_local_token(api_state: &ApiState, parameters: &Parameters) -> bool {
+    let applied = api_state.context.replica.state();
+    let caller = Caller::identify(parameters.secret.as_ref(), &applied.state, api_state.authorization_context().now);
     caller.is_ok_and(|caller| caller.token().is_ok_and(|token| token.is_local))
 }
 
@@ -303,8 +304,8 @@ pub(crate) async fn variable(request: &mut Request) -> Result<Option<String>, Ht
     Ok(variables.iter().last().map(|(_, value)| value.to_owned()))
 }
 
-fn read_parameters(edge: &ApiState, uri: &Uri, headers: &HeaderMap) -> Result<Parameters, HttpError> {
-    let mut parameters = Parameters::read(uri, headers, edge.context.identity.datacenter.as_str())?;
+fn read_parameters(api_state: &ApiState, uri: &Uri, headers: &HeaderMap) -> Result<Parameters, HttpError> {
+    let mut parameters = Parameters::read(uri, headers, api_state.context.identity.datacenter.as_str())?;
     if is_vault_path(uri.path()) {
         vault::read_token(&mut parameters, headers)?;
     }
@@ -314,13 +315,13 @@ fn read_parameters(edge: &ApiState, uri: &Uri, headers: &HeaderMap) -> Result<Pa
 /// Checks the route's permission on one version of the state. Returns the request's namespace and the parsed path
 /// variable.
 fn check_caller(
-    edge: &ApiState,
+    api_state: &ApiState,
     state: &State,
     route: &Route,
     parameters: &Parameters,
     text: Option<&str>,
 ) -> Result<(Name, PathVariable), HttpError> {
-    let moment = edge.authorization_context();
+    let moment = api_state.authorization_context();
     let namespace = request_namespace(parameters, state, moment.now);
     let variable = PathVariable::parse(route.right, text, &namespace)?;
     route.right.check(parameters, &namespace, &variable, state, moment)?;
@@ -333,13 +334,13 @@ fn check_caller(
 /// If the check fails on the local state, it is repeated after a linearizable read, so a new token or permission works
 /// on every server immediately.
 async fn admit_caller(
-    edge: &ApiState,
+    api_state: &ApiState,
     route: &Route,
     parameters: &Parameters,
     text: Option<&str>,
 ) -> Result<(Name, PathVariable), HttpError> {
-    let replica = &edge.context.replica;
-    let check = |applied: &carrack_raft::AppliedState| check_caller(edge, &applied.state, route, parameters, text);
+    let replica = &api_state.context.replica;
+    let check = |applied: &carrack_raft::AppliedState| check_caller(api_state, &applied.state, route, parameters, text);
     let refusal = match check(&replica.state()) {
         Err(refusal) => refusal,
         admitted => return admitted,
@@ -348,7 +349,7 @@ async fn admit_caller(
     if !may_be_new || parameters.consistency == Consistency::Stale {
         return Err(refusal);
     }
-    let _place = edge.look_ups.try_acquire().map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })?;
+    let _place = api_state.look_ups.try_acquire().map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })?;
     let deadline = Instant::now() + TOKEN_LOOKUP_TIMEOUT;
     match timeout_at(deadline, replica.read_linearizable(deadline)).await {
         Ok(Ok(applied)) => check(&applied),

@@ -63,7 +63,7 @@ pub(crate) async fn leaf(call: RequestContext) -> Result<Response, HttpError> {
     loop {
         let view = call.local_view()?;
         let token = view.token()?;
-        let served = call.edge.leaves.leaf(token.accessor, service).await.map_err(map_issue_error)?;
+        let served = call.api_state.leaves.leaf(token.accessor, service).await.map_err(map_issue_error)?;
         let leaf = LeafResponse::new(service, &served.leaf);
         if leaf.has_changed(&call.parameters) || Instant::now() >= deadline {
             // Issuance can take seconds, so the token is checked again before the server sends a private key.
@@ -72,7 +72,7 @@ pub(crate) async fn leaf(call: RequestContext) -> Result<Response, HttpError> {
         }
         let (accessor, index) = (token.accessor, served.leaf.index);
         tokio::select! {
-            () = call.edge.leaves.wait_newer(accessor, service, index, deadline) => {}
+            () = call.api_state.leaves.wait_newer(accessor, service, index, deadline) => {}
             changed = call.token_changed(&view, deadline) => changed?,
         }
     }
@@ -154,11 +154,11 @@ pub(crate) fn map_issue_error(error: IssueError) -> HttpError {
 /// also gets the node's details.
 pub(crate) async fn agent_self(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.local_view()?;
-    let own = &call.edge.context.identity;
+    let own = &call.api_state.context.identity;
     if view.caller.require(RequiredPermission::AgentRead(&own.name), view.state()).is_err() {
         return Ok(call.json(&datacenter_only(&own.datacenter))?.into_response());
     }
-    let (state, standing) = (view.state(), ReplicaSummary::capture(&call.edge.context.replica));
+    let (state, standing) = (view.state(), ReplicaSummary::capture(&call.api_state.context.replica));
     let member = match state.member(own.node) {
         Some(member) => raft::gossip_member(member, state, &standing, own.node),
         None => GossipMember::new(&own.name, "", "consul", own.datacenter.as_str(), MemberStatus::Leaving),

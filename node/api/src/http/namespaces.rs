@@ -236,7 +236,7 @@ pub(crate) async fn content(call: RequestContext) -> Result<Response, HttpError>
 
 async fn put(call: &RequestContext, role: Role) -> Result<NamespaceEntry, HttpError> {
     let proposed = call.propose(Command::PutRole { expected: role.modified, role: Box::new(role.clone()) }).await?;
-    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
+    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
     let written = applied.state.namespace(role.namespace()).cloned().unwrap_or_else(|| role.into());
     Ok(NamespaceEntry::from_role(&written, &applied.state))
 }

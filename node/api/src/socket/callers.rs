@@ -102,13 +102,13 @@ fn is_new_denial(former: Option<&(Instant, String)>, why: &str) -> bool {
 pub(super) struct Callers {
     proof: CallerAuthentication,
     link: Arc<ServerLink>,
-    followed: Arc<StateCache>,
+    state_cache: Arc<StateCache>,
     logins: Mutex<BTreeMap<Caller, Arc<Login>>>,
 }
 
 impl Callers {
-    pub(super) fn new(proof: CallerAuthentication, link: Arc<ServerLink>, followed: Arc<StateCache>) -> Self {
-        Self { proof, link, followed, logins: Mutex::default() }
+    pub(super) fn new(proof: CallerAuthentication, link: Arc<ServerLink>, state_cache: Arc<StateCache>) -> Self {
+        Self { proof, link, state_cache, logins: Mutex::default() }
     }
 
     /// Returns a program's token and its permissions. Logs the program in first if it has no token, or if its token has
@@ -136,7 +136,7 @@ impl Callers {
             }
         })?;
         (*login.secret(), *refused) = (Some(secret), None);
-        let rights = self.followed.permissions(secret, Instant::now() + PERMISSIONS_TIMEOUT).await?;
+        let rights = self.state_cache.permissions(secret, Instant::now() + PERMISSIONS_TIMEOUT).await?;
         log::info!(%caller, token = %rights.accessor, "a program on the agent's socket logged in");
         Ok((secret, rights))
     }
@@ -144,7 +144,7 @@ impl Callers {
     /// Returns the program's cached token and its permissions, or `None` if the program has no valid token.
     async fn cached_permissions(&self, login: &Login) -> Option<Result<(Uuid, Arc<TokenPermissions>), IdentityError>> {
         let secret = (*login.secret())?;
-        match self.followed.permissions(secret, Instant::now() + PERMISSIONS_TIMEOUT).await {
+        match self.state_cache.permissions(secret, Instant::now() + PERMISSIONS_TIMEOUT).await {
             Err(CacheLookupError::TokenNotFound) => {
                 // Clear the token only if a concurrent login has not replaced it.
                 login.secret().take_if(|known| *known == secret);
@@ -184,8 +184,11 @@ impl Callers {
 
     async fn log_in_with_peer_credentials(&self, method: &str, caller: &Caller) -> Result<Uuid, IdentityError> {
         let channel = self.link.channel(PERMISSIONS_TIMEOUT).await.ok_or_else(|| {
-            let trouble =
-                self.followed.last_contact().trouble.unwrap_or_else(|| "no connection has been attempted yet".into());
+            let trouble = self
+                .state_cache
+                .last_contact()
+                .trouble
+                .unwrap_or_else(|| "no connection has been attempted yet".into());
             IdentityError::Unavailable(format!("cannot log this program in because no server is reachable: {trouble}"))
         })?;
         let question = agent::Caller {
@@ -212,7 +215,7 @@ impl Callers {
             body: json!({ "AuthMethod": method, "BearerToken": shown }).to_string().into(),
         };
         let unavailable = |text: String| IdentityError::Unavailable(text);
-        let answered = send_to_server(&self.link, &self.followed, request, LOGIN_TIMEOUT).await;
+        let answered = send_to_server(&self.link, &self.state_cache, request, LOGIN_TIMEOUT).await;
         let answered = answered.map_err(|error| unavailable(error.to_string()))?;
         let text = String::from_utf8_lossy(&answered.body);
         match answered.status {

@@ -48,7 +48,7 @@ impl Connections {
                 "this program ({caller}) is not authorized to act as the service {service}"
             )));
         }
-        let mut changes = self.0.edge.followed.decision_changes(&service, secret);
+        let mut changes = self.0.api_state.state_cache.decision_changes(&service, secret);
         Ok(Response::new(Box::pin(try_stream! {
             loop {
                 yield Change {};
@@ -67,7 +67,7 @@ impl Connections {
         Ok(Response::new(Box::pin(try_stream! {
             let mut sent = None;
             loop {
-                let change = identities.edge.followed.next_trust_change();
+                let change = identities.api_state.state_cache.next_trust_change();
                 let trust = current_trust(&identities).await;
                 if trust.is_err() && sent.is_some() {
                     // The agent was suspended or has lost contact with its servers, and it reports that itself. The
@@ -86,11 +86,11 @@ impl Connections {
 }
 
 async fn current_trust(identities: &Identities) -> Result<Trust, Status> {
-    let followed = &identities.edge.followed;
-    let revoked = followed.revoked(Instant::now() + REVOCATIONS_TIMEOUT).await;
+    let state_cache = &identities.api_state.state_cache;
+    let revoked = state_cache.revoked(Instant::now() + REVOCATIONS_TIMEOUT).await;
     let revoked = revoked.map_err(|error| Status::unavailable(error.to_string()))?;
     let roots = identities.roots().await?;
-    let held = followed.bundle().ok_or_else(|| Status::unavailable("no server has sent the roots yet"))?;
+    let held = state_cache.bundle().ok_or_else(|| Status::unavailable("no server has sent the roots yet"))?;
     let own = (roots.trust_domain(), roots.anchors().into_iter().cloned().collect());
     let federated = roots.federated_anchors().map(|(trust_domain, roots)| (trust_domain.to_string(), roots));
     let bundle = |(trust_domain, roots): (String, Vec<Der>)| {

@@ -160,12 +160,12 @@ impl Authorization {
     async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
         let caller = peer_caller(&request)?;
         let asked = request.into_inner().attributes.unwrap_or_default();
-        let edge = &self.0.edge;
-        if let Some(reason) = edge.followed.stale_reason().or_else(|| edge.staleness_error()) {
+        let api_state = &self.0.api_state;
+        if let Some(reason) = api_state.state_cache.stale_reason().or_else(|| api_state.staleness_error()) {
             return Err(Status::unavailable(reason));
         }
         let (secret, rights) = self.0.permissions(&caller).await?;
-        let ours = &edge.identity.trust_domain;
+        let ours = &api_state.identity.trust_domain;
         let target = target(&asked, rights.authorizer.services(), ours)?;
         if !rights.authorizer.service_write(&target) {
             return Err(Status::permission_denied(format!(
@@ -194,18 +194,18 @@ impl Authorization {
             let headers = headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
             HttpLook::new(&http.method, &http.path, headers, verified_claims(asked.metadata_context.as_ref()))
         });
-        let told = edge.authorization_data(&question, Some(secret)).await;
+        let told = api_state.authorization_data(&question, Some(secret)).await;
         let told = told.map_err(|error| Status::unavailable(error.to_string()))?;
         // The wait above can be slow, so check that the token has not expired or been deleted in the meantime.
-        if edge.followed.token_by_accessor(rights.accessor).is_none() {
+        if api_state.state_cache.token_by_accessor(rights.accessor).is_none() {
             return Err(Status::unavailable(
                 "this program's token has just expired or been deleted; retry the request",
             ));
         }
-        let answered = edge.decide(&question, &told, look.as_ref());
+        let answered = api_state.decide(&question, &told, look.as_ref());
         let answered = answered.ok_or_else(|| Status::unavailable("no server has sent the roots yet"))?;
         if !asked.context_extensions.contains_key(RECHECK_EXTENSION) {
-            edge.record_traffic(&question, &answered);
+            api_state.record_traffic(&question, &answered);
         }
         Ok(Response::new(check_response(answered, shortened)))
     }

@@ -103,25 +103,25 @@ pub(super) fn authorized_services(rights: &TokenPermissions) -> Vec<Name> {
 
 /// Resolves the identities of the programs on this host.
 pub(super) struct Identities {
-    pub(super) edge: Arc<AgentApiState>,
+    pub(super) api_state: Arc<AgentApiState>,
     callers: Callers,
 }
 
 impl Identities {
-    pub(super) fn new(edge: Arc<AgentApiState>, callers: Callers) -> Self {
-        Self { edge, callers }
+    pub(super) fn new(api_state: Arc<AgentApiState>, callers: Callers) -> Self {
+        Self { api_state, callers }
     }
 
     /// Returns the trust bundle, waiting until a server has sent it since this agent started.
     pub(super) async fn roots(&self) -> Result<Roots, IdentityError> {
-        let followed = &self.edge.followed;
-        let (mut next, deadline) = (followed.bundles(), Instant::now() + BUNDLE_TIMEOUT);
-        while let Some(reason) = followed.stale_reason() {
+        let state_cache = &self.api_state.state_cache;
+        let (mut next, deadline) = (state_cache.bundles(), Instant::now() + BUNDLE_TIMEOUT);
+        while let Some(reason) = state_cache.stale_reason() {
             if !matches!(timeout_at(deadline, next.changed()).await, Ok(Ok(()))) {
                 return Err(IdentityError::Unavailable(reason));
             }
         }
-        if let Some(reason) = self.edge.staleness_error() {
+        if let Some(reason) = self.api_state.staleness_error() {
             return Err(IdentityError::Unavailable(reason));
         }
         let held = next.borrow_and_update().clone();
@@ -135,7 +135,7 @@ impl Identities {
         let (secret, rights) = self.callers.permissions(caller).await?;
         let mut leaves = Vec::new();
         for service in authorized_services(&rights) {
-            let served = self.edge.leaves.leaf(rights.accessor, &service).await.map_err(|error| match error {
+            let served = self.api_state.leaves.leaf(rights.accessor, &service).await.map_err(|error| match error {
                 IssueError::PermissionDenied { text, .. } => IdentityError::Denied(text),
                 error => IdentityError::Unavailable(error.to_string()),
             })?;
@@ -169,11 +169,11 @@ impl Identities {
         let (accessor, deadline) = (identity.accessor, Instant::now() + REFRESH_INTERVAL);
         let renewed = identity.leaves.iter().filter_map(|leaf| {
             let service = leaf.service()?;
-            Some(Box::pin(self.edge.leaves.wait_newer(accessor, service, leaf.index, deadline)))
+            Some(Box::pin(self.api_state.leaves.wait_newer(accessor, service, leaf.index, deadline)))
         });
         tokio::select! {
             _ = select_all(renewed) => {}
-            () = self.edge.followed.wait_for_permission_change(identity.secret) => {}
+            () = self.api_state.state_cache.wait_for_permission_change(identity.secret) => {}
             () = identity.roots.wait_for_change() => {}
         }
     }

@@ -51,7 +51,7 @@ impl Identities {
             return Err(Status::invalid_argument("the request must specify an audience"));
         }
         let (secret, rights) = self.permissions(caller).await?;
-        let own = &self.edge.identity;
+        let own = &self.api_state.identity;
         let id = |service: &Name| SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
         let is_wanted = |service: &Name| asked.spiffe_id.is_empty() || id(service).to_string() == asked.spiffe_id;
         let wanted: Vec<Name> = authorized_services(&rights).into_iter().filter(is_wanted).collect();
@@ -74,7 +74,8 @@ impl Identities {
                 ],
                 body: body.to_string().into(),
             };
-            let answered = send_to_server(&self.edge.link, &self.edge.followed, request, SIGN_TIMEOUT).await;
+            let answered =
+                send_to_server(&self.api_state.link, &self.api_state.state_cache, request, SIGN_TIMEOUT).await;
             let answered = answered.map_err(|error| Status::unavailable(error.to_string()))?;
             let text = String::from_utf8_lossy(&answered.body).into_owned();
             let svid = match answered.status {
@@ -113,7 +114,7 @@ impl Identities {
                 break keys;
             }
         };
-        let verified = svid::verify(&asked.svid, &keys, &asked.audience, self.edge.followed.now());
+        let verified = svid::verify(&asked.svid, &keys, &asked.audience, self.api_state.state_cache.now());
         let (spiffe_id, claims) = verified.map_err(refused)?;
         Ok(ValidateJwtsvidResponse { spiffe_id, claims: Some(to_proto_struct(claims)) })
     }

@@ -24,25 +24,25 @@ use crate::{
 
 /// The `ForwardedRequestService` gRPC service, which runs forwarded requests through the HTTP router.
 pub struct ForwardedRequestService {
-    edge: Arc<ApiState>,
+    api_state: Arc<ApiState>,
     router: Router,
     shares: Arc<DatacenterQuotas>,
     stopped: watch::Receiver<bool>,
 }
 
 impl ForwardedRequestService {
-    fn new(edge: Arc<ApiState>, parts: &WanParts) -> Self {
-        let router = http::router(&edge, Listener::Wan);
-        Self { edge, router, shares: parts.shares.clone(), stopped: parts.stopped.clone() }
+    fn new(api_state: Arc<ApiState>, parts: &WanParts) -> Self {
+        let router = http::router(&api_state, Listener::Wan);
+        Self { api_state, router, shares: parts.shares.clone(), stopped: parts.stopped.clone() }
     }
 }
 
 /// Returns the service, wrapped in the interceptor that identifies the caller's datacenter.
 pub fn forwarded_request_service(
-    edge: &Arc<ApiState>,
+    api_state: &Arc<ApiState>,
     parts: &WanParts,
 ) -> InterceptedService<calls_server::CallsServer<ForwardedRequestService>, PeerInterceptor> {
-    let server = calls_server::CallsServer::new(ForwardedRequestService::new(edge.clone(), parts));
+    let server = calls_server::CallsServer::new(ForwardedRequestService::new(api_state.clone(), parts));
     let server = server.max_decoding_message_size(REQUEST_BYTES_MAX).max_encoding_message_size(WAN_MESSAGE_BYTES_MAX);
     InterceptedService::new(server, attach_peer_datacenter)
 }
@@ -61,7 +61,7 @@ impl ForwardedRequestService {
         let _place = share.try_acquire_forwarded_request()?;
         let forwarded = request_from_wire(request.into_inner()).map_err(malformed)?;
         log::debug!(datacenter = %peer.datacenter, server = %peer.node, method = %forwarded.method, "received a forwarded request");
-        let answer = http::forwarding::inbound::handle_forwarded(&self.edge, &self.router, forwarded);
+        let answer = http::forwarding::inbound::handle_forwarded(&self.api_state, &self.router, forwarded);
         // Shutdown works as on the HTTP ports: in-flight requests get a grace period, then blocking queries are
         // aborted.
         let cut_off = async {

@@ -21,11 +21,11 @@ pub struct Reports {
 
 /// Returns the service, wrapped in the interceptor that identifies the caller's datacenter.
 pub fn reports(
-    edge: &ApiState,
+    api_state: &ApiState,
     parts: &WanParts,
 ) -> InterceptedService<reports_server::ReportsServer<Reports>, PeerInterceptor> {
     let server = reports_server::ReportsServer::new(Reports {
-        context: http::server_context(edge),
+        context: http::server_context(api_state),
         shares: parts.shares.clone(),
     });
     InterceptedService::new(server.max_decoding_message_size(REQUEST_BYTES_MAX), attach_peer_datacenter)

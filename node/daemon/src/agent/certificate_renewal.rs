@@ -44,7 +44,7 @@ pub struct CertificateRenewalTask {
     pub directory: Arc<AgentDirectory>,
     pub shown: Arc<ServerIdentity>,
     pub link: Arc<ServerLink>,
-    pub followed: Arc<StateCache>,
+    pub state_cache: Arc<StateCache>,
     pub key_maker: Arc<dyn KeyFactory>,
     pub entropy: Arc<dyn Entropy>,
 }
@@ -52,7 +52,7 @@ pub struct CertificateRenewalTask {
 impl CertificateRenewalTask {
     /// Runs the renewal loop until the future is dropped.
     pub async fn run(&self) {
-        let mut bundles = self.followed.bundles();
+        let mut bundles = self.state_cache.bundles();
         let mut spread = jitter::spread(&*self.entropy);
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         let kept = self.directory.credential(&*self.key_maker);
@@ -64,7 +64,7 @@ impl CertificateRenewalTask {
         loop {
             let bundle = bundles.borrow_and_update().clone();
             let due = bundle.as_ref().and_then(|bundle| self.due_at(bundle, root, spread, rests_until, &mut left_at));
-            let left = due.map_or(CHECK_INTERVAL, |due| due.since(self.followed.now()).min(CHECK_INTERVAL));
+            let left = due.map_or(CHECK_INTERVAL, |due| due.since(self.state_cache.now()).min(CHECK_INTERVAL));
             if due.is_none() || !left.is_zero() {
                 // Ignore the result: either the timeout elapsed or the agent is shutting down.
                 drop(timeout(left.max(Duration::from_millis(10)), bundles.changed()).await);
@@ -75,7 +75,7 @@ impl CertificateRenewalTask {
                     root = chain_root_id(&chain_pem);
                     (spread, left_at) = (jitter::spread(&*self.entropy), None);
                     backoff.reset();
-                    let now = self.followed.now();
+                    let now = self.state_cache.now();
                     let facts = self.shown.facts().filter(|facts| regular_renewal_time(facts, spread) <= now);
                     rests_until = facts.map_or(Timestamp::EPOCH, |facts| now.plus(facts.not_after.since(now) / 2));
                     sleep(DELAY_AFTER_RENEWAL).await;
@@ -102,13 +102,13 @@ impl CertificateRenewalTask {
         let facts = self.shown.facts()?;
         let in_time = regular_renewal_time(&facts, spread);
         // Ignore the deferral if the clock has since moved back, because the regular schedule applies again.
-        let in_time = if in_time <= self.followed.now() { in_time.max(rests_until) } else { in_time };
+        let in_time = if in_time <= self.state_cache.now() { in_time.max(rests_until) } else { in_time };
         if root == Some(active.made.id) {
             return Some(in_time);
         }
         // Spread the renewals like those of leaves, because all agents of the datacenter renew now.
         let within = self.shown.issuer().and_then(|issuer| bundle.told.leaving.get(&issuer).copied());
-        let left_at = *left_at.get_or_insert(self.followed.now());
+        let left_at = *left_at.get_or_insert(self.state_cache.now());
         let paced = left_at.plus(within.unwrap_or_default() / u32::from(u8::MAX) * u32::from(spread));
         Some(paced.min(in_time))
     }

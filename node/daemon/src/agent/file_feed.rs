@@ -45,7 +45,7 @@ pub enum FileFeedError {
 pub struct FileFeed {
     pub service: Name,
     pub token_file: PathBuf,
-    pub followed: Arc<StateCache>,
+    pub state_cache: Arc<StateCache>,
     pub leaves: Arc<LeafCache>,
     /// The serial number and the roots that were last returned.
     pub given: Option<(Serial, Vec<Der>)>,
@@ -61,14 +61,14 @@ impl FileFeed {
 
     /// Returns the roots, waiting until a server has sent them since this agent started.
     async fn roots(&self) -> Result<Vec<Der>, FileFeedError> {
-        let mut bundles = self.followed.bundles();
+        let mut bundles = self.state_cache.bundles();
         let deadline = Instant::now() + SERVER_RESPONSE_TIMEOUT;
-        while let Some(reason) = self.followed.stale_reason() {
+        while let Some(reason) = self.state_cache.stale_reason() {
             if !matches!(tokio::time::timeout_at(deadline, bundles.changed()).await, Ok(Ok(()))) {
                 return Err(FileFeedError::NotFresh(reason));
             }
         }
-        let bundle = self.followed.bundle();
+        let bundle = self.state_cache.bundle();
         Ok(bundle.map(|bundle| bundle.anchors().into_iter().cloned().collect()).unwrap_or_default())
     }
 }
@@ -78,10 +78,10 @@ impl LeafFeed for FileFeed {
 
     async fn next(&mut self) -> Result<LeafFileContents, FileFeedError> {
         loop {
-            let mut bundles = self.followed.bundles();
+            let mut bundles = self.state_cache.bundles();
             let roots = self.roots().await?;
             let secret = self.secret()?;
-            let rights = self.followed.permissions(secret, Instant::now() + SERVER_RESPONSE_TIMEOUT).await;
+            let rights = self.state_cache.permissions(secret, Instant::now() + SERVER_RESPONSE_TIMEOUT).await;
             let rights = rights.map_err(|error| FileFeedError::PermissionsUnknown(self.token_file.clone(), error))?;
             let service = self.service.within(&rights.namespace);
             if !rights.authorizer.service_write(&service) {
@@ -104,7 +104,7 @@ impl LeafFeed for FileFeed {
             let deadline = Instant::now() + CHECK_INTERVAL;
             tokio::select! {
                 () = self.leaves.wait_newer(rights.accessor, &service, leaf.index, deadline) => {}
-                () = self.followed.wait_for_permission_change(secret) => {}
+                () = self.state_cache.wait_for_permission_change(secret) => {}
                 // Check again after either a change or the timeout.
                 changed = timeout(CHECK_INTERVAL, bundles.changed()) => drop(changed),
             }

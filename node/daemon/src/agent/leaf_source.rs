@@ -144,7 +144,7 @@ impl LeafSource for LocalLeafSource {
             let found = self.0.replica.state().state.acl().token(token, self.now()).cloned();
             let token = found.ok_or_else(IssueError::token_not_found)?;
             let (key, request) = self.request(&token, service)?;
-            let issued = self.0.desk.issue(request).await?;
+            let issued = self.0.issuance_service.issue(request).await?;
             let RecordedLeaf { issuance, certificate, chain, index, named_at, .. } = issued;
             let Issuance { serial, identity, not_before, not_after, issuer, .. } = issuance;
             let root = self.0.replica.state().state.issuer(&issuer).map_or(issuer, |issuer| issuer.root);

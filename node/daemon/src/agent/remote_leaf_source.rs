@@ -60,7 +60,7 @@ const ISSUERS_MAX: usize = 64;
 /// A leaf source that requests certificates from the servers.
 pub struct RemoteLeafSource {
     pub identity: AgentIdentity,
-    pub followed: Arc<StateCache>,
+    pub state_cache: Arc<StateCache>,
     pub link: Arc<ServerLink>,
     pub key_maker: Arc<dyn KeyFactory>,
     pub entropy: Arc<dyn Entropy>,
@@ -71,10 +71,10 @@ pub struct RemoteLeafSource {
 
 impl RemoteLeafSource {
     async fn sign(&self, token: AccessorId, service: &Name) -> Result<CachedLeaf, IssueError> {
-        let (secret, rights) = self.followed.token_by_accessor(token).ok_or_else(IssueError::token_not_found)?;
+        let (secret, rights) = self.state_cache.token_by_accessor(token).ok_or_else(IssueError::token_not_found)?;
         // With a slow clock, every attempt would be recorded in the issuance log, but no certificate would be valid
         // here.
-        self.followed.slow_clock().map_or(Ok(()), |text| Err(IssueError::Unavailable(text)))?;
+        self.state_cache.slow_clock().map_or(Ok(()), |text| Err(IssueError::Unavailable(text)))?;
         let own = &self.identity;
         let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
         if let Err(lacks) = rights.authorizer.check_identity(&id.path) {
@@ -94,7 +94,7 @@ impl RemoteLeafSource {
 
     fn is_in_deleted_namespace(&self, service: &Name) -> bool {
         let is_own = |deleted: &Name| deleted.as_str() == service.namespace();
-        self.followed.bundle().is_some_and(|bundle| bundle.told.deleted_namespaces.iter().any(is_own))
+        self.state_cache.bundle().is_some_and(|bundle| bundle.told.deleted_namespaces.iter().any(is_own))
     }
 
     async fn request_signature(
@@ -103,7 +103,7 @@ impl RemoteLeafSource {
         secret: &MetadataValue<Ascii>,
     ) -> Result<SignResponse, IssueError> {
         let connection = self.link.connection(CONNECTION_WAIT).await.ok_or_else(|| {
-            let trouble = self.followed.last_contact().trouble.unwrap_or_else(|| "no server has responded".into());
+            let trouble = self.state_cache.last_contact().trouble.unwrap_or_else(|| "no server has responded".into());
             IssueError::Unavailable(format!("no server is reachable to sign the certificate: {trouble}"))
         })?;
         let send = |channel| {
@@ -164,12 +164,12 @@ impl RemoteLeafSource {
         if facts.public_key.digest() != public_key {
             return Err(wrong("it does not match the key that this agent generated".into()));
         }
-        if !self.followed.record_leaf_validity(facts.not_before) {
+        if !self.state_cache.record_leaf_validity(facts.not_before) {
             return Err(wrong(
-                self.followed.slow_clock().unwrap_or_else(|| "it was not yet valid when it arrived".into()),
+                self.state_cache.slow_clock().unwrap_or_else(|| "it was not yet valid when it arrived".into()),
             ));
         }
-        let bundle = self.followed.bundle().ok_or_else(|| wrong("the agent has no trust bundle yet".into()))?;
+        let bundle = self.state_cache.bundle().ok_or_else(|| wrong("the agent has no trust bundle yet".into()))?;
         let anchors: Vec<&[u8]> = bundle.anchors().into_iter().map(Der::as_bytes).collect();
         let chain: Vec<&[u8]> = signed.chain.iter().map(|der| &**der).collect();
         let verify = |usage| verify_chain(&signed.certificate, &chain, &anchors, self.now(), usage);
@@ -205,13 +205,13 @@ impl LeafSource for RemoteLeafSource {
     }
 
     fn is_authorized(&self, token: AccessorId, service: &Name) -> bool {
-        let found = self.followed.token_by_accessor(token);
+        let found = self.state_cache.token_by_accessor(token);
         found.is_some_and(|(_, rights)| rights.authorizer.service_write(service))
             && !self.is_in_deleted_namespace(service)
     }
 
     fn trust_status(&self, leaf: &CachedLeaf) -> LeafTrust {
-        let Some(bundle) = self.followed.bundle() else { return LeafTrust::Untrusted };
+        let Some(bundle) = self.state_cache.bundle() else { return LeafTrust::Untrusted };
         if leaf.service().is_some_and(|service| self.is_in_deleted_namespace(service)) {
             return LeafTrust::Untrusted;
         }
@@ -225,14 +225,14 @@ impl LeafSource for RemoteLeafSource {
     }
 
     fn renew_within(&self, leaf: &CachedLeaf) -> Option<Duration> {
-        let bundle = self.followed.bundle()?;
+        let bundle = self.state_cache.bundle()?;
         let renamed = leaf.service().and_then(|service| bundle.told.renamed.get(service));
-        let is_revoked = self.followed.is_revoked(&leaf.serial);
+        let is_revoked = self.state_cache.is_revoked(&leaf.serial);
         leaf.renew_within(is_revoked, renamed.copied(), bundle.told.leaving.get(&leaf.issuer).copied())
     }
 
     fn now(&self) -> Timestamp {
-        self.followed.now()
+        self.state_cache.now()
     }
 
     fn spread(&self) -> u8 {

@@ -99,7 +99,7 @@ pub struct ServerLink {
     entropy: Arc<dyn Entropy>,
     clock: TlsClock,
     shown: Arc<ServerIdentity>,
-    followed: Arc<StateCache>,
+    state_cache: Arc<StateCache>,
     metrics: Arc<Metrics>,
     contacts: Mutex<ServerContacts>,
     /// The node name of this host.
@@ -121,7 +121,7 @@ impl ServerLink {
         entropy: Arc<dyn Entropy>,
         clock: TlsClock,
         shown: Arc<ServerIdentity>,
-        followed: Arc<StateCache>,
+        state_cache: Arc<StateCache>,
         metrics: Arc<Metrics>,
         contacts: ServerContacts,
     ) -> Self {
@@ -135,7 +135,7 @@ impl ServerLink {
             entropy,
             clock,
             shown,
-            followed,
+            state_cache,
             metrics,
             contacts,
             node,
@@ -177,7 +177,7 @@ impl ServerLink {
 
     /// Marks the cached state as stale after a suspension, and opens a new stream to fetch it again.
     pub fn resync_after_suspend(&self) {
-        self.followed.mark_stale();
+        self.state_cache.mark_stale();
         self.slept.send_modify(|count| *count += 1);
     }
 
@@ -223,7 +223,7 @@ impl ServerLink {
                         // Count each server only once. Otherwise the agent could accept an old state while another
                         // server has the current one.
                         behind.extend((server == *first).then_some(is_at));
-                        let level = self.followed.newest();
+                        let level = self.state_cache.newest();
                         Status::unavailable(format!(
                             "the server is at revision {is_at}, but another server has already sent revision {level}"
                         ))
@@ -234,11 +234,11 @@ impl ServerLink {
                 let reason = failure_reason(&ended);
                 log::info!(%server, %reason, "disconnected from the server");
                 if ended.code() == Code::PermissionDenied {
-                    self.followed.record_removal(format!("server {server} reports: {reason}"));
+                    self.state_cache.record_removal(format!("server {server} reports: {reason}"));
                 }
                 if ended.code() == Code::PermissionDenied || ended.code() == Code::Unauthenticated {
                     // The servers no longer accept this agent, so it must not use the state that they sent earlier.
-                    self.followed.mark_stale();
+                    self.state_cache.mark_stale();
                     // A new reason is always logged, because it may name the cause.
                     let admitted = self.log_limiter.admit("serves_nothing");
                     if let Some(suppressed) = admitted.or((reason != logged_refusal).then_some(0)) {
@@ -250,19 +250,19 @@ impl ServerLink {
                     true => format!("{server}: the server's certificate has expired according to this host's clock"),
                     false => format!("{server}: {reason}"),
                 });
-                self.followed.record_disconnect(troubles.join("; "));
+                self.state_cache.record_disconnect(troubles.join("; "));
                 if began.elapsed() > STREAM_IDLE_TIMEOUT && behind.is_empty() {
                     backoff.reset();
                     troubles.clear();
                 }
             }
             if let Some(newest) = behind.iter().max().filter(|_| behind.len() == servers.len()) {
-                let (level, newest) = (self.followed.newest(), *newest);
+                let (level, newest) = (self.state_cache.newest(), *newest);
                 log::warn!(%level, %newest, "every server has an older state than this agent has already received; fetching all state again");
-                self.followed.roll_back_to(newest);
+                self.state_cache.roll_back_to(newest);
             }
             if !is_any_there && has_any_expired {
-                let now = self.followed.now();
+                let now = self.state_cache.now();
                 troubles.push(format!(
                     "this host's clock shows {now}; if that is wrong, correct it (`timedatectl` shows whether it is \
                      synchronised)"
@@ -270,7 +270,7 @@ impl ServerLink {
             } else if !is_any_there && self.configured.is_empty() {
                 troubles.push(SERVERS_MOVED_HINT.into());
             }
-            self.followed.record_disconnect(troubles.join("; "));
+            self.state_cache.record_disconnect(troubles.join("; "));
             sleep(self.with_jitter(backoff.next_delay())).await;
         }
     }
@@ -285,7 +285,7 @@ impl ServerLink {
         loop {
             match self.run_stream(&connection).await {
                 Ok(next) => {
-                    self.followed.record_disconnect(format!(
+                    self.state_cache.record_disconnect(format!(
                         "{} cannot sign; failing over to {}",
                         connection.server, next.server
                     ));
@@ -313,7 +313,7 @@ impl ServerLink {
         {
             Ok(opened) => {
                 let date = opened.metadata().get(http_date::HEADER).and_then(|date| date.to_str().ok());
-                date.and_then(http_date::read).into_iter().for_each(|time| self.followed.record_server_time(time));
+                date.and_then(http_date::read).into_iter().for_each(|time| self.state_cache.record_server_time(time));
                 opened.into_inner()
             }
             Err(status) => {

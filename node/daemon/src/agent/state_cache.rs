@@ -324,7 +324,7 @@ impl StateCache {
     ) -> Result<TopicState, CacheLookupError> {
         let mut known = self.subscribe(topic, secret);
         // If clients disconnect before the response arrives, the last one cancels the subscription.
-        let _unanswered = PendingLookup { followed: self, topic };
+        let _unanswered = PendingLookup { state_cache: self, topic };
         loop {
             known.mark_unchanged();
             // The order matters: a change since `mark_unchanged` is read below, and a later one wakes this task.
@@ -472,13 +472,13 @@ impl StateCache {
 
 /// A guard for a client that waits for the first response on a topic.
 struct PendingLookup<'a> {
-    followed: &'a StateCache,
+    state_cache: &'a StateCache,
     topic: &'a Topic,
 }
 
 impl Drop for PendingLookup<'_> {
     fn drop(&mut self) {
-        self.followed.cancel_pending(self.topic);
+        self.state_cache.cancel_pending(self.topic);
     }
 }
 

@@ -112,7 +112,7 @@ pub fn compromise_rotation(state: &State) -> Result<Command, StepError> {
         cause: RotationCause::Compromise,
         expected_active: active.made.id,
         wanted: RootSource::Generated { provider, key_kind },
-        is_bridged: false,
+        is_cross_signed: false,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
     })))

@@ -129,7 +129,7 @@ impl ProviderHealthTask {
             cause: RotationCause::FollowsProvider,
             expected_active: active.made.id,
             wanted: RootSource::Generated { provider, key_kind },
-            is_bridged: true,
+            is_cross_signed: true,
             pauses_before_activation: false,
             ack_timeout: ACK_TIMEOUT,
         };

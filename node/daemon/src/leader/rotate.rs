@@ -99,10 +99,10 @@ impl RotateTask {
     /// without one, so only an operator may decide to skip it.
     fn check_can_cross_sign(&self, state: &State, request: &RotationRequest) -> Result<(), StepError> {
         let active = state.roots(Ca::Mesh).active().ok_or("there is no active root")?;
-        if let Some(obstacle) = self.providers.schedule_blocker(state).filter(|_| request.is_bridged) {
+        if let Some(obstacle) = self.providers.schedule_blocker(state).filter(|_| request.is_cross_signed) {
             return Err(format!("a rotation is due ({}), but {obstacle}", request.cause.as_str()).into());
         }
-        if !request.is_bridged || self.providers.for_root(state, active)?.can_cross_sign() {
+        if !request.is_cross_signed || self.providers.for_root(state, active)?.can_cross_sign() {
             return Ok(());
         }
         let why = request.cause.as_str();

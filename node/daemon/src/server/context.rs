@@ -71,11 +71,11 @@ pub struct ServerContext {
     pub linkerd: Option<Arc<LinkerdListener>>,
     pub metrics: Arc<Metrics>,
     /// The service that issues leaf certificates.
-    pub desk: Arc<IssuanceService>,
+    pub issuance_service: Arc<IssuanceService>,
     /// The keys and the issuer URL for signing JWT-SVIDs.
     pub svids: JwtSvidIssuer,
     /// The result of the last fetch of each federated trust domain's bundle.
-    pub bundle_troubles: Arc<BundleFetchStatus>,
+    pub bundle_errors: Arc<BundleFetchStatus>,
     /// The certificate of the SPIFFE bundle endpoint. `None` if that listener is disabled.
     pub bundle_leaf: Option<Arc<ListenerLeaf>>,
     /// The `spiffe_refresh_hint` that this server publishes.

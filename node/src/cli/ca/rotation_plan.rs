@@ -21,7 +21,7 @@ pub(crate) async fn show(
 ) -> Result<(), CliError> {
     let (status, answer) = fetch_from_primary(client).await?;
     let preview = fetch_preview(arguments, &status, client).await?;
-    let is_bridged = preview["Bridged"].as_bool().unwrap_or(!arguments.without_cross_signing);
+    let is_cross_signed = preview["Bridged"].as_bool().unwrap_or(!arguments.without_cross_signing);
     let partner_wait = preview["PartnerWait"].as_str();
     let next_root = preview["NextRoot"].as_str();
     let is_company_signed = preview["FormerRootCompanySigned"] == true;
@@ -44,7 +44,7 @@ pub(crate) async fn show(
         key,
         servers,
         per_second,
-        is_bridged,
+        is_cross_signed,
         partner_wait,
         next_root,
         is_company_signed,
@@ -72,7 +72,7 @@ struct Plan<'a> {
     key: String,
     servers: usize,
     per_second: u64,
-    is_bridged: bool,
+    is_cross_signed: bool,
     partner_wait: Option<&'a str>,
     /// An external provider's description of the next root.
     next_root: Option<&'a str>,
@@ -101,7 +101,7 @@ impl Plan<'_> {
                     .into(),
             );
         }
-        lines.push(match self.is_bridged {
+        lines.push(match self.is_cross_signed {
             true => "  2. The active root cross-signs the new root. Until the cross-signed certificate expires, each \
                  chain has 3 certificates: leaf, issuer and cross-signed root.",
             false => "  2. The new root is not cross-signed. Each chain has 2 certificates: leaf and issuer. From step 5 \
@@ -141,7 +141,7 @@ impl Plan<'_> {
 
     /// Returns a warning about TLS peers without an agent, which the servers cannot track.
     fn agentless_peer_warning(&self) -> Option<String> {
-        let since = &self.active.filter(|_| self.is_bridged)?.since;
+        let since = &self.active.filter(|_| self.is_cross_signed)?.since;
         Some(format!(
             "     TLS peers without an agent rely on the cross-signed certificate. Those that have not fetched the \
              trust bundle since {} fail from step 5 on.",

@@ -124,7 +124,7 @@ impl Dev {
         let served = agent.serve_socket(socket, &AgentPorts::for_host());
         served.map_err(|source| DevError::Agent { name: datacenter.clone(), source: Box::new(source) })?;
         agent.report_traffic();
-        let followed = &agent.api_state().followed;
+        let followed = &agent.api_state().state_cache;
         let silence = || followed.stale_reason().unwrap_or_default();
         wait_until(datacenter, || followed.stale_reason().is_none(), silence).await?;
         Ok(agent)
@@ -174,7 +174,7 @@ fn is_ready(server: &Server, count: usize) -> bool {
     let issuers = issuing.state.issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).count();
     context.replica.status().leadership.membership.voters.len() == count
         && issuers >= count
-        && context.desk.issuer().is_some()
+        && context.issuance_service.issuer().is_some()
         && issuing.state.member(context.identity.node).is_some_and(|member| member.certificate.is_some())
 }
 
@@ -186,7 +186,7 @@ fn describe_unready(servers: &[Server], count: usize) -> String {
         let status = context.replica.status();
         let troubles: Vec<String> =
             context.troubles.list().into_iter().map(|(task, text)| format!("{task}: {text}")).collect();
-        let issues = if context.desk.issuer().is_some() { "issues" } else { "has no issuer" };
+        let issues = if context.issuance_service.issuer().is_some() { "issues" } else { "has no issuer" };
         texts.push(format!(
             "server {} sees {} voters and {issues}; {}",
             context.identity.name,

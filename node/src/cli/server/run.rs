@@ -187,7 +187,7 @@ fn setup(what: &'static str, source: std::io::Error) -> CliError {
 async fn wait_for_bootstrap(server: &Server) {
     let context = server.context();
     let begun = async {
-        while context.desk.issuer().is_none() {
+        while context.issuance_service.issuer().is_none() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };

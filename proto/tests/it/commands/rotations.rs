@@ -35,7 +35,7 @@ pub(crate) fn request(cause: RotationCause, wanted: RootSource) -> RotationReque
         cause,
         expected_active: KeyId([206; 20]),
         wanted,
-        is_bridged: true,
+        is_cross_signed: true,
         pauses_before_activation: false,
         ack_timeout: Duration::from_secs(207),
     }
@@ -106,7 +106,7 @@ fn rotation() -> Rotation {
         former: KeyId([229; 20]),
         to_make: Some(("builtin".into(), KeyKind::EcP384)),
         root: Some(KeyId([230; 20])),
-        is_bridged: true,
+        is_cross_signed: true,
         is_paused: false,
         is_forced: true,
         ack_timeout: Duration::from_secs(231),

@@ -28,7 +28,7 @@ pub(crate) async fn bootstrap(call: RequestContext) -> Result<Response, HttpErro
     let mut fields = Fields::from_body("the bootstrap request", &call.body)?;
     let secret = token_request::uuid(&mut fields, "BootstrapSecret")?;
     fields.finish()?;
-    let applied = call.edge.context.replica.state();
+    let applied = call.api_state.context.replica.state();
     applied.state.require_primary("the first management token")?;
     require_operator(&call)?;
     // If the local state shows that ACLs are already bootstrapped, reject without proposing a command.
@@ -40,7 +40,7 @@ pub(crate) async fn bootstrap(call: RequestContext) -> Result<Response, HttpErro
     let token = management_token(&call, &secret);
     let command = Command::BootstrapAcl { token: token.clone(), reset };
     let proposed = call.propose(command).await?;
-    if let Err(error) = call.edge.context.data.delete_bootstrap_files() {
+    if let Err(error) = call.api_state.context.data.delete_bootstrap_files() {
         log::warn!(
             error = format_chain(&error),
             "cannot delete the ACL bootstrap secret or reset file from the data directory: delete it manually"
@@ -56,7 +56,7 @@ fn require_operator(call: &RequestContext) -> Result<(), HttpError> {
     if call.peer.is_some_and(is_loopback) && !call.parameters.is_passed_on {
         return Ok(());
     }
-    let kept = call.edge.context.data.bootstrap_secret().map_err(data_directory_error)?;
+    let kept = call.api_state.context.data.bootstrap_secret().map_err(data_directory_error)?;
     let shown = call.parameters.bootstrap_secret.as_ref().and_then(|secret| secret.as_uuid());
     let is_equal = |(kept, shown): (Uuid, Uuid)| bool::from(kept.as_bytes().ct_eq(shown.as_bytes()));
     if kept.zip(shown).is_some_and(is_equal) {
@@ -73,7 +73,7 @@ fn require_operator(call: &RequestContext) -> Result<(), HttpError> {
 /// directory.
 fn read_reset_index(call: &RequestContext, bootstrapped: Revision) -> Result<u64, HttpError> {
     let refused = || HttpError::from(Rejection::AclBootstrapped { reset_index: bootstrapped.0 });
-    let text = call.edge.context.data.bootstrap_reset().map_err(data_directory_error)?.ok_or_else(refused)?;
+    let text = call.api_state.context.data.bootstrap_reset().map_err(data_directory_error)?.ok_or_else(refused)?;
     let text = text.trim_start_matches('\u{feff}').trim();
     match text.parse() {
         Ok(index) if index == bootstrapped.0 => Ok(index),

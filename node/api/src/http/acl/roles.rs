@@ -182,7 +182,7 @@ async fn put(call: &RequestContext, expected: Revision, role: Role) -> Result<Re
     })?;
     let modified = Revision(proposed.index);
     let created = if expected == Revision::default() { modified } else { role.created };
-    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
+    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
     Ok(call.json(&RoleEntry::new(&Role { created, modified, ..role }, &applied.state))?.into_response())
 }
 

@@ -54,7 +54,7 @@ pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let is_whole = policy.is_none() && role.is_none() && service.is_none() && method.is_none();
     // An unfiltered list can be shared with concurrent requests.
     let is_shared = is_whole && !call.parameters.has_filter();
-    if is_whole && call.parameters.index > 0 && call.edge.token_lists.throttle().await {
+    if is_whole && call.parameters.index > 0 && call.api_state.token_lists.throttle().await {
         // Read the state again, so that the response includes the changes made during the wait.
         view = call.view().await?;
         index = view.state().modified(&WatchKey::Tokens).0.max(index);
@@ -76,7 +76,7 @@ pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let entries = || anonymous.chain(tokens.map(|token| TokenEntry::new(token, view.state()))).collect();
     let answer = match is_shared {
         true => {
-            let list = call.edge.token_lists.list(view.state(), call.parameters.is_pretty, entries).await?;
+            let list = call.api_state.token_lists.list(view.state(), call.parameters.is_pretty, entries).await?;
             ResponseBuilder::new("application/json", Bytes::from_owner(SharedTokenList(list)))
         }
         false => call.json::<Vec<_>>(&entries())?,
@@ -99,7 +99,7 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     if call.parameters.has("expanded") && call.parameters.text("expanded") != Some("false") {
         let read = |view: &StateView| {
             let token = find_token(view, accessor, call.now(), false)?;
-            Ok(ExpandedToken::new(token, view.state(), &call.edge.context.identity.name))
+            Ok(ExpandedToken::new(token, view.state(), &call.api_state.context.identity.name))
         };
         return call.read(WatchKey::Policies, read).await;
     }
@@ -250,7 +250,7 @@ pub(crate) async fn new_token_response(
     let entry = match (&applied, made) {
         (Some(applied), Some(made)) => TokenEntry::new(made, &applied.state),
         _ => {
-            let local = call.edge.context.replica.state();
+            let local = call.api_state.context.replica.state();
             TokenEntry::new(&Token { created: Revision(index), modified: Revision(index), ..token }, &local.state)
         }
     };

@@ -36,8 +36,8 @@ impl AgentApiState {
         secret: Option<Uuid>,
     ) -> Result<AuthorizationData, CacheLookupError> {
         let deadline = Instant::now() + LOOKUP_TIMEOUT;
-        let intentions = self.followed.intentions(&question.target, secret, deadline).await?;
-        Ok(AuthorizationData { intentions, revoked: self.followed.revoked(deadline).await? })
+        let intentions = self.state_cache.intentions(&question.target, secret, deadline).await?;
+        Ok(AuthorizationData { intentions, revoked: self.state_cache.revoked(deadline).await? })
     }
 
     /// Records the client, the target and the decision in the metrics and in the traffic report.
@@ -55,7 +55,7 @@ impl AgentApiState {
         told: &AuthorizationData,
         request: Option<&Request>,
     ) -> Option<AuthorizationResult> {
-        let bundle = self.followed.bundle()?;
+        let bundle = self.state_cache.bundle()?;
         let revocation = question.serial.filter(|serial| told.revoked.contains(serial)).map(|serial| Revocation {
             serial,
             until: Timestamp::EPOCH,
@@ -86,7 +86,7 @@ impl AgentApiState {
             }),
             roots: &roots,
             issuers: &[],
-            now: self.followed.now(),
+            now: self.state_cache.now(),
         };
         let about = question.client.source().into_iter().flat_map(|source| told.intentions.matching(&source));
         let answered = authorize(about, &question.connection(request), &known);
@@ -96,21 +96,25 @@ impl AgentApiState {
 }
 
 pub(super) async fn handle(call: AgentRequestContext) -> Result<Response, HttpError> {
-    let question = AuthorizeRequest::read(&call.body, &call.namespace().await?, &call.edge.identity.trust_domain)?;
+    let question = AuthorizeRequest::read(&call.body, &call.namespace().await?, &call.api_state.identity.trust_domain)?;
     call.require(&question.required_permissions()).await?;
     let secret = call.parameters.secret.as_ref().and_then(|secret| secret.as_uuid());
-    let told = call.edge.authorization_data(&question, secret).await.map_err(map_lookup_error)?;
+    let told = call.api_state.authorization_data(&question, secret).await.map_err(map_lookup_error)?;
     // Check again after the wait: the agent may have been suspended, or the token may have been deleted.
     call.require(&question.required_permissions()).await?;
     question.check_client_path(|partner| {
         let is_named =
             question.client.source().is_some_and(|source| told.intentions.matching(&source).next().is_some());
         is_named
-            || call.edge.followed.bundle().is_some_and(|bundle| bundle.told.federated_bundles.contains_key(partner))
+            || call
+                .api_state
+                .state_cache
+                .bundle()
+                .is_some_and(|bundle| bundle.told.federated_bundles.contains_key(partner))
     })?;
-    let answered = call.edge.decide(&question, &told, None);
+    let answered = call.api_state.decide(&question, &told, None);
     let answered = answered.ok_or_else(|| HttpError::Unavailable("no server has sent the bundle yet".into()))?;
-    call.edge.record_traffic(&question, &answered);
+    call.api_state.record_traffic(&question, &answered);
     let answer = ResponseBuilder::json(&AuthorizeResponse::from(answered), call.parameters.is_pretty)?;
     Ok(answer.with_cache(Some(call.age())).into_response())
 }

@@ -16,11 +16,11 @@ use crate::http::{
 /// `GET /v1/agent/self`. Clients read it to learn the datacenter. A token with `agent:read` also gets details about
 /// this agent.
 pub(super) async fn about(call: AgentRequestContext) -> Result<Response, HttpError> {
-    let (rights, own) = (call.permissions().await?, &call.edge.identity);
+    let (rights, own) = (call.permissions().await?, &call.api_state.identity);
     if RequiredPermission::AgentRead(&own.node).check(rights.accessor, &rights.authorizer).is_err() {
         return Ok(ResponseBuilder::json(&datacenter_only(&own.datacenter), call.parameters.is_pretty)?.into_response());
     }
-    let primary = call.edge.followed.bundle().map(|bundle| bundle.told.primary.to_string());
+    let primary = call.api_state.state_cache.bundle().map(|bundle| bundle.told.primary.to_string());
     let config = AgentSelfConfig {
         datacenter: own.datacenter.to_string(),
         primary_datacenter: primary.unwrap_or_default(),
@@ -29,10 +29,10 @@ pub(super) async fn about(call: AgentRequestContext) -> Result<Response, HttpErr
         server: false,
         version: VERSION,
     };
-    let (address, datacenter) = (call.edge.address.to_string(), own.datacenter.as_str());
+    let (address, datacenter) = (call.api_state.address.to_string(), own.datacenter.as_str());
     let member = GossipMember::new(&own.node, &address, "node", datacenter, MemberStatus::Alive);
     let member = member.with_tag("build", VERSION.to_owned());
-    let servers = call.edge.followed.bundle().map_or(0, |bundle| bundle.told.servers.len());
+    let servers = call.api_state.state_cache.bundle().map_or(0, |bundle| bundle.told.servers.len());
     let consul = BTreeMap::from([("server", false.to_string()), ("known_servers", servers.to_string())]);
     let about = AgentSelf { config, member, stats: Stats::with([("consul", consul)]) };
     Ok(ResponseBuilder::json(&about, call.parameters.is_pretty)?.into_response())
@@ -74,16 +74,16 @@ struct CachedLeaf {
 
 /// `GET /v1/carrack/agent/cache`. Requires `agent:read` while the agent is serving.
 pub(super) async fn read(call: AgentRequestContext) -> Result<Response, HttpError> {
-    let edge = &call.edge;
+    let api_state = &call.api_state;
     // An agent that is not serving cannot check tokens, but that is when operators need this route. It then responds
     // without a token check, and omits the leaves.
-    let not_serving = edge.followed.stale_reason().or_else(|| edge.staleness_error());
+    let not_serving = api_state.state_cache.stale_reason().or_else(|| api_state.staleness_error());
     if not_serving.is_none() {
         call.require_agent_read().await?;
     }
-    let (heard, bundle) = (edge.followed.last_contact(), edge.followed.bundle());
+    let (heard, bundle) = (api_state.state_cache.last_contact(), api_state.state_cache.bundle());
     let leaves =
-        edge.leaves.list().into_iter().filter(|kept| call.parameters.covers_namespace(kept.service.namespace()));
+        api_state.leaves.list().into_iter().filter(|kept| call.parameters.covers_namespace(kept.service.namespace()));
     let leaves = leaves.map(|kept| CachedLeaf {
         service: kept.service.to_string(),
         accessor: kept.token.to_string(),
@@ -93,17 +93,17 @@ pub(super) async fn read(call: AgentRequestContext) -> Result<Response, HttpErro
         failed_renewals: kept.failures,
     });
     let cache = AgentCacheStatus {
-        node_name: edge.identity.node.to_string(),
-        datacenter: edge.identity.datacenter.to_string(),
+        node_name: api_state.identity.node.to_string(),
+        datacenter: api_state.identity.datacenter.to_string(),
         server: heard.server,
         silent_seconds: heard.at.map(|at| at.elapsed().as_secs()),
         trouble: heard.trouble,
         leaves: if not_serving.is_none() { leaves.collect() } else { Vec::new() },
         not_serving,
-        staleness_max_seconds: edge.staleness_max.map(|most| most.as_secs()),
+        staleness_max_seconds: api_state.staleness_max.map(|most| most.as_secs()),
         bundle_revision: bundle.as_ref().map(|bundle| bundle.revision.0),
         roots: bundle.map_or(0, |bundle| bundle.roots().len()),
-        tokens: edge.followed.token_count(),
+        tokens: api_state.state_cache.token_count(),
     };
     Ok(ResponseBuilder::json(&cache, call.parameters.is_pretty)?.into_response())
 }

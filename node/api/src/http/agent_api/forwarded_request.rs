@@ -29,13 +29,13 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(3);
 /// Sends `request` to the agent's current server, and returns the response. Times out after `duration`.
 pub(crate) async fn send_to_server(
     link: &ServerLink,
-    followed: &StateCache,
+    state_cache: &StateCache,
     request: ForwardedRequest,
     duration: Duration,
 ) -> Result<ForwardedResponse, HttpError> {
     let is_write = request.method != Method::GET;
     let channel = link.channel(CONNECTION_TIMEOUT).await.ok_or_else(|| {
-        let trouble = followed.last_contact().trouble.unwrap_or_else(|| "no server has been contacted yet".into());
+        let trouble = state_cache.last_contact().trouble.unwrap_or_else(|| "no server has been contacted yet".into());
         HttpError::NoServerReachable(trouble)
     })?;
     let client = CallsClient::new(channel).max_decoding_message_size(WAN_MESSAGE_BYTES_MAX);

@@ -31,30 +31,31 @@ pub const fn concurrency_limits() -> ForwardingLimits {
 }
 
 /// Forwards a request to the agent's current server.
-pub(super) async fn forward(edge: Arc<AgentApiState>, request: Request) -> Result<Response, HttpError> {
+pub(super) async fn forward(api_state: Arc<AgentApiState>, request: Request) -> Result<Response, HttpError> {
     let unread = UnreadBody::for_request(&request);
-    let parameters = check_request_head(&edge, &request).map_err(|error| error.before_body(&unread))?;
-    let _places = edge.forwarding.try_acquire(&parameters).map_err(|error| error.before_body(&unread))?;
+    let parameters = check_request_head(&api_state, &request).map_err(|error| error.before_body(&unread))?;
+    let _places = api_state.forwarding.try_acquire(&parameters).map_err(|error| error.before_body(&unread))?;
     let (parts, body) = request.into_parts();
     let body = body::read(body, &parts.headers, body::CONFIG_ENTRY_BODY_BYTES_MAX).await;
     let body = body.map_err(|error| error.before_body(&unread))?;
     let request = ForwardableRequest::new(parts, body).to_server(&parameters)?;
-    let answered = send_to_server(&edge.link, &edge.followed, request, forward_timeout(&parameters)).await?;
+    let answered =
+        send_to_server(&api_state.link, &api_state.state_cache, request, forward_timeout(&parameters)).await?;
     Ok(response(answered))
 }
 
-fn check_request_head(edge: &AgentApiState, request: &Request) -> Result<Parameters, HttpError> {
+fn check_request_head(api_state: &AgentApiState, request: &Request) -> Result<Parameters, HttpError> {
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(peer)| *peer);
     if !peer.is_some_and(is_loopback) {
         return Err(HttpError::PermissionDenied("an agent serves only clients on its own machine".into()));
     }
     refuse_web_pages(request.method(), request.headers())?;
-    let mut parameters = Parameters::read(request.uri(), request.headers(), edge.identity.datacenter.as_str())?;
+    let mut parameters = Parameters::read(request.uri(), request.headers(), api_state.identity.datacenter.as_str())?;
     if is_vault_path(request.uri().path()) {
         read_token(&mut parameters, request.headers())?;
     }
     if parameters.secret.is_none() {
-        refuse_unknown_host(request.uri(), request.headers(), edge.identity.node.as_str(), &edge.http_names)?;
+        refuse_unknown_host(request.uri(), request.headers(), api_state.identity.node.as_str(), &api_state.http_names)?;
     }
     Ok(parameters)
 }

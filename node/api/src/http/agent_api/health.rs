@@ -21,8 +21,8 @@ pub(super) async fn live(_call: AgentRequestContext) -> Result<Response, HttpErr
 
 /// `GET /readyz`: returns 503 with the reason while the agent is not ready to serve.
 pub(super) async fn ready(call: AgentRequestContext) -> Result<Response, HttpError> {
-    let followed = &call.edge.followed;
-    match followed.stale_reason().or_else(|| followed.clock_problem()) {
+    let state_cache = &call.api_state.state_cache;
+    match state_cache.stale_reason().or_else(|| state_cache.clock_problem()) {
         None => Ok(ResponseBuilder::new(TEXT, Body::from("ok\n")).into_response()),
         Some(reason) => {
             let text = Body::from(reason + "\n");
@@ -33,28 +33,28 @@ pub(super) async fn ready(call: AgentRequestContext) -> Result<Response, HttpErr
 
 /// `GET /metrics`
 pub(super) async fn metrics(call: AgentRequestContext) -> Result<Response, HttpError> {
-    update_gauges(&call.edge);
-    metrics_response(&call.edge.metrics, call.edge.followed.now(), call.parameters.metrics_form)
+    update_gauges(&call.api_state);
+    metrics_response(&call.api_state.metrics, call.api_state.state_cache.now(), call.parameters.metrics_form)
 }
 
 /// `GET /v1/agent/metrics`
 pub(super) async fn agent_metrics(call: AgentRequestContext) -> Result<Response, HttpError> {
     call.require_agent_read().await?;
-    update_gauges(&call.edge);
-    consul_metrics::respond(&call.edge.metrics, call.edge.followed.now(), &call.parameters)
+    update_gauges(&call.api_state);
+    consul_metrics::respond(&call.api_state.metrics, call.api_state.state_cache.now(), &call.parameters)
 }
 
 /// Updates the metrics that are computed only at scrape time.
-fn update_gauges(edge: &AgentApiState) {
-    let (heard, bundle) = (edge.followed.last_contact(), edge.followed.bundle());
+fn update_gauges(api_state: &AgentApiState) {
+    let (heard, bundle) = (api_state.state_cache.last_contact(), api_state.state_cache.bundle());
     let servers = bundle.as_ref().map(|bundle| bundle.told.servers.as_slice()).unwrap_or_default();
     let server = heard.server.and_then(|server| servers.iter().position(|one| *one == server));
     let since = |at: tokio::time::Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
-    let heard_at = heard.at.map(|at| Timestamp(edge.followed.now().0.saturating_sub(since(at))));
-    edge.metrics.set_agent_status(&AgentReading {
+    let heard_at = heard.at.map(|at| Timestamp(api_state.state_cache.now().0.saturating_sub(since(at))));
+    api_state.metrics.set_agent_status(&AgentReading {
         server: server.map_or(0, |position| position + 1),
         heard_at,
-        followed: edge.followed.topic_counts(),
+        followed: api_state.state_cache.topic_counts(),
     });
-    edge.leaves.update_metrics();
+    api_state.leaves.update_metrics();
 }

@@ -18,7 +18,7 @@ pub(super) async fn read(call: AgentRequestContext) -> Result<Response, HttpErro
     let deadline = Instant::now() + call.wait_time();
     loop {
         let token = authorize_service(&call, &service).await?;
-        let served = call.edge.leaves.leaf(token, &service).await.map_err(map_issue_error)?;
+        let served = call.api_state.leaves.leaf(token, &service).await.map_err(map_issue_error)?;
         let leaf = LeafResponse::new(&service, &served.leaf);
         if leaf.has_changed(&call.parameters) || Instant::now() >= deadline {
             // Authorize again before returning the key, because the token may have changed during issuance.
@@ -26,7 +26,7 @@ pub(super) async fn read(call: AgentRequestContext) -> Result<Response, HttpErro
             return leaf.respond(&call.parameters, served.is_hit.then(|| call.age()));
         }
         tokio::select! {
-            () = call.edge.leaves.wait_newer(token, &service, served.leaf.index, deadline) => {}
+            () = call.api_state.leaves.wait_newer(token, &service, served.leaf.index, deadline) => {}
             () = call.permissions_changed() => {}
         }
     }

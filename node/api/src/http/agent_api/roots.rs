@@ -9,7 +9,7 @@ use crate::http::{ca::roots::AgentBundle, error::HttpError};
 /// `GET /v1/agent/connect/ca/roots`, `GET /v1/connect/ca/roots`
 pub(super) async fn read(call: AgentRequestContext) -> Result<Response, HttpError> {
     let deadline = Instant::now() + call.wait_time();
-    let mut bundles = call.edge.followed.bundles();
+    let mut bundles = call.api_state.state_cache.bundles();
     loop {
         call.check_fresh()?;
         let held = bundles.borrow_and_update().clone();

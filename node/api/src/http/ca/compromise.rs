@@ -101,7 +101,7 @@ pub(crate) async fn revoke_server(call: RequestContext) -> Result<Response, Http
         false => None,
     };
     let issuers = issuers.iter().map(KeyId::to_string).collect();
-    let now = call.edge.context.replica.state();
+    let now = call.api_state.context.replica.state();
     let recorded = now.state.compromised_servers().find(|it| it.node == node && it.datacenter == its_datacenter);
     let waits = recorded.and_then(|recorded| describe_compromise_wait(&now.state, recorded)).into_iter().collect();
     Ok(call.json(&ServerRevocationResponse { node: node.0, issuers, is_member, rotation, waits })?.into_response())
@@ -118,7 +118,7 @@ fn find_local_server(state: &State, name: &str) -> Option<NodeId> {
 /// Returns the id of the server with this name in another datacenter. Without a current report from that datacenter,
 /// the name is looked up in the issuers that were signed for its servers.
 fn find_remote_server(call: &RequestContext, state: &State, datacenter: &Datacenter, name: &str) -> Option<NodeId> {
-    let report = call.edge.context.reports().current(datacenter, call.now());
+    let report = call.api_state.context.reports().current(datacenter, call.now());
     let member = report.into_iter().flat_map(|report| report.servers).find(|server| server.node_name == name);
     member.map(|server| NodeId(server.node_id)).or_else(|| {
         // The common name is `carrack issuer DATACENTER/SERVER KEY`. Node ids only increase, so the highest id is the

@@ -125,7 +125,8 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let read = |view: &StateView| {
         let provider = configured_provider(view.state());
         // A server that has just joined cannot decrypt the provider settings yet, so it returns only the other fields.
-        let settings = provider.and_then(|provider| call.edge.context.providers.external().settings(provider).ok());
+        let settings =
+            provider.and_then(|provider| call.api_state.context.providers.external().settings(provider).ok());
         config_response(view.state(), settings.as_ref())
     };
     call.read(WatchKey::CaConfig, read).await
@@ -170,13 +171,14 @@ pub(crate) async fn write(call: RequestContext) -> Result<Response, HttpError> {
     if let Some(rotation) = rotation.as_mut().filter(|_| is_plan || is_external || chosen.moves_to.is_some()) {
         // Check first, so that a rejected rotation does not leave an unused provider record behind.
         view.state().check_may_rotate()?;
-        rotation.is_bridged = rotation.is_bridged
+        rotation.is_cross_signed = rotation.is_cross_signed
             && probe_cross_signing(&call, view.state(), wanted.without_cross_signing, WITHOUT_CROSS_SIGNING_FIELD)
                 .await?;
     }
     let rotation_period = wanted.rotation_period.unwrap_or(view.state().rotation_period());
     if is_plan {
-        let (rotates, bridged) = (rotation.is_some(), rotation.as_ref().is_some_and(|rotation| rotation.is_bridged));
+        let (rotates, bridged) =
+            (rotation.is_some(), rotation.as_ref().is_some_and(|rotation| rotation.is_cross_signed));
         return Ok(call.json(&CaConfigPlan { rotates, bridged, next_root: chosen.next_root })?.into_response());
     }
     if let Some((expected, provider)) = chosen.record {
@@ -216,7 +218,7 @@ pub(crate) async fn write(call: RequestContext) -> Result<Response, HttpError> {
 /// Stores the configuration as the client wrote it, for later reads. This is best effort, because the configuration is
 /// effective without it.
 async fn store_written_config(call: &RequestContext, expected: Revision, wanted: &CaConfigUpdate) {
-    let applied = call.edge.context.replica.state();
+    let applied = call.api_state.context.replica.state();
     if !applied.state.supports(WRITTEN_CONFIG) || applied.state.written_ca_config() == Some(&wanted.keys) {
         return;
     }
@@ -289,7 +291,7 @@ fn import(
     };
     let request =
         RootRequest { ttl: wanted.config.root_ttl, ..RootRequest::new(state, cluster, call.now(), "supplied") };
-    match call.edge.context.builtin.import_root(&supplied, &request) {
+    match call.api_state.context.builtin.import_root(&supplied, &request) {
         Ok(made) => {
             check_supplied_root(state, &made)?;
             Ok(ImportedRoot::New(Box::new(made)))
@@ -340,7 +342,11 @@ fn reimport_active_root(state: &State, root: &Root) -> Result<ImportedRoot, Http
 
 fn provider_generated_root(call: &RequestContext, state: &State, key_kind: KeyKind) -> Result<RootSource, HttpError> {
     let provider = active_root(state)?.made.provider.clone();
-    call.edge.context.providers.by_name(state, &provider).map_err(|error| HttpError::Unavailable(error.to_string()))?;
+    call.api_state
+        .context
+        .providers
+        .by_name(state, &provider)
+        .map_err(|error| HttpError::Unavailable(error.to_string()))?;
     Ok(RootSource::Generated { provider, key_kind })
 }
 
@@ -350,16 +356,24 @@ fn rotation_to(
     root: RootSource,
     wanted: &CaConfigUpdate,
 ) -> Result<RotationRequest, HttpError> {
-    let (active, providers) = (active_root(state)?, &call.edge.context.providers);
+    let (active, providers) = (active_root(state)?, &call.api_state.context.providers);
     let may_be_without = wanted.without_cross_signing;
     let times = (call.now(), wanted.config.leaf_ttl);
-    let is_bridged = will_cross_sign(state, active, providers, times, may_be_without, WITHOUT_CROSS_SIGNING_FIELD)?
-        && provider_accepts_next_root(state, active, &root, providers, may_be_without, WITHOUT_CROSS_SIGNING_FIELD)?;
+    let is_cross_signed =
+        will_cross_sign(state, active, providers, times, may_be_without, WITHOUT_CROSS_SIGNING_FIELD)?
+            && provider_accepts_next_root(
+                state,
+                active,
+                &root,
+                providers,
+                may_be_without,
+                WITHOUT_CROSS_SIGNING_FIELD,
+            )?;
     Ok(RotationRequest {
         cause: RotationCause::Configuration,
         expected_active: active.made.id,
         wanted: root,
-        is_bridged,
+        is_cross_signed,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
     })
@@ -367,7 +381,7 @@ fn rotation_to(
 
 /// Waits until the rotation has activated its root, or until `deadline`. A slower rotation continues in the background.
 async fn wait_for_activation(call: &RequestContext, id: Revision, deadline: Instant) -> Result<(), HttpError> {
-    let replica = &call.edge.context.replica;
+    let replica = &call.api_state.context.replica;
     let mut root = None;
     while Instant::now() < deadline {
         let applied = replica.state();

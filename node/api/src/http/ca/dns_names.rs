@@ -142,7 +142,7 @@ pub(crate) async fn change(call: RequestContext) -> Result<Response, HttpError> 
                 let (service, accessor) = (&wanted.service, view.caller.accessor());
                 log::info!(%service, accessor = accessor.map(log::display), "a service's DNS names were changed");
                 let applied =
-                    call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
+                    call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
                 let found = applied.state.named_services().for_service(service);
                 let entry = found.map(|record| ServiceNamesEntry::new(record, &applied.state));
                 return Ok(call

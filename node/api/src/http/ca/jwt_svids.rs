@@ -59,11 +59,11 @@ pub(crate) async fn sign(call: RequestContext) -> Result<Response, HttpError> {
         return Err(bad(format!("Audience is invalid: {most}")));
     }
     // Unlike a leaf, a JWT-SVID is not checked again by a commit, so the local state must have caught up.
-    let context = &call.edge.context;
+    let context = &call.api_state.context;
     context.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await.map_err(map_read_error)?;
     let accessor = call.local_view()?.token()?.accessor;
     let request = SvidRequest { accessor, service, audiences, ttl };
-    let svid = context.desk.sign_svid(&context.svids, request).await.map_err(map_issue_error)?;
+    let svid = context.issuance_service.sign_svid(&context.svids, request).await.map_err(map_issue_error)?;
     let (spiffe_id, expires_at) = (svid.subject.to_string(), svid.expires_at.to_string());
     Ok(call.json(&JwtSvidResponse { svid: svid.text, spiffe_id, expires_at })?.with_no_store().into_response())
 }
@@ -125,7 +125,7 @@ pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> 
 
 /// `GET /.well-known/openid-configuration` (OpenID Connect Discovery 1.0, section 4)
 pub(crate) async fn configuration(call: RequestContext) -> Result<Response, HttpError> {
-    let issuer = call.edge.context.svids.issuer.as_ref().ok_or_else(|| {
+    let issuer = call.api_state.context.svids.issuer.as_ref().ok_or_else(|| {
         HttpError::NotFound(
             "`jwt.issuer` is not set on this server: set it to the https:// URL at which OpenID Connect clients \
              reach this path"
@@ -134,7 +134,7 @@ pub(crate) async fn configuration(call: RequestContext) -> Result<Response, Http
     })?;
     let view = call.local_view()?;
     let mut algorithms: Vec<&str> = view.state().jwt_keys().map(|key| jwk::algorithm(key.public_key.kind)).collect();
-    algorithms.push(jwk::algorithm(call.edge.context.svids.keys.kind()));
+    algorithms.push(jwk::algorithm(call.api_state.context.svids.keys.kind()));
     algorithms.sort_unstable();
     algorithms.dedup();
     let answer = json!({

@@ -118,7 +118,7 @@ pub(crate) async fn request(call: RequestContext) -> Result<Response, HttpError>
     }
     let mut wanted = next_root(&call, &view, "requested")?;
     wanted.key_kind = key_kind.unwrap_or(wanted.key_kind);
-    let providers = &call.edge.context.providers;
+    let providers = &call.api_state.context.providers;
     let unavailable = |error: ProviderError| HttpError::Unavailable(format_chain(&error));
     let provider = match settings {
         None => providers.by_name(state, BUILTIN).map_err(unavailable)?,
@@ -198,7 +198,7 @@ pub(crate) async fn import(call: RequestContext) -> Result<Response, HttpError> 
     let state = view.state();
     state.check_may_rotate()?;
     let requested = pending_request(state)?;
-    let (active, providers) = (active_root(state)?, &call.edge.context.providers);
+    let (active, providers) = (active_root(state)?, &call.api_state.context.providers);
     let times = (call.now(), state.ca_config().config.leaf_ttl);
     let may_bridge = will_cross_sign(state, active, providers, times, without_bridge, WITHOUT_CROSS_SIGNING_OPTION)?
         && !without_bridge;
@@ -211,17 +211,17 @@ pub(crate) async fn import(call: RequestContext) -> Result<Response, HttpError> 
     })?;
     check_supplied_root(state, &made)?;
     let wanted = RootSource::Supplied(Box::new(made));
-    let is_bridged = may_bridge
+    let is_cross_signed = may_bridge
         && provider_accepts_next_root(state, active, &wanted, providers, without_bridge, WITHOUT_CROSS_SIGNING_OPTION)?;
     if is_plan {
-        let bridged = is_bridged && probe_cross_signing(&call, state, false, WITHOUT_CROSS_SIGNING_OPTION).await?;
+        let bridged = is_cross_signed && probe_cross_signing(&call, state, false, WITHOUT_CROSS_SIGNING_OPTION).await?;
         return Ok(call.json(&ImportPlan { bridged })?.into_response());
     }
     let request = RotationRequest {
         cause: RotationCause::Operator,
         expected_active: active.made.id,
         wanted,
-        is_bridged,
+        is_cross_signed,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
     };

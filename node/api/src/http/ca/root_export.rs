@@ -58,7 +58,7 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
 /// signed, carrack's root certificate is a self-signed copy of the first chain certificate, and is omitted.
 fn as_supplied(root: &NewRoot) -> String {
     let key = |der: &carrack_authority::key::Der| CertificateFacts::read(der.as_bytes()).map(|facts| facts.public_key);
-    let is_twin = root.chain.first().is_some_and(|above| key(above).ok() == key(&root.certificate).ok());
-    let own = (!is_twin).then_some(&root.certificate);
+    let is_clone = root.chain.first().is_some_and(|above| key(above).ok() == key(&root.certificate).ok());
+    let own = (!is_clone).then_some(&root.certificate);
     own.into_iter().chain(&root.chain).map(|der| pem::encode(pem::CERTIFICATE, der)).collect()
 }

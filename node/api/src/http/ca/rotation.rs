@@ -47,7 +47,7 @@ pub(crate) async fn start(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     let (partner_wait, skips_wait) = (wanted.partner_wait(&call, view.state())?, wanted.skips_partner_wait);
     let allows_self_signed = wanted.allows_self_signed;
-    let request = wanted.request(view.state(), &call.edge.context.providers, call.now())?;
+    let request = wanted.request(view.state(), &call.api_state.context.providers, call.now())?;
     if involves_external_provider(view.state(), &request) {
         ensure_no_rotation(view.state())?;
         view.state().check_may_rotate()?;
@@ -124,11 +124,11 @@ pub(crate) async fn plan(call: RequestContext) -> Result<Response, HttpError> {
     view.state().check_may_rotate()?;
     let partner_wait = wanted.partner_wait(&call, view.state())?;
     let allows_self_signed = wanted.allows_self_signed;
-    let request = wanted.request(view.state(), &call.edge.context.providers, call.now())?;
+    let request = wanted.request(view.state(), &call.api_state.context.providers, call.now())?;
     let next_root = check_providers(&call, view.state(), &request, allows_self_signed).await?;
     let possible = RotationPlanResponse {
         former_root: request.expected_active.to_string(),
-        bridged: request.is_bridged,
+        bridged: request.is_cross_signed,
         partner_wait,
         next_root: next_root.filter(|_| involves_external_provider(view.state(), &request)),
         former_root_company_signed: has_parent_ca(&active_root(view.state())?.made),
@@ -157,9 +157,9 @@ async fn check_providers(
     let mut next = RootRequest { key_kind: *key_kind, ..RootRequest::new(state, cluster, call.now(), name) };
     next.history.allows_self_signed = allows_self_signed;
     let refused = |error: ProviderError| HttpError::BadRequest(format_chain(&error));
-    let provider = call.edge.context.providers.by_name(state, provider).map_err(refused)?;
+    let provider = call.api_state.context.providers.by_name(state, provider).map_err(refused)?;
     let description = provider.check_next_root(&next).await.map_err(refused)?;
-    if request.is_bridged {
+    if request.is_cross_signed {
         probe_cross_signing(call, state, false, WITHOUT_CROSS_SIGNING_OPTION).await?;
     }
     Ok(Some(description))
@@ -169,7 +169,7 @@ async fn check_providers(
 struct RotationOptions {
     provider: Option<String>,
     key_kind: Option<KeyKind>,
-    is_bridged: bool,
+    is_cross_signed: bool,
     pauses_before_activation: bool,
     ack_timeout: Duration,
     skips_partner_wait: bool,
@@ -201,7 +201,7 @@ impl RotationOptions {
         Ok(Self {
             provider,
             key_kind,
-            is_bridged: !without_bridge,
+            is_cross_signed: !without_bridge,
             pauses_before_activation,
             ack_timeout,
             skips_partner_wait,
@@ -214,7 +214,7 @@ impl RotationOptions {
         Ok(Self {
             provider: None,
             key_kind: key_kind.map_err(|error| HttpError::BadRequest(format!("key-type: {error}")))?,
-            is_bridged: !parameters.flag("without-cross-signing")?,
+            is_cross_signed: !parameters.flag("without-cross-signing")?,
             pauses_before_activation: false,
             ack_timeout: ACK_TIMEOUT,
             skips_partner_wait: parameters.flag("skip-partner-wait")?,
@@ -225,7 +225,7 @@ impl RotationOptions {
     /// Returns the formatted time that this rotation waits for federated trust domains. Fails if the request skips the
     /// wait and the feature level does not allow that.
     fn partner_wait(&self, call: &RequestContext, state: &State) -> Result<Option<String>, HttpError> {
-        match partner_wait(state, RotationCause::Operator, call.now(), call.edge.context.polled_refresh_hint) {
+        match partner_wait(state, RotationCause::Operator, call.now(), call.api_state.context.polled_refresh_hint) {
             Some(_) if self.skips_partner_wait => require_skippable_wait(state).map(|()| None),
             wait => Ok(wait.map(format_go_duration)),
         }
@@ -234,20 +234,25 @@ impl RotationOptions {
     fn request(self, state: &State, providers: &Providers, now: Timestamp) -> Result<RotationRequest, HttpError> {
         let active = active_root(state)?;
         let leaf_ttl = state.ca_config().config.leaf_ttl;
-        let is_bridged =
-            will_cross_sign(state, active, providers, (now, leaf_ttl), !self.is_bridged, WITHOUT_CROSS_SIGNING_OPTION)?
-                && self.is_bridged;
+        let is_cross_signed = will_cross_sign(
+            state,
+            active,
+            providers,
+            (now, leaf_ttl),
+            !self.is_cross_signed,
+            WITHOUT_CROSS_SIGNING_OPTION,
+        )? && self.is_cross_signed;
         let key_kind = self.key_kind.unwrap_or(state.ca_config().config.key_kind);
         let provider = self.provider.unwrap_or_else(|| active.made.provider.clone());
         providers.by_name(state, &provider).map_err(|error| HttpError::BadRequest(format!("Provider: {error}")))?;
         let wanted = RootSource::Generated { provider, key_kind };
-        let is_bridged = is_bridged
+        let is_cross_signed = is_cross_signed
             && provider_accepts_next_root(state, active, &wanted, providers, false, WITHOUT_CROSS_SIGNING_OPTION)?;
         Ok(RotationRequest {
             cause: RotationCause::Operator,
             expected_active: active.made.id,
             wanted,
-            is_bridged,
+            is_cross_signed,
             pauses_before_activation: self.pauses_before_activation,
             ack_timeout: self.ack_timeout,
         })
@@ -347,7 +352,7 @@ pub(crate) async fn probe_cross_signing(
     flag: &str,
 ) -> Result<bool, HttpError> {
     let active = active_root(state)?;
-    let tried = match call.edge.context.providers.for_root(state, active) {
+    let tried = match call.api_state.context.providers.for_root(state, active) {
         Ok(provider) => provider.check_cross_signing(active).await,
         Err(error) => Err(error),
     };

@@ -51,7 +51,7 @@ pub(crate) async fn rotate(call: RequestContext) -> Result<Response, HttpError> 
     let mut root = active_root_id(state)?;
     let warning = expired_at(state, call.now()).filter(|_| is_new).map(|_| NOT_CROSS_SIGNED);
     if is_new {
-        let command = operator_replacement(&call.edge.context.builtin, state, call.now());
+        let command = operator_replacement(&call.api_state.context.builtin, state, call.now());
         let proposed = call.propose(command.map_err(|error| HttpError::Internal(format_chain(&*error)))?).await;
         // The leader also replaces the root after `ca revoke --server`, and may have won the race.
         if let (Err(HttpError::Rejected(Rejection::Conflict { .. })), Some(node)) = (&proposed, removed) {
@@ -73,7 +73,7 @@ pub(crate) async fn rotate(call: RequestContext) -> Result<Response, HttpError> 
             warning,
             "an operator replaced the root of the server CA"
         );
-        let after = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
+        let after = call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
         root = active_root_id(&after.state)?;
     }
     Ok(call.json(&ServerCaRotationResponse { root, is_new, warning })?.into_response())

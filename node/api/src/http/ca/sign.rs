@@ -42,9 +42,9 @@ pub(crate) async fn sign(call: RequestContext) -> Result<Response, HttpError> {
         ttl,
         dns_names: DnsNameSelection::All,
     };
-    let issued = call.edge.context.desk.issue(request).await.map_err(map_issue_error)?;
+    let issued = call.api_state.context.issuance_service.issue(request).await.map_err(map_issue_error)?;
     // The state machine has already authorized the token. This read only fetches the trusted roots for the response.
-    let applied = call.edge.context.replica.state();
+    let applied = call.api_state.context.replica.state();
     Ok(call.json(&sign_response(&issued, &applied.state)?)?.with_index(issued.index).into_response())
 }
 

@@ -199,15 +199,16 @@ struct DatacenterEntry {
 /// `GET /v1/carrack/ca`
 pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.view().await?;
-    let absent = call.edge.context.presence.absent(&call.edge.context.replica);
-    let mut status = status(view.state(), call.now(), &absent, call.edge.context.polled_refresh_hint)?;
+    let absent = call.api_state.context.presence.absent(&call.api_state.context.replica);
+    let mut status = status(view.state(), call.now(), &absent, call.api_state.context.polled_refresh_hint)?;
     // Only the leader knows why a rotation step is failing.
-    if let (Some(rotation), Some(trouble)) = (&mut status.rotation, call.edge.context.troubles.error_for(ROTATE)) {
+    if let (Some(rotation), Some(trouble)) = (&mut status.rotation, call.api_state.context.troubles.error_for(ROTATE)) {
         rotation.waits.push(trouble);
     }
-    status.schedule_held = status.schedule_held.or_else(|| call.edge.context.providers.schedule_blocker(view.state()));
+    status.schedule_held =
+        status.schedule_held.or_else(|| call.api_state.context.providers.schedule_blocker(view.state()));
     status.leader = raft::remote_leader_name(&call, view.state());
-    status.halt_unknown = halt_unknown_reason(view.state(), call.now(), call.edge.context.halt_staleness_max);
+    status.halt_unknown = halt_unknown_reason(view.state(), call.now(), call.api_state.context.halt_staleness_max);
     Ok(call.json(&status)?.with_index(view.state().index()).with_freshness(view.freshness).into_response())
 }
 
@@ -301,7 +302,7 @@ fn entry(rotation: &Rotation, phase: String) -> RotationEntry {
         phase,
         former_root: rotation.former.to_string(),
         root: rotation.root.map(|root| root.to_string()),
-        bridged: rotation.is_bridged,
+        bridged: rotation.is_cross_signed,
         paused: rotation.is_paused,
         forced: rotation.is_forced,
         began_at: rotation.began_at.to_string(),

@@ -27,7 +27,7 @@ pub(crate) const BUNDLE: &str = "/v1/carrack/bundle";
 /// `GET /v1/carrack/bundle`: returns the trust bundle in the SPIFFE bundle format. Requires no token.
 pub(crate) async fn read_own(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.local_view()?;
-    Ok(call.json(&own_document(view.state(), call.edge.context.refresh_hint))?.into_response())
+    Ok(call.json(&own_document(view.state(), call.api_state.context.refresh_hint))?.into_response())
 }
 
 fn own_document(state: &State, refresh_hint: Duration) -> Value {
@@ -90,7 +90,7 @@ impl FederatedBundleEntry {
 
 /// `GET /v1/carrack/bundles`
 pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
-    let troubles = &call.edge.context.bundle_troubles;
+    let troubles = &call.api_state.context.bundle_errors;
     let read = |view: &StateView| {
         let all = view.state().federated_bundles();
         let mut all: Vec<FederatedBundleEntry> =
@@ -199,7 +199,7 @@ pub(crate) async fn put(call: RequestContext) -> Result<Response, HttpError> {
     };
     let proposed = call.propose(Command::PutFederatedBundle { expected, bundle: Box::new(bundle) }).await?;
     log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "set the bundle of a federated trust domain");
-    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
+    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
     let entry = applied
         .state
         .federated_bundle(&trust_domain)

@@ -12,7 +12,11 @@ use super::outbound::{FORWARDED_RESPONSE_BYTES_MAX, is_forwarded_header};
 use crate::http::{routes::written_table, state::ApiState};
 
 /// Runs a forwarded request through the local router and returns the response.
-pub(crate) async fn handle_forwarded(edge: &ApiState, router: &Router, request: ForwardedRequest) -> ForwardedResponse {
+pub(crate) async fn handle_forwarded(
+    api_state: &ApiState,
+    router: &Router,
+    request: ForwardedRequest,
+) -> ForwardedResponse {
     let uri: Result<Uri, _> = request.path_and_query.parse();
     let Ok(uri) = uri else { return plain_text_response(StatusCode::BAD_REQUEST, "the path cannot be decoded") };
     let table = written_table(&request.method, uri.path());
@@ -32,7 +36,7 @@ pub(crate) async fn handle_forwarded(edge: &ApiState, router: &Router, request: 
         return plain_text_response(StatusCode::INSUFFICIENT_STORAGE, &text);
     };
     // The sender waits until it has replicated this revision, so it must be a revision of the primary's log.
-    let state = &edge.context.replica.state().state;
+    let state = &api_state.context.replica.state().state;
     let index = table.map_or(0, |table| match state.primary() {
         Some(_) => state.replication_progress(table).cursor.revision.0,
         None => state.table_revision(table).0,

@@ -57,7 +57,7 @@ impl ForwardableRequest {
     /// Forwards the request to another datacenter and returns its response.
     pub(crate) async fn forward_to(
         self,
-        edge: &Arc<ApiState>,
+        api_state: &Arc<ApiState>,
         route: &Route,
         parameters: &Parameters,
         datacenter: &str,
@@ -74,7 +74,7 @@ impl ForwardableRequest {
             Some(passed_on) => passed_on(&self.body)?,
             None => self.body.clone(),
         };
-        let _places = edge.forwarding.try_acquire(parameters)?;
+        let _places = api_state.forwarding.try_acquire(parameters)?;
         let within = forward_timeout(parameters);
         let request = ForwardedRequest {
             method: self.parts.method.clone(),
@@ -83,10 +83,10 @@ impl ForwardableRequest {
             body,
         };
         let is_write = route.method != Method::GET;
-        let answered = edge.context.others.call(datacenter, request, within).await;
+        let answered = api_state.context.others.call(datacenter, request, within).await;
         let answered = answered.map_err(|error| map_call_error(error, is_write))?;
         if let Some(table) = route.table.filter(|_| answered.status.is_success()) {
-            wait_for_replication(edge, table, answered.index).await;
+            wait_for_replication(api_state, table, answered.index).await;
         }
         Ok(response(answered))
     }
@@ -98,18 +98,18 @@ impl ForwardableRequest {
     /// exactly when the token is accepted, and changes nothing.
     pub(crate) async fn remote_refusal(
         &self,
-        edge: &ApiState,
+        api_state: &ApiState,
         parameters: &Parameters,
         datacenter: &str,
     ) -> Result<Option<Response>, HttpError> {
-        let _places = edge.forwarding.try_acquire(parameters)?;
+        let _places = api_state.forwarding.try_acquire(parameters)?;
         let probe = ForwardedRequest {
             method: self.parts.method.clone(),
             path_and_query: self.path_and_query(Some(datacenter))?,
             headers: self.headers(parameters),
             body: Bytes::from_static(b"["),
         };
-        let answered = edge.context.others.call(datacenter, probe, FORWARD_TIMEOUT).await;
+        let answered = api_state.context.others.call(datacenter, probe, FORWARD_TIMEOUT).await;
         let answered = answered.map_err(|error| map_call_error(error, false))?;
         Ok((answered.status != StatusCode::BAD_REQUEST).then(|| response(answered)))
     }
@@ -185,9 +185,9 @@ fn map_call_error(error: WanForwardError, is_write: bool) -> HttpError {
 }
 
 /// Waits, with a timeout, until this datacenter has replicated the primary's `table` up to `revision`.
-async fn wait_for_replication(edge: &ApiState, table: Table, revision: u64) {
+async fn wait_for_replication(api_state: &ApiState, table: Table, revision: u64) {
     let deadline = Instant::now() + REPLICATION_TIMEOUT;
-    let replica = &edge.context.replica;
+    let replica = &api_state.context.replica;
     while Instant::now() < deadline {
         let applied = replica.state();
         // The primary datacenter replicates from no other datacenter, so it has nothing to wait for.

@@ -194,9 +194,9 @@ pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Handles the request on a server. Once the server has caught up after startup, it decides from its applied state and
 /// needs no quorum.
 pub(crate) async fn handle(call: RequestContext) -> Result<Response, HttpError> {
-    let trust_domain = &call.edge.context.identity.trust_domain;
+    let trust_domain = &call.api_state.context.identity.trust_domain;
     let question = AuthorizeRequest::read(&call.body, &call.namespace()?, trust_domain)?;
-    call.edge.context.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await.map_err(map_read_error)?;
+    call.api_state.context.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await.map_err(map_read_error)?;
     let view = call.local_view()?;
     question.required_permissions().into_iter().try_for_each(|need| view.caller.require(need, view.state()))?;
     let state = view.state();
@@ -211,7 +211,7 @@ pub(crate) async fn handle(call: RequestContext) -> Result<Response, HttpError> 
     };
     let known = AuthorizationContext {
         trust_domain,
-        default: call.edge.context.default_policy,
+        default: call.api_state.context.default_policy,
         revocation: question
             .serial
             .and_then(|serial| state.revocations().find_by_serial(&serial))
@@ -228,7 +228,7 @@ pub(crate) async fn handle(call: RequestContext) -> Result<Response, HttpError> 
     };
     question.check_client_path(|partner| !rows.is_empty() || state.federated_bundle(partner).is_some())?;
     let answered = decide(rows.iter().map(|row| &***row), &question.connection(None), &known);
-    call.edge.context.metrics.count_decision(answered.is_allowed, answered.ground);
+    call.api_state.context.metrics.count_decision(answered.is_allowed, answered.ground);
     Ok(call.json(&AuthorizeResponse::from(answered))?.with_freshness(view.freshness).into_response())
 }
 

@@ -128,7 +128,7 @@ pub(crate) async fn check(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.view().await?;
     view.caller.require(RequiredPermission::ServiceRead(&destination), view.state())?;
     let rows: Vec<_> = view.state().intentions().matching(&source, &destination).collect();
-    let default = call.edge.context.default_policy;
+    let default = call.api_state.context.default_policy;
     let decision = decide(rows.iter().map(|row| &***row), &source, &destination, None, default);
     let allowed = decision.is_allowed && untrusted_source(&call, view.state(), &party).is_none();
     let answer = call.json(&CheckResponse { allowed })?.with_freshness(view.freshness);
@@ -138,7 +138,7 @@ pub(crate) async fn check(call: RequestContext) -> Result<Response, HttpError> {
 /// Returns a denial reason if the source's trust domain has no trusted root. `authorize` denies such a source
 /// regardless of intentions.
 fn untrusted_source(call: &RequestContext, state: &State, source: &Party) -> Option<String> {
-    let (id, ours) = (source.full_id()?, &call.edge.context.identity.trust_domain);
+    let (id, ours) = (source.full_id()?, &call.api_state.context.identity.trust_domain);
     (id.trust_domain() != ours && partner_roots(state, id.trust_domain()).is_empty()).then(|| not_federated(&id, ours))
 }
 
@@ -201,7 +201,7 @@ pub(crate) async fn explain(call: RequestContext) -> Result<Response, HttpError>
     let (view, index) = call.watched_any(&keys).await?;
     view.caller.require(RequiredPermission::IntentionRead(&Party::Service(destination.clone())), view.state())?;
     let rows: Vec<_> = view.state().intentions().matching(&source, &destination).collect();
-    let default = call.edge.context.default_policy;
+    let default = call.api_state.context.default_policy;
     let decision = decide(rows.iter().map(|row| &***row), &source, &destination, request.as_ref(), default);
     let similar_source = similar_source(view.state(), &party, &destination);
     let mut explained = ExplainResponse { similar_source, ..ExplainResponse::new(&decision, &source, default) };
@@ -309,7 +309,7 @@ fn single_source(what: &str, text: &str, namespace: &Name) -> Result<Party, Http
 
 fn required_source(call: &RequestContext) -> Result<Party, HttpError> {
     match single_source("source", required(call, "source")?, &call.namespace()?)? {
-        Party::Foreign(id) if *id.trust_domain() == call.edge.context.identity.trust_domain => {
+        Party::Foreign(id) if *id.trust_domain() == call.api_state.context.identity.trust_domain => {
             Err(HttpError::BadRequest(format!("source is invalid: {OWN_FULL_ID}")))
         }
         party => Ok(party),

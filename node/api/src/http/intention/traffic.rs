@@ -86,7 +86,7 @@ pub(crate) const ROWS: &[&str] = &[
 
 /// `GET /v1/carrack/edges`
 pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
-    let (default, ours) = (call.edge.context.default_policy, &call.edge.context.identity.trust_domain);
+    let (default, ours) = (call.api_state.context.default_policy, &call.api_state.context.identity.trust_domain);
     let read = |view: &StateView| {
         // Omit the traffic of deleted namespaces, so that it does not produce suggested intentions.
         let all = view.state().flows().all().filter(|flow| {

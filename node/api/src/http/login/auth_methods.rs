@@ -192,7 +192,7 @@ async fn write(call: &RequestContext, draft: MethodDraft) -> Result<Response, Ht
     let expected = view.state().logins().method(&method.name).map(|former| former.modified).unwrap_or_default();
     let name = method.name.clone();
     let proposed = call.propose(Command::PutAuthMethod { expected, method: Box::new(method) }).await?;
-    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
+    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
     let written = applied.state.logins().method(&name);
     let written = written.ok_or_else(|| {
         HttpError::OutcomeUnknown(

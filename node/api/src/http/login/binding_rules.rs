@@ -145,7 +145,7 @@ async fn write(call: &RequestContext, expected: Revision, id: Uuid, draft: RuleD
         every.into_iter().chain(deleted).chain(namespace_conflict_warning(&rule, view.state())).collect();
     let warning = (!warnings.is_empty()).then(|| warnings.join("; and "));
     let proposed = call.propose(Command::PutBindingRule { expected, rule: Box::new(rule) }).await?;
-    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.edge.context.replica.state());
+    let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
     let written = applied.state.logins().rule(&id);
     let written = written.ok_or_else(|| {
         HttpError::OutcomeUnknown(

@@ -43,9 +43,9 @@ pub(crate) fn evaluate_rules(
     method: &AuthMethod,
     fields: &Value,
 ) -> Vec<RuleEvaluation> {
-    let datacenter = &call.edge.context.identity.datacenter;
+    let datacenter = &call.api_state.context.identity.datacenter;
     let namespace = Platform::for_method(method)
-        .map(|platform| platform.namespace(method, fields, view.state(), &call.edge.selectors));
+        .map(|platform| platform.namespace(method, fields, view.state(), &call.api_state.selectors));
     let namespace = match namespace {
         Ok(Ok(namespace)) => namespace,
         Ok(Err(why)) => return vec![RuleEvaluation { rule: Uuid::nil(), granted: None, why_not: Some(why) }],
@@ -54,15 +54,16 @@ pub(crate) fn evaluate_rules(
         }
     };
     let rules = view.state().logins().rules_for_method(&method.name);
-    let tried =
-        rules.map(|rule| match grant(rule, fields, view.state(), &call.edge.selectors, [datacenter, &namespace]) {
+    let tried = rules.map(|rule| {
+        match grant(rule, fields, view.state(), &call.api_state.selectors, [datacenter, &namespace]) {
             Ok(Some(granted)) => RuleEvaluation { rule: rule.id, granted: Some(granted), why_not: None },
             Ok(None) => RuleEvaluation { rule: rule.id, granted: None, why_not: Some(NO_MATCH.into()) },
             Err(why) => {
                 log::warn!(rule = %rule.id, why, "a binding rule failed for a login and grants nothing");
                 RuleEvaluation { rule: rule.id, granted: None, why_not: Some(why) }
             }
-        });
+        }
+    });
     tried.collect()
 }
 

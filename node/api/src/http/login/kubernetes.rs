@@ -160,7 +160,7 @@ impl SettingsDraft {
         state: &State,
         method: &mut AuthMethod,
     ) -> Result<Option<String>, HttpError> {
-        let kubernetes = &call.edge.context.kubernetes;
+        let kubernetes = &call.api_state.context.kubernetes;
         let Self { mut settings, token } = self;
         if settings.host.is_none() && !kubernetes.pod().is_in_cluster() {
             let text = "Host is required: set it to the address of the Kubernetes API server. It can be omitted only if \
@@ -231,7 +231,7 @@ impl TokenDraft {
 
 /// Returns the warnings for an auth method that has just been written to `state`.
 pub(crate) fn warnings(call: &RequestContext, state: &State, method: &AuthMethod) -> Result<Vec<String>, HttpError> {
-    let kubernetes = &call.edge.context.kubernetes;
+    let kubernetes = &call.api_state.context.kubernetes;
     let expiry = kubernetes.expiry_warning(&method.name, &stored_settings(method)?, call.now());
     let expiry = expiry.unwrap_or_else(|error| Some(format!("the reviewer token cannot be read: {error}")));
     Ok(expiry
@@ -250,7 +250,7 @@ pub(crate) fn config_for_caller(
     let settings = stored_settings(method)?;
     let may_read = view.has_acl_access(DEFAULT_NAMESPACE, true);
     let token = if may_read {
-        call.edge.context.kubernetes.unseal_reviewer_token(&method.name, &settings).ok().flatten()
+        call.api_state.context.kubernetes.unseal_reviewer_token(&method.name, &settings).ok().flatten()
     } else {
         None
     };

@@ -110,12 +110,13 @@ static LOG_IN_ROUTE: Route = Route {
 
 /// Creates a token for a program on the host of the agent `node`, and returns the token's secret.
 pub(crate) async fn log_in_program(
-    edge: &Arc<ApiState>,
+    api_state: &Arc<ApiState>,
     node: &Name,
     program: &HostProgram,
 ) -> Result<Uuid, HttpError> {
     let (parameters, variable, body) = (Parameters::default(), PathVariable::None, Bytes::new());
-    let call = RequestContext { edge: edge.clone(), route: &LOG_IN_ROUTE, peer: None, parameters, variable, body };
+    let call =
+        RequestContext { api_state: api_state.clone(), route: &LOG_IN_ROUTE, peer: None, parameters, variable, body };
     let view = call.committed_view().await?;
     let method = find_method(view.state(), &parse_method_name(Some(&program.auth_method))?)?;
     if method.kind != UNIX {

@@ -61,7 +61,7 @@ pub(crate) async fn login(call: RequestContext) -> Result<Response, HttpError> {
     let jwt = jwt.ok_or_else(|| lacks("jwt"))?;
     let shown = LoginRequest { method: Some(call.text().to_owned()), token: Some(jwt), meta: Map::new() };
     let LoginResult { token, secret, index, note } = log_in(&call, &shown, Some(&role)).await?;
-    let applied = call.state_after(index).await.unwrap_or_else(|| call.edge.context.replica.state());
+    let applied = call.state_after(index).await.unwrap_or_else(|| call.api_state.context.replica.state());
     let policies = granted_names(&token, &applied.state);
     let auth = Auth {
         client_token: NewSecret::new(&secret),

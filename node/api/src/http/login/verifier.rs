@@ -118,13 +118,13 @@ impl Platform {
         let token = UnverifiedToken::parse(shown)
             .map_err(|error| HttpError::BadRequest(format!("the BearerToken is not a valid JWT: {error}")))?;
         match self {
-            Self::Jwt(settings) => match settings.verify(&token, &call.edge.platform_keys, || call.now()).await {
+            Self::Jwt(settings) => match settings.verify(&token, &call.api_state.platform_keys, || call.now()).await {
                 Ok(fields) => Ok(VerifiedIdentity { fields, account: None, note: None }),
                 Err(VerifyError::Refused(reason)) => Err(refused(&method.name, &reason)),
                 Err(VerifyError::Unavailable(reason)) => Err(HttpError::PlatformUnavailable(reason)),
             },
             Self::Kubernetes(settings) => {
-                let proven = call.edge.context.kubernetes.authenticate(&method.name, settings, shown).await;
+                let proven = call.api_state.context.kubernetes.authenticate(&method.name, settings, shown).await;
                 Ok(VerifiedIdentity::from_kubernetes(
                     proven.map_err(|trouble| map_kubernetes_error(&method.name, &trouble))?,
                     settings,

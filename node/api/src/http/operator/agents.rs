@@ -54,7 +54,7 @@ pub(crate) async fn agent_token(call: &RequestContext, name: Name, ttl: Duration
             agent.joined_at
         )
     });
-    let made = create_agent_token(&call.edge.context, name, ttl).await;
+    let made = create_agent_token(&call.api_state.context, name, ttl).await;
     let (token, expires_at) = made?;
     let text = token.expose_text();
     let command = Zeroizing::new(format!("carrack agent --join {}", *text));
@@ -85,7 +85,7 @@ struct AgentEntry {
 /// `GET /v1/carrack/agents`
 pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let (view, index) = call.watched(WatchKey::Agents).await?;
-    let connected = call.edge.context.agents.by_key();
+    let connected = call.api_state.context.agents.by_key();
     let entries = entries(view.state(), &connected);
     Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness).into_response())
 }

@@ -71,7 +71,7 @@ fn entry(state: &State, now: Timestamp, clocks: &VoterClocks) -> ClockEntry {
 
 /// `GET /v1/carrack/clock`
 pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
-    let clocks = call.edge.context.replica.voter_clocks().await;
+    let clocks = call.api_state.context.replica.voter_clocks().await;
     let view = call.committed_view().await?;
     Ok(call.json(&entry(view.state(), call.now(), &clocks))?.into_response())
 }
@@ -79,7 +79,7 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
 /// `PUT /v1/carrack/clock/set-back`
 pub(crate) async fn set_back(call: RequestContext) -> Result<Response, HttpError> {
     Fields::from_body("the request to set the cluster time back", &call.body)?.finish()?;
-    let clocks = call.edge.context.replica.voter_clocks().await;
+    let clocks = call.api_state.context.replica.voter_clocks().await;
     let Some(agreed) = clocks.agreed else {
         return Err(HttpError::Conflict(format!(
             "cannot set the cluster time back: the clocks of a majority of the {} voters must agree within 5 s, and \
@@ -91,7 +91,7 @@ pub(crate) async fn set_back(call: RequestContext) -> Result<Response, HttpError
     // offset, so wait for that.
     let until = Instant::now() + RECORD_TIMEOUT;
     loop {
-        let state = &call.edge.context.replica.state().state;
+        let state = &call.api_state.context.replica.state().state;
         if matches_recorded_skew(state.clock(), call.now(), agreed) || Instant::now() >= until {
             break;
         }
@@ -99,7 +99,7 @@ pub(crate) async fn set_back(call: RequestContext) -> Result<Response, HttpError
     }
     let set = call.propose(Command::SetTimeBack { clocks: agreed }).await?;
     let applied = call.state_after(set.index).await;
-    let applied = applied.unwrap_or_else(|| call.edge.context.replica.state());
+    let applied = applied.unwrap_or_else(|| call.api_state.context.replica.state());
     log::warn!(log_time = %applied.state.now(), "an operator set the cluster time back to match the servers' clocks");
     Ok(call.json(&entry(&applied.state, applied.cluster_time(), &clocks))?.into_response())
 }

@@ -56,7 +56,7 @@ pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let entry = FederationResponse {
         datacenter: own.name.to_string(),
         primary: view.state().primary().unwrap_or(&own.name).to_string(),
-        trust_domain: call.edge.context.identity.trust_domain.to_string(),
+        trust_domain: call.api_state.context.identity.trust_domain.to_string(),
         cluster_id: own.cluster.to_string(),
         wan_addresses: own.wan_addresses,
         datacenters: view.state().datacenters().map(|other| datacenter(&call, view.state(), other)).collect(),
@@ -77,7 +77,7 @@ fn last_contact(call: &RequestContext, state: &State, other: &Datacenter) -> Opt
     } else {
         state.primary().is_none().then(|| last_report_at(state, other))
     };
-    let report = call.edge.context.reports().latest(other, call.now());
+    let report = call.api_state.context.reports().latest(other, call.now());
     recorded.max(report.map(|report| Timestamp(report.received_at_ms)))
 }
 
@@ -110,17 +110,17 @@ pub(crate) fn secondary(call: &RequestContext, state: &State) -> Option<Secondar
     let is_live = |issuer: &&Arc<Issuer>| issuer.phase == IssuerPhase::Live && issuer.not_after >= call.now();
     let live = state.issuers().filter(is_live);
     let ends_at = live.map(|issuer| issuer.not_after).max();
-    let halt_staleness_max = call.edge.context.halt_staleness_max;
+    let halt_staleness_max = call.api_state.context.halt_staleness_max;
     let may_until = halt_staleness_max.map(|most| state.replication_progress(Table::Ca).heard_at.plus(most));
     let until = ends_at.map(|end| may_until.map_or(end, |may| may.min(end)));
-    let known = call.edge.context.secondary.borrow().clone();
+    let known = call.api_state.context.secondary.borrow().clone();
     let known = known.as_ref();
     let unsigned = known.into_iter().flat_map(|known| &known.unsigned);
     Some(SecondaryEntry {
         primary,
         issues_until: until.map(|until| until.to_string()),
         issues_for_seconds: until.map_or(0, |until| until.since(call.now()).as_secs()),
-        token_staleness_max: format_limit(call.edge.context.token_staleness_max),
+        token_staleness_max: format_limit(call.api_state.context.token_staleness_max),
         halt_staleness_max: format_limit(halt_staleness_max),
         halt_unknown: state.is_halt_unknown(call.now(), halt_staleness_max),
         streams: Table::ALL.map(|table| stream(state, known, table)).into(),
@@ -172,7 +172,7 @@ pub(crate) fn problems(call: &RequestContext, state: &State) -> Vec<String> {
             .collect();
     };
     // The other problems are consequences of the removal, and their advice would be wrong.
-    if let Some(removal) = call.edge.context.reports().removal() {
+    if let Some(removal) = call.api_state.context.reports().removal() {
         return vec![removal];
     }
     let heard_at = Table::ALL.iter().map(|table| state.replication_progress(*table).heard_at).min().unwrap_or_default();
@@ -299,7 +299,7 @@ pub(crate) async fn create_token(call: RequestContext) -> Result<Response, HttpE
     })?;
     let name = Name::parse("datacenter", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
     call.committed_view().await?;
-    let made = create_federation_token_via(&call.edge.context, name, ttl, &external).await;
+    let made = create_federation_token_via(&call.api_state.context, name, ttl, &external).await;
     let (token, expires_at) = made?;
     let text = token.expose_text();
     let datacenter = token.datacenter.to_string();

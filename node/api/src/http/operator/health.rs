@@ -31,7 +31,7 @@ pub(crate) async fn live(_call: RequestContext) -> Result<Response, HttpError> {
 
 /// `GET /readyz`: returns 503 with the reasons if this server cannot issue certificates.
 pub(crate) async fn ready(call: RequestContext) -> Result<Response, HttpError> {
-    let reasons = not_ready_reasons(&call.edge.context, &call.edge.context.replica.state().state);
+    let reasons = not_ready_reasons(&call.api_state.context, &call.api_state.context.replica.state().state);
     if reasons.is_empty() {
         return Ok(ResponseBuilder::new(TEXT, Body::from("ok\n")).into_response());
     }
@@ -41,22 +41,22 @@ pub(crate) async fn ready(call: RequestContext) -> Result<Response, HttpError> {
 
 /// `GET /metrics`
 pub(crate) async fn metrics(call: RequestContext) -> Result<Response, HttpError> {
-    update_gauges(&call.edge);
-    metrics_response(&call.edge.context.metrics, call.now(), call.parameters.metrics_form)
+    update_gauges(&call.api_state);
+    metrics_response(&call.api_state.context.metrics, call.now(), call.parameters.metrics_form)
 }
 
 /// `GET /v1/agent/metrics`
 pub(crate) async fn agent_metrics(call: RequestContext) -> Result<Response, HttpError> {
-    update_gauges(&call.edge);
-    consul_metrics::respond(&call.edge.context.metrics, call.now(), &call.parameters)
+    update_gauges(&call.api_state);
+    consul_metrics::respond(&call.api_state.context.metrics, call.now(), &call.parameters)
 }
 
 /// Updates the gauges that are computed only when metrics are scraped.
-fn update_gauges(edge: &ApiState) {
-    let agents = &edge.context.agents;
-    let (context, metrics) = (&edge.context, &edge.context.metrics);
+fn update_gauges(api_state: &ApiState) {
+    let agents = &api_state.context.agents;
+    let (context, metrics) = (&api_state.context, &api_state.context.metrics);
     metrics.set_agent_streams(agents.stream_count(), agents.topic_count());
-    metrics.set_queue_depth(Queue::Signing, context.desk.pool.waiting());
+    metrics.set_queue_depth(Queue::Signing, context.issuance_service.pool.waiting());
     let applied = context.replica.state();
     metrics.set_halted(applied.state.is_halted());
     let unheard = time_since_last_reports(&applied.state, context.replica.cluster_time());
@@ -68,7 +68,7 @@ fn update_gauges(edge: &ApiState) {
         is_rotation_stalled: alerts::stalled_rotation(context, &applied.state).is_some(),
         mismatched_settings: settings::mismatches(context, &applied.state).len(),
     });
-    edge.leaves.update_metrics();
+    api_state.leaves.update_metrics();
 }
 
 /// Builds the metrics response in the requested exposition format.
@@ -115,7 +115,7 @@ pub(crate) fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<S
     reasons.extend(context.replica.disk_shortage_error());
     if state.roots(Ca::Mesh).active().is_none() {
         reasons.push("the CA has no active root yet".into());
-    } else if context.desk.issuer().is_none() {
+    } else if context.issuance_service.issuer().is_none() {
         reasons.push(format!("this server has {}", missing_issuer_reason(state)));
     }
     reasons

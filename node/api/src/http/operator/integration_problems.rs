@@ -8,7 +8,7 @@ use crate::http::request::context::RequestContext;
 
 /// Lists at most one problem for each mesh, auth method and federated bundle.
 pub(crate) fn list(call: &RequestContext, state: &State) -> Vec<String> {
-    let context = &call.edge.context;
+    let context = &call.api_state.context;
     let kubernetes = &context.kubernetes;
     let mut problems: Vec<String> = kubernetes.meshes().enabled().filter_map(|mesh| mesh.problem(state)).collect();
     for method in state.logins().methods().filter(|method| method.kind == KUBERNETES) {
@@ -20,7 +20,7 @@ pub(crate) fn list(call: &RequestContext, state: &State) -> Vec<String> {
         problems.extend(expiry.unwrap_or_else(|error| Some(unreadable(error))));
     }
     problems.extend(state.federated_bundles().filter_map(|bundle| {
-        let error = context.bundle_troubles.last_error(bundle)?;
+        let error = context.bundle_errors.last_error(bundle)?;
         let effect = if bundle.document.is_empty() {
             "its SVIDs are not trusted yet"
         } else {

@@ -48,7 +48,7 @@ fn entry(state: &State, member: &Member, standing: &ReplicaSummary) -> MemberEnt
 /// `GET /v1/carrack/members`
 pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let (view, index) = call.watched(WatchKey::Members).await?;
-    let entries = entries(view.state(), &ReplicaSummary::capture(&call.edge.context.replica));
+    let entries = entries(view.state(), &ReplicaSummary::capture(&call.api_state.context.replica));
     Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness).into_response())
 }
 
@@ -78,7 +78,7 @@ pub(crate) async fn remove(call: RequestContext) -> Result<Response, HttpError> 
 
 /// Returns the reason why removing `node` is unsafe now, or `None` if it is safe.
 async fn removal_block_reason(call: &RequestContext, node: NodeId) -> Option<String> {
-    let replica = &call.edge.context.replica;
+    let replica = &call.api_state.context.replica;
     let voters = replica.subscribe().borrow().membership.voters.clone();
     if !voters.contains(&node) {
         return None;
@@ -102,7 +102,7 @@ fn resolve_server(view: &StateView, text: &str) -> Result<NodeId, HttpError> {
 
 async fn wait_for_removal(call: &RequestContext, node: NodeId) -> Result<bool, HttpError> {
     let deadline = Instant::now() + REMOVAL_TIMEOUT;
-    let replica = &call.edge.context.replica;
+    let replica = &call.api_state.context.replica;
     loop {
         let applied = replica.state();
         if applied.state.member(node).is_none() {
@@ -136,7 +136,7 @@ pub(crate) async fn issue_join_token(call: RequestContext) -> Result<Response, H
     })?;
     let name = Name::parse("node name", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
     let maker = call.committed_view().await?.caller.accessor();
-    let made = create_join_token(&call.edge.context, name, ttl, maker).await;
+    let made = create_join_token(&call.api_state.context, name, ttl, maker).await;
     let (token, expires_at) = made?;
     let accessor = maker.map(|maker| maker.to_string()).unwrap_or_default();
     log::warn!(

@@ -17,7 +17,7 @@ const RAFT_PROTOCOL: &str = "3";
 /// `GET /v1/status/leader`: returns the leader's address, or an empty string if no leader is known.
 pub(crate) async fn leader(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.local_view()?;
-    let standing = ReplicaSummary::capture(&call.edge.context.replica);
+    let standing = ReplicaSummary::capture(&call.api_state.context.replica);
     let address = standing.leader.map(|leader| address(&standing, view.state(), leader)).unwrap_or_default();
     Ok(call.json(&address)?.into_response())
 }
@@ -25,7 +25,7 @@ pub(crate) async fn leader(call: RequestContext) -> Result<Response, HttpError> 
 /// `GET /v1/status/peers`: returns the addresses of the voters.
 pub(crate) async fn peers(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.local_view()?;
-    let standing = ReplicaSummary::capture(&call.edge.context.replica);
+    let standing = ReplicaSummary::capture(&call.api_state.context.replica);
     let addresses: Vec<_> = standing.voters.iter().map(|node| address(&standing, view.state(), *node)).collect();
     Ok(call.json(&addresses)?.into_response())
 }
@@ -43,9 +43,9 @@ pub(crate) async fn datacenters(call: RequestContext) -> Result<Response, HttpEr
 /// Agents are listed at `/v1/carrack/agents`.
 pub(crate) async fn gossip_members(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.local_view()?;
-    let (state, standing) = (view.state(), ReplicaSummary::capture(&call.edge.context.replica));
+    let (state, standing) = (view.state(), ReplicaSummary::capture(&call.api_state.context.replica));
     let rights = state.authorizer(view.token()?);
-    let own = call.edge.context.identity.node;
+    let own = call.api_state.context.identity.node;
     let readable = state.members().filter(|member| rights.node_read(&member.name));
     let members: Vec<_> = readable.map(|member| gossip_member(member, state, &standing, own)).collect();
     Ok(call.json(&members)?.into_response())
@@ -88,7 +88,7 @@ struct RaftServer {
 /// `GET /v1/operator/raft/configuration`
 pub(crate) async fn raft_configuration(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.view().await?;
-    let standing = ReplicaSummary::capture(&call.edge.context.replica);
+    let standing = ReplicaSummary::capture(&call.api_state.context.replica);
     let servers = standing.voters.iter().chain(&standing.learners).map(|node| RaftServer {
         id: node.to_string(),
         node: name(view.state(), *node),
@@ -104,8 +104,8 @@ pub(crate) async fn raft_configuration(call: RequestContext) -> Result<Response,
 
 /// Returns the leader's name, unless this server is the leader or no leader is known.
 pub(crate) fn remote_leader_name(call: &RequestContext, state: &State) -> Option<String> {
-    let leader = call.edge.context.replica.subscribe().borrow().leader;
-    leader.filter(|leader| *leader != call.edge.context.identity.node).map(|leader| name(state, leader))
+    let leader = call.api_state.context.replica.subscribe().borrow().leader;
+    leader.filter(|leader| *leader != call.api_state.context.identity.node).map(|leader| name(state, leader))
 }
 
 fn address(standing: &ReplicaSummary, state: &State, node: NodeId) -> String {

@@ -55,10 +55,10 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
 }
 
 fn status(call: &RequestContext, state: &State) -> StatusResponse {
-    let (own, standing) = (&call.edge.context.identity, ReplicaSummary::capture(&call.edge.context.replica));
+    let (own, standing) = (&call.api_state.context.identity, ReplicaSummary::capture(&call.api_state.context.replica));
     let leader = standing.leader.map(|node| LeaderEntry { node_id: node.0, node_name: raft::name(state, node) });
     let issuances = state.issuances();
-    let mut troubles = call.edge.context.troubles.list();
+    let mut troubles = call.api_state.context.troubles.list();
     // Drop a stale "no leader" error. The task retries only after a pause, and a leader may have been elected since.
     troubles.retain(|(task, _)| *task != leaderless::NAME || standing.leader.is_none());
     let problems = problems(call, state, &standing, &troubles);
@@ -99,7 +99,7 @@ fn problems(
     standing: &ReplicaSummary,
     troubles: &[(&'static str, String)],
 ) -> Vec<String> {
-    let context = &call.edge.context;
+    let context = &call.api_state.context;
     let mut problems: Vec<String> = health::not_ready_reasons(context, state);
     // A removed server's knowledge of the other servers is out of date.
     if context.removal_reason().is_some() {
@@ -111,7 +111,7 @@ fn problems(
     problems.extend(privileged_anonymous_token(state));
     problems.extend(namespace_references::problems(state));
     problems.extend(crate::http::login::jwt_warnings::problems(state));
-    problems.extend(call.edge.selectors.problems(state));
+    problems.extend(call.api_state.selectors.problems(state));
     problems.extend(refused_servers(call, state));
     problems.extend(context.replica.unresolved_divergence());
     problems.extend(context.replica.durability_warning().map(str::to_owned));
@@ -166,10 +166,10 @@ fn privileged_anonymous_token(state: &State) -> Option<String> {
 /// Returns one problem for each server that does not respond to this server. Removal is suggested only if there is a
 /// leader. Without one, no server can be removed, and the cluster may need the unreachable server's data.
 fn unreachable_servers(call: &RequestContext, state: &State, has_leader: bool) -> Vec<String> {
-    let silent = call.edge.context.silence.unreachable_servers(call.now()).into_iter();
+    let silent = call.api_state.context.silence.unreachable_servers(call.now()).into_iter();
     let tell = |(node, since)| {
         let name = &state.member(node)?.name;
-        if let Some(not_after) = call.edge.context.outdated_certificate_expiry(node) {
+        if let Some(not_after) = call.api_state.context.outdated_certificate_expiry(node) {
             return Some(format!(
                 "server {name} presents a certificate that expired at {not_after}, although it has since been \
                  issued a newer one. It runs from an old copy of its data directory, so the other servers reject it; \
@@ -193,7 +193,7 @@ fn unreachable_servers(call: &RequestContext, state: &State, has_leader: bool) -
 
 /// Returns one problem for each cloned agent, that is, each agent key that two processes use.
 fn cloned_agent_problems(call: &RequestContext, state: &State) -> Vec<String> {
-    let twins = call.edge.context.agents.cloned_agents().into_iter();
+    let twins = call.api_state.context.agents.cloned_agents().into_iter();
     let tell = |twins: ClonedAgent| {
         let node = &state.agent_by_key(&twins.public_key)?.node;
         let (one, other) = twins.addresses;
@@ -208,7 +208,7 @@ fn cloned_agent_problems(call: &RequestContext, state: &State) -> Vec<String> {
 
 /// Returns problems for the agents that have stopped renewing their own certificates. Only the first few are named.
 fn overdue_agents(call: &RequestContext) -> Vec<String> {
-    let overdue = call.edge.context.overdue_agents.past_grace(call.now());
+    let overdue = call.api_state.context.overdue_agents.past_grace(call.now());
     let tell = |agent: &OverdueAgent| {
         let OverdueAgent { node, until } = agent;
         let own = match until {
@@ -244,19 +244,19 @@ fn pending_removals(standing: &ReplicaSummary, state: &State) -> Vec<String> {
 
 /// Returns one problem for each server that this server refuses as a Raft peer.
 fn refused_servers(call: &RequestContext, state: &State) -> Vec<String> {
-    let refused = call.edge.context.replica.excluded_peers().into_iter();
+    let refused = call.api_state.context.replica.excluded_peers().into_iter();
     refused.filter_map(|(node, why)| Some(format!("{}: {why}", state.member(node)?.name))).collect()
 }
 
 /// Returns one problem for each server that is low on disk space while the cluster can still accept writes. If so many
 /// servers are low that writes are rejected, that is reported elsewhere.
 fn low_disk_servers(call: &RequestContext, state: &State) -> Vec<String> {
-    let replica = &call.edge.context.replica;
+    let replica = &call.api_state.context.replica;
     if replica.disk_shortage_error().is_some() {
         return Vec::new();
     }
     let lacking = replica.disk_shortages().into_iter().filter_map(|(node, lack)| Some((state.member(node)?, lack)));
-    let silent = call.edge.context.silence.unreachable_servers(call.now());
+    let silent = call.api_state.context.silence.unreachable_servers(call.now());
     let tell = |(member, lack): (&Arc<Member>, String)| {
         if let Some((_, since)) = silent.iter().find(|(node, _)| *node == member.node) {
             return format!(

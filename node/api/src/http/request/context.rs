@@ -88,7 +88,7 @@ pub struct Route {
 /// The context of a request that passed its route's admission checks.
 pub struct RequestContext {
     /// The state that this server's HTTP listeners share.
-    pub edge: Arc<ApiState>,
+    pub api_state: Arc<ApiState>,
     pub route: &'static Route,
     /// The peer address of the connection, if known.
     pub peer: Option<SocketAddr>,
@@ -222,7 +222,7 @@ impl RequestContext {
 
     /// Returns the current cluster time.
     pub fn now(&self) -> Timestamp {
-        self.edge.context.replica.cluster_time()
+        self.api_state.context.replica.cluster_time()
     }
 
     /// Reads the state with the consistency mode that the request specifies.
@@ -232,7 +232,7 @@ impl RequestContext {
 
     /// Reads the state that this server has applied. Does not need a quorum.
     pub fn local_view(&self) -> Result<StateView, HttpError> {
-        let view = self.authorized_view(self.edge.context.replica.state(), Consistency::Stale)?;
+        let view = self.authorized_view(self.api_state.context.replica.state(), Consistency::Stale)?;
         self.parameters
             .check_staleness(view.freshness.staleness(), || "this server has no contact with a leader".into())?;
         Ok(view)
@@ -248,7 +248,7 @@ impl RequestContext {
     }
 
     async fn view_as(&self, consistency: Consistency) -> Result<StateView, HttpError> {
-        let replica = &self.edge.context.replica;
+        let replica = &self.api_state.context.replica;
         if consistency == Consistency::Stale {
             // The leader writes at least a clock entry every 10 s, so the time since the last applied entry bounds the
             // staleness.
@@ -258,7 +258,7 @@ impl RequestContext {
                 return self.authorized_view(applied, consistency);
             }
         }
-        let _place = self.anonymous_permit(&self.edge.anonymous_reads)?;
+        let _place = self.anonymous_permit(&self.api_state.anonymous_reads)?;
         let applied = replica.read_linearizable(Instant::now() + READ_TIMEOUT).await.map_err(map_read_error)?;
         let consistency = if consistency == Consistency::Stale { Consistency::Default } else { consistency };
         self.authorized_view(applied, consistency)
@@ -279,7 +279,7 @@ impl RequestContext {
             &namespace,
             &self.variable,
             &applied.state,
-            self.edge.authorization_context(),
+            self.api_state.authorization_context(),
         )?;
         let freshness = self.freshness(&applied, consistency);
         Ok(StateView { applied, caller, freshness, scope: self.parameters.explicit_namespace.clone() })
@@ -289,7 +289,7 @@ impl RequestContext {
         if consistency != Consistency::Stale {
             return Freshness { consistency, is_leader_known: true, last_contact: Duration::ZERO };
         }
-        let is_leader_known = self.edge.context.replica.reachable_leader().is_some();
+        let is_leader_known = self.api_state.context.replica.reachable_leader().is_some();
         Freshness { consistency, is_leader_known, last_contact: applied.published_at.elapsed() }
     }
 
@@ -344,9 +344,9 @@ impl RequestContext {
         keys: &[WatchKey],
         deadline: Instant,
     ) -> Result<Option<Arc<AppliedState>>, HttpError> {
-        let _place = self.anonymous_permit(&self.edge.anonymous_waiting)?;
+        let _place = self.anonymous_permit(&self.api_state.anonymous_waiting)?;
         let after = Revision(self.parameters.index);
-        let waits = keys.iter().map(|key| Box::pin(self.edge.context.replica.wait_for(*key, after, deadline)));
+        let waits = keys.iter().map(|key| Box::pin(self.api_state.context.replica.wait_for(*key, after, deadline)));
         tokio::select! {
             (changed, ..) = select_all(waits) => changed.map(Some).map_err(map_watch_error),
             changed = self.token_changed(view, deadline) => changed.map(|()| None),
@@ -362,19 +362,19 @@ impl RequestContext {
 
     /// Waits until a table changes after revision `after`, or until the deadline.
     pub async fn wait_for(&self, key: WatchKey, after: Revision, deadline: Instant) -> Result<(), HttpError> {
-        let changed = self.edge.context.replica.wait_for(key, after, deadline).await;
+        let changed = self.api_state.context.replica.wait_for(key, after, deadline).await;
         changed.map(drop).map_err(map_watch_error)
     }
 
     /// Returns this request's blocking wait time, including jitter.
     pub fn wait(&self) -> Duration {
-        self.parameters.wait_time_with_jitter(&*self.edge.context.entropy)
+        self.parameters.wait_time_with_jitter(&*self.api_state.context.entropy)
     }
 
     /// Authorizes a command against the object that it changes, proposes it, and waits for its outcome. Handlers write
     /// only through this method; a repository check enforces that.
     pub async fn propose(&self, command: Command) -> Result<ProposalResult, HttpError> {
-        let replica = &self.edge.context.replica;
+        let replica = &self.api_state.context.replica;
         let view = self.authorized_view(replica.state(), Consistency::Default)?;
         if authorize(&command, self.route.right, &view.caller, view.state())? == Verdict::NothingToDelete {
             return Ok(ProposalResult { index: view.state().index(), outcome: Outcome::Done });
@@ -390,7 +390,7 @@ impl RequestContext {
 
     /// Waits until this server has applied the log entry at `index`, and returns that state. Returns `None` on timeout.
     pub async fn state_after(&self, index: u64) -> Option<Arc<AppliedState>> {
-        self.edge.context.replica.wait_index(index, Instant::now() + READ_TIMEOUT).await
+        self.api_state.context.replica.wait_index(index, Instant::now() + READ_TIMEOUT).await
     }
 
     /// Builds a JSON response, applying the request's `?pretty` and `?filter=` options.

@@ -8,7 +8,7 @@ use crate::http::error::HttpError;
 /// Generates a random version 4 UUID (RFC 9562 section 5.4).
 pub(crate) fn random_uuid(call: &RequestContext) -> Uuid {
     let mut bytes = [0; 16];
-    call.edge.context.entropy.fill(&mut bytes);
+    call.api_state.context.entropy.fill(&mut bytes);
     uuid::Builder::from_random_bytes(bytes).into_uuid()
 }
 

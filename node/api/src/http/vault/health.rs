@@ -57,7 +57,7 @@ struct Health {
 
 /// `GET /v1/sys/health`
 pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
-    let context = &call.edge.context;
+    let context = &call.api_state.context;
     let applied = context.replica.state();
     let state = &applied.state;
     let condition = match state.cluster() {

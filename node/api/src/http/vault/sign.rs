@@ -143,7 +143,7 @@ fn parse_names(name: &str, value: Value) -> Result<Vec<String>, HttpError> {
 /// `POST /v1/<mount>/sign/<service>`
 pub(crate) async fn sign(call: RequestContext) -> Result<Response, HttpError> {
     let asked = VaultSignRequest::read(&call.body)?;
-    let (own, context) = (&call.edge.context.identity, &call.edge.context);
+    let (own, context) = (&call.api_state.context.identity, &call.api_state.context);
     let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), call.service()?.clone());
     let token = call.local_view()?.token()?.clone();
     let request = IssueRequest {
@@ -155,7 +155,8 @@ pub(crate) async fn sign(call: RequestContext) -> Result<Response, HttpError> {
         dns_names: DnsNameSelection::Requested,
     };
     let now = call.now();
-    let issued = context.desk.issue(request).await.map_err(|error| map_issue_error_with_advice(error, &id))?;
+    let issued =
+        context.issuance_service.issue(request).await.map_err(|error| map_issue_error_with_advice(error, &id))?;
     let unread = |error| HttpError::Internal(format!("a certificate of this CA cannot be read: {error}"));
     let facts = CertificateFacts::read(issued.certificate.as_bytes()).map_err(unread)?;
     let applied = context.replica.state();

@@ -39,7 +39,7 @@ impl ServerLink {
     /// time out after `request_timeout`. If no server signs, returns the connected server's error.
     pub(in crate::agent) async fn request_certificate<T, F>(
         &self,
-        followed: Connection,
+        state_cache: Connection,
         request_timeout: Duration,
         send: impl Fn(Channel) -> F,
     ) -> Result<T, Status>
@@ -47,27 +47,27 @@ impl ServerLink {
         F: Future<Output = Result<T, Status>>,
     {
         let deadline = Instant::now() + request_timeout + FAILOVER_EXTRA_TIME;
-        let failure = match send(followed.channel).await {
+        let failure = match send(state_cache.channel).await {
             Err(status) if is_server_local(&status) => status,
             result => return result,
         };
         // Only one request searches at a time. The others wait here, and then use the server that it found.
         let Ok(mut backoff) = timeout_at(deadline, self.search_backoff.lock()).await else { return Err(failure) };
         let current = self.current.borrow().clone();
-        if let Some(current) = current.filter(|current| current.server != followed.server) {
+        if let Some(current) = current.filter(|current| current.server != state_cache.server) {
             drop(backoff);
             return timeout_at(deadline, send(current.channel)).await.unwrap_or(Err(failure));
         }
         if backoff.next_search_at.is_some_and(|at| Instant::now() < at) {
             return Err(failure);
         }
-        let found = timeout_at(deadline, self.find_signer(&followed.server, &send)).await.ok().flatten();
+        let found = timeout_at(deadline, self.find_signer(&state_cache.server, &send)).await.ok().flatten();
         let earlier = if found.is_some() { 0 } else { backoff.searches };
         backoff.searches = earlier.saturating_add(1);
         let delay = Backoff::new(BACKOFF_MIN, BACKOFF_MAX).delay_after(earlier);
         backoff.next_search_at = Some(Instant::now() + self.with_jitter(delay));
         let Some((signer, response)) = found else { return Err(failure) };
-        self.fail_over(&followed.server, signer, &failure);
+        self.fail_over(&state_cache.server, signer, &failure);
         Ok(response)
     }
 

@@ -23,19 +23,19 @@ use super::{
 
 impl Session<'_> {
     pub(super) async fn run(&mut self, mut told: Streaming<FollowResponse>) -> Result<Connection, StreamEnd> {
-        let followed = &self.link.followed;
+        let state_cache = &self.link.state_cache;
         let (mut slept, mut current) = (self.link.slept.subscribe(), self.link.current.subscribe());
         // A failover may have happened while the stream was being opened.
         current.mark_changed();
-        wait_until_caught_up(&mut told, followed.newest(), self.server).await?;
+        wait_until_caught_up(&mut told, state_cache.newest(), self.server).await?;
         let bundle = Subscribe { number: BUNDLE_SUBSCRIPTION, what: Some(subscribe::What::Bundle(Nothing {})), by: 0 };
         self.outgoing.push_back(follow_request::Ask::Subscribe(bundle));
-        followed.resubscribe_all();
+        state_cache.resubscribe_all();
         let asks = self.asks.clone();
         let (mut heard_at, mut sent_at) = (Instant::now(), Instant::now());
         loop {
             while self.outgoing.is_empty()
-                && let Some(ask) = followed.next_request()
+                && let Some(ask) = state_cache.next_request()
             {
                 self.enqueue(ask)?;
             }
@@ -65,7 +65,7 @@ impl Session<'_> {
                 () = sleep_until(sent_at + STREAM_IDLE_TIMEOUT), if is_asking => {
                     return Err(Status::deadline_exceeded("the server stopped reading requests").into());
                 }
-                () = followed.wait_for_request(), if !is_asking => {}
+                () = state_cache.wait_for_request(), if !is_asking => {}
             }
         }
     }
@@ -107,9 +107,9 @@ impl Session<'_> {
 
     fn handle_response(&mut self, response: FollowResponse) -> Result<(), Status> {
         let unreadable = |error: &dyn std::error::Error| Status::internal(format_chain(error));
-        let followed = self.link.followed.clone();
+        let state_cache = self.link.state_cache.clone();
         let revision = Revision(response.revision);
-        followed.record_contact(self.server, revision);
+        state_cache.record_contact(self.server, revision);
         let Some(told) = response.told else { return Ok(()) };
         let topic = self.numbers.get(&response.number).cloned();
         match (told, topic) {
@@ -118,7 +118,7 @@ impl Session<'_> {
                 let bundle = bundle_from_wire(bundle).map_err(|error| unreadable(&error))?;
                 let contacts =
                     ServerContacts { servers: bundle.servers.clone(), server_roots: bundle.server_roots.clone() };
-                if followed.update_bundle(revision, bundle) {
+                if state_cache.update_bundle(revision, bundle) {
                     *self.link.contacts.lock().unwrap_or_else(PoisonError::into_inner) = contacts;
                     self.outgoing.push_front(follow_request::Ask::HasBundle(revision.0));
                     // Request leaves from a server only after it has sent the trust bundle that verifies them.
@@ -129,25 +129,26 @@ impl Session<'_> {
             // The subscription was cancelled in the meantime.
             (_, None) => {}
             (Told::Rights(rights), Some(topic)) => {
-                followed.update_permissions(&topic, permissions_from_wire(rights).map_err(|error| unreadable(&error))?);
+                state_cache
+                    .update_permissions(&topic, permissions_from_wire(rights).map_err(|error| unreadable(&error))?);
             }
             (Told::Intentions(told), Some(topic)) => {
-                followed.update_intentions(&topic, intentions_from_wire(&told).map_err(|error| unreadable(&error))?);
+                state_cache.update_intentions(&topic, intentions_from_wire(&told).map_err(|error| unreadable(&error))?);
             }
             (Told::Revoked(told), Some(topic)) => {
-                followed.update_revoked(&topic, revoked_from_wire(&told).map_err(|error| unreadable(&error))?);
+                state_cache.update_revoked(&topic, revoked_from_wire(&told).map_err(|error| unreadable(&error))?);
             }
             (Told::NoToken(_), Some(topic)) => {
                 self.remove_subscription(response.number, &topic);
-                followed.on_token_not_found(&topic);
+                state_cache.on_token_not_found(&topic);
             }
             (Told::Refused(reason), Some(topic)) => {
                 self.remove_subscription(response.number, &topic);
-                followed.on_refused(&topic, reason);
+                state_cache.on_refused(&topic, reason);
             }
             (Told::Unavailable(reason), Some(topic)) => {
                 self.remove_subscription(response.number, &topic);
-                followed.on_unavailable(&topic, reason);
+                state_cache.on_unavailable(&topic, reason);
             }
         }
         Ok(())

@@ -16,14 +16,14 @@ impl WallClock for At {
 
 const NOW: Timestamp = Timestamp(1_800_000_000_000);
 
-fn followed() -> Arc<StateCache> {
+fn state_cache() -> Arc<StateCache> {
     followed_at(&Arc::new(AtomicU64::new(NOW.0)))
 }
 
 fn followed_at(clock: &Arc<AtomicU64>) -> Arc<StateCache> {
-    let followed = Arc::new(StateCache::new(Arc::new(At(clock.clone()))));
-    followed.resubscribe_all();
-    followed
+    let state_cache = Arc::new(StateCache::new(Arc::new(At(clock.clone()))));
+    state_cache.resubscribe_all();
+    state_cache
 }
 
 fn secret(number: u128) -> Uuid {
@@ -46,20 +46,25 @@ fn soon() -> Instant {
 
 #[tokio::test(start_paused = true)]
 async fn a_token_is_asked_for_once_and_told_to_all_who_wait() {
-    let followed = followed();
-    let waiting = futures::future::join_all((0..10).map(|_| followed.permissions(secret(1), soon())));
+    let state_cache = state_cache();
+    let waiting = futures::future::join_all((0..10).map(|_| state_cache.permissions(secret(1), soon())));
     let server = async {
         tokio::task::yield_now().await;
-        let Some(TopicRequest::Subscribe(topic, asked)) = followed.next_request() else { panic!("nothing is asked") };
+        let Some(TopicRequest::Subscribe(topic, asked)) = state_cache.next_request() else {
+            panic!("nothing is asked")
+        };
         assert_eq!((&topic, asked), (&topic_of(1), Some(secret(1))));
-        assert_eq!(followed.next_request(), None, "once");
-        followed.update_permissions(&topic, rights(7, None));
+        assert_eq!(state_cache.next_request(), None, "once");
+        state_cache.update_permissions(&topic, rights(7, None));
     };
     let (told, ()) = tokio::join!(waiting, server);
     assert!(told.iter().all(|told| told.as_ref().is_ok_and(|rights| rights.accessor.0.as_u128() == 7)));
-    assert_eq!(followed.token_by_accessor(AccessorId(Uuid::from_u128(7))).map(|(secret, _)| secret), Some(secret(1)));
     assert_eq!(
-        (followed.permissions(secret(1), soon()).await.is_ok(), followed.next_request()),
+        state_cache.token_by_accessor(AccessorId(Uuid::from_u128(7))).map(|(secret, _)| secret),
+        Some(secret(1))
+    );
+    assert_eq!(
+        (state_cache.permissions(secret(1), soon()).await.is_ok(), state_cache.next_request()),
         (true, None),
         "from memory"
     );
@@ -67,29 +72,29 @@ async fn a_token_is_asked_for_once_and_told_to_all_who_wait() {
 
 #[tokio::test(start_paused = true)]
 async fn a_deleted_token_ends_at_once_and_an_unknown_one_is_asked_for_each_time() {
-    let followed = followed();
+    let state_cache = state_cache();
     let topic = topic_of(1);
-    let asks = |followed: &StateCache| matches!(followed.next_request(), Some(TopicRequest::Subscribe(..)));
-    let (told, ()) = tokio::join!(followed.permissions(secret(1), soon()), async {
+    let asks = |state_cache: &StateCache| matches!(state_cache.next_request(), Some(TopicRequest::Subscribe(..)));
+    let (told, ()) = tokio::join!(state_cache.permissions(secret(1), soon()), async {
         tokio::task::yield_now().await;
-        assert!(asks(&followed));
-        followed.update_permissions(&topic, rights(7, None));
+        assert!(asks(&state_cache));
+        state_cache.update_permissions(&topic, rights(7, None));
     });
     assert!(told.is_ok());
     let (woken, ()) = tokio::join!(
-        tokio::time::timeout(Duration::from_secs(1), followed.wait_for_permission_change(secret(1))),
+        tokio::time::timeout(Duration::from_secs(1), state_cache.wait_for_permission_change(secret(1))),
         async {
             tokio::task::yield_now().await;
-            followed.on_token_not_found(&topic);
+            state_cache.on_token_not_found(&topic);
         }
     );
     assert!(woken.is_ok(), "whoever waits hears of it");
-    assert!(followed.token_by_accessor(AccessorId(Uuid::from_u128(7))).is_none());
+    assert!(state_cache.token_by_accessor(AccessorId(Uuid::from_u128(7))).is_none());
     for _ in 0..3 {
-        let (told, ()) = tokio::join!(followed.permissions(secret(1), soon()), async {
+        let (told, ()) = tokio::join!(state_cache.permissions(secret(1), soon()), async {
             tokio::task::yield_now().await;
-            assert!(asks(&followed), "a refusal is not kept: it may have been made meanwhile");
-            followed.on_token_not_found(&topic);
+            assert!(asks(&state_cache), "a refusal is not kept: it may have been made meanwhile");
+            state_cache.on_token_not_found(&topic);
         });
         assert_eq!(told.err(), Some(CacheLookupError::TokenNotFound));
     }
@@ -97,93 +102,93 @@ async fn a_deleted_token_ends_at_once_and_an_unknown_one_is_asked_for_each_time(
 
 #[tokio::test(start_paused = true)]
 async fn what_a_server_cannot_tell_now_is_no_refusal_and_decides_nothing() {
-    let followed = followed();
+    let state_cache = state_cache();
     let topic = topic_of(1);
-    let cannot = || followed.on_unavailable(&topic, "nobody leads".into());
-    let (told, ()) = tokio::join!(followed.permissions(secret(1), soon()), async {
+    let cannot = || state_cache.on_unavailable(&topic, "nobody leads".into());
+    let (told, ()) = tokio::join!(state_cache.permissions(secret(1), soon()), async {
         tokio::task::yield_now().await;
         cannot();
     });
     assert_eq!(told.err(), Some(CacheLookupError::Unavailable("nobody leads".into())));
-    let (told, ()) = tokio::join!(followed.permissions(secret(1), soon()), async {
+    let (told, ()) = tokio::join!(state_cache.permissions(secret(1), soon()), async {
         tokio::task::yield_now().await;
-        followed.update_permissions(&topic, rights(7, None));
+        state_cache.update_permissions(&topic, rights(7, None));
     });
     assert!(told.is_ok());
     cannot();
-    assert!(followed.lock().slots.is_empty(), "nobody follows it: it could be taken back unheard");
+    assert!(state_cache.lock().slots.is_empty(), "nobody follows it: it could be taken back unheard");
 }
 
 #[test]
 fn an_agent_goes_back_with_all_servers_and_uses_nothing_of_before() {
-    let followed = followed();
-    followed.record_contact("a:8503", Revision(9));
-    assert!(followed.update_bundle(Revision(9), told()));
-    followed.roll_back_to(Revision(4));
-    assert_eq!(followed.newest(), Revision(4));
-    assert!(followed.stale_reason().is_some());
-    assert!(followed.update_bundle(Revision(3), told()));
+    let state_cache = state_cache();
+    state_cache.record_contact("a:8503", Revision(9));
+    assert!(state_cache.update_bundle(Revision(9), told()));
+    state_cache.roll_back_to(Revision(4));
+    assert_eq!(state_cache.newest(), Revision(4));
+    assert!(state_cache.stale_reason().is_some());
+    assert!(state_cache.update_bundle(Revision(3), told()));
 }
 
 #[test]
 fn the_newest_revision_of_all_servers_counts() {
-    let followed = followed();
+    let state_cache = state_cache();
     for (revision, newest) in [(5, 5), (3, 5), (9, 9), (0, 9)] {
-        followed.record_contact("a:8503", Revision(revision));
-        assert_eq!(followed.newest(), Revision(newest));
+        state_cache.record_contact("a:8503", Revision(revision));
+        assert_eq!(state_cache.newest(), Revision(newest));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_no_server_answers_is_said_with_the_last_trouble_and_takes_no_place() {
-    let followed = followed();
-    followed.record_disconnect("a:8503: connection refused".into());
-    let told = followed.permissions(secret(1), soon()).await.err();
+    let state_cache = state_cache();
+    state_cache.record_disconnect("a:8503: connection refused".into());
+    let told = state_cache.permissions(secret(1), soon()).await.err();
     assert_eq!(told, Some(CacheLookupError::NoResponse("a:8503: connection refused".into())));
-    assert!(followed.lock().slots.is_empty());
+    assert!(state_cache.lock().slots.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn who_goes_away_leaves_no_question_behind_and_while_no_server_is_there_none_is_kept() {
-    let followed = followed();
-    let waits = |number| tokio::time::timeout(Duration::from_secs(1), followed.permissions(secret(number), soon()));
+    let state_cache = state_cache();
+    let waits = |number| tokio::time::timeout(Duration::from_secs(1), state_cache.permissions(secret(number), soon()));
     assert!(waits(1).await.is_err(), "its client closes the connection");
-    assert!(followed.lock().slots.is_empty());
-    let (given_up, told) = tokio::join!(waits(2), followed.permissions(secret(2), soon()));
+    assert!(state_cache.lock().slots.is_empty());
+    let (given_up, told) = tokio::join!(waits(2), state_cache.permissions(secret(2), soon()));
     assert!(given_up.is_err() && matches!(told, Err(CacheLookupError::NoResponse(_))), "the other one waits on");
-    followed.record_disconnect("connection refused".into());
+    state_cache.record_disconnect("connection refused".into());
     for number in 0..100 {
         assert!(waits(number).await.is_err());
     }
-    assert!(followed.lock().asks.is_none() && followed.lock().slots.is_empty());
+    assert!(state_cache.lock().asks.is_none() && state_cache.lock().slots.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_token_that_has_ended_is_nobody_s_although_no_server_said_so() {
-    let followed = followed();
-    let (told, ()) = tokio::join!(followed.permissions(secret(1), soon()), async {
+    let state_cache = state_cache();
+    let (told, ()) = tokio::join!(state_cache.permissions(secret(1), soon()), async {
         tokio::task::yield_now().await;
-        followed.update_permissions(&topic_of(1), rights(7, Some(NOW)));
+        state_cache.update_permissions(&topic_of(1), rights(7, Some(NOW)));
     });
     assert_eq!(told.err(), Some(CacheLookupError::TokenNotFound));
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_token_that_was_not_used_for_longest_makes_room() {
-    let followed = followed();
+    let state_cache = state_cache();
     for number in 0..TOPICS_MAX as u128 {
-        drop(followed.subscribe(&topic_of(number), Some(secret(number))));
+        drop(state_cache.subscribe(&topic_of(number), Some(secret(number))));
     }
-    drop(followed.subscribe(&topic_of(0), Some(secret(0))));
-    while followed.next_request().is_some() {}
-    drop(followed.subscribe(&topic_of(1 << 64), Some(secret(1 << 64))));
-    let asks = [followed.next_request(), followed.next_request()];
+    drop(state_cache.subscribe(&topic_of(0), Some(secret(0))));
+    while state_cache.next_request().is_some() {}
+    drop(state_cache.subscribe(&topic_of(1 << 64), Some(secret(1 << 64))));
+    let asks = [state_cache.next_request(), state_cache.next_request()];
     let left = topic_of(1);
     assert!(asks.contains(&Some(TopicRequest::Unsubscribe(left))), "{asks:?}");
-    assert_eq!(followed.lock().slots.len(), TOPICS_MAX);
+    assert_eq!(state_cache.lock().slots.len(), TOPICS_MAX);
     tokio::time::advance(IDLE_MAX).await;
-    followed.unsubscribe_idle();
-    assert!(followed.lock().slots.is_empty());
+    state_cache.unsubscribe_idle();
+    assert!(state_cache.lock().slots.is_empty());
 }
 
 fn told() -> BundleUpdate {
@@ -208,75 +213,75 @@ fn told() -> BundleUpdate {
 #[tokio::test(start_paused = true)]
 async fn nothing_is_fresh_before_the_bundle_was_told_and_after_a_sleep() {
     let clock = Arc::new(AtomicU64::new(NOW.0));
-    let followed = followed_at(&clock);
-    assert!(followed.stale_reason().is_some());
-    assert!(followed.update_bundle(Revision(5), told()));
-    assert_eq!(followed.stale_reason(), None);
-    followed.mark_stale();
-    assert!(!followed.update_bundle(Revision(4), told()), "a server that is behind");
-    assert!(followed.stale_reason().is_some(), "its word does not count");
-    assert!(followed.update_bundle(Revision(5), told()));
-    assert_eq!(followed.stale_reason(), None);
-    assert!(!followed.detect_suspend());
+    let state_cache = followed_at(&clock);
+    assert!(state_cache.stale_reason().is_some());
+    assert!(state_cache.update_bundle(Revision(5), told()));
+    assert_eq!(state_cache.stale_reason(), None);
+    state_cache.mark_stale();
+    assert!(!state_cache.update_bundle(Revision(4), told()), "a server that is behind");
+    assert!(state_cache.stale_reason().is_some(), "its word does not count");
+    assert!(state_cache.update_bundle(Revision(5), told()));
+    assert_eq!(state_cache.stale_reason(), None);
+    assert!(!state_cache.detect_suspend());
     clock.fetch_add(50_000, Ordering::Relaxed);
-    assert_eq!((followed.stale_reason(), followed.detect_suspend()), (None, false), "a pause");
+    assert_eq!((state_cache.stale_reason(), state_cache.detect_suspend()), (None, false), "a pause");
     clock.fetch_add(61_000, Ordering::Relaxed);
-    assert!(followed.stale_reason().is_some(), "also before anybody has noticed the sleep");
-    assert!(followed.detect_suspend());
-    assert!(followed.stale_reason().is_some() && !followed.detect_suspend(), "until the bundle comes");
-    assert!(followed.update_bundle(Revision(5), told()));
-    assert_eq!(followed.stale_reason(), None);
+    assert!(state_cache.stale_reason().is_some(), "also before anybody has noticed the sleep");
+    assert!(state_cache.detect_suspend());
+    assert!(state_cache.stale_reason().is_some() && !state_cache.detect_suspend(), "until the bundle comes");
+    assert!(state_cache.update_bundle(Revision(5), told()));
+    assert_eq!(state_cache.stale_reason(), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn whoever_hears_of_the_first_bundle_is_served_at_once() {
     for _ in 0..2000 {
-        let followed = followed();
-        let (mut bundles, known) = (followed.bundles(), followed.clone());
+        let state_cache = state_cache();
+        let (mut bundles, known) = (state_cache.bundles(), state_cache.clone());
         let waiting = tokio::spawn(async move {
             bundles.changed().await.unwrap();
             known.stale_reason()
         });
         tokio::task::yield_now().await;
-        assert!(followed.update_bundle(Revision(5), told()));
+        assert!(state_cache.update_bundle(Revision(5), told()));
         assert_eq!(waiting.await.unwrap(), None);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_revoked_leaf_is_known_as_soon_as_a_server_tells() {
-    let followed = followed();
+    let state_cache = state_cache();
     let (one, other) = (Serial::from_random([1; 20]), Serial::from_random([2; 20]));
     let looked = AtomicU64::new(0);
     let server = async {
         tokio::task::yield_now().await;
         assert_eq!(looked.load(Ordering::Relaxed), 1, "before it waits");
-        assert_eq!(followed.next_request(), Some(TopicRequest::Subscribe(Topic::Revoked, None)));
-        followed.update_revoked(&Topic::Revoked, [one].into());
+        assert_eq!(state_cache.next_request(), Some(TopicRequest::Subscribe(Topic::Revoked, None)));
+        state_cache.update_revoked(&Topic::Revoked, [one].into());
     };
     let look = || looked.store(1, Ordering::Relaxed);
-    tokio::join!(followed.wait_for_revocation_change(look), server);
-    assert_eq!((followed.is_revoked(&one), followed.is_revoked(&other)), (true, false));
+    tokio::join!(state_cache.wait_for_revocation_change(look), server);
+    assert_eq!((state_cache.is_revoked(&one), state_cache.is_revoked(&other)), (true, false));
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_was_told_before_a_sleep_decides_nothing_before_it_is_told_again() {
-    let followed = followed();
+    let state_cache = state_cache();
     let name = Name::parse("name", "web").unwrap();
     let topic = Topic::Destination(name.clone());
-    let (known, ()) = tokio::join!(followed.intentions(&name, None, soon()), async {
+    let (known, ()) = tokio::join!(state_cache.intentions(&name, None, soon()), async {
         tokio::task::yield_now().await;
-        followed.update_intentions(&topic, Vec::new());
+        state_cache.update_intentions(&topic, Vec::new());
     });
-    assert!(known.is_ok() && followed.update_bundle(Revision(5), told()));
-    followed.mark_stale();
-    assert!(followed.update_bundle(Revision(5), told()));
-    let unheard = followed.intentions(&name, None, soon()).await;
+    assert!(known.is_ok() && state_cache.update_bundle(Revision(5), told()));
+    state_cache.mark_stale();
+    assert!(state_cache.update_bundle(Revision(5), told()));
+    let unheard = state_cache.intentions(&name, None, soon()).await;
     assert!(matches!(unheard, Err(CacheLookupError::NoResponse(_))), "{unheard:?}");
-    let (known, ()) = tokio::join!(followed.intentions(&name, None, soon()), async {
+    let (known, ()) = tokio::join!(state_cache.intentions(&name, None, soon()), async {
         tokio::task::yield_now().await;
-        followed.update_intentions(&topic, Vec::new());
+        state_cache.update_intentions(&topic, Vec::new());
     });
     assert!(known.is_ok());
-    assert!(followed.intentions(&name, None, Instant::now()).await.is_ok(), "from memory again");
+    assert!(state_cache.intentions(&name, None, Instant::now()).await.is_ok(), "from memory again");
 }

@@ -262,8 +262,8 @@ impl Feed {
     }
 
     fn notify_subscribers(&self) {
-        for ((_, number), bell) in &self.followers {
-            bell.notify(*number, self.found.clone());
+        for ((_, number), notifier) in &self.followers {
+            notifier.notify(*number, self.found.clone());
         }
     }
 }

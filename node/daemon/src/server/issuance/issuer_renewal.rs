@@ -154,7 +154,7 @@ pub struct OwnIssuerTask {
     node: NodeId,
     replica: Replica,
     keys: Arc<ServerKeys>,
-    desk: Arc<IssuanceService>,
+    issuance_service: Arc<IssuanceService>,
     fresh: RequestedIssuers,
     early: NotYetValidBackoff,
     waiting: PendingRequestTimer,
@@ -179,12 +179,12 @@ impl Task for OwnIssuerTask {
 }
 
 impl OwnIssuerTask {
-    pub fn new(node: NodeId, replica: Replica, keys: Arc<ServerKeys>, desk: Arc<IssuanceService>) -> Self {
+    pub fn new(node: NodeId, replica: Replica, keys: Arc<ServerKeys>, issuance_service: Arc<IssuanceService>) -> Self {
         Self {
             node,
             replica,
             keys,
-            desk,
+            issuance_service,
             fresh: RequestedIssuers::default(),
             early: NotYetValidBackoff::default(),
             waiting: PendingRequestTimer::default(),
@@ -193,7 +193,7 @@ impl OwnIssuerTask {
 
     async fn reconcile_issuers(&self, state: &State) -> Result<Step, StepError> {
         if state.member(self.node).is_none() {
-            self.desk.clear_issuer();
+            self.issuance_service.clear_issuer();
             return Ok(Step::Idle(RECHECK_INTERVAL));
         }
         self.promote_certified_keys(state)?;
@@ -201,9 +201,13 @@ impl OwnIssuerTask {
         if let Err(error) = self.activate_newest_issuer(state, &held) {
             // The current issuer may be retired. The log would reject all of its leaves while this server reported no
             // problem, so deactivate it.
-            let is_live = self.desk.issuer().and_then(|id| state.issuer(&id)).is_some_and(|issuer| self.is_own(issuer));
+            let is_live = self
+                .issuance_service
+                .issuer()
+                .and_then(|id| state.issuer(&id))
+                .is_some_and(|issuer| self.is_own(issuer));
             if !is_live {
-                self.desk.clear_issuer();
+                self.issuance_service.clear_issuer();
             }
             return Err(error);
         }
@@ -299,12 +303,12 @@ impl OwnIssuerTask {
             own.max_by_key(|issuer| issuer.created).map(|issuer| (root, issuer))
         });
         let Some((root, issuer)) = newest else {
-            self.desk.clear_issuer();
+            self.issuance_service.clear_issuer();
             return Ok(());
         };
         let former = root.bridge.as_ref().and_then(|bridge| state.roots(Ca::Mesh).find(&bridge.signed_by));
         let above = ParentCertificates::new(root, former.map(|former| &**former))?;
-        if self.desk.is_active_issuer(&issuer.id, &above) {
+        if self.issuance_service.is_active_issuer(&issuer.id, &above) {
             return Ok(());
         }
         let key = self.keys.activate_issuer(issuer.id)?;
@@ -324,7 +328,7 @@ impl OwnIssuerTask {
             );
             return Err(StepError::from(format!("{text}: {error}")));
         }
-        self.desk.set_issuer(ActiveIssuer::new(root, above, issuer, signer, trust_domain, datacenter)?);
+        self.issuance_service.set_issuer(ActiveIssuer::new(root, above, issuer, signer, trust_domain, datacenter)?);
         log::info!(issuer = %issuer.id, root = %root.made.id, until = %issuer.not_after, "activated this server's issuer");
         Ok(())
     }

@@ -95,7 +95,7 @@ impl Task for ListenerLeafTask {
 
 impl ListenerLeafTask {
     async fn renew_if_due(&self, state: &State) -> Result<Step, StepError> {
-        if self.context.desk.issuer().is_none() {
+        if self.context.issuance_service.issuer().is_none() {
             return Ok(Step::Idle(ISSUER_POLL_INTERVAL));
         }
         let now = self.context.replica.cluster_time();
@@ -114,7 +114,8 @@ impl ListenerLeafTask {
         let csr = build_csr(&*signer, &RequestedName::Leaf(&identity))?.as_bytes().to_vec();
         let (keeper, slot) = (Keeper::Server(context.identity.node), Some(self.leaf.slot.to_owned()));
         let (granted, dns_names) = (IssuanceCredential::Server, DnsNameSelection::Requested);
-        let issued = context.desk.issue(IssueRequest { csr, granted, keeper, slot, ttl: None, dns_names }).await?;
+        let issued =
+            context.issuance_service.issue(IssueRequest { csr, granted, keeper, slot, ttl: None, dns_names }).await?;
         let chain_pem = chain_pem(&issued.certificate, &issued.chain);
         self.leaf.shown.set_credential(&ServerCredential { key, chain_pem })?;
         let issuance = &issued.issuance;

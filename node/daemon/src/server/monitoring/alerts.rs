@@ -234,7 +234,7 @@ mod tests {
             former: KeyId([1; 20]),
             to_make: None,
             root: None,
-            is_bridged: true,
+            is_cross_signed: true,
             is_paused: false,
             is_forced: false,
             ack_timeout: ACK_TIMEOUT,

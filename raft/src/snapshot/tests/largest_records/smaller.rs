@@ -288,7 +288,7 @@ fn rotations() -> [StateRecord; 3] {
         former: key(1),
         to_make: Some((text(1, PROVIDER_BYTES_MAX), KeyKind::EcP256)),
         root: Some(key(2)),
-        is_bridged: true,
+        is_cross_signed: true,
         is_paused: true,
         is_forced: true,
         ack_timeout: Duration::from_secs(60),

@@ -77,7 +77,7 @@ impl ProviderChoice {
         if stays && recorded.new.is_none() && !changes_key {
             return Ok(Self::default());
         }
-        let provider = call.edge.context.providers.with_settings(settings.kind(), &settings);
+        let provider = call.api_state.context.providers.with_settings(settings.kind(), &settings);
         // Put the provider's error last, because it may end with a policy for the operator to copy.
         let refused =
             |error: ProviderError| HttpError::BadRequest(format!("nothing was changed: {}", format_chain(&error)));
@@ -106,7 +106,7 @@ impl ProviderChoice {
         if provider_at_location(state, settings).is_some() || settings.check().is_err() {
             return None;
         }
-        let there = call.edge.context.providers.with_settings(settings.kind(), settings);
+        let there = call.api_state.context.providers.with_settings(settings.kind(), settings);
         // Ignore errors here. The caller contacts the provider again, and reports the error then.
         there.holds_key(active).await.is_ok_and(|holds| holds).then_some(&**record)
     }
@@ -129,7 +129,7 @@ impl ProviderChoice {
         request: &RootRequest,
         settings: &Settings,
     ) -> Result<(PreparedProviderRecord, Settings), HttpError> {
-        let opener = call.edge.context.providers.external();
+        let opener = call.api_state.context.providers.external();
         let unreadable = |error: ProviderError| HttpError::Unavailable(format_chain(&error));
         let former = found.map(|found| opener.settings(found)).transpose().map_err(unreadable)?;
         let settings = match &former {

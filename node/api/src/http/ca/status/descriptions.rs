@@ -67,7 +67,7 @@ pub(super) fn describe_wait(waits: &RotationBlocker, rotation: &Rotation, now: T
 pub(super) fn describe_forced_impact(waits: &RotationBlocker, rotation: &Rotation) -> Option<String> {
     match waits {
         RotationBlocker::Datacenter { lacks: RemotePrerequisite::Activation | RemotePrerequisite::Issuers, .. } => None,
-        RotationBlocker::Datacenter { has_active: true, .. } if rotation.is_bridged => None,
+        RotationBlocker::Datacenter { has_active: true, .. } if rotation.is_cross_signed => None,
         RotationBlocker::Datacenter { name, has_active: true, .. } => Some(format!(
             "agents in datacenter {name} that lack the new root cannot verify services of another datacenter until \
              they receive it, because there is no cross-signed certificate"
@@ -77,7 +77,7 @@ pub(super) fn describe_forced_impact(waits: &RotationBlocker, rotation: &Rotatio
              that it has the currently active root either, and cross-signing links the new root only to that root"
         )),
         RotationBlocker::Local(LocalPrerequisite::Agents { named, .. })
-            if !rotation.is_bridged && !named.is_empty() =>
+            if !rotation.is_cross_signed && !named.is_empty() =>
         {
             Some(format!(
                 "workloads on {} cannot verify any service until their agents receive the new root, because there \
@@ -85,7 +85,7 @@ pub(super) fn describe_forced_impact(waits: &RotationBlocker, rotation: &Rotatio
                 list(named)
             ))
         }
-        RotationBlocker::Partners { .. } if !rotation.is_bridged => Some(
+        RotationBlocker::Partners { .. } if !rotation.is_cross_signed => Some(
             "partners (federated trust domains) that have not fetched the new root reject all new certificates, \
              because there is no cross-signed certificate"
                 .into(),

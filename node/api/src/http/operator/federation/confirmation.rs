@@ -69,12 +69,12 @@ pub(crate) async fn wait(call: RequestContext) -> Result<Response, HttpError> {
         }
         sleep(POLL_INTERVAL).await;
         // After a timeout, the responses that did arrive are still stored.
-        let _ = timeout(POLL_TIMEOUT, poll_peers(&call.edge.context)).await;
+        let _ = timeout(POLL_TIMEOUT, poll_peers(&call.api_state.context)).await;
     }
 }
 
 fn check(call: &RequestContext, target: &State, subject: Subject) -> Confirmation {
-    let applied = call.edge.context.replica.state();
+    let applied = call.api_state.context.replica.state();
     let mut confirmation = Confirmation::default();
     for other in target.datacenters() {
         let name = other.name.to_string();
@@ -99,7 +99,7 @@ fn confirmed_halt_state(
     subject: Subject,
 ) -> Option<bool> {
     let heard = now.standing_of(&other.name);
-    let Some(report) = call.edge.context.reports().current(other, call.now()) else {
+    let Some(report) = call.api_state.context.reports().current(other, call.now()) else {
         // Older releases send no replication report, but their periodic status includes whether they are halted.
         let heard = heard.filter(|heard| call.now().since(heard.heard_at) <= STANDING_REPORT_INTERVAL + WAIT_MAX)?;
         let is_halted = heard.standing.is_halted;

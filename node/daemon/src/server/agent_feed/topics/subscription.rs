@@ -40,7 +40,7 @@ pub(super) struct Notifier {
 pub struct Subscriptions {
     topics: Arc<Topics>,
     stream: u64,
-    bell: Arc<Notifier>,
+    notifier: Arc<Notifier>,
     items: BTreeMap<u32, Arc<Topic>>,
 }
 
@@ -49,7 +49,7 @@ impl Topics {
     pub fn register_stream(self: &Arc<Self>) -> Subscriptions {
         let mut board = self.lock();
         board.streams += 1;
-        Subscriptions { topics: self.clone(), stream: board.streams, bell: Arc::default(), items: BTreeMap::new() }
+        Subscriptions { topics: self.clone(), stream: board.streams, notifier: Arc::default(), items: BTreeMap::new() }
     }
 }
 
@@ -74,7 +74,7 @@ impl Subscriptions {
         };
         let found = feed.found.clone();
         if !found.is_terminal() {
-            feed.followers.insert((self.stream, number), self.bell.clone());
+            feed.followers.insert((self.stream, number), self.notifier.clone());
             board.followed += 1;
             self.items.insert(number, topic.clone());
         }
@@ -86,7 +86,7 @@ impl Subscriptions {
     pub fn unsubscribe(&mut self, number: u32) {
         let Some(topic) = self.items.remove(&number) else { return };
         self.topics.lock().unsubscribe(&topic, (self.stream, number));
-        self.bell.lock().remove(&number);
+        self.notifier.lock().remove(&number);
     }
 
     /// Returns the number of subscriptions.
@@ -113,14 +113,14 @@ impl Subscriptions {
     /// subscription. This method is cancel safe.
     pub async fn changed(&mut self) -> (u32, Arc<TopicValue>) {
         loop {
-            let rung = self.bell.lock().pop_first();
+            let rung = self.notifier.lock().pop_first();
             if let Some((number, found)) = rung {
                 if found.is_terminal() {
                     self.unsubscribe(number);
                 }
                 return (number, found);
             }
-            self.bell.ringing.notified().await;
+            self.notifier.ringing.notified().await;
         }
     }
 }

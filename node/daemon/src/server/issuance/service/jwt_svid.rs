@@ -46,15 +46,15 @@ pub struct Svid {
 
 impl IssuanceService {
     /// Signs a JWT-SVID for the service, if the token has permission to use that service's identity.
-    pub async fn sign_svid(&self, desk: &JwtSvidIssuer, request: SvidRequest) -> Result<Svid, IssueError> {
+    pub async fn sign_svid(&self, issuance_service: &JwtSvidIssuer, request: SvidRequest) -> Result<Svid, IssueError> {
         self.authorize_svid(&request)?;
         let _place = self.admit(&self.replica.state().state)?;
-        let signer = desk.keys.signer().await.map_err(IssueError::Unavailable)?;
+        let signer = issuance_service.keys.signer().await.map_err(IssueError::Unavailable)?;
         // Authorize again: publishing the first key takes seconds, and the token may have been deleted or issuing
         // halted in that time.
         let (subject, issued_at) = self.authorize_svid(&request)?;
         let expires_at = issued_at.plus(request.ttl.unwrap_or(DEFAULT_TTL).min(JWT_SVID_TTL_MAX));
-        let issuer = desk.issuer.clone();
+        let issuer = issuance_service.issuer.clone();
         let work = move || {
             let (issuer, audiences) = (issuer.as_deref(), &*request.audiences);
             let text = sign(&*signer, &Claims { subject: &subject, audiences, issuer, issued_at, expires_at });

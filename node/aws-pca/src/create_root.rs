@@ -15,7 +15,7 @@ use crate::{
     KeyAlgorithm, PrivateCa,
     error::{AwsError, is_in_progress, map_sdk_error},
     issue::{IssueParameters, idempotency_token},
-    patience::PollBackoff,
+    poll_backoff::PollBackoff,
     private_ca::{missing_field, not_active, status_of},
 };
 
