@@ -64,7 +64,8 @@ pub struct Flow {
 
 type Pair = (Name, String);
 
-/// The table of all observed flows. Cloning is cheap because the maps are persistent.
+/// The table of observed traffic, with one flow for each source-destination pair. Cloning is cheap because the maps are
+/// persistent data structures.
 #[derive(Clone, Debug, Default)]
 pub struct Flows {
     by_pair: OrdMap<Pair, Arc<Flow>>,

@@ -66,14 +66,15 @@ pub struct JwtKey {
 }
 
 impl JwtKey {
-    /// Creates a record with placeholders in the fields that `State::apply` sets.
+    /// Creates a JWT signing key record. Its times, revisions and pending confirmations are placeholders until
+    /// `State::apply` sets them.
     pub const fn new(datacenter: Name, node: NodeId, public_key: PublicKey) -> Self {
         let (signs_until, not_after) = (Timestamp::EPOCH, Timestamp::EPOCH);
         let (created, modified) = (Revision(0), Revision(0));
         Self { datacenter, node, public_key, signs_until, not_after, unconfirmed: BTreeSet::new(), created, modified }
     }
 
-    /// Returns the record key for a public key ID.
+    /// Returns the fixed-size key under which the JWT signing key with this ID is replicated.
     pub fn key_of(id: &KeyId) -> Uuid {
         key_of(b"carrack jwt key v1\0", &id.0)
     }
@@ -115,7 +116,7 @@ pub struct FederatedBundle {
     pub document: String,
     /// The endpoint that is polled for the bundle, or `None` if operators supply the bundle manually.
     pub endpoint: Option<BundleEndpoint>,
-    /// When the current document was received. Set by `State::apply`.
+    /// When the current bundle document was received. Set by `State::apply`.
     pub came_at: Timestamp,
     /// The revision that created the record.
     pub created: Revision,
@@ -124,7 +125,7 @@ pub struct FederatedBundle {
 }
 
 impl FederatedBundle {
-    /// Returns the record key for a trust domain.
+    /// Returns the fixed-size key under which this trust domain's bundle is replicated.
     pub fn key_of(trust_domain: &TrustDomain) -> Uuid {
         key_of(b"carrack bundle v1\0", trust_domain.as_str().as_bytes())
     }
@@ -135,14 +136,14 @@ impl FederatedBundle {
 pub struct BundleVersion {
     /// The digest of the bundle's roots and JWT keys.
     pub content: Digest,
-    /// The sequence number. It is the Unix time of the change in seconds, so it still increases after a restore from
-    /// backup.
+    /// The bundle's sequence number. It is the Unix time of the last change in seconds, so it still increases after a
+    /// restore from backup.
     pub sequence: u64,
 }
 
 /// A record that is replicated to secondaries under a fixed-size key.
 pub(crate) trait ReplicatedRecord: Clone + PartialEq {
-    /// Returns the record key.
+    /// Returns the fixed-size key that identifies this record in replication.
     fn key(&self) -> Uuid;
     /// Returns the creation and modification revisions, which are local to each datacenter.
     fn revisions(&mut self) -> (&mut Revision, &mut Revision);

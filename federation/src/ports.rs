@@ -70,7 +70,8 @@ pub struct ReplicationMessage {
     pub is_all: bool,
     /// The primary's log revision when it sent the message.
     pub primary_revision: Revision,
-    /// The expected results of [`Log::digest`] in the secondary. Set only periodically, on messages without changes.
+    /// The primary's digests of the table, which the secondary compares with its own [`Log::digest`] results. Set only
+    /// periodically, on messages without changes.
     pub digests: TableDigests,
 }
 
@@ -89,7 +90,7 @@ pub struct TableDigests {
 pub struct IssuerSigningRequest {
     /// The server that generated the key.
     pub node: NodeId,
-    /// The name of that server.
+    /// The name of the server that generated the key.
     pub node_name: Name,
     /// The root that should sign the issuer.
     pub root: KeyId,
@@ -109,9 +110,10 @@ pub struct Announcement {
     /// The pending namespace deletions that the datacenter confirms. It no longer issues certificates in these
     /// namespaces.
     pub deleted_namespaces: Vec<Name>,
-    /// The unconfirmed JWT-SVID signing keys that the datacenter now publishes.
+    /// The JWT-SVID signing keys that the datacenter now publishes and has not yet confirmed to the primary.
     pub jwt_keys: Vec<KeyId>,
-    /// The longest refresh hint among the datacenter's servers that federated trust domains poll.
+    /// The longest SPIFFE bundle refresh hint (polling interval) among the datacenter's servers that federated trust
+    /// domains poll.
     pub refresh_hint: Option<Duration>,
 }
 
@@ -119,7 +121,7 @@ pub struct Announcement {
 pub struct ReplicationStream {
     /// The address of the server in the primary that sends the stream.
     pub server: String,
-    /// The messages from that server.
+    /// The replication messages received from the primary.
     pub heard: BoxStream<'static, Result<ReplicationMessage, WanError>>,
 }
 
@@ -174,7 +176,7 @@ pub enum WanError {
     #[error("the TLS handshake with datacenter `{datacenter}` failed: {reason}")]
     Tls {
         datacenter: Name,
-        /// Each address with its error.
+        /// Each server's address with its TLS error.
         reason: String,
     },
     /// The datacenter rejected the request.

@@ -255,7 +255,7 @@ pub(super) fn check_policy_bounds(policy: &Policy) -> Result<(), Rejection> {
     check::at_most("datacenters listed in a policy", policy.datacenters.len(), TOKEN_LINKS_MAX)
 }
 
-/// Rejects changes to a token's immutable fields. The holder of the secret keeps the same credential until its original
+/// Rejects changes to an ACL token's immutable fields, so that its secret remains the same credential with the same
 /// expiry.
 fn check_same_credential(former: &Token, token: &Token) -> Result<(), Rejection> {
     let changed = [

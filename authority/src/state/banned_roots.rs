@@ -23,8 +23,8 @@ impl State {
         self.banned_root_keys.contains(key)
     }
 
-    /// Bans the key of a root that is in the trust bundle. This cannot fail, because [`Self::check_not_banned`] has
-    /// reserved space in the list.
+    /// Permanently bans the key of a root that is in the trust bundle. The ban list cannot be full, because
+    /// [`Self::check_not_banned`] checked for space when the root was added.
     pub(super) fn ban_root_key(&mut self, root: &KeyId) {
         if let Some(root) = self.mesh.find(root).filter(|_| self.supports(BANNED_ROOT_KEYS)) {
             self.banned_root_keys.insert(root_key_id(&root.made));

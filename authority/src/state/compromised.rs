@@ -31,8 +31,8 @@ impl State {
     }
 
     /// Returns whether this server ever had access to the root key, or to the credentials of the provider that holds
-    /// it. The current sealing slots cannot answer this: the leader reseals the key after a removal, but the removed
-    /// server's disk still holds the old ciphertext.
+    /// it. The list of servers that the key is currently encrypted to is not enough: the leader re-encrypts the key
+    /// after a removal, but the removed server's disk still holds the old ciphertext.
     pub fn had_root_key(&self, node: NodeId, root: &Root) -> bool {
         self.was_member_since(node, root.created, root.phase_since)
     }
@@ -44,8 +44,8 @@ impl State {
         requested.filter(|it| self.was_member_since(node, it.created, it.requested_at)).map(|it| it.key)
     }
 
-    /// Returns whether the server was a member at or after the log entry `created`. That entry was written no later
-    /// than `at`.
+    /// Returns whether the server was a cluster member at or after revision `created`. `at` is an upper bound on the
+    /// time of that revision, used if only the time of the server's removal is known.
     fn was_member_since(&self, node: NodeId, created: Revision, at: Timestamp) -> bool {
         match (self.removed_by.get(&node), self.removed.get(&node)) {
             (Some(removal), _) => created <= *removal,

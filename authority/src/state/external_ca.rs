@@ -12,8 +12,8 @@ use crate::{
     root::PROVIDER_BYTES_MAX,
 };
 
-/// How long an unused provider is retained. A provider is written before the rotation to it starts, so it needs this
-/// grace period.
+/// How long the record of an unused external CA provider is retained. The record is written before the root rotation to
+/// that provider starts, so it needs this grace period.
 const UNUSED_PROVIDER_RETENTION: Duration = Duration::from_secs(3600);
 
 impl State {

@@ -64,8 +64,8 @@ impl State {
         self.servers_of.get(datacenter)
     }
 
-    /// Returns whether another datacenter has reported this server as a member. The primary signs nothing for a made-up
-    /// or removed server.
+    /// Returns whether another datacenter has reported this server as a member. The primary signs no issuer for an
+    /// unknown or removed server.
     pub fn has_reported_server(&self, datacenter: &Name, node: NodeId) -> bool {
         self.servers_of(datacenter).is_some_and(|servers| servers.present.contains(&node))
     }

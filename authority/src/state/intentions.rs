@@ -16,7 +16,7 @@ use crate::{
     spiffe::Name,
 };
 
-/// Subject of the error that a secondary returns for a write to intentions.
+/// The name for an intention in error messages, such as the one with which a secondary datacenter rejects a write.
 const INTENTION_LABEL: &str = "an intention";
 
 impl State {
@@ -32,7 +32,8 @@ impl State {
         }
     }
 
-    /// Returns the revision of the last change to the destination with exactly the name that `key` was derived from.
+    /// Returns the revision of the last change to the intentions of the one destination that the watch key names. If it
+    /// has none, returns the revision at which any destination last lost all of its intentions.
     pub(super) fn modified_under_name(&self, key: &WatchKey) -> Revision {
         let own = self.modified.get(key).copied();
         own.unwrap_or_else(|| self.modified.get(&WatchKey::IntentionsGone).copied().unwrap_or_default())

@@ -314,8 +314,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Returns the exact recipient slots that a sealed key must have: one for each registered server. A leaving server
-    /// keeps its slot until it is removed.
+    /// Returns the node ID and encryption recipient of each registered server. A sealed (encrypted) CA key must be
+    /// encrypted to exactly these recipients. A leaving server is included until it is removed.
     pub fn sealing_slots(&self) -> Vec<(NodeId, String)> {
         self.members.values().map(|member| (member.node, member.sealing_recipient.clone())).collect()
     }

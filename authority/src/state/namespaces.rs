@@ -140,7 +140,7 @@ impl State {
         self.check_namespace_record(role, of_namespace)
     }
 
-    /// Validates the role record that represents a namespace.
+    /// Validates a namespace's record, which is stored as a special ACL role.
     fn check_namespace_record(&self, role: &Role, of_namespace: &Namespace) -> Result<(), Rejection> {
         let what = format!("the namespace `{}`", role.namespace());
         let name = Name::parse_namespace(role.namespace()).map_err(|error| check::invalid(&what, error.to_string()))?;
@@ -262,8 +262,8 @@ impl State {
     }
 
     /// Removes this datacenter's own records that refer to a namespace by name, so that they cannot apply to a later
-    /// namespace with that name. `former` is the previous version of `role`. Does nothing unless `role` is a namespace
-    /// that has just been created or deleted.
+    /// namespace with that name. Namespaces are stored as ACL roles: `role` is the new record and `former` is its
+    /// previous version. Does nothing unless the namespace has just been created or deleted.
     pub(super) fn remove_namespace_references(
         &mut self,
         change: &mut ApplyContext,

@@ -14,19 +14,20 @@ use crate::{
 };
 
 impl State {
-    /// Returns the replicated state of the partner wait, which delays a new root's activation until partners can have
-    /// fetched it.
+    /// Returns the state that tracks how federated trust domains poll for the trust bundle. A rotation uses it to delay
+    /// a new root's activation until they have had time to fetch that root.
     pub fn partner_polling(&self) -> &PartnerPolling {
         &self.partner_polling
     }
 
-    /// Returns the longest refresh hint among the recorded hosts, or `None` if partners poll none of them.
+    /// Returns the longest SPIFFE bundle refresh hint (polling interval) among the servers and datacenters that
+    /// federated trust domains poll, or `None` if none is polled.
     pub fn longest_refresh_hint(&self) -> Option<Duration> {
         self.partner_polling.refresh_hints.values().copied().max()
     }
 
-    /// Returns the command that records a host's refresh hint, or `None` if the hint is up to date or the feature level
-    /// is too low.
+    /// Returns the command that records the SPIFFE bundle refresh hint of a server or datacenter, or `None` if the hint
+    /// is up to date or the feature level is too low.
     pub fn refresh_hint_update(&self, host: BundleHost, refresh_hint: Option<Duration>) -> Option<Command> {
         let is_changed = self.partner_polling.refresh_hints.get(&host).copied() != refresh_hint;
         (is_changed && self.supports(PARTNER_WAIT)).then_some(Command::AnnounceRefreshHint { host, refresh_hint })
@@ -69,8 +70,8 @@ impl State {
         Arc::make_mut(&mut self.partner_polling).refresh_hints.remove(host);
     }
 
-    /// Restarts the partner wait if `host` is polled and has just received the new root, because its partners could not
-    /// fetch the root earlier.
+    /// Restarts the delay before a new root's activation if `host` has just received that root and federated trust
+    /// domains poll it. They could not fetch the root from `host` earlier.
     pub(super) fn note_root_arrival(
         &mut self,
         change: &mut ApplyContext,
@@ -83,8 +84,8 @@ impl State {
         }
     }
 
-    /// Restarts the current rotation's partner wait from now. Below the feature level [`PARTNER_WAIT`] no hints are
-    /// recorded, so this writes nothing.
+    /// Restarts the delay that lets federated trust domains fetch the current rotation's new root before it is
+    /// activated. Below the feature level [`PARTNER_WAIT`] no refresh hints are recorded, so this writes nothing.
     pub(super) fn restart_partner_wait(&mut self, change: &mut ApplyContext) {
         let is_waiting = self.awaited_root().is_some() && self.longest_refresh_hint().is_some();
         if let Some(id) = self.rotation.as_ref().filter(|_| is_waiting).map(|rotation| rotation.id) {

@@ -30,8 +30,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Returns whether this datacenter or agent is registered. Its reported feature level is deleted when it is
-    /// removed.
+    /// Returns whether `reader`, which is another datacenter or an agent, is registered. A reader's reported feature
+    /// level is deleted when the reader is removed.
     pub(super) fn is_known_reader(&self, reader: &Reader) -> bool {
         match reader {
             Reader::Datacenter(name, cluster) => self.datacenter(name).is_some_and(|other| other.cluster == *cluster),

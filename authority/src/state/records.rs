@@ -50,9 +50,9 @@ pub struct StateHead {
     pub now: Timestamp,
     /// The node ID for the next admitted server.
     pub next_node: NodeId,
-    /// The number of the mesh CA's latest root activation.
+    /// The sequence number of the mesh CA's latest root activation (switch to a new signing root).
     pub mesh_activation: u64,
-    /// The number of the server CA's latest root activation.
+    /// The sequence number of the server CA's latest root activation (switch to a new signing root).
     pub server_activation: u64,
     /// The head of the issuance log's hash chain.
     pub issuance_head: Digest,
@@ -90,7 +90,7 @@ pub enum StateRecord {
     Modified(WatchKey, Revision),
     /// The name of the primary datacenter. Present only in a secondary.
     Primary(Name),
-    /// Another datacenter.
+    /// The record of another datacenter in the federation.
     Datacenter(Arc<Datacenter>),
     FederationToken(FederationToken),
     /// An issuer that was signed for another datacenter.
@@ -114,13 +114,13 @@ pub enum StateRecord {
     /// A server's report of the trust bundle revision that its agents have received.
     Acknowledgement(Acknowledgement),
     RevokedIssuer(Arc<RevokedIssuer>),
-    /// The rotation in progress.
+    /// The root rotation in progress.
     Rotation(Arc<Rotation>),
-    /// The previous rotation.
+    /// The previous root rotation.
     LastRotation(Arc<LastRotation>),
     /// The expiry of the last leaf under a root, recorded when issuance switched to another root.
     Fence(Fence),
-    /// A retired root that should no longer be relied on.
+    /// A tainted root: a retired root that should no longer be relied on.
     TaintedRoot(TaintedRoot),
     /// The rotation status that another datacenter last reported.
     Standing(Name, Arc<ReportedStanding>),
@@ -135,7 +135,7 @@ pub enum StateRecord {
     Reader(Reader, FeatureLevel),
     /// The offset of cluster time from the servers' clocks, and its recorded jumps.
     Clock(Arc<ClusterClock>),
-    /// The most recently rolled back rotation.
+    /// The most recently rolled back root rotation.
     #[serde(rename = "TakenBack")]
     RolledBack(Arc<LastRotation>),
     CompromisedServer(Arc<CompromisedServer>),
@@ -170,8 +170,7 @@ pub enum StateRecord {
     Flow(Arc<Flow>),
     /// The revision that removed a server.
     RemovedBy(NodeId, Revision),
-    /// The state of the partner wait, which delays a root's activation until federated trust domains can have fetched
-    /// it.
+    /// The state that delays a root's activation until federated trust domains have had time to fetch the root.
     PartnerPolling(Arc<PartnerPolling>),
     /// The public key of a root that can never be used again.
     BannedRootKey(KeyId),

@@ -13,8 +13,8 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RefusedRoots {
     pub reason: Rejection,
-    /// Whether the primary has lost an activation that this datacenter has already received, for example after a
-    /// restore from backup.
+    /// Whether the primary has lost a root activation (switch to a new signing root) that this datacenter has already
+    /// received, for example after a restore from backup.
     pub is_forgotten: bool,
 }
 
@@ -25,8 +25,8 @@ impl State {
         Some(RefusedRoots { reason, is_forgotten: ca.activation < self.received_activation() })
     }
 
-    /// Returns the number of the last activation that this secondary has received, whether or not it issues under that
-    /// root yet.
+    /// Returns the sequence number of the last root activation that this secondary has received from the primary,
+    /// whether or not it issues under that root yet.
     pub(super) fn received_activation(&self) -> u64 {
         self.pending_activation.map_or(self.mesh.activation, |heard| heard.activation)
     }
@@ -48,8 +48,8 @@ impl State {
         Change::CaAndSwitches(Box::new(ca), EmergencyControls { tainted, ..switches.clone() })
     }
 
-    /// Returns a root with the phase that the primary reported. While an activation is pending here, the primary's
-    /// active root differs from the local one.
+    /// Returns a copy of `root` with the lifecycle phase that the primary reported. That phase can differ from the
+    /// local one while this secondary has yet to switch to the primary's active root.
     fn as_received(&self, root: &Root) -> Root {
         let phase = match (&self.pending_activation, root.phase) {
             (Some(heard), _) if heard.root == root.made.id => RootPhase::Active,

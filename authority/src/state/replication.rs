@@ -42,8 +42,8 @@ impl State {
         let progress = self.replication_progress(*table);
         if progress.cursor != *from {
             let (expected, found) = (from.revision, progress.cursor.revision);
-            // The cursor's revision does not advance during a full resync, so equal revisions mean that the page
-            // differs.
+            // The cursor's revision does not advance during a full resync, so equal revisions mean that the cursors are
+            // at different pages of the resync.
             let what = match expected == found {
                 true => format!("the resync position in the replicated table `{table}`"),
                 false => format!("the replicated table `{table}`"),
@@ -433,8 +433,9 @@ impl State {
         like.filter_map(|id| self.acl.token(id, Timestamp::EPOCH)).find(|found| found.is_local)
     }
 
-    /// Activates the global tokens that are no longer shadowed by a local token, because the primary does not resend
-    /// them. Tokens that the primary has deleted in the meantime were already removed from the shadowed set.
+    /// Restores the replicated global tokens that a local token with the same accessor ID or secret no longer shadows.
+    /// The primary does not resend them. Tokens that the primary has deleted in the meantime were already removed from
+    /// the shadowed set.
     pub(super) fn restore_shadowed_tokens(&mut self, change: &mut ApplyContext) {
         if self.hidden_tokens.is_empty() || !change.touched.contains(&WatchKey::Tokens) {
             return;

@@ -46,8 +46,8 @@ pub enum RootDependency {
 }
 
 impl State {
-    /// Returns the fence that this datacenter recorded when it stopped issuing under a root. The fence holds the expiry
-    /// of the last leaf.
+    /// Returns the record written when this datacenter stopped issuing under a root. It holds the expiry of the last
+    /// leaf under that root.
     pub fn fence_of(&self, root: &KeyId) -> Option<&Fence> {
         self.fences.get(root)
     }
@@ -57,20 +57,23 @@ impl State {
         self.standings.get(datacenter).map(|heard| &**heard)
     }
 
-    /// Returns the activation that another datacenter reports if this primary has lost it in a restore from backup.
-    /// That datacenter rejects the primary's roots until there is a later activation.
+    /// Returns the sequence number of the root activation that `datacenter` reports, if this primary has lost that
+    /// activation in a restore from backup. That datacenter rejects the primary's roots until there is a later
+    /// activation.
     pub fn forgotten_activation(&self, datacenter: &Name) -> Option<u64> {
         let told = self.standing_of(datacenter).map(|heard| heard.standing.activation);
         told.filter(|told| *told > self.mesh.activation)
     }
 
-    /// Returns the next activation number, which is higher than any that a datacenter has reported.
+    /// Returns the sequence number for the next root activation, which is higher than any that a datacenter has
+    /// reported.
     pub(super) fn next_activation(&self, ca: Ca) -> u64 {
         let told = self.standings.values().map(|heard| heard.standing.activation).filter(|_| ca == Ca::Mesh);
         told.fold(self.roots(ca).activation, u64::max) + 1
     }
 
-    /// Returns the activation that this secondary has received from the primary but has not applied yet.
+    /// Returns the root activation (switch to a new signing root) that this secondary has received from the primary but
+    /// has not applied yet.
     pub const fn pending_activation(&self) -> Option<&PendingActivation> {
         self.pending_activation.as_ref()
     }

@@ -17,7 +17,7 @@ use crate::{
 /// Maximum number of example identities in an error message.
 const EXAMPLE_IDENTITIES_MAX: usize = 3;
 
-/// An issuer of this or another datacenter.
+/// The root, expiry and owning datacenter of an issuer (a server's intermediate CA certificate).
 struct KnownIssuer {
     root: KeyId,
     not_after: Timestamp,

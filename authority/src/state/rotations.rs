@@ -27,12 +27,12 @@ impl State {
             && root.is_some_and(|root| root.phase == RootPhase::Prepared && root.made.not_before > now)
     }
 
-    /// Returns the rotation in progress.
+    /// Returns the root rotation in progress.
     pub const fn rotation(&self) -> Option<&Arc<Rotation>> {
         self.rotation.as_ref()
     }
 
-    /// Returns the previous rotation.
+    /// Returns the previous root rotation.
     pub const fn last_rotation(&self) -> Option<&Arc<LastRotation>> {
         self.last_rotation.as_ref()
     }
@@ -301,8 +301,8 @@ impl State {
             return Ok(begun);
         }
         self.disable_triggering_schedule(change, &rotation);
-        // Below this feature level, a repeated rollback request carried the ID of the rollback that the first request
-        // had started, so it must not cancel that rollback.
+        // Below the `ROTATIONS` feature level, a repeated rollback request carried the ID of the rollback that the
+        // first request had started, so it must not cancel that rollback.
         if rotation.cause != RotationCause::RollBack || self.supports(ROTATIONS) {
             self.abandon_rotation(change, &rotation);
         }

@@ -49,7 +49,8 @@ impl State {
         self.federated_bundles.get(&FederatedBundle::key_of(trust_domain))
     }
 
-    /// Rejects a compromised server, which would otherwise replace the keys that were deleted when it was revoked.
+    /// Rejects a new JWT-SVID signing key from a compromised server. The server could otherwise replace the keys that
+    /// were deleted when it was revoked.
     pub fn check_may_publish_jwt_key(&self, datacenter: &Name, node: NodeId) -> Result<(), Rejection> {
         if self.compromised.contains_key(&(datacenter.clone(), node)) {
             let what = format!("a JWT key for server {node} of {datacenter}");
@@ -105,7 +106,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Records that another datacenter now publishes this key.
+    /// Records that another datacenter now publishes this JWT-SVID signing key.
     pub(super) fn confirm_jwt_key(&mut self, change: &mut ApplyContext, id: &KeyId, datacenter: &Name) -> Outcome {
         if let Some(mut key) = self.jwt_key(id).map(|key| JwtKey::clone(key))
             && key.unconfirmed.remove(datacenter)
@@ -137,8 +138,8 @@ impl State {
         }
     }
 
-    /// Retires the keys of removed servers. They stop signing immediately but stay published until the JWT-SVIDs that
-    /// they signed have expired.
+    /// Retires the JWT-SVID signing keys of removed servers. The keys stop signing immediately but stay published until
+    /// the JWT-SVIDs that they signed have expired.
     pub(super) fn retire_jwt_keys(&mut self, change: &mut ApplyContext, is_gone: impl Fn(&JwtKey) -> bool) {
         let (now, published_until) = (change.now, change.now.plus(JWT_SVID_TTL_MAX));
         let is_live = |key: &JwtKey| key.signs_until > now || key.not_after > published_until;
@@ -149,8 +150,8 @@ impl State {
         }
     }
 
-    /// Retires the keys of a removed local server if this datacenter is the primary. Removals in other datacenters are
-    /// handled when those datacenters report their server lists.
+    /// Retires the JWT-SVID signing keys of a removed local server if this datacenter is the primary. Removals in other
+    /// datacenters are handled when those datacenters report their server lists.
     pub(super) fn retire_own_jwt_keys(&mut self, change: &mut ApplyContext, node: NodeId) {
         let own = self.cluster.as_ref().filter(|_| self.primary.is_none()).map(|cluster| cluster.datacenter.clone());
         if let Some(own) = own {
@@ -164,7 +165,8 @@ impl State {
         self.remove_jwt_keys(change, |key| key.datacenter == *datacenter && key.node == node);
     }
 
-    /// Retires a removed datacenter's keys, and stops waiting for it to confirm other keys.
+    /// Retires a removed datacenter's JWT-SVID signing keys, and stops waiting for that datacenter to confirm that it
+    /// publishes other keys.
     pub(super) fn remove_jwt_publisher(&mut self, change: &mut ApplyContext, datacenter: &Name) {
         self.retire_jwt_keys(change, |key| key.datacenter == *datacenter);
         let waiting = self.jwt_keys().filter(|key| key.unconfirmed.contains(datacenter));
@@ -174,7 +176,7 @@ impl State {
         }
     }
 
-    /// Deletes expired keys. Only the primary does this, and secondaries replicate each deletion.
+    /// Deletes expired JWT-SVID signing keys. Only the primary does this, and secondaries replicate each deletion.
     pub(super) fn expire_jwt_keys(&mut self, change: &mut ApplyContext) {
         if self.primary.is_none() && !self.jwt_keys.is_empty() {
             let now = change.ended_by;
@@ -182,14 +184,16 @@ impl State {
         }
     }
 
-    /// Returns the keys that this secondary has yet to confirm to the primary. Its servers already publish them.
+    /// Returns the JWT-SVID signing keys that this secondary already publishes but has not yet confirmed to the
+    /// primary.
     pub fn jwt_keys_to_confirm(&self) -> Vec<KeyId> {
         let Some(own) = self.cluster.as_ref().map(|cluster| &cluster.datacenter) else { return Vec::new() };
         let waiting = self.jwt_keys().filter(|key| key.unconfirmed.contains(own));
         waiting.map(|key| key.public_key.id).collect()
     }
 
-    /// Returns the command that records that a datacenter publishes a key, or `None` if no confirmation is pending.
+    /// Returns the command that records that a datacenter publishes a JWT-SVID signing key, or `None` if no
+    /// confirmation is pending.
     pub fn jwt_key_confirmation(&self, id: &KeyId, datacenter: &Name) -> Option<Command> {
         let is_news = self.jwt_key(id).is_some_and(|key| key.unconfirmed.contains(datacenter));
         is_news.then(|| Command::ConfirmJwtKey { key: *id, datacenter: datacenter.clone() })
@@ -317,7 +321,8 @@ fn check_bundle(bundle: &FederatedBundle) -> Result<(), Rejection> {
     }
 }
 
-/// Applies replicated changes to one kind of record. Returns whether anything changed.
+/// Applies the primary's writes and deletions to the local JWT signing keys or federated bundles. Returns whether
+/// anything changed.
 fn replicate_records<T: ReplicatedRecord>(
     here: &mut Records<T>,
     revision: Revision,

@@ -53,7 +53,7 @@ pub enum IssueError {
     /// The signed certificate does not match the request, so it is discarded.
     #[error("the signed certificate has unexpected contents ({what}) and was discarded")]
     UnexpectedContents {
-        /// The field that differs.
+        /// The certificate field that does not match the request.
         what: &'static str,
     },
     /// The request has too many subject alternative names.
@@ -65,7 +65,7 @@ pub enum IssueError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedCertificate {
     pub der: Der,
-    /// The fields as parsed from `der`.
+    /// The certificate's parsed fields.
     pub facts: CertificateFacts,
 }
 

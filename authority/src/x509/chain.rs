@@ -104,7 +104,8 @@ pub enum ChainError {
     Name(#[from] SpiffeError),
 }
 
-/// Not derived with `#[from]`, which would make the error a source and print it a second time as a variant name.
+/// Implemented by hand because `#[from]` would make the webpki error the `source()`, and error reports would then print
+/// it a second time as a bare variant name.
 impl From<webpki::Error> for ChainError {
     fn from(error: webpki::Error) -> Self {
         Self::Untrusted(error)

@@ -173,7 +173,8 @@ pub(crate) struct Extensions {
     pub(crate) authority_key_id: Option<Vec<u8>>,
     /// The encoded name constraints. Only a CA may have them, and a CSR that has them is rejected without parsing them.
     pub(crate) name_constraints: Option<Vec<u8>>,
-    /// The OID and criticality of all remaining extensions, including name constraints.
+    /// The OID and criticality of each extension that is not parsed into a field of its own. Name constraints are
+    /// listed here too.
     pub(crate) others: Vec<(String, bool)>,
     /// The OIDs of the critical extensions.
     pub(crate) critical: Vec<String>,

@@ -50,7 +50,7 @@ pub enum CertificateError {
         "the certificate's {which} valid date is before 1970 or is not encoded as RFC 5280 section 4.1.2.5 requires"
     )]
     Date {
-        /// `first` for notBefore, or `last` for notAfter.
+        /// The invalid date, as named in the error message: `first` for notBefore, or `last` for notAfter.
         which: &'static str,
     },
     /// notAfter is earlier than notBefore.

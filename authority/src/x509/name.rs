@@ -11,8 +11,8 @@ const ATTRIBUTE_CHARACTERS_MAX: usize = 64;
 /// The number of key ID bytes in a common name. 64 bits are enough to be unique among the CAs of one trust domain.
 const SHORT_KEY_ID_BYTES: usize = 8;
 
-/// Returns a CA's common name, `<what> <place> <short key ID>`. If it is too long, `place` is truncated and the key ID
-/// is kept.
+/// Returns a CA's common name: the label `what`, the location `place` and a short key ID, separated by spaces. If the
+/// name is too long, `place` is truncated and the key ID is kept.
 pub fn ca_common_name(what: &str, place: &str, key: &KeyId) -> String {
     let key: String = key.0[..SHORT_KEY_ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect();
     let left = ATTRIBUTE_CHARACTERS_MAX - what.len() - key.len() - 2;
@@ -21,7 +21,8 @@ pub fn ca_common_name(what: &str, place: &str, key: &KeyId) -> String {
     format!("{what} {place}{separator}{key}")
 }
 
-/// Returns a CA's subject, `CN=<what> <place> <short key ID>, O=<organization>`.
+/// Returns a CA's subject. The common name consists of the label `what`, the location `place` and a short key ID. The
+/// only other attribute is the organization.
 pub(crate) fn ca_name(what: &str, place: &str, key: &KeyId, organization: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     name.push(DnType::OrganizationName, truncate(organization, ATTRIBUTE_CHARACTERS_MAX));

@@ -73,7 +73,7 @@ impl SigningKey for SigningAdapter<'_> {
 pub(crate) struct EncodedNames<'a> {
     /// The subject of the signing CA.
     pub(crate) issuer: &'a Der,
-    /// The subject, or `None` to use the template's.
+    /// The subject of the new certificate, or `None` to use the subject in the certificate template.
     pub(crate) subject: Option<&'a Der>,
 }
 

@@ -56,8 +56,8 @@ pub struct SuppliedCertificates {
     pub chain: Vec<Der>,
 }
 
-/// Validates `RootCert`, which holds the root and its parent certificates in any order and in any text format of
-/// [`chain_file`].
+/// Validates the `RootCert` setting, which holds an operator-supplied root and its parent certificates in any order and
+/// in any text format of [`chain_file`].
 pub fn check_supplied(
     text: &str,
     wanted: &SuppliedRootRequirements<'_>,

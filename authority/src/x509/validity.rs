@@ -42,15 +42,15 @@ impl Validity {
         }
     }
 
-    /// Returns the validity period, within these bounds, for a CA or server certificate that is signed now. It is
+    /// Returns the validity period for a CA or server certificate that is signed now, clamped to `self`. It is
     /// backdated to tolerate slow clocks on verifiers and on servers that sign under it.
     pub fn for_ca_or_server(self, now: Timestamp, ttl: Duration) -> Result<Self, IssuerExpired> {
         let early = (ttl / BACKDATE_DIVISOR).clamp(BACKDATING, BACKDATE_MAX);
         self.clamped_period(now.minus(early), now, ttl)
     }
 
-    /// Returns the validity period, within these bounds, for a leaf that is signed at cluster time `now`. `clocks` is
-    /// the time on the servers' clocks.
+    /// Returns the validity period for a leaf that is signed at cluster time `now`, clamped to `self`. `clocks` is the
+    /// time on the servers' clocks.
     pub fn for_leaf(self, clocks: Timestamp, now: Timestamp, ttl: Duration) -> Result<Self, IssuerExpired> {
         self.clamped_period(clocks.min(now).minus(BACKDATING), now, ttl)
     }
@@ -61,7 +61,7 @@ impl Validity {
         self.not_before.plus((life / (BACKDATE_DIVISOR + 1)).clamp(BACKDATING, BACKDATE_MAX)).min(self.not_after)
     }
 
-    /// Builds a validity period that is rounded down to whole seconds and clamped to these bounds.
+    /// Builds a validity period that is rounded down to whole seconds and clamped to `self`.
     fn clamped_period(self, from: Timestamp, now: Timestamp, ttl: Duration) -> Result<Self, IssuerExpired> {
         let asked = Self {
             not_before: from.floor_to_second(),

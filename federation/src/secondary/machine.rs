@@ -34,8 +34,8 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
 /// A stream that is idle for this long is considered broken. This is three times the primary's heartbeat interval.
 const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Interval for resending an unchanged announcement to the primary, in case a delayed one from a deposed leader has
-/// overwritten it.
+/// Interval for resending this datacenter's unchanged addresses and server list to the primary, in case a delayed
+/// report from a deposed leader has overwritten them.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(300);
 /// Interval for recording in the Raft log that an unchanged table is still in sync with the primary.
 const SYNC_RECORD_INTERVAL: Duration = Duration::from_secs(30);
@@ -58,7 +58,7 @@ pub enum Input {
     Signed(NodeId, Revision, Result<Der, WanError>),
     /// The result of committing an issuer to the Raft log.
     Recorded(NodeId, Result<(), String>),
-    /// The result of sending an announcement to the primary.
+    /// The result of reporting this datacenter's addresses and server list to the primary.
     Announced(Announcement, Result<(), WanError>),
     /// The result of reporting this datacenter's rotation status to the primary.
     StatusReported(Standing, Result<(), WanError>),
@@ -121,7 +121,7 @@ impl Retry {
 
 #[derive(Debug, Default)]
 struct Stream {
-    /// When opening the stream started, or `None` if the stream is closed.
+    /// When the attempt to open the replication stream started, or `None` if the stream is closed.
     since: Option<Instant>,
     /// Whether a command that resets the table's cursor for a full resync is in flight.
     is_resyncing: bool,
@@ -151,8 +151,9 @@ impl<T> Default for ReportSender<T> {
 }
 
 impl<T> ReportSender<T> {
-    /// Returns whether to send the report now, and marks it as in flight if so. Otherwise schedules a wakeup. Given the
-    /// last report, `again` returns when to resend, or `None` to send immediately.
+    /// Returns whether to send the report to the primary now, and marks it as in flight if so. Otherwise schedules a
+    /// wakeup. The `again` callback receives the last report and its send time, and returns when to resend, or `None`
+    /// to send immediately.
     fn is_due(
         &mut self,
         now: Instant,
@@ -198,9 +199,9 @@ pub struct SecondaryMachine {
     announcing: ReportSender<Announcement>,
     standing: ReportSender<Standing>,
     absent: BTreeSet<NodeId>,
-    /// The feature level with which the streams were opened.
+    /// This datacenter's feature level at the time when the replication streams were opened.
     level: FeatureLevel,
-    /// The latest root activation that this datacenter has applied.
+    /// The sequence number of the latest root activation that this datacenter has applied.
     activation: u64,
     status: SecondaryStatus,
 }
@@ -266,9 +267,9 @@ impl SecondaryMachine {
         open.collect()
     }
 
-    /// Closes the CA stream after this datacenter applies a root activation, so that the roots are fetched again. Until
-    /// the activation, the old root stayed active here regardless of its phase in the primary, where a rollback may
-    /// have prepared it again.
+    /// Closes the CA table's replication stream after this datacenter switches to a new active root, so that the roots
+    /// are fetched again. Until the switch, the old root stayed active here regardless of its phase in the primary,
+    /// where a rollback may have returned it to the prepared phase.
     fn check_activation_change(&mut self, state: &State) -> Option<Action> {
         let activation = state.roots(Ca::Mesh).activation();
         let before = std::mem::replace(&mut self.activation, activation);
@@ -405,8 +406,8 @@ impl SecondaryMachine {
         }
     }
 
-    /// Sends the pending issuer requests. They wait while an announcement is in flight, because the primary signs only
-    /// for servers that have been announced.
+    /// Sends the pending issuer requests to the primary. They wait while a report of this datacenter's server list is
+    /// in flight, because the primary signs only for servers in that list.
     fn poll_issuer_requests(&mut self, state: &State, now: Instant, verdict: &mut MachineOutput) {
         let requests = requested_issuers(state);
         self.signing.retain(|node, signing| {

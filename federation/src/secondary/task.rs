@@ -85,7 +85,7 @@ fn publish(status: &watch::Sender<SecondaryStatus>, machine: &SecondaryMachine) 
     });
 }
 
-/// An input, tagged with the stream that produced it, if any.
+/// An input for the secondary's state machine, tagged with the replication stream that produced it, if any.
 struct TaggedInput {
     input: Input,
     stream: Option<(Table, u64)>,
@@ -110,7 +110,7 @@ struct Driver {
 }
 
 impl Driver {
-    /// Returns the input, or `None` if it comes from a stream that has since been closed.
+    /// Returns the state machine input, or `None` if it comes from a replication stream that has since been closed.
     fn filter_stale(&self, arrived: TaggedInput) -> Option<Input> {
         let is_current = arrived
             .stream

@@ -47,7 +47,7 @@ pub struct BundleUpdate {
     pub trust_domain: TrustDomain,
     /// The name of the primary datacenter.
     pub primary: Name,
-    /// The roots that have not been pruned, without the fields that only servers need.
+    /// The mesh CA roots in the trust bundle, without the fields that only servers need.
     pub roots: Vec<Root>,
     /// The roots of the server CA.
     pub server_roots: Vec<Der>,
@@ -57,8 +57,8 @@ pub struct BundleUpdate {
     pub default_policy: DefaultPolicy,
     /// The issuers whose leaves must be rejected.
     pub revoked_issuers: RevokedIssuers,
-    /// The issuers that are being phased out, each with the time within which an agent must renew its leaves after
-    /// receiving this.
+    /// The issuers that are being phased out. Each maps to the time that an agent has to renew that issuer's leaves,
+    /// counted from when it receives the trust bundle.
     pub leaving: BTreeMap<KeyId, Duration>,
     /// The deleted namespaces, whose identities are denied all connections.
     pub deleted_namespaces: BTreeSet<Name>,

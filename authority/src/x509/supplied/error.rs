@@ -11,10 +11,10 @@ use crate::{
     x509::{chain_file::ChainFileError, extension::ConstrainedName, facts::CertificateError},
 };
 
-/// The position and subject that identify one certificate of `RootCert` in an error message.
+/// The position and subject that identify one certificate of the `RootCert` setting in an error message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateLabel {
-    /// The 1-based position in `RootCert`.
+    /// The certificate's 1-based position in the `RootCert` setting.
     pub number: usize,
     pub subject: String,
 }
@@ -44,7 +44,7 @@ pub enum SuppliedError {
     /// A certificate cannot be parsed, or has an unsupported key or extension.
     #[error("certificate {number} of RootCert is refused: {source}")]
     Certificate {
-        /// The 1-based position in `RootCert`.
+        /// The certificate's 1-based position in the `RootCert` setting.
         number: usize,
         source: CertificateError,
     },
@@ -55,9 +55,9 @@ pub enum SuppliedError {
     )]
     KeyMismatch {
         place: CertificateLabel,
-        /// The key in the certificate.
+        /// The ID of the public key in the certificate.
         certified: KeyId,
-        /// The key in `PrivateKey`.
+        /// The ID of the key in the `PrivateKey` setting.
         supplied: KeyId,
     },
     /// A certificate is not a CA certificate.
@@ -105,7 +105,7 @@ pub enum SuppliedError {
     )]
     CertificatesAfterSelfSigned {
         place: CertificateLabel,
-        /// The number of certificates that follow.
+        /// The number of certificates that follow the self-signed one.
         count: usize,
     },
     /// A certificate was not signed by the next one in the chain.
@@ -139,9 +139,9 @@ pub enum SuppliedError {
     PathLength {
         place: CertificateLabel,
         path_length: u8,
-        /// The number of CA certificates below it in a leaf's chain.
+        /// The number of CA certificates below the constrained certificate in a leaf's chain.
         needed: usize,
-        /// The number of CA certificates below it during a rotation to the next root.
+        /// The number of CA certificates below the constrained certificate during a rotation to the next root.
         with_bridge: usize,
     },
     /// A path length constraint allows an issuer, but not a cross-signed certificate with an issuer below it.
@@ -154,7 +154,7 @@ pub enum SuppliedError {
     PathLengthForCrossCert {
         place: CertificateLabel,
         path_length: u8,
-        /// The number of CA certificates below it during a rotation to the next root.
+        /// The number of CA certificates below the constrained certificate during a rotation to the next root.
         with_bridge: usize,
     },
     #[error(
@@ -201,7 +201,8 @@ pub enum SuppliedError {
         trust_domain: TrustDomain,
         /// The permitted or excluded subtree.
         base: ConstrainedName,
-        /// `excluded` or `the only permitted subtree`.
+        /// How the name constraint uses the subtree, as worded in the error message: `excluded` or
+        /// `the only permitted subtree`.
         how: &'static str,
     },
     /// A certificate has a type of name constraint that verifiers do not implement.
@@ -220,7 +221,7 @@ pub enum SuppliedError {
          distinguish them; supply a root with a different key and subject"
     )]
     ConflictsWithBundle {
-        /// The field that both roots share.
+        /// The field that the supplied root shares with the existing root.
         what: &'static str,
         /// The ID of the existing root.
         other: KeyId,

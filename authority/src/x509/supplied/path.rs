@@ -51,8 +51,8 @@ pub(super) fn build<'a>(
     unreadable.map_or(Ok(path), Err)
 }
 
-/// Removes and returns the best candidate. It prefers a currently valid certificate, then a self-signed issuer (the
-/// shortest path), then the latest expiry.
+/// Removes and returns the best candidate for the next certificate in the path. It prefers a currently valid
+/// certificate, then a self-signed issuer (the shortest path), then the latest expiry.
 fn take_best<'a>(
     unused: &mut Vec<SuppliedCertificate<'a>>,
     now: Timestamp,
