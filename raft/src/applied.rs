@@ -55,7 +55,8 @@ impl StatePublisher {
         self.current.load_full()
     }
 
-    /// Publishes a new version of the state and wakes the watchers of the keys in `touched`. `None` wakes all watchers.
+    /// Publishes a new version of the state and wakes the watchers of the modified keys in `touched`. If `touched` is
+    /// `None`, all watchers are woken.
     pub(crate) fn publish(
         &self,
         index: u64,

@@ -1,4 +1,4 @@
-//! Tracks which servers have less free disk space than their disk reserve.
+//! Tracks which servers have less free disk space than the required minimum (the disk reserve).
 //!
 //! Full disks on a majority of the servers would take the datacenter down, so commands that add records are rejected
 //! before that happens. Commands that keep the datacenter running or that free space are still accepted.

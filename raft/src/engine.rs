@@ -21,7 +21,7 @@ pub enum Slot {
 }
 
 impl Slot {
-    /// Returns the slot's storage key.
+    /// Returns the key under which this metadata record is stored.
     pub fn name(self) -> &'static str {
         match self {
             Self::Identity => "identity",
@@ -40,7 +40,8 @@ pub trait Engine: Send + 'static {
     fn append(&mut self, entries: &[IndexedEntry]) -> Result<(), EngineError>;
     /// Deletes every entry after `last`, newest first. `None` deletes all entries.
     fn truncate_after(&mut self, last: Option<u64>) -> Result<(), EngineError>;
-    /// Writes `record` to the `Purged` slot, then deletes every entry up to and including `last`.
+    /// Stores `record` as the metadata record of the last purged entry, then deletes every log entry up to and
+    /// including `last`.
     fn purge(&mut self, last: u64, record: &[u8]) -> Result<(), EngineError>;
     /// Verifies and returns every entry after `purged`, in order. Cleans up partially written or partially deleted
     /// entries that a crash left at either end of the log.

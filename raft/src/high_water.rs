@@ -54,14 +54,14 @@ impl HighWaterFile {
         self.save()
     }
 
-    /// Records that the log is durable up to `last_index`. Writes the file only if the last write is at least
-    /// `INDEX_AGE_MAX` old.
+    /// Records that the log is durable up to `last_index`. Writes the high-water file only if its last write is at
+    /// least `INDEX_AGE_MAX` old.
     pub(crate) fn raise(&mut self, last_index: Option<u64>) -> Result<(), HighWaterError> {
         self.last_index = self.last_index.max(last_index);
         if self.written_at.elapsed() >= INDEX_AGE_MAX { self.save() } else { Ok(()) }
     }
 
-    /// Writes the file if the index has changed since the last write.
+    /// Writes the high-water file if the last durable log index has changed since the previous write.
     pub(crate) fn save(&mut self) -> Result<(), HighWaterError> {
         if self.last_index == self.written.last_index {
             return Ok(());

@@ -48,7 +48,7 @@ pub(crate) enum IncarnationCheckError {
 
 /// The mutable in-memory state of the incarnation tracker.
 struct TrackerState {
-    /// The content of the incarnations file. The `has` indexes may be ahead of the version on disk.
+    /// The content of the incarnations file. The peers' log positions in it may be newer than those on disk.
     content: v1::StoredIncarnations,
     /// The peers that this server rejects, with the reason.
     refused: BTreeMap<NodeId, String>,
@@ -438,7 +438,8 @@ fn divergence_instructions(node: NodeId) -> String {
     )
 }
 
-/// Formats `start` for a message that also mentions `other`. Adds "another" if both have the same number.
+/// Formats the incarnation `start` as "start N" for an error message that also mentions the incarnation `other`.
+/// Prefixes "another" if both have the same number.
 fn format_incarnation(start: Incarnation, other: Incarnation) -> String {
     let another = if start.number == other.number { "another " } else { "" };
     format!("{another}start {}", start.number)

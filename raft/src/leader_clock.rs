@@ -47,10 +47,11 @@ pub(crate) struct LeaderClock {
 #[derive(Clone, Copy, Debug)]
 struct RunningClock {
     leader: LeaderId,
-    /// The clock's reading at `since`.
+    /// The leader clock's reading at the monotonic instant `since`. Later readings are computed from it.
     base: Timestamp,
     since: Instant,
-    /// Whether the clock must gain `correction` by slewing. Otherwise it must lose that amount.
+    /// Whether the leader clock is behind the median of the voters' clocks, so that slewing adds `correction`.
+    /// Otherwise slewing subtracts it.
     is_behind: bool,
     correction: Duration,
     last: Timestamp,
@@ -70,7 +71,7 @@ impl RunningClock {
         corrected.max(self.last)
     }
 
-    /// Starts slewing the clock toward `median`.
+    /// Starts slewing the leader clock toward `median`, the median of the voters' wall clocks.
     fn slew_toward(&mut self, median: Timestamp, now: Instant) {
         let base = self.reading(now);
         let is_behind = median > base;
@@ -108,7 +109,8 @@ impl LeaderClock {
         self.status.send_replace(ClockStatus::default());
     }
 
-    /// Slews the clock toward `median` and publishes the current offset in the clock's status.
+    /// Slews the leader clock toward `median`, the median of the voters' wall clocks, and publishes the current offset
+    /// in the clock's status.
     fn slew_toward(&self, median: Timestamp, has_majority: bool) {
         let mut ticking = self.lock();
         let Some(ticking) = ticking.as_mut() else { return };

@@ -95,7 +95,7 @@ impl Snapshots {
         current.as_ref().map_or(0, |(_, stored)| stored.bytes)
     }
 
-    /// Loads a snapshot file. A snapshot from another store is also written to this store.
+    /// Loads a snapshot file. If the file belongs to another snapshot store, a copy is written to this one.
     pub(crate) async fn load(&self, stored: StoredSnapshot) -> Result<(SnapshotMeta, State), SnapshotError> {
         let is_ours = Arc::ptr_eq(&stored.files, &self.files);
         let loaded = self.on_worker("raft-snapshot", move || load(&*stored.files, &stored.name)).await??;

@@ -52,8 +52,8 @@ impl StateDigests {
         Self { me, every, taken: Mutex::default(), is_taken: Notify::new(), known: Mutex::default() }
     }
 
-    /// Schedules a digest if applying log entry `index` started a new interval. `before` is the cluster time before
-    /// that entry.
+    /// Schedules a state digest if log entry `index` moved cluster time into a new digest interval. `before` is the
+    /// cluster time before that entry.
     pub(crate) fn on_entry_applied(&self, index: u64, before: Timestamp, after: &State) {
         let period = |time: Timestamp| u128::from(time.0) / self.every.as_millis().max(1);
         if period(before) != period(after.now()) {

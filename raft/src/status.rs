@@ -50,8 +50,9 @@ impl Leadership {
         self.role == Role::Leader && self.clock.is_ready
     }
 
-    /// Returns `true` if this value still matches `metrics` and `clock`. The metrics change with every entry, but
-    /// leader and membership rarely do. Memberships are compared by ID.
+    /// Returns `true` if this view of the leader and membership still matches openraft's `metrics` and the leader
+    /// clock's status. The metrics change with every entry, but leader and membership rarely do. Memberships are
+    /// compared by ID.
     pub(crate) fn matches_metrics(&self, metrics: &Metrics, clock: ClockStatus) -> bool {
         self.role == role_from_metrics(metrics)
             && self.term == metrics.current_term

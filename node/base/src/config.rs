@@ -83,7 +83,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Returns the refresh hint if other trust domains poll this server's trust bundle.
+    /// Returns the trust bundle's `spiffe_refresh_hint`, or `None` if no other trust domain polls this server's bundle.
     pub fn polled_refresh_hint(&self) -> Option<Duration> {
         (self.bundle.is_polled || self.listen.bundle.is_some()).then_some(self.bundle.refresh_hint)
     }
@@ -286,7 +286,7 @@ fn parse_host_name(text: &str) -> Result<String, String> {
 pub enum Purpose {
     /// Bootstrapping the first server of a datacenter, which requires `recovery_recipient` or `without_recovery`.
     Bootstrap,
-    /// Any other startup.
+    /// A startup that does not bootstrap a datacenter.
     Start,
 }
 

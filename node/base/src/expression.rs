@@ -30,7 +30,7 @@ enum Node {
     And(Vec<Self>),
     Or(Vec<Self>),
     Not(Box<Self>),
-    /// A comparison. `wants` is `false` if it is negated.
+    /// A comparison on one field. `wants` is `false` if the comparison is negated.
     Test {
         selector: Selector,
         test: Comparison,
@@ -56,8 +56,8 @@ impl Expression {
         parser::parse(text, ExpressionOrigin::New)
     }
 
-    /// Parses a stored selector. Syntax that feature level 2 accepted, but that [`Self::parse`] rejects, keeps its old
-    /// meaning.
+    /// Parses a binding rule selector from the replicated state. Syntax that feature level 2 accepted, but that
+    /// [`Self::parse`] rejects, keeps its old meaning.
     pub fn parse_stored(text: &str) -> Result<Self, ParseExpressionError> {
         parser::parse(text, ExpressionOrigin::Stored)
     }

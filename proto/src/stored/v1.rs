@@ -43,7 +43,7 @@ pub struct Membership {
 pub enum Payload {
     /// A no-op, which a new leader appends as its first entry.
     Blank,
-    /// An envelope of kind `Commands`.
+    /// The entry's state machine commands, encoded as an envelope of kind `Commands`.
     Commands(Bytes),
     /// A membership change.
     Membership(Membership),
@@ -60,7 +60,7 @@ pub struct LogEntry {
 /// that ends earlier has lost acknowledged entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HighWater {
-    /// The store that the file belongs to.
+    /// The ID of the Raft log store that this high-water file belongs to.
     pub store: StoreId,
     /// The server's last Raft vote.
     pub vote: Option<Vote>,
@@ -68,8 +68,8 @@ pub struct HighWater {
     pub last_index: Option<u64>,
 }
 
-/// An incarnation of a server, which identifies one run of its process. A server restored from a backup has a different
-/// incarnation than the original reached after the backup.
+/// An incarnation of a server, which identifies one run of its process. Peers record it to detect a server that was
+/// restored from a backup, because such a server presents a different incarnation than the one they last saw.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "ServerStart")]
 pub struct Incarnation {
@@ -96,7 +96,7 @@ pub struct KnownIncarnation {
 pub struct StoredIncarnations {
     /// This server's latest incarnation.
     pub own: Incarnation,
-    /// Whether another server has recorded the incarnation `own`.
+    /// Whether another server has recorded this server's latest incarnation.
     pub is_told: bool,
     /// The reason why this server is excluded from the cluster, if it is. The exclusion lasts until the server rejoins.
     pub refusal: Option<String>,

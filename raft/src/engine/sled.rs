@@ -30,9 +30,10 @@ const BATCH_CHANGES_MAX: usize = 128;
 /// Maximum size of a stored value. sled moves pages over 128 KiB into separate files, which the engine's fsync would
 /// not cover.
 const VALUE_BYTES_MAX: usize = 4096;
-/// Size of a part's header, which holds the checksum, the number of parts and the length of the whole entry.
+/// Size of the header of each stored part of a log entry. The header holds the checksum, the number of parts and the
+/// length of the whole entry.
 const PART_HEADER_BYTES: usize = 10;
-/// Maximum number of entry bytes in one part.
+/// Maximum number of log entry bytes in one sled value. A larger entry is split into several parts.
 const PART_BYTES_MAX: usize = VALUE_BYTES_MAX - PART_HEADER_BYTES;
 /// Size of sled's page cache. It can be small because the log is read only once, at startup.
 const CACHE_BYTES: u64 = 16 << 20;
@@ -284,7 +285,8 @@ impl Reassembly {
     }
 }
 
-/// Verifies a part's checksum. Returns the number of parts and the entry length from the part's header.
+/// Verifies the checksum of one stored part of a log entry. Returns the number of parts and the entry length from the
+/// part's header.
 fn check_part(index: u64, key: &[u8], value: &[u8]) -> Result<(u16, usize), EngineError> {
     if value.len() < PART_HEADER_BYTES {
         return Err(damaged(index, format!("one of its parts is only {} bytes long", value.len())));

@@ -20,7 +20,8 @@ use crate::{
     status::Leadership,
 };
 
-/// If a server did not respond, the next announcement follows after the regular interval divided by this number.
+/// Shortens the interval between incarnation announcements. If a server did not respond, the regular interval is
+/// divided by this number.
 const RETRY_INTERVAL_DIVISOR: u32 = 12;
 /// Maximum number of incarnations accepted from one announcement. It exceeds the size of any real datacenter.
 const SERVERS_MAX: usize = 64;

@@ -36,7 +36,7 @@ pub enum IncarnationsFileError {
     WorkerGone,
 }
 
-/// Returns the file content for this startup, given the content `last` from the previous run.
+/// Returns the content of the incarnations file for this startup, given its content `last` from the previous run.
 pub(super) fn next_incarnation(last: Option<v1::StoredIncarnations>, id: u64) -> v1::StoredIncarnations {
     match last {
         None => {

@@ -45,8 +45,8 @@ pub(crate) struct ClockReadings {
 }
 
 impl ClockReadings {
-    /// Returns the lower median, or `None` unless a majority responded. With three readings, a single wrong clock
-    /// cannot determine the result. With two, the earlier one is used.
+    /// Returns the lower median of the voters' clock readings, or `None` unless a majority responded. With three
+    /// readings, a single wrong clock cannot determine the result. With two, the earlier one is used.
     pub(super) fn lower_median(&self) -> Option<Timestamp> {
         if !self.is_majority(self.answers.len()) {
             return None;
@@ -68,7 +68,7 @@ impl ClockReadings {
         near.map(|(node, _)| *node)
     }
 
-    /// Converts every reading to another time base.
+    /// Applies the conversion `to` to every voter's clock reading.
     pub(super) fn map(self, to: impl Fn(Timestamp) -> Timestamp) -> Self {
         Self { answers: self.answers.into_iter().map(|(node, clock)| (node, to(clock))).collect(), ..self }
     }

@@ -50,7 +50,7 @@ pub(crate) struct ClockTask {
 enum ClockStopReason {
     /// Another server is the leader, or a new term has begun.
     LeadershipLost,
-    /// The clock must restart from a new median.
+    /// The leader clock must restart from a new median of the voters' wall clocks.
     Restart,
 }
 
@@ -94,10 +94,11 @@ impl ClockTask {
         }
     }
 
-    /// Returns the time at which to start the clock: `first` plus the time elapsed since `since`, but no earlier than
-    /// the last applied entry.
+    /// Returns the time at which to start the leader clock: the leader's first timestamp `first` plus the time elapsed
+    /// since `since`, but no earlier than the last applied entry.
     ///
-    /// A new leader may have chosen `first` before it had applied its whole log. By now it has.
+    /// A new leader may have chosen `first` before it had applied its whole log. The log is fully applied when this
+    /// function is called.
     fn start_time(&self, first: Timestamp, since: Instant) -> Timestamp {
         first.plus(since.elapsed()).max(self.last_applied_stamp())
     }
@@ -117,8 +118,8 @@ impl ClockTask {
         }
     }
 
-    /// Advances cluster time and keeps the leader clock close to the median, until leadership is lost or the clock must
-    /// restart.
+    /// Advances cluster time and keeps the leader clock close to the median of the voters' clocks, until leadership is
+    /// lost or the clock must restart.
     async fn maintain(&self, leader: LeaderId) -> ClockStopReason {
         let started = Instant::now();
         let mut ask_at = started + self.ask_every;
@@ -212,8 +213,8 @@ impl ClockTask {
         state.clock().to_entry_stamp(state.now())
     }
 
-    /// Returns a proposal that records how far `stamp` is ahead of `median`, if the offset in the replicated state is
-    /// out of date.
+    /// Returns a proposal that records how far the log timestamp `stamp` is ahead of `median`, the median of the
+    /// voters' clocks. Returns no proposal if the offset in the replicated state is up to date.
     fn offset_proposals(&self, stamp: Timestamp, median: Timestamp) -> Vec<Proposal> {
         let news = self.published.current().state.clock_skew_update(stamp.since(median));
         news.map(|command| Proposal { proposer: self.me, command }).into_iter().collect()

@@ -20,7 +20,8 @@ pub(crate) struct LogRetention {
     pub(crate) entries: u64,
     /// Maximum bytes of commands in the retained entries.
     pub(crate) bytes: usize,
-    /// Higher byte limit that applies while a responsive follower still needs the entries.
+    /// Maximum bytes of commands retained while a responsive follower still needs the entries. It is higher than the
+    /// normal limit.
     pub(crate) bytes_for_slow: usize,
 }
 

@@ -50,7 +50,7 @@ pub(crate) struct Network {
     pub(crate) published: Arc<StatePublisher>,
     /// Outgoing snapshot transfers.
     pub(crate) sending: Arc<Transfers>,
-    /// Index up to which the log is waiting to be purged, even though streaming followers may still lack those entries.
+    /// Last log index of a pending purge that is blocked because a follower is still streaming those entries.
     pub(crate) purging: Arc<AtomicU64>,
     pub(crate) starts: Arc<IncarnationTracker>,
 }
@@ -62,8 +62,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
         self.peer(target, node, self.links.connect(target, node.addr.clone()))
     }
 
-    /// Reuses the open control connection, because a new leader's first heartbeat must arrive before its voters start
-    /// another election.
+    /// Creates a heartbeat client on the shared connection that is already open, because a new leader's first heartbeat
+    /// must arrive before its voters start another election.
     async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> Peer {
         self.peer(target, node, self.links.control(target, &node.addr))
     }
@@ -94,8 +94,8 @@ impl Network {
 pub(crate) struct Peer {
     node: NodeId,
     client: Client,
-    /// The shared connection, for votes. openraft creates a `Peer` for each vote, and a new connection would take two
-    /// more round trips.
+    /// The shared connection to this peer, used for vote requests. openraft creates a new client for each vote, and a
+    /// new connection would take two more round trips.
     control: Client,
     connect_timeout: Duration,
     silence_max: Duration,

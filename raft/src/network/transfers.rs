@@ -43,7 +43,7 @@ pub(crate) struct TransferProgress {
     bytes_in_all: Option<u64>,
     began_at: Instant,
     bytes: AtomicU64,
-    /// Time of the last progress, in milliseconds since `began_at`.
+    /// When the snapshot transfer last made progress, in milliseconds since it began.
     moved_ms: AtomicU64,
 }
 

@@ -245,7 +245,8 @@ pub(super) fn encode_entry(
     stored::encode(Kind::Commands, Schema::for_level(level), &entry).map(Bytes::from)
 }
 
-/// Submits an entry to openraft. `flight` completes when the entry is applied.
+/// Submits a log entry to openraft. The proposals in the batch `flight` receive their outcomes when the entry is
+/// applied.
 async fn write(raft: &Raft, leader: LeaderId, bytes: Bytes, flight: InFlightBatch) {
     let completion = Completion::new(move |result: ClientWriteResult<TypeConfig>| match result {
         Ok(response) => flight.complete_applied(response.log_id.index, response.data.outcomes),

@@ -16,7 +16,8 @@ use super::{
 
 /// The setting value that disables a listener.
 const OFF: &str = "off";
-/// The size of `sun_path` (unix(7)) without its terminating zero. It is smaller on macOS and the BSDs.
+/// Maximum length of a Unix socket path: the size of `sun_path` (unix(7)) without its terminating zero. It is smaller
+/// on macOS and the BSDs.
 pub const SOCKET_PATH_BYTES_MAX: usize = if cfg!(target_os = "linux") { 107 } else { 103 };
 
 /// An agent's validated configuration.

@@ -9,7 +9,7 @@ use toml::Value;
 use super::{Problem, Source, read::Reader};
 use crate::leaf_files::{FileAccess, LeafFileSettings, ReloadHook};
 
-/// The name of the tables in the configuration file.
+/// The TOML key of the `[[files]]` tables in an agent's configuration file.
 pub(super) const TABLES: &str = "files";
 /// Maximum number of `[[files]]` tables. It is more than one host realistically needs.
 const FILES_MAX: usize = 64;
@@ -20,7 +20,7 @@ const KEYS: [&str; 8] =
 /// The settings for one certificate that an agent writes to files and renews.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AgentFiles {
-    /// The service, the output directory and related settings.
+    /// The service that the certificate is for, the directory that it is written to, and related settings.
     pub files: LeafFileSettings,
     /// File that holds the secret of the ACL token with which the certificate is requested.
     pub token_file: PathBuf,
@@ -143,7 +143,7 @@ pub(super) fn read(reader: &mut Reader) -> Vec<AgentFiles> {
     all
 }
 
-/// Converts the tables back to TOML. Returns `None` if there are none.
+/// Converts the parsed `[[files]]` settings back to TOML. Returns `None` if there are none.
 pub(super) fn to_toml_value(all: &[AgentFiles]) -> Option<Value> {
     let table = |AgentFiles { files, token_file }: &AgentFiles| {
         let path = |path: &PathBuf| path.display().to_string();

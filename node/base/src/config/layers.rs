@@ -56,7 +56,7 @@ pub(super) struct Setting {
 pub(super) struct MergedSettings {
     pub(super) schema: &'static Schema,
     pub(super) settings: BTreeMap<&'static str, Setting>,
-    /// The tables named by [`Schema::tables`], in file order.
+    /// The entries of the configuration file's array of tables, such as an agent's `[[files]]`, in file order.
     pub(super) tables: Vec<toml::Table>,
     pub(super) problems: Vec<Problem>,
     pub(super) warnings: Vec<String>,

@@ -15,7 +15,7 @@ use super::{
 pub(super) struct Reader {
     schema: &'static Schema,
     settings: BTreeMap<&'static str, Setting>,
-    /// The tables named by [`Schema::tables`].
+    /// The entries of the configuration file's array of tables, such as an agent's `[[files]]`.
     pub(super) tables: Vec<toml::Table>,
     pub(super) problems: Vec<Problem>,
 }

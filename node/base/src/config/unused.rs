@@ -30,8 +30,8 @@ pub(super) fn agent_warnings(loaded: &LoadedConfig<AgentConfig>, layers: &Layers
     off.chain(misplaced_variables(layers, (&AGENT, "an agent"), (&SERVER, "a server"), &tokens)).collect()
 }
 
-/// Returns warnings for environment variables that only the other kind of process reads. `tokens` lists that process's
-/// variables that are not settings.
+/// Returns warnings for agent environment variables that are set for a server, or the reverse. `tokens` lists the other
+/// process kind's variables that are not settings.
 fn misplaced_variables(
     layers: &Layers,
     (own, own_kind): (&Schema, &str),

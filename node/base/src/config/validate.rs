@@ -34,8 +34,9 @@ const SNAPSHOT_THRESHOLD_MIN: u64 = 100;
 /// Maximum snapshot threshold. With a higher one, a restart would spend minutes replaying the log.
 const SNAPSHOT_THRESHOLD_MAX: u64 = 10_000_000;
 
-/// Minimum staleness limit. A secondary records contact with the primary at least every 30 s. This is twice that
-/// interval, so that a late record is not mistaken for lost contact.
+/// Lower bound for the settings that limit how long a secondary datacenter may rely on its last contact with the
+/// primary. A secondary records contact at least every 30 s. This is twice that interval, so that a late record is not
+/// mistaken for lost contact.
 const STALENESS_MIN: Duration = Duration::from_secs(60);
 /// Maximum number of configured server addresses. It fits all servers of two datacenters, with headroom.
 const SERVER_ADDRESSES_MAX: usize = 32;

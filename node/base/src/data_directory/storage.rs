@@ -24,7 +24,8 @@ const FILE_MODE: u32 = 0o600;
 /// The permission bits for group and others.
 const GROUP_AND_OTHER_BITS: u32 = 0o077;
 const LOCK: &str = "lock";
-/// A killed process holds the lock until the kernel has cleaned it up. These retries add up to five seconds.
+/// Maximum number of retries to lock the data directory, five seconds in total. A killed process holds the lock until
+/// the kernel has cleaned it up.
 const LOCK_RETRIES_MAX: u32 = 100;
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 

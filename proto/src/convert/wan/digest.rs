@@ -19,11 +19,11 @@ use super::{
 };
 use crate::stored::UnorderedDigest;
 
-/// Returns the digest of the non-expiring records that a fully caught-up datacenter at feature level `reads` has in
-/// `table`.
+/// Returns the digest of the non-expiring records in the replicated table `table`, as a fully caught-up datacenter at
+/// feature level `reads` would hold them.
 ///
-/// Returns `None` if the table cannot be compared this way: its records expire by each datacenter's own cluster time,
-/// or can be in a different phase in each datacenter.
+/// Returns `None` if the table cannot be compared between datacenters: its records expire by each datacenter's own
+/// cluster time, or can be in a different phase in each datacenter.
 pub fn replicated_table_digest(state: &State, table: Table, reads: FeatureLevel) -> Option<Digest> {
     let mut sum = UnorderedDigest::default();
     match table {
@@ -49,8 +49,8 @@ pub fn replicated_table_digest(state: &State, table: Table, reads: FeatureLevel)
     Some(sum.digest())
 }
 
-/// Returns the digest of the expiring records, which [`replicated_table_digest`] omits. Only records that expire later
-/// than `after` are included.
+/// Returns the digest of the expiring records in the replicated table `table`, which [`replicated_table_digest`] omits.
+/// Only records that expire later than `after` are included.
 ///
 /// Returns `None` if the table has no expiring records, or if every replication stream sends the table in full.
 pub fn expiring_records_digest(state: &State, table: Table, reads: FeatureLevel, after: Timestamp) -> Option<Digest> {

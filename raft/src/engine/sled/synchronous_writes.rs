@@ -20,7 +20,7 @@ pub(super) fn write_synchronously(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns `true` if `FS_SYNC_FL` is set on the file.
+/// Returns `true` if the file has Linux's synchronous-write flag (`FS_SYNC_FL`) set.
 pub(super) fn is_synchronous(path: &Path) -> io::Result<bool> {
     Ok(ioctl_getflags(File::open(path)?)?.contains(IFlags::SYNC))
 }
