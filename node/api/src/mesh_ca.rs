@@ -96,8 +96,8 @@ impl Reviewer {
         let review = Review { method: reviewed.method.clone(), digest };
         let granted = IssuanceCredential::TokenReview(Arc::new(review), identity);
         let keeper = Keeper::Server(self.context.identity.node);
-        // Without an explicit slot, the slot is derived from the key, so a proxy that keeps its key has only one
-        // current certificate.
+        // A new certificate supersedes the previous one in the same slot. Without an explicit slot, the slot is derived
+        // from the public key, so a proxy that keeps its key has only one current certificate.
         let issued = self
             .context
             .issuance_service

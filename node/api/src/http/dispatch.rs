@@ -70,8 +70,8 @@ fn is_served(listener: Listener, route: &Route) -> bool {
     }
 }
 
-/// Handles one request. The admission future is boxed and freed when it completes, so each of a server's thousands of
-/// blocking queries holds only the memory that its handler needs.
+/// Handles one HTTP request. The future that checks the caller and reads the body is boxed and freed when it completes,
+/// so each of a server's thousands of blocking queries holds only the memory that its handler needs.
 fn respond(
     api_state: Arc<ApiState>,
     listener: Listener,
@@ -110,7 +110,7 @@ fn log(method: &Method, path: &'static str, error: &HttpError) {
     }
 }
 
-/// A request that passed admission, by where it is handled.
+/// A request that passed the peer address, method and token checks. The variant says which datacenter handles it.
 enum AdmittedRequest {
     /// The request was forwarded to another datacenter, which returned this response.
     Forwarded(Response),
@@ -135,7 +135,8 @@ async fn admit(
     let body = body.map_err(|error| error.before_body(&unread))?;
     if let Some(datacenter) = &parameters.other_datacenter {
         let passage = ForwardableRequest::new(parts, body);
-        // `passed_on` parses the body, so the caller must be authorized first.
+        // The route's filter for forwarded bodies (`passed_on`) parses the body, so the caller must be authorized
+        // first.
         if route.passed_on.is_some()
             && let Err(refusal) =
                 check_caller(&api_state, &api_state.context.replica.state().state, route, &parameters, None)

@@ -154,7 +154,7 @@ pub enum HttpError {
 pub struct UnreadBody(bool);
 
 impl UnreadBody {
-    /// Inspects a request whose body has not been read yet.
+    /// Records whether an HTTP/1 request has an unread body, which would block the next request on its connection.
     pub fn for_request(request: &Request) -> Self {
         Self(request.version() < Version::HTTP_2 && !request.body().is_end_stream())
     }
@@ -235,7 +235,8 @@ impl HttpError {
         }
     }
 
-    /// Returns the specific cause, for the errors that clients handle specially.
+    /// Returns the machine-readable reason for the errors that clients handle specially, such as a missing token or
+    /// leader.
     fn reason(&self) -> Option<ErrorReason> {
         Some(match self {
             Self::AclNotFound | Self::TokenGone => ErrorReason::TokenNotFound,

@@ -53,7 +53,8 @@ use super::{
     },
 };
 
-/// Maximum size of a login's serialized `Meta`, which must fit in the rest of the token's description.
+/// Maximum size of a login request's `Meta` as JSON. It is stored in the token's description after a fixed prefix, so
+/// it must fit in the remaining space.
 const META_BYTES_MAX: usize = DESCRIPTION_BYTES_MAX - LOGIN_DESCRIPTION.len() - 2;
 /// The response header with a note for the operator about a successful login.
 const NOTE: HeaderName = HeaderName::from_static("x-carrack-note");

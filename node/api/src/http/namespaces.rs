@@ -46,7 +46,8 @@ struct NamespaceEntry {
     deleted_at: Option<String>,
     create_index: u64,
     modify_index: u64,
-    /// Present only in the response to a create request.
+    /// A warning that existing login settings already refer to this namespace. Present only in the response to a create
+    /// request.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
 }
@@ -300,8 +301,8 @@ impl NamespaceDraft {
         Ok(Self { name: named, description, defaults: defaults.transpose()?, meta })
     }
 
-    /// Applies the draft to the namespace's stored record. Default policies and roles belong to the namespace
-    /// `default`, so changing them requires `acl:write` there.
+    /// Applies the client's changes to the namespace's stored record. Default policies and roles belong to the
+    /// namespace `default`, so changing them requires `acl:write` there.
     fn into_role(self, view: &StateView, former: Role) -> Result<Role, HttpError> {
         let mut role = former;
         let of_namespace = role.of_namespace.get_or_insert_default();

@@ -109,13 +109,13 @@ impl Route {
         self
     }
 
-    /// See [`NamespaceUse::Scoped`].
+    /// Marks the route as namespaced: the request's namespace selects the objects that it reads or writes.
     const fn scoped(mut self) -> Self {
         self.namespace_use = NamespaceUse::Scoped;
         self
     }
 
-    /// See [`NamespaceUse::Independent`].
+    /// Marks the route as accepting any namespace in a request, because its result is correct for all of them.
     const fn any_namespace(mut self) -> Self {
         self.namespace_use = NamespaceUse::Independent;
         self

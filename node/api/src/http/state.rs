@@ -44,7 +44,7 @@ pub enum Listener {
     Agents,
 }
 
-/// Maximum duration of one wait for a change to the trust bundle.
+/// Maximum interval between checks of the cached certificates while the roots and revocations do not change.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// State that a server's HTTP listeners share.

@@ -172,7 +172,7 @@ impl Callers {
         match &self.proof {
             CallerAuthentication::Kernel { method } => self.log_in_with_peer_credentials(method, caller).await,
             CallerAuthentication::Platform { method, token_file } => {
-                // Read for each login, because the platform rotates the token.
+                // Read the file for each login, because the platform rotates the token.
                 let token = read_text_blocking(token_file, TOKEN_BYTES_MAX).map_err(|error| {
                     let file = token_file.display();
                     IdentityError::Unavailable(format!("cannot read the platform token from {file}: {error}"))

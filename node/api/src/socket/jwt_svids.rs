@@ -22,8 +22,8 @@ use tonic::Status;
 use super::identities::{Identities, Roots, authorized_services};
 use crate::http::agent_api::forwarded_request::send_to_server;
 
-/// Timeout for a signing request. A server cannot use its first signing key until every datacenter has published that
-/// key.
+/// Timeout for a JWT-SVID signing request. The request may have to wait, because a server cannot use its first signing
+/// key until every datacenter has published that key.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to wait for an unknown signing key. A newly signed token can arrive shortly before the servers have sent
 /// its key to this agent.

@@ -59,11 +59,12 @@ fn response(secrets: &[Secret], version: u64) -> DiscoveryResponse {
     }
 }
 
-/// The state of one stream after its first request.
+/// The state of one SDS stream after its first request.
 struct Subscription {
     node: Node,
     names: Vec<String>,
-    /// A first request without names subscribes to every secret. In a later request, an empty list unsubscribes.
+    /// Whether the stream subscribes to every secret, because its first request named none. In a later request, an
+    /// empty list of names unsubscribes.
     is_wildcard: bool,
     /// The version and nonce of the latest response.
     version: u64,
@@ -91,7 +92,8 @@ impl Subscription {
         Resources::new(identity, wants_spiffe_validator(&self.node), &self.withheld)
     }
 
-    /// Applies a later request, and returns whether it needs a response.
+    /// Updates the subscription from any request after the stream's first, and returns whether that request needs a
+    /// response.
     fn update(&mut self, request: DiscoveryRequest, identity: &Identity) -> bool {
         if !request.response_nonce.is_empty() && request.response_nonce != self.version.to_string() {
             // The client has not seen the latest response yet, and repeats its names when it does.

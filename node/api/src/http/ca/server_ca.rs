@@ -23,10 +23,10 @@ use crate::http::{error::HttpError, request::context::RequestContext};
 struct ServerCaRotationResponse {
     #[serde(rename = "RootID")]
     root: String,
-    /// False if the request was a no-op, because the root was already replaced recently or after the named server was
-    /// removed.
+    /// Whether this request created a new server CA root. False if the root was already replaced recently, or after the
+    /// server named in the request was removed.
     is_new: bool,
-    /// Present if the previous root had expired.
+    /// Recovery steps for the operator. Present if the previous root had expired and could not cross-sign the new one.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<&'static str>,
 }

@@ -41,7 +41,8 @@ struct CaStatus {
     /// Set if this datacenter has stopped issuing certificates because it cannot confirm that the primary has not
     /// halted issuance. Contains the explanation.
     halt_unknown: Option<String>,
-    /// Sequence number of the root activation under which this datacenter issues certificates.
+    /// Sequence number of the root activation (the switch to a new signing root) under which this datacenter issues
+    /// certificates.
     activation: u64,
     rotation: Option<RotationEntry>,
     /// In a secondary datacenter: a root activation by the primary that this datacenter has not applied yet.
@@ -73,7 +74,8 @@ struct CompromisedEntry {
     node_name: Option<String>,
     reason: String,
     since: String,
-    /// The condition that blocks the response to the compromise. `None` if the leader is working on it.
+    /// The condition that blocks the recovery from this server's compromise. `None` if the leader is working on the
+    /// recovery.
     waits: Option<String>,
 }
 
@@ -104,7 +106,7 @@ struct RotationEntry {
     #[serde(rename = "ID")]
     id: u64,
     cause: &'static str,
-    /// The current phase (see `descriptions::phase`), or the outcome if the rotation has finished.
+    /// The root rotation's current phase, or its outcome if the rotation has finished.
     phase: String,
     #[serde(rename = "FormerRootID")]
     former_root: String,

@@ -35,7 +35,8 @@ pub(crate) async fn handle_forwarded(
         );
         return plain_text_response(StatusCode::INSUFFICIENT_STORAGE, &text);
     };
-    // The sender waits until it has replicated this revision, so it must be a revision of the primary's log.
+    // The forwarding server waits until its datacenter has replicated this revision, so it must be a revision of the
+    // primary's log.
     let state = &api_state.context.replica.state().state;
     let index = table.map_or(0, |table| match state.primary() {
         Some(_) => state.replication_progress(table).cursor.revision.0,

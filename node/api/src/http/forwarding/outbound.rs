@@ -32,7 +32,7 @@ pub(crate) const FORWARDED_RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// own write.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A placeholder secret that matches no token.
+/// A token secret that matches no token. It is forwarded in place of a client's secret that is not a UUID.
 const INVALID_SECRET: &str = "nobody";
 const CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 

@@ -119,7 +119,7 @@ impl AuthorizeRequest {
     }
 
     /// Returns the known issuers that match the client certificate's authority key identifier. Returns nothing if the
-    /// client presented a chain.
+    /// client presented its own CA chain.
     fn issuers(&self, state: &State) -> Vec<Der> {
         let Some(shown) = self.certificate.as_ref().filter(|shown| shown.above.is_empty()) else { return Vec::new() };
         let named = shown.facts.authority_key_id;

@@ -7,12 +7,12 @@ use carrack_authority::{
 
 use crate::http::error::HttpError;
 
-/// Parses a destination name. The error echoes the text only if it could be a name.
+/// Parses the name of an intention's destination. The error echoes the text only if it could be a name.
 pub(crate) fn party(what: &str, text: &str, namespace: &Name) -> Result<Party, HttpError> {
     parse_party_param(text, namespace).map_err(|error| HttpError::BadRequest(format!("{what} is invalid: {error}")))
 }
 
-/// Like [`party`], but parses a source name.
+/// Parses the name of an intention's source.
 pub(crate) fn source(what: &str, text: &str, namespace: &Name) -> Result<Party, HttpError> {
     parse_source_param(text, namespace).map_err(|error| HttpError::BadRequest(format!("{what} is invalid: {error}")))
 }

@@ -149,7 +149,7 @@ struct ExplainResponse {
     allowed: bool,
     /// The reason, in Consul's wording.
     reason: String,
-    /// The part of an L7 intention that decided. Empty if `reason` is sufficient.
+    /// The part of an L7 intention that decided the request. Empty if `reason` already explains the decision.
     detail: String,
     /// The deciding intention, or `null` if no intention matches the source and destination.
     intention: Option<IntentionEntry>,
@@ -157,8 +157,8 @@ struct ExplainResponse {
     beaten: Vec<IntentionEntry>,
     /// The action that applies if no intention decides: `allow` or `deny`.
     default: &'static str,
-    /// The origin of the default: `default_intention_policy`, `acl`, or `full_id` for a source that no default policy
-    /// allows.
+    /// Where the default action comes from: `default_intention_policy` (that setting), `acl` (the ACL default policy),
+    /// or `full_id` (the source is a full SPIFFE ID, which no default policy allows).
     default_from: &'static str,
     /// Another source that has intentions and whose name differs only in letter case.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -24,7 +24,7 @@ use crate::http::{
     },
 };
 
-/// The object description in the error that a secondary datacenter returns for a write.
+/// Names the object in the error that a secondary datacenter returns for an intention write.
 const AN_INTENTION: &str = "an intention";
 
 #[derive(Serialize)]
@@ -189,7 +189,7 @@ impl IntentionDraft {
         check_same("DestinationName", to.unwrap_or_default(), in_which.unwrap_or_default(), destination)
     }
 
-    /// Qualifies the destination with `namespace`, unless the draft already names a namespace.
+    /// Prefixes the destination's name with `namespace`, unless the submitted intention already names a namespace.
     fn qualify_destination(&mut self, namespace: &Name) {
         let namespace = self.destination_namespace.as_deref().unwrap_or(namespace.as_str());
         if let Some(name) = self.destination.as_mut().filter(|name| !name.contains('/')) {

@@ -75,7 +75,8 @@ fn node_rule_advice(method: &Name, proof: &VerifiedIdentity) -> String {
              that Kubernetes mounts into the agent's pod"
             .into();
     }
-    // An annotation can replace the name with arbitrary text, which does not belong in a shell command.
+    // An annotation can replace the service account's name with arbitrary text, which does not belong in a shell
+    // command.
     let (field, value) = if proof.fields["serviceaccount"]["name"] == account.name {
         ("name", &account.name)
     } else {

@@ -47,7 +47,7 @@ struct MethodEntry {
     token_locality: Option<&'static str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     namespace_rules: Vec<NamespaceRuleEntry>,
-    /// Omitted in list responses.
+    /// The auth method's type-specific settings. Omitted in list responses.
     #[serde(skip_serializing_if = "Option::is_none")]
     config: Option<Value>,
     create_index: u64,
@@ -220,7 +220,7 @@ struct MethodDraft {
 }
 
 impl MethodDraft {
-    /// Parses a request body. `of` is the auth method name in the path, if any.
+    /// Parses an auth method from a request body. `of` is the auth method name in the URL path, if any.
     fn read(body: &[u8], of: Option<&Name>) -> Result<Self, HttpError> {
         let mut fields = Fields::from_body("the auth method", body)?;
         let (name, kind) = (fields.non_empty_text("Name")?, fields.non_empty_text("Type")?);

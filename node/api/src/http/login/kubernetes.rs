@@ -49,7 +49,8 @@ pub(crate) struct SettingsDraft {
 enum TokenDraft {
     None,
     New(Zeroizing<String>),
-    /// Keep the stored token. The client read the method with the token hidden and wrote the placeholder back.
+    /// Keep the stored reviewer token. The client read the auth method with the token hidden and wrote the placeholder
+    /// back.
     Unchanged,
 }
 

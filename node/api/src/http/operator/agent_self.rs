@@ -35,7 +35,7 @@ pub(crate) struct AgentSelfConfig {
 pub(crate) struct Stats(BTreeMap<&'static str, BTreeMap<&'static str, String>>);
 
 impl Stats {
-    /// Combines the given groups with the `build` and `runtime` groups that every node reports.
+    /// Builds the node's statistics from `groups`, plus the `build` and `runtime` groups that every node reports.
     pub(crate) fn with<const COUNT: usize>(groups: [(&'static str, BTreeMap<&'static str, String>); COUNT]) -> Self {
         let build = BTreeMap::from([("version", VERSION.to_owned())]);
         let runtime = [("arch", std::env::consts::ARCH), ("os", std::env::consts::OS)];
@@ -89,7 +89,6 @@ impl GossipMember {
         }
     }
 
-    /// Adds a tag.
     pub(crate) fn with_tag(mut self, name: &'static str, value: String) -> Self {
         self.tags.insert(name, value);
         self

@@ -26,7 +26,8 @@ struct AgentTokenEntry<'a> {
     node_name: String,
     expires_at: String,
     command: &'a str,
-    /// A warning for the operator to read before using the token.
+    /// A warning that an agent with this name has already joined, and would be replaced by an agent that uses this
+    /// token.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<String>,
 }

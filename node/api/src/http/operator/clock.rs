@@ -32,7 +32,8 @@ struct ClockEntry {
     /// How far the cluster time is ahead of the servers' clocks, as last recorded. Certificate validity dates take this
     /// offset into account.
     ahead_seconds: u64,
-    /// The same offset as measured now, if the clocks agree. The leader records it within seconds.
+    /// How far the cluster time is ahead of the servers' clocks as measured now, if the clocks agree. The leader
+    /// records this offset within seconds.
     measured_ahead_seconds: Option<u64>,
     voters: usize,
     answered: usize,

@@ -66,7 +66,7 @@ pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     Ok(call.json(&entry)?.with_index(index).with_freshness(view.freshness).into_response())
 }
 
-/// Returns when this datacenter last received a message from `other`.
+/// Returns when this datacenter last received a message from the datacenter `other`.
 fn last_contact(call: &RequestContext, state: &State, other: &Datacenter) -> Option<Timestamp> {
     let recorded = if other.is_primary {
         Table::ALL

@@ -29,7 +29,7 @@ pub(crate) struct ReplicaSummary {
     pub(crate) learners: BTreeSet<NodeId>,
     /// Each server's address, from the Raft membership configuration.
     pub(crate) addresses: BTreeMap<NodeId, String>,
-    /// Whether the leader has initialized its cluster clock. Meaningful only on the leader.
+    /// Whether the leader has initialized the clock that provides the cluster time. Meaningful only on the leader.
     pub(crate) is_clock_ready: bool,
     /// Index of the last entry in the local log.
     pub(crate) last_log: u64,

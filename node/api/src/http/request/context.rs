@@ -94,7 +94,7 @@ pub struct RequestContext {
     pub peer: Option<SocketAddr>,
     /// The options from the query string and headers.
     pub parameters: Parameters,
-    /// The last variable in the path.
+    /// The parsed value of the last variable segment in the URL path, such as a service name or an ID.
     pub variable: PathVariable,
     pub body: Bytes,
 }
@@ -103,7 +103,7 @@ pub struct RequestContext {
 pub struct StateView {
     pub applied: Arc<AppliedState>,
     pub caller: Caller,
-    /// The consistency mode and staleness of this version.
+    /// The consistency mode of the read that returned this state, and how stale the state may be.
     pub freshness: Freshness,
     /// The namespace that the request names explicitly.
     scope: Option<Name>,
@@ -159,8 +159,8 @@ impl ListedNamespaces<'_> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner).values().any(|may| !may)
     }
 
-    /// Returns the namespace if the list covers exactly one and it is not `default`. Its objects can then be looked up
-    /// without scanning all other namespaces.
+    /// Returns the namespace if the list request covers exactly one and it is not `default`. Its objects can then be
+    /// looked up without scanning all other namespaces.
     pub fn single(&self) -> Option<&Name> {
         self.only.as_ref().filter(|only| !only.is_default())
     }
@@ -264,8 +264,8 @@ impl RequestContext {
         self.authorized_view(applied, consistency)
     }
 
-    /// Acquires a permit if the request has no token. Anonymous requests have their own limit, so they cannot starve
-    /// authenticated ones.
+    /// Acquires a concurrency permit if the request has no token. Anonymous requests have their own limit, so they
+    /// cannot starve authenticated ones.
     fn anonymous_permit<'a>(&self, places: &'a Semaphore) -> Result<Option<SemaphorePermit<'a>>, HttpError> {
         let is_anonymous = self.parameters.secret.is_none();
         let place = is_anonymous.then(|| places.try_acquire()).transpose();
@@ -305,13 +305,14 @@ impl RequestContext {
         Ok(answer.into_response())
     }
 
-    /// Runs a possibly blocking query on one table. Returns the view to respond from and the table's index in that
-    /// view.
+    /// Runs a possibly blocking query on one table. Returns the version of the state to respond from, and the table's
+    /// index in that version.
     pub async fn watched(&self, key: WatchKey) -> Result<(StateView, u64), HttpError> {
         self.watched_any(&[key]).await
     }
 
-    /// Like [`Self::watched`], but wakes up when any of several tables changes.
+    /// Runs a possibly blocking query that wakes up when any of several tables changes. Returns the version of the
+    /// state to respond from, and the index for the response.
     pub async fn watched_any(&self, keys: &[WatchKey]) -> Result<(StateView, u64), HttpError> {
         let deadline = Instant::now() + self.wait();
         loop {

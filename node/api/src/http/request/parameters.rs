@@ -385,7 +385,7 @@ impl Parameters {
     }
 }
 
-/// Returns whether the filter selector `names` refers to the row field `field`.
+/// Returns whether a `?filter=` selector, split at its dots into `names`, refers to the filterable field `field`.
 fn selector_matches(names: &[String], field: &str) -> bool {
     let mut parts = field.split('.');
     names.iter().all(|name| parts.next().is_some_and(|part| part == ANY_NAME || part == name)) && parts.next().is_none()

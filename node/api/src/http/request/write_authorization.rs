@@ -1,9 +1,9 @@
 //! Authorizes every command that an HTTP handler proposes, against the object that the command changes. A route's
 //! permission is checked in the request's namespace, which may differ from the object's. Handlers can write to the Raft
-//! log only through [`Call::propose`], which calls [`authorize`] first, so a bug in a handler cannot cross a namespace
-//! boundary.
+//! log only through [`RequestContext::propose`], which calls [`authorize`] first, so a bug in a handler cannot cross a
+//! namespace boundary.
 //!
-//! [`Call::propose`]: super::context::Call::propose
+//! [`RequestContext::propose`]: super::context::RequestContext::propose
 
 use carrack_authority::{
     Command, State,
@@ -16,7 +16,7 @@ use carrack_authority::{
 use super::authorization::{Caller, RequiredPermission, RoutePermission};
 use crate::http::error::HttpError;
 
-/// The action to take for an authorized command.
+/// Whether an authorized command is proposed to the Raft log or skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Propose,
@@ -25,7 +25,8 @@ pub(crate) enum Verdict {
     NothingToDelete,
 }
 
-/// Checks that `caller`, admitted by a route that requires `right`, may propose `command` on `state`.
+/// Checks that the caller may propose `command`, given the objects that it changes in `state`. `right` is the
+/// permission that the request's route requires.
 pub(crate) fn authorize(
     command: &Command,
     right: RoutePermission,
@@ -45,7 +46,7 @@ pub(crate) fn authorize(
             if right == RoutePermission::Public && *expected == Revision::default() && token.auth_method.is_some() => {}
         Command::PutToken { expected, token } => {
             require_for_token(token)?;
-            // With revision zero, the state machine refuses to replace an existing token.
+            // If the expected revision is zero, the state machine refuses to replace an existing token.
             if let Some(stored) = stored_token(token.accessor).filter(|_| *expected != Revision::default()) {
                 require_for_token(stored)?;
             }

@@ -23,7 +23,7 @@ const PERCENT_PREFIX: (u8, u16) = (5, 0b01010);
 enum ScanState {
     #[default]
     Field,
-    /// The continuation bytes of a table index.
+    /// The continuation bytes of an HPACK table index.
     Index,
     Length,
     /// The continuation bytes of a string length, starting at this bit position.

@@ -33,7 +33,7 @@ pub(super) struct Resources<'a> {
     own: TrustDomain,
     /// The federated trust domains that have at least one root.
     partners: Vec<TrustDomain>,
-    /// The client's choice between Envoy's SPIFFE validator and plain roots.
+    /// Whether the SDS client requested Envoy's SPIFFE validator instead of plain roots. `None` if it did not specify.
     wants_validator: Option<bool>,
 }
 

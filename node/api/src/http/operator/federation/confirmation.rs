@@ -89,8 +89,8 @@ fn check(call: &RequestContext, target: &State, subject: Subject) -> Confirmatio
     confirmation
 }
 
-/// Returns whether the datacenter `other` is halted, or `None` if it has not confirmed that it applied the state
-/// `target`.
+/// Returns whether certificate issuance is halted in the datacenter `other`. Returns `None` if that datacenter has not
+/// confirmed that it replicated the primary's state `target`.
 fn confirmed_halt_state(
     call: &RequestContext,
     target: &State,
