@@ -218,7 +218,7 @@ fn execute(cli: &Cli, environment: &BTreeMap<String, String>, output: &mut Outpu
     class.check(&cli.connection, environment, output)?;
     let connect = || {
         let mut environment = environment.clone();
-        // A login needs no token, and this variable often names the file that the login is about to create.
+        // A login needs no token, and `CONSUL_HTTP_TOKEN_FILE` often names the file that the login is about to create.
         if matches!(cli.command, Command::Login(_)) {
             environment.remove("CONSUL_HTTP_TOKEN_FILE");
         }

@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
-/// Issuing one certificate takes a few hundred small allocations across three servers. With the system allocator, they
-/// took a sixth of the async threads' time.
+/// mimalloc replaces the system allocator for speed. Issuing one certificate takes a few hundred small allocations
+/// across three servers. With the system allocator, they took a sixth of the async threads' time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -80,12 +80,12 @@ impl WanService {
         Self { parts }
     }
 
-    /// Returns the dependencies, which the other services on the WAN port share.
+    /// Returns the dependencies that all gRPC services on the WAN port share, such as the Raft log and the quotas.
     pub const fn parts(&self) -> &WanParts {
         &self.parts
     }
 
-    /// Commits a command with information that another datacenter reported about itself.
+    /// Commits a command to the Raft log, to record information that another datacenter reported about itself.
     async fn record(&self, command: Command) -> Result<(), Status> {
         let outcome = self.parts.log.propose(command, carrack_daemon::server::reconciler::PROPOSE_TIMEOUT).await;
         let outcome = outcome.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -226,7 +226,7 @@ impl WanService {
         let share = self.parts.shares.for_datacenter(&peer.datacenter);
         let _place = share.try_acquire_signature()?;
         let key = public_key_from_wire(&request.into_inner().public_key).map_err(malformed)?;
-        // Below feature level 3 the state machine does not check this.
+        // Reject a compromised server here, because below feature level 3 the state machine accepts its JWT key.
         let allowed = self.parts.log.state().check_may_publish_jwt_key(&peer.datacenter, peer.node);
         allowed.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
         self.record(Command::PublishJwtKey(Box::new(JwtKey::new(peer.datacenter, peer.node, key)))).await?;

@@ -78,7 +78,7 @@ pub enum AgentCommand {
     },
 }
 
-/// The result of `--login`.
+/// The result of `carrack agent --login`, which exchanges a platform's bearer token for a join token.
 pub(super) struct AgentLogin {
     /// The one-time token with which the agent joins.
     pub(super) token: String,
@@ -91,12 +91,13 @@ pub(super) struct AgentLogin {
 struct LoginResponse {
     token: String,
     node_name: String,
-    /// Present if another agent was already registered under this name.
+    /// A warning from the server, present if another agent was already registered under the same node name.
     warning: Option<String>,
 }
 
 impl AgentArgs {
-    /// Performs `--login`. Skips it if the agent has already joined and the servers do not reject it.
+    /// Obtains a join token by logging in with the auth method from `--login`. Skips the login if the agent has already
+    /// joined and the servers do not reject it.
     ///
     /// This runs only at startup. If running agents logged in again, two with the same name would displace each other
     /// forever.
@@ -192,7 +193,7 @@ async fn cache(client: &Client, output: &mut Output<'_>) -> Result<(), CliError>
         return output.json(&answer);
     }
     let cache: AgentCache = client.typed(CACHE_ROUTE, &answer)?;
-    // Only a server can look up the token, and this command must not wait for one during an outage.
+    // Only a server can look up the token's namespace, and this command must not wait for a server during an outage.
     let spelling = if cache.server.is_some() {
         ServiceNameFormat::for_user(client).await
     } else {

@@ -50,7 +50,7 @@ pub struct AgentSelfConfig {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct IssuancePage {
-    /// The head of the hash chain.
+    /// The latest hash in the issuance log's hash chain.
     pub head: String,
     /// The total number of certificates ever recorded.
     pub length: u64,

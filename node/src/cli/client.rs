@@ -60,8 +60,8 @@ impl Client {
         Ok(Self { http: builder.build().map_err(setup)?, connection, header: None, sends_namespace: true })
     }
 
-    /// Returns a client for another address, with the same token and trusted CAs. It sends the namespace even if this
-    /// client is [unscoped](Self::unscoped).
+    /// Returns a client for another address, with the same token and trusted CAs. The new client sends the user's
+    /// selected namespace even if this client omits it (see [`Self::unscoped`]).
     pub fn with_address(&self, address: String) -> Result<Self, CliError> {
         Self::new(Connection { address, ..self.connection.clone() })
     }
@@ -72,8 +72,8 @@ impl Client {
         Self { connection, ..self.clone() }
     }
 
-    /// Returns a copy of this client that sends no namespace. The copy still reports the user's
-    /// [selection](Self::selection).
+    /// Returns a copy of this client that sends no namespace with its requests. [`Self::selection`] on the copy still
+    /// returns the namespace that the user selected.
     #[must_use]
     pub fn unscoped(&self) -> Self {
         Self { sends_namespace: false, ..self.clone() }

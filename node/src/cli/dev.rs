@@ -137,7 +137,7 @@ pub trait Progress {
     fn begin(&mut self, step: &str);
     /// Reports that the last step has finished with `result`.
     fn end(&mut self, result: &str);
-    /// Runs `write` with the spinner suspended, so that their output does not interleave.
+    /// Hides the progress spinner while the callback `write` prints, so that the spinner does not garble the text.
     fn suspend(&mut self, write: &mut dyn FnMut());
 }
 

@@ -49,7 +49,7 @@ pub enum CliError {
         /// The request's method and path.
         request: String,
         status: u16,
-        /// The specific cause, if the CLI handles it specially.
+        /// The cause of the error response, if it is one of the causes that the CLI recognizes and handles specially.
         reason: Option<ErrorReason>,
         /// The error message from the response body.
         text: String,
@@ -98,7 +98,7 @@ pub enum CliError {
          but the computed hash is {computed}"
     )]
     BrokenChain {
-        /// The sequence number of the record.
+        /// The sequence number of the issuance log record whose hash does not match.
         sequence: u64,
         /// The hash that the server reported.
         shown: String,
@@ -111,7 +111,7 @@ pub enum CliError {
     /// A file could not be read or written.
     #[error("cannot {action} {path}")]
     File {
-        /// The operation that failed, as a verb.
+        /// The file operation that failed, as the verb in the message "cannot ACTION PATH".
         action: &'static str,
         path: PathBuf,
         #[source]
@@ -120,7 +120,7 @@ pub enum CliError {
     /// A component such as the HTTP client or the async runtime could not be initialized.
     #[error("cannot set up {what}")]
     Setup {
-        /// The name of the component.
+        /// The name of the component that could not be initialized.
         what: &'static str,
         #[source]
         source: Box<dyn Error + Send + Sync>,

@@ -65,7 +65,8 @@ impl IssuanceCommand {
     }
 }
 
-/// Returns up to `most` records of unexpired certificates that match `fits`, oldest first.
+/// Searches the issuance log for unexpired certificates that satisfy the predicate `fits`. Returns up to `most`
+/// records, oldest first.
 pub(super) async fn find(
     fits: impl Fn(&IssuanceEntry) -> bool,
     most: usize,
@@ -170,7 +171,7 @@ impl Export<'_> {
     }
 }
 
-/// Parses the fields that the hash chain covers from their text form.
+/// Parses the fields of an issuance log record that its hash covers, from their text form in the API response.
 fn issuance(record: &IssuanceEntry) -> Result<(Issuance, Timestamp), String> {
     let bad = |error: &dyn std::fmt::Display| error.to_string();
     let issuance = Issuance {

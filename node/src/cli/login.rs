@@ -66,7 +66,7 @@ struct TokenSinkFile<'a> {
 }
 
 impl<'a> TokenSinkFile<'a> {
-    /// Validates the path. Called before the login, so that a bad path does not lose a token.
+    /// Validates the path of `--token-sink-file`. Called before the login, so that a bad path does not lose a token.
     fn check(path: &'a Path) -> Result<Self, CliError> {
         let wrong = |why: &str| {
             CliError::usage(
@@ -87,7 +87,7 @@ impl<'a> TokenSinkFile<'a> {
     }
 }
 
-/// `carrack logout`
+/// Runs `carrack logout`, which deletes the ACL token that `carrack login` created.
 pub(super) async fn logout(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     client.post("/v1/acl/logout", &json!({})).await?;
     match output.format() {

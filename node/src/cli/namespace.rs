@@ -144,7 +144,7 @@ impl NamespaceCommand {
 }
 
 impl SettingArgs {
-    /// Sets the fields for the flags that the user passed. Returns whether there were any.
+    /// Writes the flags that the user passed into a namespace's JSON `body`. Returns whether the user passed any.
     fn apply_to(&self, body: &mut Value) -> bool {
         if let Some(description) = &self.description {
             body["Description"] = json!(description);

@@ -185,7 +185,8 @@ impl<'a> Output<'a> {
 struct SanitizingWriter<'a>(&'a mut (dyn Write + Send));
 
 impl Write for SanitizingWriter<'_> {
-    /// Callers write whole strings, so `bytes` never ends inside a character.
+    /// Sanitizes `bytes` for the terminal and writes them. Callers write whole strings, so `bytes` never ends inside a
+    /// UTF-8 character.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.write_all(multi_line(&String::from_utf8_lossy(bytes)).as_bytes())?;
         Ok(bytes.len())

@@ -148,7 +148,8 @@ enum Token {
 }
 
 impl Token {
-    /// Returns the settings that can be derived from the token.
+    /// Returns the server settings that can be derived from a join or federation token: the datacenter, the advertised
+    /// address and, for a join token, the node name.
     fn derived_settings(&self) -> BTreeMap<&'static str, String> {
         let (name, datacenter, servers) = match self {
             Self::Join(token) => (Some(&token.node_name), &token.datacenter, &token.addresses),

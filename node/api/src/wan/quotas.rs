@@ -24,13 +24,14 @@ const SIGNATURES_MAX: usize = 4;
 const CALLS_MAX: usize = 512;
 /// Rate limit for signing requests. A new datacenter needs an issuer for each of its servers within a few seconds.
 const SIGNATURES_PER_SECOND: u32 = 4;
-/// Rate limit for announcements. A datacenter announces its addresses when they change, and each change is replicated
-/// to all other datacenters.
+/// Rate limit for address announcements. A datacenter announces its addresses when they change, and each change is
+/// replicated to all other datacenters.
 const ANNOUNCEMENTS_PER_SECOND: u32 = 1;
 /// Rate limit for rotation progress reports. A datacenter reports each step of a root rotation, and each report becomes
 /// a Raft log entry here.
 const STANDINGS_PER_SECOND: u32 = 4;
-/// A secondary's leader sends at most four reports per second, and a former leader may still be sending.
+/// Rate limit for status reports from one secondary datacenter. Its leader sends at most four per second, and a former
+/// leader may still be sending.
 const REPORTS_PER_SECOND: u32 = 8;
 
 /// The rate and concurrency limits of one calling datacenter.

@@ -100,7 +100,7 @@ pub struct MethodArgs {
 }
 
 impl MethodArgs {
-    /// Returns the HTTP API fields that the flags set. `Config` is always present.
+    /// Converts the flags to the JSON fields of an auth method in the HTTP API. The `Config` field is always present.
     fn to_fields(&self) -> Result<Value, CliError> {
         let mut config = self.config.as_deref().map_or_else(|| Ok(json!({})), read_settings)?;
         self.cluster.add_to(&mut config)?;
@@ -308,7 +308,7 @@ fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
     object.as_object().into_iter().flatten()
 }
 
-/// Compares keys as the server does, which ignores case and underscores.
+/// Returns whether two keys name the same auth method setting. Like the server, this ignores case and underscores.
 fn is_same_key(one: &str, other: &str) -> bool {
     one.replace('_', "").eq_ignore_ascii_case(&other.replace('_', ""))
 }
@@ -322,8 +322,8 @@ fn is_set(value: &Value) -> bool {
     ![Value::Null, json!(""), json!(false), json!(0), json!([]), json!({})].contains(value)
 }
 
-/// Merges `changes` into `former` by key. A null removes its key. Setting one of [`REVIEWER_TOKEN_KEYS`] removes the
-/// other.
+/// Merges `changes` into an auth method's existing settings, `former`, by key. A null removes its key. Setting one of
+/// the two mutually exclusive keys for the Kubernetes TokenReview token ([`REVIEWER_TOKEN_KEYS`]) removes the other.
 fn merge_config(former: &Value, changes: &Value) -> Value {
     let is_token_key = |key: &str| REVIEWER_TOKEN_KEYS.iter().any(|name| is_same_key(key, name));
     let sets_token = entries(changes).any(|(key, value)| is_token_key(key) && is_set(value));
@@ -333,7 +333,8 @@ fn merge_config(former: &Value, changes: &Value) -> Value {
     Value::Object(merged.map(|(key, value)| (key.clone(), value.clone())).collect::<Map<_, _>>())
 }
 
-/// Returns the names of the settings in `former` that `replacement` omits.
+/// Returns the names of the settings that would be lost if the auth method `former` were overwritten with
+/// `replacement`.
 fn dropped_settings<'a>(former: &'a Value, replacement: &Value) -> Vec<&'a str> {
     let fields = ["DisplayName", "Description", "MaxTokenTTL"].into_iter();
     let fields = fields.filter(|field| is_set(&former[*field]) && !has_key(replacement, field));

@@ -53,7 +53,7 @@ fn node_identity(text: &str) -> Result<NodeIdentityArg, String> {
 }
 
 impl GrantArgs {
-    /// Returns the JSON fields for the flags that the user passed.
+    /// Converts the policy and identity flags that the user passed to JSON fields of a token or role.
     pub(crate) fn changes(&self) -> Vec<(&'static str, Value)> {
         let services = self.service_identities.iter();
         let services =
@@ -74,7 +74,8 @@ pub(crate) fn links_by_name(names: &[String]) -> Value {
     names.iter().map(|name| json!({ "Name": name })).collect()
 }
 
-/// Reads the record at `route`, replaces the given fields, and writes the record back.
+/// Updates an ACL object, such as a token or role: reads it from the API path `route`, replaces the given fields, and
+/// writes it back.
 pub(crate) async fn update_record(
     client: &Client,
     route: &str,

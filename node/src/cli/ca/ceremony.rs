@@ -62,7 +62,7 @@ struct PendingRootCsr {
     trust_domain: String,
     needed_until: String,
     requested_at: String,
-    /// Empty if the server runs an older release.
+    /// The CA provider that holds the CSR's private key. Empty if the server runs an older release.
     #[serde(default)]
     provider: String,
 }
@@ -73,7 +73,7 @@ impl PendingRootCsr {
     }
 }
 
-/// `carrack ca csr --discard`
+/// Runs `carrack ca csr --discard`, which discards the pending CSR for a new root.
 async fn discard(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     // Read the request first, because the servers forget the key ID when it is deleted.
     let requested =
@@ -92,7 +92,7 @@ async fn discard(client: &Client, output: &mut Output<'_>) -> Result<(), CliErro
     }
 }
 
-/// `carrack ca csr`
+/// Runs `carrack ca csr`, which generates a root key and writes a CSR for the company's CA to sign.
 pub(crate) async fn request(
     arguments: &CsrArguments,
     client: &Client,
@@ -160,7 +160,7 @@ fn write(path: &Path, text: &str) -> Result<(), CliError> {
     files::write_all(directory, &[(name.to_owned(), text.as_bytes())]).map(drop)
 }
 
-/// `carrack ca import`
+/// Runs `carrack ca import`, which imports a root certificate that the company's CA signed.
 pub(crate) async fn import(
     arguments: &ImportArguments,
     client: &Client,

@@ -86,7 +86,7 @@ const PROVIDER_CREDENTIAL_SETTINGS: [&str; 6] = ["Token", "TokenFile", "AuthMeth
 /// Maximum number of retries after a concurrent update of the configuration.
 const CAS_RETRIES_MAX: usize = 20;
 
-/// The settings that apply to every provider. All others are dropped when the provider changes.
+/// The CA settings that apply to every CA provider. All others are dropped when the provider changes.
 const GENERAL_SETTINGS: [&str; 8] = [
     "CSRMaxConcurrent",
     "CSRMaxPerSecond",
@@ -97,8 +97,8 @@ const GENERAL_SETTINGS: [&str; 8] = [
     "RootCertTTL",
     "RotationPeriod",
 ];
-/// The remaining settings. They are listed so that error messages do not redact their names, which can look like random
-/// secrets.
+/// The CA settings that apply only to some CA providers. They are listed so that error messages do not redact their
+/// names, which can look like random secrets.
 const PROVIDER_SPECIFIC_SETTINGS: [&str; 29] = [
     "Address",
     "AuthMethod",
@@ -194,7 +194,7 @@ pub(crate) fn refuse_secret(key: &str, value: &str) -> Result<(), CliError> {
     }
 }
 
-/// The keys in `AuthMethod`'s `Params` that hold secrets.
+/// The parameters of the CA provider's auth method (`AuthMethod.Params` in the CA configuration) that hold secrets.
 const SECRET_PARAMETERS: [&str; 4] = ["password", "secret_id", "jwt", "token"];
 
 /// The server's preview of how a configuration change would affect the root.
@@ -206,7 +206,7 @@ struct ConfigChangePreview {
     next_root: Option<String>,
 }
 
-/// `carrack ca config --plan`
+/// Runs `carrack ca config --plan`, a dry run that shows the effect of changes to the CA configuration.
 pub(crate) async fn plan_changes(
     changes: &[(String, Value)],
     client: &Client,
@@ -301,7 +301,7 @@ fn apply_changes(before: &Value, changes: &[(String, Value)]) -> Result<Value, C
         config[key.as_str()] =
             match value.as_str().map(|text| (text.parse::<u64>(), serde_json::from_str::<Value>(text))) {
                 Some((Ok(number), _)) if is_number => json!(number),
-                // AuthMethod is an object.
+                // Send a JSON object as an object instead of a string, as the `AuthMethod` setting requires.
                 Some((_, Ok(object @ Value::Object(_)))) => object,
                 _ => value.clone(),
             };

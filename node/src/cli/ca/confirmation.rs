@@ -32,7 +32,8 @@ impl Change {
         }
     }
 
-    /// Describes the risk while a datacenter has not applied the change, as the predicate of a sentence.
+    /// Returns the warning for a datacenter that has not applied this change yet. The text follows the datacenter's
+    /// name, as in "may still be halted".
     const fn risk(self) -> &'static str {
         match self {
             Self::Halt => {

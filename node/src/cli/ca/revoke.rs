@@ -29,7 +29,7 @@ const BLOCKED_AFTER: Duration = Duration::from_secs(15);
 /// Interval between polls of the rotation.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// `carrack ca taint`
+/// Runs `carrack ca taint`, which marks a retired root so that agents immediately renew the certificates under it.
 pub(super) async fn taint(root: &str, reason: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     client.write(TAINT, &json!({ "RootID": root, "Reason": reason })).await?;
     let confirmation = Confirmation::wait(Change::Taint, client).await;
@@ -44,7 +44,7 @@ pub(super) async fn taint(root: &str, reason: &str, client: &Client, output: &mu
     confirmation.print(output)
 }
 
-/// `carrack ca revoke --root`
+/// Runs `carrack ca revoke --root`, which revokes a retired root in every datacenter.
 pub(super) async fn revoke_root(
     root: &str,
     reason: &str,
@@ -65,7 +65,7 @@ pub(super) async fn revoke_root(
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct RevokedServer {
-    /// `None` from older releases, which also do not accept a server name in the request.
+    /// The node ID of the revoked server. Older releases omit it, and also do not accept a server name in the request.
     #[serde(rename = "NodeID")]
     node: Option<u64>,
     issuers: Vec<String>,

@@ -67,7 +67,7 @@ pub struct RotateArguments {
     probes: ProbeArguments,
 }
 
-/// `carrack ca rotate`
+/// Runs `carrack ca rotate`, which starts a root rotation or acts on the one in progress.
 pub(crate) async fn rotate(
     arguments: &RotateArguments,
     client: &Client,
@@ -139,7 +139,7 @@ pub(crate) async fn rotate(
     })
 }
 
-/// `carrack ca rotate --server-ca`
+/// Runs `carrack ca rotate --server-ca`, which rotates the CA that signs this datacenter's server certificates.
 async fn rotate_server_ca(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let answer = client.write(SERVER_CA_ROTATION, &json!({})).await?;
     match output.format() {
@@ -214,12 +214,12 @@ async fn send_action(id: u64, action: &str, client: &Client, output: &mut Output
     }
 }
 
-/// `carrack ca pause`
+/// Runs `carrack ca pause`, which pauses the root rotation before it activates the new root.
 pub(crate) async fn pause(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     send_action(fetch_current_rotation(client).await?.id, "pause", client, output).await
 }
 
-/// `carrack ca resume`
+/// Runs `carrack ca resume`, which resumes a paused root rotation.
 pub(crate) async fn resume(skip_partner_wait: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let rotation = fetch_current_rotation(client).await?;
     if !skip_partner_wait {
@@ -244,7 +244,7 @@ pub(crate) async fn revoked_issuer_advice(client: &Client) -> Vec<String> {
     }
 }
 
-/// `carrack ca schedule`
+/// Runs `carrack ca schedule`, which sets the period of automatic root rotation.
 pub(crate) async fn schedule(period: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let is_none = matches!(period.trim().to_lowercase().as_str(), "off" | "none" | "never" | "")
         || duration::parse_request(period).is_some_and(|period| period.is_zero());

@@ -38,7 +38,8 @@ pub(crate) struct CaStatus {
     pub(crate) schedule_held: Option<String>,
     pub(crate) roots: Vec<Root>,
     pub(crate) datacenters: Vec<Datacenter>,
-    /// Older releases send neither this field nor `server_roots`.
+    /// The servers that an operator has reported as compromised. Older releases send neither this field nor
+    /// `server_roots`.
     #[serde(default)]
     pub(crate) compromised_servers: Vec<CompromisedServerStatus>,
     /// The roots of the server CA.
@@ -323,7 +324,7 @@ pub(crate) async fn fetch_draining(client: &Client) -> Result<(CaStatus, Value),
     Ok((status, answer))
 }
 
-/// `carrack ca status`
+/// Runs `carrack ca status`, which shows the roots and the progress of any root rotation.
 pub(crate) async fn status(
     watch: bool,
     probes: &ProbeArguments,

@@ -32,7 +32,7 @@ pub struct ConnectionArgs {
 /// The resolved connection settings of a command.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Connection {
-    /// `http://host:port` or `https://host:port`, without a trailing slash.
+    /// The server's base URL: `http://host:port` or `https://host:port`, without a trailing slash.
     pub address: String,
     /// The token's secret.
     pub token: Option<String>,

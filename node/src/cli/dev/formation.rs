@@ -167,7 +167,8 @@ impl Datacenter {
     }
 }
 
-/// Returns whether this server sees `count` voters and live issuers, and has its own issuer and server certificate.
+/// Returns whether a server is ready: it sees `count` Raft voters and at least as many live issuers, and has its own
+/// issuer and server certificate.
 fn is_ready(server: &Server, count: usize) -> bool {
     let context = server.context();
     let issuing = context.replica.state();
@@ -197,7 +198,8 @@ fn describe_unready(servers: &[Server], count: usize) -> String {
     texts.join(" | ")
 }
 
-/// Polls until `is_so` returns true. On timeout, fails with the description from `state`.
+/// Polls until the condition `is_so` holds. On timeout, returns an error that includes the text from the `state`
+/// callback.
 pub(super) async fn wait_until(
     name: &Name,
     is_so: impl Fn() -> bool,

@@ -60,8 +60,8 @@ fn is_path(part: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// The key is on one line, with its line breaks removed. clap mistakes it for a flag and quotes it up to its first
-    /// `=`.
+    /// Covers a PEM key that is pasted as one line, without its line breaks. clap mistakes it for a flag and quotes it
+    /// up to its first `=`.
     #[test]
     fn a_private_key_is_not_repeated_wherever_it_stands_on_the_command_line() {
         let body = "MHcCAQEEICNppWDIbO68afunemUzoAoGCCqGSM49AwEHoUQDQgAE/x+9aLq0bA";

@@ -227,8 +227,8 @@ async fn write_revocation(serial: &str, until: Option<&str>, reason: &str, clien
     client.write(REVOCATION, &body).await.map(drop)
 }
 
-/// Revokes all unexpired certificates whose records match `fits`. If a revocation fails, the earlier successful ones
-/// are still listed.
+/// Revokes all unexpired certificates whose issuance log records satisfy the predicate `fits`. If a revocation fails,
+/// the earlier successful ones are still printed.
 async fn revoke_all(
     fits: impl Fn(&IssuanceEntry) -> bool,
     arguments: &LeafRevokeArgs,

@@ -34,7 +34,7 @@ use crate::cli::{
     server::run::start_logs,
 };
 
-/// The roots route. Both agents and servers support blocking queries on it by content hash.
+/// The HTTP route that returns the CA roots. Both agents and servers support blocking queries on it by content hash.
 const ROOTS: &str = "/v1/agent/connect/ca/roots";
 /// The route that reports whether a certificate is revoked.
 const REVOCATION: &str = "/v1/carrack/revocation";
@@ -129,7 +129,7 @@ struct ServerFeed<'a> {
     held: Option<CurrentLeaf>,
     /// The key ID of the most recently seen active root.
     active: String,
-    /// The roots that were last returned to the caller.
+    /// The root certificates last returned for writing to the files, kept to detect when the roots change.
     roots: Vec<Der>,
     /// The content hash of the last roots response.
     known: Option<String>,

@@ -17,14 +17,14 @@ const OWN_TOKEN: &str = "/v1/acl/token/self";
 pub enum NamespaceSelection {
     /// The user selected no namespace.
     Unnamed,
-    /// `*`, which is valid only for lists.
+    /// All namespaces, selected with `*`. Valid only for commands that list objects.
     All,
     /// One namespace.
     One(Name),
 }
 
 impl NamespaceSelection {
-    /// Converts the value of the flag or variable, which the caller has validated.
+    /// Parses the value of `--namespace` or its environment variable. The caller must have validated the value.
     pub(crate) fn from_validated(text: Option<&str>) -> Self {
         text.map_or(Self::Unnamed, |text| Name::parse_namespace(text).map_or(Self::All, Self::One))
     }
@@ -81,7 +81,7 @@ impl fmt::Display for ServiceArg {
 }
 
 impl ServiceArg {
-    /// Returns the name before the user's namespace is applied. Output file names are derived from it.
+    /// Returns the service name before the user's namespace is applied. Output file names are derived from it.
     pub(crate) const fn unresolved(&self) -> &Name {
         &self.name
     }
@@ -127,10 +127,10 @@ async fn token_namespace(client: &Client) -> Result<Name, CliError> {
 /// How human-readable output prints services of the `default` namespace. Other services always include their namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ServiceNameFormat {
-    /// `web`, for users whose namespace is `default`.
+    /// Print the bare name, such as `web`. Used for users whose namespace is `default`.
     #[default]
     Bare,
-    /// `default/web`, which means the same service to every user.
+    /// Print the qualified name, such as `default/web`, which means the same service to every user.
     Qualified,
 }
 

@@ -22,7 +22,7 @@ use crate::cli::client::Client;
 
 const ROOTS: &str = "/v1/agent/connect/ca/roots";
 const LEAF: &str = "/v1/agent/connect/ca/leaf";
-/// The wait time of a blocking query, as Consul's clients use it.
+/// How long the agent may hold a blocking query before it responds. The value follows Consul's clients.
 const WAIT: Duration = Duration::from_secs(60);
 /// Delay between queries. It bounds the request rate if an agent's responses never block.
 const PAUSE: Duration = Duration::from_millis(20);

@@ -145,10 +145,10 @@ fn secret(name: &str) -> Value {
     json!({ "name": name, "sds_config": { "resource_api_version": "V3", "api_config_source": source } })
 }
 
-/// Builds a validation context that accepts only `target`.
+/// Builds an Envoy TLS validation context that accepts only the identity of the upstream `target`.
 ///
-/// The command runs offline and does not know the local trust domain, so the SAN pattern matches any. The SDS secret
-/// pins the trust domain instead: each of these secrets is a SPIFFE validator for exactly one.
+/// The command runs offline and does not know the local trust domain, so the SAN pattern matches any trust domain. The
+/// SDS secret pins the trust domain instead: each of these secrets is a SPIFFE validator for exactly one trust domain.
 fn upstream_validation(target: &UpstreamTarget) -> Value {
     let (matcher, roots) = match target {
         UpstreamTarget::Service(service) => {
@@ -294,7 +294,8 @@ fn http(program: &Endpoints<'_>) -> Value {
         "transport_api_version": "V3",
         "include_peer_certificate": true,
         "encode_raw_headers": true,
-        // Envoy's default is 403, which clients treat as a denial and do not retry.
+        // Respond with 503 if the authorization request fails. Envoy's default is 403, which clients treat as a denial
+        // and do not retry.
         "status_on_error": { "code": "ServiceUnavailable" },
         "metadata_context_namespaces": ["envoy.filters.http.jwt_authn"],
     });

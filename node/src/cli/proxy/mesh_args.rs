@@ -40,7 +40,7 @@ pub struct MeshArgs {
 /// An upstream as the user typed it, before its service is resolved to a namespace.
 #[derive(Clone, Debug)]
 pub struct UpstreamArg {
-    /// `None` for a full SPIFFE ID.
+    /// The upstream's service name as the user typed it, or `None` if the user gave a full SPIFFE ID.
     service: Option<ServiceArg>,
     upstream: Upstream,
 }

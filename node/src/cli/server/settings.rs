@@ -90,7 +90,7 @@ flags_of!(AgentFlags, schema_keys(&AGENT));
 // A setting that servers and agents share has the same name and flag in both, so it is added only once.
 flags_of!(AnyFlags, schema_keys(&SERVER).chain(schema_keys(&AGENT).filter(|(_, key)| SERVER.find(key.name).is_none())));
 
-/// Returns the keys of a schema, each paired with the schema.
+/// Returns every key of a configuration schema as a `(schema, key)` pair.
 fn schema_keys(schema: &'static Schema) -> impl Iterator<Item = (&'static Schema, &'static Key)> {
     schema.keys.iter().map(move |key| (schema, key))
 }

@@ -20,8 +20,8 @@ const INITIAL_CA_SETTINGS: [&str; 7] = [
     "ca.csr_max_concurrent",
 ];
 
-/// Logs a warning for each ignored setting. Waits for the cluster record first, because a joining server has to
-/// replicate it.
+/// Logs a warning for each server setting that the replicated state overrides. First waits until that state contains
+/// the cluster record, which a joining server has yet to replicate.
 pub(super) async fn warn(loaded: LoadedConfig, context: Arc<ServerContext>, creates_datacenter: bool) {
     loop {
         let applied = context.replica.state();
