@@ -19,7 +19,7 @@ use crate::{
 /// Timeout for discovering the region, and separately the credentials, from the environment, profile, container or
 /// instance metadata. Outside of AWS, the metadata service may never respond.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for one attempt of a request. The next constant limits all attempts together, including backoff.
+/// Timeout for one attempt of an AWS request. `REQUEST_TIMEOUT` limits all attempts together, including backoff.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 /// Maximum number of attempts for a request that is throttled or fails in transit.

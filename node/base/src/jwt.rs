@@ -19,8 +19,8 @@ pub const AUDIENCE_BYTES_MAX: usize = 512;
 /// The maximum length of an untrusted identifier in a message.
 const PRINTED_CHARACTERS_MAX: usize = 128;
 
-/// Escapes and truncates a public identifier, such as a key ID, for use in a message. `Redacted` would hide the
-/// identifier, because it looks like a random secret.
+/// Escapes and truncates a public identifier, such as a key ID, for use in a message. The `Redacted` wrapper is
+/// unsuitable here, because it hides text that looks like a random secret.
 pub fn printable(text: &str) -> String {
     let start: String = text.chars().take(PRINTED_CHARACTERS_MAX).collect();
     format!("{}{}", start.escape_debug(), if start.len() < text.len() { "..." } else { "" })

@@ -18,8 +18,8 @@ use crate::{
 /// sockets take about 40. Each of up to 10 peer servers takes two, and each of up to 64 remote datacenters takes one.
 /// Rediscovery of servers whose address has changed takes as many again.
 const RESERVED: usize = 256;
-/// Divisor that caps the reserve at a quarter of the file descriptor limit. The Raft listener's quota has the same size
-/// as the reserve.
+/// Caps the file descriptors reserved for the Raft store and server connections at a quarter of the process's limit.
+/// The Raft listener's quota has the same size as this reserve.
 const RESERVE_DIVISOR: usize = 4;
 /// Recommended minimum file descriptor limit, which exceeds the sum of all connection limits of a server. With a lower
 /// limit, a listener may reject connections before it reaches its own connection limit.
@@ -40,7 +40,7 @@ pub struct FdQuota {
 pub struct ListenerFdQuotas {
     /// The quota of the Raft listener, which serves the other servers in this datacenter.
     pub raft: FdQuota,
-    /// The quota of each other listener.
+    /// The file descriptor quota of each listener other than the Raft listener.
     pub other: FdQuota,
 }
 

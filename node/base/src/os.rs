@@ -41,12 +41,13 @@ mod fallback {
     /// `OPEN_MAX` in macOS's `<sys/syslimits.h>`.
     const OPEN_MAX: u64 = 10_240;
 
-    /// Always returns `None`, so a selector that requires a specific `unix.path` matches no caller.
+    /// Fallback for systems other than Linux. It never finds the executable's path, so a workload selector that
+    /// requires a specific `unix.path` matches no caller.
     pub(crate) const fn executable_path(_pid: i32) -> Option<PathBuf> {
         None
     }
 
-    /// Always fails, so that the caller warns about the missing protection.
+    /// Fallback for systems other than Linux. It always fails, so that the caller warns that debuggers are not blocked.
     pub(crate) const fn deny_debuggers() -> Result<(), Errno> {
         Err(Errno::NOSYS)
     }

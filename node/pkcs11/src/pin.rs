@@ -15,9 +15,9 @@ pub enum PinDefect {
     /// The PIN's length is outside the token's range of `ulMinPinLen` to `ulMaxPinLen`.
     #[error("the token accepts only PINs of {min} to {max} bytes")]
     Length {
-        /// `ulMinPinLen`
+        /// The HSM token's minimum PIN length in bytes (`ulMinPinLen`).
         min: usize,
-        /// `ulMaxPinLen`
+        /// The HSM token's maximum PIN length in bytes (`ulMaxPinLen`).
         max: usize,
     },
 }

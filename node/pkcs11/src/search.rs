@@ -100,8 +100,8 @@ fn find_private_key(opened: &TokenSession, key: &PublicKey) -> Result<Option<Obj
     Ok(None)
 }
 
-/// Returns the private key that belongs to `object`, if `object` holds `key`. The check is needed because a token may
-/// ignore a search attribute and return unrelated objects.
+/// Returns the private key that pairs with the PKCS#11 object `object`, if that object holds the public key `key`. The
+/// check is needed because an HSM token may ignore a search attribute and return unrelated objects.
 fn private_of_object(
     opened: &TokenSession,
     key: &PublicKey,

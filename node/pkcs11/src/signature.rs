@@ -19,7 +19,7 @@ use cryptoki::mechanism::{
 /// The input format of a signing mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MechanismInput {
-    /// The message, which the token hashes.
+    /// The unhashed message, which the HSM token hashes itself.
     Message,
     /// The digest of the message.
     Digest,

@@ -13,9 +13,9 @@ const DEPTH_MAX: usize = 32;
 /// The source of an expression, which determines how strictly it is parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExpressionOrigin {
-    /// An API request.
+    /// A new expression from an API request.
     New,
-    /// The replicated state. Every expression that feature level 2 accepted must still parse.
+    /// An expression stored in the replicated state. Every expression that feature level 2 accepted must still parse.
     Stored,
 }
 

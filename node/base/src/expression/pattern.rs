@@ -23,7 +23,8 @@ impl RegexBudget {
         Self { bytes_per_pattern, folded_classes: FOLDED_CLASSES_MAX }
     }
 
-    /// Returns the looser limits of feature level 2, under which a stored selector may have been accepted.
+    /// Returns the regex compilation budget for an expression that is already stored. The expression may have been
+    /// accepted under the looser limits of feature level 2, so this budget uses those limits.
     pub(super) const fn for_stored() -> Self {
         Self { bytes_per_pattern: PATTERN_BYTES_MAX, folded_classes: usize::MAX }
     }

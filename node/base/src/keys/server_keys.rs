@@ -72,7 +72,8 @@ pub enum ServerKeysError {
 }
 
 impl ServerKeys {
-    /// Wraps `store`. `maker` and `sealer` generate and parse the keys in it.
+    /// Creates a manager for the server's keys in `store`. `maker` generates and parses the private keys, and `sealer`
+    /// the age identity.
     pub fn new(store: Arc<dyn KeyStore>, maker: Arc<dyn KeyFactory>, sealer: Arc<dyn Sealer>) -> Self {
         Self { store, maker, sealer }
     }

@@ -69,7 +69,7 @@ pub enum LeafFileUpdateError<E: Error + 'static> {
 /// Keeps one service's certificate files up to date.
 pub struct LeafFileWriter {
     pub settings: LeafFileSettings,
-    /// The problem list to which errors are reported for status output.
+    /// The shared list in which this writer records its errors, so that the process can report them in its status.
     pub troubles: Arc<LeafFileProblems>,
     pub clock: Arc<dyn WallClock>,
     /// Randomness for retry jitter.
@@ -101,7 +101,7 @@ impl LeafFileWriter {
     }
 
     /// Runs the renewal loop. If `is_patient` is set, a failure to obtain or write the first certificate is retried
-    /// too.
+    /// instead of returned.
     async fn renewal_loop<F: LeafFeed>(&self, feed: &mut F, mut is_patient: bool) -> LeafFileUpdateError<F::Error> {
         let directory = match ManagedDirectory::open(&self.settings.directory, &self.settings.access) {
             Ok(directory) => directory,

@@ -32,7 +32,7 @@ pub trait RelayStream: Stream {
 
 pub type BoxedRelayStream = Box<dyn RelayStream>;
 
-/// For simulated and in-memory streams, which have no kernel queue.
+/// Simulated and in-memory streams have no kernel send queue, so waiting for their data to be sent returns immediately.
 impl RelayStream for BoxedStream {
     fn wait_until_sent(&self) -> BoxFuture<'static, io::Result<()>> {
         ready(Ok(())).boxed()

@@ -66,7 +66,7 @@ label_values!(
     IssuanceOutcome {
         /// The issuance was committed to the Raft log, and the certificate was returned.
         Recorded = "recorded",
-        /// The request was rejected, either before it was proposed or by `State::apply`.
+        /// The request was rejected, either before it was proposed to Raft or when the state machine applied it.
         Rejected = "rejected",
         /// The deadline passed before the outcome was known, and no certificate was returned.
         Unknown = "unknown",
@@ -101,7 +101,7 @@ label_values!(
 label_values!(
     /// A bounded queue whose depth is exported.
     Queue {
-        /// Signing jobs.
+        /// Jobs waiting for the signing thread pool.
         Signing = "signing",
         /// Raft commands waiting to be batched.
         Proposals = "proposals",
@@ -196,7 +196,7 @@ pub(super) struct TopicKindLabels {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct DecisionLabels {
     pub(super) verdict: Verdict,
-    /// The basis of the decision, from a fixed set of values.
+    /// The reason why the connection was allowed or denied, from a fixed set of values.
     pub(super) ground: &'static str,
 }
 

@@ -80,7 +80,7 @@ fn filter(text: &str) -> Result<EnvFilter, LogsError> {
 /// The log target of the PKCS#11 library that carrack uses for HSMs.
 const PKCS11: &str = "cryptoki";
 
-/// Resolves `Auto` to a concrete log format.
+/// Resolves the `Auto` log format to human-readable text on a terminal, and to JSON otherwise.
 fn resolve(format: LogFormat, is_terminal: bool) -> LogFormat {
     match format {
         LogFormat::Auto if is_terminal => LogFormat::Pretty,

@@ -80,7 +80,7 @@ pub async fn probe_unverified_server_id(
     named.map(|(_, id)| id).map_err(|refusal| io::Error::new(io::ErrorKind::InvalidData, refusal))
 }
 
-/// A peer rule that accepts any certificate that contains a server ID, without verifying its chain.
+/// A certificate verifier that accepts any certificate that contains a server ID, without verifying its chain.
 #[derive(Debug)]
 struct UnverifiedServerRule;
 
@@ -96,7 +96,8 @@ impl PeerRule for UnverifiedServerRule {
     }
 }
 
-/// A peer rule that uses the member verifier or the WAN verifier, depending on the cluster named in the certificate.
+/// Verifies a server as a member of this cluster or as a server of another trusted datacenter, depending on the cluster
+/// named in its certificate.
 #[derive(Debug)]
 struct AnyServerRule {
     trust: Arc<ServerTrust>,

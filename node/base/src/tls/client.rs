@@ -177,7 +177,7 @@ pub(super) fn timed_out(_: tokio::time::error::Elapsed) -> io::Error {
     io::Error::from(io::ErrorKind::TimedOut)
 }
 
-/// The peer rule with which clients verify servers.
+/// The certificate verifier with which clients check servers.
 #[derive(Debug)]
 struct ServerRootsRule(ServerRoots);
 

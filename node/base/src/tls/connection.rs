@@ -23,7 +23,7 @@ pub struct Connection<S> {
 /// The byte stream of a connection, with or without TLS.
 pub(super) enum Transport<S> {
     Plain(S),
-    /// Boxed, because the TLS state is large.
+    /// A TLS stream. It is boxed because the TLS state is large.
     Tls(Box<TlsStream<S>>),
 }
 

@@ -45,8 +45,9 @@ pub(super) fn explain(error: io::Error) -> io::Error {
     }
 }
 
-/// Like [`explain`], for the first read after a handshake with another datacenter. A `handshake_failure` alert there
-/// means that this datacenter is not federated; see `From<PeerRefusal> for rustls::Error`.
+/// Makes a TLS error readable, like [`explain`], for the first read after a handshake with another datacenter. A
+/// `handshake_failure` alert there means that this datacenter is not federated; see
+/// `From<PeerRefusal> for rustls::Error`.
 pub(super) fn explain_wan_rejection(error: io::Error) -> io::Error {
     match find_cause(&error) {
         Some(rustls::Error::AlertReceived(AlertDescription::HandshakeFailure)) => {

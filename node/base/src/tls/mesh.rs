@@ -37,7 +37,7 @@ use crate::{
 pub enum ExpectedPeer {
     /// A service in the local trust domain, in any datacenter.
     Service(Name),
-    /// Exactly this SPIFFE ID.
+    /// The peer must present exactly this SPIFFE ID.
     Id(SpiffeUri),
 }
 
@@ -96,8 +96,8 @@ impl RelayStream for TlsStream<BoxedRelayStream> {
     }
 }
 
-/// Completes a handshake. `generation` must be read before the handshake starts, so that a trust change during the
-/// handshake triggers another verification.
+/// Completes a TLS handshake. `generation` is the counter of trust changes. It must be read before the handshake
+/// starts, so that a trust change during the handshake triggers another verification.
 async fn establish(
     handshake: impl Future<Output = io::Result<impl Into<TlsStream<BoxedRelayStream>>>>,
     usage: Usage,

@@ -38,7 +38,7 @@ impl PeerIdentity {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedServer {
     pub id: ServerId,
-    /// The basis on which the server was accepted.
+    /// Whether the server was accepted by a valid certificate or by the cluster's record of its key or certificate.
     pub acceptance: Acceptance,
 }
 
@@ -61,8 +61,8 @@ pub enum Acceptance {
         /// The expiry time of the certificate (inclusive).
         not_after: Timestamp,
     },
-    /// The peer's key is the one recorded for this member, or its expired certificate is newer than the recorded one.
-    /// Certificate expiry does not close the connection.
+    /// The peer's public key is the one that the replicated state records for this member, or its expired certificate
+    /// is newer than the recorded certificate. Certificate expiry does not close the connection.
     RecordedKey {
         /// The expiry time of the certificate.
         not_after: Timestamp,

@@ -70,13 +70,13 @@ impl<R: PeerRule + ?Sized> AdmissionRule for R {
     }
 }
 
-/// A peer rule whose decision can change while a connection is open.
+/// A peer certificate verifier whose decision can change while a connection is open.
 pub(super) trait LiveRule: PeerRule {
     /// Subscribes to changes of the trust data that the rule depends on.
     fn changes(&self) -> watch::Receiver<u64>;
 }
 
-/// Adapts a rule to rustls's certificate verifier traits.
+/// Adapts one of carrack's peer verification rules to rustls's certificate verifier traits.
 #[derive(Debug)]
 pub(super) struct Verifier<R: ?Sized>(Arc<R>);
 

@@ -33,7 +33,7 @@ pub struct RevocableStream<S> {
 
 impl<S> RevocableStream<S> {
     /// Wraps a stream so that it fails with the error from `end` once that future completes. Data written to the stream
-    /// is also copied to `tap`.
+    /// is also copied to `tap`, the simulator's plaintext observer.
     pub(super) fn new(inner: S, end: impl Future<Output = io::Error> + Send + 'static, tap: Option<Tap>) -> Self {
         Self { inner, end: Some(Box::pin(end)), has_ended: false, tap }
     }
@@ -46,7 +46,7 @@ impl<S> RevocableStream<S> {
         &mut self.inner
     }
 
-    /// Copies the first `sent` bytes of `slices` to the tap.
+    /// Copies the first `sent` bytes of `slices` to the simulator's plaintext observer, if there is one.
     fn write_to_tap(&mut self, slices: &[io::IoSlice<'_>], mut sent: usize) {
         let Some(tap) = &mut self.tap else { return };
         for slice in slices {

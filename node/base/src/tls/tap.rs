@@ -8,5 +8,5 @@ use crate::telemetry::labels::Port;
 /// A callback that receives the plaintext sent on one connection, in order.
 pub type Tap = Box<dyn FnMut(&[u8]) + Send>;
 
-/// A factory that creates the tap for each incoming or outgoing connection on a port.
+/// A factory that creates a plaintext observer for each incoming or outgoing connection on a port.
 pub type TapFactory = Arc<dyn Fn(Port) -> Tap + Send + Sync>;

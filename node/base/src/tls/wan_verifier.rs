@@ -1,6 +1,6 @@
-//! The peer rule for the WAN port. It verifies a server of another datacenter against that datacenter's roots only.
-//! Unlike a cluster member, such a server is never accepted by a recorded key, because its own datacenter can renew its
-//! certificate without contacting this one.
+//! The certificate verifier for the WAN port. It verifies a server of another datacenter against that datacenter's
+//! roots only. Unlike a cluster member, such a server is never accepted by a recorded public key, because its own
+//! datacenter can renew its certificate without contacting this one.
 
 use std::sync::Arc;
 

@@ -112,7 +112,7 @@ impl Workload {
     }
 }
 
-/// The peer rule for workloads. It requires a leaf in the trust domain that chains to a root in the bundle.
+/// The certificate verifier for workloads. It requires a leaf in the trust domain that chains to a root in the bundle.
 #[derive(Debug)]
 struct WorkloadPeerRule {
     roots: Vec<Der>,

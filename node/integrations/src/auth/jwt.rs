@@ -28,7 +28,7 @@ use self::{
 pub enum ConfigError {
     #[error(transparent)]
     Field(#[from] FieldError),
-    /// The message prefix matches Consul's.
+    /// A setting of the auth method is invalid. The error message has the same prefix as Consul's.
     #[error("Invalid Auth Method: {0}")]
     Invalid(String),
 }

@@ -149,7 +149,7 @@ pub struct AgentReading {
     pub server: usize,
     /// The time of the last message from any server.
     pub heard_at: Option<Timestamp>,
-    /// The number of subscribed topics of each kind.
+    /// The number of topics of each kind, such as a service's intentions, for which the agent subscribes to updates.
     pub followed: [(TopicKind, usize); 3],
 }
 

@@ -46,7 +46,8 @@ impl MeshPeer {
         Ok(Self { id, not_after: facts.not_after, chain, serial: facts.serial, usage, generation })
     }
 
-    /// Returns the [`MeshTrust::generation`] at the start of the handshake.
+    /// Returns the value that the trust change counter, [`MeshTrust::generation`], had when this peer's handshake
+    /// started.
     pub(super) const fn generation(&self) -> u64 {
         self.generation
     }
@@ -111,8 +112,8 @@ impl MeshTrust {
         verified.map_err(|reason| format!("the certificate of {} is rejected: {reason}", peer.id))
     }
 
-    /// Re-verifies a peer whose path was valid at the generation `verified_at`. If the generation is unchanged, only
-    /// the leaf's revocation status is checked.
+    /// Re-verifies a peer whose certificate path was valid when the trust change counter was `verified_at`. If the
+    /// counter is unchanged, only the leaf's revocation status is checked.
     pub(super) fn verify_again(&self, peer: &MeshPeer, verified_at: &mut u64, now: Timestamp) -> Result<(), String> {
         if std::mem::replace(verified_at, self.generation) == self.generation {
             self.check_serial(peer)
