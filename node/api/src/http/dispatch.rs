@@ -110,7 +110,7 @@ fn log(method: &Method, path: &'static str, error: &HttpError) {
     }
 }
 
-/// A request that passed the peer address, method and token checks. The variant says which datacenter handles it.
+/// An HTTP request that passed the dispatcher's checks. The variant says which datacenter handles it.
 enum AdmittedRequest {
     /// The request was forwarded to another datacenter, which returned this response.
     Forwarded(Response),

@@ -235,8 +235,7 @@ impl HttpError {
         }
     }
 
-    /// Returns the machine-readable reason for the errors that clients handle specially, such as a missing token or
-    /// leader.
+    /// Returns the machine-readable reason for the errors that clients handle specially, such as an unknown token.
     fn reason(&self) -> Option<ErrorReason> {
         Some(match self {
             Self::AclNotFound | Self::TokenGone => ErrorReason::TokenNotFound,
