@@ -1,6 +1,6 @@
 //! The leader's reconcilers. They initialize the CA, sign requests, rotate and prune roots, reseal keys, and add and
-//! remove servers. Each reconciler has its own file: it observes the state, computes a pure plan from `authority`, and
-//! acts on it.
+//! remove servers. Each reconciler has its own file: it observes the state, computes a plan with a pure function from
+//! the `authority` crate, and acts on it.
 
 pub mod compromise;
 pub mod federated_bundles;

@@ -83,8 +83,8 @@ pub fn run(
     run_in_namespace(options, None, ports, ready)
 }
 
-/// Like [`run`], for a user who specified a namespace other than `default`. Without [`ProxyOptions::service`], the
-/// proxy accepts only an identity in that namespace.
+/// Runs a proxy like [`run`], for a user who specified a namespace other than `default`. Without
+/// [`ProxyOptions::service`], the proxy accepts only an identity in that namespace.
 pub fn run_in_namespace(
     options: ProxyOptions,
     namespace: Option<Name>,
@@ -116,10 +116,10 @@ async fn serve(
         tasks.spawn(async move { following.watch_certificate().await });
         agent.service().await
     };
-    // Started after the certificate has arrived, so that a missing identity is logged only once.
+    // Watch the trust bundles only after the certificate has arrived, so that a missing identity is logged only once.
     let ((sender, mut has_trust), watching) = (watch::channel(false), agent.clone());
     tasks.spawn(async move { trust::watch(&watching, sender).await });
-    // Cannot fail, because that task never ends.
+    // Cannot fail, because the task that watches the trust bundles never exits.
     drop(has_trust.wait_for(|has_trust| *has_trust).await);
     if let Some((address, to)) = options.inbound {
         let inbound = Inbound::new(agent.clone(), service.clone(), network.clone(), to, metrics.clone());

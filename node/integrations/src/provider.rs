@@ -91,8 +91,8 @@ impl RootRequest {
         }
     }
 
-    /// Returns the start time and the TTL to sign with. Like every CA certificate, the root starts at wall-clock time
-    /// rather than cluster time.
+    /// Returns the start time and the TTL of the new root certificate. Like every CA certificate, the root is valid
+    /// from wall-clock time rather than cluster time.
     pub fn validity(&self) -> (Timestamp, Duration) {
         (self.now.minus(self.ahead), self.ttl.saturating_add(self.ahead))
     }

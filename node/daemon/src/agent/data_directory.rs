@@ -71,7 +71,7 @@ pub enum AgentDirectoryError {
     /// A file operation failed.
     #[error("cannot {what} {path}", path = path.display())]
     Io {
-        /// The operation, as a verb.
+        /// The file operation that failed, as a verb for the error message.
         what: &'static str,
         path: PathBuf,
         source: io::Error,

@@ -47,7 +47,7 @@ pub struct FileFeed {
     pub token_file: PathBuf,
     pub state_cache: Arc<StateCache>,
     pub leaves: Arc<LeafCache>,
-    /// The serial number and the roots that were last returned.
+    /// The leaf's serial number and the root certificates that this feed last returned.
     pub given: Option<(Serial, Vec<Der>)>,
 }
 

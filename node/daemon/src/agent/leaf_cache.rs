@@ -36,7 +36,8 @@ pub const LEAVES_MAX: usize = 10_000;
 const CONCURRENT_RENEWALS_MAX: usize = 8;
 /// A leaf that has not been requested for this long is no longer renewed, as in Consul's agents.
 const IDLE_MAX: Duration = Duration::from_secs(72 * 3600);
-/// Maximum interval between checks for due renewals. No new leaf is due sooner, and cluster time may jump.
+/// Maximum interval between checks for due renewals. A newly issued leaf is never due within this interval. The limit
+/// is needed because cluster time may jump.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Minimum time before a new leaf is renewed, regardless of clock skew, unless a server requests an earlier renewal.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(60);

@@ -60,8 +60,9 @@ impl CachedLeaf {
         }
     }
 
-    /// Returns the window for an early renewal. One is needed if the leaf is revoked, if its service's DNS names
-    /// changed at `renamed`, or if its issuer is being retired (`leaving`).
+    /// Returns the window within which this leaf must be renewed early, if any. That applies if the leaf is revoked, if
+    /// its service's DNS names have changed since issuance, or if its issuer is being retired. `renamed` is the
+    /// revision of the last DNS name change, and `leaving` is the renewal window of a retiring issuer.
     pub(super) fn renew_within(
         &self,
         is_revoked: bool,
@@ -122,7 +123,7 @@ impl LocalLeafSource {
         let signer = self.0.key_maker.signer(&key).map_err(|error| unavailable(&error))?;
         let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(identity)));
         let csr = csr.map_err(|error| unavailable(&error))?.as_bytes().to_vec();
-        // A separate slot per token prevents one token's leaf from superseding another's.
+        // A new leaf supersedes the previous one in the same slot of the issuance log, so each token gets its own slot.
         let (keeper, slot) = (Keeper::Server(own.node), Some(token.accessor.to_string()));
         Ok((
             key,

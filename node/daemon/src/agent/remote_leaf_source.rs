@@ -85,7 +85,7 @@ impl RemoteLeafSource {
         let signer = self.key_maker.signer(&key).map_err(|error| unavailable(&error))?;
         let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id.clone())));
         let csr = csr.map_err(|error| unavailable(&error))?;
-        // A separate slot per token prevents one token's leaf from superseding another's.
+        // A new leaf supersedes the previous one in the same slot of the issuance log, so each token gets its own slot.
         let request = SignRequest { csr: csr.as_bytes().to_vec().into(), slot: token.to_string() };
         let secret = MetadataValue::try_from(secret.to_string()).map_err(|error| unavailable(&error))?;
         let signed = self.request_signature(&request, &secret).await?;
@@ -192,7 +192,8 @@ impl RemoteLeafSource {
             issuer,
             root,
             index: signed.revision,
-            // Servers of older releases do not send `named_at`.
+            // Servers of older releases do not send the revision of the service's DNS names, so use that of the
+            // issuance.
             named_at: Revision(if signed.named_at == 0 { signed.revision } else { signed.named_at }),
             key,
         })

@@ -71,7 +71,7 @@ const RECONNECT_BACKOFF_MIN: Duration = Duration::from_millis(250);
 const RECONNECT_BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// Capacity of the queue of requests to the server.
 const PENDING_REQUESTS_MAX: usize = 64;
-/// The subscription number of the trust bundle on every stream.
+/// The fixed ID that identifies the trust bundle subscription on every stream to a server.
 const BUNDLE_SUBSCRIPTION: u32 = 1;
 /// Size limit of a message from a server. The largest one holds the intentions of the largest destination plus the
 /// wildcard intentions, each twice while a secondary datacenter resynchronizes them. The permissions of a token with

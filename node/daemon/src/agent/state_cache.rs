@@ -118,7 +118,8 @@ pub enum CacheLookupError {
 }
 
 struct Slot {
-    /// The token's secret. For a destination, the secret of the token with which a client requested it.
+    /// The ACL token secret that authorizes this subscription. For a token's permissions, it is that token's secret.
+    /// For a service's intentions, it is the secret of the client that requested them.
     secret: Option<Uuid>,
     known: watch::Sender<TopicState>,
     /// Whether the entry is stale, for example after a suspension. A stale entry is not used until a server has sent it
@@ -144,8 +145,8 @@ struct Topics {
 /// A request to the connected server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum TopicRequest {
-    /// Subscribes to a topic. Contains the secret of the token itself, or of a token that may read the destination's
-    /// intentions.
+    /// Subscribes to a topic, with the ACL token secret that authorizes the subscription. For a token's permissions, it
+    /// is that token's secret. For a service's intentions, it is that of a token that may read them.
     Subscribe(Topic, Option<Uuid>),
     /// Unsubscribes from a topic.
     Unsubscribe(Topic),

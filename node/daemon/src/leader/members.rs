@@ -121,7 +121,8 @@ fn removal_blocked(state: &State, node: NodeId, reason: &str) -> StepError {
     format!("{} is not removed yet, keep it running: {reason}", name(state, node)).into()
 }
 
-/// Returns whether the plan counts a voter as reachable.
+/// Returns whether a voter counts as reachable when planning membership changes. It must be this leader, or have a
+/// known replication lag.
 fn is_reachable(status: &Status, voter: NodeId) -> bool {
     let known = || known_lag(status.replication.get(&voter)?);
     voter == status.leadership.node || known().is_some()

@@ -30,7 +30,7 @@ const CONCURRENT_REQUESTS_MAX: usize = 16;
 /// The name of this task in `status`.
 pub const NAME: &str = "publish the server CA in Kubernetes";
 
-/// The roots that were last published to one namespace of one cluster, and the time of that.
+/// The server CA roots that were last published to one Kubernetes namespace, and when they were published.
 struct PublishedRoots {
     roots: String,
     at: Instant,

@@ -68,8 +68,9 @@ impl Task for ServerCaTask {
     }
 }
 
-/// Like [`operator_replacement`], but fails if the active root has expired. If the clocks are wrong, a root without a
-/// cross-signed certificate locks out every client permanently, so only an operator may make that decision.
+/// Returns the command for an automatic replacement of the server CA's root. Unlike [`operator_replacement`], it fails
+/// if the active root has expired. If the clocks are wrong, a root without a cross-signed certificate locks out every
+/// client permanently, so only an operator may make that decision.
 pub fn replacement(builtin: &BuiltinProvider, state: &State, now: Timestamp) -> Result<Command, StepError> {
     if let Some(expired) = expired_at(state, now) {
         let remedy = "If the servers' clocks are correct, replace it with `carrack ca rotate --server-ca` on a server";

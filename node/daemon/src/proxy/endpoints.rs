@@ -76,7 +76,7 @@ impl Host {
 
 #[derive(Clone, Copy, Default)]
 struct Health {
-    /// The value of `State::picks` when the address was last chosen.
+    /// Sequence number of the last connection attempt to this address. Round-robin selection picks the lowest.
     picked: u64,
     /// Set while the address is down: the time of the next retry, and the current backoff.
     down: Option<(Instant, Backoff)>,

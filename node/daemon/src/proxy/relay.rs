@@ -59,7 +59,7 @@ pub(super) async fn relay(one: &mut dyn RelayStream, other: &mut dyn RelayStream
     Err(error)
 }
 
-/// Forwards one direction. Each flag records that its connection has failed.
+/// Copies bytes from the source to the destination. Each connection is paired with a flag that is set if it fails.
 async fn forward(
     (mut source, source_failed): (impl AsyncRead + Unpin, &AtomicBool),
     (mut destination, destination_failed): (impl AsyncWrite + Unpin, &AtomicBool),

@@ -50,8 +50,8 @@ impl SelectorCache {
         compiled
     }
 
-    /// Reports each selector that cannot be parsed, and each that may have been stored at feature level 2 and now has a
-    /// different meaning.
+    /// Reports each stored selector that cannot be parsed. Also reports each one whose meaning changed because it may
+    /// date from feature level 2, when backslashes in double quotes were not escapes.
     pub fn problems(&self, state: &State) -> Vec<String> {
         let upgraded_at = state.modified(&WatchKey::FeatureLevel(SELECTOR_ESCAPES));
         let may_be_old = |written_at: Revision| !state.supports(SELECTOR_ESCAPES) || written_at < upgraded_at;

@@ -17,7 +17,7 @@ use crate::provider::CaProvider;
 pub struct AwsSettings {
     /// `ExistingARN`: the CA to use. If `None`, a CA is created for each root.
     pub existing_arn: Option<String>,
-    /// `Region`
+    /// `Region`: the AWS region of the CA. If `None`, the servers' region is used.
     pub region: Option<String>,
     /// `Endpoint`: a VPC endpoint or a test endpoint.
     pub endpoint: Option<String>,
@@ -26,7 +26,7 @@ pub struct AwsSettings {
 }
 
 impl AwsSettings {
-    /// See [`super::Settings::location`].
+    /// Returns the human-readable location of the roots: the configured CA's ARN, or else the AWS region.
     pub fn location(&self) -> String {
         let of_account = || format!("AWS {}", self.region.as_deref().unwrap_or("in the servers' region"));
         self.existing_arn.clone().unwrap_or_else(of_account)

@@ -27,7 +27,7 @@ pub struct RootHistory {
     pub active: Option<NewRoot>,
     /// How to treat an existing CA.
     pub adoption: Adoption,
-    /// Whether a self-signed root may replace a company-signed one.
+    /// Whether a self-signed root may replace a root that the operator's company CA has signed.
     pub allows_self_signed: bool,
     state: State,
 }

@@ -41,7 +41,7 @@ const PIN_BYTES_MAX: usize = 1024;
 pub struct HsmSettings {
     /// `Module`: the path of the HSM vendor's shared library on each server.
     pub module: String,
-    /// `TokenLabel`
+    /// `TokenLabel`: the label of the PKCS#11 token that holds the keys.
     pub token: String,
     /// The source of the token's PIN.
     pub pin: Pin,
@@ -65,7 +65,7 @@ pub enum Pin {
 }
 
 impl HsmSettings {
-    /// See [`super::Settings::location`].
+    /// Returns the human-readable location of the root keys: the PKCS#11 module's path and the token label.
     pub fn location(&self) -> String {
         format!("{} {}", self.module, self.token)
     }

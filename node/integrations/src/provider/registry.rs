@@ -72,7 +72,7 @@ impl Providers {
         )
     }
 
-    /// Returns the external providers, for configuring one.
+    /// Returns this server's cache of external CA providers, which is needed to configure one.
     pub fn external(&self) -> &ExternalProviders {
         &self.outside
     }

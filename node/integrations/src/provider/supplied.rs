@@ -24,9 +24,9 @@ pub struct SuppliedRoot {
     /// `RootCert`: the key's certificate, followed by its chain, in PEM. If empty, a self-signed certificate is created
     /// for the key.
     pub root_cert: String,
-    /// `LeafCertTTL`
+    /// `LeafCertTTL`: the lifetime of leaf certificates.
     pub leaf_ttl: Duration,
-    /// `IntermediateCertTTL`
+    /// `IntermediateCertTTL`: the lifetime of the servers' issuer certificates.
     pub intermediate_ttl: Duration,
     /// `ForceWithoutCrossSigning`: also accepts a root that will be unable to cross-sign its successor.
     pub force_without_cross_signing: bool,
@@ -100,11 +100,11 @@ pub enum SuppliedRootError {
          (IntermediateCertTTL, {}) plus that of a leaf (LeafCertTTL, {}); set a longer RootCertTTL", format_go_duration(*.root_ttl), format_go_duration(*.intermediate_ttl), format_go_duration(*.leaf_ttl)
     )]
     TooShort {
-        /// `RootCertTTL`
+        /// The configured root lifetime (`RootCertTTL`).
         root_ttl: Duration,
-        /// `IntermediateCertTTL`
+        /// The configured issuer lifetime (`IntermediateCertTTL`).
         intermediate_ttl: Duration,
-        /// `LeafCertTTL`
+        /// The configured leaf lifetime (`LeafCertTTL`).
         leaf_ttl: Duration,
     },
 }

@@ -30,7 +30,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(15);
 #[derive(Debug, Default)]
 pub(super) struct SearchBackoff {
     next_search_at: Option<Instant>,
-    /// The number of searches since the last successful one, including that one.
+    /// The number of searches for a server that can sign, counted from and including the last successful search. It
+    /// determines the backoff delay.
     searches: u32,
 }
 

@@ -5,7 +5,7 @@ use tokio::time::Instant;
 
 #[derive(Clone, Debug, Default)]
 pub struct LastContact {
-    /// The time of the last contact.
+    /// The time of the agent's last contact with a server.
     pub at: Option<Instant>,
     /// The connected server.
     pub server: Option<String>,

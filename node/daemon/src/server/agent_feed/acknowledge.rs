@@ -25,7 +25,7 @@ const DEBOUNCE: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum interval between checks while nothing changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// The parts of the state that the acknowledgement plan depends on.
+/// The parts of the replicated state that determine whether this server must acknowledge a trust bundle.
 const WATCHED: [WatchKey; 5] = [
     WatchKey::Roots(Ca::Mesh),
     WatchKey::Roots(Ca::Server),

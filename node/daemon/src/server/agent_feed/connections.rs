@@ -73,8 +73,8 @@ struct CloneRecord {
     addresses: (IpAddr, IpAddr),
     /// The first and last times at which this server observed both processes itself.
     seen: Option<(Instant, Instant)>,
-    /// The time at which another server last confirmed the clone. This is not forwarded, because it would circulate for
-    /// as long as an agent keeps switching servers.
+    /// The time at which another server last confirmed the cloned agent. The confirmation is not forwarded to other
+    /// servers, because it would circulate for as long as an agent keeps switching servers.
     heard_at: Option<Instant>,
     is_reported: bool,
 }
@@ -82,7 +82,7 @@ struct CloneRecord {
 /// The way in which a server learned of a cloned agent.
 #[derive(Clone, Copy)]
 enum CloneEvidence {
-    /// One of the processes has a stream to this server.
+    /// One of the two processes that share the agent's key has a stream to this server.
     Observed,
     Reported,
 }
@@ -227,7 +227,7 @@ impl ConnectedAgents {
         self.topics.load(Ordering::Relaxed)
     }
 
-    /// Returns whether two processes appear to use this key. A restarted agent may appear so for a few seconds.
+    /// Returns whether two agent processes appear to use this key. A restart can look like that for a few seconds.
     pub fn is_cloned(&self, public_key: &Digest) -> bool {
         self.lock_clones().get(public_key).is_some_and(CloneRecord::is_suspected)
     }

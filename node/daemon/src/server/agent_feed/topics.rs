@@ -41,7 +41,8 @@ pub enum Topic {
     Token(Digest),
     /// The intentions that apply to connections to this service.
     Destination(Name),
-    /// Like `Destination`, for an agent of an older release. Omits intentions that need a higher feature level.
+    /// The intentions for connections to this service, for an agent of an older release. Omits intentions that need a
+    /// higher feature level than the given one.
     DestinationAt(Name, FeatureLevel),
     /// The revoked leaves.
     Revoked,
@@ -84,7 +85,7 @@ struct Feed {
     found: Arc<TopicValue>,
     /// The revision at which the topic was last evaluated.
     looked_at: u64,
-    /// The watch keys that the topic depends on.
+    /// The parts of the replicated state that the topic's value depends on.
     keys: Vec<WatchKey>,
     /// The subscribers, keyed by stream ID and subscription number.
     followers: BTreeMap<(u64, u32), Arc<Notifier>>,
@@ -227,7 +228,7 @@ impl TopicRegistry {
         self.feeds.get_key_value(&topic).map_or_else(|| Arc::new(topic), |(known, _)| known.clone())
     }
 
-    /// Stores a feed if it has subscribers, and otherwise removes it from the index.
+    /// Stores a topic's value and subscribers. A topic without subscribers is removed from the index instead.
     fn store(&mut self, topic: Arc<Topic>, feed: Feed) {
         for key in &feed.keys {
             if !feed.followers.is_empty() {

@@ -60,8 +60,8 @@ pub(crate) type DiscoveryResults = BTreeMap<String, Result<DiscoveryResponse, St
 
 impl PeerDiscovery {
     /// Queries every address at which a server of this datacenter may be, and records the addresses that they report.
-    /// `unapplied` is searched too: after all servers have crashed, their new addresses may be in the Raft log but not
-    /// yet in the state.
+    /// The Raft log's unapplied commands are searched for addresses too: after all servers have crashed, their new
+    /// addresses may be in the log but not yet in the state.
     pub async fn discover(&self, state: &State, unapplied: Vec<Command>) -> DiscoveryResults {
         let announced = unapplied.into_iter().filter_map(|command| match command {
             Command::AnnounceServer { addresses, .. } => Some(addresses.grpc),

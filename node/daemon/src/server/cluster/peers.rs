@@ -47,8 +47,8 @@ pub struct Peers {
     pub(crate) reports: Reports,
 }
 
-/// The learned addresses of a server. They apply only while `recorded` matches its membership record, because a changed
-/// record is newer.
+/// The addresses of a server that were learned through peer discovery. They apply only while its membership record is
+/// unchanged, because a changed record is newer.
 #[derive(Default)]
 struct LearnedAddresses {
     recorded: Option<PeerAddresses>,
@@ -69,7 +69,7 @@ impl Peers {
         }
     }
 
-    /// Records that another server has reported this server's removal. From then on, this server makes no decisions.
+    /// Records that another server has reported this server's removal. From then on, this server serves no requests.
     pub(crate) fn record_removal(&self, text: String) {
         if self.removal.get().is_none() {
             log::error!("{text}");
@@ -77,7 +77,7 @@ impl Peers {
         self.removal.get_or_init(|| text);
     }
 
-    /// Returns the removal message if this server was removed and therefore makes no decisions.
+    /// Returns the removal message if this server was removed from the cluster and therefore serves no requests.
     pub fn removal(&self) -> Option<&str> {
         self.removal.get().map(String::as_str)
     }

@@ -29,8 +29,8 @@ impl Account {
         Self::new(namespace, name, uid)
     }
 
-    /// Validates the names, because they are used in URL paths. The namespace must be a DNS label, and the name must
-    /// consist of dot-separated DNS labels.
+    /// Validates a service account's namespace and name, because they are used in URL paths. The namespace must be a
+    /// DNS label, and the name must consist of dot-separated DNS labels.
     fn new(namespace: &str, name: &str, uid: &str) -> Option<Self> {
         let are_names = is_namespace(namespace) && name.len() <= 253 && name.split('.').all(is_label);
         let is_uid = !uid.is_empty() && uid.len() <= 64 && uid.bytes().all(|byte| byte.is_ascii_graphic());

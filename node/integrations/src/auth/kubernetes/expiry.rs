@@ -26,7 +26,8 @@ struct Validity {
 }
 
 impl Validity {
-    /// Returns `None` if the token has no expiry, like the token of a service account Secret.
+    /// Reads a token's validity from its claims. Returns `None` if the token has no expiry, like the token of a service
+    /// account Secret.
     fn from_token(token: &str) -> Option<Self> {
         #[derive(Deserialize)]
         struct Claims {

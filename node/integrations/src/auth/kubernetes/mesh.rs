@@ -30,7 +30,7 @@ impl Meshes {
 /// A service mesh whose proxies authenticate with their pod's token.
 pub struct Mesh {
     name: &'static str,
-    /// The server setting that holds `configured_method`.
+    /// The name of the server setting that selects this mesh's auth method.
     setting: &'static str,
     configured_method: Option<Name>,
     /// Distinguishes this mesh's certificates from the other mesh's in the issuance log.

@@ -20,24 +20,24 @@ const USERNAME_METHODS: [&str; 3] = ["userpass", "ldap", "okta"];
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VaultSettings {
-    /// `Address`
+    /// `Address`: the URL of the Vault server.
     pub address: String,
     /// `Namespace`: the Vault namespace of the token, and of the roots unless `RootPKINamespace` is set.
     pub namespace: String,
-    /// `RootPKINamespace`
+    /// `RootPKINamespace`: the Vault namespace of the PKI mount, if it differs from the token's.
     pub root_namespace: Option<String>,
-    /// `RootPKIPath`
+    /// `RootPKIPath`: the path of the PKI mount that holds the roots.
     pub root_path: String,
     pub login: Login,
-    /// `CAFile`
+    /// `CAFile`: a file with the CA certificates that verify Vault's TLS certificate.
     pub ca_file: Option<String>,
-    /// `CAPath`
+    /// `CAPath`: a directory with the CA certificates that verify Vault's TLS certificate.
     pub ca_path: Option<String>,
-    /// `CertFile`
+    /// `CertFile`: a file with the client certificate for mTLS to Vault.
     pub cert_file: Option<String>,
-    /// `KeyFile`
+    /// `KeyFile`: a file with the private key of the client certificate.
     pub key_file: Option<String>,
-    /// `TLSServerName`
+    /// `TLSServerName`: the name to expect in Vault's TLS certificate, instead of the host in `Address`.
     pub tls_server_name: Option<String>,
 }
 
@@ -47,18 +47,18 @@ pub enum Login {
     /// No credentials were provided.
     #[default]
     Unset,
-    /// `Token`
+    /// `Token`: a Vault token that is stored in the settings.
     Token(Secret),
     /// `TokenFile`: a file that each server reads whenever it needs the token. The process that writes the file must
     /// renew the token.
     TokenFile(String),
-    /// `AuthMethod`
+    /// `AuthMethod`: the server logs in through a Vault auth method to get a token.
     Method {
-        /// `Type`
+        /// `Type`: the type of the Vault auth method.
         kind: String,
-        /// `MountPath`
+        /// `MountPath`: the path at which the auth method is mounted in Vault.
         mount: String,
-        /// `Params`
+        /// `Params`: the auth method's login parameters.
         parameters: BTreeMap<String, Secret>,
     },
 }
@@ -87,7 +87,7 @@ impl VaultSettings {
         self.root_namespace.as_deref().unwrap_or(&self.namespace)
     }
 
-    /// See [`super::super::Settings::with_secrets_of`].
+    /// Restores the stored Vault credentials if the new settings omit them and are otherwise identical.
     pub(crate) fn with_secrets_of(mut self, stored: &Self) -> Self {
         let is_same_but_for_login = Self { login: stored.login.clone(), ..self.clone() } == *stored;
         let is_left_out = match (&self.login, &stored.login) {

@@ -16,12 +16,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size limit of a response. It fits the largest key set with a certificate in each key.
 const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// The location of a key set. The two kinds never share a cache entry, even for the same URL.
+/// The location of a JWT key set. A direct URL and a discovery URL never share a cache entry, even if they are equal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum KeyEndpoint {
-    /// `JWKSURL`
+    /// The URL of the key set itself (`JWKSURL`).
     Jwks(RemoteEndpoint),
-    /// `OIDCDiscoveryURL`
+    /// The URL of an OpenID provider whose discovery document points to the key set (`OIDCDiscoveryURL`).
     Discovery(RemoteEndpoint),
 }
 
@@ -59,7 +59,7 @@ impl KeyEndpoint {
     }
 }
 
-/// Omits credentials and the query string, because unauthenticated clients see this URL in error messages.
+/// Formats a URL without its credentials and query string, because unauthenticated clients see it in error messages.
 impl fmt::Display for KeyEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match Url::parse(&self.remote().url) {
