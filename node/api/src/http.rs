@@ -33,7 +33,6 @@ pub fn router(api_state: &Arc<ApiState>, listener: Listener) -> axum::Router {
     dispatch::router(api_state, listener)
 }
 
-/// Returns the context of the server that `api_state` belongs to.
 pub(crate) fn server_context(api_state: &ApiState) -> Arc<carrack_daemon::server::context::ServerContext> {
     api_state.context.clone()
 }

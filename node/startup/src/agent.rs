@@ -64,7 +64,7 @@ const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of accepted connections that wait to be served.
 const ACCEPT_QUEUE_MAX: usize = 64;
-/// The agent's Unix socket may use one in this many of the process's open files.
+/// The process's open file limit is divided by this number to get the share that the agent's Unix socket may use.
 const SOCKET_SHARE_DIVISOR: usize = 4;
 
 /// The interfaces through which an agent accesses its host. The simulator substitutes its own implementation of each.

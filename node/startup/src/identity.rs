@@ -33,7 +33,7 @@ impl ServerBuilder {
             (DirectoryState::Initialised(identity), StartMode::Join(_)) => {
                 Err(self.already_initialized_error(&identity, "--join"))
             }
-            // This returns an error that explains whether the directory is empty or only partly initialized.
+            // If the data directory has no identity, the error explains whether it is empty or only partly initialized.
             (_, StartMode::Restart | StartMode::Restored) => Ok(data.require_identity()?),
             (contents, StartMode::Bootstrap) => {
                 if contents == DirectoryState::Empty {

@@ -10,7 +10,8 @@ use carrack_raft::Replica;
 
 use super::start_error::StartError;
 
-/// Replaces each unspecified host in `advertise` with the recorded one.
+/// Replaces each unspecified host in the advertised addresses with the host that the datacenter has recorded for this
+/// server.
 pub(super) fn fill_unspecified(
     advertise: &mut Advertise,
     me: &NodeIdentity,

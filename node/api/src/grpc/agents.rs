@@ -49,7 +49,7 @@ use crate::{
 /// How long opening an agent's stream waits for the agent's feature level to be committed.
 const RECORD_LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The slot that distinguishes an agent's own certificate from the leaves that it holds for workloads.
+/// The label (slot) that distinguishes an agent's own certificate from the leaves that it holds for workloads.
 const OWN_SLOT: &str = "agent";
 
 /// The implementation of the `AgentsService` gRPC service.

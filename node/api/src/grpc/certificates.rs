@@ -80,8 +80,8 @@ impl CertificatesService {
         self.context.replica.state().state.agent_by_key(&shown).cloned()
     }
 
-    /// Returns the slot of a leaf. If cloned agents share one key, the process id is appended, so that their leaves do
-    /// not supersede each other.
+    /// Returns a leaf's slot: the label that distinguishes one holder's leaves for the same identity. If cloned agents
+    /// share one key, the agent's process id is appended, so that their leaves do not supersede each other.
     fn slot(&self, asked: String, agent: Option<&Agent>, process: u64) -> Option<String> {
         let has_clone = agent.is_some_and(|agent| self.context.agents.is_cloned(&agent.public_key));
         let slot = if has_clone { format!("{asked}/{process:x}") } else { asked };

@@ -282,7 +282,7 @@ impl AgentRequestContext {
         Freshness { consistency: Consistency::Stale, is_leader_known, last_contact: self.age() }
     }
 
-    /// Checks that the caller's token has all of `needs`, and returns its permissions.
+    /// Checks that the caller's token grants every permission in `needs`, and returns the token's permissions.
     async fn require(&self, needs: &[RequiredPermission<'_>]) -> Result<Arc<TokenPermissions>, HttpError> {
         let rights = self.permissions().await?;
         needs.iter().try_for_each(|need| need.check(rights.accessor, &rights.authorizer))?;

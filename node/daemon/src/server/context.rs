@@ -78,9 +78,10 @@ pub struct ServerContext {
     pub bundle_errors: Arc<BundleFetchStatus>,
     /// The certificate of the SPIFFE bundle endpoint. `None` if that listener is disabled.
     pub bundle_leaf: Option<Arc<ListenerLeaf>>,
-    /// The `spiffe_refresh_hint` that this server publishes.
+    /// How often clients should refetch this server's SPIFFE bundle. It is published as `spiffe_refresh_hint`.
     pub refresh_hint: Duration,
-    /// Equal to `refresh_hint` if federated trust domains poll this server for its bundle, otherwise `None`.
+    /// The interval at which federated trust domains should poll this server for its bundle. Equal to `refresh_hint`,
+    /// or `None` if no federated trust domain polls this server.
     pub polled_refresh_hint: Option<Duration>,
     pub identity: ServerIdentityInfo,
     /// The current error of each failing background task.
@@ -116,7 +117,7 @@ pub struct ServerContext {
     pub presence: Arc<ServerPresence>,
     /// The results of this server's health probes of its peers.
     pub silence: PeerHealth,
-    /// The time at which this server first observed the current halt.
+    /// Tracks when this server first observed that certificate issuance is halted.
     pub halt_seen: HaltTimer,
     /// The agents that have stopped renewing their certificates.
     pub overdue_agents: OverdueAgents,

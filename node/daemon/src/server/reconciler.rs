@@ -70,7 +70,7 @@ impl ItemFailures {
         (self.count > 0).then(|| named.chain(rest).collect::<Vec<_>>().join("; "))
     }
 
-    /// Returns `step` if no item failed.
+    /// Returns `Ok(step)` if no error was collected, or else one error that lists the failed items.
     pub(crate) fn into_result(self, step: Step) -> Result<Step, StepError> {
         self.summary().map_or(Ok(step), |summary| Err(summary.into()))
     }

@@ -18,8 +18,9 @@ pub(super) struct ReadableDestinations {
     by_reader: BTreeMap<AuthorizingToken, BTreeSet<u32>>,
 }
 
-/// The subscription number of the token that authorizes a destination. `None` means that token lookups are still
-/// pending, and one of them may authorize it.
+/// Identifies the ACL token that lets an agent read a destination service's intentions, by the number of the agent's
+/// subscription to that token. `None` means that token lookups are still pending, and one of those tokens may grant the
+/// access.
 type AuthorizingToken = Option<u32>;
 
 /// The inputs for checking a token's permissions: the state and the cluster time.

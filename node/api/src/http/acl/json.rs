@@ -123,7 +123,7 @@ impl NodeIdentityEntry {
 }
 
 impl TokenEntry {
-    /// Creates the entry for a read, which omits the secret.
+    /// Converts a token to Consul's JSON format, without its secret.
     pub(crate) fn new(token: &Token, state: &State) -> Self {
         let mut entry = Self {
             accessor_id: token.accessor.to_string(),
@@ -175,7 +175,8 @@ pub(crate) struct PolicyEntry {
     namespace: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     rules: Option<String>,
-    /// If the policy names no datacenter, this is `null` in lists and omitted elsewhere.
+    /// The datacenters that the policy is limited to. If there are none, the field is `null` in lists and omitted
+    /// elsewhere.
     #[serde(skip_serializing_if = "Option::is_none")]
     datacenters: Option<Option<Vec<String>>>,
     hash: String,
@@ -184,13 +185,13 @@ pub(crate) struct PolicyEntry {
 }
 
 impl PolicyEntry {
-    /// Creates the entry for a single policy, which includes the rules.
+    /// Converts a policy to Consul's JSON format, including its rules.
     pub(crate) fn new(policy: &Policy) -> Self {
         let entry = Self::for_list(policy);
         Self { rules: Some(policy.source.clone()), datacenters: entry.datacenters.filter(Option::is_some), ..entry }
     }
 
-    /// Creates the entry for a list, which omits the rules.
+    /// Converts a policy to Consul's JSON format for a list response, which omits the rules.
     pub(crate) fn for_list(policy: &Policy) -> Self {
         Self {
             id: policy.id.to_string(),

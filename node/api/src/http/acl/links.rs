@@ -73,8 +73,9 @@ fn link(value: Value, kind: &'static str) -> Result<LinkRef, HttpError> {
     }
 }
 
-/// Resolves `links` to ids, without duplicates. `find` returns the id for a name. A link to a deleted record is dropped
-/// if it is in `former`, so that a client can write back what it read.
+/// Resolves references to policies or roles to ids, without duplicates. `find` returns the id for a name. A reference
+/// to a deleted policy or role is dropped if it is among the existing links (`former`), so that a client can write back
+/// what it read.
 fn resolve_links<I: Copy + PartialEq + ToString>(
     links: &[LinkRef],
     kind: &str,

@@ -20,7 +20,8 @@ struct AclReplicationStatus {
     replicated_role_index: u64,
     replicated_token_index: u64,
     last_success: String,
-    /// Always the zero time. `carrack status` reports replication errors.
+    /// Consul's field for the time of the last replication error. It is always Go's zero time, because `carrack status`
+    /// reports replication errors instead.
     last_error: &'static str,
 }
 

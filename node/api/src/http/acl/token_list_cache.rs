@@ -18,7 +18,8 @@ use crate::http::error::HttpError;
 
 /// How long a cached list is valid. Tokens also expire without any change to the state.
 const CACHE_TTL: Duration = Duration::from_secs(1);
-/// The list size in bytes from which blocking queries get at most one new list per [`CACHE_TTL`].
+/// If the serialized token list has at least this many bytes, blocking queries get at most one new list per
+/// [`CACHE_TTL`].
 const LARGE_LIST_BYTES: usize = 1 << 20;
 /// The number of rows to serialize before yielding to other tasks.
 const ROWS_PER_CHUNK: usize = 256;

@@ -75,7 +75,7 @@ impl TokenDraft {
         Ok(draft)
     }
 
-    /// Validates the draft, and converts it into a new token.
+    /// Validates the parsed request, and converts it into a new ACL token.
     pub(crate) fn into_new(
         self,
         state: &State,
@@ -114,8 +114,8 @@ impl TokenDraft {
         })
     }
 
-    /// Applies the draft to `former`. The description, links and identities are replaced. All other fields must be
-    /// unchanged.
+    /// Applies the parsed request to the existing ACL token `former`. The description, the policy and role links and
+    /// the identities are replaced. All other fields must be unchanged.
     pub(crate) fn into_updated(self, state: &State, former: &Token) -> Result<Token, HttpError> {
         let bad = |text: String| HttpError::BadRequest(text);
         if self.accessor.is_some_and(|accessor| accessor != former.accessor.0) {

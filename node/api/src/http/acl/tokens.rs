@@ -33,7 +33,7 @@ use crate::http::{
     response::ResponseBuilder,
 };
 
-/// This message omits the id, because users sometimes paste a secret in place of an accessor id.
+/// The error message for an unknown accessor id. It omits the id, because users sometimes paste a secret in its place.
 const NOT_FOUND: &str = "no token has this accessor ID";
 
 /// `GET /v1/acl/tokens`

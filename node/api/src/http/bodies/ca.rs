@@ -36,7 +36,8 @@ pub struct RootEntry {
     pub not_after: String,
     /// The PEM-encoded certificate.
     pub root_cert: String,
-    /// Only the cross-signed certificates. Issuer certificates are sent in each leaf's chain.
+    /// The root's cross-signed certificates. Issuer certificates are not listed here, because they are sent in each
+    /// leaf's chain.
     pub intermediate_certs: Option<Vec<String>>,
     /// Whether this is the active root.
     #[serde(default)]
@@ -103,7 +104,7 @@ pub struct IssuanceEntry {
     pub issuer: String,
     /// The party that holds the leaf.
     pub holder: String,
-    /// The time after which the state machine would have rejected the record.
+    /// The deadline for committing this record. The state machine would have rejected the record after this time.
     pub deadline: String,
     /// The cluster time of the record's Raft log entry.
     pub recorded_at: String,

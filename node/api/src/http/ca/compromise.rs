@@ -34,7 +34,8 @@ struct ServerRevocationResponse {
     /// The id of the rotation to a root whose key the server never had. `None` if the active root is already safe, or
     /// if the rotation is blocked.
     rotation: Option<u64>,
-    /// The blockers and remaining steps. The leader continues with them automatically.
+    /// The remaining steps of handling the compromised server, and what blocks them. The leader performs the steps
+    /// automatically.
     waits: Vec<String>,
 }
 
@@ -148,8 +149,8 @@ async fn start_compromise_rotation(call: &RequestContext, state: &State) -> Resu
     Ok(call.propose(command).await?.index)
 }
 
-/// Returns the id of the compromise rotation that replaces the root that was active in `before`. The rotation may
-/// already have finished.
+/// Returns the id of the rotation, started because of a compromise, that replaces the root that was active in the
+/// earlier state `before`. The rotation may already have finished.
 fn rotation_started_since(before: &State, now: &State) -> Option<u64> {
     let former = before.roots(Ca::Mesh).active()?.made.id;
     let last = now.last_rotation().filter(|last| last.end == RotationEnd::Finished).map(|last| &last.rotation);
@@ -157,7 +158,7 @@ fn rotation_started_since(before: &State, now: &State) -> Option<u64> {
     rotations.find(|it| it.cause == RotationCause::Compromise && it.former == former).map(|it| it.id.0)
 }
 
-/// Describes what the response to a compromised server is waiting for. Returns `None` if the response is complete.
+/// Describes what the handling of a compromised server is still waiting for. Returns `None` if all steps are complete.
 pub(crate) fn describe_compromise_wait(state: &State, server: &CompromisedServer) -> Option<String> {
     let waits = match respond(state, server) {
         Next::Wait(waits) => waits,

@@ -228,7 +228,7 @@ async fn store_written_config(call: &RequestContext, expected: Revision, wanted:
     }
 }
 
-/// Returns the request for the root that the new configuration would need if it causes a rotation.
+/// Returns the parameters for generating the next root, for use if the new CA configuration causes a rotation.
 fn next_root(call: &RequestContext, state: &State, wanted: &CaConfigUpdate) -> Result<RootRequest, HttpError> {
     let cluster =
         state.cluster().ok_or_else(|| HttpError::Unavailable("the datacenter is not initialized yet".into()))?;
@@ -309,8 +309,8 @@ fn import(
     }
 }
 
-/// Rejects a root whose key is banned, or that older servers, datacenters or agents could not read. Dry runs perform
-/// this check too.
+/// Rejects an operator-supplied root whose key belongs to a revoked, tainted or compromised root, or that older
+/// servers, datacenters or agents could not read. Dry runs perform this check too.
 pub(crate) fn check_supplied_root(state: &State, root: &NewRoot) -> Result<(), HttpError> {
     state.check_not_banned(root)?;
     let facts = CertificateFacts::read(root.certificate.as_bytes());

@@ -17,7 +17,7 @@ use crate::http::{error::HttpError, request::context::RequestContext};
 struct SealedRoot {
     #[serde(rename = "ID")]
     id: String,
-    /// The certificates, in the format of `RootCert` in the CA configuration.
+    /// The root certificate and its chain as PEM, in the format of `RootCert` in the CA configuration.
     root_cert: String,
     /// The base64-encoded age file that contains the private key.
     sealed_key: String,

@@ -265,8 +265,8 @@ pub(crate) fn active_root(state: &State) -> Result<&Root, HttpError> {
     active.ok_or_else(|| HttpError::Unavailable("there is no active root to rotate yet: see `carrack status`".into()))
 }
 
-/// Returns whether the active root will cross-sign the next one. Fails if it cannot, unless `may_be_without` is set.
-/// Returns `false` for an expired root, which cannot cross-sign.
+/// Returns whether the active root will cross-sign the next one. Fails if it cannot, unless `may_be_without` allows a
+/// rotation without cross-signing. Returns `false` for an expired root, which cannot cross-sign.
 pub fn will_cross_sign(
     state: &State,
     active: &Root,
@@ -310,8 +310,9 @@ pub fn will_cross_sign(
     )))
 }
 
-/// Returns whether the active root's provider would cross-sign `next`. Some providers sign only a CSR from the new
-/// root, and assign their own key identifier. Fails if the provider would not, unless `may_be_without` is set.
+/// Returns whether the active root's provider would cross-sign the `next` root. Some providers sign only a CSR from the
+/// new root, and assign their own key identifier. Fails if the provider would not, unless `may_be_without` allows a
+/// rotation without cross-signing.
 pub(crate) fn provider_accepts_next_root(
     state: &State,
     active: &Root,
@@ -344,7 +345,7 @@ pub(crate) fn provider_accepts_next_root(
 }
 
 /// Checks whether the active root's provider can cross-sign right now. Fails if it cannot, because the rotation would
-/// stall at that step, unless `may_be_without` is set.
+/// stall at that step, unless `may_be_without` allows a rotation without cross-signing.
 pub(crate) async fn probe_cross_signing(
     call: &RequestContext,
     state: &State,

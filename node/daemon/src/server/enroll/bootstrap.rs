@@ -174,7 +174,7 @@ fn initial_cluster(identity: &NodeIdentity, beginning: &BootstrapSettings) -> Cl
     }
 }
 
-/// Returns the root as the bootstrap command will record it.
+/// Builds the record of a new, active root CA, as the bootstrap command will store it.
 fn initial_root(made: NewRoot, now: Timestamp) -> Root {
     let (created, modified) = (Revision::default(), Revision::default());
     Root { made, phase: RootPhase::Active, activation: 1, bridge: None, phase_since: now, created, modified }

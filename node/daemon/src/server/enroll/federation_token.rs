@@ -113,11 +113,11 @@ impl FromStr for FederationTokenText {
 pub struct ExternalAddresses {
     /// Addresses of the gRPC ports. Default: the advertised addresses.
     pub grpc: Vec<String>,
-    /// Addresses of the WAN ports. Default: the hosts of `grpc`.
+    /// External addresses of the primary's WAN ports. Default: the hosts of the external gRPC addresses.
     pub wan: Vec<String>,
 }
 
-/// Validates `given`, and completes each address that has no port with the ports of `advertised`.
+/// Validates the external addresses in `given`. An address without a port gets the ports of the `advertised` addresses.
 fn resolve(given: &[String], advertised: &[String]) -> Result<Vec<String>, CreateTokenError> {
     if given.len() > WAN_ADDRESSES_MAX {
         let text = format!("{} external addresses were given, but the limit is {WAN_ADDRESSES_MAX}", given.len());

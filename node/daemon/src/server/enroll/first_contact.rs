@@ -37,7 +37,7 @@ pub(crate) enum FirstContactError {
     Refused { address: String, reason: String },
     /// No server was reachable. `tried` lists each address with its error.
     Unreachable { tried: String },
-    /// A server was reachable, and its certificate was rejected. `tried` includes the remedy.
+    /// A server was reachable, but its TLS certificate was rejected. The error text in `tried` says how to fix this.
     Untrusted { tried: String },
 }
 

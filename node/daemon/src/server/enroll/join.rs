@@ -146,8 +146,8 @@ fn accept(
         return Err(bad("datacenter"));
     }
     let roots: Vec<Der> = response.server_roots.iter().map(|der| Der::from(der.as_ref())).collect();
-    // The pinned root already authenticated the responding server. That root may be retired, so it need not be in this
-    // list.
+    // The root pinned in the token already authenticated the responding server. That root may be retired, so it need
+    // not be among the roots in the response.
     if roots.is_empty() {
         return Err(bad("server CA: it contains no root certificate"));
     }

@@ -50,7 +50,7 @@ pub enum BadToken {
 /// The name, prefix and creating command of one kind of token: join, federation or agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TokenKind {
-    /// The name of the kind in error messages.
+    /// The name of this kind of token in error messages.
     pub kind: &'static str,
     /// The prefix of the encoded token. Its number is the version of the format.
     pub(crate) prefix: &'static str,

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 pub struct BundleFetchStatus(Mutex<BTreeMap<TrustDomain, LastFetch>>);
 
 pub(crate) struct LastFetch {
-    /// The bundle's record after the fetch. The result no longer applies once the record's endpoint or document is
-    /// replaced.
+    /// The federated trust bundle as it was stored after this fetch. The fetch result no longer applies once the
+    /// bundle's endpoint or document is replaced.
     pub(crate) bundle: Arc<FederatedBundle>,
     /// Whether this server was the leader during the fetch. A follower does not commit the fetched bundle, so it
     /// fetches again as soon as it becomes the leader.

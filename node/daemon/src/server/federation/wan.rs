@@ -1,5 +1,5 @@
-//! Implements the ports of the `federation` crate for this server: the replicated log, the CA provider, and the WAN
-//! connections to other datacenters.
+//! Implements the interfaces that the `federation` crate needs from this server: the replicated log, the CA provider,
+//! and the WAN connections to other datacenters.
 
 pub(crate) mod nat;
 
@@ -79,7 +79,7 @@ const STREAM_OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a unary request to another datacenter.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The federation's [`Log`] port, backed by this datacenter's Raft log.
+/// Implements the `federation` crate's [`Log`] interface on this datacenter's Raft log.
 pub struct ReplicaLog {
     replica: Replica,
     presence: Arc<ServerPresence>,

@@ -4,7 +4,7 @@ use std::sync::{Mutex, PoisonError};
 
 use carrack_authority::time::Timestamp;
 
-/// The cluster time at which this server first observed the current halt.
+/// The cluster time at which this server first observed that certificate issuance is halted.
 #[derive(Debug, Default)]
 pub struct HaltTimer(Mutex<Option<Timestamp>>);
 

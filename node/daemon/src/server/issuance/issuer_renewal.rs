@@ -121,8 +121,8 @@ impl KeyBackoff {
     /// expires.
     const DELAY_MAX: Duration = Duration::from_secs(3600);
 
-    /// Returns the backoff for `key`. Continues `former` if it is for the same key, and otherwise starts a wait that is
-    /// twice as long.
+    /// Returns the backoff for the issuer key `key`. If the previous backoff (`former`) is for the same key, it
+    /// continues. A new key starts a delay that is twice as long.
     fn after(former: Option<Self>, key: KeyId, now: Timestamp) -> Self {
         match former {
             Some(wait) if wait.key == key => Self { since: wait.since.min(now), ..wait },
@@ -244,8 +244,8 @@ impl OwnIssuerTask {
         rests
     }
 
-    /// Promotes a pending key whose certificate is recorded under any root, so that the next pending key does not
-    /// overwrite it.
+    /// Activates each pending issuer key in the key store whose certificate is in the replicated state, under any root.
+    /// Otherwise the next pending key would overwrite it.
     fn promote_certified_keys(&self, state: &State) -> Result<(), StepError> {
         let (held, active) = (self.keys.held_issuers()?, self.keys.issuers()?);
         for id in held.into_iter().filter(|id| !active.contains(id)) {

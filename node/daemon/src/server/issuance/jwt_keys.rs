@@ -156,7 +156,7 @@ impl JwtKeys {
                 timeout_at(deadline, publishing).await.map_err(|_| "the primary did not respond in time")??;
             }
             None => {
-                // Below feature level 3 the state machine does not check this.
+                // Below feature level 3, the state machine does not check whether this server may publish a JWT key.
                 state.check_may_publish_jwt_key(&self.datacenter, self.node)?;
                 let key = JwtKey::new(self.datacenter.clone(), self.node, public_key);
                 let proposed = self.replica.propose(Command::PublishJwtKey(Box::new(key)), deadline).await?;
@@ -176,8 +176,8 @@ impl JwtKeys {
         }
     }
 
-    /// Deletes the private keys that are no longer published. `state` must contain the newest key, which guarantees
-    /// that it is current for all earlier keys.
+    /// Deletes the private JWT keys whose public keys are no longer published. `state` must contain the newest key,
+    /// which guarantees that `state` is also up to date for all earlier keys.
     fn delete_unpublished(&self, state: &State) -> Result<(), StepError> {
         for id in self.keys.jwt_keys()?.into_iter().filter(|id| state.jwt_key(id).is_none()) {
             self.keys.delete_jwt_key(id)?;

@@ -35,7 +35,7 @@ const ISSUER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub struct ListenerLeaf {
     /// The TLS identity that the listener presents.
     pub shown: Arc<ServerIdentity>,
-    /// The slot that distinguishes this leaf from the server's other leaves.
+    /// A label that distinguishes this leaf from the server's other leaves.
     slot: &'static str,
     /// The name of the renewal task in logs and in `carrack status`.
     about: &'static str,

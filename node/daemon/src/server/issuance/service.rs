@@ -70,9 +70,10 @@ const NEW_ISSUER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The HTTP header and gRPC metadata key that carries the machine-readable error code.
 pub const ERROR_CODE: &str = "x-carrack-error-code";
-/// The code of [`IssueError::HaltUnknown`].
+/// The error code for [`IssueError::HaltUnknown`]: a secondary has had no contact with the primary for too long to know
+/// whether issuing is halted.
 pub const HALT_UNKNOWN: &str = "halt_unknown";
-/// The code of [`IssueError::NoDiskSpace`].
+/// The error code for [`IssueError::NoDiskSpace`]: too few servers have enough free disk space to record a certificate.
 pub const NO_ROOM: &str = "no_room";
 
 /// The error message for a global token in a secondary that has had no contact with the primary for too long.
@@ -103,8 +104,8 @@ pub struct IssueRequest {
     pub granted: IssuanceCredential,
     /// The party that will hold the leaf.
     pub keeper: Keeper,
-    /// Distinguishes several leaves that one holder has for the same identity. If `None`, the slot is derived from the
-    /// public key.
+    /// A label that distinguishes several leaves that one holder has for the same identity. If `None`, the label is
+    /// derived from the public key.
     pub slot: Option<String>,
     /// The requested TTL, which is capped at `LeafCertTTL`.
     pub ttl: Option<Duration>,
@@ -216,7 +217,8 @@ impl IssuanceService {
         self.active.load().as_ref().map(|active| active.id)
     }
 
-    /// Returns whether the service already signs with issuer `id` and serves `above` as the rest of the chain.
+    /// Returns whether the service already signs with issuer `id`, and already sends the CA certificates in `above` as
+    /// the rest of the chain.
     pub(crate) fn is_active_issuer(&self, id: &KeyId, above: &ParentCertificates) -> bool {
         self.active.load().as_ref().is_some_and(|active| active.id == *id && active.above == *above)
     }
@@ -420,8 +422,8 @@ pub fn missing_issuer_reason(state: &State) -> String {
     }
 }
 
-/// Derives the default slot from the public key, so that only a leaf with the same key supersedes the leaf. 64 bits are
-/// enough to distinguish one holder's keys.
+/// Derives a leaf's default slot, the label that distinguishes one holder's leaves, from its public key. Only a leaf
+/// with the same key then supersedes the leaf. 64 bits are enough to distinguish one holder's keys.
 fn default_slot(public_key: &Digest) -> String {
     public_key.0[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -507,7 +509,8 @@ fn missing_namespace<'a>(state: &State, identity: &'a Identity) -> Option<&'a st
 fn map_rejection(rejection: Rejection, state: &State, identity: &Identity) -> IssueError {
     let text = rejection.to_string();
     match rejection {
-        // The rejection's frozen wire format has no typed cause, so the local state supplies it.
+        // The wire format of a rejection cannot change and has no field for the cause, so check the local state for a
+        // missing namespace.
         Rejection::GrantRefused { reason } => match missing_namespace(state, identity) {
             Some(namespace) => IssueError::namespace_not_found(namespace),
             None => IssueError::denied(reason),

@@ -31,7 +31,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(300);
 #[derive(Clone, Debug)]
 pub struct RootAlert {
     pub id: KeyId,
-    /// Whether this datacenter issues certificates under it.
+    /// Whether this datacenter currently issues certificates under this root.
     pub is_active: bool,
     /// A description of the problem, with the commands that resolve it.
     pub problem: String,

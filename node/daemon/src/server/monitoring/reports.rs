@@ -102,8 +102,8 @@ impl Reports {
     }
 }
 
-/// Returns every server of this datacenter with its settings in `scope`. The settings are empty for a server that has
-/// not responded.
+/// Returns every server of this datacenter with its values of the settings that must match within `scope` (one
+/// datacenter or all). The settings are empty for a server that has not responded.
 fn local_servers(context: &ServerContext, state: &State, scope: Scope) -> Vec<ServerSettings> {
     let reports = context.reports();
     let peers = lock(&reports.peers);
@@ -119,7 +119,8 @@ fn local_servers(context: &ServerContext, state: &State, scope: Scope) -> Vec<Se
     servers.collect()
 }
 
-/// Returns whether `key` identifies `member`, which may then read [`server_report`].
+/// Returns whether `key` is the digest of a public key recorded for the server `member`. A peer with such a key may
+/// read [`server_report`].
 pub fn has_recorded_key(member: &Arc<Member>, key: Digest) -> bool {
     recorded_keys(member).contains(&key)
 }

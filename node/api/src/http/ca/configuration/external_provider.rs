@@ -24,7 +24,8 @@ use serde_json::{Map, Value, json};
 use super::{AWS, HSM, PROVIDERS, VAULT};
 use crate::http::{error::HttpError, request::context::RequestContext};
 
-/// The effect of the requested provider on the root.
+/// The changes that result from selecting a CA provider: the provider record to commit, and whether the root moves to
+/// another provider.
 #[derive(Default)]
 pub(crate) struct ProviderChoice {
     /// The provider record to commit first, with the revision of the record that it replaces.
@@ -122,7 +123,8 @@ impl ProviderChoice {
         Self::record(call, provider_at_location(state, settings), request, settings)
     }
 
-    /// Like [`Self::prepare_record`], but `found` is the record that the settings replace.
+    /// Returns the CA provider record for `settings`, and the settings with omitted secrets restored. Unlike
+    /// [`Self::prepare_record`], it takes the record to replace as `found` instead of looking it up.
     fn record(
         call: &RequestContext,
         found: Option<&ExternalProvider>,

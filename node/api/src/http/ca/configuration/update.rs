@@ -23,15 +23,15 @@ pub(super) struct CaConfigUpdate {
     key_bits: Option<u32>,
     /// The settings of the external provider that should hold the root. `None` selects the built-in provider.
     pub(super) outside: Option<Settings>,
-    /// `PrivateKey` and `RootCert`, if either is present.
+    /// An operator-supplied root: the request's `PrivateKey` and `RootCert` fields, if either is present.
     pub(super) supplied: Option<(Zeroizing<String>, String)>,
     /// `RotationPeriod`. `None` (absent) keeps the current period, and `Some(None)` (zero) disables automatic rotation.
     pub(super) rotation_period: Option<Option<Duration>>,
-    /// `ForceWithoutCrossSigning`
+    /// `ForceWithoutCrossSigning`: allows a rotation in which the old root does not cross-sign the new one.
     pub(super) without_cross_signing: bool,
     /// The expected `ModifyIndex` for a compare-and-set. `None` writes unconditionally.
     pub(super) modify_index: Option<u64>,
-    /// `Config` as it was written, without secrets.
+    /// The request's `Config` object as the client wrote it, without secrets.
     pub(super) keys: String,
 }
 
@@ -169,8 +169,8 @@ impl CaConfigUpdate {
         Ok(KeyKindChange::new(present, kind))
     }
 
-    /// Returns the type of a supplied key. `PrivateKeyType` and `PrivateKeyBits` may also name the present type,
-    /// because clients write back what they have read.
+    /// Returns the type of an operator-supplied root key, compared with the current type. `PrivateKeyType` and
+    /// `PrivateKeyBits` may name either of the two types, because clients write back what they have read.
     pub(super) fn key_for_supplied(&self, present: KeyKind, supplied: KeyKind) -> Result<KeyKindChange, HttpError> {
         let said = self.key(present)?.kind();
         if said != present && said != supplied {

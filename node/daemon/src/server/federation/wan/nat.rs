@@ -25,8 +25,9 @@ pub(crate) fn with_hosts_of(hosts: &[String], ports: &[String]) -> Vec<String> {
     merge(&pairs.map(|address| address.to_string()).collect::<Vec<_>>())
 }
 
-/// Adds the `recorded` external addresses to `advertised` if the primary was `reached` at an address that it does not
-/// advertise. Otherwise the advertised list replaces the recorded one.
+/// Keeps the external (NAT) addresses of the primary datacenter when its address list is updated. If the primary was
+/// `reached` at an address that it does not advertise, adds that address and the previously `recorded` ones to
+/// `advertised`. Otherwise leaves `advertised` unchanged.
 pub(super) fn keep_external_addresses(advertised: &mut Vec<String>, reached: &String, recorded: &[String]) {
     if !advertised.contains(reached) {
         // Reserve half of the list for the advertised addresses, which are needed if the primary moves.

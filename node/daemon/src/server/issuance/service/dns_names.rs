@@ -43,8 +43,8 @@ pub(super) fn select(
     for name in record.iter().flat_map(|record| &record.names) {
         match constraints.check(name.as_str()) {
             Ok(()) => names.extend([name.clone()]),
-            // An older release or a rollback can leave such a name registered. Refusing the leaf would cut the service
-            // off from the mesh.
+            // An older release or a rollback can leave a registered name that violates the root's name constraints.
+            // Refusing the leaf would cut the service off from the mesh.
             Err(violation) => log::warn!(%service, %violation, "a registered DNS name is omitted from the certificate"),
         }
     }

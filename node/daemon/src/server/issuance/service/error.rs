@@ -31,7 +31,7 @@ pub enum IssueError {
     /// The token lacks permission for the identity.
     #[error("{text}")]
     PermissionDenied {
-        /// The whole message, as it is sent over gRPC.
+        /// The complete error message, as it is sent over gRPC.
         text: String,
         reason: Option<ErrorReason>,
     },

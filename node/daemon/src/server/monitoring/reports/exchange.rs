@@ -26,11 +26,12 @@ use crate::server::{
 
 /// Interval between polls of the other servers, and between reports of an idle secondary.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Timeout of one exchange.
+/// Timeout of one report exchange with another server.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Shortest interval between reports to the primary, which rate-limits them.
 const INTERVAL_MIN: Duration = Duration::from_millis(250);
-/// A connected secondary's leader records its contact with the primary every 30 s.
+/// A secondary is considered disconnected if its last recorded contact with the primary is older than this. While
+/// connected, its leader records a contact every 30 s.
 const RECORDED_CONTACT_AGE_MAX: Duration = Duration::from_secs(45);
 /// The tables whose replication `ca halt` and the revocation commands wait for.
 const CONFIRMED_TABLES: [Table; 3] = [Table::Ca, Table::Revocations, Table::RevokedIssuers];
@@ -49,7 +50,7 @@ pub async fn run(context: Arc<ServerContext>, channels: Arc<WanChannels>) {
         () = report_to_primary(&context, &channels) => {}
         _ = stopped.wait_for(|stopped| *stopped) => {}
     }
-    // Closes the connections.
+    // Dropping the channels closes the connections to the other servers.
     lock(&context.reports().peers).clear();
 }
 
