@@ -19,11 +19,11 @@ pub const CSR_LIMIT_MAX: u32 = 1_000_000;
 /// The CA settings that an operator can change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CaConfig {
-    /// `LeafCertTTL`
+    /// Lifetime of leaf certificates (`LeafCertTTL`).
     pub leaf_ttl: Duration,
-    /// `IntermediateCertTTL`
+    /// Lifetime of issuer certificates (`IntermediateCertTTL`).
     pub intermediate_ttl: Duration,
-    /// `RootCertTTL`
+    /// Lifetime of root certificates (`RootCertTTL`).
     pub root_ttl: Duration,
     /// `PrivateKeyType` and `PrivateKeyBits` of roots and issuers.
     pub key_kind: KeyKind,
@@ -61,17 +61,17 @@ pub enum BadCaConfig {
     /// `IntermediateCertTTL` is less than three times `LeafCertTTL`.
     #[error("Intermediate Cert TTL must be greater or equal than 3 * LeafCertTTL (>={}), got {}", format_go_duration(.leaf.saturating_mul(3)), format_go_duration(*.intermediate))]
     IntermediateBelowLeaves {
-        /// `LeafCertTTL`
+        /// The rejected configuration's `LeafCertTTL`.
         leaf: Duration,
-        /// `IntermediateCertTTL`
+        /// The rejected configuration's `IntermediateCertTTL`.
         intermediate: Duration,
     },
     /// `RootCertTTL` is less than `IntermediateCertTTL`.
     #[error("Root Cert TTL must be greater or equal than Intermediate Cert TTL (>={}), got {}", format_go_duration(*.intermediate), format_go_duration(*.root))]
     RootBelowIntermediate {
-        /// `IntermediateCertTTL`
+        /// The rejected configuration's `IntermediateCertTTL`.
         intermediate: Duration,
-        /// `RootCertTTL`
+        /// The rejected configuration's `RootCertTTL`.
         root: Duration,
     },
     /// `RootCertTTL` is too long.
@@ -143,7 +143,8 @@ pub const WRITTEN_BYTES_MAX: usize = 64 * 1024;
 pub struct WrittenCaConfig {
     /// The submitted settings as a JSON object, without any private key.
     pub keys: String,
-    /// The values parsed from `keys`. If they differ from the current configuration, `keys` is stale.
+    /// The CA settings parsed from the submitted JSON in `keys`. If they differ from the current configuration, that
+    /// JSON is stale.
     pub config: CaConfig,
     /// The `RotationPeriod` at the time of submission.
     pub rotation_period: Option<Duration>,

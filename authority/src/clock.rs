@@ -115,7 +115,7 @@ impl ClusterClock {
         recent.map(|jump| jump.to.since(jump.from))
     }
 
-    /// Records a forward jump of more than a minute.
+    /// Records that cluster time jumped forward by more than a minute.
     pub(crate) fn record_jump(&mut self, from: Timestamp, to: Timestamp) {
         self.jumps.push(TimeJump { from, to });
         let length = |(_, jump): &(usize, &TimeJump)| jump.to.since(jump.from);
@@ -132,7 +132,7 @@ impl ClusterClock {
         Some(clocks.max(self.jump_past(clocks)?.from))
     }
 
-    /// Returns the first jump that ended later than `clocks`.
+    /// Returns the first recorded jump that moved cluster time past `clocks`, the time on the servers' clocks.
     pub(crate) fn jump_past(&self, clocks: Timestamp) -> Option<TimeJump> {
         self.jumps.iter().find(|jump| jump.to > clocks).copied()
     }

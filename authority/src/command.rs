@@ -434,7 +434,7 @@ pub enum Command {
     },
     /// Stores the CA configuration in the form in which it was submitted.
     DescribeCaConfig {
-        /// The revision of the configuration that `keys` describes.
+        /// The revision of the CA configuration that the submitted JSON describes.
         expected: Revision,
         /// The submitted settings as a JSON object, without any private key.
         keys: String,
@@ -524,10 +524,11 @@ pub enum Command {
     },
     /// Adds observed service-to-service traffic to the totals.
     NoteFlows(Vec<TrafficObservation>),
-    /// Records whether partners poll a server or a secondary datacenter for the trust bundle.
+    /// Records whether federated trust domains (partners) poll a server or a secondary datacenter for the trust bundle.
     AnnounceRefreshHint {
         host: BundleHost,
-        /// The refresh hint that the host publishes, or `None` if partners do not poll it.
+        /// The SPIFFE bundle refresh hint that the server or datacenter publishes, or `None` if no federated trust
+        /// domain polls it.
         refresh_hint: Option<Duration>,
     },
 }

@@ -180,10 +180,11 @@ impl fmt::Display for Table {
 pub struct Cursor {
     /// The primary's revision up to which all changes have been replicated. Zero if nothing has been replicated.
     pub revision: Revision,
-    /// During a full sync, the revision at which the sync started. It becomes `revision` when the sync completes.
+    /// During a full sync, the primary's revision when the sync started. Incremental replication resumes from that
+    /// revision once the sync completes.
     pub reading: Option<Revision>,
-    /// During a full sync, the last key that was received. Otherwise, the last key received among the changes of
-    /// `revision`, or `None` if all of them were received.
+    /// During a full sync, the last record key that was received. Otherwise, the last key received among the changes of
+    /// the cursor's revision, or `None` if all of them were received.
     pub after: Option<Uuid>,
 }
 

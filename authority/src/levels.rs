@@ -24,76 +24,81 @@ use crate::{
     state::StateRecord,
 };
 
-/// The formats and state machine behavior of commit 980312d.
+/// Feature level 1: the data formats and state machine behavior as of commit 980312d.
 pub const FIRST: FeatureLevel = FeatureLevel(1);
 
-/// The formats and state machine behavior of commit 1419eaf.
+/// Feature level 2: the data formats and state machine behavior as of commit 1419eaf.
 const SECOND: FeatureLevel = FeatureLevel(2);
-/// Raft messages are encoded in protobuf, so fields can be added to them.
+/// The feature level from which Raft messages are encoded in protobuf, so that fields can be added to them.
 pub const PROTOBUF_MESSAGES: FeatureLevel = SECOND;
-/// The feature level of each other datacenter and agent is recorded.
+/// The feature level from which the levels of other datacenters and of agents are recorded.
 pub const READERS: FeatureLevel = SECOND;
-/// Cluster time is compared with the servers' clocks. Leaves are dated by those clocks, and a majority of servers can
-/// set cluster time back.
+/// The feature level from which cluster time is compared with the servers' clocks. Leaves are dated by those clocks,
+/// and a majority of servers can set cluster time back.
 pub const CLOCKS: FeatureLevel = SECOND;
-/// Permissions and intentions are evaluated as in Consul: rules can restrict `global-management`, the anonymous token
-/// can have policies, and destinations are case-insensitive.
+/// The feature level from which permissions and intentions are evaluated as in Consul: rules can restrict
+/// `global-management`, the anonymous token can have policies, and destinations are case-insensitive.
 pub const PERMISSIONS: FeatureLevel = SECOND;
-/// The last rolled-back rotation is recorded, a rollback can be abandoned, and a revoked leaf no longer keeps its root
-/// in the trust bundle.
+/// The feature level from which the last rolled-back rotation is recorded, a rollback can be abandoned, and a revoked
+/// leaf no longer keeps its root in the trust bundle.
 pub const ROTATIONS: FeatureLevel = SECOND;
-/// No client can fill a table: unused one-time tokens can be deleted, and each token has a quota of unexpired leaves.
+/// The feature level from which no client can fill a table: unused one-time tokens can be deleted, and each token has a
+/// quota of unexpired leaves.
 pub const QUOTAS: FeatureLevel = SECOND;
-/// The server CA's root can be replaced.
+/// The feature level from which the server CA's root can be replaced.
 pub const SERVER_CA: FeatureLevel = SECOND;
-/// The response to a compromised server is persisted, so a new leader can finish it.
+/// The feature level from which the response to a compromised server is persisted, so that a new leader can finish it.
 pub const COMPROMISE: FeatureLevel = SECOND;
-/// Tokens can have roles.
+/// The feature level from which ACL tokens can have roles.
 pub const ROLES: FeatureLevel = SECOND;
-/// The CA configuration is also stored in the form in which it was submitted.
+/// The feature level from which the CA configuration is also stored in the form in which it was submitted.
 pub const WRITTEN_CONFIG: FeatureLevel = SECOND;
-/// The sources of a config entry keep the order in which they were submitted.
+/// The feature level from which the sources of a `service-intentions` config entry keep their submitted order.
 pub const SOURCE_ORDER: FeatureLevel = SECOND;
-/// Workloads can log in with auth methods.
+/// The feature level from which workloads can log in with auth methods.
 pub const LOGINS: FeatureLevel = SECOND;
-/// The ACL token that created each server's join token is recorded.
+/// The feature level from which the ACL token that created each server's join token is recorded.
 pub const JOIN_TOKEN_CREATORS: FeatureLevel = SECOND;
-/// Namespaces other than `default` can be created.
+/// The feature level from which namespaces other than `default` can be created.
 pub const NAMESPACES: FeatureLevel = SECOND;
-/// Linkerd and Istio proxies can obtain certificates.
+/// The feature level from which Linkerd and Istio proxies can obtain certificates.
 pub const PROXIES: FeatureLevel = SECOND;
-/// Services can have DNS names.
+/// The feature level from which services can have DNS names.
 pub const SERVICE_NAMES: FeatureLevel = SECOND;
-/// External CA providers can hold root keys.
+/// The feature level from which external CA providers can hold root keys.
 pub const EXTERNAL_ROOTS: FeatureLevel = SECOND;
-/// Servers sign JWT-SVIDs and store the trust bundles of federated trust domains.
+/// The feature level from which servers sign JWT-SVIDs and store the trust bundles of federated trust domains.
 pub const TRUST: FeatureLevel = SECOND;
-/// Root certificates may have key identifiers of any length and a serial number of zero, as Consul's roots do.
+/// The feature level from which root certificates may have key identifiers of any length and a serial number of zero,
+/// as Consul's roots do.
 pub const KEY_IDENTIFIERS: FeatureLevel = SECOND;
-/// Observed service-to-service traffic is recorded.
+/// The feature level from which observed service-to-service traffic is recorded.
 pub const FLOWS: FeatureLevel = SECOND;
-/// A primary that was restored from a backup records the later root activations that secondaries report, and numbers
-/// its next activation above them.
+/// The feature level from which a primary that was restored from a backup records the later root activations that
+/// secondaries report, and numbers its next activation above them.
 pub const FORGOTTEN_ACTIVATIONS: FeatureLevel = SECOND;
 
-/// The level that follows commit 1419eaf.
+/// Feature level 3: the changes to data formats and state machine behavior after commit 1419eaf.
 const THIRD: FeatureLevel = FeatureLevel(3);
-/// Deleting a namespace also deletes the binding rules that name it and its observed traffic.
+/// The feature level from which deleting a namespace also deletes the binding rules that name it and its observed
+/// traffic.
 pub const NAMESPACE_CLEANUP: FeatureLevel = THIRD;
-/// The revision at which the feature level was raised is recorded.
+/// The feature level from which the state records the revision at which the level was raised.
 pub const UPGRADE_REVISIONS: FeatureLevel = THIRD;
-/// Every server decodes the escapes in selectors, so a backslash in a selector written at this level is known to be an
-/// escape.
+/// The feature level from which every server decodes the escapes in login selectors. A backslash in a selector written
+/// at this level is therefore known to be an escape.
 pub const SELECTOR_ESCAPES: FeatureLevel = THIRD;
-/// The servers and datacenters that partners poll are recorded, and an operator can skip a rotation's partner wait.
+/// The feature level from which the servers and datacenters that federated trust domains poll are recorded, and an
+/// operator can skip a rotation's wait for those trust domains.
 pub const PARTNER_WAIT: FeatureLevel = THIRD;
-/// The state machine rejects new JWT keys from a compromised server.
+/// The feature level from which the state machine rejects new JWT keys from a compromised server.
 pub const COMPROMISED_JWT_KEYS: FeatureLevel = THIRD;
-/// The keys of revoked and tainted roots are recorded permanently and cannot be used again.
+/// The feature level from which the keys of revoked and tainted roots are recorded permanently and cannot be used
+/// again.
 pub const BANNED_ROOT_KEYS: FeatureLevel = THIRD;
-/// An expired server CA can be replaced right after a jump in cluster time.
+/// The feature level from which an expired server CA can be replaced right after a jump in cluster time.
 pub const EXPIRED_SERVER_CA: FeatureLevel = THIRD;
-/// The source of an intention can be an identity of a federated trust domain.
+/// The feature level from which the source of an intention can be an identity of a federated trust domain.
 pub const FOREIGN_SOURCES: FeatureLevel = THIRD;
 
 impl FeatureLevel {
@@ -126,7 +131,7 @@ const LATER_VARIANTS: VariantLevels = &[
 /// The variants that were added to `Rejection` after [`FIRST`]. Rejections are sent to peers but never stored.
 const LATER_REFUSALS: VariantLevels = &[("Rejection", "LevelTooLow", SECOND), ("Rejection", "ReadersTooOld", SECOND)];
 
-/// A table of (enum name, variant name, feature level).
+/// A table of the feature level that introduced each enum variant: (enum name, variant name, feature level).
 type VariantLevels = &'static [(&'static str, &'static str, FeatureLevel)];
 
 impl Command {

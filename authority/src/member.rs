@@ -68,7 +68,7 @@ pub struct Member {
     pub node: NodeId,
     /// The name, unique among the datacenter's servers.
     pub name: Name,
-    /// The only store that may be used with this node ID.
+    /// The ID of the server's on-disk Raft store. No other store may be used with this node ID.
     pub store: StoreId,
     pub addresses: Addresses,
     /// The age recipient that root keys are sealed to.

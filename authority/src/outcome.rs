@@ -62,7 +62,7 @@ pub enum WatchKey {
     /// The issuance log.
     Issuances,
     Tokens,
-    /// One token. Its watchers are notified, but its revision is stored in the token itself.
+    /// Watches one ACL token. Unlike a table's revision, the token's revision is stored in its own record.
     Token(AccessorId),
     Policies,
     /// The other datacenters.
@@ -237,7 +237,7 @@ pub enum Rejection {
     /// period.
     #[error("the certificate's validity period {not_before} to {not_after} was rejected: {reason}")]
     DatesRefused { not_before: Timestamp, not_after: Timestamp, reason: String },
-    /// The grant does not authorize the requested identity.
+    /// The credential in the request (its grant) does not authorize a certificate for the requested identity.
     #[error("{PERMISSION_DENIED}{reason}")]
     GrantRefused { reason: String },
     /// The ACL system has already been bootstrapped.

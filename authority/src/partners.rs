@@ -15,12 +15,13 @@ use crate::{
     time::Timestamp,
 };
 
-/// The number of refresh intervals between the publication of a root and its activation. A partner may miss two polls.
+/// The number of bundle refresh intervals between the publication of a root and its activation. A federated trust
+/// domain may therefore miss two polls.
 pub const PARTNER_WAIT_INTERVALS: u32 = 3;
-/// The maximum refresh hint. A hint this long delays each rotation by three days.
+/// The maximum SPIFFE bundle refresh hint. A hint this long delays each root rotation by three days.
 pub const REFRESH_HINT_MAX: Duration = Duration::from_secs(86_400);
 
-/// A server or datacenter from which partners fetch the trust bundle.
+/// A server or datacenter from which federated trust domains (partners) fetch the trust bundle.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum BundleHost {
     /// A server of this datacenter.
@@ -29,13 +30,17 @@ pub enum BundleHost {
     Datacenter(Name, Uuid),
 }
 
-/// The replicated state that controls how long a rotation waits for partners to fetch the new root.
+/// The replicated state that controls how long a rotation waits for federated trust domains (partners) to fetch the new
+/// root.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartnerPolling {
-    /// The refresh hint of each host that partners poll. There is at most one entry for each server and datacenter.
+    /// The SPIFFE bundle refresh hint of each server or datacenter that federated trust domains poll. Each has at most
+    /// one entry.
     pub refresh_hints: BTreeMap<BundleHost, Duration>,
-    /// The rotation whose wait was last restarted, and when. A wait restarts when a polled host receives the root.
+    /// The ID of the last rotation whose wait for federated trust domains was restarted, and the time of the restart.
+    /// The wait restarts when a server or datacenter that they poll receives the new root.
     pub restarted: Option<(Revision, Timestamp)>,
-    /// The rotation whose wait an operator last skipped.
+    /// The ID of the last rotation in which an operator skipped the wait for federated trust domains to fetch the new
+    /// root.
     pub skipped: Option<Revision>,
 }

@@ -7,11 +7,11 @@ use uuid::Uuid;
 
 /// Maximum length of input that is echoed. Longer input is unlikely to be a name.
 const REPEATED_CHARACTERS_MAX: usize = 128;
-/// Minimum length of a run of characters that can count as random. It is the length of the shortest UUID group that is
-/// enough to identify the UUID.
+/// Minimum length of a run of characters that is treated as a possible secret. It is the length of the shortest UUID
+/// group that is enough to identify the UUID.
 const RUN_CHARACTERS_MIN: usize = 8;
-/// From this length, a run counts as random after a single change of character class. Such long runs use one class in
-/// names, but several in keys.
+/// The length from which a run of characters is treated as a possible secret after a single change of character class,
+/// such as from letters to digits. Such long runs use one class in names, but several in keys.
 const LONG_RUN_CHARACTERS: usize = 16;
 
 /// The description of a possible secret that has no known marker.

@@ -45,7 +45,7 @@ pub struct Revocation {
     pub until: Timestamp,
     /// A human-readable reason.
     pub reason: String,
-    /// Set by the state machine.
+    /// The time at which the leaf was revoked. Set by the state machine.
     pub revoked_at: Timestamp,
     pub created: Revision,
     pub modified: Revision,
@@ -68,7 +68,7 @@ pub struct RevokedIssuer {
     pub until: Timestamp,
     /// A human-readable reason.
     pub reason: String,
-    /// Set by the state machine.
+    /// The time at which the issuer was revoked. Set by the state machine.
     pub revoked_at: Timestamp,
 }
 

@@ -180,7 +180,7 @@ pub enum RotationControl {
     Resume,
     /// Continue without waiting for missing acknowledgements.
     Force,
-    /// Activate the new root without waiting for partners to fetch it.
+    /// Activate the new root without waiting for federated trust domains to fetch it.
     SkipPartnerWait,
 }
 
@@ -201,7 +201,7 @@ pub struct TaintedRoot {
     pub root: KeyId,
     /// A human-readable reason.
     pub reason: String,
-    /// Set by the state machine.
+    /// The time at which the root was tainted. Set by the state machine.
     pub tainted_at: Timestamp,
     /// Whether the root's key is compromised. Such a root leaves the trust bundle as soon as none of its leaves are in
     /// use, even if superseded leaves have not expired.

@@ -332,9 +332,10 @@ impl FromStr for SpiffeId {
 /// The identity in a leaf, which is exactly one name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Identity {
-    /// One URI SAN.
+    /// A SPIFFE ID, which the certificate carries as its one URI SAN.
     Spiffe(SpiffeId),
-    /// One DNS SAN and no URI: `<sa>.<ns>.serviceaccount.identity.<control-ns>.<trust domain>`.
+    /// A Linkerd identity, which the certificate carries as one DNS SAN and no URI:
+    /// `<sa>.<ns>.serviceaccount.identity.<control-ns>.<trust domain>`.
     LinkerdDns(Arc<str>),
 }
 

@@ -5,39 +5,40 @@
 
 /// The prefix of a 403 response. Consul clients match it, and older agents strip it from a server's gRPC status.
 pub const PERMISSION_DENIED: &str = "Permission denied: ";
-/// Consul clients search for this phrase. The older CLI compares the whole response with it, with or without
-/// [`PERMISSION_DENIED`].
+/// Error text for an unknown ACL token. Consul clients search for it. Older carrack CLIs compare the whole response
+/// with it, with or without [`PERMISSION_DENIED`].
 pub const ACL_NOT_FOUND: &str = "ACL not found";
-/// The older CLI matches this phrase at the start of a response.
+/// Error text for an unknown auth method. Older carrack CLIs match it at the start of a response.
 pub const AUTH_METHOD_NOT_FOUND: &str = "ACL not found: auth method";
-/// Consul clients and the older CLI search for this phrase.
+/// Error text for a repeated ACL bootstrap. Consul clients and older carrack CLIs search for it.
 pub const BOOTSTRAP_NOT_ALLOWED: &str = "ACL bootstrap no longer allowed";
-/// Consul clients search for this phrase.
+/// Error text for a datacenter without a Raft leader. Consul clients search for it.
 pub const NO_LEADER: &str = "No cluster leader";
-/// Consul clients search for this phrase.
+/// Error text for an unreachable datacenter. Consul clients search for it.
 pub const NO_PATH_TO_DATACENTER: &str = "No path to datacenter";
-/// Consul clients search for this phrase.
+/// Error text for a rate-limited request. Consul clients search for it.
 pub const RATE_LIMITED: &str = "Rate limit reached, try again later";
-/// Consul's wording. The older CLI matches it at the start of a response.
+/// Consul's error text for an unknown intention. Older carrack CLIs match it at the start of a response.
 pub const INTENTION_NOT_FOUND: &str = "Intention not found";
-/// Consul's wording. The older CLI searches for it.
+/// Consul's error text for an unknown HTTP route. Older carrack CLIs search for it.
 pub const UNKNOWN_ROUTE: &str = "not a recognized HTTP API endpoint";
 
-/// The older CLI searches for this phrase.
+/// Error text from an agent that cannot reach any server. Older carrack CLIs search for it.
 pub const NO_SERVER_REACHABLE: &str = "has to answer this, and this agent reaches none";
-/// The older CLI searches for this phrase.
+/// Error text for an ACL bootstrap that was not requested from a server's host. Older carrack CLIs search for it.
 pub const BOOTSTRAP_NOT_LOCAL: &str = "made on the machine of a server";
-/// The older CLI searches for this phrase, preceded by a backtick, in the response to a rejected login.
+/// The command that the error for a rejected login suggests. Older carrack CLIs search for it, preceded by a backtick.
 pub const BINDING_RULE_TEST: &str = "carrack acl binding-rule test";
-/// The older CLI matches this phrase at the start of a response.
+/// Error text for halted issuance. Older carrack CLIs match it at the start of a response.
 pub const HALTED: &str = "issuing is halted";
-/// The older CLI treats a 503 response that starts with this phrase as a failure of the identity provider.
+/// Older carrack CLIs treat a 503 response that starts with this phrase as a failure of the identity provider.
 pub const PLATFORM_KEYS: &str = "the keys at ";
-/// The older CLI treats a 503 response that starts with this phrase as a failure of the identity provider.
+/// Older carrack CLIs treat a 503 response that starts with this phrase as a failure of the identity provider.
 pub const PLATFORM_AUTH_METHOD: &str = "the auth method `";
-/// The older CLI retries `carrack ca config` after a 409 response that contains this phrase and [`REVISION_EXPECTED`].
+/// The first part of a compare-and-set error. Older carrack CLIs retry `carrack ca config` after a 409 response that
+/// contains this phrase and [`REVISION_EXPECTED`].
 pub const REVISION_CHANGED: &str = "has changed: revision ";
-/// See [`REVISION_CHANGED`].
+/// The second part of a compare-and-set error that older carrack CLIs match; see [`REVISION_CHANGED`].
 pub const REVISION_EXPECTED: &str = " was expected";
 /// Every CLI version hides the entry in a rotation's `Waits` field that mentions this flag when it prints the output of
 /// `carrack ca rotate --force-activate`.
@@ -45,7 +46,7 @@ pub const FORCE_ACTIVATE: &str = "--force-activate";
 
 /// Older servers and agents recognize a missing namespace by an error of the form "namespace `NAME` not found".
 pub const NAMESPACE_PREFIX: &str = "namespace `";
-/// See [`NAMESPACE_PREFIX`].
+/// The end of the error for a missing namespace, which older servers and agents match; see [`NAMESPACE_PREFIX`].
 pub const NOT_FOUND_SUFFIX: &str = " not found";
 
 /// Returns `text` without a leading [`PERMISSION_DENIED`], for callers that add the prefix themselves.

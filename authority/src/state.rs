@@ -548,7 +548,8 @@ impl ApplyContext {
         Ok(())
     }
 
-    /// Returns the conflict for a record that this entry has already written. No proposer can have seen that write yet.
+    /// Returns the compare-and-set rejection for a record that the current log entry has already written. No proposer
+    /// can have seen that write yet.
     const fn same_entry_conflict(&self, what: String) -> Rejection {
         Rejection::Conflict { what, expected: Revision(0), found: self.revision() }
     }

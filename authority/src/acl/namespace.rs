@@ -14,7 +14,8 @@ use crate::{
     time::Timestamp,
 };
 
-/// Maximum number of pairs in a namespace's `Meta`. This limit and the two below are the same as Consul's.
+/// Maximum number of pairs in a namespace's `Meta`. This limit and the key and value length limits are the same as
+/// Consul's.
 pub const META_PAIRS_MAX: usize = 64;
 /// Maximum length of a `Meta` key.
 pub const META_KEY_BYTES_MAX: usize = 128;

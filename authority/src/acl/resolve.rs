@@ -27,7 +27,8 @@ pub struct MissingPermission<'a> {
     pub permission: &'static str,
     /// The resource on which the permission is required.
     pub on: &'a Name,
-    /// Printed before the name; see [`Authorizer::qualifier`].
+    /// The namespace prefix, if any, that the error message prints before the resource name; see
+    /// [`Authorizer::qualifier`].
     qualifier: &'static str,
 }
 
@@ -273,7 +274,8 @@ impl Authorizer {
         self.decide(resource, namespace, name).is_some_and(|access| access.allows(wanted))
     }
 
-    /// Returns whether any rule grants `wanted` access on at least one name in `region`.
+    /// Returns whether any ACL rule grants `wanted` access on at least one resource in the namespaces that `region`
+    /// selects.
     fn allows_any(&self, resource: Resource, region: NamespaceScope<'_>, wanted: Access) -> bool {
         let rules = self.rules_by_target(resource, region);
         let is_about_all = rules.keys().any(|place| place.covers_all(region));
@@ -281,8 +283,8 @@ impl Authorizer {
         rules.values().any(|access| access.allows(wanted)) || (!is_about_all && of_defaults())
     }
 
-    /// Returns whether `wanted` access is allowed on every name in `region`. A catch-all rule must grant it, and no
-    /// rule of higher precedence may restrict it.
+    /// Returns whether `wanted` access is allowed on every resource in the namespaces that `region` selects. A
+    /// catch-all rule must grant it, and no rule of higher precedence may restrict it.
     fn allows_all(&self, resource: Resource, region: NamespaceScope<'_>, wanted: Access) -> bool {
         let rules = self.rules_by_target(resource, region);
         if rules.is_empty() {
@@ -324,8 +326,8 @@ impl Authorizer {
         }
     }
 
-    /// Returns the rules for `resource` that overlap `region`. Rules with the same target are merged into the strongest
-    /// one.
+    /// Returns the ACL rules for `resource` that apply in any namespace that `region` selects. Rules that match the
+    /// same namespaces and names are merged into the strongest one.
     fn rules_by_target<'a>(
         &'a self,
         resource: Resource,
@@ -431,7 +433,7 @@ impl<'a> RuleTarget<'a> {
         }
     }
 
-    /// Creates a target in the `default` namespace.
+    /// Creates an ACL rule target that matches `names` in the `default` namespace.
     const fn in_default_namespace(names: NameMatcher<'a>) -> Self {
         Self { namespaces: NameMatcher::Exact(DEFAULT_NAMESPACE), names }
     }
@@ -444,7 +446,7 @@ impl<'a> RuleTarget<'a> {
         is_named && self.namespaces.covers(namespace)
     }
 
-    /// Returns whether this target covers at least one name in `region`.
+    /// Returns whether this ACL rule target applies in at least one namespace that `region` selects.
     fn overlaps(self, region: NamespaceScope<'_>) -> bool {
         match region {
             NamespaceScope::Single(namespace) => self.namespaces.covers(namespace),
@@ -452,7 +454,7 @@ impl<'a> RuleTarget<'a> {
         }
     }
 
-    /// Returns whether this target covers every name in `region`.
+    /// Returns whether this ACL rule target matches every name in every namespace that `region` selects.
     fn covers_all(self, region: NamespaceScope<'_>) -> bool {
         self.names.is_all() && (matches!(region, NamespaceScope::Single(_)) || self.namespaces.is_all())
     }
@@ -479,7 +481,7 @@ impl<'a> NameMatcher<'a> {
         }
     }
 
-    /// Like `covers`, but ignores ASCII case.
+    /// Returns whether this pattern matches `name`, ignoring ASCII case.
     fn covers_ignore_case(self, name: &str) -> bool {
         match self {
             Self::Every => true,

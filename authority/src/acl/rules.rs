@@ -113,7 +113,7 @@ pub enum Scope {
     /// Resources in explicitly named namespaces. The other variants apply to `default`.
     In {
         namespaces: NamePattern,
-        /// The resource names within those namespaces.
+        /// The resource names that the ACL rule matches in each of its namespaces.
         names: NamePattern,
     },
 }
@@ -135,7 +135,7 @@ impl NamePattern {
 }
 
 impl Scope {
-    /// Returns a scope that applies the same names to `namespaces`.
+    /// Returns a copy of this ACL rule's name pattern that applies in `namespaces`.
     fn within(self, namespaces: &NamePattern) -> Self {
         let names = match self {
             Self::All => NamePattern::Prefix(String::new()),
@@ -146,7 +146,7 @@ impl Scope {
         Self::In { namespaces: namespaces.clone(), names }
     }
 
-    /// Returns the total length in bytes of the names in this scope.
+    /// Returns the total length in bytes of the resource and namespace names in this ACL rule's pattern.
     pub const fn name_bytes(&self) -> usize {
         match self {
             Self::All => 0,

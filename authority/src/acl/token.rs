@@ -110,7 +110,7 @@ pub struct Token {
     /// Whether the token is valid only in this datacenter.
     pub is_local: bool,
     pub expires_at: Option<Timestamp>,
-    /// Set by the state machine.
+    /// The time at which the token was created. Set by the state machine.
     pub created_at: Timestamp,
     pub created: Revision,
     pub modified: Revision,

@@ -135,8 +135,8 @@ fn record_table_update<R: Record>(state: &State, from: &Cursor) -> Option<TableU
     Some(full_sync_page::<R>(state, Cursor { reading: Some(now), ..*from }))
 }
 
-/// Builds the next page of a full sync. Every change up to `from.reading` is either in the earlier pages or will be in
-/// the remaining ones.
+/// Builds the next page of a full sync. Every change up to the revision at which the sync started (`from.reading`) is
+/// either in the earlier pages or will be in the remaining ones.
 fn full_sync_page<R: Record>(state: &State, from: Cursor) -> TableUpdate {
     let (mut put, mut bytes, mut upto) = (Vec::new(), 0, None);
     for (key, record) in R::after(state, from.after) {
@@ -307,7 +307,7 @@ impl Record for PolicyRecord {
     fn bytes(&self) -> usize {
         match self {
             Self::Policy(policy) => {
-                // The source counts twice, because the parsed rules repeat the names in it.
+                // The policy's HCL text counts twice, because the parsed rules repeat the names in it.
                 let texts = 2 * policy.source.len() + policy.name.len() + policy.description.len();
                 FIXED_BYTES + texts + 16 * policy.rules.len() + names_bytes(&policy.datacenters)
             }
@@ -343,7 +343,7 @@ impl Record for PolicyRecord {
             }
         }
         let (put, deleted) = (policies, deleted.into_iter().map(PolicyId).collect());
-        // Prefer the form that every release can read.
+        // Prefer `Change::Policies`, which every release can read.
         if roles.is_empty() && names.is_empty() && keys.is_empty() && bundles.is_empty() {
             Change::Policies { page, put, deleted }
         } else {

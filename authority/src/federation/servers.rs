@@ -53,7 +53,8 @@ impl KnownServers {
 /// change, and even a year-long WAN outage would not reach this limit. Without it, one bogus `next` would mark all
 /// future servers as removed.
 pub const NEW_SERVERS_PER_REPORT_MAX: u64 = 4_096;
-/// Maximum value of `next`. No datacenter can reach it by counting up from its first node ID.
+/// Upper bound on the next node ID that another datacenter may report. No datacenter can reach it by counting up from
+/// its first node ID.
 const NEXT_MAX: u64 = 2 * FIRST_NODE_MAX;
 
 #[cfg(test)]

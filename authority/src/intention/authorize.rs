@@ -38,8 +38,8 @@ pub struct PresentedCertificate {
     pub facts: CertificateFacts,
     /// The intermediate certificates that the client presented.
     pub above: Vec<Der>,
-    /// Whether the client is known to have presented no further certificates. If not, an empty `above` may mean that
-    /// the proxy omitted the chain.
+    /// Whether the client is known to have presented no further certificates. If not, an empty list of intermediates
+    /// may mean that the proxy omitted the chain.
     pub is_whole_chain: bool,
 }
 

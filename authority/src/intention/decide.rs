@@ -41,10 +41,10 @@ pub enum L7Verdict {
     JwtMissing,
     /// The request can be interpreted in more than one way.
     Ambiguous(AmbiguousRequest),
-    /// The permission at this index cannot be evaluated. Either a header that it matches appears more than once, or
-    /// this build does not support its regular expression.
+    /// The L7 permission at this index in the intention cannot be evaluated. Either a header that it matches appears
+    /// more than once, or this build does not support its regular expression.
     Indeterminate(usize),
-    /// The permission at this index is the first that matches.
+    /// The L7 permission at this index in the intention is the first that matches the HTTP request.
     Permission(usize),
     /// The intention has a plain action, which applies because the request's JWT meets the requirement.
     JwtPresent,

@@ -20,7 +20,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct EntryDraft {
-    /// Always `service-intentions`.
+    /// The config entry's kind, which is always `service-intentions`.
     #[serde(alias = "kind")]
     pub kind: String,
     /// The destination: a service name or `*`.
@@ -29,7 +29,7 @@ pub struct EntryDraft {
     /// The destination's namespace, or `*`. Empty means `default`.
     #[serde(alias = "namespace", skip_serializing_if = "is_default")]
     pub namespace: String,
-    /// Must be `default` or empty.
+    /// The destination's Consul admin partition. Must be `default` or empty.
     #[serde(alias = "partition", skip_serializing_if = "is_default")]
     pub partition: String,
     #[serde(alias = "sources")]
@@ -62,10 +62,10 @@ pub struct SourceDraft {
     /// The L7 rules for HTTP requests.
     #[serde(alias = "permissions", skip_serializing_if = "is_default")]
     pub permissions: Vec<PermissionDraft>,
-    /// Computed by the server. Ignored on input.
+    /// The intention's precedence, computed by the server. Ignored on input.
     #[serde(alias = "precedence")]
     pub precedence: u8,
-    /// Must be `consul` or empty.
+    /// The source's `Type` in Consul's format. Must be `consul` or empty.
     #[serde(rename = "Type", alias = "type")]
     pub kind: String,
     #[serde(alias = "description", skip_serializing_if = "is_default")]
@@ -73,13 +73,13 @@ pub struct SourceDraft {
     /// The source's namespace, or `*`. Empty means the destination's namespace.
     #[serde(alias = "namespace", skip_serializing_if = "is_default")]
     pub namespace: String,
-    /// Must be `default` or empty.
+    /// The source's Consul admin partition. Must be `default` or empty.
     #[serde(alias = "partition", skip_serializing_if = "is_default")]
     pub partition: String,
-    /// Not supported. Must be empty.
+    /// The source's Consul cluster peer. Not supported, so it must be empty.
     #[serde(alias = "peer", skip_serializing_if = "is_default")]
     pub peer: String,
-    /// Not supported. Must be empty.
+    /// The source's Consul sameness group. Not supported, so it must be empty.
     #[serde(alias = "sameness_group", skip_serializing_if = "is_default")]
     pub sameness_group: String,
     /// The ID of an intention that was created through Consul's deprecated API.

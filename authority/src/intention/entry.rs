@@ -85,13 +85,13 @@ impl Party {
         }
     }
 
-    /// Creates the party for a full SPIFFE ID. Messages carry parties as text, so the variant depends only on the path.
-    /// A service account in a federated trust domain is therefore also a [`Self::ServiceAccountId`].
+    /// Creates the intention source for a full SPIFFE ID. Messages carry sources as text, so the variant depends only
+    /// on the path. A service account in a federated trust domain is therefore also a [`Self::ServiceAccountId`].
     pub fn from_full_id(id: SpiffeUri) -> Self {
         id.to_spiffe_id().as_ref().and_then(ServiceAccountId::from_spiffe_id).map_or(Self::Foreign(id), Self::Account)
     }
 
-    /// Returns the full SPIFFE ID, if the party is named by one.
+    /// Returns the full SPIFFE ID, if this intention source is named by one.
     pub fn full_id(&self) -> Option<SpiffeUri> {
         self.is_full_id().then(|| self.as_str().parse().expect("the text of a full ID was validated"))
     }
@@ -105,7 +105,8 @@ impl Party {
         if namespace.is_default() { Self::Any } else { Self::AllOf(Wildcard(format!("{namespace}/*").into())) }
     }
 
-    /// Returns the parties that match a service, in order of precedence: its name, its namespace's wildcard, and `*/*`.
+    /// Returns the names under which an intention can match a service, in order of precedence: the service's name, its
+    /// namespace's wildcard, and `*/*`.
     pub fn matching(service: &Name) -> [Self; 3] {
         let wide = match service.namespace() {
             DEFAULT_NAMESPACE => Self::Any,
@@ -146,7 +147,7 @@ impl Party {
         matches!(self, Self::Any | Self::AllOf(_) | Self::Everywhere)
     }
 
-    /// Returns whether this party matches `service`. The comparison is case-sensitive.
+    /// Returns whether this intention source or destination matches `service`. The comparison is case-sensitive.
     pub fn contains(&self, service: &Name) -> bool {
         match self {
             Self::Service(name) => name == service,
@@ -156,7 +157,7 @@ impl Party {
         }
     }
 
-    /// Returns whether this party matches `service` as a destination. As in Consul, destinations are case-insensitive,
+    /// Returns whether this intention destination matches `service`. As in Consul, destinations are case-insensitive,
     /// so `Pay` and `pay` are the same.
     pub fn matches_destination(&self, service: &Name) -> bool {
         match self {
@@ -165,7 +166,7 @@ impl Party {
         }
     }
 
-    /// Returns the party in lowercase, so that equivalent destinations compare equal.
+    /// Returns this name or wildcard in lowercase, so that equivalent intention destinations compare equal.
     pub fn to_lowercase(&self) -> Self {
         match self {
             Self::Service(name) => Self::Service(name.to_lowercase()),
@@ -272,9 +273,9 @@ pub struct Intention {
     pub meta: BTreeMap<String, String>,
     /// The ID of an intention that was created through Consul's deprecated API.
     pub legacy_id: Option<Uuid>,
-    /// Set by the state machine.
+    /// The time at which the intention was created. Set by the state machine.
     pub created_at: Timestamp,
-    /// Set by the state machine.
+    /// The time at which the intention was last updated. Set by the state machine.
     pub updated_at: Timestamp,
     pub created: Revision,
     pub modified: Revision,

@@ -55,7 +55,7 @@ impl<'a> From<&'a Name> for Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// Converts a party to a source. Returns `None` for a wildcard.
+    /// Converts a name in an intention to the connection source that it identifies. Returns `None` for a wildcard.
     pub fn from_party(party: &'a Party) -> Option<Self> {
         match party {
             Party::Service(name) => Some(Self::Service(name)),
@@ -72,7 +72,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Returns the parties that match this source, in order of precedence.
+    /// Returns the names and wildcards under which an intention can match this source, in order of precedence.
     pub(super) fn parties(&self) -> impl Iterator<Item = Party> + Clone + use<> {
         let parties = match self {
             Self::Service(name) => Party::matching(name).map(Some),
@@ -81,7 +81,7 @@ impl<'a> Source<'a> {
         parties.into_iter().flatten()
     }
 
-    /// Returns whether `party` matches this source.
+    /// Returns whether `party`, the name or wildcard in an intention, matches this source.
     pub(super) fn is_matched_by(&self, party: &Party) -> bool {
         match self {
             Self::Service(name) => party.contains(name),

@@ -15,7 +15,7 @@ use crate::spiffe::Name;
 /// All intentions of a datacenter. Cloning is cheap: the maps are persistent.
 #[derive(Clone, Debug, Default)]
 pub struct Intentions {
-    /// Contains only destinations that have at least one intention.
+    /// The intentions, grouped by destination. A destination without intentions has no entry.
     by_destination: OrdMap<Party, Destination>,
     /// The destinations that contain uppercase letters, indexed by their lowercase form.
     capitals: OrdMap<Party, OrdSet<Party>>,
@@ -86,15 +86,16 @@ impl Intentions {
         }
     }
 
-    /// Returns every spelling under which `destination` may be stored, starting with the lowercase one.
+    /// Returns every spelling (upper- and lowercase variant) under which `destination` may be stored, starting with the
+    /// lowercase one.
     fn spellings<'a>(&'a self, destination: &Party) -> impl Iterator<Item = Party> + Clone + use<'a> {
         let small = destination.to_lowercase();
         let others = self.capitals.get(&small).into_iter().flatten().cloned();
         iter::once(small).chain(others)
     }
 
-    /// Returns the spelling under which `destination` is or will be stored. This is `destination` itself, unless it is
-    /// stored only under another spelling.
+    /// Returns the letter case in which `destination` is or will be stored. This is `destination` itself, unless it is
+    /// stored only in another case.
     pub fn stored_spelling(&self, destination: &Party) -> Party {
         let is_there = |name: &Party| self.has_destination(name);
         let other = || self.spellings(destination).find(is_there);
@@ -106,7 +107,7 @@ impl Intentions {
         self.spellings(destination).any(|name| self.has_destination(&name))
     }
 
-    /// Returns the spellings of each destination that is stored under more than one.
+    /// Returns the names of the destinations that are stored more than once, differing only in case.
     pub fn with_several_spellings(&self) -> impl Iterator<Item = Vec<Party>> {
         let names = self.capitals.keys().map(|small| self.spellings(small).filter(|name| self.has_destination(name)));
         names.map(Iterator::collect).filter(|names: &Vec<Party>| names.len() > 1)
@@ -129,7 +130,7 @@ impl Intentions {
         rows
     }
 
-    /// Returns the intention for exactly this spelling of `destination` and `source`.
+    /// Returns the intention for `destination` and `source`, comparing the destination case-sensitively.
     pub fn exact(&self, destination: &Party, source: &Party) -> Option<&Arc<Intention>> {
         self.by_destination.get(destination)?.by_source.get(source)
     }
@@ -143,17 +144,17 @@ impl Intentions {
         self.find_by_key(*self.by_legacy_id.get(&id)?)
     }
 
-    /// Returns the intentions of exactly this spelling of `destination`, in order of precedence.
+    /// Returns the intentions of `destination`, compared case-sensitively, in order of precedence.
     pub fn for_destination<'a>(&'a self, destination: &Party) -> impl Iterator<Item = &'a Arc<Intention>> + use<'a> {
         self.by_destination.get(destination).into_iter().flat_map(|found| found.by_source.values())
     }
 
-    /// Returns the approximate total size of the intentions of exactly this spelling of `destination`.
+    /// Returns the approximate total size of the intentions of `destination`, compared case-sensitively.
     pub fn bytes_of_destination(&self, destination: &Party) -> usize {
         self.by_destination.get(destination).map_or(0, |found| found.bytes)
     }
 
-    /// Returns whether exactly this spelling of `destination` has any intentions.
+    /// Returns whether `destination`, compared case-sensitively, has any intentions.
     pub fn has_destination(&self, destination: &Party) -> bool {
         self.by_destination.contains_key(destination)
     }

@@ -69,7 +69,8 @@ impl ChainLink<'_> {
     }
 }
 
-/// Returns a 64-bit lookup hash of a holder and an identity. Collisions are possible.
+/// Returns a 64-bit lookup hash of a leaf's holder (the agent, client or server that has it) and its identity.
+/// Collisions are possible.
 pub(super) fn fingerprint(of: &Holder, name: &str) -> u64 {
     let mut hash = Sha256::new();
     holder(&mut hash, of);

@@ -23,8 +23,8 @@ impl<K: Ord> Default for PageIndex<K> {
 }
 
 impl<K: Ord + Clone + Debug> PageIndex<K> {
-    /// Adds a page for `key`, and returns the stored key so that equal keys can share memory. A new key is first passed
-    /// to `prepare`, together with an arbitrary existing key.
+    /// Records that an issuance log page contains `key`, and returns the stored key so that equal keys can share
+    /// memory. A new key is first passed to `prepare`, together with an arbitrary existing key.
     pub(super) fn insert(&mut self, key: &K, page: u64, prepare: impl FnOnce(K, Option<&K>) -> K) -> K {
         if let Some((key, pages)) = self.0.get_key_value_mut(key) {
             pages.insert(page);
@@ -82,7 +82,7 @@ pub(super) struct Fingerprints {
 }
 
 impl Fingerprints {
-    /// Adds a sequence number, and removes the one that it replaces.
+    /// Indexes an issuance record's sequence number under `fingerprint`, and removes that of the record it replaces.
     pub(super) fn insert(&mut self, fingerprint: u64, sequence: u64, replaced: Option<u64>) {
         let former = self.newest.insert(fingerprint, sequence);
         if let Some(former) = former.filter(|former| Some(*former) != replaced) {

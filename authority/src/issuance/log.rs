@@ -74,14 +74,14 @@ pub struct IssuanceLog {
     head: Digest,
     length: u64,
     records: Pages,
-    /// Indexed by the first 64 bits of the serial number.
+    /// Sequence numbers of the records, indexed by the first 64 bits of the leaf's serial number.
     by_serial: Fingerprints,
     by_identity: PageIndex<Arc<Identity>>,
     by_grant: PageIndex<Arc<Grant>>,
-    /// The number of unexpired records per grant.
+    /// The number of unexpired records per grant (the credential that authorized the leaf).
     counts_of_grants: OrdMap<Arc<Grant>, u64>,
     by_issuer: PageIndex<KeyId>,
-    /// Pairs of a page's earliest expiry time and the page number.
+    /// The pages of records in order of expiry, as pairs of a page's earliest expiry time and its page number.
     by_end: OrdSet<(Timestamp, u64)>,
     /// The records that are not superseded, indexed by the fingerprint of their holder and identity.
     current: Fingerprints,
@@ -400,14 +400,14 @@ impl IssuanceLog {
         records.filter(move |record| record.issuance.identity == identity)
     }
 
-    /// Returns the unexpired records for a grant, in order.
+    /// Returns the unexpired records of the leaves that one credential (grant) authorized, in order.
     pub fn for_grant<'a>(&'a self, grant: &Grant) -> impl Iterator<Item = &'a IssuanceRecord> {
         let grant = Arc::new(grant.clone());
         let records = self.by_grant.pages_of(&grant).flat_map(|page| self.records.page(page));
         records.filter(move |record| record.issuance.grant == grant)
     }
 
-    /// Returns the number of unexpired records for a grant.
+    /// Returns the number of unexpired leaves that one credential (grant) authorized.
     pub fn count_for_grant(&self, grant: &Arc<Grant>) -> u64 {
         self.counts_of_grants.get(grant).copied().unwrap_or_default()
     }
@@ -418,7 +418,7 @@ impl IssuanceLog {
         records.filter(move |record| record.issuance.issuer == issuer)
     }
 
-    /// Returns the current record for a holder and identity.
+    /// Returns the record of the current (not superseded) leaf that an agent, client or server holds for an identity.
     pub fn for_holder(&self, holder: &Holder, identity: &Identity) -> Option<&IssuanceRecord> {
         self.records.find(self.current_sequence(fingerprint(holder, &identity.to_string()), holder, identity)?)
     }

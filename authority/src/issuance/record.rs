@@ -16,7 +16,8 @@ use crate::{
 pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
 /// How far a leaf's `not_before` is set before the signing time, to tolerate verifiers whose clocks are behind.
 pub const BACKDATING: Duration = Duration::from_secs(60);
-/// Maximum length of a holder's slot name.
+/// Maximum length of a slot name, which distinguishes the leaves that one agent, client or server holds for the same
+/// identity.
 pub const SLOT_BYTES_MAX: usize = 64;
 /// Maximum number of unexpired issuance records in a datacenter. It bounds the memory that the state uses.
 pub const ISSUANCES_MAX: usize = 5_000_000;
@@ -72,7 +73,7 @@ pub enum Keeper {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Holder {
     pub keeper: Keeper,
-    /// Distinguishes multiple leaves that one keeper holds for the same identity.
+    /// Distinguishes multiple leaves that one agent, client or server holds for the same identity.
     pub slot: Arc<str>,
 }
 

@@ -28,7 +28,7 @@ pub struct LeafProfile<'a> {
     pub serial: Serial,
     /// The current cluster time.
     pub now: Timestamp,
-    /// The time on the servers' clocks, which may be earlier than `now`.
+    /// The time on the servers' clocks, which may be earlier than cluster time.
     pub clocks: Timestamp,
     /// The leaf's lifetime. It is shortened if the issuer expires sooner.
     pub ttl: Duration,

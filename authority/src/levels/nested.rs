@@ -14,12 +14,13 @@ use serde::{
 use super::{FIRST, LATER_VARIANTS, NAMESPACES};
 use crate::id::FeatureLevel;
 
-/// Returns the feature level of the newest variant in `value`.
+/// Returns the highest feature level that any enum variant nested in `value` needs.
 pub(super) fn level<T: Serialize + ?Sized>(value: &T) -> FeatureLevel {
     level_among(LATER_VARIANTS, value)
 }
 
-/// Returns the feature level of the newest variant in `value`, according to the table `later`.
+/// Returns the highest feature level that any enum variant nested in `value` needs. `later` lists the newer variants
+/// with their levels.
 pub(super) fn level_among<T: Serialize + ?Sized>(later: &[(&str, &str, FeatureLevel)], value: &T) -> FeatureLevel {
     if later.is_empty() {
         return FIRST;
@@ -170,7 +171,7 @@ impl<'a, 'b> Serializer for &'a mut LevelScanner<'b> {
         Ok(self)
     }
 
-    /// Matches the storage format, which is binary.
+    /// Returns `false`, so that values serialize as they do in the binary storage format.
     fn is_human_readable(&self) -> bool {
         false
     }

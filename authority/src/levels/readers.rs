@@ -32,13 +32,14 @@ pub fn level_from_wire(reads: u32) -> FeatureLevel {
     FeatureLevel(reads).max(FIRST)
 }
 
-/// Returns whether a reader at `level` interprets `value` correctly. All such checks go through this function.
+/// Returns whether another datacenter or an agent at feature level `level` interprets `value` correctly. All such
+/// checks go through this function.
 pub fn is_readable<T: Serialize + ?Sized>(value: &T, level: FeatureLevel) -> bool {
     nested::level(value) <= level
 }
 
-/// Returns whether a reader at `level` interprets `token` correctly. A stored anonymous token needs [`PERMISSIONS`],
-/// and roles and logins need [`ROLES`].
+/// Returns whether another datacenter or an agent at feature level `level` interprets `token` correctly. A stored
+/// anonymous token needs [`PERMISSIONS`], and roles and logins need [`ROLES`].
 pub fn is_token_readable(token: &Token, level: FeatureLevel) -> bool {
     let (is_old, has_roles) = (!token.is_anonymous(), !token.roles.is_empty() || token.auth_method.is_some());
     is_readable(token, level) && (level >= PERMISSIONS || is_old) && (level >= ROLES || !has_roles)
@@ -93,7 +94,7 @@ impl Change {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WithheldRecords {
     pub policies: usize,
-    /// Global tokens.
+    /// The number of global ACL tokens that are withheld from replication.
     pub tokens: usize,
     pub intentions: usize,
 }
@@ -111,13 +112,13 @@ impl State {
         }
     }
 
-    /// Returns the highest feature level that a reader has reported.
+    /// Returns the highest feature level that another datacenter or an agent has reported.
     pub fn level_of(&self, reader: &Reader) -> FeatureLevel {
         self.readers.get(reader).copied().unwrap_or(FIRST)
     }
 
-    /// Returns the command that records a reader's feature level. Returns `None` if the recorded level is up to date,
-    /// or if the datacenter's own level is too low.
+    /// Returns the command that records the feature level of another datacenter or an agent. Returns `None` if the
+    /// recorded level is up to date, or if this datacenter's own level is too low.
     pub fn reader_level_update(&self, reader: Reader, reads: FeatureLevel) -> Option<Command> {
         let may_be_written = self.supports(READERS);
         (may_be_written && self.level_of(&reader) != reads).then_some(Command::AnnounceReader { reader, reads })

@@ -25,8 +25,8 @@ pub struct AgentsView {
     pub newest_for: Duration,
     /// The time since this process last reported lagging agents.
     pub reported: Option<Duration>,
-    /// How much longer agents that were connected before this server restarted may still be live without having
-    /// reconnected.
+    /// The remaining grace period after this server's restart. Until it ends, previously connected agents may still be
+    /// live even though they have not reconnected.
     pub unknown_for: Duration,
 }
 

@@ -23,7 +23,8 @@ pub fn is_jwt_key_due(state: &State, node: NodeId, now: Timestamp, is_held: impl
     }
     let own = || state.jwt_keys().filter(|key| key.node == node && key.datacenter == *datacenter);
     let newest = own().filter(|key| is_held(&key.public_key.id)).max_by_key(|key| (key.created, key.signs_until));
-    // The last key slot is reserved for a request that finds no usable key, so a wrong clock cannot use up every slot.
+    // Stay one key below the per-server limit. The last key is reserved for a request that finds no usable key, so a
+    // wrong clock cannot use up the quota.
     own().count() + 1 < KEYS_PER_SERVER_MAX
         && newest.is_none_or(|key| key.signs_until.since(now) <= JWT_KEY_SIGNING_PERIOD / 2)
 }

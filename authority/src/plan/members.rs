@@ -80,7 +80,7 @@ fn quorum_without(raft: &RaftMembership, node: NodeId) -> Quorum {
     Quorum { answer, needed: stay.count() / 2 + 1 }
 }
 
-/// Returns a `Hold` for the first voter that cannot leave yet.
+/// Returns the action that postpones the removal of the first voter that is waiting to leave.
 fn hold(state: &State, raft: &RaftMembership) -> Option<MemberAction> {
     let mut leaving = state.members().filter(|member| member.is_leaving && raft.voters.contains(&member.node));
     leaving.next().map(|member| MemberAction::Hold { node: member.node, quorum: quorum_without(raft, member.node) })

@@ -7,17 +7,18 @@ use crate::{
     intention::{Action, Effect, Intention, Party},
 };
 
-/// A plan to merge the spellings of one destination.
+/// A plan to merge intention destinations whose names differ only in case.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DestinationMerge {
-    /// The spelling to keep, which is that of the oldest intention.
+    /// The destination name to keep, in the letter case that the oldest intention uses.
     pub name: Party,
-    /// The spellings to delete, each with its revision so that a concurrent write is not lost.
+    /// The other case variants of the destination, which are deleted. Each has its revision, so that a concurrent write
+    /// is not lost.
     pub others: Vec<(Revision, Party)>,
-    /// The intentions to write under the kept spelling, each with its expected revision. They are written before the
-    /// deletions, so that no denied source is allowed in between.
+    /// The intentions to write under the kept destination name, each with its expected revision. They are written
+    /// before the deletions, so that no denied source is allowed in between.
     pub put: Vec<(Revision, Intention)>,
-    /// The sources for which the spellings had conflicting intentions.
+    /// The sources for which the destination's case variants had conflicting intentions.
     pub contradictions: Vec<Party>,
 }
 

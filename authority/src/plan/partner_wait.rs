@@ -11,11 +11,11 @@ use crate::{
     time::Timestamp,
 };
 
-/// Returns how long a rotation waits for partners if its new root has been visible since `since`. Returns `None` if it
-/// does not wait.
+/// Returns how long a rotation waits for federated trust domains (partners) to fetch its new root, which has been
+/// visible since `since`. Returns `None` if it does not wait.
 ///
-/// `own_hint` is this server's refresh hint if partners poll it. Below feature level 3, it is the only hint that the
-/// server knows.
+/// `own_hint` is this server's bundle refresh hint if partners poll it. Below feature level 3, it is the only hint that
+/// the server knows.
 pub fn partner_wait(
     state: &State,
     cause: RotationCause,
@@ -29,7 +29,8 @@ pub fn partner_wait(
     (!wait.is_zero()).then_some(wait)
 }
 
-/// Returns the time at which `rotation` stops waiting for partners to fetch `root`, or `None` if it does not wait.
+/// Returns the time at which `rotation` stops waiting for federated trust domains to fetch `root`, or `None` if it does
+/// not wait.
 pub(super) fn wait_ends_at(
     state: &State,
     rotation: &Rotation,
@@ -44,7 +45,7 @@ pub(super) fn wait_ends_at(
     partner_wait(state, rotation.cause, since, own_hint).map(|wait| since.plus(wait))
 }
 
-/// Returns whether the active root must be replaced immediately, even if that cuts off a partner.
+/// Returns whether the active root must be replaced immediately, even if that cuts off a federated trust domain.
 fn is_urgent(state: &State, cause: RotationCause, active: &Root) -> bool {
     let id = active.made.id;
     matches!(cause, RotationCause::Compromise | RotationCause::RollBack | RotationCause::NotYetValid)

@@ -88,9 +88,9 @@ pub enum RotationBlocker {
     },
     /// `ack_timeout` has passed with acknowledgements still missing, so an operator must decide how to proceed.
     Decision,
-    /// Partners may not have fetched the new root yet.
+    /// Federated trust domains may not have fetched the new root yet.
     Partners {
-        /// The end of the wait.
+        /// The time at which the rotation stops waiting for federated trust domains.
         until: Timestamp,
     },
 }
@@ -145,7 +145,8 @@ pub struct RotationPlan {
 }
 
 impl RotationPlan {
-    /// Returns the end of the wait for partners, if the rotation is waiting for them.
+    /// Returns the time at which the rotation stops waiting for federated trust domains to fetch the new root, if it is
+    /// waiting for them.
     pub fn partner_wait_until(&self) -> Option<Timestamp> {
         self.waits.iter().find_map(|waits| match waits {
             RotationBlocker::Partners { until } => Some(*until),
@@ -155,7 +156,7 @@ impl RotationPlan {
 }
 
 /// Plans the next step of the running rotation. `absent` holds the local servers that have not responded to the leader
-/// for a while. `own_hint` is this server's refresh hint if partners poll it.
+/// for a while. `own_hint` is this server's bundle refresh hint if federated trust domains poll it.
 pub fn rotate(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>, own_hint: Option<Duration>) -> RotationPlan {
     let Some(rotation) = state.rotation() else { return RotationPlan::default() };
     if let Some((provider, key_kind)) = &rotation.to_make {

@@ -10,8 +10,8 @@ pub struct UpgradeProgress {
     pub level: FeatureLevel,
     /// The highest level that any server supports.
     pub newest: FeatureLevel,
-    /// The servers that do not support `newest`, with the levels that they do support. They must be upgraded or removed
-    /// before the level can be raised.
+    /// The servers that do not support the newest feature level, with the levels that they do support. They must be
+    /// upgraded or removed before the level can be raised.
     pub older: Vec<(Name, FeatureLevel)>,
 }
 
