@@ -1,5 +1,7 @@
 //! Rotations: each command in each phase, what the plan does next, and how a secondary follows.
 
+mod secondary;
+
 use std::collections::BTreeSet;
 
 use carrack_authority::{
@@ -500,83 +502,6 @@ pub(crate) fn hear(secondary: &mut State, primary: &State) {
     let (primary, to): (Uuid, Cursor) = (primary.cluster().unwrap().id, next.to);
     let heard = ReplicationUpdate { primary, table: Table::Ca, from, to, change: next.change, is_all: true };
     done(secondary, Command::ReplicateFromPrimary(Box::new(heard)));
-}
-
-#[test]
-fn a_secondary_flips_when_its_own_agents_and_servers_can_and_not_before() {
-    let mut primary = issuing();
-    let mut secondary = secondary();
-    hear(&mut secondary, &primary);
-    assert_eq!(phases(&secondary), [("active", 1)], "there is nobody who would have to learn of it");
-    rotate_to(&mut primary, "root 2", "issuer 2");
-    hear(&mut secondary, &primary);
-    assert_eq!(phases(&secondary), [("active", 1), ("prepared", 0)]);
-    assert_eq!(ready_activation(&secondary, &nobody()), None);
-    let servers: Vec<_> = secondary.members().map(|member| member.name.clone()).collect();
-    let agents = LocalPrerequisite::Agents { servers: servers.clone(), lagging: 0, named: Vec::new() };
-    assert_eq!(activation_blockers(&secondary, &nobody()), [agents, LocalPrerequisite::Issuers { servers }]);
-    let restored = State::from_records(secondary.to_records()).unwrap();
-    assert_eq!(restored.pending_activation(), secondary.pending_activation());
-    acknowledge(&mut secondary);
-    issuer_under(&mut secondary, "root 2", "own issuer");
-    assert_eq!(ready_activation(&secondary, &nobody()), Some(2));
-    assert_eq!(activation_blockers(&secondary, &nobody()), []);
-    assert!(refused(&mut secondary, Command::FollowActivation { activation: 3 }).contains("pending root activation"));
-    done(&mut secondary, Command::FollowActivation { activation: 2 });
-    done(&mut secondary, Command::FollowActivation { activation: 2 });
-    assert_eq!(phases(&secondary), [("active", 2), ("retired", 1)]);
-    assert!(secondary.fence_of(&key_id("root 1")).is_some_and(|fence| fence.activation == 2));
-
-    // It is away for a roll back and the next rotation.
-    let id = primary.last_rotation().unwrap().rotation.id;
-    done(&mut primary, Command::RollBack { rotation: id });
-    acknowledge(&mut primary);
-    while let Some(command) = planned(&primary) {
-        done(&mut primary, command);
-    }
-    rotate_to(&mut primary, "root 3", "issuer 3");
-    hear(&mut secondary, &primary);
-    assert_eq!(phases(&secondary), [("active", 2), ("retired", 1), ("prepared", 0)]);
-    acknowledge(&mut secondary);
-    issuer_under(&mut secondary, "root 3", "own issuer 3");
-    done(&mut secondary, Command::FollowActivation { activation: 4 });
-    assert_eq!(secondary.roots(Ca::Mesh).activation(), 4);
-}
-
-/// Its issuers have ended, as the primary knows: the root that was active there has left the bundle while it was away.
-#[test]
-fn a_secondary_whose_root_was_pruned_meanwhile_goes_on_under_the_active_one_at_once() {
-    for knows_of_it in [false, true] {
-        let mut primary = issuing();
-        let mut secondary = secondary();
-        hear(&mut secondary, &primary);
-        rotate_to(&mut primary, "root 2", "issuer 2");
-        if knows_of_it {
-            hear(&mut secondary, &primary);
-            assert_eq!(phases(&secondary), [("active", 1), ("prepared", 0)]);
-        }
-        let pruned = primary.roots(Ca::Mesh).find(&key_id("root 1")).unwrap().modified;
-        done(&mut primary, Command::PruneRoot { root: key_id("root 1"), expected: pruned });
-        hear(&mut secondary, &primary);
-        assert_eq!((phases(&secondary), secondary.pending_activation()), (vec![("active", 2)], None));
-    }
-}
-
-#[test]
-fn a_secondary_is_halted_with_the_primary_and_by_itself() {
-    let mut primary = issuing();
-    let mut secondary = secondary();
-    hear(&mut secondary, &primary);
-    done(&mut primary, Command::SetHalt { halted: true });
-    hear(&mut secondary, &primary);
-    assert!(secondary.is_halted() && secondary.is_primary_halted());
-    done(&mut secondary, Command::SetHalt { halted: true });
-    done(&mut primary, Command::SetHalt { halted: false });
-    hear(&mut secondary, &primary);
-    assert!(secondary.is_halted(), "its own switch is still set");
-    done(&mut secondary, Command::SetHalt { halted: false });
-    assert!(!secondary.is_halted());
-    assert!(matches!(next_update(&primary, Table::Ca, &Cursor::default()).unwrap().change, Change::CaAndSwitches(..)));
 }
 
 #[test]
