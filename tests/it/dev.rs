@@ -116,7 +116,7 @@ fn expect_shown(output: &str) {
         "the agent of dc1 allows api => web: Matched L4 intention: default/api => default/web (Precedence: 9, Action: ALLOW)",
         "the agent of dc2 denies web => api: Default behavior configured by ACLs",
         "carrack intention explain api web\n      api => web: allowed",
-        "*       web          deny  8",
+        "*       web          deny    8",
     ] {
         assert!(output.contains(shown), "{shown} is not in\n{output}");
     }

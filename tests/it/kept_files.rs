@@ -100,7 +100,7 @@ fn what_stays_wrong_ends_the_command_and_a_program_that_fails_is_named() {
     fs::write(path("file"), "").expect("it is written");
     let no_directory = run(&cluster.token, &["--out", &path("file/tls")]);
     assert!(
-        no_directory.code == Some(1) && no_directory.errors.contains("cannot create the directory"),
+        no_directory.code == Some(1) && no_directory.errors.contains("cannot create the parent directory"),
         "{}",
         no_directory.errors
     );

@@ -70,7 +70,7 @@ fn a_restart_warns_about_tokens_and_settings_without_effect() {
     server.start(Start::Join(&token));
     for text in [
         "the join token (--join) has no effect",
-        "trust_domain (--trust-domain) has no effect: it is `other.example`",
+        "trust_domain (--trust-domain) has no effect: it is set to `other.example`",
         "ca.leaf_cert_ttl (--leaf-cert-ttl) has no effect: it applies only at bootstrap",
         "ca.halt_staleness_max (--halt-staleness-max) has no effect: it applies only in a secondary",
     ] {
