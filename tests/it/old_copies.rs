@@ -111,8 +111,11 @@ fn a_majority_that_was_lost_begins_from_copies_with_the_flag_and_keeps_what_the_
         server.flags.retain(|flag| flag != "--all-restored");
         server.start(Start::Again);
     }
-    cluster.wait_until_all_issue();
-    assert_eq!(sign(&mut cluster, "c", &secret), 200);
+    // A restarted server lists its issuer before a leader is elected.
+    wait::until("c to issue", || {
+        let status = sign(&mut cluster, "c", &secret);
+        wait::holds(status == 200, || format!("status {status}"))
+    });
 }
 
 /// The primary's log has passed the secondary's cursors again, so that only digests show what it has missed.
