@@ -86,7 +86,7 @@ impl Party {
     }
 
     /// Creates the intention source for a full SPIFFE ID. Messages carry sources as text, so the variant depends only
-    /// on the path. A service account in a federated trust domain is therefore also a [`Self::ServiceAccountId`].
+    /// on the path. A service account in a federated trust domain is therefore also a [`Self::Account`].
     pub fn from_full_id(id: SpiffeUri) -> Self {
         id.to_spiffe_id().as_ref().and_then(ServiceAccountId::from_spiffe_id).map_or(Self::Foreign(id), Self::Account)
     }

@@ -81,7 +81,7 @@ kinds! {
     SnapshotRecords = 8,
     /// The last envelope of a snapshot file: [`super::v1::SnapshotEnd`].
     SnapshotEnd = 9,
-    /// The incarnations file: [`super::v1::Incarnations`].
+    /// The incarnations file: [`super::v1::StoredIncarnations`].
     Incarnations = 10,
     /// A Raft protocol message between two servers.
     RaftMessage = 64,

@@ -23,7 +23,7 @@ use super::{
 };
 
 /// Maximum number of other trusted datacenters. Each keeps connections to this server, and
-/// [`Limits::WAN`](super::acceptor::Limits::WAN) is sized for this number.
+/// `ConnectionLimits::WAN` is sized for this number.
 pub const DATACENTERS_TRUSTED_MAX: usize = DATACENTERS_MAX;
 /// Maximum number of trusted roots per datacenter. A server CA never has more, and path building tries each root.
 pub const ROOTS_TRUSTED_MAX: usize = ROOTS_MAX;

@@ -2,7 +2,7 @@
 //!
 //! Servers use the canonical form, in which a bare `web` always means `default/web`. On the command line, a bare name
 //! belongs to the user's namespace: the one from `--namespace` or the environment, otherwise the token's.
-//! [`ServiceArg`] and [`ServiceNameFormat`] convert between the two forms.
+//! [`ServiceArg`] and `ServiceNameFormat` convert between the two forms.
 
 use std::{fmt, str::FromStr};
 

@@ -180,7 +180,7 @@ impl super::Metrics {
         self.host.decisions.get_or_create(&DecisionLabels { verdict, ground: ground.as_str() }).inc();
     }
 
-    /// Counts an agent's authorization decision by client and service. Pairs beyond [`FLOWS_MAX`] share the time series
+    /// Counts an agent's authorization decision by client and service. Pairs beyond `FLOWS_MAX` share the time series
     /// `other`.
     pub fn count_flow(&self, client: &ClientId, target: &Name, is_allowed: bool) {
         let pair = (client.to_string(), target.to_string());
