@@ -12,7 +12,7 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffeId},
     x509::{
         CertificateAuthority, CsrLimits, RequestedName, VerifiedCsr, VerifiedIssuerCsr, build_csr,
-        certificate::{IssuerProfile, RootProfile, make_root, sign_anchor, sign_issuer},
+        certificate::{IssuerProfile, RootProfile, create_root, sign_anchor, sign_issuer},
         der, pem,
     },
 };
@@ -64,7 +64,7 @@ fn write_hierarchy(root_key: &Arc<TestSigner>, issuer_key: &Arc<TestSigner>, lea
     }
     write("pem", pem::encode(pem::CERTIFICATE_REQUEST, &leaf_csr))?;
 
-    let root = make_root(&**root_key, &RootProfile { trust_domain, serial, now, ttl: 3650 * DAY })?.der;
+    let root = create_root(&**root_key, &RootProfile { trust_domain, serial, now, ttl: 3650 * DAY })?.der;
     let root_ca = CertificateAuthority::new(root.clone(), root_key.clone())?;
     let csr = &VerifiedIssuerCsr::verify(issuer_csr.as_bytes(), limits)?;
     let profile = IssuerProfile { csr, trust_domain, datacenter, server: name, serial, now, ttl: 365 * DAY };

@@ -39,7 +39,7 @@ fn check(bytes: &[u8]) {
         StoreIdentity: v1::StoreIdentity,
         SnapshotHead: v1::SnapshotHead,
         SnapshotEnd: v1::SnapshotEnd,
-        Starts: v1::Starts,
+        Incarnations: v1::StoredIncarnations,
         Forward: Vec<Command>,
         Outcomes: Outcome,
     }

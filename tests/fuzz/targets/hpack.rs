@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use carrack_api::socket::authority_header::Authority;
+use carrack_api::socket::authority_header::AuthorityRewriter;
 use libfuzzer_sys::fuzz_target;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -29,7 +29,7 @@ fuzz_target!(|frames: &[u8]| {
 });
 
 fn rewrite(sent: &[u8], chunk_bytes: usize) -> Vec<u8> {
-    let (mut bytes, mut rewriter) = (sent.to_vec(), Authority::default());
-    bytes.chunks_mut(chunk_bytes).for_each_rule(|chunk| rewriter.read(chunk));
+    let (mut bytes, mut rewriter) = (sent.to_vec(), AuthorityRewriter::default());
+    bytes.chunks_mut(chunk_bytes).for_each(|chunk| rewriter.rewrite(chunk));
     bytes
 }

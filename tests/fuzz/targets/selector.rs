@@ -21,7 +21,7 @@ static RECORD: LazyLock<Value> = LazyLock::new(|| {
 });
 
 fuzz_target!(|text: &str| {
-    let stored = accepted(Expression::parse_stored(text)).map(|expression| expression.holds(&RECORD));
+    let stored = accepted(Expression::parse_stored(text)).map(|expression| expression.matches(&RECORD));
     let Some(expression) = accepted(Expression::parse(text)) else { return };
-    assert_eq!(stored, Some(expression.holds(&RECORD)));
+    assert_eq!(stored, Some(expression.matches(&RECORD)));
 });
