@@ -1,4 +1,4 @@
-//! What a process keeps for each thing that waits or is kept: an agent for a cached service, a server for a blocked
+//! Measures the memory that an agent uses for each cached service, and that a server uses for each pending blocking
 //! query.
 
 use std::{

@@ -1,5 +1,5 @@
-//! Leaves in files that stay fresh: kept by `carrack leaf get --renew` and by an agent, through a new root, without
-//! servers, and with programs that do not hear of them.
+//! Renewal of certificate files by `carrack leaf get --renew` and by an agent: during a root rotation, during a server
+//! outage, and when the reload hook fails.
 
 use std::{fs, path::Path};
 

@@ -252,8 +252,8 @@ fn accounts_of_one_name_in_two_namespaces_are_two_services() {
     assert_refused(&login(cluster.any(), &kubernetes.token("other", "web", &[])), 403, "no binding rule");
 }
 
-/// The reviewer's token is for who may write it; who may not can write the method back as he read it to somebody who
-/// may.
+/// Only a client that may write the auth method can read the reviewer token. Writing back a copy in which the token is
+/// hidden keeps the stored token.
 #[track_caller]
 fn secrets(cluster: &Cluster, reviewer: &str) {
     let client = cluster.any().client().with_token(&cluster.token);

@@ -1,6 +1,6 @@
-//! The root is rotated under real servers and an agent: forth, back, with the leader killed in between, and across two
-//! datacenters. What the agent serves verifies all the while, for whoever knows the former root alone, and for whoever
-//! knows the new one alone.
+//! Root rotation with real servers and an agent: forward, rolled back, with the leader killed, and across two
+//! datacenters. The agent's certificates must verify throughout, both for clients that trust only the old root and for
+//! clients that trust only the new one.
 
 use carrack_authority::{
     key::Der,

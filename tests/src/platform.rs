@@ -30,8 +30,8 @@ impl Platform {
         Self { public_key: made.public_key_pem(), key: key.expect("rcgen's keys are for P-256") }
     }
 
-    /// The settings by which an auth method of this name takes what it signs. `claims`: the claims that rules can ask
-    /// for, by their names.
+    /// Returns the settings of an auth method that accepts the tokens of this platform. `claims` names the claims that
+    /// binding rules can use.
     pub fn method(&self, name: &str, claims: &[&str]) -> Value {
         let claims: Value = claims.iter().map(|claim| ((*claim).to_owned(), json!(claim))).collect();
         let config = json!({ "JWTValidationPubKeys": [self.public_key], "ClaimMappings": claims });

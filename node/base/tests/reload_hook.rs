@@ -1,5 +1,5 @@
-//! The tests that start programs, in a process of their own. A child has every lock and socket of its parent until its
-//! own program runs, and the library's tests expect a lock or a socket that they drop to be free at once.
+//! Tests that start programs, in a separate process. A child holds its parent's locks and sockets until it execs, and
+//! the library's tests expect a dropped lock or socket to be released immediately.
 
 use std::fs;
 

@@ -275,8 +275,8 @@ pub(crate) struct Cluster {
     pub(crate) is_restored: bool,
     /// Whether they are told that the others are lost.
     pub(crate) is_survivor: bool,
-    /// An address of loopback that no other test has: servers go on dialling one that has ended, and another test could
-    /// get its port.
+    /// A loopback address unique to this test. Servers keep dialing a peer that has exited, and another test could
+    /// reuse its port.
     host: Ipv4Addr,
 }
 

@@ -81,8 +81,8 @@ pub enum DiskFault {
     MisdirectedWrite,
     /// A durable log entry that is not the last one was never written.
     LostWrite,
-    /// As many entries at the end of the log are gone without a trace: at once if no process has the log open, and else
-    /// when it is opened again, as sled does with a damaged tail.
+    /// Silently drops this many entries from the end of the log, as sled does with a damaged tail. This happens
+    /// immediately if no process has the log open, and otherwise when it is reopened.
     CutTail(u64),
     /// The newest snapshot is gone, and the one that was deleted last is back.
     RestoreOldSnapshotFile,

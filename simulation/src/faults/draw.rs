@@ -166,8 +166,8 @@ fn leader_in_minority(random: &mut Stream, _: &Scenario) -> (Fault, Duration) {
     (Fault::LeaderInMinority(FaultTarget::Follower(random.random_range(0..4))), seconds(random, 0.5, 12.0))
 }
 
-/// A datacenter that was off: for a minute, until its issuers are about to end, or past the end of every certificate
-/// but the roots.
+/// Draws an outage of a whole datacenter. It lasts a minute, until the issuers are about to expire, or until every
+/// certificate except the roots has expired.
 fn sleep(random: &mut Stream, scenario: &Scenario) -> (Fault, Duration) {
     let issuers = scenario.ca.intermediate_ttl.as_secs();
     let by = match random.random_range(0..5) {

@@ -126,8 +126,8 @@ fn has_renewed(shared: &RunContext, context: &ServerContext) -> bool {
     let member = applied.state.member(context.identity.node);
     let certificate = member.and_then(|member| member.certificate.as_ref());
     let is_young = |begins: Timestamp, ends: Timestamp| ends.since(now) > ends.since(begins) / 3;
-    // One that was signed while the clocks were behind the log's time begins earlier by the gap, which was no part of
-    // its life.
+    // An issuer that was signed while the clocks were behind cluster time is backdated by the difference, which does
+    // not count as part of its lifetime.
     let signed_at = |issuer: &Issuer| issuer.not_after.minus(applied.state.ca_config().config.intermediate_ttl);
     // A primary whose clocks are behind signs one that is old as it comes: the secondary renews it at half of what is
     // left.

@@ -1,5 +1,5 @@
-//! The files of a directory while it is kept: what a reader finds at each moment, and after a process that was ended in
-//! between.
+//! Tests of the certificate directory: the files that a reader sees during an update, and after the writing process
+//! is killed partway through.
 
 use tempfile::TempDir;
 use zeroize::Zeroizing;

@@ -98,8 +98,8 @@ fn check(store: &Path, database: &[u8], last: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// What is lost first of what the engine has acknowledged, on a drive that keeps each write when it returns, or only
-/// when the engine syncs.
+/// Returns the first acknowledged write that a power failure loses. If `is_synchronous`, the drive persists each write
+/// before it returns; otherwise only when the engine syncs.
 fn first_loss(is_synchronous: bool) -> Option<String> {
     // Beside what cargo builds: many machines have their place for temporary files in memory.
     let place: TempDir = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
