@@ -1,11 +1,16 @@
-//! English text for errors of libraries whose `Display` prints Rust variant names.
+//! English text for messages: counts, and errors of libraries whose `Display` prints Rust variant names.
 
 use std::fmt::Debug;
+
+/// Formats a count with a noun that has a regular plural, such as "1 agent" or "2 agents".
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
 
 /// Explains why a certificate path did not verify.
 pub fn path_error(error: &webpki::Error) -> String {
     match error {
-        webpki::Error::UnknownIssuer => "it is signed by an unknown CA".into(),
+        webpki::Error::UnknownIssuer => "the certificate is signed by an unknown CA".into(),
         webpki::Error::CertExpired { .. } => "a certificate in the chain has expired".into(),
         webpki::Error::CertNotValidYet { .. } => "a certificate in the chain is not valid yet".into(),
         webpki::Error::BadDer | webpki::Error::TrailingData(_) => "a certificate in the chain is not valid DER".into(),
@@ -34,7 +39,7 @@ mod tests {
 
     #[test]
     fn variant_names_and_fields_are_not_printed() {
-        assert_eq!(path_error(&webpki::Error::UnknownIssuer), "it is signed by an unknown CA");
+        assert_eq!(path_error(&webpki::Error::UnknownIssuer), "the certificate is signed by an unknown CA");
         assert_eq!(path_error(&webpki::Error::UnsupportedCriticalExtension), "unsupported critical extension");
         assert_eq!(variant_words(&Some("secret")), "some");
     }

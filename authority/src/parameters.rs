@@ -34,7 +34,7 @@ pub struct Parameters {
 
 /// The parameters of this process were already read or installed.
 #[derive(Debug, thiserror::Error)]
-#[error("the parameters of this process are already in use")]
+#[error("the process-wide internal limits cannot be set, because they have already been set or read")]
 pub struct AlreadyInUse;
 
 static CURRENT: OnceLock<Parameters> = OnceLock::new();

@@ -75,8 +75,8 @@ pub fn stream_table(
             // A majority has confirmed this state, so the revisions that the secondary received are lost. This happens
             // when all servers are restored from backups.
             let index = state.index();
-            tracing::warn!(%table, %heard, index, "a secondary's replication cursor is ahead of the primary's log; restarting it with a full resync \
-                 of the table");
+            tracing::warn!(%table, %heard, index, "a secondary's replication cursor is ahead of the primary's log; \
+                restarting replication with a full resync of the table");
             state = confirmed_primary_state(&*log).await?;
             cursor = Cursor::default();
             let primary_revision = Revision(state.index());
@@ -193,7 +193,10 @@ pub async fn sign_issuer(
     let root = state.roots(Ca::Mesh).find(&asked.root).cloned();
     let root = root.ok_or_else(|| refused(format!("there is no root {} in the trust bundle", asked.root)))?;
     if root.phase == RootPhase::Retired {
-        return Err(refused(format!("root {} is retired and can no longer sign issuers", asked.root)));
+        return Err(refused(format!(
+            "root {} is retired and can no longer sign issuers (intermediate CAs)",
+            asked.root
+        )));
     }
     let (now, ttl) = state.clock().ca_validity(log.cluster_time(), state.ca_config().config.intermediate_ttl);
     let key = csr.public_key().id;

@@ -47,8 +47,8 @@ impl DiskShortages {
         let needed = voters.len() / 2 + 1;
         (!lacks.is_empty() && voters.len() - lacks.len() < needed).then(|| {
             format!(
-                "new records are rejected because the servers' disks are nearly full: {}; free up disk space or \
-                 enlarge the file system",
+                "new records are rejected by the Raft log because the servers' disks are nearly full: {}; free up \
+                 disk space or enlarge the file system",
                 lacks.join("; ")
             )
         })

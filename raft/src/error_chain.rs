@@ -94,13 +94,13 @@ fn certificate_message(error: &CertificateError) -> String {
         }
         CertificateError::NotValidYetContext { time, not_before } => {
             format!(
-                "it is not valid yet: it is valid from {}, and this host's clock shows {}",
+                "the certificate is not valid yet: it is valid from {}, and this host's clock shows {}",
                 at(not_before),
                 at(time)
             )
         }
         CertificateError::NotValidForNameContext { expected, .. } => {
-            format!("it is not valid for the name {}", expected.to_str())
+            format!("the certificate is not valid for the name {}", expected.to_str())
         }
         other => variant_words(other),
     }

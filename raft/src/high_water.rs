@@ -106,27 +106,28 @@ pub(crate) fn check(
 /// Returns the operator instructions for replacing a server that has lost acknowledged data.
 pub fn rejoin_instructions(node: NodeId) -> String {
     format!(
-        "it must not start again as server {node}, let it rejoin under a new node id. Keep its data directory until \
-         `carrack status` on another server shows a leader: before that, the others may need it. Then, there: \
-         `carrack members remove {node}`, and `carrack token join --node <name>`. Here, once that has said that it \
-         is removed: empty the data directory, then `carrack server --join <token>`"
+        "server {node} must not restart with its current identity, and must rejoin with a new node id. Keep its \
+         data directory until `carrack status` on another server shows a leader, because the other servers may \
+         need the data until then. Next, on that other server, run `carrack members remove {node}` and `carrack \
+         token join --node <name>`. After the removal is confirmed, empty the data directory of server {node} and \
+         run `carrack server --join <token>` on its host"
     )
 }
 
 /// An error from accessing the high-water file or from checking the log against it.
 #[derive(Debug, thiserror::Error)]
 pub enum HighWaterError {
-    #[error("the high-water file cannot be read")]
+    #[error("cannot read the high-water file, which records the Raft vote and the last durable log index")]
     Read(#[source] std::io::Error),
-    #[error("the high-water file cannot be written")]
+    #[error("cannot write the high-water file, which records the Raft vote and the last durable log index")]
     Write(#[source] std::io::Error),
-    #[error("the high-water file cannot be encoded")]
+    #[error("the high-water file (Raft vote and last durable log index) cannot be encoded")]
     Encode(#[source] stored::EncodeError),
     /// The high-water file is corrupt.
     #[error("the high-water file is damaged, so this server cannot verify that its Raft log is complete: {}", rejoin_instructions(*node))]
     Damaged { node: NodeId, source: stored::DecodeError },
     /// The file was written by a newer build, which can still read it.
-    #[error("the high-water file was written by a newer version of carrack")]
+    #[error("the Raft log's high-water file was written by a newer version of carrack")]
     NewerSchema(#[source] stored::DecodeError),
     /// The log has lost entries that were durable.
     #[error("the Raft log has lost entries: it ends at entry {found}, but this server had durably stored entry \

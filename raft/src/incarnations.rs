@@ -42,7 +42,7 @@ pub(crate) enum IncarnationCheckError {
     #[error("{text}")]
     PeerStale { text: String, known: KnownIncarnation },
     /// The peer's incarnation could not be persisted.
-    #[error("this server cannot persist the incarnations of its peers")]
+    #[error("this server cannot persist the incarnations (start counters) of its peers")]
     PersistFailed(#[from] IncarnationsFileError),
 }
 
@@ -105,9 +105,10 @@ impl IncarnationTracker {
         }
         if forgets_others {
             tracing::warn!(
-                "started with --all-restored: this server has discarded the recorded incarnations of the other \
-                 servers and its own exclusion from the cluster, if any. Remove the flag before the next start, or \
-                 servers that run from an old copy of their data directory will go undetected"
+                "started with --all-restored: this server has discarded the recorded incarnations (start \
+                 counters) of the other servers, and is no longer excluded from the cluster if it was before. \
+                 Remove the flag before the next start, or servers that run from an old copy of their data \
+                 directory will go undetected"
             );
         }
         // After a snapshot install, the log may still end before the snapshot's index.
@@ -238,10 +239,11 @@ impl IncarnationTracker {
             return Ok(());
         }
         self.exclude_self(format!(
-            "this server runs from an old copy of its data directory, or twice: server {from} knows it by start {} \
-             with entry {}, this is {} with entry {}. It has forgotten what it acknowledged, and the others refuse \
-             it: {}. Where every server of the datacenter was restored from a copy, docs/operations/recovery.md says \
-             how they begin again",
+            "this server runs from an old copy of its data directory, or is running twice: server {from} has \
+             recorded this server's incarnation {} with a log up to entry {}, but this process is {} \
+             with a log up to entry {}. This server has lost data that it acknowledged, so the other servers \
+             reject it: {}. If every server of the datacenter was restored from a copy, see \
+             docs/operations/recovery.md for how to restart them",
             known.start.number,
             known.has,
             format_incarnation(self.start, known.start),
@@ -255,8 +257,9 @@ impl IncarnationTracker {
     /// Excludes this server because the leader's entry at `index` conflicts with an entry that is committed here.
     pub(crate) async fn exclude_for_log_conflict(&self, leader: NodeId, index: u64) {
         self.exclude_self(format!(
-            "this server and the leader, server {leader}, have committed different entries {index}: one of the \
-             servers went on from an old copy of its data directory. This server takes no part from here on. {}",
+            "this server and the leader, server {leader}, have committed different entries at Raft log index \
+             {index}: one of the servers was restarted from an old copy of its data directory. This server is now \
+             excluded from the cluster. {}",
             divergence_instructions(self.me)
         ))
         .await;
@@ -268,7 +271,11 @@ impl IncarnationTracker {
         let differing = self.digests.find_divergence(voters);
         let compared = |differing: &StateDivergence| {
             let nodes: Vec<String> = differing.compared.iter().map(ToString::to_string).collect();
-            format!("the states of the servers {} differ at entry {}", nodes.join(", "), differing.index)
+            format!(
+                "the replicated states of servers {} differ at entry {} of the Raft log",
+                nodes.join(", "),
+                differing.index
+            )
         };
         let is_undecided = |differing: &&StateDivergence| differing.odd.is_empty();
         let undecided = differing.as_ref().filter(is_undecided).map(|differing| {
@@ -290,7 +297,8 @@ impl IncarnationTracker {
         for node in &differing.odd {
             let (compared, next) = (compared(&differing), divergence_instructions(*node));
             let text = format!(
-                "{compared}, and server {node} is not one of the majority. It takes no part from here on. {next}"
+                "{compared}, and the state of server {node} does not match the majority. Server {node} is now \
+                 excluded from the cluster. {next}"
             );
             if *node == self.me {
                 self.exclude_self(text).await;
@@ -376,9 +384,9 @@ impl IncarnationTracker {
         if shown.is_stale(known) {
             let known = *known;
             let text = format!(
-                "server {peer} runs from an old copy of its data directory, or is running twice: it presents start \
-                 {} with a log up to entry {}, but this server has recorded {} with a log up to entry {}. Server \
-                 {peer} has lost data that it acknowledged, and is refused: {}",
+                "server {peer} runs from an old copy of its data directory, or is running twice: it reports its \
+                 incarnation {} with a log up to entry {}, but this server has recorded {} with a log up \
+                 to entry {}. Server {peer} has lost data that it acknowledged, so this server rejects it: {}",
                 shown.start.number,
                 shown.began_at,
                 format_incarnation(known.start, shown.start),
@@ -431,9 +439,10 @@ const COMPARED: &str = "`carrack acl token list --stale` and `carrack issuance e
 /// other servers may have lost a deletion.
 fn divergence_instructions(node: NodeId) -> String {
     format!(
-        "Keep its data directory: it may have what the others have forgotten, such as a deletion. Compare \
-         {COMPARED} of both sides (docs/operations/recovery.md), and do again on the others what server {node} alone \
-         has. To go on with the others then, {}",
+        "Keep the data directory of server {node}: it may contain changes that the other servers have lost, such \
+         as a deletion. Compare the output of {COMPARED} on that server and on the others \
+         (docs/operations/recovery.md), and reapply on the others any change that only server {node} has. If you \
+         then continue with the other servers, {}",
         rejoin_instructions(node)
     )
 }
@@ -442,7 +451,7 @@ fn divergence_instructions(node: NodeId) -> String {
 /// Prefixes "another" if both have the same number.
 fn format_incarnation(start: Incarnation, other: Incarnation) -> String {
     let another = if start.number == other.number { "another " } else { "" };
-    format!("{another}start {}", start.number)
+    format!("{another}incarnation {}", start.number)
 }
 
 /// Records a peer's incarnation, unless it is stale compared with the one already recorded.
@@ -461,7 +470,7 @@ mod tests {
     #[test]
     fn two_starts_with_one_number_are_told_apart() {
         let start = |number, id| Incarnation { number, id };
-        assert_eq!(format_incarnation(start(2, 7), start(2, 8)), "another start 2");
-        assert_eq!(format_incarnation(start(3, 7), start(2, 8)), "start 3");
+        assert_eq!(format_incarnation(start(2, 7), start(2, 8)), "another incarnation 2");
+        assert_eq!(format_incarnation(start(3, 7), start(2, 8)), "incarnation 3");
     }
 }

@@ -29,7 +29,7 @@ pub enum MembershipError {
     #[error("the membership was changed concurrently")]
     Changed,
     /// Another membership change is in progress or was left unfinished.
-    #[error("another membership change is in progress; finish it first")]
+    #[error("another membership change is in progress; finish that change first")]
     InProgress,
     /// The change is not valid for the current membership.
     #[error("invalid membership change: {reason}")]

@@ -162,7 +162,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if found != *meta {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "the snapshot does not match the metadata of the snapshot being installed",
+                "the snapshot's content does not match the metadata in the install request",
             ));
         }
         self.check_level("the leader's snapshot", state.feature_level())?;

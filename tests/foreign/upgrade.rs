@@ -58,7 +58,7 @@ fn servers_are_upgraded_one_by_one_under_load_and_can_go_back_until_the_level_is
     story.go_on(&cluster, &agent);
 
     let status = cluster.carrack(&["upgrade", "status"]).expect_output();
-    assert!(status.contains("`carrack upgrade finish` raises it"), "{status}");
+    assert!(status.contains("`carrack upgrade finish` raises the datacenter"), "{status}");
     cluster.carrack(&["upgrade", "finish"]).expect_output();
     let shown = upgrade(&cluster);
     assert_eq!(shown["FeatureLevel"], shown["NewestFeatureLevel"], "{shown}");

@@ -172,7 +172,7 @@ fn an_agent_token_is_good_once_and_a_removed_agent_serves_nothing_more() {
     assert!(stranger.errors.contains("already used by an agent with a different key"), "{}", stranger.errors);
     let nobody = Agent::new("nobody", directory.path()).start_in_vain(None);
     assert!(
-        nobody.errors.contains("holds no agent yet") && nobody.errors.contains("carrack token agent"),
+        nobody.errors.contains("has not joined a datacenter yet") && nobody.errors.contains("carrack token agent"),
         "{}",
         nobody.errors
     );
@@ -325,11 +325,7 @@ fn leaves_of_a_revoked_issuer_are_renewed_and_those_that_are_left_are_denied() {
     };
     let in_use = revoke(&[]);
     assert_eq!(in_use.code, Some(1));
-    assert!(
-        in_use.errors.contains("certificates under it are in use") && in_use.errors.contains("--force"),
-        "{}",
-        in_use.errors
-    );
+    assert!(in_use.errors.contains(" in use (for example") && in_use.errors.contains("--force"), "{}", in_use.errors);
     assert!(revoke(&["--force"]).expect_output().contains("is revoked in every datacenter"));
 
     let after = wait::until("a leaf of another issuer", || {
@@ -340,7 +336,7 @@ fn leaves_of_a_revoked_issuer_are_renewed_and_those_that_are_left_are_denied() {
     });
     expect_verified(&client, &after);
     for (leaf, is_shown, is_allowed, reason) in [
-        (&before, true, false, "that issuer signed the client's certificate"),
+        (&before, true, false, "the revoked issuer signed the client's certificate"),
         (&before, false, false, "without ClientCert, carrack cannot verify"),
         (&after, false, false, "without ClientCert, carrack cannot verify"),
         (&after, true, true, "Action: ALLOW"),

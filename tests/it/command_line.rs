@@ -72,7 +72,7 @@ fn an_agent_is_told_its_mistakes_at_once_too_before_it_begins() {
     assert!(shown.contains("# CARRACK_AGENT_DATA_DIR\n") && shown.contains("# file\n"), "{shown}");
     fs::write(directory.path().join("agent.toml"), shown).expect("it is written");
     let agent = Carrack::new(["agent", "--config", "agent.toml"]).directory(directory.path()).run();
-    assert!(agent.errors.contains("the data directory agent holds no agent yet"), "{}", agent.errors);
+    assert!(agent.errors.contains("the data directory agent has not joined a datacenter yet"), "{}", agent.errors);
 }
 
 #[test]
@@ -128,5 +128,5 @@ fn a_file_named_with_a_dash_is_standard_input() {
     let mut command = Carrack::new(["intention", "apply", "-"]).into_command();
     let ended = command.stdin(File::open(&file).expect("it is there")).output().expect("it can be started");
     let errors = String::from_utf8_lossy(&ended.stderr);
-    assert!(errors.contains("line 2: `api` must be quoted"), "{errors}");
+    assert!(errors.contains("line 2: the value `api` must be quoted"), "{errors}");
 }

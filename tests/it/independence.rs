@@ -71,7 +71,12 @@ async fn issuers_that_end_without_the_primary_are_told_of_refused_clearly_and_re
     let leaf = send(&client, "GET", LEAF).await?;
     assert_eq!(leaf.status, 200, "{}", leaf.body);
     let (told, standing) = problems(&secondary, &client).await?;
-    assert!(told.contains("the primary has not signed an issuer for a: datacenter `dc1` cannot be reached"), "{told}");
+    assert!(
+        told.contains(
+            "has not signed an issuer (intermediate CA) certificate for server a: datacenter `dc1` cannot be reached"
+        ),
+        "{told}"
+    );
     assert!(
         told.contains("(issuer) of server ")
             && told.contains("`carrack federation show` to see why it did not")
@@ -92,7 +97,7 @@ async fn issuers_that_end_without_the_primary_are_told_of_refused_clearly_and_re
     until("it does not issue", || !issues(&secondary)).await?;
     let refused = send(&client, "GET", "/v1/agent/connect/ca/leaf/other").await?;
     assert_eq!(refused.status, 503, "{}", refused.body);
-    let reason = "no valid issuer under the active root, and only the primary `dc1` can sign one";
+    let reason = "no valid issuer under the active root, and only the primary datacenter `dc1` can sign a new issuer";
     assert!(refused.body.contains(reason), "{}", refused.body);
     let ready = send(&client, "GET", "/readyz").await?;
     assert_eq!(ready.status, 503);

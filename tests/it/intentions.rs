@@ -365,7 +365,10 @@ fn config_entries_of_consul_are_taken_over_from_files() {
         cluster.any().command(&cluster.token, &line).run()
     };
     let applied = apply(&[&paths[0], &paths[1]]).expect_output();
-    assert!(applied.contains("Replaced the intentions of db with those from the file."), "{applied}");
+    assert!(
+        applied.contains("Replaced the intentions for the service db with the intentions from the file."),
+        "{applied}"
+    );
     let client = managed(cluster.any(), &cluster.token);
     let listed = client.read("/v1/connect/intentions").expect("they are listed");
     let pairs = listed.as_array().expect("a list").iter();
@@ -374,5 +377,5 @@ fn config_entries_of_consul_are_taken_over_from_files() {
 
     std::fs::write(&paths[0], "Name = db\n").expect("a file can be written");
     let refused = apply(&[&paths[1], &paths[0]]);
-    assert!(refused.code != Some(0) && refused.errors.contains("line 1: `db` must be quoted"), "{refused:?}");
+    assert!(refused.code != Some(0) && refused.errors.contains("line 1: the value `db` must be quoted"), "{refused:?}");
 }

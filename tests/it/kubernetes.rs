@@ -75,7 +75,7 @@ fn a_pod_is_the_service_of_its_account_until_the_account_is_gone() {
         ["acl", "binding-rule", "create", "--method=k8s", "--bind-type=service", "--bind-name=${serviceaccount.name}"];
     manage(&[&rule[..], &["--selector=serviceaccount.namespace == other"]].concat());
     let words: Vec<&str> = ["acl", "binding-rule", "test"].into_iter().chain(command.split_whitespace()).collect();
-    assert!(manage(&words).contains("its selector does not match this login"));
+    assert!(manage(&words).contains("the rule's selector does not match this login"));
     manage(&[&rule[..], &["--selector=serviceaccount.namespace == shop"]].concat());
     assert!(manage(&words).contains("the service web"));
 
@@ -206,16 +206,16 @@ fn each_refusal_says_which_token_is_meant_or_what_kubernetes_does() {
         written.body
     );
     kubernetes.fail(None);
-    assert_refused(&login(server, &kubernetes.token("shop", "web", &["vault"])), 403, "Kubernetes does not accept it");
+    assert_refused(
+        &login(server, &kubernetes.token("shop", "web", &["vault"])),
+        403,
+        "TokenReview API rejected the token",
+    );
     kubernetes.end_token(&good);
     assert_refused(&login(server, &good), 403, "the auth method `k8s` refuses this token");
     kubernetes.end_token(&reviewer);
     let good = kubernetes.token("shop", "web", &["carrack"]);
-    assert_refused(
-        &login(server, &good),
-        503,
-        "its own reviewer token (ServiceAccountJWT): Kubernetes does not accept it",
-    );
+    assert_refused(&login(server, &good), 503, "reviewer token (ServiceAccountJWT): Kubernetes returned HTTP 401");
 }
 
 #[test]

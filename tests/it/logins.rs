@@ -53,7 +53,7 @@ fn a_pod_logs_in_and_gets_the_leaf_of_its_service_and_no_other() {
     manage(&[&["acl", "binding-rule", "create", "--method", "kubernetes"], &gives[..]].concat());
     let test = ["acl", "binding-rule", "test", "--method", "kubernetes", "--bearer-token-file"];
     assert!(manage(&[&test[..], &[&path("pod")]].concat()).contains("the service web"));
-    assert!(manage(&[&test[..], &[&path("other")]].concat()).contains("its selector does not match this login"));
+    assert!(manage(&[&test[..], &[&path("other")]].concat()).contains("the rule's selector does not match this login"));
 
     let bare = |arguments: &[&str]| cluster.any().carrack("", arguments);
     let login = ["login", "--method", "kubernetes", "--bearer-token-file"];

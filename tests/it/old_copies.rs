@@ -211,7 +211,7 @@ fn a_halt_reaches_a_secondary_that_knows_later_roots_and_one_rotation_brings_it_
     primary.server("a").wait_until_ready();
     primary.carrack(&["ca", "halt"]).expect_output();
     for (cluster, problem) in
-        [(&secondary, "rejects the primary's roots"), (&primary, "datacenter `dc2` issues certificates under a root")]
+        [(&secondary, "rejects the primary's roots"), (&primary, "`dc2` issues certificates under a root")]
     {
         wait::until("both to halt and to name what differs", || {
             let status = cluster.any().status(&cluster.token)?;

@@ -216,7 +216,11 @@ fn proxies_are_certified_by_the_token_of_their_pod_and_know_each_other() {
     assert!(problems(&cluster).contains("its reviewer token"), "{}", problems(&cluster));
     kubernetes.fail(None);
     cluster.carrack(&["acl", "auth-method", "delete", "k8s"]).expect_output();
-    assert!(problems(&cluster).contains("`k8s`, but the oldest method is now `another`"), "{}", problems(&cluster));
+    assert!(
+        problems(&cluster).contains("`k8s`, but the default (oldest) method is now `another`"),
+        "{}",
+        problems(&cluster)
+    );
     // A method with another name for the same cluster is accepted as soon as it has certified a known account.
     put_method(&cluster, "another", &kubernetes, &reviewer);
     certify(web.asks(&token)).expect("the cluster is the same");

@@ -67,9 +67,9 @@ fn an_agents_leaf_follows_the_names_of_its_service() {
     names(&cluster, &["db", "--dns", "web.internal", "--take-over"]);
     wait_for(&["shop.internal"]);
     // Its former leaf has the name until it ends.
-    assert_refused(&cluster, &["api", "--dns", "web.internal"], "it belongs to service `db`");
+    assert_refused(&cluster, &["api", "--dns", "web.internal"], "the name belongs to service `db`");
     names(&cluster, &["db", "--remove", "web.internal"]);
-    assert_refused(&cluster, &["api", "--dns", "web.internal"], "of service `web` may contain it until 20");
+    assert_refused(&cluster, &["api", "--dns", "web.internal"], "of service `web` may contain the name until 20");
     let all = names(&cluster, &[]);
     assert_eq!(all[0]["Released"][0]["DNSName"], "web.internal", "{all}");
     for (name, words) in [("*.internal", "wildcards are never issued"), ("10.0.0.1", "may be read as an IP address")] {

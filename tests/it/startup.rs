@@ -43,7 +43,10 @@ fn a_server_restarts_with_its_recorded_address_unless_its_port_changed() {
     server.raft.set_port(free_address().port());
     server.start(Start::Again);
     assert!(!server.wait_for_end().success());
-    wait_for_log(&server, &format!("this server is recorded at {recorded}, but now listens on port"));
+    wait_for_log(
+        &server,
+        &format!("this server is recorded at {recorded} in the cluster membership, but now listens on port"),
+    );
 }
 
 #[test]
@@ -70,9 +73,9 @@ fn a_restart_warns_about_tokens_and_settings_without_effect() {
     server.start(Start::Join(&token));
     for text in [
         "the join token (--join) has no effect",
-        "trust_domain (--trust-domain) has no effect: it is set to `other.example`",
-        "ca.leaf_cert_ttl (--leaf-cert-ttl) has no effect: it applies only at bootstrap",
-        "ca.halt_staleness_max (--halt-staleness-max) has no effect: it applies only in a secondary",
+        "trust_domain (--trust-domain) has no effect: the configured value is `other.example`",
+        "ca.leaf_cert_ttl (--leaf-cert-ttl) has no effect: this setting applies only at bootstrap",
+        "ca.halt_staleness_max (--halt-staleness-max) has no effect: this setting applies only in a secondary",
     ] {
         wait_for_log(server, text);
     }

@@ -253,7 +253,7 @@ pub enum RulesError {
 }
 
 fn unknown_setting(name: Option<&str>) -> String {
-    name.map_or_else(String::new, |name| format!("; its setting `{}` is unknown", Redacted::new(name)))
+    name.map_or_else(String::new, |name| format!("; the block contains the unknown setting `{}`", Redacted::new(name)))
 }
 
 fn known_resources() -> String {
@@ -460,7 +460,7 @@ impl RulesParser {
                 "policy" => &mut policy,
                 "intentions" if kind.resource.intentions().is_some() => &mut intentions,
                 _ => {
-                    self.ignore(setting, &format!("`{}` has no such setting", kind.key.text));
+                    self.ignore(setting, &format!("a `{}` block has no such setting", kind.key.text));
                     unknown = unknown.or_else(|| Some(setting.text.clone()).filter(|name| name != "//"));
                     continue;
                 }

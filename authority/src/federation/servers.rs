@@ -44,8 +44,12 @@ impl KnownServers {
         }
         let last = self.present.last().copied().unwrap_or_default();
         let next = self.next;
-        (last >= next || next.0 > NEXT_MAX)
-            .then(|| format!("the next server ID {next} is not above {last}, or is out of range"))
+        (last >= next || next.0 > NEXT_MAX).then(|| {
+            format!(
+                "the next server ID to assign, {next}, is not above the highest listed server ID {last}, or is out of \
+             range"
+            )
+        })
     }
 }
 
@@ -95,7 +99,7 @@ mod tests {
             (servers(&many, 100), "at most 11"),
             (servers(&[2, 1], 3), "ascending"),
             (servers(&[1, 1], 3), "ascending"),
-            (servers(&[1, 3], 3), "the next server ID 3 is not above 3"),
+            (servers(&[1, 3], 3), "is not above the highest listed server ID 3"),
             (servers(&[], u64::MAX), "is out of range"),
         ] {
             assert!(wrong.validation_error().is_some_and(|fault| fault.contains(reason)), "{wrong:?}");

@@ -162,8 +162,11 @@ pub fn not_federated(client: &SpiffeUri, ours: &TrustDomain) -> String {
 
 fn no_service(client: &SpiffeId) -> String {
     let is_account = matches!(client.path, SpiffePath::Account { .. });
-    let more =
-        if is_account { "; a service account can connect only if an intention with its full id allows it" } else { "" };
+    let more = if is_account {
+        "; a service account can connect only if an intention with its full SPIFFE ID allows it"
+    } else {
+        ""
+    };
     format!("the identity in the client's certificate is not a service: {client}{more}")
 }
 
@@ -233,7 +236,7 @@ fn chain_error(
     let all: Vec<&Der> = above().collect();
     let issuer = above().find_map(revoked).filter(|_| verify_client_chain(client, shown, &all, known).is_ok());
     let reason = match (issuer, first) {
-        (Some(issuer), _) => revoked_issuer_message(&issuer, "that issuer signed the client's certificate"),
+        (Some(issuer), _) => revoked_issuer_message(&issuer, "the revoked issuer signed the client's certificate"),
         (None, Some(first)) if !is_verifiable => revoked_issuer_message(
             first,
             "ClientCert contains only the leaf, so carrack cannot verify that a different issuer signed it: pass \
@@ -486,7 +489,7 @@ mod tests {
         for (source, client) in [("*", id), ("web", id), (id, "spiffe://example.org/ns/shop/sa/api")] {
             let denied = ask(source, client, Action::Allow);
             assert_eq!((denied.is_allowed, denied.ground), (false, DecisionBasis::NoService), "{source} {client}");
-            assert!(denied.reason.ends_with("an intention with its full id allows it"), "{}", denied.reason);
+            assert!(denied.reason.ends_with("an intention with its full SPIFFE ID allows it"), "{}", denied.reason);
         }
         assert!(ask(id, "spiffe://example.org/ns/default/dc/dc1/svc/web", Action::Allow).is_allowed);
     }

@@ -44,7 +44,7 @@ pub const CLAIM_PATH_MAX: usize = 8;
 
 /// A part of an intention exceeds its size or count limit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{what}: {found}, at most {limit} are allowed")]
+#[error("too many {what}: found {found}, but at most {limit} are allowed")]
 pub struct OutOfBounds {
     /// The limited quantity, including its unit.
     pub what: &'static str,

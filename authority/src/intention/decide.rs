@@ -120,25 +120,29 @@ impl L7Verdict {
                 let why = match permission.and_then(Permission::unsupported_pattern) {
                     Some(pattern) => {
                         format!(
-                            "this version of carrack does not support its regular expression `{}`",
+                            "this version of carrack does not support the permission's regular expression `{}`",
                             pattern.as_str()
                         )
                     }
-                    None => "a header that it matches on appears more than once".into(),
+                    None => "a header that the permission checks appears more than once in the request".into(),
                 };
-                format!("permission {} of {of} cannot be evaluated for the request because {why}: denied", place + 1)
+                format!("L7 permission {} of {of} cannot be evaluated for the request because {why}: denied", place + 1)
             }
             Self::Permission(place) => {
                 let action = intention.permissions().get(*place).map_or(Action::Deny, |permission| permission.action);
-                format!("permission {} of {of} is the first match: {action}", place + 1)
+                format!("L7 permission {} of {of} is the first match: {action}", place + 1)
             }
             Self::JwtPresent => "the request's JWT meets the intention's requirement".into(),
             Self::NoMatch(default) => {
-                format!("none of the {of} permissions matches: {} ({})", Decider::Default(*default), default.action())
+                format!(
+                    "none of the intention's {of} L7 permissions matches the request: {} ({})",
+                    Decider::Default(*default),
+                    default.action()
+                )
             }
             Self::OtherInterpretation(path, verdict) => {
                 format!(
-                    "some servers interpret the path as `{}`, for which {}",
+                    "some servers interpret the request path as `{}`, and for that path, {}",
                     Redacted::new(path),
                     verdict.explain(intention)
                 )

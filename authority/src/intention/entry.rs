@@ -93,7 +93,8 @@ impl Party {
 
     /// Returns the full SPIFFE ID, if this intention source is named by one.
     pub fn full_id(&self) -> Option<SpiffeUri> {
-        self.is_full_id().then(|| self.as_str().parse().expect("the text of a full ID was validated"))
+        self.is_full_id()
+            .then(|| self.as_str().parse().expect("the SPIFFE ID was validated when the intention source was created"))
     }
 
     const fn is_full_id(&self) -> bool {

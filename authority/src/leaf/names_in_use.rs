@@ -64,10 +64,12 @@ impl NamesInUse {
             count => format!(" ({} names are affected)", count + 1),
         };
         let remedy = match service {
-            Some(service) => format!("remove it with `carrack service names {service} --remove {name}`, or have"),
-            None => "it is a Linkerd identity, so have".into(),
+            Some(service) => format!("remove the DNS name with `carrack service names {service} --remove {name}`, or"),
+            None => "the DNS name is a Linkerd identity, so".into(),
         };
-        Err(format!("{violation}{others}; {remedy} the CA certificate reissued with constraints that allow it"))
+        Err(format!(
+            "{violation}{others}; {remedy} have the CA certificate reissued with name constraints that allow the name"
+        ))
     }
 }
 

@@ -130,7 +130,7 @@ impl fmt::Display for RemotePrerequisite {
             Self::Root => "does not have the new root",
             Self::Agents => "has agents that do not have the new root",
             Self::Issuers => "has servers without an issuer under the new root",
-            Self::Activation => "does not issue under the new root",
+            Self::Activation => "does not yet issue certificates under the new root",
         })
     }
 }

@@ -39,15 +39,19 @@ impl State {
         let is_changed_here = BUNDLE.iter().any(|key| change.has_touched(key));
         let newest = if is_changed_here { change.revision() } else { self.bundle_revision() };
         if bundle > newest {
-            let reason = format!("the latest revision is {newest}");
+            let reason = format!("the latest revision is only {newest}");
             return Err(check::invalid(format!("trust bundle revision {bundle}"), reason));
         }
         if lagging.named.len() > LAGGING_NAMED_MAX || lagging.named.len() as u64 > lagging.count {
             let reason = format!(
-                "it may name at most {LAGGING_NAMED_MAX} agents, and no more than the {} that it counts as lagging",
+                "the report may name at most {LAGGING_NAMED_MAX} agents, and no more than its own count of \
+                 lagging agents ({})",
                 lagging.count
             );
-            return Err(check::invalid(format!("a report that names {} lagging agents", lagging.named.len()), reason));
+            return Err(check::invalid(
+                format!("a report that names {} agents with an outdated trust bundle", lagging.named.len()),
+                reason,
+            ));
         }
         if let Some(told) = self.acknowledgements.get(&node) {
             if told.bundle == bundle && told.lagging == *lagging {

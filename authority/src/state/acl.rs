@@ -37,7 +37,10 @@ impl State {
             }
         }
         if token.expires_at.is_some() || !token.policies.contains(&PolicyId::GLOBAL_MANAGEMENT) {
-            return Err(check::invalid("the bootstrap token", "it must be a management token that never expires"));
+            return Err(check::invalid(
+                "the bootstrap token",
+                "the bootstrap token must be a management token that never expires",
+            ));
         }
         self.put_token(change, Revision::default(), token)?;
         self.acl.bootstrapped = change.revision();
@@ -103,7 +106,7 @@ impl State {
         check_links(token, self.supports(ROLES))?;
         self.check_roles_of(token)?;
         if token.expires_at.is_some_and(|end| end <= self.now) {
-            return Err(check::invalid("the token's expiration time", "it is in the past"));
+            return Err(check::invalid("the token's expiration time", "the time is in the past"));
         }
         self.check_policies(&token.policies)
     }
@@ -265,9 +268,10 @@ fn check_same_credential(former: &Token, token: &Token) -> Result<(), Rejection>
         ("AuthMethod", former.auth_method != token.auth_method),
     ];
     match changed.into_iter().find(|(_, is_changed)| *is_changed) {
-        Some((field, _)) => {
-            Err(check::invalid(format!("the token's {field}"), "it cannot be changed after the token is created"))
-        }
+        Some((field, _)) => Err(check::invalid(
+            format!("the token's {field}"),
+            "the field cannot be changed after the token is created",
+        )),
         None => Ok(()),
     }
 }

@@ -54,7 +54,7 @@ impl State {
         check::has_capacity("unused agent tokens", unused, AGENT_TOKENS_MAX)?;
         if token.expires_at <= change.now || token.expires_at > change.now.plus(AGENT_TOKEN_TTL_MAX) {
             let days = AGENT_TOKEN_TTL_MAX.as_secs() / 86_400;
-            let reason = format!("it must be in the future and at most {days} days after {}", change.now);
+            let reason = format!("the token must expire in the future, at most {days} days after {}", change.now);
             return Err(check::invalid(format!("the agent token's expiration time {}", token.expires_at), reason));
         }
         self.evict_used_agent_token();
@@ -86,21 +86,21 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         let refused = |reason: String| Rejection::AgentTokenRefused { reason };
         let token = self.agent_tokens.get(secret).filter(|token| token.expires_at >= change.now);
-        let token = token.ok_or_else(|| refused("it is unknown or has expired".into()))?;
+        let token = token.ok_or_else(|| refused("the token is unknown or has expired".into()))?;
         if token.node != *node {
-            return Err(refused(format!("it was created for agent `{}`, not for `{node}`", token.node)));
+            return Err(refused(format!("the token was created for agent `{}`, not for `{node}`", token.node)));
         }
         let is_known = |state: &Self| state.agent(node).is_some_and(|agent| agent.public_key == public_key);
         match token.consumed {
             Some(key) if key == public_key && is_known(self) => return Ok(Outcome::Done),
             Some(key) if key == public_key => {
-                return Err(refused("the agent that used it has since been removed or replaced".into()));
+                return Err(refused("the agent that used the token has since been removed or replaced".into()));
             }
-            Some(_) => return Err(refused("it was already used by an agent with a different key".into())),
+            Some(_) => return Err(refused("the token was already used by an agent with a different key".into())),
             None => {}
         }
         if let Some(other) = self.agent_by_key(&public_key).filter(|other| other.node != *node) {
-            let what = format!("an agent with the same key (`{}`)", other.node);
+            let what = format!("another agent (`{}`) with the same key", other.node);
             return Err(Rejection::AlreadyExists { what });
         }
         let former = self.agents.get(node).cloned();

@@ -31,13 +31,13 @@ pub(super) fn text(what: &str, value: &str, bytes_max: usize) -> Result<(), Reje
     if value.len() <= bytes_max {
         return Ok(());
     }
-    Err(invalid(what, format!("it is {} bytes long, but at most {bytes_max} are allowed", value.len())))
+    Err(invalid(what, format!("the value is {} bytes long, but at most {bytes_max} are allowed", value.len())))
 }
 
 /// Checks that a DER value is not empty and is at most `bytes_max` bytes long.
 pub(super) fn der(what: &str, value: &Der, bytes_max: usize) -> Result<(), Rejection> {
     let bytes = value.as_bytes().len();
-    let reason = || format!("it is {bytes} bytes long, but only 1 to {bytes_max} are allowed");
+    let reason = || format!("the DER encoding is {bytes} bytes long, but must be 1 to {bytes_max} bytes");
     if (1..=bytes_max).contains(&bytes) { Ok(()) } else { Err(invalid(what, reason())) }
 }
 

@@ -30,11 +30,15 @@ impl State {
         }
         if !matches_recorded_skew(&self.clock, self.now, clocks) {
             return refused(
-                "that time does not match the servers' clocks as recorded by the leader; try again in a few seconds",
+                "the requested time does not match the servers' clocks as recorded by the leader; try again in a \
+                 few seconds",
             );
         }
         let Some(to) = self.clock.set_back_target(clocks).filter(|to| *to < self.now) else {
-            return refused("cluster time did not jump past the servers' clocks; it runs slower until they catch up");
+            return refused(
+                "cluster time did not jump ahead of the servers' clocks; cluster time runs slower until the clocks \
+             catch up",
+            );
         };
         if let Some(jump) = self.clock.jump_past(clocks) {
             self.shift_token_expiries(change, jump.to, self.now.since(to));

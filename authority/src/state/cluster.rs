@@ -87,7 +87,7 @@ impl State {
         if level < found {
             return Err(check::invalid(
                 format!("feature level {level}"),
-                format!("the current level is {found}, and it cannot be lowered"),
+                format!("the current feature level is {found}, and a feature level cannot be lowered"),
             ));
         }
         if found != expected {
@@ -143,7 +143,7 @@ fn check_bootstrap(change: &ApplyContext, bootstrap: &Bootstrap) -> Result<(), R
     let Bootstrap { member, feature_level: level, server_root, .. } = bootstrap;
     bootstrap.config.validate().map_err(Rejection::BadCaConfig)?;
     if !(1..=FIRST_NODE_MAX).contains(&member.node.0) {
-        let reason = format!("it must be between 1 and {FIRST_NODE_MAX}");
+        let reason = format!("the server ID must be between 1 and {FIRST_NODE_MAX}");
         return Err(check::invalid(format!("the first server's ID {}", member.node), reason));
     }
     if *level < FeatureLevel(1) || member.supports < *level {

@@ -80,7 +80,8 @@ impl State {
         let kind = rotation.map_or(self.config.config.key_kind, |request| request.wanted.key_kind());
         if config.key_kind != kind {
             let reason = format!(
-                "the root's key type is {kind}, and the change includes no rotation to a root of the requested type"
+                "the root's key type is {kind}, and the change to the CA configuration includes no rotation to a \
+                 root of the requested type"
             );
             return Err(check::invalid(format!("key type {}", config.key_kind), reason));
         }
@@ -118,7 +119,9 @@ fn check_rotation_period(period: Option<Duration>, leaf_ttl: Duration) -> Result
         ),
         false => format!("too long: the maximum is {}", format_go_duration(ROTATION_PERIOD_MAX)),
     };
-    let reason =
-        format!("it is {bound}; choose another period, or disable scheduled rotation with `carrack ca schedule off`");
+    let reason = format!(
+        "the period is {bound}; choose another period, or disable scheduled rotation with `carrack ca schedule \
+         off`"
+    );
     Err(check::invalid(format!("a RotationPeriod of {}", format_go_duration(period)), reason))
 }

@@ -54,7 +54,10 @@ impl State {
         self.check_recipients(&provider.settings)?;
         match former {
             Some(former) if former.kind != provider.kind => {
-                return Err(check::invalid(what(), format!("its type is `{}` and cannot be changed", former.kind)));
+                return Err(check::invalid(
+                    what(),
+                    format!("the CA provider's type is `{}` and cannot be changed", former.kind),
+                ));
             }
             Some(_) => {}
             None => {

@@ -163,7 +163,7 @@ impl State {
         check::has_capacity("unused federation tokens", unused, FEDERATION_TOKENS_MAX)?;
         if token.expires_at <= change.now || token.expires_at > change.now.plus(FEDERATION_TOKEN_TTL_MAX) {
             let days = FEDERATION_TOKEN_TTL_MAX.as_secs() / 86_400;
-            let reason = format!("it must be in the future and at most {days} days after {}", change.now);
+            let reason = format!("the token must expire in the future, at most {days} days after {}", change.now);
             return Err(check::invalid(format!("the federation token's expiration time {}", token.expires_at), reason));
         }
         self.check_free_name(&token.datacenter)?;
@@ -204,10 +204,10 @@ impl State {
         let refused = |reason: String| Rejection::FederationTokenRefused { reason };
         let facts = &admit.facts;
         let token = self.federation_tokens.get(&admit.secret).filter(|token| token.expires_at >= change.now);
-        let token = token.ok_or_else(|| refused("it is unknown or has expired".into()))?;
+        let token = token.ok_or_else(|| refused("the token is unknown or has expired".into()))?;
         if token.datacenter != facts.name {
             let (wanted, found) = (&token.datacenter, &facts.name);
-            return Err(refused(format!("it was created for datacenter `{wanted}`, not for `{found}`")));
+            return Err(refused(format!("the token was created for datacenter `{wanted}`, not for `{found}`")));
         }
         match token.consumed {
             Some(cluster) if cluster == facts.cluster && !self.supports(PERMISSIONS) => {
@@ -215,7 +215,7 @@ impl State {
             }
             Some(cluster) if cluster == facts.cluster => return self.readmit_datacenter(facts),
             // Do not reveal which cluster used the token to a caller that may only have obtained a copy of it.
-            Some(_) => return Err(refused("it was already used by another cluster".into())),
+            Some(_) => return Err(refused("the token was already used by another cluster".into())),
             None => {}
         }
         check_facts(facts)?;
@@ -291,7 +291,7 @@ impl State {
             return Ok(found);
         }
         let what = format!("the datacenter `{name}` with cluster ID {cluster}");
-        Err(check::invalid(what, "that name is registered with a different cluster ID"))
+        Err(check::invalid(what, "the datacenter name is registered with a different cluster ID"))
     }
 
     pub(super) fn announce_servers_of(
@@ -309,7 +309,7 @@ impl State {
         {
             let (known, told) = (found.next, servers.next);
             let reason = format!(
-                "its next server ID {told} is too far above the previously reported {known}; at most \
+                "the next server ID to assign, {told}, is too far above the previously reported {known}; at most \
                  {NEW_SERVERS_PER_REPORT_MAX} servers can join between two reports"
             );
             return Err(check::invalid(format!("the server list reported by datacenter `{name}`"), reason));
@@ -419,10 +419,10 @@ impl State {
 pub(super) fn check_primary(primary: &Datacenter, own: &Name, own_cluster: &Uuid) -> Result<(), Rejection> {
     let what = || format!("the primary datacenter `{}`", primary.name);
     if primary.name == *own || primary.cluster == *own_cluster {
-        return Err(check::invalid(what(), "it has the same name or cluster ID as this datacenter"));
+        return Err(check::invalid(what(), "the primary has the same name or cluster ID as the local datacenter"));
     }
     if !primary.is_primary {
-        return Err(check::invalid(what(), "it is a secondary datacenter"));
+        return Err(check::invalid(what(), "the datacenter is a secondary, not a primary"));
     }
     check_roots_and_addresses(&primary.server_roots, &primary.wan_addresses)
 }
@@ -440,7 +440,7 @@ pub(super) fn check_servers(datacenter: &Name, servers: &KnownServers) -> Result
 /// Validates the server CA roots that authenticate a datacenter's servers, and the WAN addresses of those servers.
 pub(super) fn check_roots_and_addresses(server_roots: &[Der], wan_addresses: &[String]) -> Result<(), Rejection> {
     if server_roots.is_empty() {
-        return Err(check::invalid("the datacenter's server CA", "it has no root"));
+        return Err(check::invalid("the datacenter's server CA", "the CA has no root certificate"));
     }
     check::at_most("roots of a server CA", server_roots.len(), ROOTS_MAX)?;
     for root in server_roots {

@@ -141,8 +141,8 @@ impl State {
             return self.require(FOREIGN_SOURCES);
         } else {
             format!(
-                "it belongs to trust domain {theirs}, which is not federated with this one ({ours}); run `carrack \
-                 bundle federate` or `carrack bundle set` first"
+                "the SPIFFE ID belongs to trust domain {theirs}, which is not federated with the local trust \
+                 domain {ours}; run `carrack bundle federate` or `carrack bundle set` first"
             )
         };
         Err(check::invalid(format!("the source {id}"), reason))
@@ -342,7 +342,10 @@ fn describe_intention(intention: &Intention) -> String {
 pub(super) fn check_intention_form(intention: &Intention) -> Result<(), Rejection> {
     if let Effect::Permissions(permissions) = &intention.effect {
         if permissions.is_empty() {
-            return Err(check::invalid(describe_intention(intention), "it has neither an action nor permissions"));
+            return Err(check::invalid(
+                describe_intention(intention),
+                "the intention has neither an action nor permissions",
+            ));
         }
         if intention.destination.is_wildcard() {
             let reason = "Permissions cannot be specified on intentions with wildcarded destinations";
@@ -359,7 +362,7 @@ fn check_intention_set(destination: &Party, intentions: &[Intention]) -> Result<
         return wrong("At least one source is required");
     }
     if intentions.iter().any(|intention| intention.destination != *destination) {
-        return wrong("one of its intentions names a different destination");
+        return wrong("one of the submitted intentions names a different destination");
     }
     let bytes = intentions.iter().map(Intention::bytes).sum();
     check::at_most("bytes in a destination's complete set of intentions", bytes, SERVICE_INTENTIONS_BYTES_MAX)?;
@@ -367,7 +370,7 @@ fn check_intention_set(destination: &Party, intentions: &[Intention]) -> Result<
     let ids = intentions.iter().filter_map(|intention| intention.legacy_id);
     let distinct: BTreeSet<_> = ids.clone().collect();
     if sources.len() != intentions.len() || distinct.len() != ids.count() {
-        return wrong("a source or an ID appears more than once");
+        return wrong("the same source or intention ID appears in more than one of the submitted intentions");
     }
     Ok(())
 }

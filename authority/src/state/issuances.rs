@@ -69,7 +69,8 @@ impl State {
             return Err(Rejection::DeadlinePassed { deadline, now });
         }
         if deadline > now.plus(DEADLINE_MAX) {
-            let reason = format!("it is more than {} s after {now}", DEADLINE_MAX.as_secs());
+            let reason =
+                format!("the deadline is more than {} s after the current cluster time {now}", DEADLINE_MAX.as_secs());
             return Err(check::invalid(format!("the deadline {deadline}"), reason));
         }
         Ok(())
@@ -77,18 +78,24 @@ impl State {
 
     fn check_issuer(&self, proposer: NodeId, issuance: &Issuance) -> Result<(), Rejection> {
         let refused = |reason: &str| Rejection::IssuerRefused { issuer: issuance.issuer, reason: reason.into() };
-        let issuer =
-            self.issuers.get(&issuance.issuer).ok_or_else(|| refused("it is not registered in this datacenter"))?;
+        let issuer = self
+            .issuers
+            .get(&issuance.issuer)
+            .ok_or_else(|| refused("the issuer is not registered in this datacenter"))?;
         check::proposed_by_self(issuer.node, proposer)?;
         if issuer.phase != IssuerPhase::Live {
-            return Err(refused("it is retired"));
+            return Err(refused("the issuer is retired"));
         }
-        let root = self.mesh.find(&issuer.root).ok_or_else(|| refused("its root is not in the trust bundle"))?;
+        let root =
+            self.mesh.find(&issuer.root).ok_or_else(|| refused("the issuer's root is not in the trust bundle"))?;
         if root.phase != RootPhase::Active {
-            return Err(refused("its root is not the active root"));
+            return Err(refused("the issuer's root is not the active root"));
         }
         if issuance.not_before < issuer.not_before || issuance.not_after > issuer.not_after.min(root.made.not_after) {
-            return Err(dates_refused(issuance, "it is not within the validity period of the issuer and the root"));
+            return Err(dates_refused(
+                issuance,
+                "the period is not within the validity periods of the issuer and the root",
+            ));
         }
         Ok(())
     }
@@ -172,12 +179,12 @@ impl State {
             Grant::Server(node) if issuance.holder.keeper == Keeper::Server(*node) => {
                 let service = format!("{LINKERD_SERVICE}.");
                 let is_service = linkerd.is_some_and(|name| name.starts_with(&service));
-                is_service
-                    .then_some(())
-                    .ok_or_else(|| refused(format!("server {node} may not request a proxy's identity")))
+                is_service.then_some(()).ok_or_else(|| {
+                    refused(format!("server {node} may not request a certificate for a Linkerd proxy's identity"))
+                })
             }
             Grant::Server(_) | Grant::Token(_) | Grant::Agent(_) => {
-                Err(refused("a proxy identity can only be granted by a Kubernetes token review".into()))
+                Err(refused("a Linkerd proxy's identity can only be granted through a Kubernetes TokenReview".into()))
             }
         }
     }
@@ -231,7 +238,11 @@ fn check_token_quota(grant: &Grant, unexpired: u64) -> Result<(), Rejection> {
 /// Checks that a serial is positive and at most 20 octets long (RFC 5280 section 4.1.2.2).
 fn check_serial(serial: &Serial) -> Result<(), Rejection> {
     let is_positive = serial.0[0] < 0x80 && serial.0 != [0; 20];
-    if is_positive { Ok(()) } else { Err(check::invalid(format!("the serial {serial}"), "it is not positive")) }
+    if is_positive {
+        Ok(())
+    } else {
+        Err(check::invalid(format!("the serial {serial}"), "the serial number is not positive"))
+    }
 }
 
 fn check_holder(proposer: NodeId, holder: &Holder) -> Result<(), Rejection> {

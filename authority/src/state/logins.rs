@@ -47,7 +47,7 @@ impl State {
         check::unchanged(what(), expected, method.modified)?;
         match &former {
             Some(former) if former.kind != method.kind || former.is_global != method.is_global => {
-                return Err(check::invalid(what(), "its Type and TokenLocality cannot be changed"));
+                return Err(check::invalid(what(), "an auth method's Type and TokenLocality cannot be changed"));
             }
             Some(_) => {}
             None => check::has_capacity("auth methods", self.logins.methods.len(), METHODS_MAX)?,
@@ -131,8 +131,8 @@ impl State {
         let method = self.logins.method(name).filter(|_| self.supports(LOGINS));
         let method = method.ok_or_else(|| check::not_found(format!("auth method `{name}`")))?;
         if token.expires_at.is_none() || token.is_local == method.is_global {
-            let reason =
-                "it must have an expiration time, and its locality must match the TokenLocality of its auth method";
+            let reason = "the token must have an expiration time, and must be local or global as the auth method's \
+                 TokenLocality specifies";
             return Err(check::invalid(format!("a login token of auth method `{name}`"), reason));
         }
         if is_new {

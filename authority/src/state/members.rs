@@ -36,7 +36,7 @@ impl State {
         check::has_capacity("unused join tokens", unused, JOIN_TOKENS_MAX)?;
         if token.expires_at <= change.now || token.expires_at > change.now.plus(JOIN_TOKEN_TTL_MAX) {
             let reason = format!(
-                "it must be in the future and at most {} days after {}",
+                "the token must expire in the future, at most {} days after {}",
                 JOIN_TOKEN_TTL_MAX.as_secs() / 86_400,
                 change.now
             );
@@ -96,12 +96,15 @@ impl State {
         let token = self.join_tokens.get(&server.secret).filter(|token| token.expires_at >= change.now);
         let token = token.ok_or_else(|| refused("it is unknown or has expired".into()))?;
         if token.node_name != server.name {
-            return Err(refused(format!("it was created for server `{}`, not for `{}`", token.node_name, server.name)));
+            return Err(refused(format!(
+                "the token was created for server `{}`, not for `{}`",
+                token.node_name, server.name
+            )));
         }
         match token.consumed {
             Some((public_key, node)) if public_key == server.public_key => return self.readmit_server(node, server),
             Some((_, node)) => {
-                return Err(refused(format!("it was already used by server {node} with a different key")));
+                return Err(refused(format!("the token was already used by server {node} with a different key")));
             }
             None => {}
         }
@@ -126,7 +129,7 @@ impl State {
         if self.require_member(node)?.store == server.store {
             return Ok(Outcome::Admitted { node });
         }
-        let reason = format!("it was already used by server {node} with a different Raft store");
+        let reason = format!("the token was already used by server {node} with a different Raft store");
         Err(Rejection::JoinTokenRefused { reason })
     }
 
@@ -208,7 +211,10 @@ impl State {
         };
         check::unchanged(format!("the certificate request of server {}", member.name), expected, request.revision)?;
         if request.public_key != certificate.public_key {
-            return Err(check::invalid("the server certificate", "its public key does not match the request"));
+            return Err(check::invalid(
+                "the server certificate",
+                "the certificate's public key does not match the certificate request",
+            ));
         }
         self.check_server_certificate(change, certificate)?;
         let replaced = member.certificate.as_ref().map(|certificate| certificate.public_key);
@@ -229,7 +235,7 @@ impl State {
             return Err(Rejection::WrongPhase {
                 root: made.root,
                 phase,
-                reason: "it can no longer sign certificates".into(),
+                reason: "the root can no longer sign certificates".into(),
             });
         }
         let (not_before, not_after) = (made.not_before, made.not_after);
@@ -269,7 +275,7 @@ impl State {
         if !member.is_leaving {
             return Err(check::invalid(
                 format!("the removal of server {}", member.name),
-                "its removal has not been requested",
+                "the server is not marked as leaving, because its removal has not been requested",
             ));
         }
         let (name, store) = (member.name.clone(), member.store);

@@ -52,7 +52,7 @@ impl State {
     pub(super) fn check_namespace(&self, name: &str) -> Result<(), Rejection> {
         match self.namespace(name) {
             _ if self.has_namespace(name) => Ok(()),
-            Some(_) => Err(check::invalid(format!("the namespace `{name}`"), "it is deleted")),
+            Some(_) => Err(check::invalid(format!("the namespace `{name}`"), "the namespace has been deleted")),
             None => Err(check::not_found(format!("{NAMESPACE_PREFIX}{name}`"))),
         }
     }
@@ -68,12 +68,12 @@ impl State {
         let wrong = |reason: String| Err(check::invalid("the token", reason));
         let own = self.namespace_of(token);
         if former.is_some_and(|former| self.namespace_of(former) != own) {
-            return wrong("its Namespace cannot be changed".into());
+            return wrong("a token's Namespace cannot be changed".into());
         }
         self.check_namespace(own.as_str())?;
         let roles = self.roles_of(token);
         if roles.iter().filter(|role| role.of_namespace.is_some()).count() > 1 {
-            return wrong("it cannot be in two namespaces".into());
+            return wrong("a token cannot be in two namespaces".into());
         }
         let foreign = roles.iter().find(|role| role.namespace() != own.as_str());
         if let Some(role) = foreign {
@@ -95,8 +95,15 @@ impl State {
         policies: &[PolicyId],
         services: &[ServiceIdentity],
     ) -> Result<(), Rejection> {
-        let wrong =
-            |what: String| Err(check::invalid(what, format!("it belongs to another namespace, not to `{own}`")));
+        let wrong = |what: String| {
+            Err(check::invalid(
+                what,
+                format!(
+                    "a token or role in namespace `{own}` cannot link to a policy or service identity in another \
+             namespace"
+                ),
+            ))
+        };
         let of_policy = |id: &PolicyId| self.acl().policy(*id).map_or(DEFAULT_NAMESPACE, |policy| policy.namespace());
         if let Some(foreign) = policies.iter().find(|id| of_policy(id) != own) {
             return wrong(format!("the policy {foreign}"));
@@ -111,11 +118,11 @@ impl State {
     pub(super) fn check_namespace_of_policy(&self, policy: &Policy, former: Option<&Policy>) -> Result<(), Rejection> {
         let (own, what) = (policy.namespace(), format!("the policy `{}`", policy.name));
         if former.is_some_and(|former| former.namespace() != own) {
-            return Err(check::invalid(what, "its Namespace cannot be changed"));
+            return Err(check::invalid(what, "a policy's Namespace cannot be changed"));
         }
         self.check_namespace(own)?;
         if own != DEFAULT_NAMESPACE && !policy.rules.iter().all(|rule| is_within(rule, own)) {
-            return Err(check::invalid(what, "one of its rules grants access outside its namespace"));
+            return Err(check::invalid(what, "one of the policy's rules grants access outside its namespace"));
         }
         Ok(())
     }
@@ -125,7 +132,7 @@ impl State {
     pub(super) fn check_namespace_of_role(&self, role: &Role, former: Option<&Role>) -> Result<(), Rejection> {
         let (own, what) = (role.namespace(), format!("the role `{}`", role.name));
         if former.is_some_and(|former| former.namespace() != own) {
-            return Err(check::invalid(what, "its Namespace cannot be changed"));
+            return Err(check::invalid(what, "a role's Namespace cannot be changed"));
         }
         let Some(of_namespace) = &role.of_namespace else {
             self.check_namespace(own)?;
@@ -145,17 +152,26 @@ impl State {
         let what = format!("the namespace `{}`", role.namespace());
         let name = Name::parse_namespace(role.namespace()).map_err(|error| check::invalid(&what, error.to_string()))?;
         if name.is_default() || record_name(name.as_str()) != role.name {
-            return Err(check::invalid(what, "it is built in, or the name of its record does not match"));
+            return Err(check::invalid(
+                what,
+                "the namespace is built in, or the ACL role that stores the namespace has the wrong name",
+            ));
         }
         if !role.service_identities.is_empty() || !role.node_identities.is_empty() {
-            return Err(check::invalid(what, "its defaults can only be policies and roles"));
+            return Err(check::invalid(
+                what,
+                "a namespace's ACL defaults can only be policies and roles, not service or node identities",
+            ));
         }
         let roles = of_namespace.roles.iter().map(|id| (id, self.acl().role(*id)));
         for (id, found) in roles {
             match found {
                 None => return Err(check::not_found(format!("role {id}"))),
                 Some(found) if found.namespace() != DEFAULT_NAMESPACE => {
-                    return Err(check::invalid(what, format!("its default role {id} does not belong to `default`")));
+                    return Err(check::invalid(
+                        what,
+                        format!("the namespace's default role {id} must be in the `default` namespace"),
+                    ));
                 }
                 Some(found) if found.policies.contains(&PolicyId::GLOBAL_MANAGEMENT) => {
                     return Err(management_default_rejection(what));
@@ -182,7 +198,12 @@ impl State {
         let what = || format!("the namespace `{}`", namespace::split(&role.name).0);
         match (before, &mut wanted.deletion) {
             (None, None) => {}
-            (Some(_), None) => return Err(check::invalid(what(), "it is deleted, and its name cannot be reused yet")),
+            (Some(_), None) => {
+                return Err(check::invalid(
+                    what(),
+                    "the namespace has been deleted, and its name cannot be reused yet",
+                ));
+            }
             (None, Some(new)) => {
                 let unconfirmed: BTreeSet<Name> = self.datacenters().map(|other| other.name.clone()).collect();
                 *new = Deletion { at: change.now, unconfirmed, free_at: None };
@@ -216,7 +237,7 @@ impl State {
             return Ok(());
         }
         let what = format!("the namespace `{}`", role.namespace());
-        Err(check::invalid(what, "its certificates may still be in use"))
+        Err(check::invalid(what, "certificates issued in the namespace may still be in use"))
     }
 
     /// Deletes a namespace's tokens, policies, roles and intentions, and releases the DNS names of its services.

@@ -52,8 +52,8 @@ impl State {
             }
         };
         if let Some(hint) = refresh_hint.filter(|hint| *hint > REFRESH_HINT_MAX) {
-            let reason = format!("at most {} s are allowed", REFRESH_HINT_MAX.as_secs());
-            return Err(check::invalid(format!("a refresh hint of {} s", hint.as_secs()), reason));
+            let reason = format!("the maximum is {} seconds", REFRESH_HINT_MAX.as_secs());
+            return Err(check::invalid(format!("a SPIFFE bundle refresh hint of {} seconds", hint.as_secs()), reason));
         }
         if self.partner_polling.refresh_hints.get(host).copied() != refresh_hint {
             let hints = &mut Arc::make_mut(&mut self.partner_polling).refresh_hints;

@@ -290,7 +290,7 @@ impl State {
         let Some(StateRecord::Head(head)) = records.next() else { return Err(InvalidSnapshot::NoHead) };
         let counters = [head.next_node.0, head.mesh_activation, head.server_activation, head.issuance_length];
         if let Some(last) = counters.into_iter().find(|counter| *counter > COUNTER_MAX) {
-            return Err(contradiction("the header", format!("its counter {last} exceeds {COUNTER_MAX}")));
+            return Err(contradiction("the snapshot header", format!("the counter {last} exceeds {COUNTER_MAX}")));
         }
         let mut state = Self::from_head(&head);
         let mut holders = BTreeSet::new();
@@ -300,12 +300,15 @@ impl State {
         state.rebuild_uppercase_revisions();
         if let Some(sequence) = state.issuances.names_without_record() {
             return Err(contradiction(
-                format!("the DNS name list of issuance {sequence}"),
-                "that issuance record does not exist",
+                format!("the DNS name list of issuance record {sequence}"),
+                "the issuance record does not exist",
             ));
         }
         if state.cluster.is_none() && state.to_records().nth(1).is_some() {
-            return Err(contradiction("a missing datacenter record", "other records are present"));
+            return Err(contradiction(
+                "a missing datacenter record",
+                "the snapshot contains other records, which require a datacenter record",
+            ));
         }
         Ok(state)
     }

@@ -101,7 +101,7 @@ impl State {
             Some(primary) if primary.cluster == *cluster => Ok(()),
             _ => Err(check::invalid(
                 format!("the data replicated from cluster {cluster}"),
-                "that cluster is not the primary",
+                "the cluster is not the primary datacenter",
             )),
         }
     }
@@ -150,9 +150,10 @@ impl State {
             (federation::Change::RevokedIssuers(all), Table::RevokedIssuers) => {
                 self.check_replicated_revoked_issuers(all)
             }
-            _ => {
-                Err(check::invalid(format!("the replicated change for table `{table}`"), "it belongs to another table"))
-            }
+            _ => Err(check::invalid(
+                format!("the replicated change for table `{table}`"),
+                "the change belongs to another table",
+            )),
         }
     }
 
@@ -167,7 +168,7 @@ impl State {
         check::at_most("roots", ca.roots.len(), ROOTS_MAX)?;
         let activation = self.received_activation();
         if ca.activation < activation {
-            let reason = format!("this datacenter has already received the later activation {activation}");
+            let reason = format!("this datacenter has already received a later root activation (number {activation})");
             return Err(check::invalid(format!("the primary's root activation {}", ca.activation), reason));
         }
         let active = ca.roots.iter().filter(|root| root.phase == RootPhase::Active).count();
@@ -278,7 +279,7 @@ impl State {
         if !known.is_some_and(is_there) || datacenters.iter().filter(|other| other.is_primary).count() != 1 {
             return Err(check::invalid(
                 "the primary's list of datacenters",
-                "it must contain exactly one primary, which must be this datacenter's primary",
+                "the list must contain exactly one primary, which must be this datacenter's primary",
             ));
         }
         datacenters.iter().try_for_each(|other| check_roots_and_addresses(&other.server_roots, &other.wan_addresses))

@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use super::{ApplyContext, State, check};
 use crate::{
+    error_text::counted,
     id::{KeyId, NodeId, Revision},
     issuance::IssuanceRecord,
     issuer::IssuerPhase,
@@ -198,7 +199,7 @@ impl State {
         let forgotten_max = if self.supports(FORGOTTEN_ACTIVATIONS) { FORGOTTEN_ACTIVATIONS_MAX } else { 0 };
         if standing.activation > self.mesh.activation.saturating_add(forgotten_max) {
             let (told, last) = (standing.activation, self.mesh.activation);
-            let reason = format!("the primary's latest activation is {last}");
+            let reason = format!("the primary's latest root activation is number {last}");
             return Err(check::invalid(format!("root activation {told} reported by datacenter `{name}`"), reason));
         }
         let former = self.standings.get(name);
@@ -341,8 +342,8 @@ impl State {
         let root = self.require_root(Ca::Mesh, id)?;
         if root.phase != RootPhase::Retired {
             let reason = match root.phase {
-                RootPhase::Active => "it still issues certificates; run `carrack ca rotate` first",
-                _ => "a rotation to it is in progress; `carrack ca status` shows how to roll the rotation back",
+                RootPhase::Active => "the root still issues certificates; run `carrack ca rotate` first",
+                _ => "a rotation to this root is in progress; `carrack ca status` shows how to roll the rotation back",
             };
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason: reason.into() });
         }
@@ -373,8 +374,8 @@ impl State {
         let own = self.root_standing(root, &[]);
         if own.current > 0 {
             return refused(format!(
-                "{} certificates under it are in use{}",
-                own.current,
+                "the root has {} in use{}",
+                counted(own.current, "certificate"),
                 self.example_identities_under(&id)
             ));
         }
@@ -383,8 +384,8 @@ impl State {
             match heard.map(|heard| heard.standing.for_root(&id)) {
                 Some(Some(left)) if left.current > 0 => {
                     return refused(format!(
-                        "{} certificates under it are in use in datacenter `{name}`",
-                        left.current
+                        "the root has {} in use in datacenter `{name}`",
+                        counted(left.current, "certificate")
                     ));
                 }
                 Some(_) => {}

@@ -36,7 +36,8 @@ impl State {
         let latest = change.now.plus(LEAF_TTL_MAX + BACKDATING);
         if until <= change.now || until > latest {
             let reason = format!(
-                "it must be after {} and no later than {latest}, the latest possible expiry of a certificate",
+                "the expiration time must be after {} and no later than {latest}, the latest possible expiry of a \
+                 certificate",
                 change.now
             );
             return Err(check::invalid(format!("the expiration time {until} of certificate {serial}"), reason));

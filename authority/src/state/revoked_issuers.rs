@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::{ApplyContext, State, check};
 use crate::{
+    error_text::counted,
     id::KeyId,
     levels::COMPROMISE,
     outcome::{Outcome, Rejection, WatchKey},
@@ -66,8 +67,8 @@ impl State {
         let refused = |reason: String| Err(check::invalid(format!("the revocation of issuer {issuer}"), reason));
         if let Some(datacenter) = of {
             return refused(format!(
-                "its certificates are recorded in datacenter {datacenter} and cannot be counted here; revoking the \
-                 issuer makes them invalid until they are renewed; use `--force` to revoke it anyway"
+                "the issuer's certificates are recorded in datacenter {datacenter} and cannot be counted here; \
+                 revoking the issuer makes them invalid until they are renewed; use `--force` to revoke it anyway"
             ));
         }
         let count = self.issuances.counts(issuer).current;
@@ -78,8 +79,9 @@ impl State {
         let named: Vec<String> =
             current.take(EXAMPLE_IDENTITIES_MAX).map(|it| it.issuance.identity.to_string()).collect();
         refused(format!(
-            "{count} certificates under it are in use (for example {}); revoking the issuer makes them invalid \
+            "the issuer has {} in use (for example {}); once the issuer is revoked, its certificates are rejected \
              until they are renewed; use `--force` to revoke it anyway",
+            counted(count, "certificate"),
             named.join(", ")
         ))
     }

@@ -71,7 +71,7 @@ impl State {
             return Err(Rejection::Conflict { what: "the active root".into(), expected, found });
         }
         if request.ack_timeout > ACK_TIMEOUT_MAX {
-            let reason = format!("at most {} s are allowed", ACK_TIMEOUT_MAX.as_secs());
+            let reason = format!("the maximum is {} seconds", ACK_TIMEOUT_MAX.as_secs());
             return Err(check::invalid(format!("an ack_timeout of {} s", request.ack_timeout.as_secs()), reason));
         }
         let mut rotation = Rotation {
@@ -192,13 +192,13 @@ impl State {
             Err(Rejection::WrongPhase { root: id, phase, reason })
         };
         let Some(rotation) = self.rotation.as_ref().filter(|rotation| rotation.root == Some(id)) else {
-            return refused("it is not the target of a rotation in progress".into());
+            return refused("the root is not the target of a rotation in progress".into());
         };
         if rotation.is_paused {
             return refused(format!("rotation {} is paused", rotation.id));
         }
         if rotation.is_cross_signed && root.bridge.is_none() {
-            return refused("it has not been cross-signed yet".into());
+            return refused("the root has not been cross-signed yet".into());
         }
         Ok(())
     }
@@ -222,8 +222,9 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         let rotation = self.require_rotation(id)?;
         if rotation.activated_at.is_some() && control == RotationControl::Pause {
-            let reason =
-                "the rotation has already activated its root; use `carrack ca rollback` to undo that".to_owned();
+            let reason = "the rotation has already activated the new root; use `carrack ca rollback` to undo the \
+                 activation"
+                .to_owned();
             return Err(check::invalid(format!("pausing rotation {id}"), reason));
         }
         let mut changed = Rotation::clone(&rotation);
@@ -251,7 +252,10 @@ impl State {
         let rotation = self.require_rotation(id)?;
         check::unchanged(format!("rotation {id}"), expected, rotation.modified)?;
         if rotation.activated_at.is_none() {
-            return Err(check::invalid(format!("finishing rotation {id}"), "it has not activated its root yet"));
+            return Err(check::invalid(
+                format!("finishing rotation {id}"),
+                "the rotation has not activated the new root yet",
+            ));
         }
         let end = match rotation.cause {
             RotationCause::RollBack => RotationEnd::RolledBack,
@@ -285,7 +289,7 @@ impl State {
             return Ok(Outcome::Done);
         }
         if rotation.id != seen {
-            let what = format!("the rotation in progress (now {})", rotation.id);
+            let what = format!("the rotation in progress (now rotation {})", rotation.id);
             return Err(Rejection::Conflict { what, expected: seen, found: rotation.id });
         }
         // A rotation to a root that is not yet valid cannot succeed, so abandon it regardless of its cause. The
@@ -330,8 +334,9 @@ impl State {
         }
         let former = rotation.former;
         let why = match self.tainted(&former) {
-            _ if rotation.cause == RotationCause::Compromise => "its key was compromised".into(),
-            Some(tainted) => format!("it is tainted: {}", tainted.reason),
+            _ if rotation.cause == RotationCause::Compromise => "the root's key was compromised".into(),
+            Some(tainted) if tainted.reason.is_empty() => "the root is tainted".into(),
+            Some(tainted) => format!("the root is tainted: {}", tainted.reason),
             None => return Ok(()),
         };
         let reason =

@@ -82,7 +82,7 @@ impl State {
     ) -> Result<(), Rejection> {
         let refused = |reason: String| Err(check::invalid(format!("the DNS name `{name}`"), reason));
         if name.clone().into_linkerd().is_ok() {
-            return refused("it has the form of a Linkerd proxy's identity".into());
+            return refused("the name has the form of a Linkerd proxy's identity".into());
         }
         if let Some(owner) = self.named_services.owner(name) {
             return match takes_over {
@@ -91,8 +91,8 @@ impl State {
                 }
                 true => Ok(()),
                 false => refused(format!(
-                    "it belongs to service `{}`; use `--take-over` to move it to `{service}` (existing certificates \
-                     keep the name until they expire)",
+                    "the name belongs to service `{}`; use `--take-over` to move it to `{service}` (existing \
+                     certificates keep the name until they expire)",
                     owner.service
                 )),
             };
@@ -100,8 +100,8 @@ impl State {
         let former = self.named_services.former_owner(name, service, change.ended_by);
         match former.filter(|_| !takes_over) {
             Some((former, until)) => refused(format!(
-                "certificates of service `{}` may contain it until {until}; use `--take-over` to assign it to \
-                 `{service}` before then",
+                "certificates of service `{}` may contain the name until {until}; use `--take-over` to assign the \
+                 name to `{service}` before then",
                 former.service
             )),
             None => Ok(()),

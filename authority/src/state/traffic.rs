@@ -19,7 +19,11 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         check::at_most("source-destination pairs in a traffic report", seen.len(), FLOWS_PER_REPORT_MAX)?;
         seen.iter().try_for_each(|seen| {
-            check::text("the decision source in a traffic report", &seen.decider, DECIDER_BYTES_MAX)
+            check::text(
+                "the description of the deciding rule or policy in a traffic report",
+                &seen.decider,
+                DECIDER_BYTES_MAX,
+            )
         })?;
         for seen in seen {
             self.flows.add(seen, change.now);

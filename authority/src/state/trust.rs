@@ -222,7 +222,7 @@ impl State {
         if self.cluster.as_ref().is_some_and(|cluster| cluster.trust_domain == bundle.trust_domain) {
             return Err(check::invalid(
                 what(),
-                "it is the local trust domain, whose bundle is built from this CA's roots",
+                "the trust domain is the local one, whose bundle is built from this CA's roots",
             ));
         }
         if former.is_none() {

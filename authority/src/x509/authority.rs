@@ -175,17 +175,17 @@ impl fmt::Debug for CertificateAuthority {
 fn check_ca(facts: &CertificateFacts) -> Result<KeyId, IssueError> {
     let refuse = |reason| Err(IssueError::NotACa { key: facts.public_key.id, reason });
     if !facts.is_ca {
-        return refuse("it is not a CA certificate");
+        return refuse("the basic constraints extension lacks CA:TRUE");
     }
     if facts.key_usages.is_some_and(|usages| !usages.contains(KeyUsages::CERTIFICATE_SIGN)) {
-        return refuse("its key usage lacks keyCertSign");
+        return refuse("the key usage extension lacks keyCertSign");
     }
     if facts.has_empty_subject() {
-        return refuse("its subject is empty, so the certificates that it signs would have no issuer name");
+        return refuse("the CA's subject is empty, so the certificates that it signs would have no issuer name");
     }
     match facts.key_id {
         Some(key_id) => Ok(key_id),
-        None => refuse("it has no subject key identifier"),
+        None => refuse("the CA certificate has no subject key identifier"),
     }
 }
 

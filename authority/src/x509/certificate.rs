@@ -195,7 +195,10 @@ fn check_path_length(ca: &CertificateFacts, key: KeyId, path_length: u8) -> Resu
     if path_length_allows(ca, path_length) {
         Ok(())
     } else {
-        Err(IssueError::NotACa { key, reason: "its path length constraint does not allow the required CAs below it" })
+        Err(IssueError::NotACa {
+            key,
+            reason: "the CA's path length constraint is too small for the intermediate CAs that are required below it",
+        })
     }
 }
 

@@ -203,24 +203,30 @@ pub fn check_issuer(
     let facts = CertificateFacts::read_signed_by(certificate, &root.public_key)?;
     let usages = facts.key_usages.unwrap_or_default();
     let reason = match &facts {
-        it if it.public_key != *own_key => "its public key does not match our CSR",
+        it if it.public_key != *own_key => "the certificate's public key does not match the key in the CSR",
         // Only require that it is present, because CAs compute it differently (RFC 5280 section 4.2.1.2). The state
         // identifies issuers by their keys.
-        it if it.key_id.is_none() => "it has no subject key identifier",
-        it if it.issuer != root.subject => "its issuer is not the subject of the root",
+        it if it.key_id.is_none() => "the certificate has no subject key identifier",
+        it if it.issuer != root.subject => "the certificate's issuer name does not match the root's subject",
         it if it.authority_key_id.is_none() || it.authority_key_id != root.key_id => {
-            "its authority key identifier is not the root's subject key identifier"
+            "the certificate's authority key identifier does not match the root's subject key identifier"
         }
-        it if it.has_empty_subject() || it.is_self_issued() => "its subject is empty or the same as its issuer",
-        it if !it.is_ca || it.path_length != Some(ISSUER_PATH_LENGTH) => "it is not a CA with path length 0",
-        _ if !usages.contains(KeyUsages::CERTIFICATE_SIGN) => "its key usage lacks keyCertSign",
-        it if !it.purposes.is_empty() => "it is restricted by an extended key usage",
+        it if it.has_empty_subject() || it.is_self_issued() => {
+            "the certificate's subject is empty or the same as its issuer name"
+        }
+        it if !it.is_ca || it.path_length != Some(ISSUER_PATH_LENGTH) => {
+            "an issuer certificate must be a CA with path length 0"
+        }
+        _ if !usages.contains(KeyUsages::CERTIFICATE_SIGN) => "the key usage extension lacks keyCertSign",
+        it if !it.purposes.is_empty() => "an issuer certificate must not have an extended key usage",
         it if it.uris != [format!("spiffe://{trust_domain}")] => {
-            "it must have exactly one URI SAN, that of the trust domain"
+            "an issuer certificate must have exactly one URI SAN, the SPIFFE ID of the trust domain"
         }
-        it if !it.dns_names.is_empty() || !it.ip_addresses.is_empty() => "it has DNS or IP SANs in addition to its URI",
-        it if it.name_constraints.is_some() => "it has name constraints",
-        it if !is_nested(it, root) => "its validity period is not within the root's",
+        it if !it.dns_names.is_empty() || !it.ip_addresses.is_empty() => {
+            "an issuer certificate must not have DNS or IP SANs"
+        }
+        it if it.name_constraints.is_some() => "an issuer certificate must not have name constraints",
+        it if !is_nested(it, root) => "the certificate's validity period is not within the root's",
         _ => return expect_valid(&facts, now).map(|()| facts),
     };
     Err(unsuitable(&facts, reason))
@@ -237,18 +243,25 @@ pub fn check_cross_cert(
     let usages = facts.key_usages.unwrap_or_default();
     let reason = match &facts {
         it if it.public_key != new_root.public_key || it.subject != new_root.subject => {
-            "its subject or key does not match the next root"
+            "the cross-signed certificate's subject or public key does not match the next root's"
         }
-        it if it.key_id != new_root.key_id => "its subject key identifier does not match that of the next root",
-        it if it.issuer != old_root.subject => "its issuer is not the subject of the previous root",
+        it if it.key_id != new_root.key_id => {
+            "the cross-signed certificate's subject key identifier does not match the next root's"
+        }
+        it if it.issuer != old_root.subject => {
+            "the cross-signed certificate's issuer name does not match the previous root's subject"
+        }
         it if it.authority_key_id.is_none() || it.authority_key_id != old_root.key_id => {
-            "its authority key identifier is not the previous root's subject key identifier"
+            "the cross-signed certificate's authority key identifier does not match the previous root's subject \
+             key identifier"
         }
-        it if !it.is_ca || it.path_length != Some(CROSS_CERT_PATH_LENGTH) => "it is not a CA with path length 1",
-        _ if !usages.contains(KeyUsages::CERTIFICATE_SIGN) => "its key usage lacks keyCertSign",
-        it if !it.purposes.is_empty() => "it is restricted by an extended key usage",
+        it if !it.is_ca || it.path_length != Some(CROSS_CERT_PATH_LENGTH) => {
+            "a cross-signed certificate must be a CA with path length 1"
+        }
+        _ if !usages.contains(KeyUsages::CERTIFICATE_SIGN) => "the key usage extension lacks keyCertSign",
+        it if !it.purposes.is_empty() => "a cross-signed certificate must not have an extended key usage",
         it if !is_nested(it, old_root) || !is_nested(it, new_root) => {
-            "its validity period is not within those of both roots"
+            "the cross-signed certificate's validity period is not within those of both the previous and the next root"
         }
         _ => return Ok(facts),
     };
@@ -265,14 +278,17 @@ pub fn check_served_chain(chain: &[Der], root: &CertificateFacts) -> Result<(), 
     };
     let issuer = read(issuer, &root.public_key)?;
     if issuer.issuer != root.subject || !issuer.is_ca || issuer.path_length != Some(ISSUER_PATH_LENGTH) {
-        return Err(unsuitable(&issuer, "the second certificate in the chain is not an issuer under the root"));
+        return Err(unsuitable(
+            &issuer,
+            "the second certificate in the chain must be a CA with path length 0 that was issued by the root",
+        ));
     }
     let leaf = read(leaf, &issuer.public_key)?;
     if leaf.is_ca || leaf.issuer != issuer.subject || !is_nested(&leaf, &issuer) {
         return Err(unsuitable(
             &leaf,
-            "the first certificate in the chain is not a leaf of its issuer, or is outside the issuer's validity \
-             period",
+            "the first certificate in the chain must be a leaf that was issued by the second, with a validity \
+             period within the second's",
         ));
     }
     let Some(bridge) = bridge.first() else { return Ok(()) };
@@ -307,11 +323,18 @@ fn check_leaf(facts: &CertificateFacts, usage: Usage, profile: Profile) -> Resul
     let usages = facts.key_usages.unwrap_or_default();
     let signs_others = usages.contains(KeyUsages::CERTIFICATE_SIGN) || usages.contains(KeyUsages::REVOCATION_LIST_SIGN);
     if facts.is_ca || signs_others {
-        Err(unsuitable(facts, "it can sign other certificates, so it is not a leaf"))
+        Err(unsuitable(
+            facts,
+            "a leaf certificate is required, but this certificate has CA:TRUE, keyCertSign or cRLSign",
+        ))
     } else if !usages.contains(KeyUsages::DIGITAL_SIGNATURE) {
-        Err(unsuitable(facts, "its key usage lacks digitalSignature"))
+        Err(unsuitable(facts, "the key usage extension lacks digitalSignature"))
     } else if !facts.purposes.contains(&usage.purpose()) && (profile == Profile::Own || !facts.purposes.is_empty()) {
-        Err(unsuitable(facts, "its extended key usage does not allow this TLS role (clientAuth or serverAuth)"))
+        Err(unsuitable(
+            facts,
+            "the extended key usage lacks the required purpose (clientAuth for a TLS client, serverAuth for a TLS \
+         server)",
+        ))
     } else {
         Ok(())
     }
@@ -353,10 +376,10 @@ fn check_cas(
     for ca in cas {
         expect_valid(ca, now)?;
         if ca.key_usages.is_some_and(|usages| !usages.contains(KeyUsages::CERTIFICATE_SIGN)) {
-            return Err(unsuitable(ca, "its key usage lacks keyCertSign"));
+            return Err(unsuitable(ca, "the key usage extension lacks keyCertSign"));
         }
         if ca.path_length.is_some_and(|length| usize::from(length) < followers) {
-            return Err(unsuitable(ca, "more CA certificates follow it than its path length allows"));
+            return Err(unsuitable(ca, "the CA has more intermediate CAs below it than its path length allows"));
         }
         // Self-issued certificates do not count toward the path length (RFC 5280 section 6.1.4 (l)).
         followers += usize::from(!ca.is_self_issued());

@@ -26,12 +26,15 @@ const CRL: &str = "X509 CRL";
 /// An error while parsing a certificate file. No variant quotes the content, which may be a private key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainFileError {
-    #[error("it has {0} bytes, and the limit is {PEM_BYTES_MAX}; supply only the CA's own chain")]
+    #[error(
+        "the certificate data is {0} bytes long, but at most {PEM_BYTES_MAX} are allowed; supply only the CA's own \
+     chain"
+    )]
     TooLarge(usize),
-    #[error("it has more than {PEM_BLOCKS_MAX} certificates; supply only the CA's own chain")]
+    #[error("the input has more than {PEM_BLOCKS_MAX} certificates; supply only the CA's own chain")]
     TooMany,
     /// The input has no certificate in a known format.
-    #[error("it contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER")]
+    #[error("the input contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER")]
     NoCertificate,
     /// A PEM block contains something other than certificates, such as a private key.
     #[error(
@@ -48,12 +51,12 @@ pub enum ChainFileError {
     DamagedBlock(usize),
     /// The input is a PKCS#12 archive or a DER private key.
     #[error(
-        "it is a PKCS#12 (.pfx) archive or a private key; export only the certificates, for example with `openssl \
-         pkcs12 -nokeys`"
+        "the input is a PKCS#12 (.pfx) archive or a private key; export only the certificates, for example with \
+         `openssl pkcs12 -nokeys`"
     )]
     KeyContainer,
     /// The binary structure is neither X.509 nor PKCS#7.
-    #[error("it is not a complete X.509 certificate or PKCS#7 file ({0}); export it again")]
+    #[error("the input is not a complete X.509 certificate or PKCS#7 file ({0}); export the certificates again")]
     Malformed(#[from] DerError),
 }
 

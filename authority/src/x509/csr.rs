@@ -231,7 +231,8 @@ impl VerifiedServerCsr {
         request.check_requested_extensions(LEAF_KEY_USAGES, true)?;
         request.expect_no_ca()?;
         if let Some(name) = request.extensions.names.iter().flatten().next() {
-            let allowed = "a server's names are taken from its membership record";
+            let allowed = "a server's CSR must not have SANs, because the names in its certificate come from its \
+                cluster membership record";
             return Err(CsrError::UnexpectedName { name: name.clone(), allowed });
         }
         Ok(Self { public_key: request.verify_signature()? })

@@ -46,12 +46,12 @@ pub enum DerError {
         after: &'static str,
     },
     /// A tag number is above 30. No supported format uses such tags.
-    #[error("a tag number above 30 is not supported")]
+    #[error("a DER element has a tag number above 30, which is not supported")]
     LongTag,
     /// A length is indefinite, not minimally encoded, or above 4 GiB.
     #[error("an element's length is not in valid DER form")]
     BadLength,
-    #[error("elements are nested more than {depth_max} levels deep")]
+    #[error("DER elements are nested more than {depth_max} levels deep")]
     TooDeep { depth_max: usize },
     /// An element has an unexpected tag.
     #[error("{what}: expected an element with tag {expected:#04x}, found {found:#04x}")]

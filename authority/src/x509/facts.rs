@@ -46,9 +46,7 @@ pub enum CertificateError {
     #[error("the serial number of the certificate is negative or longer than 20 octets (RFC 5280 section 4.1.2.2)")]
     Serial,
     /// A validity date is not in RFC 5280 format, or is before 1970.
-    #[error(
-        "the certificate's {which} valid date is before 1970 or is not encoded as RFC 5280 section 4.1.2.5 requires"
-    )]
+    #[error("the certificate's {which} date is before 1970 or is not encoded as RFC 5280 section 4.1.2.5 requires")]
     Date {
         /// The invalid date, as named in the error message: `first` for notBefore, or `last` for notAfter.
         which: &'static str,
@@ -269,7 +267,7 @@ fn group_names_by_type(names: Vec<AlternativeName>) -> Result<SubjectAltNames, C
 fn read_validity(element: Element<'_>) -> Result<(Timestamp, Timestamp), CertificateError> {
     let mut reader = element.inside();
     let mut read = |which| read_time(reader.any()?).ok_or(CertificateError::Date { which });
-    let (not_before, not_after) = (read("first")?, read("last")?);
+    let (not_before, not_after) = (read("notBefore")?, read("notAfter")?);
     reader.finish("validity")?;
     if not_after < not_before {
         return Err(CertificateError::InvertedValidity { not_before, not_after });

@@ -209,13 +209,14 @@ fn check_link(certificate: &SuppliedCertificate<'_>, next: &SuppliedCertificate<
         SuppliedError::NotSignedByNext { place, next, reason }
     };
     if certificate.facts.issuer != next.facts.subject {
-        return Err(refuse(format!("it names `{}` as its issuer", name_text(&certificate.facts.issuer))));
+        return Err(refuse(format!("the certificate names `{}` as its issuer", name_text(&certificate.facts.issuer))));
     }
     if let (Some(named), Some(found)) = (certificate.facts.authority_key_id, next.facts.key_id)
         && named != found
     {
         return Err(refuse(format!(
-            "its authority key identifier is {named}, but the next certificate's subject key identifier is {found}"
+            "the certificate's authority key identifier is {named}, but the next certificate's subject key \
+             identifier is {found}"
         )));
     }
     check_signature(certificate, &next.facts.public_key, refuse)

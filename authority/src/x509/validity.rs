@@ -22,7 +22,7 @@ pub struct Validity {
 
 /// An error for a certificate that cannot be signed because its issuer or root has no validity left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot sign a certificate at {now}: its issuer or root is valid only until {ends_at}")]
+#[error("cannot sign a certificate at {now}: the signing CA or its root is valid only until {ends_at}")]
 pub struct IssuerExpired {
     /// The signing time.
     pub now: Timestamp,

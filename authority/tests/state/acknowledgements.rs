@@ -43,7 +43,7 @@ fn a_server_speaks_of_its_own_agents_of_known_bundles_and_takes_nothing_back() {
     let other = tell(&mut state, NodeId(2), newest, lagging(&[])).unwrap_err();
     assert!(matches!(other, Rejection::WrongProposer { .. }), "{other}");
     let future = tell(&mut state, NODE, Revision(newest.0 + 1), lagging(&[])).unwrap_err().to_string();
-    assert!(future.contains(&format!("the latest revision is {newest}")), "{future}");
+    assert!(future.contains(&format!("the latest revision is only {newest}")), "{future}");
     let many = LaggingAgents { count: 100, named: vec![name("n1"); LAGGING_NAMED_MAX + 1] };
     assert!(matches!(tell(&mut state, NODE, newest, many), Err(Rejection::Invalid { .. })));
     let miscounted = LaggingAgents { count: 0, named: vec![name("n1")] };

@@ -66,7 +66,7 @@ fn a_token_lets_one_agent_in_and_a_lost_answer_is_given_again() {
     assert_eq!(state.agent_by_key(&digest("key")).unwrap().node, name("n1"));
     make(&mut state, "s2", "n2");
     let taken = join(&mut state, "s2", "n2", "key").unwrap_err().to_string();
-    assert!(taken.contains("an agent with the same key (`n1`)"), "{taken}");
+    assert!(taken.contains("another agent (`n1`) with the same key"), "{taken}");
 }
 
 #[test]

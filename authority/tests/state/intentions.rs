@@ -241,7 +241,7 @@ fn what_is_too_large_is_refused_and_10_000_sources_come_row_by_row() {
     let refused = |outcome: Outcome| outcome.into_result().unwrap_err().to_string();
     let effect = Effect::Permissions(vec![permission(Action::Deny, "/"); PERMISSIONS_MAX + 1]);
     let many = refused(propose(&mut state, START, put_intention(0, Intention { effect, ..allow("web", "db") })));
-    assert!(many.contains("permissions: 65, at most 64 are allowed"), "{many}");
+    assert!(many.contains("too many permissions: found 65, but at most 64 are allowed"), "{many}");
     let all: Vec<_> = (0..10_000).map(|number| allow(&format!("service-{number}"), "db")).collect();
     let whole = refused(propose(&mut state, START, put_all(None, "db", &all)));
     assert!(whole.contains(&format!("exceed the limit of {SERVICE_INTENTIONS_BYTES_MAX}")), "{whole}");

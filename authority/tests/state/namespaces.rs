@@ -85,11 +85,11 @@ fn nothing_links_what_is_in_another_namespace() {
     assert_eq!(propose(&mut state, START, command), Outcome::Done);
     let of_a = |token: Token| Token { roles: vec![role_id(11)], ..token };
     for (token, why) in [
-        (of_a(of(6, "team-b/web")), "another namespace, not to `team-a`"),
-        (of_a(of(6, "web")), "another namespace, not to `team-a`"),
-        (of(6, "team-a/web"), "another namespace, not to `default`"),
-        (of_a(Token { policies: vec![policy_id(21)], ..token(6) }), "another namespace, not to `team-a`"),
-        (of_a(Token { policies: vec![PolicyId::GLOBAL_MANAGEMENT], ..token(6) }), "another namespace, not to `team-a`"),
+        (of_a(of(6, "team-b/web")), "in namespace `team-a` cannot link"),
+        (of_a(of(6, "web")), "in namespace `team-a` cannot link"),
+        (of(6, "team-a/web"), "in namespace `default` cannot link"),
+        (of_a(Token { policies: vec![policy_id(21)], ..token(6) }), "in namespace `team-a` cannot link"),
+        (of_a(Token { policies: vec![PolicyId::GLOBAL_MANAGEMENT], ..token(6) }), "in namespace `team-a` cannot link"),
         (Token { roles: vec![role_id(11), role_id(12)], ..token(6) }, "in two namespaces"),
     ] {
         let refused = refusal(write(&mut state, &token));
@@ -184,7 +184,7 @@ fn with_a_namespace_goes_all_that_is_in_it_and_its_name_is_free_when_its_last_le
     assert_eq!((state.intentions().count(), state.has_namespace("team-a")), (1, false));
     assert_eq!(state.deleted_namespaces().collect::<Vec<_>>(), ["team-a"]);
     let refused = refusal(write(&mut state, &Token { roles: vec![role_id(11)], ..self::token(7) }));
-    assert!(refused.contains("it is deleted"), "{refused}");
+    assert!(refused.contains("the namespace has been deleted"), "{refused}");
     let again = refusal(put(&mut state, &namespace(11, "team-a")));
     assert!(again.contains("its name cannot be reused yet"), "{again}");
 

@@ -56,7 +56,7 @@ fn what_is_under_a_retired_root_is_renewed_within_the_time_that_all_of_it_takes(
     let id = tainted.last_rotation().unwrap().rotation.id;
     raise(&mut tainted);
     let refusal = refused(&mut tainted, Command::RollBack { rotation: id });
-    assert!(refusal.contains("cannot be reactivated because it is tainted"), "{refusal}");
+    assert!(refusal.contains("cannot be reactivated because the root is tainted"), "{refusal}");
 }
 
 /// A server of the primary had the root's key: nothing leads from that root to the next one, and it goes as soon as it
@@ -84,10 +84,10 @@ fn a_compromised_root_leaves_the_bundle_when_no_leaf_in_use_is_under_it() {
     let (id, mut raised) = (state.rotation().unwrap().id, state.clone());
     raise(&mut raised);
     let refusal = refused(&mut raised, Command::RollBack { rotation: id });
-    assert!(refusal.contains("its key was compromised"), "{refusal}");
+    assert!(refusal.contains("the root's key was compromised"), "{refusal}");
     assert_eq!(drained_compromised_roots(&state), (vec![], true), "a leaf in use is under it");
     let forget = |is_forced| Command::RevokeRoot { root: key_id("root 1"), reason: String::new(), is_forced };
-    assert!(refused(&mut state, forget(false)).contains("1 certificates under it are in use"));
+    assert!(refused(&mut state, forget(false)).contains("has 1 certificate in use"));
     // The same service has another one.
     let issuer = state.issuers().find(|issuer| issuer.root == key_id("root 2")).unwrap().id;
     let next = Issuance { issuer, ..issuance(1, "service", START) };

@@ -45,7 +45,9 @@ fn a_halt_reaches_a_secondary_that_refuses_the_roots_and_changes_none() {
         let (ca, switches, to) = told(&copy);
         let from = secondary.replication_progress(Table::Ca).cursor;
         let all = Change::CaAndSwitches(Box::new(ca.clone()), switches.clone());
-        assert!(refused(&mut secondary, followed(Table::Ca, from, to, all)).contains("the later activation 2"));
+        assert!(
+            refused(&mut secondary, followed(Table::Ca, from, to, all)).contains("a later root activation (number 2)")
+        );
         assert!(secondary.root_refusal(&ca).is_some_and(|refused| refused.is_forgotten));
         let before = (roots(&secondary), secondary.pending_activation().copied(), *secondary.ca_config());
         let alone = secondary.switches_only_change(&ca, &switches);
@@ -70,7 +72,7 @@ fn the_primary_knows_who_follows_what_it_has_forgotten_and_one_rotation_leads_bo
         standing.activation = activation;
         Command::AnnounceStanding { datacenter: name("dc2"), cluster: SECONDARY, standing: Box::new(standing) }
     };
-    assert!(refused(&mut copy, stands(2 + FORGOTTEN_ACTIVATIONS_MAX)).contains("latest activation is 1"));
+    assert!(refused(&mut copy, stands(2 + FORGOTTEN_ACTIVATIONS_MAX)).contains("latest root activation is number 1"));
     done(&mut copy, stands(9));
     done(&mut copy, stands(4));
     assert_eq!(copy.forgotten_activation(&name("dc2")), Some(4));

@@ -27,7 +27,7 @@ fn an_issuer_in_use_is_revoked_by_force_alone_and_signs_nothing_more() {
     assert!(matches!(long, Err(Rejection::Invalid { .. })), "{long:?}");
     propose(&mut state, START, Command::RecordIssuance(issuance(1, "web", START))).into_result().unwrap();
     let used = revoke(&mut state, issuer, false).unwrap_err().to_string();
-    assert!(used.contains("1 certificates under it are in use") && used.contains("/svc/web"), "{used}");
+    assert!(used.contains("has 1 certificate in use") && used.contains("/svc/web"), "{used}");
     assert_eq!(state.revoked_issuers().count(), 0);
 
     let bundle = state.bundle_revision();

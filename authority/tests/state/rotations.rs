@@ -246,7 +246,7 @@ fn other_datacenters_are_waited_for_until_an_operator_decides() {
         "it cannot be reached"
     );
     let told = standing(9, |_| {}, &state);
-    assert!(refused(&mut state, told).contains("latest activation is 2"));
+    assert!(refused(&mut state, told).contains("latest root activation is number 2"));
     let told = standing(2, |_| {}, &state);
     done(&mut state, told);
     assert_eq!(lacks(&state), None);
@@ -513,7 +513,7 @@ fn a_root_is_revoked_when_nothing_current_is_under_it_or_by_force() {
     let revoke = |is_forced| Command::RevokeRoot { root: key_id("root 1"), reason: "stolen".into(), is_forced };
     let why = refused(&mut state, revoke(false));
     assert!(
-        why.contains("1 certificates under it are in use (for example spiffe://example.org/ns/default/dc/dc1/svc/web)"),
+        why.contains("has 1 certificate in use (for example spiffe://example.org/ns/default/dc/dc1/svc/web)"),
         "{why}"
     );
     let renewed = carrack_authority::issuance::Issuance { issuer: key_id("issuer 2"), ..issuance(2, "web", START) };

@@ -51,7 +51,7 @@ fn a_name_is_one_services_until_another_takes_it_over() {
     let mut state = begun();
     give(&mut state, "web", &["web.internal", "shop.internal"]);
     let taken = put(&state, "db", &["web.internal"], false);
-    assert!(refused(&mut state, taken).contains("it belongs to service `web`"));
+    assert!(refused(&mut state, taken).contains("the name belongs to service `web`"));
     let linkerd = put(&state, "db", &["db.shop.serviceaccount.identity.linkerd.example.org"], true);
     assert!(refused(&mut state, linkerd).contains("Linkerd proxy's identity"));
     let many: Vec<String> = (0..=NAMES_MAX).map(|number| format!("n{number}.internal")).collect();
@@ -90,7 +90,7 @@ fn a_name_that_was_given_up_is_free_when_the_last_leaf_with_it_ends_or_is_revoke
     give(&mut state, "web", &[]);
     give(&mut state, "db", &["unused.internal"]);
     let early = put(&state, "cache", &["web.internal"], false);
-    assert!(refused(&mut state, early).contains("certificates of service `web` may contain it until"));
+    assert!(refused(&mut state, early).contains("certificates of service `web` may contain the name until"));
 
     let mut later = state.clone();
     let at = START.plus(DAY * 2);

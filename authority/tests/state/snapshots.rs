@@ -142,7 +142,7 @@ fn an_id_that_could_be_given_again_is_refused() {
     });
     assert_eq!(
         error.to_string(),
-        "server 3 is inconsistent with the rest of the snapshot: its ID is out of range, \
+        "server 3 is inconsistent with the rest of the snapshot: the server ID is out of range, \
          because the next ID to assign is 3"
     );
     let error = error_after(|record| {
@@ -152,7 +152,8 @@ fn an_id_that_could_be_given_again_is_refused() {
     });
     assert_eq!(
         error.to_string(),
-        "the removed server 2 is inconsistent with the rest of the snapshot: it is also listed as a member"
+        "the removed server 2 is inconsistent with the rest of the snapshot: the server is also listed as a current \
+         member"
     );
 }
 
@@ -163,13 +164,17 @@ fn two_active_roots_are_refused() {
     let mut second = Root::clone(&root);
     second.made.id = key_id("x");
     records.push(StateRecord::Root(Ca::Mesh, Arc::new(second)));
-    assert!(error_of(records).to_string().ends_with("rest of the snapshot: another root is active too"));
+    assert!(error_of(records).to_string().ends_with("rest of the snapshot: another root is also in the active phase"));
     let error = error_after(|record| {
         if let StateRecord::Root(Ca::Mesh, root) = record {
             Arc::make_mut(root).activation = 9;
         }
     });
-    assert!(error.to_string().ends_with("snapshot: its activation 9 is later than the latest activation 1"));
+    assert!(
+        error
+            .to_string()
+            .ends_with("snapshot: the root's activation number 9 is higher than the latest activation number 1")
+    );
     assert_eq!(root.phase, RootPhase::Active);
 }
 
@@ -178,7 +183,8 @@ fn records_without_a_datacenter_are_refused() {
     let records: Vec<_> = records().into_iter().filter(|record| !matches!(record, StateRecord::Cluster(_))).collect();
     assert_eq!(
         error_of(records).to_string(),
-        "a missing datacenter record is inconsistent with the rest of the snapshot: other records are present"
+        "a missing datacenter record is inconsistent with the rest of the snapshot: the snapshot contains other \
+         records, which require a datacenter record"
     );
 }
 

@@ -63,5 +63,5 @@ fn their_number_is_bounded_and_the_oldest_go() {
     let many = vec![seen("web", "db", 1, 0); FLOWS_PER_REPORT_MAX + 1];
     assert!(refused(&mut state, Command::NoteFlows(many)).contains("pairs in a traffic report"));
     let long = TrafficObservation { decider: "x".repeat(DECIDER_BYTES_MAX + 1), ..seen("web", "db", 1, 0) };
-    assert!(refused(&mut state, Command::NoteFlows(vec![long])).contains("the decision source"));
+    assert!(refused(&mut state, Command::NoteFlows(vec![long])).contains("the description of the deciding rule"));
 }

@@ -346,7 +346,8 @@ impl SecondaryMachine {
         let alone = refused.is_some().then(|| state.switches_only_change(ca, switches));
         if refused != self.status.refused_roots {
             if let Some(refused) = &refused {
-                tracing::error!(reason = %refused.reason, "the primary's roots are refused; replicating only its halt flag and tainted roots");
+                tracing::error!(reason = %refused.reason, "this secondary rejected the primary's root certificates; \
+                    replicating only the flag that halts issuance and the tainted status of roots");
             }
             self.status.refused_roots = refused;
         }
@@ -448,7 +449,9 @@ impl SecondaryMachine {
         let verified = result.map_err(|error| error.to_string()).and_then(|certificate| {
             let request = requested_issuers(state).into_iter().find(|request| request.member.node == node);
             let request = request.filter(|request| request.request.revision == revision);
-            let request = request.ok_or_else(|| "the issuer request has been superseded by a newer one".to_owned())?;
+            let request = request.ok_or_else(|| {
+                "the request for an issuer certificate has been superseded by a newer request".to_owned()
+            })?;
             verify(state, log_time, &request, certificate)
         });
         match verified {
@@ -475,7 +478,8 @@ impl SecondaryMachine {
         signing.asked = None;
         signing.retry.failed(now);
         if self.status.unsigned.get(&node) != Some(&reason) {
-            tracing::warn!(%node, %reason, "failed to obtain an issuer from the primary; retrying");
+            tracing::warn!(%node, %reason, "failed to obtain an issuer certificate from the primary datacenter; \
+                retrying");
         }
         self.status.unsigned.insert(node, reason);
     }

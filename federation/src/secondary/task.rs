@@ -196,7 +196,8 @@ impl Driver {
         if let Some(stream) = self.streams.get(&table)
             && stream.proceed.try_send(()).is_err()
         {
-            tracing::debug!(%table, "the stream has already closed; its reader will report that separately");
+            tracing::debug!(%table, "the replication stream has already closed; the task that reads the stream reports \
+                the closure");
         }
     }
 
@@ -241,7 +242,7 @@ struct StreamReader {
 impl StreamReader {
     async fn read(mut self, primary: &dyn PrimaryPort, known: &Datacenter, from: Cursor, reads: FeatureLevel) {
         let reason = match self.forward_messages(primary, known, from, reads).await {
-            Ok(()) => StreamError::Other("the primary closed the stream".into()),
+            Ok(()) => StreamError::Other("the primary datacenter closed the replication stream".into()),
             Err(error) => StreamError::Wan(error),
         };
         self.send(Input::StreamClosed(self.table, reason)).await;

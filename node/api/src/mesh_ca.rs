@@ -66,12 +66,13 @@ impl Reviewer {
                 trouble @ (KubernetesError::ReviewerToken(_) | KubernetesError::Unavailable(_) | KubernetesError::Busy),
             ) => {
                 let culprit = if matches!(trouble, KubernetesError::ReviewerToken(_)) {
-                    "its reviewer token"
+                    "the auth method cannot use its reviewer token"
                 } else {
-                    "the API server"
+                    "the Kubernetes API server"
                 };
-                let text =
-                    format!("the auth method `{name}` cannot verify this token with Kubernetes: {culprit}: {trouble}");
+                let text = format!(
+                    "cannot verify the proxy's token with Kubernetes (auth method `{name}`): {culprit}: {trouble}"
+                );
                 log::warn!("{text}");
                 // Overload is temporary and does not indicate a broken auth method.
                 if trouble != KubernetesError::Busy {

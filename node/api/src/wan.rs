@@ -145,10 +145,11 @@ impl WanService {
         let (log, signer) = (&*self.parts.log, &*self.parts.signer);
         let signed = primary::sign_issuer(log, signer, &peer.datacenter, asked).await;
         let certificate = signed.map_err(|error| {
-            log::info!(datacenter = %peer.datacenter, server = %peer.node, %error, "failed to sign an issuer for another datacenter");
+            log::info!(datacenter = %peer.datacenter, server = %peer.node, %error, "failed to sign an issuer \
+                (intermediate CA) certificate for another datacenter");
             status(error)
         })?;
-        log::info!(datacenter = %peer.datacenter, server = %peer.node, "signed an issuer for another datacenter");
+        log::info!(datacenter = %peer.datacenter, server = %peer.node, "signed an issuer (intermediate CA) certificate for another datacenter");
         Ok(Response::new(SignIssuerResponse { certificate: der_to_wire(&certificate) }))
     }
 
@@ -158,7 +159,8 @@ impl WanService {
         let table = table_from_wire(message.table).map_err(malformed)?;
         let from = cursor_from_wire(message.from).map_err(malformed)?;
         let place = self.parts.shares.for_datacenter(&peer.datacenter).try_acquire_stream()?;
-        log::debug!(datacenter = %peer.datacenter, server = %peer.node, %table, revision = %from.revision, "another datacenter started replicating a table");
+        log::debug!(datacenter = %peer.datacenter, server = %peer.node, %table, revision = %from.revision, "another \
+            datacenter started replicating a state table from this datacenter");
         let heard = primary::stream_table(self.parts.log.clone(), table, from, level_from_wire(message.reads));
         Ok(Response::new(tables::responses(heard, place, self.parts.stopped.clone())))
     }
@@ -171,7 +173,8 @@ impl WanService {
         if let Some(servers) = servers.as_ref().filter(|servers| !servers.present.contains(&peer.node)) {
             let (node, told) = (peer.node, servers.present.len());
             let reason = format!(
-                "announcement rejected: its sender, server {node}, is not among the {told} servers that it lists"
+                "rejected a datacenter's announcement of its servers: the sender, server {node}, is not among the \
+                 {told} servers listed"
             );
             return Err(Status::failed_precondition(reason));
         }

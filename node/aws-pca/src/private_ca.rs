@@ -69,7 +69,8 @@ impl PrivateCa {
             return Err(AwsError::InsecureEndpoint);
         }
         let without = |reason| AwsError::NoCredentials { reason };
-        let provider = config.credentials_provider().ok_or_else(|| without("none are configured".into()))?;
+        let provider =
+            config.credentials_provider().ok_or_else(|| without("no credential provider is configured".into()))?;
         let found = timeout(DISCOVERY_TIMEOUT, provider.provide_credentials()).await;
         let found = found.map_err(|_| {
             without(format!("no credential provider responded within {} s", DISCOVERY_TIMEOUT.as_secs()))
@@ -145,10 +146,10 @@ fn key_of(ca: &CertificateAuthority, arn: &str) -> Result<KeyAlgorithm, AwsError
 pub(crate) fn not_active(arn: &str, status: &CertificateAuthorityStatus) -> AwsError {
     let next = match status {
         CertificateAuthorityStatus::Creating => "retry in a minute",
-        CertificateAuthorityStatus::PendingCertificate => "install its certificate in AWS, then retry",
-        CertificateAuthorityStatus::Disabled => "enable it in AWS, or use another CA",
+        CertificateAuthorityStatus::PendingCertificate => "install the CA's certificate in AWS, then retry",
+        CertificateAuthorityStatus::Disabled => "enable the CA in AWS, or use another CA",
         CertificateAuthorityStatus::Deleted => {
-            "restore it in AWS before the restoration period ends, or use another CA"
+            "restore the deleted CA in AWS before its restoration period ends, or use another CA"
         }
         _ => "use another CA",
     };

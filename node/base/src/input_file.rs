@@ -54,7 +54,7 @@ pub fn read_bytes_from(mut source: impl Read, bytes_max: usize) -> io::Result<Ze
 fn append(bytes: &mut Zeroizing<Vec<u8>>, chunk: &[u8], bytes_max: usize) -> io::Result<()> {
     let length = bytes.len() + chunk.len();
     if length > bytes_max {
-        let reason = format!("it is longer than {bytes_max} bytes; check that it is the right file");
+        let reason = format!("the file is larger than {bytes_max} bytes; check that it is the right file");
         return Err(io::Error::new(ErrorKind::FileTooLarge, reason));
     }
     // A `Vec` that reallocates frees its old buffer without zeroizing it.
@@ -75,7 +75,7 @@ pub fn decode(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
         [0xfe, 0xff, ..] | [0, 1..=u8::MAX, ..] => decode_utf16(bytes, u16::from_be_bytes),
         _ => str::from_utf8(bytes).ok().and_then(|text| normalize(text.chars().map(Some), text.len())),
     };
-    text.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "it is not UTF-8 or UTF-16 text; save it as UTF-8"))
+    text.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "the file is not UTF-8 or UTF-16 text; save it as UTF-8"))
 }
 
 fn decode_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Option<Zeroizing<String>> {

@@ -75,7 +75,8 @@ impl LocalSockets for UnixSockets {
         fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE))?;
         if cfg!(not(target_os = "linux")) {
             log::warn!(
-                "cannot identify the executable of a caller on this operating system; `unix.path` is always empty"
+                "cannot identify the executable of a Unix socket client on this operating system; `unix.path` is \
+                 always empty"
             );
         }
         Ok(Box::new(UnixSocketListener { listener, path: path.to_owned() }))

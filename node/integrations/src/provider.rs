@@ -268,10 +268,10 @@ pub enum ProviderError {
         #[source]
         source: SealError,
     },
-    #[error("this server cannot decrypt data that is sealed to the servers")]
+    #[error("this server cannot decrypt data that was encrypted to the servers' keys")]
     Open(#[source] SealError),
     /// A recipient is invalid, or encryption failed.
-    #[error("cannot seal a root key")]
+    #[error("cannot encrypt a root key")]
     Seal(#[source] SealError),
     #[error("this server's keys cannot be used")]
     Keys(#[from] ServerKeysError),

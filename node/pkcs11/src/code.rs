@@ -32,7 +32,7 @@ fn to_screaming_snake_case(name: &str) -> String {
 /// Returns advice for the HSM's operator on how to resolve an error.
 pub(crate) fn advice(error: &Error) -> &'static str {
     let Error::Pkcs11(code, _) = error else {
-        return "the PKCS#11 module may have a version that is not supported";
+        return "the PKCS#11 module's version may be unsupported";
     };
     match code {
         RvError::KeyFunctionNotPermitted => {
@@ -40,9 +40,9 @@ pub(crate) fn advice(error: &Error) -> &'static str {
         }
         RvError::UserPinNotInitialized => "the token has no user PIN yet: set one with the HSM's own tools",
         RvError::PinExpired => "the PIN has expired: set a new one with the HSM's own tools",
-        RvError::SessionCount => "the token has no free sessions: close a session of another program",
-        RvError::TokenWriteProtected => "the token is write-protected",
-        RvError::DeviceMemory => "the token's memory is full",
+        RvError::SessionCount => "the HSM token has no free sessions: close a session that another program has open",
+        RvError::TokenWriteProtected => "the HSM token is write-protected",
+        RvError::DeviceMemory => "the HSM token's memory is full",
         RvError::UserNotLoggedIn => {
             "keys that require the PIN for each signature (CKA_ALWAYS_AUTHENTICATE) cannot be used"
         }

@@ -4,13 +4,13 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PinDefect {
     /// The PIN is empty.
-    #[error("it is empty")]
+    #[error("the PIN is empty")]
     Empty,
     /// The PIN contains a line break.
-    #[error("it has more than one line")]
+    #[error("the PIN has more than one line")]
     SeveralLines,
     /// The PIN contains a control character or a byte order mark.
-    #[error("it contains a control character or a byte order mark")]
+    #[error("the PIN contains a control character or a byte order mark")]
     ControlCharacter,
     /// The PIN's length is outside the token's range of `ulMinPinLen` to `ulMaxPinLen`.
     #[error("the token accepts only PINs of {min} to {max} bytes")]

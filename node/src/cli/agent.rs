@@ -131,9 +131,9 @@ impl AgentArgs {
         }
         if warning.is_some() {
             warnings.push(format!(
-                "this agent displaces the agent that was registered as `{node_name}`, which stops serving if it is \
-                 still running. Give each agent a unique name in the node binding rule of the auth method \
-                 `{method}`, such as `${{pod.uid}}` for sidecars"
+                "this agent displaces the agent previously registered as `{node_name}`; if that agent is still \
+                 running, it stops serving. Give each agent a unique name in the node binding rule of the auth \
+                 method `{method}`, such as `${{pod.uid}}` for sidecars"
             ));
         }
         Ok(Some(AgentLogin { token, warnings }))

@@ -151,7 +151,7 @@ fn show(bundle: &Value, as_pem: bool, output: &mut Output<'_>) -> Result<(), Cli
     let unusable = |why: String| CliError::Certificate { what: "the bundle".into(), why };
     let roots = document::read(&bundle.to_string()).map_err(unusable)?.roots;
     if roots.is_empty() {
-        return Err(unusable("it has no root certificates to print in PEM".into()));
+        return Err(unusable("the trust domain has no root certificates to print in PEM".into()));
     }
     output.text(&pem::encode_certificates(&roots))
 }

@@ -294,9 +294,9 @@ async fn revoke(
             if advice.is_empty() {
                 // Older servers send no advice, so print a generic version.
                 return output.line(
-                    "While the revoked issuer's root is in the trust bundle, `authorize` denies every request \
-                     without ClientCert. Rotate the root, then run `carrack ca revoke --root ID --force`; `carrack \
-                     ca revoked` shows the ID.",
+                    "While the revoked issuer's root is in the trust bundle, the `authorize` endpoint denies \
+                     every request that has no ClientCert field. Rotate the root, then run `carrack ca revoke \
+                     --root ID --force`; `carrack ca revoked` shows the ID.",
                 );
             }
             advice.iter().try_for_each(|line| output.line(line))

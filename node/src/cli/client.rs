@@ -350,7 +350,7 @@ fn load_trust_store(path: &Path) -> Result<rustls::RootCertStore, CliError> {
             roots.add(certificate).map_err(|error| unusable(error.to_string()))?;
         }
         if roots.len() == before {
-            return Err(unusable("it contains no certificate".into()));
+            return Err(unusable("the file contains no certificate".into()));
         }
     }
     Ok(roots)

@@ -69,14 +69,15 @@ fn print(clock: &ClockStatusResponse, output: &mut Output<'_>) -> Result<(), Cli
     let ClockStatusResponse { voters, answered, .. } = clock;
     let servers = clock.servers_time.clone();
     let servers = servers.unwrap_or_else(|| {
-        format!("no majority of the clocks agrees within 5 s ({answered} of {voters} voters responded)")
+        format!("no majority of the servers' clocks agree to within 5 s ({answered} of {voters} voters responded)")
     });
     let measured = clock.measured_ahead_seconds.unwrap_or_default();
     let ahead = match (clock.ahead_seconds, clock.is_issuing_stopped) {
         (0, _) if measured > 0 => {
             let ahead = duration::format(Duration::from_secs(measured));
             format!(
-                "{ahead} ahead of the servers' clocks; the leader records this within seconds, so run the command again"
+                "cluster time is {ahead} ahead of the servers' clocks; the leader will record this skew within \
+                 seconds, so run the command again"
             )
         }
         (0, _) => "agrees with the servers' clocks".into(),
@@ -84,9 +85,12 @@ fn print(clock: &ClockStatusResponse, output: &mut Output<'_>) -> Result<(), Cli
             let next = if is_stopped {
                 "no certificates are issued until you run `carrack clock set-back`"
             } else {
-                "certificate validity periods use the servers' clocks instead"
+                "certificate validity periods are based on the servers' clocks instead of cluster time"
             };
-            format!("{} ahead of the servers' clocks: {next}", duration::format(Duration::from_secs(seconds)))
+            format!(
+                "cluster time is {} ahead of the servers' clocks: {next}",
+                duration::format(Duration::from_secs(seconds))
+            )
         }
     };
     output.labeled_values([
@@ -99,7 +103,8 @@ fn print(clock: &ClockStatusResponse, output: &mut Output<'_>) -> Result<(), Cli
     }
     output.line("")?;
     let rows = clock.servers.iter().map(|server| {
-        let next = if server.is_wrong { "differs from the majority: correct this server's clock" } else { "" };
+        let next =
+            if server.is_wrong { "this server's clock differs from the majority: correct the clock" } else { "" };
         [server.node_name.clone(), server.time.clone(), next.into()]
     });
     output.table(["Server", "Clock", ""], rows)

@@ -204,8 +204,8 @@ impl CliError {
                 _ => return None,
             },
             Self::Unreachable { source, .. } if is_scheme_mismatch(source) => {
-                "the address is reachable, but only one side uses TLS: use https:// for port 8501, and http:// for \
-                 port 8500"
+                "the address is reachable, but the client and the server disagree on whether to use TLS: use \
+                 https:// for port 8501, and http:// for port 8500"
                     .into()
             }
             Self::Unreachable { source, .. } if format_chain(source).contains("failed to parse header value") => {
@@ -304,8 +304,8 @@ fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Op
     Some(match (reason, status) {
         // An agent does not have all the routes of a server.
         (Some(ErrorReason::UnknownRoute), _) => {
-            "the address may belong to an agent, which lacks this route; pass the address of a server with \
-             --http-addr or CARRACK_HTTP_ADDR"
+            "the address may belong to an agent, and agents do not serve this API endpoint; pass the address of a \
+             server with --http-addr or CARRACK_HTTP_ADDR"
         }
         (Some(ErrorReason::BootstrapDone), _) => {
             "the management token has already been created: use the existing token"
@@ -340,9 +340,9 @@ fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Op
             "electing a leader requires a majority of the servers to be running and connected to each other; \
              `carrack status` shows which are not"
         }
-        (_, 400) => "correct the input that the server's message describes",
+        (_, 400) => "correct the invalid input that the server's error message describes",
         (_, 401 | 403) => "pass a token that has the required permission with --token or CARRACK_TOKEN",
-        (_, 404) => "check the name; the `list` commands show what exists",
+        (_, 404) => "check the name; the `list` subcommands show the existing objects",
         (_, 429) => "the server is rate limiting requests: try again later",
         (_, 501) => "this server does not support this operation yet",
         _ => return None,

@@ -216,13 +216,13 @@ pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> R
     if let Some(leader) = &secondary.leader {
         let leader = visible(leader);
         output.line(&format!(
-            "\nserver {leader} is the leader: query it with --http-addr to see the state and errors of the \
-             replication streams"
+            "\nserver {leader} is the leader: query the leader with --http-addr to see the state and errors of \
+             the replication streams"
         ))?;
     }
     for unsigned in &secondary.unsigned_issuers {
         output.line(&format!(
-            "\nthe primary has not signed an issuer for server {}: {}",
+            "\nthe primary datacenter has not signed an issuer certificate for server {}: {}",
             visible(&unsigned.node_name),
             visible(&unsigned.reason)
         ))?;
@@ -272,7 +272,7 @@ pub fn describe_issuer_validity(secondary: &SecondaryEntry) -> String {
         seconds if seconds >= 2 * 3600 => format!("{} h", seconds / 3600),
         seconds => format!("{} min", seconds / 60),
     };
-    format!("can issue without the primary {} for {span}", secondary.primary)
+    format!("this datacenter can issue without the primary {} for {span}", secondary.primary)
 }
 
 /// Describes how long a secondary accepts global tokens while the primary is unreachable.
@@ -286,7 +286,8 @@ pub fn describe_token_staleness_limit(secondary: &SecondaryEntry) -> String {
 /// Describes how long a secondary keeps issuing while it cannot check whether the primary has halted issuance.
 pub fn describe_halt_staleness_limit(secondary: &SecondaryEntry) -> String {
     format!(
-        "time limit for issuing certificates while the primary's halt state is unknown: {}",
+        "time limit for issuing certificates while this datacenter cannot check whether the primary has halted \
+         issuance: {}",
         visible(&secondary.halt_staleness_max)
     )
 }
@@ -298,8 +299,8 @@ async fn remove(name: &str, client: &Client, output: &mut Output<'_>) -> Result<
     }
     output.line(&format!("Datacenter {name} is removed. Connections from its servers are now rejected."))?;
     output.line(
-        "Removal does not revoke its issuers, which stay valid under the root until they expire. If that datacenter \
-         may be compromised, rotate the root.",
+        "Removing a datacenter does not revoke its issuer certificates, which stay valid until they expire. If \
+         the removed datacenter may be compromised, rotate the root.",
     )
 }
 
@@ -331,9 +332,9 @@ mod tests {
 
     #[test]
     fn the_remaining_time_is_said_in_the_unit_that_an_operator_thinks_in() {
-        assert_eq!(with_seconds(181 * 86_400 + 5), "can issue without the primary dc1 for 181 d");
-        assert_eq!(with_seconds(36 * 3600), "can issue without the primary dc1 for 36 h");
-        assert_eq!(with_seconds(5400), "can issue without the primary dc1 for 90 min");
+        assert_eq!(with_seconds(181 * 86_400 + 5), "this datacenter can issue without the primary dc1 for 181 d");
+        assert_eq!(with_seconds(36 * 3600), "this datacenter can issue without the primary dc1 for 36 h");
+        assert_eq!(with_seconds(5400), "this datacenter can issue without the primary dc1 for 90 min");
         assert!(with_seconds(0).starts_with("cannot issue certificates: this datacenter has no valid issuer"));
         let stopped = "cannot issue certificates: the primary dc1 has been unreachable for longer than \
                        ca.halt_staleness_max (24h), and may have halted issuance";

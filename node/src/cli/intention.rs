@@ -279,7 +279,8 @@ impl ExplainArgs {
         let from = match explained.default_from.as_str() {
             "acl" => "from the default ACL policy",
             "full_id" => {
-                "because wildcards and the default policy never allow a source that is identified by its full SPIFFE ID"
+                "because wildcard intentions and the default policy never allow a source that is identified by \
+                 its full SPIFFE ID"
             }
             _ => "from the setting default_intention_policy",
         };

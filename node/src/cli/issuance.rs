@@ -177,13 +177,21 @@ fn issuance(record: &IssuanceEntry) -> Result<(Issuance, Timestamp), String> {
     let issuance = Issuance {
         serial: record.serial.parse().map_err(|error| bad(&error))?,
         identity: identity(&record.identity)?.into(),
-        grant: grant(&record.grant).ok_or_else(|| format!("`{}` is not a valid grant", record.grant))?.into(),
+        grant: grant(&record.grant)
+            .ok_or_else(|| {
+                format!("`{}` is not a valid value for the grant field of an issuance log record", record.grant)
+            })?
+            .into(),
         public_key: record.public_key_digest.parse().map_err(|error| bad(&error))?,
         certificate: record.certificate_digest.parse().map_err(|error| bad(&error))?,
         not_before: timestamp(&record.not_before)?,
         not_after: timestamp(&record.not_after)?,
         issuer: record.issuer.parse().map_err(|error| bad(&error))?,
-        holder: holder(&record.holder).ok_or_else(|| format!("`{}` is not a valid holder", record.holder))?.into(),
+        holder: holder(&record.holder)
+            .ok_or_else(|| {
+                format!("`{}` is not a valid value for the holder field of an issuance log record", record.holder)
+            })?
+            .into(),
         deadline: timestamp(&record.deadline)?,
     };
     Ok((issuance, timestamp(&record.recorded_at)?))

@@ -235,7 +235,7 @@ impl SignArgs {
         if !left_out.is_empty() {
             // Use standard error, because standard output is the certificate and is usually redirected to a file.
             let text = format!(
-                "the certificate does not have these key usages that the CSR requested: {}",
+                "the issued certificate does not have the following key usages, which the CSR requested: {}",
                 left_out.join(", ")
             );
             output.note(&text);
@@ -265,7 +265,7 @@ impl Csr {
     fn check(&self, signed: &SignedCertificate, identity: &SpiffeId) -> Result<String, CliError> {
         let refused = |why: String| CliError::Certificate { what: "the server's response".into(), why };
         let leaf = CertificateDer::from_pem_slice(signed.cert_pem.as_bytes());
-        let leaf = leaf.map_err(|_| refused("it contains no leaf certificate".into()))?;
+        let leaf = leaf.map_err(|_| refused("the response contains no leaf certificate".into()))?;
         let (_, leaf) = X509Certificate::from_der(&leaf).map_err(|error| refused(error.to_string()))?;
         if leaf.public_key().raw != self.public_key {
             return Err(refused("the certificate is for a different public key".into()));
@@ -285,7 +285,7 @@ impl Csr {
 fn leaf_with_chain(what: &str, signed: &SignedCertificate) -> Result<String, CliError> {
     let end = "-----END CERTIFICATE-----";
     let Some(position) = signed.cert_pem.find(end) else {
-        return Err(CliError::Certificate { what: what.into(), why: "it contains no leaf certificate".into() });
+        return Err(CliError::Certificate { what: what.into(), why: "the server returned no leaf certificate".into() });
     };
     Ok(format!("{}\n{}", &signed.cert_pem[..position + end.len()], signed.chain_pem))
 }

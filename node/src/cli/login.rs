@@ -52,8 +52,10 @@ impl LoginArgs {
         let until = answer["ExpirationTime"].as_str().unwrap_or_default();
         match output.format() {
             Format::Json => output.json(&json!({ "AccessorID": answer["AccessorID"], "ExpirationTime": until })),
-            Format::Table => output
-                .line(&format!("Logged in. The token expires {until}, and its secret is in {}.", sink.path.display())),
+            Format::Table => output.line(&format!(
+                "Logged in. The token expires {until}, and its secret was written to {}.",
+                sink.path.display()
+            )),
         }
     }
 }

@@ -227,8 +227,8 @@ async fn delete(name: &str, is_forced: bool, client: &Client, output: &mut Outpu
         for reference in &content.login_references {
             output.note(&if remaining.contains(reference) {
                 format!(
-                    "{reference} still refers to `{name}`, and would apply to a new namespace with that name: \
-                     change or delete it"
+                    "{reference} still refers to the deleted namespace `{name}`, and would apply to a new \
+                     namespace with that name: update or delete this reference"
                 )
             } else {
                 format!("{reference} was deleted with the namespace")
@@ -239,8 +239,8 @@ async fn delete(name: &str, is_forced: bool, client: &Client, output: &mut Outpu
         return output.json(&json!({ "Deleted": name }));
     }
     output.line(&format!(
-        "The namespace `{name}` is deleted, along with {}. Authorization now denies its identities. `carrack \
-         namespace read {name}` shows when the name can be reused.",
+        "The namespace `{name}` is deleted, along with {}. Authorization now denies service identities in that \
+         namespace. `carrack namespace read {name}` shows when the name can be reused.",
         content.text()
     ))
 }

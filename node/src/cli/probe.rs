@@ -154,11 +154,13 @@ impl Shared {
             Ok(Ok((seen_by_server, seen_by_client))) => identity_mismatch(&seen_by_client, called.target())
                 .or_else(|| identity_mismatch(&seen_by_server, calling.target())),
             Ok(Err(error)) => Some(format_chain(&error)),
-            Err(_) => Some(format!("it was not done within {} s", HANDSHAKE_TIMEOUT.as_secs())),
+            Err(_) => Some(format!("the mTLS handshake did not complete within {} s", HANDSHAKE_TIMEOUT.as_secs())),
         };
         match failure {
             None => drop(self.shaken.fetch_add(1, Ordering::Relaxed)),
-            Some(why) => self.fail(format!("{} calls {}: {why}", calling.target(), called.target())),
+            Some(why) => {
+                self.fail(format!("the connection from {} to {} failed: {why}", calling.target(), called.target()))
+            }
         }
         true
     }
@@ -178,5 +180,5 @@ impl Shared {
 fn identity_mismatch(seen: &VerifiedWorkload, expected: &Target) -> Option<String> {
     let is_it = |id: &SpiffeId| matches!(&id.path, SpiffePath::Service { service, .. } if expected.matches(service));
     (!is_it(&seen.id))
-        .then(|| format!("the service {} was expected, and the leaf is that of {}", expected.service(), seen.id))
+        .then(|| format!("expected the service {}, but the peer's certificate is for {}", expected.service(), seen.id))
 }

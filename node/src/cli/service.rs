@@ -81,8 +81,8 @@ impl ServiceCommand {
                 let names = visible(&remove.join(", "));
                 return Err(CliError::Pending {
                     text: format!(
-                        "nothing was changed: {service} does not have {names}; `carrack service names` lists the \
-                         DNS names of every service"
+                        "nothing was changed: the service {service} does not have the DNS names {names}; `carrack \
+                         service names` lists the DNS names of every service"
                     ),
                 });
             }

@@ -39,7 +39,8 @@ fn print(status: &StatusResponse, output: &mut Output<'_>) -> Result<(), CliErro
     let leader = leader.map_or("none".into(), |leader| format!("{} (id {})", leader.node_name, leader.node_id));
     // Only the leader knows whether a majority of the servers' clocks agree with cluster time.
     let is_leader = leader_id == Some(status.node_id);
-    let clock = if status.clock_ready || !is_leader { "" } else { " (not yet confirmed by a majority of the clocks)" };
+    let clock =
+        if status.clock_ready || !is_leader { "" } else { " (not yet confirmed by a majority of the servers' clocks)" };
     let is_halt_unknown = status.secondary.as_ref().is_some_and(|secondary| secondary.halt_unknown);
     let issuing = match (&status.halted, status.ca.as_ref().is_some_and(|ca| ca.initialized)) {
         (true, _) => "halted",
@@ -82,7 +83,7 @@ fn print(status: &StatusResponse, output: &mut Output<'_>) -> Result<(), CliErro
         (
             "Leaves",
             Some(format!(
-                "{} recorded, {} unexpired, {} current",
+                "{} in the issuance log, {} unexpired, {} current (not superseded)",
                 status.issuance_count, status.issuance_live, status.current_leaves
             )),
         ),
@@ -107,7 +108,8 @@ fn transfers(all: &[SnapshotTransfer]) -> String {
         let total = bytes_total.map(|total| format!(" of {}", mebibytes(total))).unwrap_or_default();
         let moved = mebibytes(*bytes);
         format!(
-            "transferring from {from_node} to {to_node}: {moved}{total} MiB in {seconds} s, up to index {last_index}"
+            "transferring a snapshot from {from_node} to {to_node}: {moved}{total} MiB in {seconds} s, up to log \
+             index {last_index}"
         )
     });
     texts.collect::<Vec<_>>().join("; ")
@@ -125,7 +127,11 @@ fn bundle(bundle: &BundleStatus) -> String {
     let waits: Vec<&str> = waits.map(|server| server.node_name.as_str()).collect();
     match waits.is_empty() {
         true => format!("revision {}, every agent has it", bundle.revision),
-        false => format!("revision {}, not yet acknowledged by the agents of {}", bundle.revision, waits.join(", ")),
+        false => format!(
+            "revision {}, not yet acknowledged by the agents of these servers: {}",
+            bundle.revision,
+            waits.join(", ")
+        ),
     }
 }
 
@@ -162,7 +168,10 @@ mod tests {
             bytes_total: Some(80 << 20),
             seconds: 30,
         };
-        assert_eq!(transfers(&[sent]), "transferring from a to b: 1.5 of 80.0 MiB in 30 s, up to index 4711");
+        assert_eq!(
+            transfers(&[sent]),
+            "transferring a snapshot from a to b: 1.5 of 80.0 MiB in 30 s, up to log index 4711"
+        );
         assert_eq!(transfers(&[]), "");
     }
 
@@ -187,8 +196,8 @@ mod tests {
         let received = serde_json::json!({
             "FromNode": "c", "ToNode": "a", "LastIndex": 7, "Bytes": 0, "BytesTotal": null, "Seconds": 0,
         });
-        let expected = "transferring from a to b: 0.9 of 1.0 MiB in 70 s, up to index 9; \
-                        transferring from c to a: 0.0 MiB in 0 s, up to index 7";
+        let expected = "transferring a snapshot from a to b: 0.9 of 1.0 MiB in 70 s, up to log index 9; \
+                        transferring a snapshot from c to a: 0.0 MiB in 0 s, up to log index 7";
         assert_eq!(printed(&[sent, received]).as_deref(), Some(expected));
         assert_eq!(printed(&[]), None);
     }

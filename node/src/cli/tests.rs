@@ -150,7 +150,7 @@ fn status_shows_leader_log_servers_ca_and_problems() {
         Log                last 12, committed 12, applied 11, snapshot 0
         Cluster time       2026-11-01T00:00:00Z
         Issuing            on
-        Leaves             5 recorded, 4 unexpired, 3 current
+        Leaves             5 in the issuance log, 4 unexpired, 3 current (not superseded)
         Issuance log head  ab
 
         Node  ID  Raft address   Role      Voter  Reachable  Lag  Certificate expires   Join token
@@ -326,7 +326,7 @@ fn a_plan_of_a_rotation_says_what_each_step_needs_and_changes_nothing() {
           1. A new root with rsa-2048 is generated and published in dc1, dc2.
           2. The active root cross-signs the new root. Until the cross-signed certificate expires, each chain has 3 certificates: leaf, issuer and cross-signed root.
           3. Every connected agent receives the new root in its trust bundle, and its server reports this. No workload has to reload.
-             TLS peers without an agent rely on the cross-signed certificate. Those that have not fetched the trust bundle since 2026-01-02T00:00:00Z fail from step 5 on.
+             TLS peers without an agent rely on the cross-signed certificate. If such a peer has not fetched the trust bundle since 2026-01-02T00:00:00Z, its connections fail from step 5 on.
           4. The 3 servers in this datacenter, and those in every other datacenter, each send a CSR for an issuer under the new root, with the same key type.
           5. The new root becomes active in the primary, and then in each secondary datacenter when it is ready.
           6. Agents gradually renew the certificates in use:

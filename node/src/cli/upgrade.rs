@@ -44,18 +44,18 @@ pub fn describe(upgrade: &UpgradeStatus) -> String {
     if !upgrade.older_servers.is_empty() {
         let older = upgrade.older_servers.iter();
         let older: Vec<String> = older
-            .map(|server| format!("server {} supports only level {}", server.node_name, server.feature_level))
+            .map(|server| format!("server {} supports only feature level {}", server.node_name, server.feature_level))
             .collect();
         return format!(
-            "{level}; an upgrade to level {newest} is in progress: {}; install the new release on those servers, \
-             then run `carrack upgrade finish`",
+            "{level}; an upgrade to feature level {newest} is in progress: {}; install the new release on those \
+             servers, then run `carrack upgrade finish`",
             older.join(", ")
         );
     }
     match upgrade.can_finish {
         true => format!(
-            "{level}; every server supports level {newest}: `carrack upgrade finish` raises it, after which servers \
-             cannot be downgraded"
+            "{level}; every server supports feature level {newest}: `carrack upgrade finish` raises the \
+             datacenter to that level, after which servers cannot be downgraded"
         ),
         false => format!("{level}; no upgrade is in progress"),
     }

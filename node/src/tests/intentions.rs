@@ -107,12 +107,12 @@ async fn a_permission_decides_by_the_request_and_check_which_has_none_denies() {
     let fits = explain("&path=/admin/x&header=x-team:%20a").await;
     assert_eq!(
         (&fits["Allowed"], &fits["Detail"]),
-        (&json!(true), &json!("permission 1 of 2 is the first match: allow"))
+        (&json!(true), &json!("L7 permission 1 of 2 is the first match: allow"))
     );
     let other = explain("&path=/admin/x&method=POST").await;
     assert_eq!(
         (&other["Allowed"], &other["Detail"]),
-        (&json!(false), &json!("permission 2 of 2 is the first match: deny"))
+        (&json!(false), &json!("L7 permission 2 of 2 is the first match: deny"))
     );
     let tricky = explain("&path=/a%2561dmin").await;
     assert_eq!(tricky["Allowed"], false, "{tricky}");
@@ -437,7 +437,7 @@ async fn an_intention_names_a_service_account_of_kubernetes_by_its_full_id() {
         assert_eq!(ask.ok().await["Authorized"], is_allowed, "{client}");
     }
     for (source, destination, why) in [
-        ("spiffe://other.org/ns/shop/sa/web", "db", "not federated with this one (test.carrack)"),
+        ("spiffe://other.org/ns/shop/sa/web", "db", "not federated with the local trust domain test.carrack"),
         ("spiffe://test.carrack/ns/default/dc/dc1/svc/web", "db", "use the plain service name"),
         ("web", web, "is not a valid service name"),
     ] {

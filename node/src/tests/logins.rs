@@ -130,7 +130,7 @@ async fn a_pod_gets_the_leaf_of_its_service_for_what_kubernetes_signed() {
     let body = json!({ "AuthMethod": "kubernetes", "BearerToken": platform.token("k1", "other", "web", 600) });
     let tested = datacenter.ask("POST", "/v1/carrack/acl/binding-test").managed().json(&body).ok().await;
     assert_eq!(tested["Proven"]["value"], json!({ "namespace": "other", "account": "web" }));
-    let why = "its selector does not match this login";
+    let why = "the rule's selector does not match this login";
     assert_eq!(tested["Rules"], json!([{ "ID": service["ID"], "Gives": null, "WhyNot": why }]));
     login(platform.token("k1", "other", "web", 600)).expect(403).await;
 
@@ -173,11 +173,11 @@ async fn what_the_platform_has_not_signed_for_this_datacenter_now_is_refused() {
     let none = URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#);
     let shared = URL_SAFE_NO_PAD.encode(r#"{"alg":"HS256","kid":"k1"}"#);
     for (token, status, why) in [
-        (stranger.token("k1", "shop", "web", 600), 403, "its signature is invalid"),
-        (stranger.token("k2", "shop", "web", 600), 403, "its key ID (kid) `k2` is not in the key set"),
-        (platform.token("k1", "shop", "web", -3600), 403, "it expired at"),
+        (stranger.token("k1", "shop", "web", 600), 403, "the token's signature is invalid"),
+        (stranger.token("k2", "shop", "web", 600), 403, "the token's key ID (kid) `k2` is not in the key set"),
+        (platform.token("k1", "shop", "web", -3600), 403, "the JWT expired at"),
         (format!("{none}.{}.", parts[1]), 400, "is not a valid JWT"),
-        (format!("{shared}.{}.{signature}", parts[1]), 403, "it is signed by HS256"),
+        (format!("{shared}.{}.{signature}", parts[1]), 403, "the token is signed with HS256"),
         ("no token".into(), 400, "is not a valid JWT"),
         ("a".repeat(20_000), 400, "more than 16384 bytes"),
     ] {
@@ -186,8 +186,8 @@ async fn what_the_platform_has_not_signed_for_this_datacenter_now_is_refused() {
     }
     // What was signed for others, or by others with the same keys.
     for (setting, other, why) in [
-        ("BoundAudiences", json!(["vault"]), "it is for none of the audiences vault"),
-        ("BoundIssuer", json!("https://elsewhere.example"), "its issuer is not https://elsewhere.example"),
+        ("BoundAudiences", json!(["vault"]), "the JWT matches none of the audiences vault"),
+        ("BoundIssuer", json!("https://elsewhere.example"), "the JWT's issuer is not https://elsewhere.example"),
     ] {
         let mut method = kubernetes(&url);
         method["Config"][setting] = other;
@@ -217,7 +217,7 @@ async fn discovery_binds_the_issuer_and_only_discovery_accepts_any_audience() {
     login(json!({ "iss": issuer })).ok().await;
     for claims in [json!({}), json!({ "iss": format!("{issuer}/") }), json!({ "iss": format!("{issuer}/tenant") })] {
         let refused = login(claims).expect(403).await.text;
-        assert!(refused.contains("its issuer is not"), "{refused}");
+        assert!(refused.contains("the JWT's issuer is not"), "{refused}");
     }
 
     put(json!({ "OIDCDiscoveryURL": issuer, "BoundIssuer": "https://sts.example" })).ok().await;

@@ -128,17 +128,21 @@ pub enum AgentStartError {
     #[error(transparent)]
     Join(#[from] AgentJoinError),
     /// The agent has not joined yet, and no token was given.
-    #[error("the data directory {path} holds no agent yet: create a token with `carrack token agent --node <name>`, and \
-         start the agent with --join", path = path.display())]
+    #[error("this agent has not joined a datacenter yet (the data directory {path} has no agent identity): create a \
+        token with `carrack token agent --node <name>`, and start the agent with --join", path = path.display())]
     NotJoined { path: PathBuf },
     /// The agent's certificate cannot be loaded for TLS.
     #[error("cannot load the agent's own certificate for TLS")]
     Identity(#[from] IdentityError),
     /// The HTTP listener cannot be opened.
-    #[error("cannot listen on {address}: set --listen-http to another address, or stop the process that uses this one")]
+    #[error(
+        "cannot listen on {address}: set --listen-http to another address, or stop the process that is using the \
+     address"
+    )]
     Listen { address: SocketAddr, source: std::io::Error },
     /// The Unix socket cannot be opened.
-    #[error("cannot open the socket {} (listen.socket): choose another path, or stop the process that uses this one", path.display())]
+    #[error("cannot open the socket {} (listen.socket): choose another path, or stop the process that is using the \
+        socket", path.display())]
     Socket { path: PathBuf, source: std::io::Error },
     /// The HTTP address is not a loopback address.
     #[error(
@@ -398,8 +402,8 @@ async fn detect_suspension(link: &ServerLink, state_cache: &StateCache) {
     loop {
         if state_cache.detect_suspend() {
             log::warn!(
-                "this agent was suspended, or the clock jumped forward: it fetches the bundle again before it \
-                 serves any request"
+                "this agent was suspended, or the clock jumped forward: the agent will fetch the trust bundle \
+                 again before it serves any request"
             );
             link.resync_after_suspend();
         }

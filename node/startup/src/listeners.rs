@@ -39,8 +39,8 @@ const STANDARD_LISTENER_COUNT: usize = 5;
 /// A listener cannot be opened.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "cannot listen on {address} for {port}: set `listen.{port}` to another address, or stop the process that uses \
-     this one"
+    "cannot listen on {address} for {port}: set `listen.{port}` to another address, or stop the process that is \
+     using the address"
 )]
 pub struct ListenError {
     pub port: Port,

@@ -30,7 +30,8 @@ pub(super) fn fill_unspecified(
         (Some(wan), None) if wan.is_unspecified() => wan.host.clone_from(&raft.host),
         _ => {}
     }
-    log::info!(%raft, %grpc, "advertising the recorded addresses; set --advertise-address if this server has moved");
+    log::info!(%raft, %grpc, "advertising the addresses that the cluster has recorded for this server; set \
+        --advertise-address if this server's address has changed");
     Ok(())
 }
 

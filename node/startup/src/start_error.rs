@@ -56,12 +56,15 @@ pub enum StartError {
     },
     /// No advertised address is configured, and the log has none yet.
     #[error(
-        "this server listens on all addresses of its machine, and its log has no recorded address yet: set \
-         --advertise-address"
+        "cannot determine which address to advertise: this server listens on all interfaces, and its Raft log has \
+         no address for it yet; set --advertise-address"
     )]
     NoRecordedAddress,
     /// No advertised address is configured, and the recorded one does not match the listener.
-    #[error("this server is recorded at {recorded}, but now listens on port {port}: set {key} or --advertise-address")]
+    #[error(
+        "this server is recorded at {recorded} in the cluster membership, but now listens on port {port}: set {key} \
+     or --advertise-address"
+    )]
     PortMismatch {
         /// The setting that is missing.
         key: &'static str,

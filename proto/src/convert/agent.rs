@@ -205,9 +205,11 @@ fn root_from_wire(root: agent::Root) -> Result<Root, MalformedMessage> {
     };
     let facts = CertificateFacts::read(&root.certificate).map_err(|error| malformed_field("root", error))?;
     let bridge = (!root.bridge.is_empty()).then(|| {
-        let facts = CertificateFacts::read(&root.bridge).map_err(|error| malformed_field("bridge", error))?;
-        let signed_by =
-            facts.authority_key_id.ok_or_else(|| malformed_field("bridge", "it has no authority key identifier"))?;
+        let facts =
+            CertificateFacts::read(&root.bridge).map_err(|error| malformed_field("cross-signed certificate", error))?;
+        let signed_by = facts.authority_key_id.ok_or_else(|| {
+            malformed_field("cross-signed certificate", "the certificate has no authority key identifier")
+        })?;
         let (not_before, not_after) = (facts.not_before, facts.not_after);
         Ok(CrossCert { certificate: der_from_wire(&root.bridge), signed_by, not_before, not_after })
     });

@@ -76,7 +76,9 @@ pub fn table_from_wire(number: i32) -> Result<Table, MalformedMessage> {
         Ok(wan::Table::Intentions) => Ok(Table::Intentions),
         Ok(wan::Table::Revocations) => Ok(Table::Revocations),
         Ok(wan::Table::RevokedIssuers) => Ok(Table::RevokedIssuers),
-        Ok(wan::Table::Unspecified) | Err(_) => Err(malformed_field("table", format!("unknown table number {number}"))),
+        Ok(wan::Table::Unspecified) | Err(_) => {
+            Err(malformed_field("table", format!("unknown replication table number {number}")))
+        }
     }
 }
 
@@ -288,7 +290,7 @@ fn root_from_wire(root: wan::Root) -> Result<Root, MalformedMessage> {
     let bridge = root.bridge.map(|bridge| {
         Ok::<_, MalformedMessage>(CrossCert {
             certificate: der_from_wire(&bridge.certificate),
-            signed_by: key_id_from_wire("bridge", &bridge.signed_by)?,
+            signed_by: key_id_from_wire("cross-signed certificate", &bridge.signed_by)?,
             not_before: Timestamp(bridge.not_before_ms),
             not_after: Timestamp(bridge.not_after_ms),
         })
@@ -386,7 +388,7 @@ pub fn revoked_issuer_to_wire(revoked: &RevokedIssuer) -> wan::RevokedIssuer {
 pub fn revoked_issuer_from_wire(revoked: wan::RevokedIssuer) -> Result<RevokedIssuer, MalformedMessage> {
     Ok(RevokedIssuer {
         issuer: key_id_from_wire("revoked issuer", &revoked.issuer)?,
-        root: key_id_from_wire("root of a revoked issuer", &revoked.root)?,
+        root: key_id_from_wire("root of a revoked issuer certificate", &revoked.root)?,
         until: Timestamp(revoked.until_ms),
         reason: revoked.reason,
         revoked_at: Timestamp(revoked.revoked_at_ms),

@@ -130,14 +130,14 @@ pub enum DecodeError {
         newest: u16,
     },
     /// The envelope holds a different kind of payload than the caller expected.
-    #[error("found an envelope of kind {found} where {} was expected", carrack_authority::error_text::variant_words(.expected))]
+    #[error("the stored record is of kind {found}, but {} was expected", carrack_authority::error_text::variant_words(.expected))]
     WrongKind {
         /// The kind number in the header.
         found: u8,
         expected: Kind,
     },
     /// The header has flags that this build does not know.
-    #[error("unknown envelope flags {found:#04x}")]
+    #[error("the stored record's header has unknown flags {found:#04x}")]
     UnknownFlags {
         /// The flags in the header.
         found: u8,

@@ -113,7 +113,7 @@ pub struct StoreIdentity {
     pub node: u64,
 }
 
-/// The first envelope of a snapshot file.
+/// The header of a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotHead {
     /// The last log entry that the snapshot includes.
@@ -124,7 +124,7 @@ pub struct SnapshotHead {
     pub membership: Membership,
 }
 
-/// The last envelope of a snapshot file.
+/// The trailer of a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotEnd {
     /// Number of records in the file.

@@ -68,7 +68,9 @@ impl SledEngine {
             Ok(Ok(opened)) => opened,
             Ok(Err(error @ sled::Error::Corruption { .. })) => return Err(damaged(error.to_string())),
             Ok(Err(error)) => return Err(broken(error.to_string())),
-            Err(_) => return Err(damaged("sled panicked while reading the database files".to_owned())),
+            Err(_) => {
+                return Err(damaged("the sled storage engine panicked while reading the database files".to_owned()));
+            }
         };
         let durable = File::open(path.join("db")).map_err(|error| broken(error.to_string()))?;
         // Set the synchronous-write flag again: on some file systems, such as btrfs, new files do not inherit it.
@@ -193,7 +195,10 @@ impl Engine for SledEngine {
         };
         let damaged = |reason: String| EngineError::Damaged { place: slot.name().to_owned(), reason };
         let Some((found, record)) = value.split_first_chunk() else {
-            return Err(damaged(format!("the value is only {} bytes long", value.len())));
+            return Err(damaged(format!(
+                "the stored value is only {} bytes long, too short to contain a checksum",
+                value.len()
+            )));
         };
         let (found, computed) = (u32::from_le_bytes(*found), checksum(slot.name().as_bytes(), record));
         if found != computed {
@@ -261,7 +266,10 @@ impl Reassembly {
         }
         let (parts, length) = check_part(index, key, value)?;
         if (parts, length) != (self.parts, self.length) {
-            return Err(damaged(index, "its parts disagree on the entry's length or number of parts".to_owned()));
+            return Err(damaged(
+                index,
+                "the stored parts of the log entry disagree on its total length or number of parts".to_owned(),
+            ));
         }
         self.bytes.extend_from_slice(&value[PART_HEADER_BYTES..]);
         self.next += 1;
@@ -273,14 +281,14 @@ impl Reassembly {
     }
 
     fn missing_part_error(&self) -> EngineError {
-        damaged(self.index, format!("part {} of {} is missing", self.next, self.parts))
+        damaged(self.index, format!("part {} of {} of the log entry is missing", self.next, self.parts))
     }
 
     fn finish(self) -> Result<Vec<u8>, EngineError> {
         if self.bytes.len() == self.length {
             Ok(self.bytes)
         } else {
-            Err(damaged(self.index, format!("it has {} bytes instead of {}", self.bytes.len(), self.length)))
+            Err(damaged(self.index, format!("the log entry has {} bytes instead of {}", self.bytes.len(), self.length)))
         }
     }
 }
@@ -289,7 +297,10 @@ impl Reassembly {
 /// part's header.
 fn check_part(index: u64, key: &[u8], value: &[u8]) -> Result<(u16, usize), EngineError> {
     if value.len() < PART_HEADER_BYTES {
-        return Err(damaged(index, format!("one of its parts is only {} bytes long", value.len())));
+        return Err(damaged(
+            index,
+            format!("a stored part of the log entry is only {} bytes long, shorter than its header", value.len()),
+        ));
     }
     let found = u32::from_le_bytes([value[0], value[1], value[2], value[3]]);
     let computed = checksum(key, &value[4..]);
@@ -310,7 +321,7 @@ fn part_key(index: u64, part: u16) -> Key {
 fn parse_key(key: &[u8]) -> Result<(u64, u16), EngineError> {
     let key: Key = key.try_into().map_err(|_| EngineError::Damaged {
         place: "the Raft log".to_owned(),
-        reason: format!("a key has {} bytes instead of 10", key.len()),
+        reason: format!("a database key has {} bytes instead of 10", key.len()),
     })?;
     let (index, part) = key.split_at(8);
     let index = u64::from_be_bytes(index.try_into().expect("the index is eight bytes long"));

@@ -86,7 +86,7 @@ pub(crate) async fn run_announcements(
         // The membership is empty until openraft publishes its first metrics. Keep all records until then.
         let kept = starts.retain_members(|node| members.is_empty() || members.contains_key(&NodeId(node))).await;
         if let Err(error) = kept {
-            tracing::warn!(%error, "cannot persist the incarnations of the other servers");
+            tracing::warn!(%error, "cannot persist the incarnations (start counters) of the other servers");
         }
         let again = Instant::now() + if is_everybody_told { every } else { every / RETRY_INTERVAL_DIVISOR };
         let others_are_there = leadership.wait_for(|now| now.membership.addresses != members);
@@ -109,9 +109,10 @@ async fn announce_to(starts: &IncarnationTracker, links: &Arc<PeerChannels>, nod
             if let Some(known) = known_incarnation_from_status(&status)
                 && let Err(error) = starts.check_record_of_self(node, known).await
             {
-                tracing::warn!(%error, "cannot persist a peer's report about this server's incarnation");
+                tracing::warn!(%error, "cannot persist a peer's report about this server's incarnation (start \
+                    counter)");
             }
-            tracing::debug!(%node, status = %crate::error_chain::describe(&status), "cannot announce this server's incarnation to a peer");
+            tracing::debug!(%node, status = %crate::error_chain::describe(&status), "cannot announce this server's incarnation (start counter) to a peer");
             // Releases at feature level 1 do not implement this RPC, so do not retry early.
             return status.code() == tonic::Code::Unimplemented;
         }
@@ -120,5 +121,10 @@ async fn announce_to(starts: &IncarnationTracker, links: &Arc<PeerChannels>, nod
         Ok(()) => starts.mark_announced().await,
         Err(error) => Err(error),
     };
-    taken.inspect_err(|error| tracing::warn!(%error, "cannot persist the incarnations that a peer announced")).is_ok()
+    taken
+        .inspect_err(|error| {
+            tracing::warn!(%error, "cannot persist the server incarnations (start counters) that a \
+        peer announced")
+        })
+        .is_ok()
 }

@@ -175,7 +175,7 @@ impl ClockTask {
         let Some(successor) = successor else { return ClockStopReason::Restart };
         tracing::warn!(
             successor,
-            "transferring leadership: this leader's timestamps disagree with the clocks of a majority"
+            "transferring leadership: this leader's timestamps disagree with the clocks of a majority of the servers"
         );
         match self.raft.trigger().transfer_leader(successor).await {
             Ok(()) => sleep(self.lead_at_least).await,

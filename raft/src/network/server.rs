@@ -194,7 +194,7 @@ impl Core {
     fn read<T: DeserializeOwned + Wire>(&self, message: Message) -> Result<(WireEncoding, T), Status> {
         let spoken = WireEncoding::from_message(&message);
         if spoken > WireEncoding::for_level(self.supports) {
-            return Err(Status::invalid_argument("the message uses the encoding of a newer release"));
+            return Err(Status::invalid_argument("the message is encoded in a format from a newer carrack release"));
         }
         Ok((spoken, decode(message)?))
     }

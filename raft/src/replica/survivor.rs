@@ -80,8 +80,8 @@ pub(super) async fn recover_as_single_server(
     }
     tracing::warn!(
         others = others.iter().map(|(node, address)| format!("{node} at {address}")).collect::<Vec<_>>().join(", "),
-        "recovering the datacenter from this server alone: changes that the other servers committed without it are \
-         lost, and none of them may be started again"
+        "recovering the datacenter from this server alone: committed changes that this server did not receive are \
+         lost, and the other servers must not be started again"
     );
     let last = log.get_log_state().await?.last_log_id;
     let (term, index) = last.map_or((0, 0), |last| (last.leader_id.term, last.index));

@@ -299,8 +299,8 @@ impl Reader {
 fn schema_for_records(records: &[StateRecord], level: FeatureLevel) -> Schema {
     let needs = records.iter().map(StateRecord::level).max().unwrap_or(level);
     if needs > level {
-        tracing::error!(%needs, %level, "a snapshot contains a record above the datacenter's feature level: servers that run an older release \
-             cannot read it");
+        tracing::error!(%needs, %level, "a snapshot contains a record that requires a higher feature level than the \
+            datacenter's: servers that run an older release cannot read the snapshot");
     }
     Schema::for_level(level.max(needs))
 }

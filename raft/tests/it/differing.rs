@@ -67,7 +67,7 @@ async fn a_server_with_another_state_than_a_majority_is_named_and_takes_no_part(
     assert!(refusal.contains("differ at entry") && refusal.contains("carrack members remove"), "{refusal}");
     // It may be the only one that has a deletion.
     let (keep, compare) =
-        ("Keep its data directory: it may have what the others have forgotten", "`carrack acl token list --stale`");
+        ("it may contain changes that the other servers have lost", "`carrack acl token list --stale`");
     assert!(refusal.contains(keep) && refusal.contains(compare), "{refusal}");
     for other in (1..=3).filter(|node| *node != odd) {
         assert_eq!(cluster.replica(other).exclusion_reason(), None);

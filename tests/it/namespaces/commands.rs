@@ -118,7 +118,7 @@ fn envoy_bootstrap_pins_upstreams_to_the_named_namespace() {
     ] {
         let ended = bootstrap(line).run();
         assert!(pins(&ended, "default"), "{ended:?}");
-        assert_eq!(ended.errors.contains("the upstream `web` means default/web"), has_hint, "{ended:?}");
+        assert_eq!(ended.errors.contains("the upstream `web` resolves to default/web"), has_hint, "{ended:?}");
     }
 }
 

@@ -56,7 +56,7 @@ fn an_upstream_under_a_revoked_issuer_is_disconnected() {
     let issuer = stolen.facts(1).public_key.id;
     host.run(&format!("ca revoke --issuer {issuer} --force"));
     assert_reset(&mut open);
-    api.wait_for_log(&format!("its issuer {issuer} is revoked"));
+    api.wait_for_log(&format!("the issuing CA with key ID {issuer} is revoked"));
     greet(to_stolen).expect_err("the issuer is revoked");
     host.cluster.wait_until_all_issue();
     host.credential("web").serve_at(new, "new");

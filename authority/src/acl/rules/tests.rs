@@ -88,7 +88,7 @@ fn what_consul_ignores_is_ignored_and_told_with_its_line() {
     );
     assert_eq!(
         ignored("node \"n\" {\n policy = \"read\"\n intentions = \"read\" }"),
-        ["line 3: `intentions` has no effect: `node` has no such setting"]
+        ["line 3: `intentions` has no effect: a `node` block has no such setting"]
     );
     let sentinel = "key \"k\" { policy = \"write\" sentinel { code = <<EOF\nimport \"strings\"\nEOF\n enforcementlevel = \"soft\" } }";
     assert_eq!((read(sentinel).len(), ignored(sentinel).len()), (1, 1));
@@ -155,7 +155,7 @@ fn a_level_that_a_resource_does_not_have_is_refused_with_its_line() {
     let lacks = "line 1: the `service` block has no `policy`, such as `policy = \"read\"`";
     assert_eq!(refusal("service \"web\" { policy = \"\" }"), lacks);
     let misspelt = refusal("service \"web\" { polciy = \"write\" }");
-    assert_eq!(misspelt, format!("{lacks}; its setting `polciy` is unknown"));
+    assert_eq!(misspelt, format!("{lacks}; the block contains the unknown setting `polciy`"));
     assert!(refusal("service \"web\" { policy = <<E\nwrite\nE\n}").contains("is not a valid access level"));
     assert!(refusal("acl = read").starts_with("line 1: `acl` must be written with a single access level"));
 }

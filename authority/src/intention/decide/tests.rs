@@ -110,9 +110,12 @@ fn the_first_permission_that_fits_decides_and_then_the_default() {
     assert!(allows("/v3", ALL_ALLOWED) && !allows("/v3", ACL_DENIES));
     let request = get("/v3", &[]);
     let decision = asked(&rows, Some(&request), ACL_DENIES);
-    assert_eq!(decision.detail(), "none of the 3 permissions matches: Default behavior configured by ACLs (deny)");
+    assert_eq!(
+        decision.detail(),
+        "none of the intention's 3 L7 permissions matches the request: Default behavior configured by ACLs (deny)"
+    );
     let request = get("/v2/x", &[]);
-    assert_eq!(asked(&rows, Some(&request), ACL_DENIES).detail(), "permission 2 of 3 is the first match: allow");
+    assert_eq!(asked(&rows, Some(&request), ACL_DENIES).detail(), "L7 permission 2 of 3 is the first match: allow");
 }
 
 /// CVE-2021-36213 (Consul): a lone L7 deny turned into nothing, and what was denied was let through.
@@ -203,7 +206,7 @@ fn cve_2024_10006_a_header_that_comes_twice_hides_nothing() {
         let row = denied(test);
         let decision = asked(std::slice::from_ref(&row), Some(&twice), ACL_DENIES);
         assert!(!decision.is_allowed, "{row:?}");
-        let is_unclear = decision.detail().contains("a header that it matches on appears more than once");
+        let is_unclear = decision.detail().contains("a header that the permission checks appears more than once");
         assert!(is_unclear || decision.detail().contains("is the first match"), "{}", decision.detail());
         let once = get("/", &[("x-role", "admin")]);
         assert!(!is_allowed(&row, &once), "{row:?}");
@@ -221,7 +224,8 @@ fn an_expression_that_is_not_taken_denies_whatever_its_permission_says() {
         ])];
         let request = get("/", &[]);
         let decision = asked(&rows, Some(&request), ALL_ALLOWED);
-        let detail = "permission 1 of 2 cannot be evaluated for the request because this version of carrack does not support its regular expression `(`: denied";
+        let detail = "L7 permission 1 of 2 cannot be evaluated for the request because this version of carrack does \
+            not support the permission's regular expression `(`: denied";
         assert_eq!((decision.is_allowed, decision.detail().as_str()), (false, detail));
     }
 }
@@ -376,7 +380,7 @@ fn a_path_is_allowed_only_if_every_reading_is() {
         assert!(is_allowed(&rows[0], &get(path, &[])), "{path}");
     }
     let detail = asked(&rows, Some(&get("/secret;x", &[])), ALL_ALLOWED).detail();
-    assert!(detail.contains("`/secret`") && detail.contains("permission 2 of 3"), "{detail}");
+    assert!(detail.contains("`/secret`") && detail.contains("L7 permission 2 of 3"), "{detail}");
 }
 
 #[test]

@@ -204,7 +204,10 @@ fn a_namespace_is_in_its_field_or_before_the_name_and_a_source_has_its_destinati
 fn bounds_are_refused_with_what_they_are() {
     let mut many = exact("/");
     many.permissions = vec![many.permissions[0].clone(); bounds::PERMISSIONS_MAX + 1];
-    assert_eq!(refusal(entry("db", &[many])), "Sources[0] is too large: permissions: 65, at most 64 are allowed");
+    assert_eq!(
+        refusal(entry("db", &[many])),
+        "Sources[0] is too large: too many permissions: found 65, but at most 64 are allowed"
+    );
     let long = exact(&format!("/{}", "x".repeat(bounds::TEXT_BYTES_MAX)));
     assert!(refusal(entry("db", &[long])).contains("bytes in a path or header: 2049"));
     let regex = HeaderDraft { regex: "a".into(), ..header("x") };

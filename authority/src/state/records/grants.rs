@@ -25,11 +25,11 @@ impl State {
     pub(super) fn put_shadowed_token_record(&mut self, token: Arc<Token>) -> Result<(), InvalidSnapshot> {
         if token.is_local {
             return Err(contradiction(
-                format!("the shadowed global token {}", token.accessor),
-                "it is marked as local",
+                format!("the global token {} (shadowed by a local token)", token.accessor),
+                "the token is marked as local",
             ));
         }
-        ensure_unique("a shadowed global token", self.hidden_tokens.insert(token.accessor, token))
+        ensure_unique("a global token shadowed by a local token", self.hidden_tokens.insert(token.accessor, token))
     }
 
     pub(super) fn put_intention_record(&mut self, intention: Arc<Intention>) -> Result<(), InvalidSnapshot> {

@@ -89,9 +89,10 @@ impl State {
             StateRecord::RemovedBy(node, entry) => {
                 ensure_unique("the removal of a server", self.removed_by.insert(node, entry))
             }
-            StateRecord::Fence(fence) => {
-                ensure_unique("the issuance fence of a retired root", self.fences.insert(fence.root, fence))
-            }
+            StateRecord::Fence(fence) => ensure_unique(
+                "the record of when issuance stopped under a retired root",
+                self.fences.insert(fence.root, fence),
+            ),
             StateRecord::TaintedRoot(tainted) => {
                 ensure_unique("a tainted root", self.tainted.insert(tainted.root, tainted))
             }
@@ -113,15 +114,16 @@ impl State {
                 ensure_unique("an auth method", self.logins.methods.insert(method.name.clone(), method))
             }
             StateRecord::BindingRule(rule) => ensure_unique("a binding rule", self.logins.rules.insert(rule.id, rule)),
-            StateRecord::SourceOrder(destination, sources) => {
-                ensure_unique("the order of a destination's sources", self.source_orders.insert(destination, sources))
-            }
+            StateRecord::SourceOrder(destination, sources) => ensure_unique(
+                "the order of the intention sources for a destination",
+                self.source_orders.insert(destination, sources),
+            ),
             StateRecord::WrittenCaConfig(written) => {
                 ensure_unique("the submitted text of the CA configuration", self.written_config.replace(written))
             }
             StateRecord::NamesOfIssuance(sequence, names) => {
                 let former = self.issuances.restore_names(sequence, names);
-                ensure_unique("the DNS name list of an issuance", former.then_some(()))
+                ensure_unique("the DNS name list of an issuance record", former.then_some(()))
             }
             StateRecord::ServiceNames(record) => {
                 let former = self.named_services.find_by_key(record.key()).cloned();
@@ -149,7 +151,10 @@ impl State {
             StateRecord::BannedRootKey(key) => ensure_unique("a banned root key", self.banned_root_keys.insert(key)),
             StateRecord::PartnerPolling(polling) => {
                 let former = std::mem::replace(&mut self.partner_polling, polling);
-                ensure_unique("the partner wait", Some(former).filter(|former| **former != PartnerPolling::default()))
+                ensure_unique(
+                    "the record of how long a rotation waits for federated trust domains",
+                    Some(former).filter(|former| **former != PartnerPolling::default()),
+                )
             }
             StateRecord::PrimaryHalted(is_halted) => {
                 self.is_primary_halted = is_halted;
@@ -171,7 +176,10 @@ impl State {
     fn put_removed_member(&mut self, removed: RemovedMember) -> Result<(), InvalidSnapshot> {
         self.check_node_id_assigned(removed.node)?;
         if self.members.contains_key(&removed.node) {
-            return Err(contradiction(format!("the removed server {}", removed.node), "it is also listed as a member"));
+            return Err(contradiction(
+                format!("the removed server {}", removed.node),
+                "the server is also listed as a current member",
+            ));
         }
         ensure_unique("a removed server", self.removed.insert(removed.node, removed))
     }
@@ -184,7 +192,7 @@ impl State {
         }
         Err(contradiction(
             format!("server {node}"),
-            format!("its ID is out of range, because the next ID to assign is {}", self.next_node),
+            format!("the server ID is out of range, because the next ID to assign is {}", self.next_node),
         ))
     }
 
@@ -194,11 +202,16 @@ impl State {
         // Only the active phase must be unique. A secondary that missed a rotation can have two prepared roots once the
         // next one starts.
         if phase == RootPhase::Active && set.active().is_some() {
-            return Err(contradiction(format!("root {id}"), format!("another root is {} too", phase.as_str())));
+            return Err(contradiction(
+                format!("root {id}"),
+                format!("another root is also in the {} phase", phase.as_str()),
+            ));
         }
         if root.activation > set.activation {
-            let reason =
-                format!("its activation {} is later than the latest activation {}", root.activation, set.activation);
+            let reason = format!(
+                "the root's activation number {} is higher than the latest activation number {}",
+                root.activation, set.activation
+            );
             return Err(contradiction(format!("root {id}"), reason));
         }
         ensure_unique("a root", set.roots.insert(id, root))
@@ -215,7 +228,7 @@ impl State {
         if !self.datacenters.contains_key(&name) {
             return Err(contradiction(
                 format!("the server list of datacenter {name}"),
-                "that datacenter does not exist",
+                "the datacenter does not exist",
             ));
         }
         ensure_unique("the server list of a datacenter", self.servers_of.insert(name, servers))
@@ -239,7 +252,7 @@ impl State {
         if !self.members.contains_key(&told.node) {
             return Err(contradiction(
                 format!("the trust bundle acknowledgement of server {}", told.node),
-                "that server is not a member",
+                "the server is not a cluster member",
             ));
         }
         ensure_unique("a server's trust bundle acknowledgement", self.acknowledgements.insert(told.node, told))
@@ -249,7 +262,7 @@ impl State {
         if !self.datacenters.contains_key(&name) {
             return Err(contradiction(
                 format!("the rotation status of datacenter {name}"),
-                "that datacenter does not exist",
+                "the datacenter does not exist",
             ));
         }
         ensure_unique("the rotation status of a datacenter", self.standings.insert(name, heard))
@@ -259,7 +272,7 @@ impl State {
         if !self.is_known_reader(&reader) {
             return Err(contradiction(
                 format!("the feature level of {reader:?}"),
-                "that datacenter or agent is not registered",
+                "the datacenter or agent is not registered",
             ));
         }
         ensure_unique("the feature level of a datacenter or agent", self.readers.insert(reader, reads))
@@ -267,8 +280,11 @@ impl State {
 
     fn put_pending_activation_record(&mut self, heard: PendingActivation) -> Result<(), InvalidSnapshot> {
         if heard.activation <= self.mesh.activation || self.mesh.find(&heard.root).is_none() {
-            let reason =
-                format!("it is not later than the applied activation {}, or its root is missing", self.mesh.activation);
+            let reason = format!(
+                "the activation number is not higher than the last applied one ({}), or the root to activate is \
+                 missing",
+                self.mesh.activation
+            );
             return Err(contradiction(format!("the pending root activation {}", heard.activation), reason));
         }
         ensure_unique("the pending root activation", self.pending_activation.replace(heard))
@@ -282,7 +298,7 @@ impl State {
         }
         if revision < history.forgotten() || revision.0 > index {
             let reason = format!(
-                "it is not between the start of the retained history ({}) and the last index ({index})",
+                "the revision is not between the start of the retained history ({}) and the last Raft index ({index})",
                 history.forgotten()
             );
             return Err(contradiction(format!("the change at revision {revision} in table {table}"), reason));

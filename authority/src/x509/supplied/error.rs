@@ -32,11 +32,11 @@ pub enum SuppliedError {
     #[error("RootCert cannot be read: {0}")]
     Format(#[from] ChainFileError),
     /// The name constraints exclude a DNS name that leaves contain.
-    #[error("the new root cannot issue a DNS name that is in use: {0}")]
+    #[error("the new root cannot issue certificates for a DNS name that is in use: {0}")]
     NamesInUse(String),
     /// The chain is too long.
     #[error(
-        "RootCert has {count} certificates, but at most {count_max} are allowed: the root and up to \
+        "there are {count} certificates in RootCert, but at most {count_max} are allowed: the root and up to \
          {ROOT_CHAIN_MAX} parent CAs, of which the self-signed top one may be omitted; verifiers reject longer \
          chains"
     )]

@@ -236,8 +236,14 @@ fn four_certificates_above_a_root_are_taken_and_the_longest_chain_verifies() {
     assert_eq!(refusal, Ok(3), "without the self-signed one");
     let lowest = below((&cas[0], 1), template("Lowest CA", None), &seeded(2));
     let too_long = [&[&lowest][..], &supplied].concat();
-    assert!(check(&too_long, &seeded(2)).unwrap_err().starts_with("RootCert has 6 certificates, but at most 5"));
-    assert!(check(&too_long[..5], &seeded(2)).unwrap_err().starts_with("RootCert has 5 certificates, but at most 4"));
+    assert!(
+        check(&too_long, &seeded(2)).unwrap_err().starts_with("there are 6 certificates in RootCert, but at most 5")
+    );
+    assert!(
+        check(&too_long[..5], &seeded(2))
+            .unwrap_err()
+            .starts_with("there are 5 certificates in RootCert, but at most 4")
+    );
 
     let next = make_root(&*seeded(4));
     let bridge = make_bridge(&authority(&cas[0], seeded(1)), &next);
@@ -275,13 +281,13 @@ fn what_is_no_text_of_certificates_is_refused() {
     let root = pem(&[&company()]);
     let told = |text: &str| check_text(text, &seeded(9)).unwrap_err();
     expect![[r#"
-        RootCert cannot be read: it contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER
-        RootCert cannot be read: it contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER
+        RootCert cannot be read: the input contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER
+        RootCert cannot be read: the input contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER
         RootCert cannot be read: the PEM block on line 1 is incomplete or is not valid base64; copy the whole file again
         RootCert cannot be read: the PEM block on line 1 is a `CERTIFICATE REQUEST`, not a certificate; supply only certificates, and never a private key
-        RootCert cannot be read: it contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER
+        RootCert cannot be read: the input contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER
         certificate 1 of RootCert is refused: the certificate is 20012 bytes long, but at most 16384 are allowed
-        RootCert cannot be read: it has 262145 bytes, and the limit is 262144; supply only the CA's own chain
+        RootCert cannot be read: the certificate data is 262145 bytes long, but at most 262144 are allowed; supply only the CA's own chain
     "#]].assert_eq(&lines([
         told(""),
         told("/etc/pki/root.pem"),
@@ -405,11 +411,11 @@ fn each_root_that_would_not_work_is_refused_by_name_with_the_reason_and_a_way_ou
         our URIs permitted: certificate 1 of RootCert (CN=Example Mesh CA) has name constraints on the URI host `example.org`: agents and other verifiers do not support such constraints and would reject every chain below it; have it reissued without constraints on URIs or subjects
         subjects: certificate 1 of RootCert (CN=Example Mesh CA) has name constraints on subjects (directoryName): agents and other verifiers do not support such constraints and would reject every chain below it; have it reissued without constraints on URIs or subjects
         URIs elsewhere, above: the name constraints of certificate 2 of RootCert (CN=Example Root) exclude the trust domain `example.org`: the URI host `other.org` is the only permitted subtree; have it reissued without constraints on URIs
-        another CA above: certificate 1 of RootCert (CN=Example Mesh CA) was not signed by certificate 2 of RootCert (CN=Other Root): it names `CN=Example Root` as its issuer; supply the certificate of the CA that signed it, and remove unrelated certificates
-        a CA of the same name above: certificate 1 of RootCert (CN=Example Mesh CA) was not signed by certificate 2 of RootCert (CN=Example Root): its authority key identifier is db:c2:98:25:1c:51:32:1b:72:66:e7:8d:1c:15:1c:2b:62:af:f8:cb, but the next certificate's subject key identifier is fe:81:2c:12:f3:ab:4c:e6:ac:5d:b6:9a:c3:52:f9:06:cb:1b:11:ef; supply the certificate of the CA that signed it, and remove unrelated certificates
+        another CA above: certificate 1 of RootCert (CN=Example Mesh CA) was not signed by certificate 2 of RootCert (CN=Other Root): the certificate names `CN=Example Root` as its issuer; supply the certificate of the CA that signed it, and remove unrelated certificates
+        a CA of the same name above: certificate 1 of RootCert (CN=Example Mesh CA) was not signed by certificate 2 of RootCert (CN=Example Root): the certificate's authority key identifier is db:c2:98:25:1c:51:32:1b:72:66:e7:8d:1c:15:1c:2b:62:af:f8:cb, but the next certificate's subject key identifier is fe:81:2c:12:f3:ab:4c:e6:ac:5d:b6:9a:c3:52:f9:06:cb:1b:11:ef; supply the certificate of the CA that signed it, and remove unrelated certificates
         a bad signature: certificate 1 of RootCert (CN=Example Mesh CA) was not signed by certificate 2 of RootCert (CN=Example Root): the certificate was not signed by the expected key: the signature was not created with the private key for the ed25519 key db:c2:98:25:1c:51:32:1b:72:66:e7:8d:1c:15:1c:2b:62:af:f8:cb; supply the certificate of the CA that signed it, and remove unrelated certificates
         above a self-signed one: certificate 1 of RootCert (CN=Example Mesh Root) is self-signed and must be the last in the chain, but 1 more follow it; remove the certificates after it
-        one left out: certificate 1 of RootCert (CN=Example Mesh CA) was not signed by certificate 2 of RootCert (CN=Example Root): it names `CN=Example Policy CA` as its issuer; supply the certificate of the CA that signed it, and remove unrelated certificates
+        one left out: certificate 1 of RootCert (CN=Example Mesh CA) was not signed by certificate 2 of RootCert (CN=Example Root): the certificate names `CN=Example Policy CA` as its issuer; supply the certificate of the CA that signed it, and remove unrelated certificates
         a bad signature of its own: certificate 1 of RootCert (CN=Example Mesh Root) names itself as its issuer, but is not signed by its own key: the certificate was not signed by the expected key: the signature was not created with the private key for the ed25519 key 34:75:0f:98:bd:59:fc:fc:94:6d:a4:5a:aa:be:93:3b:e1:54:a4:b5; supply the certificate exactly as it was issued
     "#]].assert_eq(&listed.concat());
 }

@@ -166,8 +166,9 @@ fn name_taken_message(other: &Agent, context: &ServerContext) -> String {
     let from = connected_address(other, context).map_or_else(String::new, |address| format!(", from {address}"));
     format!(
         "another host has joined as `{node}` at {joined_at}{from}, and each host needs a unique name: create a \
-         token for this host with `carrack token agent --node <another name>`, and start the agent with `--join` and \
-         an empty data directory. If it was this host that joined again, this agent is using its old data directory"
+         token for this host with `carrack token agent --node <another name>`, and start the agent with `--join` \
+         and an empty data directory. If this host itself joined again at that time, this agent is running with \
+         the old data directory"
     )
 }
 
@@ -177,9 +178,9 @@ fn connected_address(agent: &Agent, context: &ServerContext) -> Option<IpAddr> {
 }
 
 /// The error message for an agent that was removed.
-const NOT_AN_AGENT: &str = "this key does not belong to a registered agent: it was removed, or its host has joined again; create a new \
-     token with `carrack token agent`, and start the agent with `--join` and an empty data directory. An agent that \
-     uses `--login` only needs a restart";
+const NOT_AN_AGENT: &str = "the client's key does not belong to a registered agent: the agent was removed, or its host \
+    has joined again; create a new token with `carrack token agent`, and start the agent with `--join` and an empty \
+    data directory. An agent that uses `--login` only needs a restart";
 
 impl agents_server::Agents for AgentsService {
     type FollowStream = RpcStream<FollowResponse>;
@@ -216,8 +217,8 @@ impl AgentsService {
         if let Some(former) = connected {
             log::error!(
                 %node, from = from.map(log::display), %former,
-                "an agent has joined under the name of a running agent, which can no longer serve requests; each \
-                 host needs a unique name"
+                "an agent has joined under the name of a running agent; the older agent can no longer serve \
+                 requests, and each host needs a unique name"
             );
         }
         self.issue_agent_certificate(&node, csr.to_vec()).await
@@ -271,7 +272,11 @@ impl AgentsService {
         request: Request<Streaming<FollowRequest>>,
     ) -> Result<Response<RpcStream<FollowResponse>>, Status> {
         let caught_up = self.context.catch_up(Instant::now() + TOKEN_LOOKUP_TIMEOUT).await;
-        caught_up.map_err(|error| Status::unavailable(format!("this server has just started: {error}")))?;
+        caught_up.map_err(|error| {
+            Status::unavailable(format!(
+                "this server has just started and has not caught up with the leader yet: {error}"
+            ))
+        })?;
         let agent = authenticate_agent(&request, &self.context)?;
         let reads = request.metadata().get(READS_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
         let reads = level_from_wire(reads.unwrap_or_default());

@@ -109,7 +109,9 @@ impl ClusterService {
         let applied = self.context.replica.state();
         let member = applied.state.member(NodeId(request.get_ref().node_id));
         if !member.zip(key).is_some_and(|(member, key)| has_recorded_key(member, key)) {
-            return Err(Status::permission_denied("only the servers of this datacenter may read its reports"));
+            return Err(Status::permission_denied(
+                "only the servers of this datacenter may request a server's status report",
+            ));
         }
         Ok(Response::new(server_report(&self.context)))
     }

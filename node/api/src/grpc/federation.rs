@@ -42,7 +42,10 @@ impl FederationService {
             None => refused("it is unknown or has expired".into()),
             Some(token) if token.datacenter.as_str() != datacenter => {
                 let wanted = &token.datacenter;
-                refused(format!("it is for datacenter `{wanted}`, not for `{}`", Redacted::new(datacenter)))
+                refused(format!(
+                    "the token was created for datacenter `{wanted}`, not for `{}`",
+                    Redacted::new(datacenter)
+                ))
             }
             Some(_) => Ok(state),
         }

@@ -181,7 +181,7 @@ async fn check_request_head(
 ) -> Result<(Option<String>, Parameters), HttpError> {
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(peer)| *peer);
     if !peer.is_some_and(is_loopback) {
-        return Err(HttpError::PermissionDenied("an agent serves only clients on its own machine".into()));
+        return Err(HttpError::PermissionDenied("an agent accepts requests only from clients on the same host".into()));
     }
     refuse_web_pages(request.method(), request.headers())?;
     if !methods.contains(request.method()) {
@@ -197,8 +197,8 @@ async fn check_request_head(
     }
     if let Some(datacenter) = &parameters.other_datacenter {
         return Err(HttpError::BadRequest(format!(
-            "`dc` names the datacenter `{}`, but this route describes the machine that receives the request: send \
-             the request to a server or agent in that datacenter",
+            "the `dc` parameter names the datacenter `{}`, but this endpoint returns information only about the \
+             local node: send the request to a server or agent in that datacenter",
             Redacted::new(datacenter)
         )));
     }

@@ -268,8 +268,8 @@ fn refuse_namespace(route: &Route, parameters: &Parameters) -> Result<(), HttpEr
     let Some(named) = named.filter(|_| route.namespace_use == NamespaceUse::Refused) else { return Ok(()) };
     let reason = if matches!(route.right, RoutePermission::AclRead | RoutePermission::AclWrite) {
         format!(
-            "auth methods and binding rules belong to `default` (to bind into the namespace, write the BindName \
-             `{named}/NAME`)"
+            "auth methods and binding rules exist only in the `default` namespace (to bind into the requested \
+             namespace, set BindName to `{named}/NAME`)"
         )
     } else {
         "this route is not scoped to a namespace".into()

@@ -187,7 +187,7 @@ async fn create_token(
     let name = &method.name;
     let tried = evaluate_rules(call, view, method, &proof.fields);
     if let Some(why) = tried.iter().find_map(RuleEvaluation::namespace_error) {
-        let text = format!("the auth method `{name}` cannot determine the namespace of this login: {why}");
+        let text = format!("the auth method `{name}` cannot determine the namespace for the login: {why}");
         return Err(HttpError::PermissionDenied(text));
     }
     let mut granted = tried.iter().filter_map(|tried| tried.granted.clone()).collect::<Vec<_>>();
@@ -198,9 +198,9 @@ async fn create_token(
     let namespace = parse_namespace(first.namespace())?;
     if let Some(other) = granted.iter().find(|other| other.namespace() != namespace.as_str()) {
         return Err(HttpError::PermissionDenied(format!(
-            "the binding rules of the auth method `{name}` grant {} and {}, which are in different namespaces, but \
-             a token belongs to a single namespace; make their Selectors match different logins, or create an auth \
-             method for each namespace",
+            "the binding rules of the auth method `{name}` grant {} and {}, which are in different namespaces, \
+             but a token belongs to a single namespace; change the rules' Selectors so that no login matches \
+             both, or create an auth method for each namespace",
             first.describe(view.state()),
             other.describe(view.state())
         )));
@@ -209,8 +209,8 @@ async fn create_token(
     let requested = call.parameters.explicit_namespace.as_ref().filter(|requested| !requested.is_default());
     if let Some(requested) = requested.filter(|requested| **requested != namespace) {
         return Err(HttpError::BadRequest(format!(
-            "the request names the namespace `{requested}`, but the auth method `{name}` puts this login in \
-             `{namespace}`; omit the namespace, or change the binding rules"
+            "the login request specifies the namespace `{requested}`, but the auth method `{name}` assigns the \
+             login to the namespace `{namespace}`; omit the namespace, or change the binding rules"
         )));
     }
     let now = call.now();

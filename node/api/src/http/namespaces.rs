@@ -215,7 +215,7 @@ struct NamespaceContents {
 pub(crate) async fn content(call: RequestContext) -> Result<Response, HttpError> {
     let name = call.named_namespace()?;
     if name.is_default() {
-        let text = "the `default` namespace is built in: it cannot be deleted, and its contents are not counted";
+        let text = "cannot count the contents of the `default` namespace: it is built in and cannot be deleted";
         return Err(HttpError::BadRequest(text.into()));
     }
     let read = |view: &StateView| {
@@ -255,19 +255,19 @@ fn find_namespace<'a>(state: &'a State, name: &Name) -> Result<&'a Role, HttpErr
 fn name_unavailable_error(view: &StateView, name: &Name) -> HttpError {
     let deletion = view.state().namespace(name.as_str()).and_then(|role| role.of_namespace.clone()?.deletion);
     let reason = match deletion {
-        None => "it already exists".into(),
+        None => "a namespace with this name already exists".into(),
         Some(Deletion { free_at: Some(end), .. }) => {
             format!(
-                "it is deleted, but certificates with its name may be in use until {end}; the name can be reused \
-                 after that"
+                "a namespace with this name was deleted, but its certificates may be in use until {end}; the name \
+                 can be reused after that"
             )
         }
         Some(Deletion { unconfirmed, .. }) => {
             let waiting: Vec<&str> = unconfirmed.iter().map(Name::as_str).collect();
             let waiting = waiting.join(", ");
             format!(
-                "it is deleted, but these datacenters have not confirmed the deletion yet: {waiting}; the name can \
-                 be reused one certificate lifetime after they confirm"
+                "a namespace with this name was deleted, but these datacenters have not confirmed the deletion \
+                 yet: {waiting}; the name can be reused one certificate lifetime after they confirm"
             )
         }
     };

@@ -58,8 +58,8 @@ const RESETS_MAX: usize = 20;
 const SEND_BUFFER_BYTES_MAX: usize = 256 * 1024;
 
 /// The response body when the listener has reached its connection limit.
-const CONNECTION_LIMIT_MESSAGE: &str = "this port has reached its connection limit; retry after some connections have closed. This node's log shows \
-     the limit and what determines it";
+const CONNECTION_LIMIT_MESSAGE: &str = "this port has reached its connection limit; retry after some connections have \
+    closed. This node's log shows the limit and how it was determined";
 /// The response body for a blocking query that is interrupted by shutdown.
 const SHUTDOWN_MESSAGE: &str = "this carrack node is shutting down; retry on another node, or here after it restarts";
 

@@ -124,20 +124,21 @@ impl Callers {
             return known;
         }
         if let Some((since, why)) = refused.as_ref().filter(|(since, _)| since.elapsed() < DENIAL_CACHE_TTL) {
-            log::debug!(%caller, ago = %carrack_authority::time::format_short_duration(since.elapsed()), "returning a cached login denial to a program that retried");
+            log::debug!(%caller, ago = %carrack_authority::time::format_short_duration(since.elapsed()), "returning a cached denial to a local program that retried its login");
             return Err(IdentityError::Denied(why.clone()));
         }
         let secret = self.log_in(caller).await.inspect_err(|none| {
             if let IdentityError::Denied(why) = none {
                 if is_new_denial(refused.as_ref(), why) {
-                    log::info!(%caller, why, "denied an identity to a program on the agent's socket");
+                    log::info!(%caller, why, "refused to issue an identity to a program connected to the agent's \
+                        socket");
                 }
                 *refused = Some((Instant::now(), why.clone()));
             }
         })?;
         (*login.secret(), *refused) = (Some(secret), None);
         let rights = self.state_cache.permissions(secret, Instant::now() + PERMISSIONS_TIMEOUT).await?;
-        log::info!(%caller, token = %rights.accessor, "a program on the agent's socket logged in");
+        log::info!(%caller, token = %rights.accessor, "a program connected to the agent's socket has logged in");
         Ok((secret, rights))
     }
 
@@ -188,8 +189,10 @@ impl Callers {
                 .state_cache
                 .last_contact()
                 .trouble
-                .unwrap_or_else(|| "no connection has been attempted yet".into());
-            IdentityError::Unavailable(format!("cannot log this program in because no server is reachable: {trouble}"))
+                .unwrap_or_else(|| "the agent has not tried to connect to a server yet".into());
+            IdentityError::Unavailable(format!(
+                "the agent cannot log in the calling program because no server is reachable: {trouble}"
+            ))
         })?;
         let question = agent::Caller {
             auth_method: method.into(),
@@ -240,9 +243,10 @@ fn map_login_status(status: Status) -> IdentityError {
              upgrade the server"
                 .into(),
         ),
-        _ => {
-            IdentityError::Unavailable(format!("the server failed to log this program in: {}", failure_reason(&status)))
-        }
+        _ => IdentityError::Unavailable(format!(
+            "the server failed to log in the calling program: {}",
+            failure_reason(&status)
+        )),
     }
 }
 

@@ -45,7 +45,7 @@ impl Connections {
         let (secret, rights) = self.0.permissions(&caller).await?;
         if !rights.authorizer.service_write(&service) {
             return Err(Status::permission_denied(format!(
-                "this program ({caller}) is not authorized to act as the service {service}"
+                "the calling program ({caller}) is not authorized to act as the service {service}"
             )));
         }
         let mut changes = self.0.api_state.state_cache.decision_changes(&service, secret);
@@ -53,7 +53,8 @@ impl Connections {
             loop {
                 yield Change {};
                 if !changes.next().await {
-                    Err(Status::unavailable("this agent stopped watching the service; open the stream again"))?;
+                    Err(Status::unavailable("the agent stopped watching for authorization changes to the service; \
+                        reopen the stream"))?;
                 }
             }
         })))
@@ -90,7 +91,9 @@ async fn current_trust(identities: &Identities) -> Result<Trust, Status> {
     let revoked = state_cache.revoked(Instant::now() + REVOCATIONS_TIMEOUT).await;
     let revoked = revoked.map_err(|error| Status::unavailable(error.to_string()))?;
     let roots = identities.roots().await?;
-    let held = state_cache.bundle().ok_or_else(|| Status::unavailable("no server has sent the roots yet"))?;
+    let held = state_cache.bundle().ok_or_else(|| {
+        Status::unavailable("the agent has not received the roots (CA certificates) from a server yet")
+    })?;
     let own = (roots.trust_domain(), roots.anchors().into_iter().cloned().collect());
     let federated = roots.federated_anchors().map(|(trust_domain, roots)| (trust_domain.to_string(), roots));
     let bundle = |(trust_domain, roots): (String, Vec<Der>)| {

@@ -169,7 +169,7 @@ impl Authorization {
         let target = target(&asked, rights.authorizer.services(), ours)?;
         if !rights.authorizer.service_write(&target) {
             return Err(Status::permission_denied(format!(
-                "this program ({caller}) is not authorized to act as the service {target}"
+                "the calling program ({caller}) is not authorized to act as the service {target}"
             )));
         }
         let peer = asked.source.unwrap_or_default();
@@ -199,11 +199,13 @@ impl Authorization {
         // The wait above can be slow, so check that the token has not expired or been deleted in the meantime.
         if api_state.state_cache.token_by_accessor(rights.accessor).is_none() {
             return Err(Status::unavailable(
-                "this program's token has just expired or been deleted; retry the request",
+                "the calling program's token has just expired or been deleted; retry the request",
             ));
         }
         let answered = api_state.decide(&question, &told, look.as_ref());
-        let answered = answered.ok_or_else(|| Status::unavailable("no server has sent the roots yet"))?;
+        let answered = answered.ok_or_else(|| {
+            Status::unavailable("the agent has not received the roots (CA certificates) from a server yet")
+        })?;
         if !asked.context_extensions.contains_key(RECHECK_EXTENSION) {
             api_state.record_traffic(&question, &answered);
         }

@@ -125,7 +125,11 @@ impl Identities {
             return Err(IdentityError::Unavailable(reason));
         }
         let held = next.borrow_and_update().clone();
-        let held = held.ok_or_else(|| IdentityError::Unavailable("no server has sent the roots yet".into()))?;
+        let held = held.ok_or_else(|| {
+            IdentityError::Unavailable(
+                "the agent has not received the roots (CA certificates) from a server yet".into(),
+            )
+        })?;
         Ok(Roots { held, next })
     }
 
@@ -143,8 +147,8 @@ impl Identities {
         }
         if leaves.is_empty() {
             return Err(IdentityError::Denied(format!(
-                "no binding rule grants a service identity to this program ({caller}); create one with `--bind-type \
-                 service`"
+                "no binding rule grants a service identity to the calling program ({caller}); create a rule with \
+                 `--bind-type service`"
             )));
         }
         Ok(Identity { secret, accessor: rights.accessor, leaves, roots, is_old: false })

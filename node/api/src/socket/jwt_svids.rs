@@ -57,7 +57,8 @@ impl Identities {
         let wanted: Vec<Name> = authorized_services(&rights).into_iter().filter(is_wanted).collect();
         if wanted.is_empty() {
             return Err(Status::permission_denied(format!(
-                "this program ({caller}) is not authorized for the requested SPIFFE ID, or has no service identity"
+                "the calling program ({caller}) is not authorized for the requested SPIFFE ID, or has no service \
+                 identity"
             )));
         }
         let mut signed = Vec::new();

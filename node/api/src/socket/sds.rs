@@ -125,7 +125,8 @@ impl Subscription {
                 secrets.push(secret);
             } else if let Some(secret) = resources.deny_all_secret(name) {
                 let name = Redacted::new(name);
-                log::warn!(%caller, %name, "no roots are available for this trust domain, so Envoy rejects its certificates");
+                log::warn!(%caller, %name, "no root certificates are available for the requested trust domain, so \
+                    Envoy will reject certificates from that domain");
                 secrets.push(secret);
             } else {
                 unknown = Some(resources.unknown(name));
@@ -133,16 +134,19 @@ impl Subscription {
         }
         match unknown {
             Some(error) if secrets.is_empty() => return Err(error),
-            Some(error) => log::warn!(%caller, error = error.message(), "an SDS response omits an unknown secret"),
+            Some(error) => {
+                log::warn!(%caller, error = error.message(), "Envoy requested an unknown secret, which is omitted from \
+                    the SDS response")
+            }
             None if secrets.is_empty() => return Ok(None),
             None => {}
         }
         if self.is_outdated_bootstrap(identity) {
             log::warn!(
                 %caller,
-                "this Envoy appears to use a configuration from an earlier `carrack envoy bootstrap`, whose \
-                 upstreams accept a service of the same name from a federated trust domain; generate the \
-                 configuration again and restart Envoy"
+                "Envoy appears to use an outdated configuration from an earlier `carrack envoy bootstrap`, in \
+                 which each upstream also accepts a service with the same name from a federated trust domain; \
+                 regenerate the configuration and restart Envoy"
             );
         }
         self.version = self.version.wrapping_add(1);

@@ -61,8 +61,8 @@ impl Default for DatacenterQuota {
 
 fn too_many(what: &str) -> Status {
     Status::resource_exhausted(format!(
-        "too many {what} from the calling datacenter: its rate or concurrency limit is reached; the request will be \
-         retried later"
+        "too many {what} from the calling datacenter, which has reached its rate or concurrency limit; the \
+         request will be retried later"
     ))
 }
 

@@ -109,7 +109,7 @@ fn a_root_that_somebody_disabled_is_not_replaced() {
         let arn = make(&client).await.unwrap();
         service.account().cas.get_mut(&arn).unwrap().status = "DISABLED".into();
         let error = make(&client).await.unwrap_err().to_string();
-        assert!(error.contains(&arn) && error.contains("is DISABLED") && error.contains("enable it"), "{error}");
+        assert!(error.contains(&arn) && error.contains("is DISABLED") && error.contains("enable the CA"), "{error}");
         assert_eq!(service.account().cas.len(), 1);
     });
 }

@@ -43,7 +43,7 @@ impl FilesTableReader<'_> {
             _ => return self.add_problem(name, "expected a string", remedy),
         };
         match text.parse() {
-            Ok(_) if text.is_empty() => self.add_problem(name, "it is empty", remedy),
+            Ok(_) if text.is_empty() => self.add_problem(name, "the value is empty", remedy),
             Ok(value) => Some(value),
             Err(error) => self.add_problem(name, &error.to_string(), remedy),
         }
@@ -78,21 +78,23 @@ impl FilesTableReader<'_> {
                 &format!("valid settings are {}", KEYS.join(", ")),
             );
         }
-        let service: Option<ServiceName> = self.require("service", "set it to the service name, such as web");
-        let directory = self.require("directory", "set it to a directory that holds only these files");
+        let service: Option<ServiceName> = self.require("service", "specify the service name, such as web");
+        let directory = self
+            .require("directory", "specify a directory that is used only for this service's certificate and key files");
         let token_file = self.require(
             "token_file",
-            "set it to a file that holds the secret of a token with permission to get certificates for the service",
+            "specify a file that contains the secret of an ACL token with permission to get certificates for the \
+             service",
         );
         let owner = self.read("owner", "use USER or USER:GROUP");
         let mode = self.read("mode", "use \"0600\" or \"0640\"").unwrap_or_default();
         let command = self.read("exec", "use a command such as \"nginx -s reload\"").map(ReloadHook::Run);
         let signal = self.read("signal", "use SIGNAL:PIDFILE, such as \"HUP:/run/nginx.pid\"").map(ReloadHook::Signal);
         if command.is_some() && signal.is_some() {
-            self.add_problem::<()>("signal", "signal and exec cannot both be set", "remove one of them");
+            self.add_problem::<()>("signal", "signal and exec cannot both be set", "remove either signal or exec");
         }
         let pkcs12_password_file =
-            self.read("pkcs12_password_file", "set it to the file that holds the PKCS#12 password");
+            self.read("pkcs12_password_file", "specify the file that contains the PKCS#12 password");
         let access = FileAccess { owner, mode };
         let (service, telling) = (service?.0, command.or(signal));
         let files = LeafFileSettings { service, directory: directory?, access, telling, pkcs12_password_file };
@@ -119,7 +121,7 @@ pub(super) fn read(reader: &mut Reader) -> Vec<AgentFiles> {
     };
     if tables.len() > FILES_MAX {
         problem(
-            format!("there are {} tables, but the limit is {FILES_MAX}", tables.len()),
+            format!("the configuration has {} [[files]] tables, but the limit is {FILES_MAX}", tables.len()),
             "use `carrack leaf get --renew` for the remaining certificates",
         );
         return Vec::new();
@@ -132,7 +134,7 @@ pub(super) fn read(reader: &mut Reader) -> Vec<AgentFiles> {
                 entry.add_problem::<()>(
                     "directory",
                     "another table uses the same directory",
-                    "give each table its own directory",
+                    "give each [[files]] table its own directory",
                 );
             }
             all.push(files);

@@ -129,8 +129,8 @@ keys! {
     "data_dir", "data-dir", "DIR", "/var/lib/carrack-agent":
         "Directory for the agent's key and certificate; created if missing, and accessible only to this user";
     "server_address", "server-address", ADDRESSES, "":
-        "Address of a server in the datacenter, for when the servers that the agent knows are unreachable; default \
-         port 8503; may be repeated";
+        "Fallback address of a server in the datacenter, used when the agent's known servers are unreachable; \
+         default port 8503; may be repeated";
     "staleness_max", "staleness-max", "DURATION|unlimited", "unlimited":
         "How long the agent keeps serving cached data while no server is reachable";
     "listen.http", "listen-http", "IP:PORT", "127.0.0.1:8500":
@@ -138,8 +138,8 @@ keys! {
     "listen.http_connections", "http-connections", "NUMBER|auto", "auto":
         "Maximum concurrent connections to listen.http; auto: 65536, or fewer if the open file limit is lower";
     "listen.http_names", "http-name", NAMES, "":
-        "Host name, in addition to this machine's own and localhost, under which clients without a token may reach \
-         listen.http; may be repeated";
+        "Additional host name that requests without a token may use to reach listen.http, besides localhost and \
+         this machine's name; may be repeated";
     "listen.socket", "listen-socket", "PATH|off", "off":
         "Unix socket that serves the SPIFFE Workload API, Envoy SDS and Envoy ext_authz to local workloads";
     "socket.auth_method", "socket-auth-method", "NAME", "unix":
@@ -171,8 +171,8 @@ keys! {
     "without_recovery", "without-recovery", SWITCH, "false":
         "Bootstrap without a recovery key; the root key is then unrecoverable if the servers' keys are lost";
     "server_address", "server-address", ADDRESSES, "":
-        "Address of another server in this datacenter or in the primary, for when the recorded addresses are \
-         unreachable; default port 8503; may be repeated";
+        "Fallback address of another server in this datacenter or in the primary, used when the recorded \
+         addresses are unreachable; default port 8503; may be repeated";
     "default_intention_policy", "default-intention-policy", "allow|deny", "":
         "Action for connections that no intention matches; default: the ACL default policy, which is deny";
     "listen.address", "listen-address", "IP", "0.0.0.0":
@@ -188,8 +188,8 @@ keys! {
     "listen.http_connections", "http-connections", "NUMBER|auto", "auto":
         "Maximum concurrent connections to listen.http; auto: 65536, or fewer if the open file limit is lower";
     "listen.http_names", "http-name", NAMES, "":
-        "Host name, in addition to this machine's own and localhost, under which clients without a token may reach \
-         listen.http; may be repeated";
+        "Additional host name that requests without a token may use to reach listen.http, besides localhost and \
+         this machine's name; may be repeated";
     "listen.https", "listen-https", "IP:PORT|off", "":
         "Listen address for the Consul-compatible HTTP API over TLS; default port 8501";
     "listen.metrics", "listen-metrics", "IP:PORT|off", "off":
@@ -198,7 +198,7 @@ keys! {
         "Listen address for certificate requests from Linkerd proxies; replaces Linkerd's identity service, which \
          uses port 8080";
     "listen.istio", "listen-istio", "IP:PORT|off", "off":
-        "Listen address for certificate requests from Istio proxies; point their caAddress at it";
+        "Listen address for certificate requests from Istio proxies; set Istio's caAddress to this listener";
     "listen.bundle", "listen-bundle", "IP:PORT|off", "off":
         "Listen address from which other trust domains fetch the trust bundle and JWT-SVID keys; authenticated with \
          this server's SPIFFE ID";

@@ -155,7 +155,7 @@ impl MergedSettings {
                 format!("{name} is a top-level setting but appears under [{table}]: move it to the top of the file")
             }
             (Some(closest), _) => format!("did you mean {}?", closest.name),
-            (None, _) => format!("remove it; `{}` prints every setting", self.schema.show),
+            (None, _) => format!("remove the unknown setting; `{}` lists all valid settings", self.schema.show),
         };
         // Do not print the value of an unknown key, because it could be another program's secret.
         self.problems.push(Problem {

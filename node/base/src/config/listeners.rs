@@ -129,8 +129,8 @@ impl Listeners {
             // If `advertise.address` was set but is invalid, that problem has already been recorded.
             if reader.text("advertise.address").is_none() {
                 let why = "this server listens on all interfaces and cannot determine which address to advertise";
-                let remedy = "set it to the address at which other machines reach this one, or set listen.address to a \
-                     specific IP address";
+                let remedy = "set advertise.address to the address at which other machines reach this server, or set \
+                 listen.address to a specific IP address";
                 reader.add_problem("advertise.address", why, remedy);
             }
             return None;
@@ -143,7 +143,7 @@ impl Listeners {
         const NAME: &str = "advertise.wan";
         if self.wan == Some(None) && reader.text(NAME).is_some() {
             let why = "listen.wan is off, so servers of other datacenters cannot connect to this address";
-            reader.add_problem(NAME, why, "remove it, or set listen.wan to an address and a port");
+            reader.add_problem(NAME, why, "remove advertise.wan, or set listen.wan to an address and a port");
             return None;
         }
         advertised(reader, NAME, host, self.wan.flatten())
@@ -179,7 +179,7 @@ fn required_listener(reader: &mut Reader, name: &'static str, default: Option<So
         reader.add_problem(
             name,
             "this listener is required and cannot be turned off",
-            "set it to an address and a port",
+            "specify an address and a port for the listener",
         );
     }
     address.flatten()
@@ -208,7 +208,7 @@ fn refuse_unspecified(reader: &mut Reader, name: &'static str, host: &str) -> bo
         reader.add_problem(
             name,
             "clients cannot connect to a wildcard address",
-            "use the address at which other machines reach this one",
+            "use the address at which other machines reach this server",
         );
     }
     is_refused

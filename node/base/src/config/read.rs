@@ -87,7 +87,7 @@ impl Reader {
     pub(super) fn number(&mut self, name: &'static str, least: u64, most: u64) -> Option<u64> {
         let read = |text: &str| match text.parse::<u64>() {
             Ok(number) if (least..=most).contains(&number) => Ok(number),
-            _ => Err(format!("it is invalid or outside the range {least} to {most}")),
+            _ => Err(format!("the value is invalid or outside the range {least} to {most}")),
         };
         self.read(name, &format!("use a whole number from {least} to {most}"), read)
     }
@@ -96,7 +96,7 @@ impl Reader {
     pub(super) fn rate(&mut self, name: &'static str, most: u32) -> Option<u32> {
         let read = |text: &str| {
             let rate = rate::parse(text).filter(|rate| *rate <= most);
-            rate.ok_or_else(|| format!("it is invalid or outside the range 0 to {most}"))
+            rate.ok_or_else(|| format!("the value is invalid or outside the range 0 to {most}"))
         };
         self.read(name, &format!("use a number from 0 to {most}"), read)
     }

@@ -239,7 +239,7 @@ fn a_server_without_a_wan_listener_tells_no_wan_address() {
     assert_eq!(
         found.iter().map(ToString::to_string).collect::<Vec<_>>(),
         ["advertise.wan = \"192.0.2.1:8302\" (--advertise-wan): listen.wan is off, so servers of other datacenters \
-             cannot connect to this address; remove it, or set listen.wan to an address and a port"]
+             cannot connect to this address; remove advertise.wan, or set listen.wan to an address and a port"]
     );
     let behind_a_router = with_flags(&[("advertise.wan", "wan.example.org:443")]).expect("it is valid").config;
     assert_eq!(behind_a_router.advertise.wan.map(|address| address.to_string()), Some("wan.example.org:443".into()));

@@ -98,7 +98,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
 }
 
 pub(super) fn data_dir(reader: &mut Reader) -> Option<PathBuf> {
-    let remedy = "set it to a directory, for example --data-dir /var/lib/carrack";
+    let remedy = "specify a data directory, for example --data-dir /var/lib/carrack";
     reader.require("data_dir", remedy, |text| {
         let path = PathBuf::from(text);
         match path {
@@ -128,7 +128,7 @@ pub(super) fn http_connections(reader: &mut Reader) -> Option<Option<usize>> {
         AUTO => Ok(None),
         text => match text.parse::<usize>() {
             Ok(number) if (HTTP_CONNECTIONS_MIN..=HTTP_CONNECTIONS_MAX).contains(&number) => Ok(Some(number)),
-            _ => Err("it is not a valid connection limit"),
+            _ => Err("the value is not a valid connection limit"),
         },
     })
 }
@@ -186,7 +186,11 @@ fn recovery(reader: &mut Reader, purpose: Purpose) -> Option<Recovery> {
     let is_given = reader.text(NAME).is_some();
     let is_without = reader.switch("without_recovery")?;
     match (is_given, is_without) {
-        (true, true) => reader.add_problem(NAME, "it conflicts with without_recovery = true", "remove one of them"),
+        (true, true) => reader.add_problem(
+            NAME,
+            "this setting conflicts with without_recovery = true",
+            "remove either recovery_recipient or without_recovery",
+        ),
         (false, false) if purpose == Purpose::Bootstrap => {
             let why = "bootstrap requires a recovery key, which can decrypt the root key if every server is lost";
             reader.add_problem(
@@ -205,8 +209,8 @@ fn bundle(reader: &mut Reader) -> Option<BundleSettings> {
     let remedy = format!("use whole seconds from 1s to {}, such as 5m", duration::format(REFRESH_HINT_MAX));
     let refresh_hint = reader.read("bundle.refresh_hint", &remedy, |text| match duration::parse(text) {
         Err(error) => Err(error.to_string()),
-        Ok(hint) if hint.subsec_nanos() > 0 => Err("it is not a whole number of seconds".into()),
-        Ok(hint) if hint.is_zero() || hint > REFRESH_HINT_MAX => Err("it is out of range".into()),
+        Ok(hint) if hint.subsec_nanos() > 0 => Err("the duration is not a whole number of seconds".into()),
+        Ok(hint) if hint.is_zero() || hint > REFRESH_HINT_MAX => Err("the duration is out of range".into()),
         Ok(hint) => Ok(hint),
     });
     Some(BundleSettings { is_polled: is_polled?, refresh_hint: refresh_hint? })
@@ -276,7 +280,7 @@ fn check_ca_config(reader: &mut Reader, mut config: CaConfig) {
             }
             BadCaConfig::IntermediateTooShort(_) | BadCaConfig::IntermediateBelowLeaves { .. } => {
                 config.intermediate_ttl = INTERMEDIATE_TTL_MIN.max(config.leaf_ttl * 3);
-                ("ca.intermediate_cert_ttl", "increase it, or decrease ca.leaf_cert_ttl")
+                ("ca.intermediate_cert_ttl", "increase ca.intermediate_cert_ttl, or decrease ca.leaf_cert_ttl")
             }
             BadCaConfig::RootBelowIntermediate { .. } | BadCaConfig::RootTooLong(_) => {
                 config.root_ttl = config.intermediate_ttl;
@@ -289,7 +293,7 @@ fn check_ca_config(reader: &mut Reader, mut config: CaConfig) {
             BadCaConfig::LimitTooHigh { .. } => {
                 config.csr_max_per_second = 0;
                 config.csr_max_concurrent = 0;
-                ("ca.csr_max_per_second", "use 0 to derive it from the CPU")
+                ("ca.csr_max_per_second", "use 0 to derive the limit from the CPU")
             }
         };
         reader.add_problem(name, &error.to_string(), remedy);
@@ -333,7 +337,8 @@ fn staleness_max(reader: &mut Reader, name: &'static str) -> Option<Option<Durat
     }
     let most = reader.duration(name)?;
     if most < STALENESS_MIN {
-        let why = "it is too short, because a secondary records its contact with the primary only periodically";
+        let why = "the duration is too short, because a secondary datacenter records its contact with the primary only \
+         periodically";
         let remedy = format!("use at least {}, or {UNLIMITED}", duration::format(STALENESS_MIN));
         reader.add_problem(name, why, &remedy);
     }
@@ -387,16 +392,16 @@ fn raft(reader: &mut Reader) -> Option<RaftSettings> {
     }
     if least < heartbeat * 3 {
         let why = format!(
-            "it must be at least three heartbeat intervals ({} each), so that one lost heartbeat does not trigger \
-             an election",
+            "the election timeout must be at least three heartbeat intervals ({} each), so that one lost \
+             heartbeat does not trigger an election",
             shown(heartbeat)
         );
         reader.add_problem("raft.election_timeout_min", &why, &format!("use at least {}", shown(heartbeat * 3)));
     }
     if most <= least || most > ELECTION_TIMEOUT_MAX {
         let why = format!(
-            "it is out of range: it must be longer than raft.election_timeout_min ({}) to avoid split votes, and \
-             must not exceed the limit",
+            "the maximum election timeout is out of range: it must be longer than raft.election_timeout_min ({}) \
+             to avoid split votes, and must not exceed the upper limit",
             shown(least)
         );
         let remedy = format!("use a value such as {}; the limit is {}", shown(least * 2), shown(ELECTION_TIMEOUT_MAX));
@@ -442,7 +447,7 @@ pub(super) fn log(reader: &mut Reader) -> Option<LogSettings> {
     let level = reader.read("log.level", "use error, warn, info, debug or trace", |text| {
         let level = level(text).ok_or("unknown log level")?;
         let parsed = tracing_subscriber::EnvFilter::builder().parse(&level);
-        parsed.map(|_| level).map_err(|_| "it is not a valid log filter")
+        parsed.map(|_| level).map_err(|_| "the value is not a valid log filter")
     });
     Some(LogSettings { format: format?, level: level? })
 }

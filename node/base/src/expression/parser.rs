@@ -167,8 +167,7 @@ impl Parser {
 
     fn parse_unary(&mut self, depth: usize) -> Result<Node, ParseExpressionError> {
         if depth > DEPTH_MAX {
-            let what =
-                format!("at most {DEPTH_MAX} levels of parentheses and `not` are allowed; the limit is exceeded");
+            let what = format!("parentheses and `not` are nested more than {DEPTH_MAX} levels deep");
             return Err(ParseExpressionError { what, place: self.position() });
         }
         if self.consume_word("not") {

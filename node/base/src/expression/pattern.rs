@@ -42,8 +42,8 @@ impl RegexBudget {
             let pattern = Redacted::new(pattern);
             match error {
                 regex::Error::CompiledTooBig(limit) => format!(
-                    "use fewer patterns or smaller repetition counts: more than {limit} bytes are needed to compile \
-                     `{pattern}`"
+                    "the regular expression `{pattern}` needs more than {limit} bytes to compile; use fewer \
+                     patterns or smaller repetition counts"
                 ),
                 error => {
                     // The last line of the regex error has the reason. The other lines repeat the pattern.

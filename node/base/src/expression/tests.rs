@@ -90,7 +90,7 @@ fn what_is_no_expression_is_refused_with_its_place() {
         assert_eq!(Expression::parse(text).unwrap_err().to_string(), error, "{text}");
     }
     let deep = format!("{}a == b{}", "(".repeat(100), ")".repeat(100));
-    assert!(Expression::parse(&deep).unwrap_err().to_string().contains("at most 32"));
+    assert!(Expression::parse(&deep).unwrap_err().to_string().contains("more than 32 levels"));
 }
 
 fn matches(expression: &Expression, value: &str) -> bool {

@@ -67,7 +67,10 @@ impl Bundle {
     pub fn to_stored(&self) -> Result<String, String> {
         let text = self.to_json().to_string();
         if text.len() > BUNDLE_BYTES_MAX {
-            return Err(format!("its roots and keys take {} bytes, and the limit is {BUNDLE_BYTES_MAX}", text.len()));
+            return Err(format!(
+                "the bundle's roots and keys total {} bytes, but the limit is {BUNDLE_BYTES_MAX}",
+                text.len()
+            ));
         }
         Ok(text)
     }
@@ -92,25 +95,28 @@ impl Bundle {
 
     fn add_entry(&mut self, entry: &Value, source: BundleSource) -> Result<(), IgnoreReason> {
         let skip = |reason: String| Err(IgnoreReason::Skipped(reason));
-        let Some(usage) = entry["use"].as_str() else { return skip("it has no `use`".into()) };
+        let Some(usage) = entry["use"].as_str() else { return skip("the JWK has no `use` member".into()) };
         match entry["kty"].as_str() {
             Some("EC" | "RSA" | "OKP") => {}
-            Some(other) => return skip(format!("its key type `{}` is unknown", printable(other))),
+            Some(other) => return skip(format!("the JWK has the unknown key type `{}`", printable(other))),
             // Older releases accepted hand-written entries with only `use` and `x5c`.
             None if usage == "x509-svid" && source != BundleSource::Endpoint => {}
-            None => return skip("it has no `kty`".into()),
+            None => return skip("the JWK has no `kty` member".into()),
         }
         if expect_public_set(entry).is_err() {
-            return skip("it contains a private key".into());
+            return skip("the JWK contains a private key".into());
         }
         match (usage, entry["x5c"].get(0)) {
-            ("x509-svid", None) => return skip("it has no certificate in `x5c`".into()),
+            ("x509-svid", None) => return skip("the JWK has no certificate in `x5c`".into()),
             ("x509-svid", Some(first)) => {
-                let der = first.as_str().and_then(decode_base64).ok_or_else(|| "it is not valid base64".to_owned());
+                let der = first
+                    .as_str()
+                    .and_then(decode_base64)
+                    .ok_or_else(|| "the `x5c` value is not valid base64".to_owned());
                 self.add_root(der.and_then(|der| check_root(der.into())).map_err(IgnoreReason::BadCertificate)?);
             }
             ("jwt-svid", _) => self.keys.push(jwt_key(entry).map_err(IgnoreReason::Skipped)?),
-            (other, _) => return skip(format!("its `use` value `{}` is unknown", printable(other))),
+            (other, _) => return skip(format!("the JWK has the unknown `use` value `{}`", printable(other))),
         }
         Ok(())
     }
@@ -173,14 +179,14 @@ pub fn is_pem(text: &str) -> bool {
 
 fn parse(text: &str, source: BundleSource) -> Result<Bundle, String> {
     if text.len() > SOURCE_BYTES_MAX {
-        return Err(format!("it has {} bytes, and the limit is {SOURCE_BYTES_MAX}", text.len()));
+        return Err(format!("the document is {} bytes long, but the limit is {SOURCE_BYTES_MAX}", text.len()));
     }
     let expected = if source == BundleSource::Operator { "neither PEM nor valid JSON" } else { "not valid JSON" };
     let set: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
-        .map_err(|error| format!("it is {expected} ({error})"))?;
-    let entries = set["keys"].as_array().ok_or("it has no `keys` array, so it is not a SPIFFE bundle")?;
+        .map_err(|error| format!("the document is {expected} ({error})"))?;
+    let entries = set["keys"].as_array().ok_or("the document has no `keys` array, so it is not a SPIFFE bundle")?;
     if entries.len() > KEYS_MAX {
-        return Err(format!("it has {} keys, and the limit is {KEYS_MAX}", entries.len()));
+        return Err(format!("the document has {} keys, but the limit is {KEYS_MAX}", entries.len()));
     }
     let mut bundle = Bundle::default();
     bundle.sequence = bundle.read_number(&set, "spiffe_sequence");
@@ -193,7 +199,7 @@ fn parse(text: &str, source: BundleSource) -> Result<Bundle, String> {
             Err(IgnoreReason::BadCertificate(reason)) => {
                 bad_certificate
                     .get_or_insert_with(|| format!("the certificate in keys[{index}] is unusable: {reason}"));
-                format!("its certificate is unusable: {reason}")
+                format!("the JWK's certificate is unusable: {reason}")
             }
         };
         bundle.ignored.push(format!("keys[{index}] is ignored because {reason}"));
@@ -210,7 +216,7 @@ fn parse(text: &str, source: BundleSource) -> Result<Bundle, String> {
 
 fn parse_pem(text: &str) -> Result<Bundle, String> {
     if text.contains("PRIVATE KEY-----") {
-        return Err("it contains a private key; supply only the trust domain's root certificates".into());
+        return Err("the PEM data contains a private key; supply only the trust domain's root certificates".into());
     }
     let text = input_file::decode(text.as_bytes()).map_err(|error| error.to_string())?;
     let mut bundle = Bundle::default();
@@ -224,14 +230,14 @@ fn check_root(der: Der) -> Result<Der, String> {
     if CertificateFacts::read(der.as_bytes()).map_err(|error| error.to_string())?.is_ca {
         Ok(der)
     } else {
-        Err("it is a leaf certificate, and a bundle holds only the trust domain's root certificates".into())
+        Err("it is a leaf certificate, but a trust bundle may contain only root CA certificates".into())
     }
 }
 
 /// Validates and re-encodes a JWT-SVID key, because one malformed key makes clients such as go-spiffe reject the whole
 /// set.
 fn jwt_key(entry: &Value) -> Result<Value, String> {
-    let id = entry["kid"].as_str().filter(|id| !id.is_empty()).ok_or("it has no `kid`")?;
+    let id = entry["kid"].as_str().filter(|id| !id.is_empty()).ok_or("the JWK has no key ID (`kid`)")?;
     let mut key = VerifyingKey::from_jwk(entry).and_then(|key| key.to_svid_jwk()).map_err(|error| error.to_string())?;
     key["kid"] = id.into();
     key["use"] = "jwt-svid".into();

@@ -41,20 +41,20 @@ pub enum KeySetError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignatureError {
     /// No key has the token's `kid`.
-    #[error("its key ID (kid) `{0}` is not in the key set")]
+    #[error("the token's key ID (kid) `{0}` is not in the key set")]
     UnknownKey(String),
     /// The key that the token selects is unusable.
-    #[error("its signing key cannot be used: {0}")]
+    #[error("the token's signing key cannot be used: {0}")]
     UnusableKey(KeyError),
     /// The keys that match the token do not support the token's algorithm.
-    #[error("its algorithm is {found}, but the key is for {expected}")]
+    #[error("the token is signed with {found}, but the verification key is for {expected}")]
     WrongAlgorithm {
         found: Algorithm,
         /// The algorithms that the matching keys support.
         expected: String,
     },
     /// At least one key matches the token's algorithm, but none of them verifies the signature.
-    #[error("its signature is invalid: it was signed with another key or modified after signing")]
+    #[error("the token's signature is invalid: it was signed with another key or modified after signing")]
     Invalid,
 }
 

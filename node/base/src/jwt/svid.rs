@@ -80,7 +80,7 @@ pub fn trust_domain(token: &str) -> Result<TrustDomain, String> {
     let token = parse(token)?;
     let body = URL_SAFE_NO_PAD.decode(check_header(&token)?.payload).ok();
     let claims = body.and_then(|body| serde_json::from_slice(&body).ok());
-    Ok(subject(&claims.ok_or("its payload is not a JSON object in base64url")?)?.trust_domain().clone())
+    Ok(subject(&claims.ok_or("the token's payload is not a base64url-encoded JSON object")?)?.trust_domain().clone())
 }
 
 /// Returns whether `keys` contains the token's `kid`. A token without `kid` matches any key.
@@ -90,31 +90,32 @@ pub fn has_key(token: &str, keys: &[Value]) -> bool {
 
 fn parse(token: &str) -> Result<UnverifiedToken<'_>, String> {
     if token.len() > TOKEN_BYTES_MAX {
-        return Err(format!("it has {} bytes, and the limit is {TOKEN_BYTES_MAX}", token.len()));
+        return Err(format!("the token is {} bytes long, but the limit is {TOKEN_BYTES_MAX}", token.len()));
     }
-    UnverifiedToken::parse(token).map_err(|error| format!("it is not a JWT: {error}"))
+    UnverifiedToken::parse(token).map_err(|error| format!("the token is not a JWT: {error}"))
 }
 
 fn check_header<'a>(token: &'a UnverifiedToken<'_>) -> Result<SignedToken<'a>, String> {
     let signed = token.check(&ALGORITHMS).map_err(|error| error.to_string())?;
     if let Some(name) = token.header_names().find(|name| !HEADERS.contains(name)) {
         return Err(format!(
-            "its header has `{}`, but a JWT-SVID may have only `alg`, `kid` and `typ`",
+            "the token's header has `{}`, but a JWT-SVID may have only `alg`, `kid` and `typ`",
             printable(name)
         ));
     }
     let kind = token.header("typ");
     if !(kind.is_null() || kind == "JWT" || kind == "JOSE") {
-        return Err("its `typ` is neither JWT nor JOSE".into());
+        return Err("the token's `typ` header is neither JWT nor JOSE".into());
     }
     Ok(signed)
 }
 
 fn subject(claims: &Map<String, Value>) -> Result<SpiffeUri, String> {
-    let text = claims.get("sub").and_then(Value::as_str).ok_or("it has no `sub` claim")?;
-    let id: SpiffeUri = text.parse().map_err(|error| format!("its `sub` is not a valid SPIFFE ID: {error}"))?;
+    let text = claims.get("sub").and_then(Value::as_str).ok_or("the token has no `sub` claim")?;
+    let id: SpiffeUri =
+        text.parse().map_err(|error| format!("the token's `sub` claim is not a valid SPIFFE ID: {error}"))?;
     if id.path().is_empty() {
-        Err("its `sub` is a trust domain, not the SPIFFE ID of a workload".into())
+        Err("the token's `sub` claim is a trust domain, not the SPIFFE ID of a workload".into())
     } else {
         Ok(id)
     }
@@ -131,27 +132,29 @@ pub fn verify(
     let token = parse(token)?;
     let signed = check_header(&token)?;
     if keys.is_empty() {
-        return Err("the bundle of its trust domain has no JWT-SVID keys".into());
+        return Err("the bundle of the token's trust domain has no JWT-SVID keys".into());
     }
     let mut set = KeySet::default();
     keys.iter().try_for_each(|key| set.add_jwk(key)).map_err(|error| error.to_string())?;
     let payload = set.verify(&signed).map_err(|error| match error {
-        SignatureError::Invalid | SignatureError::UnknownKey(_) => "no key of its trust domain has signed it".into(),
+        SignatureError::Invalid | SignatureError::UnknownKey(_) => {
+            "the token's signature matches no key of its trust domain".into()
+        }
         other => other.to_string(),
     })?;
     let claims = payload.claims().map_err(|error| error.to_string())?;
-    let expires_at = claims.expires_at.ok_or("it has no `exp` claim")?;
+    let expires_at = claims.expires_at.ok_or("the token has no `exp` claim")?;
     if now > expires_at.plus(CLOCK_SKEW) {
-        return Err(format!("it expired at {expires_at}; the current time is {now}"));
+        return Err(format!("the token expired at {expires_at}; the current time is {now}"));
     }
     if let Some(valid_from) = claims.not_before.filter(|valid_from| now.plus(CLOCK_SKEW) < *valid_from) {
-        return Err(format!("it is not valid before {valid_from}; the current time is {now}"));
+        return Err(format!("the token is not valid before {valid_from}; the current time is {now}"));
     }
     if claims.audiences.is_empty() {
-        return Err("it has no `aud` claim".into());
+        return Err("the token has no `aud` claim".into());
     }
     if !claims.audiences.iter().any(|one| one == audience) {
-        return Err("it is for another audience".into());
+        return Err("the token was issued for another audience".into());
     }
     Ok((subject(&claims.all)?.to_string(), claims.all))
 }

@@ -23,13 +23,13 @@ const BASE64_URL: GeneralPurpose = GeneralPurpose::new(
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
     /// The token is not in JWS compact serialization.
-    #[error("expected three parts separated by dots")]
+    #[error("a JWT must have three parts separated by dots")]
     PartCount,
     /// The named part of the token is not valid base64url.
-    #[error("its {0} is not valid base64url")]
+    #[error("the token's {0} is not valid base64url")]
     Base64(&'static str),
     /// The token's header or payload is not a JSON object.
-    #[error("its {part} is not a valid JSON object: {reason}")]
+    #[error("the token's {part} is not a valid JSON object: {reason}")]
     Json {
         /// `header` or `payload`.
         part: &'static str,
@@ -40,16 +40,16 @@ pub enum TokenError {
     #[error("the header parameter `{0}` must be a string")]
     HeaderType(&'static str),
     /// The token is an unsecured JWT.
-    #[error("it has no signature (`alg` is `none`)")]
+    #[error("the token has no signature (`alg` is `none`)")]
     Unsigned,
     /// The algorithm is unknown or not allowed.
-    #[error("it is signed by {found}, but the accepted algorithms are {allowed}")]
+    #[error("the token is signed with {found}, but the accepted algorithms are {allowed}")]
     Algorithm { found: String, allowed: String },
     /// RFC 7515 section 4.1.11 requires a verifier to reject critical extensions that it does not implement.
-    #[error("its header has `crit` ({0}), and no critical header extension is supported")]
+    #[error("the token's header has `crit` ({0}), but critical header extensions are not supported")]
     Critical(String),
     /// The payload is unencoded (RFC 7797), which a JWT must not be.
-    #[error("its header parameter `b64` is not true, and unencoded payloads are not supported")]
+    #[error("the token's `b64` header is not true, but unencoded payloads are not supported")]
     UnencodedPayload,
     /// A registered claim has the wrong type (RFC 7519 section 4.1).
     #[error("the claim `{claim}` must be {expected}")]
@@ -186,7 +186,7 @@ fn decode_object(part: &'static str, encoded: &str) -> Result<Map<String, Value>
     // Parsing into `Value` produces only syntax errors, which quote nothing from the input.
     match serde_json::from_slice(&json) {
         Ok(Value::Object(object)) => Ok(object),
-        Ok(_) => Err(TokenError::Json { part, reason: "it has another JSON type".into() }),
+        Ok(_) => Err(TokenError::Json { part, reason: "found an array, string, number, boolean or null".into() }),
         Err(error) => Err(TokenError::Json { part, reason: error.to_string() }),
     }
 }

@@ -27,19 +27,19 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The key's owner has restricted it to another purpose, such as encryption.
-    #[error("its `{0}` does not permit signature verification")]
+    #[error("the JWK member `{0}` does not permit signature verification")]
     OtherPurpose(&'static str),
     /// The key is well-formed, but its type, size or algorithm is not supported.
     #[error("{0} is not supported")]
     Unsupported(String),
     /// The named JWK member is invalid.
-    #[error("its `{0}` is missing or malformed")]
+    #[error("the JWK member `{0}` is missing or malformed")]
     Member(&'static str),
     /// The PEM block is invalid.
     #[error("expected a complete PUBLIC KEY, RSA PUBLIC KEY or CERTIFICATE block with valid base64")]
     Pem,
     /// The DER inside the PEM block or in `x5c` is invalid.
-    #[error("its DER encoding is invalid: {0}")]
+    #[error("the key's DER encoding is invalid: {0}")]
     Der(#[from] DerError),
 }
 

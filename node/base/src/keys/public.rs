@@ -18,12 +18,15 @@ const PRIVATE_MEMBERS: [&str; 8] = ["d", "p", "q", "dp", "dq", "qi", "oth", "k"]
 pub enum NotPublicKeyError {
     /// A PEM block is neither a public key nor a certificate.
     #[error(
-        "it has a PEM block that is neither PUBLIC KEY, RSA PUBLIC KEY nor CERTIFICATE; if the block is a private \
-         key, supply the public key instead (`openssl pkey -in FILE -pubout` prints it)"
+        "the input has a PEM block that is neither PUBLIC KEY, RSA PUBLIC KEY nor CERTIFICATE; if the block is a \
+         private key, supply the public key instead (`openssl pkey -in FILE -pubout` prints it)"
     )]
     Block,
     /// A JWK contains private key material.
-    #[error("keys[{place}] has the private member `{member}`; remove d, p, q, dp, dq, qi, oth and k from each key")]
+    #[error(
+        "keys[{place}] contains private key material (`{member}`); remove d, p, q, dp, dq, qi, oth and k from each \
+     JWK"
+    )]
     Member {
         /// Index of the key in the set.
         place: usize,

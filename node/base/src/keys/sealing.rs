@@ -129,16 +129,16 @@ pub enum SealError {
     #[error("age recipient {0} is listed twice")]
     DuplicateRecipient(Recipient),
     /// The value exceeds [`SEALED_BYTES_MAX`].
-    #[error("cannot seal or unseal {bytes} bytes: that is more than the limit of {SEALED_BYTES_MAX}")]
+    #[error("cannot encrypt or decrypt {bytes} bytes with age: the limit is {SEALED_BYTES_MAX}")]
     TooLarge { bytes: usize },
     /// The encryption failed.
     #[error("age encryption of the value failed")]
     EncryptionFailed,
     /// The value was not encrypted to this identity.
-    #[error("the value is not sealed to the age recipient {0}")]
+    #[error("the value is not encrypted to the age recipient {0}")]
     NotARecipient(Recipient),
     /// The sealed value is corrupt or not in the age format.
-    #[error("the sealed value is damaged or is not in the age format")]
+    #[error("the encrypted value is damaged or is not in the age format")]
     Damaged,
 }
 

@@ -45,7 +45,7 @@ pub enum ServerKeysError {
     #[error("the key in {} cannot be used", KeySlot::Sealing)]
     Sealing(#[source] SealError),
     /// A secret could not be sealed, or is not sealed to this server.
-    #[error("cannot seal or unseal a secret")]
+    #[error("cannot encrypt or decrypt a secret")]
     Text(#[source] SealError),
     /// A key file is not valid UTF-8.
     #[error("{slot} is damaged: it is not valid UTF-8")]
@@ -62,7 +62,7 @@ pub enum ServerKeysError {
     )]
     NoKeyForCertificate,
     /// An issuer certificate was issued for a key that this server does not have.
-    #[error("the certificate is for issuer key {wanted}, but the pending key is {pending}")]
+    #[error("the issuer certificate is for key {wanted}, but this server's pending issuer key is {pending}")]
     IssuerKeyMismatch {
         /// The ID of the key in the certificate.
         wanted: KeyId,

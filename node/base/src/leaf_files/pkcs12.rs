@@ -17,7 +17,7 @@ use super::contents::LeafFileContents;
 use crate::log;
 
 /// Iteration count for deriving the encryption key and the MAC key from the password. Java also uses 10,000 for both.
-const ITERATIONS: NonZeroU32 = NonZeroU32::new(10_000).expect("the iteration count is not zero");
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(10_000).expect("the PKCS#12 iteration count is a nonzero constant");
 const SALT_BYTES: usize = 16;
 const KEY_BYTES: usize = 32;
 /// The SHA-256 block size. RFC 7292 appendix B.2 repeats the salt and the password to a multiple of it.

@@ -270,7 +270,8 @@ impl Metrics {
             "Free bytes on the file system of the data directory",
             self.disk_free.clone(),
         );
-        let help = "Size of the disk reserve; with fewer free bytes, this server has no space for new records";
+        let help =
+            "Size of the disk reserve in bytes; the server stops accepting new records when free space falls below it";
         registry.register("disk_reserve_bytes", help, self.disk_reserve.clone());
         let help = "Servers in this datacenter that do not respond to this server";
         registry.register("silent_servers", help, self.silent_servers.clone());

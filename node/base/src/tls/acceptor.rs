@@ -229,7 +229,8 @@ impl Acceptor {
                             // than old ones close, and the store would run out of file descriptors. The wait has a
                             // timeout, so that a connection that never closes cannot block the listener.
                             if makes_room && timeout(ACCEPT_PAUSE, connections.wait_for_evicted_to_close()).await.is_err() {
-                                debug!(port = %self.shared.port, "evicted connections have not closed yet; continuing to accept new ones");
+                                debug!(port = %self.shared.port, "connections evicted at the connection limit have not \
+                                    closed yet; continuing to accept new connections");
                             }
                         }
                     }
@@ -248,7 +249,7 @@ impl Acceptor {
         let bound = match too_many {
             ExceededLimit::PerAddress => return,
             ExceededLimit::Total if self.shared.port == Port::Http => "raise listen.http_connections to allow more",
-            ExceededLimit::Total => "the limit is fixed to bound memory use",
+            ExceededLimit::Total => "the connection limit is not configurable, because it bounds memory use",
             ExceededLimit::OpenFiles => {
                 "raise the open file limit to allow more (LimitNOFILE= in a systemd unit, or `ulimit -n`)"
             }
@@ -351,8 +352,8 @@ impl AcceptorShared {
 
     fn alarm_if_expired(&self, server: &VerifiedServer, now: Timestamp) {
         if let Some(not_after) = server.expired_at(now) {
-            warn!(server = %server.id, %not_after, "a peer's certificate has expired; the peer was accepted because its key is on record or its \
-                 certificate is newer than the recorded one");
+            warn!(server = %server.id, %not_after, "a peer server was accepted although its certificate has expired, \
+                because its public key matches the recorded key or its certificate is newer than the recorded one");
             self.metrics.count_expired_peer();
         }
     }

@@ -93,8 +93,9 @@ impl MtlsDialer {
         let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(timed_out)?.map_err(explain)?;
         let peer = PeerConnection::from_session(stream.get_ref().1, rule, PeerSide::Server, &self.clock)?;
         if let Some(not_after) = peer.server.expired_at(self.clock.now()) {
-            warn!(server = %peer.server.id, %not_after, "a peer's certificate has expired; the peer was accepted because its key is on record or its \
-                 certificate is newer than the recorded one");
+            warn!(server = %peer.server.id, %not_after, "a peer server was accepted although its certificate has \
+                expired, because its public key matches the recorded key or its certificate is newer than the recorded \
+                one");
             self.metrics.count_expired_peer();
         }
         Ok(RevocableStream::new(stream, peer.wait_until_invalid(), self.taps.as_ref().map(|taps| taps(self.port))))

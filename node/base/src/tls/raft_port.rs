@@ -26,8 +26,11 @@ impl Dialer for ServerDialer {
 /// extensions.
 pub fn attach_peer_server(mut request: Request<()>) -> Result<Request<()>, Status> {
     let server = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.server.clone());
-    let server =
-        server.ok_or_else(|| Status::unauthenticated("the client did not authenticate with a server certificate"))?;
+    let server = server.ok_or_else(|| {
+        Status::unauthenticated(
+            "the connecting peer did not present a carrack server's certificate as its client certificate",
+        )
+    })?;
     request.extensions_mut().insert(PeerServer { node: server.node });
     Ok(request)
 }

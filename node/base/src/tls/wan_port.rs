@@ -15,8 +15,11 @@ pub struct PeerDatacenter {
 /// A gRPC interceptor for the WAN port. It adds the [`PeerDatacenter`] to the extensions of each request.
 pub fn attach_peer_datacenter(mut request: Request<()>) -> Result<Request<()>, Status> {
     let server = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.server.clone());
-    let server =
-        server.ok_or_else(|| Status::unauthenticated("the client did not authenticate with a server certificate"))?;
+    let server = server.ok_or_else(|| {
+        Status::unauthenticated(
+            "the connecting peer did not present a carrack server's certificate as its client certificate",
+        )
+    })?;
     request.extensions_mut().insert(PeerDatacenter { server: (*server).clone() });
     Ok(request)
 }

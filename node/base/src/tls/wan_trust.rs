@@ -199,10 +199,10 @@ fn root_anchor(root: &Der, cluster: &Uuid) -> Result<TrustAnchor<'static>, BadRo
     let bad = |reason: String| BadRoot { digest: root.digest(), reason };
     let facts = CertificateFacts::read(root.as_bytes()).map_err(|error| bad(error.to_string()))?;
     if !facts.is_ca {
-        return Err(bad("it is not a CA certificate".into()));
+        return Err(bad("the certificate is not a CA certificate".into()));
     }
     if !is_root_of(&facts, cluster) {
-        return Err(bad(format!("it is not a root of cluster {cluster}")));
+        return Err(bad(format!("the certificate is not a root of cluster {cluster}")));
     }
     anchor(root)
 }

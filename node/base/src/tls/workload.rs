@@ -131,7 +131,10 @@ impl WorkloadPeerRule {
         let (leaf, intermediates) = chain.split_first().ok_or(ChainError::UriCount { count: 0 })?;
         let id = verify_chain(leaf, intermediates, &roots, now, usage)?;
         if id.trust_domain != self.trust_domain {
-            return Err(ChainError::Unsuitable { key: leaf_key_id(leaf)?, reason: "it is of another trust domain" });
+            return Err(ChainError::Unsuitable {
+                key: leaf_key_id(leaf)?,
+                reason: "the certificate belongs to another trust domain",
+            });
         }
         let presented = chain.iter().map(|der| CertificateFacts::read(der)).collect::<Result<_, _>>()?;
         Ok(VerifiedWorkload { id, presented })

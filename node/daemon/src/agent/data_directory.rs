@@ -130,7 +130,7 @@ impl AgentDirectory {
         let file: AgentFile = toml::from_str(&text).map_err(|error| damaged(error.message().to_owned()))?;
         if file.format != FORMAT {
             return Err(damaged(format!(
-                "it has format {}, but this version of carrack reads format {FORMAT}",
+                "the file has format version {}, but this version of carrack reads format version {FORMAT}",
                 file.format
             )));
         }

@@ -44,7 +44,7 @@ pub enum AgentJoinError {
         tried: String,
     },
     /// A server was reachable, but its certificate was rejected.
-    #[error("no server could be verified: {tried}")]
+    #[error("no server could be verified over TLS: {tried}")]
     Untrusted {
         /// The address and error of each server that was tried.
         tried: String,
@@ -103,10 +103,10 @@ pub async fn join(
     // The response need not contain the pinned root: that root authenticated the server, but may have been retired
     // since.
     if contacts.server_roots.is_empty() {
-        return Err(bad("server CA: it has no roots"));
+        return Err(bad("server CA: the bundle has no root certificates"));
     }
     let chain = chain_from_response(&answer, &key, maker)?
-        .ok_or_else(|| bad("certificate: it does not match this agent's key"))?;
+        .ok_or_else(|| bad("certificate: the public key does not match this agent's key"))?;
     directory.save_certificate(&chain)?;
     directory.save(&identity, &contacts)?;
     Ok((identity, contacts))

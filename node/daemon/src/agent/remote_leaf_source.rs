@@ -162,11 +162,13 @@ impl RemoteLeafSource {
         };
         let facts = CertificateFacts::read(&signed.certificate).map_err(|error| wrong(format_chain(&error)))?;
         if facts.public_key.digest() != public_key {
-            return Err(wrong("it does not match the key that this agent generated".into()));
+            return Err(wrong("the certificate does not match the key that this agent generated".into()));
         }
         if !self.state_cache.record_leaf_validity(facts.not_before) {
             return Err(wrong(
-                self.state_cache.slow_clock().unwrap_or_else(|| "it was not yet valid when it arrived".into()),
+                self.state_cache
+                    .slow_clock()
+                    .unwrap_or_else(|| "the certificate was not yet valid when the agent received it".into()),
             ));
         }
         let bundle = self.state_cache.bundle().ok_or_else(|| wrong("the agent has no trust bundle yet".into()))?;
@@ -176,12 +178,12 @@ impl RemoteLeafSource {
         let named = verify(Usage::Client).and_then(|_| verify(Usage::Server));
         let named = named.map_err(|error| wrong(format_chain(&error)))?;
         if named != *id {
-            return Err(wrong(format!("it has the wrong identity `{named}`")));
+            return Err(wrong(format!("the certificate has the wrong SPIFFE ID `{named}`")));
         }
         let above = signed.chain.first().and_then(|issuer| CertificateFacts::read(issuer).ok());
         let signed_by = above.and_then(|above| Some((above.public_key.id, above.authority_key_id?)));
         let (issuer, root) = signed_by
-            .ok_or_else(|| wrong("its issuer certificate is missing or has no authority key identifier".into()))?;
+            .ok_or_else(|| wrong("the issuer certificate is missing or has no authority key identifier".into()))?;
         Ok(CachedLeaf {
             certificate: Der::from(&*signed.certificate),
             chain: signed.chain.iter().map(|der| self.intern_issuer(Der::from(&**der))).collect(),

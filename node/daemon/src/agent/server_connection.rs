@@ -219,13 +219,14 @@ impl ServerLink {
                 has_any_expired |= is_expired;
                 is_any_there |= !is_expired && !matches!(ended, StreamEnd::Unreachable(_));
                 let ended = match ended {
-                    StreamEnd::Behind(is_at) => {
+                    StreamEnd::Behind(server_revision) => {
                         // Count each server only once. Otherwise the agent could accept an old state while another
                         // server has the current one.
-                        behind.extend((server == *first).then_some(is_at));
+                        behind.extend((server == *first).then_some(server_revision));
                         let level = self.state_cache.newest();
                         Status::unavailable(format!(
-                            "the server is at revision {is_at}, but another server has already sent revision {level}"
+                            "the server's state is stale: it is at revision {server_revision}, but another server has \
+                             already sent revision {level}"
                         ))
                     }
                     StreamEnd::Failed(status) | StreamEnd::Unreachable(status) | StreamEnd::Expired(status) => status,
@@ -286,7 +287,7 @@ impl ServerLink {
             match self.run_stream(&connection).await {
                 Ok(next) => {
                     self.state_cache.record_disconnect(format!(
-                        "{} cannot sign; failing over to {}",
+                        "server {} cannot sign certificates; failing over to {}",
                         connection.server, next.server
                     ));
                     connection = next;
@@ -308,9 +309,9 @@ impl ServerLink {
             stream.metadata_mut().insert(NODE_KEY, node);
         }
         let opened = timeout(OPEN_TIMEOUT, client.follow(stream)).await;
-        let told = match opened
-            .unwrap_or_else(|_| Err(Status::deadline_exceeded("the server did not open the stream in time")))
-        {
+        let told = match opened.unwrap_or_else(|_| {
+            Err(Status::deadline_exceeded("timed out waiting for the server to open the update stream"))
+        }) {
             Ok(opened) => {
                 let date = opened.metadata().get(http_date::HEADER).and_then(|date| date.to_str().ok());
                 date.and_then(http_date::read).into_iter().for_each(|time| self.state_cache.record_server_time(time));

@@ -306,14 +306,18 @@ impl StateCache {
     ) -> Result<Arc<IntentionsBySource>, CacheLookupError> {
         match self.fetch_topic(&Topic::Destination(target.clone()), secret, deadline).await? {
             TopicState::Intentions(intentions) => Ok(intentions),
-            _ => Err(CacheLookupError::Refused("a server sent an unexpected response for a destination".into())),
+            _ => Err(CacheLookupError::Refused(
+                "a server sent an unexpected response to a request for a service's intentions".into(),
+            )),
         }
     }
 
     pub async fn revoked(&self, deadline: Instant) -> Result<Arc<BTreeSet<Serial>>, CacheLookupError> {
         match self.fetch_topic(&Topic::Revoked, None, deadline).await? {
             TopicState::Revoked(revoked) => Ok(revoked),
-            _ => Err(CacheLookupError::Refused("a server sent an unexpected response for the revoked leaves".into())),
+            _ => Err(CacheLookupError::Refused(
+                "a server sent an unexpected response to a request for the list of revoked certificates".into(),
+            )),
         }
     }
 

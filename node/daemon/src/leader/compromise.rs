@@ -81,21 +81,22 @@ impl CompromiseTask {
             CompromiseStep::Remove(node) => Command::RequestRemoval { node },
             CompromiseStep::ReplaceServerRoot => replacement(&self.builtin, state, self.replica.cluster_time())?,
             CompromiseStep::DiscardRequest(key) => {
-                log::warn!(%key, %node, "discarding the pending root request, because a compromised server could decrypt its key");
+                log::warn!(%key, %node, "discarding the pending CSR for a new root, because a compromised server could \
+                    decrypt its private key");
                 Command::DeleteRequestedRoot { key }
             }
             CompromiseStep::Taint(root) => {
                 Command::TaintRoot { root, reason: RotationCause::Compromise.as_str().to_owned() }
             }
             CompromiseStep::EvictRetiredRoot(root) => {
-                log::warn!(%root, "revoking a retired root that no leaf in use depends on, to make room for a root whose key the \
-                     compromised server never had");
+                log::warn!(%root, "revoking an unused retired root to make room in the trust bundle for a new root \
+                    whose key the compromised server never had");
                 Command::RevokeRoot { root, reason: reason.clone(), is_forced: false }
             }
             CompromiseStep::Rotate => compromise_rotation(state)?,
             CompromiseStep::Close => {
-                log::warn!(%datacenter, %node, "every root that the compromised server can sign under is retired; each is removed from the \
-                     trust bundle once no leaf in use depends on it");
+                log::warn!(%datacenter, %node, "all roots that the compromised server can issue certificates under are \
+                    now retired; each is removed from the trust bundle once no certificate in use depends on it");
                 Command::CloseCompromise { datacenter: datacenter.clone(), node: *node }
             }
             CompromiseStep::Wait(_) => return Ok(None),

@@ -169,7 +169,7 @@ impl FederatedBundlesTask {
         let unusable =
             |reason: String| format!("the endpoint's response is not a usable bundle: {reason}; check the URL");
         let body = read_body(response, SOURCE_BYTES_MAX).await.map_err(unusable)?;
-        let text = String::from_utf8(body).map_err(|_| unusable("it is not UTF-8".into()))?;
+        let text = String::from_utf8(body).map_err(|_| unusable("the response body is not valid UTF-8".into()))?;
         document::read_fetched(&text).map_err(unusable)
     }
 

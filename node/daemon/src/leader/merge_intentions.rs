@@ -24,7 +24,7 @@ pub struct MergeIntentionsTask {
 
 impl Task for MergeIntentionsTask {
     fn name(&self) -> &'static str {
-        "merge intentions of one destination"
+        "merge intentions whose destination names differ only in letter case"
     }
 
     fn scope(&self) -> TaskScope {

@@ -22,7 +22,7 @@ pub struct NamespacesTask {
 
 impl Task for NamespacesTask {
     fn name(&self) -> &'static str {
-        "free the names of deleted namespaces"
+        "release the names of deleted namespaces for reuse"
     }
 
     fn scope(&self) -> TaskScope {

@@ -34,7 +34,7 @@ pub struct ProviderHealthTask {
 
 impl Task for ProviderHealthTask {
     fn name(&self) -> &'static str {
-        "watch the CA provider"
+        "check the CA provider's health"
     }
 
     fn scope(&self) -> TaskScope {

@@ -39,8 +39,8 @@ impl PruneTask {
         };
         if let Err(error) = left {
             let (root, error) = (id, format_chain(&error));
-            log::warn!(%root, error, "the CA provider could not release a root that is being removed from the trust bundle; delete the \
-                 root in the provider manually");
+            log::warn!(%root, error, "the CA provider could not clean up a root that is being removed from the trust \
+                bundle; delete the root in the provider manually");
         }
     }
 }

@@ -109,7 +109,7 @@ impl Task for PublishServerCaTask {
                 failures.add(item, error);
             }
             let Some(summary) = failures.summary() else { return Ok(Step::Idle(CHECK_INTERVAL)) };
-            Err(format!("pods may not have the current server CA: {summary}").into())
+            Err(format!("the server CA bundle published in Kubernetes may be out of date: {summary}").into())
         }
         .boxed()
     }

@@ -11,7 +11,7 @@ use futures::future::{BoxFuture, FutureExt};
 use crate::server::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose};
 
 /// The name of this task in `status`.
-pub const NAME: &str = "maintain reviewer tokens";
+pub const NAME: &str = "maintain Kubernetes token reviewer JWTs";
 
 /// The leader task that keeps every reviewer token sealed to exactly the current servers.
 pub struct ReviewerTokensTask {
@@ -71,12 +71,12 @@ impl ReviewerTokensTask {
         if settings.token.as_ref().is_none_or(|sealed| sealed.is_for(recipients)) {
             return Ok(None);
         }
-        let of = |why: String| format!("its ServiceAccountJWT: {why}");
+        let of = |why: String| format!("ServiceAccountJWT cannot be used: {why}");
         let token = self
             .kubernetes
             .unseal_reviewer_token(&method.name, &settings)
             .map_err(|trouble| of(trouble.to_string()))?;
-        let token = token.ok_or("the settings contain no reviewer token")?;
+        let token = token.ok_or("the Kubernetes auth method's settings contain no token reviewer JWT")?;
         let sealed = self.kubernetes.seal(&token, recipients.to_vec()).map_err(of)?;
         let config = serde_json::to_string(&Settings { token: Some(sealed), ..settings })?;
         Ok(Some(AuthMethod { config, ..method.clone() }))

@@ -26,7 +26,7 @@ pub struct SealTask {
 
 impl Task for SealTask {
     fn name(&self) -> &'static str {
-        "seal root keys"
+        "re-encrypt root keys for the current servers"
     }
 
     fn scope(&self) -> TaskScope {

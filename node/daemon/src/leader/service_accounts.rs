@@ -112,7 +112,7 @@ impl ServiceAccountsTask {
             Err(error) => {
                 let error = format_chain(&*error);
                 if self.round().errors.insert(key.clone(), error.clone()).as_ref() != Some(&error) {
-                    log::warn!(method = key.0.as_str(), account = %key.1, error, "cannot check a service account");
+                    log::warn!(method = key.0.as_str(), account = %key.1, error, "cannot check whether a Kubernetes service account still exists");
                 }
             }
         }
@@ -130,7 +130,8 @@ impl ServiceAccountsTask {
             Ok(true) | Err(KubernetesError::Busy) => Ok(()),
             Ok(false) => {
                 let (method, count) = (seen.method.as_str(), seen.tokens.len());
-                log::info!(method, account = %seen.account, count, "a service account was deleted; deleting the tokens from its logins");
+                log::info!(method, account = %seen.account, count, "a Kubernetes service account was deleted; deleting \
+                    the ACL tokens that were issued to it at login");
                 for &accessor in &seen.tokens {
                     let deleted = propose(&self.replica, Command::DeleteToken { accessor }).await;
                     deleted.map_err(|error| {
@@ -142,8 +143,10 @@ impl ServiceAccountsTask {
                 }
                 Ok(())
             }
-            Err(KubernetesError::ReviewerToken(why)) => Err(format!("the reviewer token: {why}").into()),
-            Err(trouble) => Err(format!("the API server: {trouble}").into()),
+            Err(KubernetesError::ReviewerToken(why)) => {
+                Err(format!("the Kubernetes token reviewer JWT cannot be used: {why}").into())
+            }
+            Err(trouble) => Err(format!("the request to the Kubernetes API server failed: {trouble}").into()),
         }
     }
 }

@@ -35,7 +35,7 @@ pub struct SignTask {
 
 impl Task for SignTask {
     fn name(&self) -> &'static str {
-        "sign requests of servers"
+        "sign the servers' pending CSRs"
     }
 
     fn scope(&self) -> TaskScope {
@@ -64,7 +64,7 @@ impl SignTask {
             failures.check(item, self.sign_server(state, request).await);
         }
         for request in issuers {
-            let item = format!("the issuer of {}", request.member.name);
+            let item = format!("the issuer certificate of {}", request.member.name);
             failures.check(item, self.sign_issuer(state, request).await);
         }
         failures.into_result(Step::Acted)
@@ -99,9 +99,10 @@ impl SignTask {
         let csr = VerifiedIssuerCsr::verify(wanted.request.csr.as_bytes(), &CsrLimits::default())?;
         if *csr.trust_domain() != cluster.trust_domain {
             let (theirs, ours) = (csr.trust_domain(), &cluster.trust_domain);
-            return Err(
-                format!("its CSR is for the trust domain {theirs}, but this cluster's trust domain is {ours}").into()
-            );
+            return Err(format!(
+                "the issuer CSR is for the trust domain {theirs}, but this cluster's trust domain is {ours}"
+            )
+            .into());
         }
         let ttl = state.ca_config().config.intermediate_ttl;
         let (now, ttl) = state.clock().ca_validity(self.replica.cluster_time(), ttl);

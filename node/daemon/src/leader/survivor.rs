@@ -45,7 +45,7 @@ impl Task for SurvivorTask {
                 self.data.clear_recovery_request()?;
                 return Ok(Step::Acted);
             };
-            log::warn!(name = %other.name, node = %other.node, "removing a lost server");
+            log::warn!(name = %other.name, node = %other.node, "removing a lost server from the cluster during recovery");
             propose(&self.replica, Command::RequestRemoval { node: other.node }).await?;
             Ok(Step::Acted)
         }

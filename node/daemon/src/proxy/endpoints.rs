@@ -170,7 +170,8 @@ impl Endpoints {
                 Some((address, result)) = attempts.next() => match result {
                     Ok(connection) => {
                         for earlier in tried.iter().take_while(|earlier| **earlier != address) {
-                            self.mark_down(*earlier, "an address that was tried later responded first");
+                            self.mark_down(*earlier, "this address was slow to connect; an address that was tried \
+                                later connected first");
                         }
                         self.mark_up(address);
                         return Ok(connection);
@@ -182,7 +183,7 @@ impl Endpoints {
                     }
                 },
                 () = sleep_until(deadline) => {
-                    failures.insert(0, format!("no connection within {} s", CONNECT_TIMEOUT.as_secs()));
+                    failures.insert(0, format!("the connection timed out after {} s", CONNECT_TIMEOUT.as_secs()));
                     return Err(self.error(failures));
                 }
                 () = sleep_until(next_at), if is_waiting => {}

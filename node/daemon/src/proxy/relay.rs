@@ -54,7 +54,7 @@ pub(super) async fn relay(one: &mut dyn RelayStream, other: &mut dyn RelayStream
     };
     let survivor = if one_failed.into_inner() { other.wait_until_sent() } else { one.wait_until_sent() };
     if let Ok(Err(error)) = timeout_at(deadline, survivor).await {
-        log::debug!(%error, "cannot wait for queued data to be sent before the reset");
+        log::debug!(%error, "cannot flush queued data before resetting the connection");
     }
     Err(error)
 }

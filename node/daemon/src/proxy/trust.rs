@@ -96,6 +96,8 @@ fn parse_bundles(bundles: &BTreeMap<String, Bytes>) -> Result<BTreeMap<TrustDoma
 }
 
 fn parse_id<const BYTES: usize>(bytes: &[u8]) -> Result<[u8; BYTES], Status> {
-    let invalid = |_| Status::internal(format!("a revocation has {} bytes instead of {BYTES}", bytes.len()));
+    let invalid = |_| {
+        Status::internal(format!("an ID in the agent's revocation list has {} bytes instead of {BYTES}", bytes.len()))
+    };
     bytes.try_into().map_err(invalid)
 }

@@ -74,7 +74,8 @@ pub fn grant(
     if !is_match.map_err(|error| format!("Selector is invalid: {error}"))? {
         return Ok(None);
     }
-    let name = expand_bind_name(&rule.name, fields).map_err(|why| format!("its BindName cannot be expanded: {why}"))?;
+    let name = expand_bind_name(&rule.name, fields)
+        .map_err(|why| format!("the binding rule's BindName cannot be expanded: {why}"))?;
     let identity = |what| Name::parse(what, &name).map_err(|error| error.to_string());
     let stored = match name.split_once('/') {
         Some((DEFAULT_NAMESPACE, local)) if !local.contains('/') => local.to_owned(),
@@ -128,11 +129,12 @@ pub fn expand_bind_name(name: &str, fields: &Value) -> Result<String, String> {
         let (variable, after) = after.split_once('}').ok_or("a variable starts with ${ but has no closing brace")?;
         let value = variable.trim().split('.').try_fold(fields, |value, name| value.get(name));
         let value = value.and_then(Value::as_str).filter(|value| !value.is_empty());
-        let value = value.ok_or_else(|| format!("the login has no value for `{}`", Redacted::new(variable)))?;
+        let value =
+            value.ok_or_else(|| format!("the login attribute `{}` is missing or empty", Redacted::new(variable)))?;
         // Reject `/`, because otherwise a caller's name could select the namespace when the rule specifies none.
         if value.contains('/') {
             return Err(format!(
-                "the login has the value `{}` for `{}`, but a name must not contain `/`",
+                "the value `{}` of the login attribute `{}` cannot be used, because a name must not contain `/`",
                 Redacted::new(value),
                 Redacted::new(variable)
             ));

@@ -96,7 +96,7 @@ impl JwtMethod {
             && claims.all.get("iss").and_then(Value::as_str) != Some(issuer)
         {
             let state = if claims.all.contains_key("iss") { "must match exactly" } else { "is missing" };
-            return Err(format!("its issuer is not {issuer} (the claim `iss` {state})"));
+            return Err(format!("the JWT's issuer is not {issuer} (the claim `iss` {state})"));
         }
         self.check_audiences(&claims.audiences)?;
         self.mappings.apply(&Value::Object(claims.all))
@@ -113,35 +113,41 @@ impl JwtMethod {
             if audiences.is_empty() || self.accepts_any_audience() {
                 return Ok(());
             }
-            return Err("it has an audience (claim `aud`), but the auth method has no BoundAudiences; set \
-                        BoundAudiences to the audience of the tokens that may log in"
-                .into());
+            return Err(
+                "the JWT has an audience (claim `aud`), but the auth method has no BoundAudiences; set BoundAudiences \
+             to the audience of the tokens that may log in"
+                    .into(),
+            );
         }
         if audiences.iter().any(|audience| self.audiences.contains(audience)) {
             return Ok(());
         }
         let state = if audiences.is_empty() { "is missing" } else { "lists only other audiences" };
-        Err(format!("it is for none of the audiences {} (the claim `aud` {state})", self.audiences.join(", ")))
+        Err(format!("the JWT matches none of the audiences {} (the claim `aud` {state})", self.audiences.join(", ")))
     }
 
     /// Checks the token's validity period. At least one time claim is required. If the start or end is missing, it is
     /// derived from the configured leeway.
     fn check_times(&self, claims: &VerifiedClaims, now: Timestamp) -> Result<(), String> {
         let Some(latest) = claims.issued_at.max(claims.not_before).max(claims.expires_at) else {
-            return Err("it has none of the claims exp, nbf and iat".into());
+            return Err("the JWT has none of the claims exp, nbf and iat; at least one is required".into());
         };
         let expires_at = claims.expires_at.unwrap_or_else(|| latest.plus(self.expiration_leeway));
         let valid_from =
             claims.not_before.or(claims.issued_at).unwrap_or_else(|| expires_at.minus(self.not_before_leeway));
         if now > expires_at.plus(self.clock_skew) {
-            let source =
-                if claims.expires_at.is_none() { " (it has no `exp`, so ExpirationLeeway applies)" } else { "" };
-            return Err(format!("it expired at {expires_at}{source}, and the current time is {now}"));
+            let source = if claims.expires_at.is_none() {
+                " (the JWT has no `exp` claim, so ExpirationLeeway applies)"
+            } else {
+                ""
+            };
+            return Err(format!("the JWT expired at {expires_at}{source}, and the current time is {now}"));
         }
         if now.plus(self.clock_skew) < valid_from {
             let is_derived = claims.not_before.or(claims.issued_at).is_none();
-            let source = if is_derived { " (it has no `nbf` or `iat`, so NotBeforeLeeway applies)" } else { "" };
-            return Err(format!("it is not valid before {valid_from}{source}, and the current time is {now}"));
+            let source =
+                if is_derived { " (the JWT has no `nbf` or `iat` claim, so NotBeforeLeeway applies)" } else { "" };
+            return Err(format!("the JWT is not valid before {valid_from}{source}, and the current time is {now}"));
         }
         Ok(())
     }

@@ -149,8 +149,9 @@ impl Kubernetes {
         }
         let token = self.keys.unseal_text(sealed).map_err(|error| {
             log::warn!(method = method.as_str(), error = %format_chain(&error), "cannot decrypt the reviewer token");
-            let text = "the reviewer token is not sealed to this server yet; the leader reseals it within seconds after a \
-                 server joins; if this persists, update the auth method with its ServiceAccountJWT again";
+            let text = "the reviewer token is not yet encrypted to this server's key; the leader re-encrypts it within \
+             seconds after a server joins; if this persists, update the auth method with its ServiceAccountJWT \
+             again";
             KubernetesError::ReviewerToken(text.into())
         })?;
         let token = Arc::new(token);
@@ -256,7 +257,9 @@ impl Reviewer {
         if !status.authenticated {
             let why = status.error.map(|why| redact_reason(&why, [shown, &self.token])).unwrap_or_default();
             let why = if why.is_empty() { why } else { format!(": {why}") };
-            return Err(KubernetesError::TokenRejected(format!("Kubernetes does not accept it{why}")));
+            return Err(KubernetesError::TokenRejected(format!(
+                "the Kubernetes TokenReview API rejected the token{why}"
+            )));
         }
         // An API server without audience support returns no audiences.
         let confirmed = status.audiences.unwrap_or_default();
@@ -313,8 +316,8 @@ impl Reviewer {
         match status {
             status if status.is_success() => Ok(()),
             StatusCode::UNAUTHORIZED => Err(KubernetesError::ReviewerToken(
-                "Kubernetes does not accept it: the reviewer token has expired, its service account was \
-                     deleted, or it belongs to another cluster"
+                "Kubernetes returned HTTP 401: the reviewer token has expired, its service account was deleted, \
+                 or it belongs to another cluster"
                     .into(),
             )),
             StatusCode::FORBIDDEN => Err(KubernetesError::ReviewerToken(format!(

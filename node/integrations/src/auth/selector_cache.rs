@@ -57,8 +57,9 @@ impl SelectorCache {
         let may_be_old = |written_at: Revision| !state.supports(SELECTOR_ESCAPES) || written_at < upgraded_at;
         let mut problems = stored(state).filter_map(|stored| match self.get(stored.text, state) {
             Ok(expression) if expression.has_changed_meaning() && may_be_old(stored.written_at) => Some(format!(
-                "{} has a selector whose meaning changed with the upgrade: backslashes in double quotes used to be \
-                 dropped, and are now escapes. Check it, and rewrite its strings in backticks to clear this problem",
+                "{} has a selector whose meaning changed with the upgrade: backslashes in double quotes used to \
+                 be dropped, and are now escapes. Check the selector, and quote its strings with backticks to \
+                 clear this problem",
                 stored.owner()
             )),
             Ok(_) => None,

@@ -136,7 +136,8 @@ impl ExternalProviders {
         // Omit the parse error, because it could contain a secret.
         serde_json::from_slice(&text).map_err(|_| ProviderError::Refused {
             provider: record.id.clone(),
-            reason: "its stored settings cannot be read by this release; configure the provider again".into(),
+            reason: "this carrack release cannot read the provider's stored settings; configure the provider again"
+                .into(),
         })
     }
 

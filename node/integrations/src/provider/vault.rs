@@ -141,7 +141,7 @@ impl VaultProvider {
         let makes_root = self.references.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
         let needs = RequiredPermissions { mount: &self.settings.root_path, makes_root, makes_mount: *needs_mount };
         self.refused(format!(
-            "{trouble} (Vault mount: {place}); this policy grants the required permissions:\n{}\n",
+            "{trouble} (Vault mount: {place}); the following Vault policy grants the required permissions:\n{}\n",
             needs.policy()
         ))
     }
@@ -345,7 +345,8 @@ impl VaultProvider {
             return Ok(());
         }
         Err(self.refused(format!(
-            "the Vault token for {} may not {}; this policy grants the required permissions and nothing more:\n{}\n",
+            "the Vault token for {} may not {}; the following Vault policy grants the required permissions and \
+             nothing more:\n{}\n",
             self.settings.location(),
             missing.join(", "),
             needs.policy()
@@ -497,7 +498,7 @@ impl CaProvider for VaultProvider {
                 ));
             };
             let checked = self.check_root(&found, request)?;
-            Ok(format!("the root `{}` that is at {place}", name_text(&checked.root.facts.subject)))
+            Ok(format!("the root `{}` that already exists at {place}", name_text(&checked.root.facts.subject)))
         }
         .boxed()
     }

@@ -293,7 +293,10 @@ async fn create(
 async fn update(name: &str, settings: &MethodArgs, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let mut changes = settings.to_fields()?;
     if changes == json!({ "Config": {} }) {
-        return Err(CliError::usage("there is nothing to change", "pass at least one setting; `--help` lists them"));
+        return Err(CliError::usage(
+            "no settings to update were specified",
+            "pass at least one setting; `--help` lists them",
+        ));
     }
     let route = method_route(name);
     let mut method = client.read(&route, &[]).await?;
@@ -352,7 +355,7 @@ fn print_method(answer: &Value, client: &Client, output: &mut Output<'_>) -> Res
     // The reviewer token is hidden because it is a secret. Certificates and keys are hidden because they are long.
     let shown = |name: &str, value: &Value| match value.to_string() {
         text if text.len() > SETTING_BYTES_SHOWN || name == "ServiceAccountJWT" => {
-            format!("{} characters (use `--format json` to show them)", text.len())
+            format!("{} characters hidden (use `--format json` to show the value)", text.len())
         }
         text => text,
     };

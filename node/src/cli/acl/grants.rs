@@ -83,7 +83,7 @@ pub(crate) async fn update_record(
 ) -> Result<Value, CliError> {
     if changes.is_empty() {
         return Err(CliError::usage(
-            "there is nothing to change",
+            "no fields to update were specified",
             "pass at least one flag to update; `--help` lists them",
         ));
     }

@@ -131,17 +131,20 @@ pub(crate) async fn request(
     let trust_domain = visible(&requested.trust_domain);
     let keeper = if requested.is_on_servers() { "The servers keep" } else { "The HSM keeps" };
     for line in [
-        "\nHave your company's CA sign it as a CA certificate with:",
+        "\nHave your company's CA sign the CSR as a CA certificate with:",
         "  basic constraints   CA:TRUE, critical; path length 2 or more, or none",
         "  key usage           keyCertSign and cRLSign, critical; no extended key usage",
         &format!("  names               the subject from the CSR; spiffe://{trust_domain} as a URI SAN, or no SAN"),
         "  identifiers         a subject key identifier",
         &format!(
-            "  validity            until at least {}; several years postpone the next signing ceremony",
+            "  validity            until at least {}; choose several years to postpone the next signing ceremony",
             visible(&requested.needed_until)
         ),
         "\nThen run: carrack ca import CERTIFICATE [CHAIN CERTIFICATES]",
-        &format!("{keeper} the private key until the import. Running this command again writes the same CSR."),
+        &format!(
+            "{keeper} the private key until you import the signed certificate. Running this command again writes the \
+         same CSR."
+        ),
     ] {
         output.line(line)?;
     }

@@ -189,7 +189,7 @@ pub(crate) fn refuse_secret(key: &str, value: &str) -> Result<(), CliError> {
         None => Ok(()),
         Some(secret) => Err(CliError::usage(
             format!("{secret} on the command line is visible to every user on this host"),
-            format!("put it in a file that only you can read, and pass {key}=@FILE"),
+            format!("put the secret in a file that only you can read, and pass {key}=@FILE"),
         )),
     }
 }

@@ -41,11 +41,11 @@ fn parse(text: &str) -> Result<Vec<(String, Value)>, String> {
         field(connect, "caconfig").or_else(|| field(connect, "config")),
     );
     if provider.is_none() && config.is_none() {
-        return Err("it has neither Config nor ca_config".into());
+        return Err("the file contains neither Config nor ca_config".into());
     }
     let config = match config {
         None | Some(Value::Null) => Map::new(),
-        Some(config) => unwrap_block(config).as_object().cloned().ok_or("its Config field is not an object")?,
+        Some(config) => unwrap_block(config).as_object().cloned().ok_or("the Config field is not an object")?,
     };
     let beside = [("Provider", provider), ("ForceWithoutCrossSigning", field(connect, "forcewithoutcrosssigning"))];
     let beside = beside.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?.clone())));

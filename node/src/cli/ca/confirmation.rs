@@ -40,11 +40,11 @@ impl Change {
                 "may still be issuing certificates. To stop it now, run `carrack ca halt` on one of its servers"
             }
             Self::Unhalt => "may still be halted",
-            Self::Taint => "may not be renewing the certificates under the root yet",
-            Self::RootRevocation => "may still trust the root, and accept certificates under it",
+            Self::Taint => "may not have started renewing the certificates under the tainted root",
+            Self::RootRevocation => "may still trust the revoked root and accept certificates under it",
             Self::IssuerRevocation => {
-                "may still accept certificates from the revoked issuer, and may keep issuing with it if the issuer \
-                 belongs to that datacenter"
+                "may still accept certificates from the revoked issuer, and may keep issuing with that issuer if \
+                 one of its own servers holds it"
             }
             Self::LeafRevocation => "may still accept a revoked certificate",
         }

@@ -172,9 +172,10 @@ pub(super) async fn revoke_server(
                  without an agent must fetch the trust bundle.",
             )
         }
-        None if !revoked.is_member => {
-            output.line("The server is removed and has no key under the active root. No further action is needed.")
-        }
+        None if !revoked.is_member => output.line(
+            "The compromised server has been removed and has no key under the active root. No further action is \
+             needed.",
+        ),
         None => output.line(&format!(
             "The server is still a member of its datacenter and would request another issuer. Remove it there with \
              `carrack members remove {node}`, then run this command again to rotate the root."

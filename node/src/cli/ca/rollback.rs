@@ -32,7 +32,7 @@ impl<'a> RollbackAction<'a> {
             let text = match status.rotation {
                 Some(_) => format!(
                     "Rotation {id} is already rolling back the latest root activation, and will make {} active \
-                     again. To cancel it, run `carrack ca rollback {id}`.",
+                     again. To cancel the rollback, run `carrack ca rollback {id}`.",
                     visible(becomes)
                 ),
                 None => format!(

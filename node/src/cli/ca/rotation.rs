@@ -150,8 +150,9 @@ async fn rotate_server_ca(client: &Client, output: &mut Output<'_>) -> Result<()
             visible(answer["Warning"].as_str().unwrap_or_default())
         )),
         Format::Table if answer["IsNew"] == false => output.line(&format!(
-            "The server CA of this datacenter was not rotated, because its root {} is less than ten minutes old. A \
-             client's copy of server-ca.pem stays usable for only two rotations.",
+            "The server CA of this datacenter was not rotated, because its root {} is less than ten minutes old. \
+             Rotations are rate limited because a client's copy of server-ca.pem stays usable for only two of \
+             them.",
             visible(answer["RootID"].as_str().unwrap_or_default())
         )),
         Format::Table => output.line(&format!(

@@ -29,7 +29,7 @@ pub(crate) async fn show(
     let configuration = client.read("/v1/connect/ca/configuration", &[]).await?;
     let set = effective_config(&configuration)["CSRMaxPerSecond"].as_u64().unwrap_or_default();
     let per_second = reissue_rate(u32::try_from(set).unwrap_or(u32::MAX));
-    let key = arguments.key_type.clone().unwrap_or_else(|| "the configured key".into());
+    let key = arguments.key_type.clone().unwrap_or_else(|| "the configured key type".into());
     let active = status.roots.iter().find(|root| root.phase == "active");
     if output.format() == Format::Json {
         let in_use: u64 = active.into_iter().flat_map(|root| &root.leaves).map(|left| left.current).sum();
@@ -143,8 +143,8 @@ impl Plan<'_> {
     fn agentless_peer_warning(&self) -> Option<String> {
         let since = &self.active.filter(|_| self.is_cross_signed)?.since;
         Some(format!(
-            "     TLS peers without an agent rely on the cross-signed certificate. Those that have not fetched the \
-             trust bundle since {} fail from step 5 on.",
+            "     TLS peers without an agent rely on the cross-signed certificate. If such a peer has not fetched \
+             the trust bundle since {}, its connections fail from step 5 on.",
             visible(since)
         ))
     }

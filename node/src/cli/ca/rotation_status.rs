@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use carrack_authority::error_text::counted;
 use carrack_authority::spiffe::{SpiffeId, SpiffePath};
 use serde::Deserialize;
 use serde_json::Value;
@@ -68,7 +69,8 @@ impl CompromisedServerStatus {
             "Server {name}({}) in datacenter {datacenter} has been marked as compromised since {since}: {reason}",
             self.node
         );
-        let waits = self.waits.as_deref().unwrap_or("the keys that it had access to are being replaced");
+        let waits =
+            self.waits.as_deref().unwrap_or("the keys that the compromised server had access to are being replaced");
         vec![first.trim_end_matches([':', ' ']).to_owned(), format!("  {}", visible(waits))]
     }
 }
@@ -91,10 +93,7 @@ impl ServerRoot {
             ("active", _) => format!("Server CA {id}: expires {not_after}"),
             (_, true) => format!("  retired root {id} is about to be removed from the bundle"),
             (_, false) => {
-                format!(
-                    "  retired root {id} is still the issuer of the certificates of these servers: {}",
-                    servers.join(", ")
-                )
+                format!("  these servers still use certificates issued by retired root {id}: {}", servers.join(", "))
             }
         }
     }
@@ -177,7 +176,7 @@ impl UnmanagedLeaf {
     fn replacement_advice(&self) -> String {
         let service = match self.identity.parse::<SpiffeId>() {
             Ok(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => service,
-            _ => return "requesting it again".into(),
+            _ => return "requesting a new certificate".into(),
         };
         match self.slot.split_once(':').filter(|(_, directory)| directory.starts_with('/')) {
             Some((host, directory)) => {
@@ -185,7 +184,7 @@ impl UnmanagedLeaf {
                 let command = format!("carrack leaf get {service} --out {}", shell_quote(directory));
                 format!("`{}` on {}", visible(&command), visible(host))
             }
-            None => "requesting it again in the original way, such as with `carrack sign`,".into(),
+            None => "requesting a new certificate with the original method, such as `carrack sign`,".into(),
         }
     }
 }
@@ -260,8 +259,9 @@ fn unattended_lines(root: &Root) -> Vec<String> {
         let (identity, serial) = (visible(&leaf.identity), visible(&leaf.serial_number));
         if leaf.abandoned {
             return format!(
-                "  an agent replaced its certificate for {identity} after a restart, and the old one expires {}; \
-                 `carrack leaf revoke {serial}` lets the root be removed earlier",
+                "  an agent replaced its certificate for {identity} after a restart, and the old certificate \
+                 expires {}; revoke it with `carrack leaf revoke {serial}` so that the retired root can be \
+                 removed sooner",
                 visible(&leaf.not_after)
             );
         }
@@ -415,14 +415,18 @@ fn lines(status: &CaStatus) -> Vec<String> {
     lines.extend(status.server_roots.iter().map(ServerRoot::line));
     for other in status.datacenters.iter().filter(|it| it.lagging_agents > 0 || it.absent_servers > 0) {
         let (name, lagging, absent) = (visible(&other.name), other.lagging_agents, other.absent_servers);
-        lines.push(format!("Datacenter {name}: {lagging} agents are behind, {absent} servers are unreachable."));
+        lines.push(format!(
+            "Datacenter {name}: {} with an outdated trust bundle, {}.",
+            counted(lagging, "agent"),
+            counted(absent, "unreachable server")
+        ));
     }
     for halted in status.datacenters.iter().filter(|it| it.halted && !status.halted) {
         lines
             .push(format!("Datacenter {} is halted: it issues no issuer or leaf certificates.", visible(&halted.name)));
     }
     for silent in status.datacenters.iter().filter(|it| it.heard_at.is_none()) {
-        lines.push(format!("Datacenter {} has never reported its servers.", visible(&silent.name)));
+        lines.push(format!("Datacenter {} has never sent a status report about its servers.", visible(&silent.name)));
     }
     lines
 }
@@ -469,8 +473,8 @@ fn suggested_commands(rotation: &Rotation) -> Vec<String> {
     ways.push(match (rotation.rolls_back, is_activated) {
         (true, false) => format!("  to cancel the rollback: `carrack ca rollback {id}`; {former} stays active"),
         (true, true) => format!("  to make {former} active again: `carrack ca rollback {id}`"),
-        (false, false) => format!("  to roll it back: `carrack ca rollback`; {former} stays active"),
-        (false, true) => format!("  to roll it back: `carrack ca rollback`; {former} becomes active again"),
+        (false, false) => format!("  to roll back the rotation: `carrack ca rollback`; {former} stays active"),
+        (false, true) => format!("  to roll back the rotation: `carrack ca rollback`; {former} becomes active again"),
     });
     ways
 }
@@ -490,7 +494,7 @@ fn root_lines(root: &Root) -> Vec<String> {
             .as_deref()
             .map_or_else(String::new, |last| format!("; the last expires {}", visible(last)));
         let (datacenter, current, unexpired) = (visible(&left.datacenter), left.current, left.unexpired);
-        lines.push(format!("  {datacenter}: {current} certificates in use, {unexpired} unexpired{last}"));
+        lines.push(format!("  {datacenter}: {} in use, {unexpired} unexpired{last}", counted(current, "certificate")));
     }
     lines.extend(root.waits.iter().map(|wait| format!("  not removed yet: {}", visible(wait))));
     lines.extend(unattended_lines(root));

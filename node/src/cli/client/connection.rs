@@ -130,7 +130,7 @@ pub(crate) fn normalize_address(text: &str, is_tls: bool) -> Result<String, CliE
             format!("the address `{scheme}...@{host}` contains credentials before the `@`, which are not supported");
         return Err(CliError::usage(
             what,
-            "remove them from the address, and pass a token with --token or CARRACK_TOKEN",
+            "remove the credentials from the address, and pass a token with --token or CARRACK_TOKEN",
         ));
     }
     let (scheme, rest) = match text.split_once("://") {

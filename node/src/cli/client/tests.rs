@@ -82,7 +82,7 @@ fn without_a_ca_or_with_a_useless_file_nothing_is_sent() {
     assert_eq!(client(&server, None).err().map(|error| error.exit_code()), Some(2));
     let (_file, path) = file("no certificate");
     let error = client(&server, Some(path)).err().map(|error| error.to_string()).unwrap_or_default();
-    assert!(error.ends_with("it contains no certificate"), "{error}");
+    assert!(error.ends_with("the file contains no certificate"), "{error}");
 }
 
 #[test]

@@ -77,7 +77,9 @@ impl Dev {
             let started = Server::start(config, start, ports).await;
             servers.push(started.map_err(|source| DevError::Start { name: shown, source: Box::new(source) })?);
         }
-        progress.begin(&format!("datacenter {name}: waiting for {count} voters, each with an issuer"));
+        progress.begin(&format!(
+            "datacenter {name}: waiting until {count} servers are voters and each has an issuer certificate"
+        ));
         let is_formed = || servers.iter().all(|server| is_ready(server, count));
         wait_until(&name, is_formed, || describe_unready(&servers, count)).await?;
         let agent = self.agent(&name, position, &servers[0], progress).await?;
@@ -187,7 +189,11 @@ fn describe_unready(servers: &[Server], count: usize) -> String {
         let status = context.replica.status();
         let troubles: Vec<String> =
             context.troubles.list().into_iter().map(|(task, text)| format!("{task}: {text}")).collect();
-        let issues = if context.issuance_service.issuer().is_some() { "issues" } else { "has no issuer" };
+        let issues = if context.issuance_service.issuer().is_some() {
+            "has an issuer certificate"
+        } else {
+            "has no issuer certificate"
+        };
         texts.push(format!(
             "server {} sees {} voters and {issues}; {}",
             context.identity.name,

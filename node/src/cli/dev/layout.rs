@@ -41,7 +41,10 @@ impl Dev {
             return Ok(sealer.read_identity(key).map_err(DevError::Recovery)?.recipient().to_string());
         }
         let identity = sealer.generate().map_err(DevError::Recovery)?;
-        let text = format!("# Opens the root keys of this development datacenter (age).\n{}\n", identity.expose_text());
+        let text = format!(
+            "# This age key decrypts the root keys of this development datacenter.\n{}\n",
+            identity.expose_text()
+        );
         self.write(RECOVERY, text.as_bytes())?;
         tracing::debug!(path = %path.display(), "generated the recovery key");
         Ok(identity.recipient().to_string())

@@ -214,7 +214,7 @@ async fn wait_for_token_replication(datacenter: &Datacenter, token: &str) -> Res
 
 /// Formats the peer identity that one side verified, with the key IDs of each certificate in the chain.
 fn format_verified_peer(by: &str, seen: &VerifiedWorkload) -> String {
-    let mut text = format!("  {by} verified its peer {}\n", seen.id);
+    let mut text = format!("  {by} verified its peer's identity: {}\n", seen.id);
     for facts in &seen.presented {
         let kind = if facts.is_ca { "issuer" } else { "leaf  " };
         let signed_by = facts.authority_key_id.map_or_else(|| "unknown".into(), |id| id.to_string());

@@ -41,7 +41,10 @@ pub(crate) async fn apply(files: &[PathBuf], client: &Client, output: &mut Outpu
                 }
                 Some(_) | None => name.clone(),
             };
-            output.line(&format!("Replaced the intentions of {} with those from the file.", visible(&shown)))?;
+            output.line(&format!(
+                "Replaced the intentions for the service {} with the intentions from the file.",
+                visible(&shown)
+            ))?;
         }
         written.push(name);
     }
@@ -75,7 +78,9 @@ fn read(path: &Path) -> Result<Vec<Value>, CliError> {
     };
     for entry in &mut entries {
         if field(entry, "kind").is_none() {
-            let entry = entry.as_object_mut().ok_or_else(|| unreadable("each entry must be an object".into()))?;
+            let entry = entry
+                .as_object_mut()
+                .ok_or_else(|| unreadable("each config entry in the file must be an object".into()))?;
             entry.insert("Kind".into(), KIND.into());
         }
     }
@@ -93,7 +98,7 @@ pub(crate) fn object(items: Vec<Item>) -> Result<Value, String> {
     for Item { keys, value } in items {
         let [SpannedText { text: name, line }] = keys.as_slice() else {
             let line = keys.first().map_or(1, |key| key.line);
-            return Err(format!("line {line}: block labels are not allowed here"));
+            return Err(format!("line {line}: HCL block labels are not allowed in a config entry"));
         };
         let value = hcl_to_json(value)?;
         let is_list = LISTS.iter().any(|list| name.eq_ignore_ascii_case(list));
@@ -110,9 +115,8 @@ pub(crate) fn object(items: Vec<Item>) -> Result<Value, String> {
 fn hcl_to_json(value: hcl::Value) -> Result<Value, String> {
     match value {
         hcl::Value::Text(SpannedText { text, .. }) => Ok(Value::String(text)),
-        hcl::Value::Word(SpannedText { text, line }) => {
-            serde_json::from_str(&text).map_err(|_| format!("line {line}: `{}` must be quoted", Redacted::new(&text)))
-        }
+        hcl::Value::Word(SpannedText { text, line }) => serde_json::from_str(&text)
+            .map_err(|_| format!("line {line}: the value `{}` must be quoted", Redacted::new(&text))),
         hcl::Value::List(values) => values.into_iter().map(hcl_to_json).collect(),
         hcl::Value::Object(items) => object(items),
     }
@@ -175,9 +179,9 @@ mod tests {
     #[test]
     fn what_is_not_meant_is_named_with_its_line() {
         for (text, words) in [
-            ("Name = db", "line 1: `db` must be quoted"),
+            ("Name = db", "line 1: the value `db` must be quoted"),
             ("Name = \"a\"\nName = \"b\"", "line 2: duplicate key `Name`"),
-            ("Sources \"web\" { Action = \"allow\" }", "line 1: block labels are not allowed here"),
+            ("Sources \"web\" { Action = \"allow\" }", "line 1: HCL block labels are not allowed"),
             ("Name =", "line 1: expected"),
         ] {
             let error = entry(text).unwrap_err();

@@ -127,8 +127,8 @@ impl SuggestArgs {
         }
         if edges.is_empty() {
             return output.line(
-                "No client has been seen yet. A client appears within 30 seconds after an agent has allowed or \
-                 denied its connection.",
+                "No client has been seen yet. A client service is listed within 30 seconds after an agent allows \
+                 or denies one of its connections.",
             );
         }
         if needed.is_empty() {

@@ -27,11 +27,14 @@ pub(crate) fn extract_csr(text: &str) -> Result<String, &'static str> {
         if is_boundary(line, "END ") {
             let block = std::mem::take(&mut block);
             if found.get_or_insert_with(|| block.clone()) != &block {
-                return Err("it contains several CSRs, but only one can be signed at a time: put each in its own file");
+                return Err(
+                    "the file contains several CSRs, but only one can be signed at a time: put each CSR in its own \
+                 file",
+                );
             }
         }
     }
-    found.ok_or("it contains no CERTIFICATE REQUEST block in PEM format, with BEGIN and END on separate lines")
+    found.ok_or("the file contains no CERTIFICATE REQUEST block in PEM format, with BEGIN and END on separate lines")
 }
 
 /// Returns the key usages that the CSR requests but the certificate lacks. Everything else in a CSR is either granted

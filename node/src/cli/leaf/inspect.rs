@@ -16,8 +16,8 @@ use crate::cli::{
 
 /// The message for malformed PEM. The parser's own error is not used because it quotes the line, which may contain a
 /// private key.
-pub(crate) const NOT_PEM: &str = "it is not valid PEM: the BEGIN line, the contents and the END line must be on separate lines, and every block \
-     needs an END line";
+pub(crate) const NOT_PEM: &str = "the input is not valid PEM: the BEGIN line, the contents and the END line must be on \
+    separate lines, and every block needs an END line";
 
 /// The fields of an X.509 certificate, formatted for display.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -67,7 +67,7 @@ impl Certificate {
     /// Parses one DER certificate.
     pub fn read(der: &[u8]) -> Result<Self, String> {
         let (rest, parsed) =
-            X509Certificate::from_der(der).map_err(|error| format!("it is not a valid certificate: {error}"))?;
+            X509Certificate::from_der(der).map_err(|error| format!("the input is not a valid certificate: {error}"))?;
         if !rest.is_empty() {
             return Err(format!("the certificate is followed by {} bytes of trailing data", rest.len()));
         }

@@ -166,7 +166,7 @@ pub(crate) async fn revoke(
                 record.grant == grant && is_identity_in_selected_namespace(&record.identity, client)
             };
             if let Some(namespace) = client.listed_namespace() {
-                output.note(&format!("only certificates in the namespace `{namespace}` are revoked"));
+                output.note(&format!("this command revokes only certificates in the namespace `{namespace}`"));
             }
             revoke_all(fits, arguments, client, output).await
         }
@@ -196,7 +196,8 @@ async fn revoke_one(
                     "cannot verify that the certificate is in the namespace `{namespace}`: this datacenter has no \
                      record of it"
                 ),
-                "run the command in the datacenter that issued it, or pass --namespace '*' to skip the check",
+                "run the command in the datacenter that issued the certificate, or pass --namespace '*' to skip \
+                 the namespace check",
             ));
         }
         (Some(_), _) | (None, None) => {}
@@ -214,8 +215,9 @@ async fn revoke_one(
     ))?;
     confirmation.print(output)?;
     output.line(
-        "TLS peers that do not call `authorize` trust the certificate until it expires. An agent or `carrack leaf \
-         get --renew` replaces it within a minute, unless you delete its token.",
+        "TLS peers that do not call the `authorize` endpoint trust the revoked certificate until it expires. An \
+         agent or `carrack leaf get --renew` replaces the certificate within a minute, unless you delete the \
+         token that requested it.",
     )
 }
 
@@ -266,15 +268,15 @@ async fn revoke_all(
     confirmation.print(output)?;
     if found.len() == REVOKED_AT_ONCE_MAX && outcome.is_ok() {
         let text = format!(
-            "revoked {REVOKED_AT_ONCE_MAX} certificates, the limit for one command, and more may match; to revoke \
-             this many, revoke their issuers with `carrack ca revoke --issuer`"
+            "revoked {REVOKED_AT_ONCE_MAX} certificates, which is the limit for one command, and more may match; \
+             to revoke more than the limit, revoke their issuers with `carrack ca revoke --issuer`"
         );
         return Err(CliError::Pending { text });
     }
     output.line(
         "\nAgents and `leaf get --renew` replace their revoked certificates within a minute. Anyone who has the \
-         token can request new ones, so delete it if access should stop. TLS peers that do not call `authorize` \
-         trust the revoked certificates until they expire.",
+         ACL token can request new certificates, so delete the token to stop access. TLS peers that do not call \
+         the `authorize` endpoint trust the revoked certificates until they expire.",
     )?;
     outcome
 }

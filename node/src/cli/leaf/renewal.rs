@@ -166,10 +166,11 @@ impl ServerFeed<'_> {
         let served = pem::decode_certificates(&served).map_err(|error| unusable(error.to_string()))?;
         let read = |der: &Der| CertificateFacts::read(der.as_bytes()).map_err(|error| unusable(error.to_string()));
         let [leaf, chain @ ..] = served.as_slice() else {
-            return Err(unusable("it contains no leaf certificate".into()));
+            return Err(unusable("the response contains no leaf certificate".into()));
         };
-        let issuer =
-            chain.first().ok_or_else(|| unusable("the leaf certificate is not followed by its issuer".into()))?;
+        let issuer = chain
+            .first()
+            .ok_or_else(|| unusable("the chain has no issuer certificate after the leaf certificate".into()))?;
         let (facts, root) = (read(leaf)?, read(issuer)?.authority_key_id);
         let now = SystemClock.now();
         Ok(CurrentLeaf {

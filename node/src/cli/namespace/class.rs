@@ -196,7 +196,9 @@ impl NamespaceClass {
             }
             (DatacenterWide, None) => {
                 if let Some((variable, _)) = namespace_variable(environment).filter(|(_, name)| is_restrictive(name)) {
-                    output.note(&format!("{variable} has no effect on this command: it acts on the whole datacenter"));
+                    output.note(&format!(
+                        "the environment variable {variable} has no effect: this command acts on the whole datacenter"
+                    ));
                 }
             }
             (Scoped | Shared | DatacenterWide, _) => {}

@@ -44,7 +44,7 @@ impl Target {
             )),
             count if count > WORKLOADS_MAX => Err(CliError::usage(
                 format!("too many probe targets: {count} were given, but the limit is {WORKLOADS_MAX}"),
-                "remove some targets; one per datacenter is usually enough",
+                "remove some probe targets; one per datacenter is usually enough",
             )),
             _ => Ok(all),
         }

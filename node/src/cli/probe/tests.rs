@@ -161,10 +161,12 @@ async fn workloads_connect_until_a_bundle_lacks_a_root_and_again_when_it_has_it(
     let seen = until(&prober, |seen| seen.failed >= FAILURES_MAX as u64 + 2).await;
     let (web, api) = (one.workload("web").0, two.workload("api").0);
     let find = |beginning: String| seen.failures.iter().find(|why| why.starts_with(&beginning)).cloned();
-    let called = find(format!("{web} calls {api}: the TLS handshake failed on the server side"))
-        .unwrap_or_else(|| panic!("{seen:?}"));
-    let calling = find(format!("{api} calls {web}: the TLS handshake failed on the client side"))
-        .unwrap_or_else(|| panic!("{seen:?}"));
+    let called =
+        find(format!("the connection from {web} to {api} failed: the TLS handshake failed on the server side"))
+            .unwrap_or_else(|| panic!("{seen:?}"));
+    let calling =
+        find(format!("the connection from {api} to {web} failed: the TLS handshake failed on the client side"))
+            .unwrap_or_else(|| panic!("{seen:?}"));
     for why in [called, calling] {
         assert!(why.contains("the certificate does not chain to a trusted root"), "{why}");
     }
@@ -193,12 +195,16 @@ async fn a_workload_of_another_trust_domain_or_with_the_leaf_of_another_service_
     let prober = Prober::start(vec![one.workload("web"), two.workload("api")], Arc::new(SystemClock));
     let seen = until(&prober, |seen| seen.failed >= 2).await;
     assert_eq!(seen.shaken, 0);
-    let why = "the service api was expected, and the leaf is that of spiffe://example.org/ns/default/dc/dc1/svc/db";
+    let why =
+        "expected the service api, but the peer's certificate is for spiffe://example.org/ns/default/dc/dc1/svc/db";
     assert!(seen.failures.iter().all(|failure| failure.ends_with(why)), "{seen:?}");
 
     two.answers.send_modify(|answers| answers.trust_domain = "elsewhere.org");
-    let seen = until(&prober, |seen| seen.failures.iter().all(|why| !why.contains("was expected"))).await;
-    assert!(seen.failures.iter().all(|why| why.contains("it is of another trust domain")), "{seen:?}");
+    let seen = until(&prober, |seen| seen.failures.iter().all(|why| !why.contains("expected the service"))).await;
+    assert!(
+        seen.failures.iter().all(|why| why.contains("the certificate belongs to another trust domain")),
+        "{seen:?}"
+    );
     assert_eq!(seen.shaken, 0);
 }
 

@@ -91,8 +91,9 @@ impl MeshArgs {
         let names = self.upstreams.iter().filter_map(|typed| typed.service.as_ref());
         for name in names.filter(|name| name.namespace().is_none()) {
             output.note(&format!(
-                "the upstream `{name}` means default/{name}, although {service} is in `{namespace}`; write \
-                 {namespace}/{name} for the service in that namespace, or default/{name} to silence this note"
+                "the upstream `{name}` resolves to default/{name}, although the local service {service} is in the \
+                 namespace `{namespace}`; write {namespace}/{name} for the upstream in that namespace, or \
+                 default/{name} to silence this note"
             ));
         }
     }

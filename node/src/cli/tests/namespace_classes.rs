@@ -205,7 +205,10 @@ fn datacenter_wide_commands_run_unchanged_with_a_namespace_variable() {
         for variable in ["CARRACK_NAMESPACE", "CONSUL_NAMESPACE"] {
             let (code, _, errors) = run_row(&server, row, &[], &[(variable, "team-a")]);
             assert_eq!((code, server.seen()), expected, "{row}");
-            assert!(errors.starts_with(&format!("note: {variable} has no effect")), "{row}: {errors}");
+            assert!(
+                errors.starts_with(&format!("note: the environment variable {variable} has no effect")),
+                "{row}: {errors}"
+            );
         }
         for namespace in ["default", "*"] {
             let (code, _, errors) = run_row(&server, row, &["--namespace", namespace], &[("CONSUL_NAMESPACE", "a")]);

@@ -40,7 +40,10 @@ fn a_dns_name_that_a_service_does_not_have_cannot_be_taken_away() {
     let server = ledgers();
     let (code, output, errors) = server.run(&["service", "names", "ledger", "--remove", "nothere.example"]);
     assert_eq!((code, output.as_str()), (ExitCode::FAILURE, ""));
-    assert!(errors.contains("nothing was changed: ledger does not have nothere.example"), "{errors}");
+    assert!(
+        errors.contains("nothing was changed: the service ledger does not have the DNS names nothere.example"),
+        "{errors}"
+    );
     assert!(server.seen().iter().all(|(asked, ..)| asked.starts_with("GET")));
 }
 

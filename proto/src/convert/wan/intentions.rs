@@ -43,7 +43,12 @@ pub(in crate::convert) fn intention_from_wire(intention: wan::Intention) -> Resu
             Effect::Permissions(permissions.collect::<Result<_, _>>()?)
         }
         (action, true) => Effect::Action(action_from_wire(action)?),
-        (_, false) => return Err(malformed_field("intention", "it has both an action and permissions")),
+        (_, false) => {
+            return Err(malformed_field(
+                "intention",
+                "the intention has both an action and permissions, but only one of the two is allowed",
+            ));
+        }
     };
     let legacy_id = match intention.legacy_id.is_empty() {
         true => None,
@@ -135,7 +140,7 @@ fn header_from_wire(test: wan::HeaderTest) -> Result<HeaderTest, MalformedMessag
         Some(wan::header_test::Value::Suffix(text)) => ValueTest::Suffix(text),
         Some(wan::header_test::Value::Contains(text)) => ValueTest::Contains(text),
         Some(wan::header_test::Value::Regex(text)) => ValueTest::Regex(Pattern::new(&text)),
-        None => return Err(malformed_field("permission", "a header condition has no value to match")),
+        None => return Err(malformed_field("permission", "an HTTP header condition has no value to match")),
     };
     Ok(HeaderTest { name: test.name, value, is_inverted: test.is_inverted, ignores_case: test.ignores_case })
 }

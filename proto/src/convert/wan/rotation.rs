@@ -44,8 +44,8 @@ pub fn rotation_progress_to_wire(standing: &Standing) -> wan::StandRequest {
 pub fn rotation_progress_from_wire(request: wan::StandRequest) -> Result<Standing, MalformedMessage> {
     if request.roots.len() > ROOTS_MAX {
         return Err(malformed_field(
-            "standing",
-            format!("it lists {} roots, but a trust bundle has at most {ROOTS_MAX}", request.roots.len()),
+            "root rotation progress",
+            format!("the report lists {} roots, but a trust bundle has at most {ROOTS_MAX}", request.roots.len()),
         ));
     }
     let roots = request.roots.into_iter().map(|root| {

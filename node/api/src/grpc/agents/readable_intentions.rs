@@ -9,7 +9,7 @@ use carrack_daemon::server::agent_feed::topics::{Subscriptions, Topic};
 
 /// The error message for a destination that none of the agent's tokens may read.
 pub(super) const NOT_READABLE: &str =
-    "no token that this agent has subscribed to may read the intentions of this destination";
+    "none of the ACL tokens in use on this agent has permission to read the intentions of this destination service";
 
 /// The destinations that one stream subscribes to, each with the token that authorizes it.
 #[derive(Default)]

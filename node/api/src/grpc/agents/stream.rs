@@ -188,7 +188,9 @@ impl AgentStream {
     ) -> Result<Option<FollowResponse>, Status> {
         let is_in_use = bundle.number == Some(number) || following.is_in_use(number) || look_ups.is_in_use(number);
         if number == 0 || is_in_use {
-            return Err(Status::invalid_argument(format!("subscription number {number} is zero or already in use")));
+            return Err(Status::invalid_argument(format!(
+                "the agent's subscription ID {number} is zero or is already in use on this stream"
+            )));
         }
         match what {
             None => Err(Status::unimplemented(

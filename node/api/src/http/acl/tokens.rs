@@ -268,8 +268,8 @@ fn check_description(former: &Token, description: &str) -> Result<(), HttpError>
     if account.is_none() || account == Account::from_description(description) {
         return Ok(());
     }
-    let text = "the Description of this token identifies its service account, so that the token is deleted with that \
-         account: keep that part of the Description unchanged";
+    let text = "the Description of this token identifies its service account, so that the token is deleted when that \
+        account is deleted: do not change that part of the Description";
     Err(HttpError::BadRequest(text.into()))
 }
 

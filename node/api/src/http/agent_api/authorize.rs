@@ -113,7 +113,9 @@ pub(super) async fn handle(call: AgentRequestContext) -> Result<Response, HttpEr
                 .is_some_and(|bundle| bundle.told.federated_bundles.contains_key(partner))
     })?;
     let answered = call.api_state.decide(&question, &told, None);
-    let answered = answered.ok_or_else(|| HttpError::Unavailable("no server has sent the bundle yet".into()))?;
+    let answered = answered.ok_or_else(|| {
+        HttpError::Unavailable("this agent has not received the trust bundle from a server yet".into())
+    })?;
     call.api_state.record_traffic(&question, &answered);
     let answer = ResponseBuilder::json(&AuthorizeResponse::from(answered), call.parameters.is_pretty)?;
     Ok(answer.with_cache(Some(call.age())).into_response())

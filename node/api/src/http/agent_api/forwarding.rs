@@ -47,7 +47,7 @@ pub(super) async fn forward(api_state: Arc<AgentApiState>, request: Request) -> 
 fn check_request_head(api_state: &AgentApiState, request: &Request) -> Result<Parameters, HttpError> {
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(peer)| *peer);
     if !peer.is_some_and(is_loopback) {
-        return Err(HttpError::PermissionDenied("an agent serves only clients on its own machine".into()));
+        return Err(HttpError::PermissionDenied("an agent accepts requests only from clients on the same host".into()));
     }
     refuse_web_pages(request.method(), request.headers())?;
     let mut parameters = Parameters::read(request.uri(), request.headers(), api_state.identity.datacenter.as_str())?;

@@ -13,7 +13,9 @@ pub(super) async fn read(call: AgentRequestContext) -> Result<Response, HttpErro
     loop {
         call.check_fresh()?;
         let held = bundles.borrow_and_update().clone();
-        let held = held.ok_or_else(|| HttpError::Unavailable("no server has sent the bundle yet".into()))?;
+        let held = held.ok_or_else(|| {
+            HttpError::Unavailable("this agent has not received the trust bundle from a server yet".into())
+        })?;
         let bundle = AgentBundle {
             trust_domain: held.told.trust_domain.to_string(),
             cluster: held.told.cluster.to_string(),

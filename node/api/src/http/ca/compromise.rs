@@ -94,7 +94,7 @@ pub(crate) async fn revoke_server(call: RequestContext) -> Result<Response, Http
             Ok(rotation) => Some(rotation),
             // The leader starts the rotation as soon as it can, or has already started it.
             Err(error) if is_recorded => {
-                log::info!("cannot start the rotation for a compromised server now: {error}");
+                log::info!("cannot start the root rotation for a compromised server yet: {error}");
                 rotation_started_since(state, call.committed_view().await?.state())
             }
             Err(error) => return Err(error),
@@ -163,20 +163,23 @@ pub(crate) fn describe_compromise_wait(state: &State, server: &CompromisedServer
     let waits = match respond(state, server) {
         Next::Wait(waits) => waits,
         Next::Close => return None,
-        _ => return Some("the leader is performing the next step".into()),
+        _ => return Some("the leader is performing the next step of the response to the compromised server".into()),
     };
     let node = server.node;
     Some(match waits {
         CompromiseBlocker::Removal => {
-            "the server has not been removed yet: run `carrack status` on the leader to see why".into()
+            "the compromised server has not been removed from the cluster yet: run `carrack status` on the leader \
+             to see why"
+                .into()
         }
         CompromiseBlocker::RemovalElsewhere(datacenter) => {
             format!(
-                "the server is still a member of {datacenter}: run `carrack members remove {node}` in that datacenter"
+                "the compromised server is still a member of {datacenter}: run `carrack members remove {node}` in \
+                 that datacenter"
             )
         }
         CompromiseBlocker::OwnRotation(id) => {
-            format!("rotation {id} is moving to a root whose key the server never had")
+            format!("rotation {id} is switching to a new root whose private key the compromised server never had")
         }
         CompromiseBlocker::Rotation(id) => format!(
             "rotation {id} is in progress, and must end before the rotation to a safe root can start: run `carrack \
@@ -219,7 +222,7 @@ impl RevocationTarget {
         let own = state.cluster().map(|cluster| cluster.datacenter.clone());
         let unknown = || {
             HttpError::NotFound(format!(
-                "there is no server {node} in that datacenter: run `carrack members list` there to see the ids"
+                "there is no server {node} in the specified datacenter: run `carrack members list` there to see the ids"
             ))
         };
         let Some(datacenter) = datacenter.filter(|name| own.as_ref().is_none_or(|own| own.as_str() != *name)) else {

@@ -300,8 +300,9 @@ fn import(
             Some(root) if root.phase == RootPhase::Active => reimport_active_root(state, root),
             Some(root) if root.phase == RootPhase::Prepared => Ok(ImportedRoot::Prepared(root.made.key_kind)),
             Some(_) => Err(HttpError::Conflict(format!(
-                "{refused}; this root is retired and still draining: `carrack ca rollback` reactivates the previous \
-                 root, and any older root can be imported again after it has left the bundle"
+                "{refused}; the imported root is retired but still in the trust bundle: `carrack ca rollback` \
+                 reactivates the previous root, and any older root can be imported again after it has been \
+                 removed from the bundle"
             ))),
             None => Err(HttpError::BadRequest(refused.to_string())),
         },
@@ -332,8 +333,8 @@ fn same_root_in_bundle<'a>(refused: &SuppliedRootError, root_cert: &str, state: 
 fn reimport_active_root(state: &State, root: &Root) -> Result<ImportedRoot, HttpError> {
     match state.rotation() {
         Some(rotation) if rotation.former == root.made.id => Err(HttpError::Conflict(format!(
-            "this root is already active, but rotation {} is replacing it: cancel the rotation with `carrack ca \
-             rollback`",
+            "the imported root is already active, but rotation {} is replacing it: cancel the rotation with \
+             `carrack ca rollback`",
             rotation.id
         ))),
         _ => Ok(ImportedRoot::Active(root.made.key_kind)),
@@ -398,7 +399,8 @@ async fn wait_for_activation(call: &RequestContext, id: Revision, deadline: Inst
         }
         let seen = applied.state.modified(&WatchKey::Rotation);
         if let Err(error) = replica.wait_for(WatchKey::Rotation, seen, deadline).await {
-            log::debug!(%error, "cannot watch a rotation; responding without waiting for it");
+            log::debug!(%error, "cannot watch the root rotation; responding without waiting for the new root to be \
+                activated");
             break;
         }
     }
@@ -407,8 +409,8 @@ async fn wait_for_activation(call: &RequestContext, id: Revision, deadline: Inst
 
 fn rolled_back_error(id: Revision) -> HttpError {
     HttpError::Conflict(format!(
-        "rotation {id}, which this change started, was rolled back before it activated its root: the previous key \
-         type applies again, and the other changes remain in effect"
+        "root rotation {id}, which this configuration change started, was rolled back before the new root was \
+         activated: the previous key type applies again, and the other changes remain in effect"
     ))
 }
 

@@ -119,7 +119,7 @@ pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> 
         return Err(HttpError::NotFound(format!("there is no JWT signing key {}", jwk::key_id(&key))));
     }
     call.propose(Command::DeleteJwtKey { key }).await?;
-    log::warn!(%key, accessor = view.caller.accessor().map(log::display), "a JWT signing key is revoked");
+    log::warn!(%key, accessor = view.caller.accessor().map(log::display), "a JWT signing key was revoked");
     call.respond_true()
 }
 
@@ -127,8 +127,8 @@ pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> 
 pub(crate) async fn configuration(call: RequestContext) -> Result<Response, HttpError> {
     let issuer = call.api_state.context.svids.issuer.as_ref().ok_or_else(|| {
         HttpError::NotFound(
-            "`jwt.issuer` is not set on this server: set it to the https:// URL at which OpenID Connect clients \
-             reach this path"
+            "`jwt.issuer` is not set on this server: set it to the https:// URL that OpenID Connect clients use \
+             for discovery, without /.well-known/openid-configuration"
                 .into(),
         )
     })?;

@@ -208,8 +208,8 @@ pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> 
         (None, Some(recorded)) if view.state().primary().is_none() => recorded,
         (None, Some(recorded)) => {
             return Err(HttpError::BadRequest(format!(
-                "NotAfter is missing: revocations are written in the primary, which does not know that this leaf \
-                 expires at {recorded}"
+                "NotAfter is missing: revocations are written in the primary datacenter, which does not know this \
+                 leaf's expiry time; set NotAfter to {recorded}"
             )));
         }
         (None, None) => {

@@ -57,7 +57,7 @@ pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> 
     })?;
     let issuer = key_id("IssuerID", &issuer)?;
     let view = call.committed_view().await?;
-    log::warn!(%issuer, is_forced, accessor = view.caller.accessor().map(log::display), "an issuer is revoked");
+    log::warn!(%issuer, is_forced, accessor = view.caller.accessor().map(log::display), "an operator is revoking an issuer");
     call.propose(Command::RevokeIssuer { issuer, reason, is_forced }).await?;
     call.respond_true()
 }
@@ -82,8 +82,8 @@ pub(crate) fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String
         }
         RootPhase::Retired if is_compromised => {
             format!(
-                "The root is removed automatically once no certificate under it is in use. To remove it now, run \
-                 {revoke}"
+                "The root is removed automatically once no certificate under it is in use. To remove the root \
+                 now, run {revoke}"
             )
         }
         RootPhase::Retired => format!("The root is retired, so run {revoke}"),
@@ -91,8 +91,8 @@ pub(crate) fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String
     let place = state.primary().map(|primary| format!(" in the primary datacenter {primary}")).unwrap_or_default();
     Some(format!(
         "an issuer under root {id} is revoked. While that root is in the trust bundle, Envoy in TCP mode and \
-         `authorize` without ClientCert refuse every client, because they do not provide the certificate chain. \
-         {steps}{place}"
+         `authorize` requests without ClientCert deny every client, because neither passes the client's \
+         certificate chain to carrack. {steps}{place}"
     ))
 }
 

@@ -242,7 +242,7 @@ pub(crate) async fn import(call: RequestContext) -> Result<Response, HttpError> 
 fn import_error_message(error: &ProviderError) -> String {
     if let ProviderError::Supplied(SuppliedRootError::Certificates(SuppliedError::KeyMismatch { place, .. })) = error {
         let text = "does not match the key of the pending CSR: include the certificate that was issued for that key";
-        return format!("the certificate of `{}` {text}", place.subject);
+        return format!("the certificate with subject `{}` {text}", place.subject);
     }
     let text = format_chain(error).replace("RootCert", "the files");
     text.replace("ForceWithoutCrossSigning", WITHOUT_CROSS_SIGNING_OPTION)

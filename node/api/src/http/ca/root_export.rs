@@ -44,7 +44,7 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
              key: the key can be recovered only from backups of their data directories";
         return Err(HttpError::Conflict(text.into()));
     };
-    log::warn!(root = %made.id, accessor = view.caller.accessor().map(log::display), "exporting the sealed key of the root");
+    log::warn!(root = %made.id, accessor = view.caller.accessor().map(log::display), "exporting the sealed key (encrypted private key) of the active root");
     let answer = SealedRoot {
         id: made.id.to_string(),
         root_cert: as_supplied(made),

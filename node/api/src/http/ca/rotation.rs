@@ -76,8 +76,8 @@ async fn skip_partner_wait(call: &RequestContext, rotation: Revision) -> Result<
         // A rotation that does not wait may have finished already.
         Ok(_) | Err(HttpError::Rejected(Rejection::NotFound { .. })) => Ok(()),
         Err(error) => Err(HttpError::Conflict(format!(
-            "rotation {rotation} has started, but its partner wait may not have been skipped: {error}; run `carrack \
-             ca resume --skip-partner-wait`"
+            "rotation {rotation} has started, but may still wait for federated trust domains to fetch the new \
+             root: {error}; to skip that wait, run `carrack ca resume --skip-partner-wait`"
         ))),
     }
 }
@@ -85,9 +85,9 @@ async fn skip_partner_wait(call: &RequestContext, rotation: Revision) -> Result<
 fn require_skippable_wait(state: &State) -> Result<(), HttpError> {
     state.require(PARTNER_WAIT).map_err(|rejection| {
         HttpError::BadRequest(format!(
-            "the partner wait cannot be skipped: {rejection}. At this feature level, `carrack ca rotate \
-             --force-activate` ends the wait of a running rotation, and also stops waiting for agents and \
-             datacenters"
+            "the partner wait (for federated trust domains to fetch the new root) cannot be skipped: {rejection}. \
+             At this feature level, `carrack ca rotate --force-activate` skips that wait in a running rotation, \
+             and also stops waiting for agents and datacenters"
         ))
     })
 }
@@ -362,7 +362,7 @@ pub(crate) async fn probe_cross_signing(
         Err(_) if may_be_without => Ok(false),
         Err(error) => Err(HttpError::BadRequest(format!(
             "nothing was changed: the active root {} cannot cross-sign the next root right now, so the rotation \
-             would stall (use {flag} to rotate without it; verifiers without an agent then fail): {}",
+             would stall (use {flag} to rotate without cross-signing; verifiers without an agent then fail): {}",
             active.made.id,
             format_chain(&error)
         ))),
@@ -390,7 +390,8 @@ pub(crate) async fn control(call: RequestContext) -> Result<Response, HttpError>
     if control == RotationControl::SkipPartnerWait {
         require_skippable_wait(view.state())?;
     }
-    log::warn!(%rotation, control = %carrack_authority::error_text::variant_words(&control), accessor = view.caller.accessor().map(log::display), "an operator is applying a control action to a rotation of the root");
+    log::warn!(%rotation, control = %carrack_authority::error_text::variant_words(&control), accessor = view.caller.accessor().map(log::display), "an \
+        operator is pausing, resuming or forcing a root rotation, or skipping its wait for federated trust domains");
     call.propose(Command::ControlRotation { rotation, control }).await?;
     call.respond_true()
 }

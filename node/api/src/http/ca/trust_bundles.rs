@@ -151,7 +151,9 @@ fn endpoint_id(text: &str) -> Result<SpiffeUri, HttpError> {
     let invalid = |why: String| HttpError::BadRequest(format!("SpiffeID is invalid: {why}"));
     let id = text.parse::<SpiffeUri>().map_err(|error| invalid(error.to_string()))?;
     if id.path().is_empty() {
-        return Err(invalid(format!("the ID needs the path of the endpoint's server, for example {id}/spire/server")));
+        return Err(invalid(format!(
+            "the SPIFFE ID needs the path that identifies the bundle endpoint's server, for example {id}/spire/server"
+        )));
     }
     Ok(id)
 }
@@ -198,7 +200,7 @@ pub(crate) async fn put(call: RequestContext) -> Result<Response, HttpError> {
         modified: Revision::default(),
     };
     let proposed = call.propose(Command::PutFederatedBundle { expected, bundle: Box::new(bundle) }).await?;
-    log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "set the bundle of a federated trust domain");
+    log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "stored the trust bundle of a federated trust domain");
     let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
     let entry = applied
         .state
@@ -216,7 +218,8 @@ pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> 
         return Err(HttpError::NotFound("no bundle is configured for this trust domain".into()));
     }
     call.propose(Command::DeleteFederatedBundle { trust_domain: trust_domain.clone() }).await?;
-    log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "deleted the bundle of a federated trust domain; it is no longer trusted");
+    log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "deleted the bundle of a federated \
+        trust domain; that trust domain is no longer trusted");
     call.respond_true()
 }
 

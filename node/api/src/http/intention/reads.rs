@@ -232,7 +232,7 @@ fn request(call: &RequestContext) -> Result<Option<Request>, HttpError> {
         return if is_alone {
             Ok(None)
         } else {
-            Err(bad("`method` and `header` describe a request, which also needs a `path`"))
+            Err(bad("a check with the `method` or `header` parameter also needs a `path` parameter"))
         };
     };
     if headers.len() > HEADERS_MAX {

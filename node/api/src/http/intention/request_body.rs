@@ -199,7 +199,7 @@ fn without_values(error: &serde_json::Error) -> String {
     }
     match text.rsplit_once("expected ") {
         Some((_, expected)) => format!("a value has the wrong type for its field; expected {expected}"),
-        None => "the format is invalid".into(),
+        None => "the JSON value has an invalid format".into(),
     }
 }
 

@@ -50,7 +50,7 @@ pub(crate) async fn login(call: RequestContext) -> Result<Response, HttpError> {
             agent_token(&call, node.clone(), JOIN_TOKEN_TTL).await
         }
         [] => Err(HttpError::PermissionDenied(format!(
-            "no binding rule of the auth method `{name}` gives this token a node name; {}",
+            "no binding rule of the auth method `{name}` grants a node name to the agent's token; {}",
             node_rule_advice(&name, &proof)
         ))),
         [one, other, ..] => Err(HttpError::PermissionDenied(format!(
@@ -66,8 +66,9 @@ fn node_rule_advice(method: &Name, proof: &VerifiedIdentity) -> String {
     let create = format!("carrack acl binding-rule create --method {method}");
     let Some(account) = &proof.account else {
         return format!(
-            "create one with `{create} --selector SELECTOR --bind-type node --bind-name '${{value.NAME}}'`, where \
-             the selector matches only agents and NAME is a mapped claim that differs for every agent"
+            "create a binding rule with `{create} --selector SELECTOR --bind-type node --bind-name \
+             '${{value.NAME}}'`, where the selector matches only agents and NAME is a mapped claim that is unique \
+             to each agent"
         );
     };
     if proof.fields["pod"]["uid"] == "" {
@@ -85,8 +86,8 @@ fn node_rule_advice(method: &Name, proof: &VerifiedIdentity) -> String {
     let selector =
         format!("serviceaccount.namespace == \"{}\" and serviceaccount.{field} == \"{value}\"", account.namespace);
     format!(
-        "create one with `{create} --selector '{selector}' --bind-type node --bind-name '${{pod.uid}}'`, which \
-         gives each pod its own name. Bind `${{pod.node}}` instead only for a DaemonSet: agents that share a name \
-         displace each other"
+        "create a binding rule with `{create} --selector '{selector}' --bind-type node --bind-name \
+         '${{pod.uid}}'`, which gives each pod a unique node name. Use `${{pod.node}}` instead only for a \
+         DaemonSet, because agents with the same node name replace each other"
     )
 }

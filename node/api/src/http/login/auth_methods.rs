@@ -253,8 +253,8 @@ impl MethodDraft {
             modified: Revision::default(),
         };
         if max_token_ttl.is_some_and(|ttl| !(TTL_MIN..=TTL_MAX).contains(&ttl)) {
-            let text = "MaxTokenTTL must be from 1m to 24h; without it, a login stays valid for as long as the workload \
-                 renews its certificate";
+            let text = "MaxTokenTTL must be from 1m to 24h, or omitted; without it, a login token stays valid for as \
+                long as the workload renews its certificate";
             return Err(bad(text.into()));
         }
         let kubernetes = match &*method.kind {

@@ -32,8 +32,9 @@ const KINDS: [(&str, BindKind); 4] =
 const NAMESPACE: &str = "serviceaccount.namespace";
 /// The warning for a Kubernetes binding rule that ignores the service account's namespace. Anyone who can create a
 /// Kubernetes namespace could then log in as any service. Consul does not warn about this.
-const ANY_NAMESPACE_WARNING: &str = "the rule matches service accounts in every Kubernetes namespace: anyone who can create a service account in \
-     any namespace can obtain what the rule grants, unless its Selector checks serviceaccount.namespace";
+const ANY_NAMESPACE_WARNING: &str = "the binding rule matches service accounts in every Kubernetes namespace: anyone \
+    who can create a service account in any namespace can obtain the rule's permissions, unless the rule's Selector \
+    checks serviceaccount.namespace";
 
 /// A binding rule in Consul's JSON format.
 #[derive(Serialize)]
@@ -137,8 +138,8 @@ async fn write(call: &RequestContext, expected: Revision, id: Uuid, draft: RuleD
     let every = method.filter(|method| method.kind == KUBERNETES && !asks).map(|_| ANY_NAMESPACE_WARNING.to_owned());
     let deleted = rule.namespace().filter(|name| view.state().is_namespace_deleted(name)).map(|name| {
         format!(
-            "the namespace `{name}` is deleted: the rule grants nothing now, and will apply to a new namespace with \
-             that name"
+            "the namespace `{name}` is deleted: the binding rule currently grants nothing, but will apply to any \
+             new namespace with the same name"
         )
     });
     let warnings: Vec<String> =
@@ -163,8 +164,9 @@ fn namespace_conflict_warning(rule: &BindingRule, state: &State) -> Option<Strin
     let other = others.find(|other| split(&other.name).0 != own)?;
     let (theirs, name) = (split(&other.name).0, quoted(&other.name));
     Some(format!(
-        "this rule binds into the namespace `{own}`, and rule {} grants {name} in `{theirs}`. A token belongs to a \
-         single namespace, so a login that matches both rules fails. Make their Selectors match different logins{}",
+        "this binding rule grants access in the namespace `{own}`, but rule {} grants {name} in the namespace \
+         `{theirs}`. A token belongs to a single namespace, so a login that matches both rules fails. Change the \
+         Selectors so that no login matches both{}",
         other.id,
         if rule.method.as_str() == UNIX { ", using unix.user or unix.path" } else { "" }
     ))

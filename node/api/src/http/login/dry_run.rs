@@ -21,7 +21,7 @@ use super::{
 
 /// The prefix of attributes that hold a list of values.
 const LIST_PREFIX: &str = "list.";
-const NO_MATCH: &str = "its selector does not match this login";
+const NO_MATCH: &str = "the rule's selector does not match this login";
 
 /// The result of evaluating one binding rule for a login.
 pub(crate) struct RuleEvaluation {
@@ -59,7 +59,8 @@ pub(crate) fn evaluate_rules(
             Ok(Some(granted)) => RuleEvaluation { rule: rule.id, granted: Some(granted), why_not: None },
             Ok(None) => RuleEvaluation { rule: rule.id, granted: None, why_not: Some(NO_MATCH.into()) },
             Err(why) => {
-                log::warn!(rule = %rule.id, why, "a binding rule failed for a login and grants nothing");
+                log::warn!(rule = %rule.id, why, "cannot evaluate a binding rule for a login, so the rule grants \
+                    nothing");
                 RuleEvaluation { rule: rule.id, granted: None, why_not: Some(why) }
             }
         }
@@ -86,9 +87,10 @@ pub(crate) fn no_grant_error(method: &AuthMethod, proof: &VerifiedIdentity, trie
     }
     let note = proof.note.as_ref().map(|note| format!("; {note}")).unwrap_or_default();
     let failure = tried.iter().find_map(|tried| tried.why_not.as_deref().filter(|why| *why != NO_MATCH));
-    let failure = failure.map(|why| format!("; one rule failed because {why}")).unwrap_or_default();
+    let failure =
+        failure.map(|why| format!("; one binding rule could not be applied because {why}")).unwrap_or_default();
     let text = format!(
-        "no binding rule of the auth method `{}` grants anything to {who}: `{command}` shows why{failure}{note}",
+        "no binding rule of the auth method `{}` grants anything to {who}: run `{command}` to see why{failure}{note}",
         method.name
     );
     HttpError::NoBindingRule(text)
@@ -148,7 +150,7 @@ struct RuleResultEntry {
 /// `POST /v1/carrack/acl/binding-test`: reports what each binding rule would grant to a login, or why it would grant
 /// nothing. No token is created. The request can supply attributes directly instead of a bearer token.
 pub(crate) async fn test(call: RequestContext) -> Result<Response, HttpError> {
-    let mut fields = Fields::from_body("the test request", &call.body)?;
+    let mut fields = Fields::from_body("the binding rule test request", &call.body)?;
     let attributes = fields.value("Attributes");
     let shown = LoginRequest::take(&mut fields)?;
     fields.finish()?;
@@ -160,7 +162,7 @@ pub(crate) async fn test(call: RequestContext) -> Result<Response, HttpError> {
         Value::Null => platform.verify(&call, method, &shown.token()?).await?,
         Value::Object(_) if shown.token.is_some() => {
             return Err(HttpError::BadRequest(
-                "the test request has both BearerToken and Attributes; supply only one of them".into(),
+                "the binding rule test request has both BearerToken and Attributes; supply only one of them".into(),
             ));
         }
         Value::Object(attributes) => {
@@ -168,7 +170,8 @@ pub(crate) async fn test(call: RequestContext) -> Result<Response, HttpError> {
         }
         _ => {
             return Err(HttpError::BadBody(
-                "the field `Attributes` of the test request must be an object that maps attribute names to values"
+                "the field `Attributes` of the binding rule test request must be an object that maps attribute \
+                 names to values"
                     .into(),
             ));
         }

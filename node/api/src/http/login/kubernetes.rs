@@ -111,9 +111,8 @@ impl SettingsDraft {
             return Err(bad("ServiceAccountJWT and ServiceAccountJWTFile are mutually exclusive; set only one"));
         }
         if host.is_some() && token.is_none() && token_file.is_none() {
-            let text = "ServiceAccountJWT is required when Host is set: it is the token that carrack uses to call the \
-                 Kubernetes API. If the server runs in a pod of the same cluster, omit Host to use the pod's own \
-                 token";
+            let text = "ServiceAccountJWT is required when Host is set: carrack uses this token to call the Kubernetes \
+                API. If the server runs in a pod of the same cluster, omit Host to use the pod's own token";
             return Err(bad(text));
         }
         if token_file.as_ref().is_some_and(|file| !file.starts_with('/')) {
@@ -176,7 +175,10 @@ impl SettingsDraft {
             TokenDraft::Unchanged => {
                 let former = former.and_then(|former| former.token);
                 Some(former.ok_or_else(|| {
-                    bad(format!("{HIDDEN} is only a placeholder for a stored {TOKEN}, and none was written before"))
+                    bad(format!(
+                        "the value {HIDDEN} means \"keep the stored {TOKEN}\", but none was written before; supply \
+                     the actual token"
+                    ))
                 })?)
             }
             TokenDraft::New(token) => {
@@ -198,7 +200,7 @@ impl SettingsDraft {
         match kubernetes.check_reviewer(&method.name, &checked).await {
             Ok(missing) => Ok(missing),
             Err(KubernetesError::ReviewerToken(why) | KubernetesError::TokenRejected(why)) => {
-                Err(bad(format!("the reviewer's token ({TOKEN}): {why}")))
+                Err(bad(format!("the reviewer's token ({TOKEN}) cannot be used to call the Kubernetes API: {why}")))
             }
             Err(trouble @ (KubernetesError::Unavailable(_) | KubernetesError::Busy)) => {
                 let text = format!(

@@ -41,8 +41,9 @@ fn setting_that_names(namespace: &str, method: &AuthMethod) -> Result<Option<&'s
 pub(crate) fn creation_warning(namespace: &str, state: &State) -> Result<Option<String>, HttpError> {
     Ok(summary(&find(namespace, state)?).map(|references| {
         format!(
-            "these login settings existed before the namespace `{namespace}` and now grant access to it: \
-             {references}; if they were meant for an earlier namespace with this name, change or delete them"
+            "these binding rules or auth methods existed before the namespace `{namespace}` was created, and now \
+             grant access to it: {references}; if they were meant for an earlier namespace with the same name, \
+             change or delete them"
         )
     }))
 }
@@ -52,13 +53,14 @@ pub(crate) fn problems(state: &State) -> Vec<String> {
     let problem = |namespace: &str| match find(namespace, state) {
         Ok(references) => summary(&references).map(|references| {
             format!(
-                "the namespace `{namespace}` is deleted, but these login settings name it and would apply to a new \
-                 namespace with that name: {references}; change or delete them"
+                "the namespace `{namespace}` is deleted, but these binding rules or auth methods still refer to \
+                 it and would apply to a new namespace with the same name: {references}; change or delete them"
             )
         }),
-        Err(error) => {
-            Some(format!("cannot check which login settings name the deleted namespace `{namespace}`: {error}"))
-        }
+        Err(error) => Some(format!(
+            "cannot check which binding rules or auth methods refer to the deleted namespace `{namespace}`: \
+             {error}"
+        )),
     };
     state.deleted_namespaces().filter_map(problem).collect()
 }

@@ -35,7 +35,7 @@ static BUILT_IN: LazyLock<AuthMethod> = LazyLock::new(|| AuthMethod {
     name: Name::parse("auth method", UNIX).expect("`unix` is a valid name"),
     kind: UNIX.into(),
     display_name: String::new(),
-    description: "programs on the hosts of agents, as their kernels know them".into(),
+    description: "Local programs on agent hosts, identified by their Unix peer credentials".into(),
     max_token_ttl: None,
     is_global: false,
     namespace_rules: Vec::new(),

@@ -95,9 +95,9 @@ impl Platform {
     /// Returns the phrase that introduces the list of available variables in an error message.
     pub(crate) const fn variables_intro(&self) -> &'static str {
         match self {
-            Self::Jwt(_) => "the ClaimMappings of the auth method provide",
-            Self::Kubernetes(_) => "Kubernetes logins provide",
-            Self::Unix => "Unix socket logins provide",
+            Self::Jwt(_) => "variables available from the auth method's ClaimMappings",
+            Self::Kubernetes(_) => "variables available for Kubernetes logins",
+            Self::Unix => "variables available for Unix socket logins",
         }
     }
 
@@ -171,8 +171,8 @@ fn map_kubernetes_error(method: &Name, trouble: &KubernetesError) -> HttpError {
         KubernetesError::Busy => return HttpError::RateLimited { retry_after: RETRY_AFTER },
         KubernetesError::ReviewerToken(why) => {
             format!(
-                "{PLATFORM_AUTH_METHOD}{method}` cannot verify this token because of its own reviewer token \
-                 (ServiceAccountJWT): {why}"
+                "{PLATFORM_AUTH_METHOD}{method}` cannot verify the login token because of its own unusable \
+                 reviewer token (ServiceAccountJWT): {why}"
             )
         }
         KubernetesError::Unavailable(why) => {

@@ -50,8 +50,8 @@ pub(crate) async fn agent_token(call: &RequestContext, name: Name, ttl: Duration
     let view = call.committed_view().await?;
     let warning = view.state().agent(&name).map(|agent| {
         format!(
-            "an agent named `{name}` already joined at {}. An agent that joins with this token replaces it, and the \
-             existing agent stops serving. Give each host a unique name",
+            "an agent named `{name}` already joined at {}. A new agent that joins with this token replaces the \
+             existing agent, which then stops serving. Give each host a unique name",
             agent.joined_at
         )
     });

@@ -83,8 +83,9 @@ pub(crate) async fn set_back(call: RequestContext) -> Result<Response, HttpError
     let clocks = call.api_state.context.replica.voter_clocks().await;
     let Some(agreed) = clocks.agreed else {
         return Err(HttpError::Conflict(format!(
-            "cannot set the cluster time back: the clocks of a majority of the {} voters must agree within 5 s, and \
-             {} voters responded; check the servers' clocks (`timedatectl`), then try again",
+            "cannot set the cluster time back: the clocks of a majority of the {} voters must agree within 5 s, \
+             but no such majority was found ({} voters responded); check the servers' clocks (`timedatectl`), \
+             then try again",
             clocks.voters, clocks.answered
         )));
     };

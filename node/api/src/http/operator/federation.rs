@@ -185,11 +185,14 @@ pub(crate) fn problems(call: &RequestContext, state: &State) -> Vec<String> {
     if entry.refused_roots.is_some() {
         problems.extend(entry.refused_roots);
     } else if let Some(reason) = entry.unstood.filter(|_| problems.is_empty()) {
-        problems.push(format!("cannot report this datacenter's root status to the primary: {reason}"));
+        problems.push(format!("cannot report this datacenter's root status to the primary datacenter: {reason}"));
     }
     problems.extend(silence);
     for unsigned in entry.unsigned_issuers {
-        problems.push(format!("the primary has not signed an issuer for {}: {}", unsigned.node_name, unsigned.reason));
+        problems.push(format!(
+            "the primary datacenter has not signed an issuer (intermediate CA) certificate for server {}: {}",
+            unsigned.node_name, unsigned.reason
+        ));
     }
     if let Some(reason) = entry.unannounced {
         problems.push(format!("cannot report this datacenter's current addresses to the primary: {reason}"));
@@ -202,8 +205,7 @@ pub(crate) fn problems(call: &RequestContext, state: &State) -> Vec<String> {
 /// moved. `leader` names the leader if it is another server, because the leader knows the cause.
 fn primary_contact_problem(now: Timestamp, heard_at: Timestamp, primary: &str, leader: Option<&str>) -> Option<String> {
     let is_silent = heard_at != Timestamp::EPOCH && now.since(heard_at) >= NO_CONTACT_MAX;
-    let leader =
-        leader.map_or_else(String::new, |leader| format!("; the leader, server {leader}, can report the cause"));
+    let leader = leader.map_or_else(String::new, |leader| format!("; ask the leader (server {leader}) for the cause"));
     is_silent.then(|| {
         format!("the last contact with the primary `{primary}` was at {heard_at}{leader}. {PRIMARY_MOVED_ADVICE}")
     })
@@ -267,10 +269,10 @@ fn hidden_tokens_problem(hidden: &[HiddenTokenEntry], count: usize) -> Option<St
     let first = hidden.first()?;
     let HiddenTokenEntry { accessor, local } = first;
     Some(format!(
-        "global tokens from the primary that this datacenter ignores: {count}. For example, {accessor} has the same \
-         accessor ID or secret as the local token {local}, which stays valid (`carrack federation show` lists \
-         {shown} such tokens). Delete the local token, or recreate the primary's token with another accessor ID and \
-         another secret",
+        "this datacenter ignores {count} of the primary's global tokens because they conflict with local tokens. \
+         For example, {accessor} has the same accessor ID or secret as the local token {local}, which stays valid \
+         (`carrack federation show` lists {shown} such tokens). Delete the local token, or recreate the primary's \
+         token with another accessor ID and another secret",
         shown = hidden.len()
     ))
 }
@@ -332,8 +334,8 @@ mod tests {
         let after =
             |seconds| primary_contact_problem(heard_at.plus(Duration::from_secs(seconds)), heard_at, "dc1", Some("b"));
         assert_eq!(after(89), None);
-        let told = "the last contact with the primary `dc1` was at 2026-01-01T00:00:00Z; the leader, server b, can \
-                    report the cause. If all of the primary's servers have moved or been replaced, restart this \
+        let told = "the last contact with the primary `dc1` was at 2026-01-01T00:00:00Z; ask the leader (server b) \
+                    for the cause. If all of the primary's servers have moved or been replaced, restart this \
                     datacenter's servers with `--server-address HOST[:8503]` set to the address of one of them";
         assert_eq!(after(90).as_deref(), Some(told));
         assert_eq!(

@@ -104,8 +104,9 @@ pub(crate) fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<S
     let (now, most) = (context.replica.cluster_time(), context.halt_staleness_max);
     if let Some(since) = context.halt_seen.observe(state.is_halted(), now) {
         let primary = state.primary().filter(|_| state.is_primary_halted());
-        let there = primary
-            .map_or_else(String::new, |primary| format!(" in the primary datacenter, {primary}, where it was halted"));
+        let there = primary.map_or_else(String::new, |primary| {
+            format!(" in the primary datacenter, {primary}, where issuance was halted")
+        });
         reasons.push(format!(
             "issuing is halted (since {since} or earlier); an operator can resume it with `carrack ca unhalt`{there}"
         ));

@@ -22,9 +22,9 @@ pub(crate) fn list(call: &RequestContext, state: &State) -> Vec<String> {
     problems.extend(state.federated_bundles().filter_map(|bundle| {
         let error = context.bundle_errors.last_error(bundle)?;
         let effect = if bundle.document.is_empty() {
-            "its SVIDs are not trusted yet"
+            "SVIDs from that trust domain are not trusted yet"
         } else {
-            "the previous bundle stays in use"
+            "the previously fetched bundle stays in use"
         };
         Some(format!(
             "the bundle of the trust domain {} cannot be refreshed, so {effect}: {error}",

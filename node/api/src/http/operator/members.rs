@@ -141,7 +141,7 @@ pub(crate) async fn issue_join_token(call: RequestContext) -> Result<Response, H
     let accessor = maker.map(|maker| maker.to_string()).unwrap_or_default();
     log::warn!(
         node = %Redacted::new(token.node_name.as_str()), %expires_at, accessor,
-        "created a join token; its holder can join as this server and will receive the CA's keys"
+        "created a join token; anyone who has the token can join as the named server and will receive the CA's keys"
     );
     let text = token.expose_text();
     let command = Zeroizing::new(format!("carrack server --join {}", *text));

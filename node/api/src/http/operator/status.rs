@@ -171,15 +171,16 @@ fn unreachable_servers(call: &RequestContext, state: &State, has_leader: bool) -
         let name = &state.member(node)?.name;
         if let Some(not_after) = call.api_state.context.outdated_certificate_expiry(node) {
             return Some(format!(
-                "server {name} presents a certificate that expired at {not_after}, although it has since been \
-                 issued a newer one. It runs from an old copy of its data directory, so the other servers reject it; \
-                 {}",
+                "server {name} presents a certificate that expired at {not_after}, although a newer one has been \
+                 issued to it. The server runs from an old copy of its data directory, so the other servers \
+                 reject it; {}",
                 rejoin_instructions(node)
             ));
         }
         let next = match has_leader {
             true => format!(
-                "; if it is permanently lost, run `carrack members remove {name}` and join a replacement server"
+                "; if the unreachable server is permanently lost, run `carrack members remove {name}` and join a \
+                 replacement server"
             ),
             false => String::new(),
         };
@@ -235,7 +236,8 @@ fn pending_removals(standing: &ReplicaSummary, state: &State) -> Vec<String> {
     let leaving = state.members().filter(|member| member.is_leaving && !standing.is_leader());
     let tell = |member: &Arc<Member>| {
         format!(
-            "the removal of {} is still pending, so keep it running; {leader} can report what blocks the removal",
+            "the removal of server {} is still pending, so keep that server running; {leader} can report what \
+             blocks the removal",
             member.name
         )
     };
@@ -260,13 +262,14 @@ fn low_disk_servers(call: &RequestContext, state: &State) -> Vec<String> {
     let tell = |(member, lack): (&Arc<Member>, String)| {
         if let Some((_, since)) = silent.iter().find(|(node, _)| *node == member.node) {
             return format!(
-                "{} has been unreachable since {since}, and its last report was: {lack}; make sure that it has free \
-                 space before it starts again",
+                "{} has been unreachable since {since}, and last reported low disk space: {lack}; make sure that \
+                 the server has free space before it starts again",
                 member.name
             );
         }
         format!(
-            "{}: {lack}; free space on that server, or enlarge its file system, before it runs out of space and exits",
+            "{}: {lack}; free space on that server's disk, or enlarge its file system, before the disk fills up \
+             and the server exits",
             member.name
         )
     };
@@ -280,25 +283,26 @@ fn overdue_certificates(state: &State, now: Timestamp) -> Vec<String> {
             ExpiryAlarm::Due => return None,
             ExpiryAlarm::Late => "more than 80 % of its lifetime has passed",
             ExpiryAlarm::Critical => "more than 95 % of its lifetime has passed",
-            ExpiryAlarm::Expired => "it has expired",
+            ExpiryAlarm::Expired => "the certificate has expired",
         };
         let WatchedCertificate { kind, id, server, not_after, .. } = certificate;
         let of_server = server.map(|server| format!(" of server {server}")).unwrap_or_default();
         let next = match kind {
             CertificateKind::Issuer if state.primary().is_some() => {
-                "the primary should have renewed it at half its lifetime; run `carrack federation show` to see why \
-                 it did not"
+                "the primary should have renewed this issuer certificate at half its lifetime; run `carrack \
+                 federation show` to see why it did not"
             }
             CertificateKind::Issuer => {
-                "the leader should have renewed it at half its lifetime; check the leader's log to see why it did not"
+                "the leader should have renewed this issuer certificate at half its lifetime; check the leader's \
+                 log for the cause"
             }
             CertificateKind::Server => {
-                "that server should have renewed it at half its lifetime; check the server's log to see why it did \
-                 not"
+                "the server should have renewed its certificate at half the certificate's lifetime; check that \
+                 server's log for the cause"
             }
-            CertificateKind::Root => "replace it by running `carrack ca rotate` in the primary",
+            CertificateKind::Root => "replace the root by running `carrack ca rotate` in the primary datacenter",
             CertificateKind::ServerRoot => {
-                "check the servers' clocks, then replace it with `carrack ca rotate --server-ca`"
+                "check the servers' clocks, then replace the server CA's root with `carrack ca rotate --server-ca`"
             }
         };
         Some(format!("the certificate {id} ({kind}){of_server} is valid until {not_after}: {over}; {next}"))
@@ -327,8 +331,8 @@ fn lagging_agents_problem(state: &State, member: &Member, now: Timestamp) -> Opt
     let more = told.lagging.count.saturating_sub(named.len() as u64);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     Some(format!(
-        "agents of server {} have not applied trust bundle revision {} (reported {} ago): {}{more}; check their \
-         logs, and run `carrack agent cache` on their hosts",
+        "some agents connected to server {} have not applied trust bundle revision {} (reported {} ago): \
+         {}{more}; check their logs, and run `carrack agent cache` on their hosts",
         member.name,
         state.bundle_revision(),
         format_short_duration(now.since(told.told_at)),

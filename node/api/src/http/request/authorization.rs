@@ -186,7 +186,8 @@ impl<'a> RequiredPermission<'a> {
                 _,
             ) => {
                 return Err(HttpError::Internal(
-                    "the path does not name the resource that the route's permission applies to".into(),
+                    "the request path does not name the resource on which the route's permission must be checked"
+                        .into(),
                 ));
             }
         }))

@@ -184,7 +184,7 @@ impl RequestContext {
     pub fn named_namespace(&self) -> Result<&Name, HttpError> {
         match &self.variable {
             PathVariable::Namespace(name) => Ok(name),
-            _ => Err(HttpError::Internal("the path does not name a namespace".into())),
+            _ => Err(HttpError::Internal("the request path does not name a namespace".into())),
         }
     }
 
@@ -208,7 +208,7 @@ impl RequestContext {
     pub fn service(&self) -> Result<&Name, HttpError> {
         match &self.variable {
             PathVariable::Service(service) => Ok(service),
-            _ => Err(HttpError::Internal("the path does not name a service".into())),
+            _ => Err(HttpError::Internal("the request path does not name a service".into())),
         }
     }
 
@@ -216,7 +216,7 @@ impl RequestContext {
     pub fn destination(&self) -> Result<&Party, HttpError> {
         match &self.variable {
             PathVariable::Destination(destination) => Ok(destination),
-            _ => Err(HttpError::Internal("the path does not name a destination".into())),
+            _ => Err(HttpError::Internal("the request path does not name an intention destination".into())),
         }
     }
 

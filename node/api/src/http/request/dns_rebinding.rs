@@ -27,8 +27,8 @@ pub(crate) fn refuse_unknown_host(
         return Ok(());
     }
     Err(HttpError::PermissionDenied(format!(
-        "a request without a token was sent to `{}`, which is not a known host name of this machine. If the name is \
-         correct, add it to listen.http_names (`--http-name`); otherwise use the address 127.0.0.1",
+        "a request without a token has the Host header `{}`, which is not a known host name of this machine. If \
+         the name is correct, add it to listen.http_names (`--http-name`); otherwise use the address 127.0.0.1",
         Redacted::new(host)
     )))
 }

@@ -145,8 +145,8 @@ impl Parameters {
         if uri.query().is_some_and(|query| query.len() > QUERY_BYTES_MAX) {
             return Err(bad("the query has more than 8192 bytes"));
         }
-        let Query(pairs) =
-            Query::<Vec<(String, String)>>::try_from_uri(uri).map_err(|_| bad("the query cannot be decoded"))?;
+        let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri)
+            .map_err(|_| bad("the URL query string cannot be decoded"))?;
         if pairs.len() > PARAMETERS_MAX {
             return Err(bad("the query has more than 64 parameters"));
         }

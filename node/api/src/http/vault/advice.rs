@@ -15,7 +15,9 @@ pub(super) fn map_issue_error_with_advice(error: IssueError, id: &SpiffeId) -> H
     let advice = match &error {
         IssueError::CsrRefused(refusal) => csr_advice(refusal, id),
         IssueError::IdentityMismatch { asked: Identity::LinkerdDns(_), .. } => uri_advice(id),
-        IssueError::ForeignDnsName(_) => "or leave it out of `dnsNames` in the Certificate".into(),
+        IssueError::ForeignDnsName(_) => {
+            "or, if the DNS name is not needed, leave it out of `dnsNames` in the Certificate".into()
+        }
         IssueError::IdentityMismatch { asked: Identity::Spiffe(_), .. } => format!(
             "write `uris: [{id}]` in the Certificate, or end the Issuer's `path` with the name of the service that \
              the Certificate is for"
@@ -34,9 +36,9 @@ fn csr_advice(refusal: &CsrError, id: &SpiffeId) -> String {
             AlternativeName::Other(_) => omit_field_advice("otherNames", id),
             AlternativeName::Uri(_) => uri_advice(id),
         },
-        CsrError::Dns(_) => "leave it out of `dnsNames` in the Certificate".into(),
+        CsrError::Dns(_) => "correct the DNS name, or leave it out of `dnsNames` in the Certificate".into(),
         CsrError::UriMissing { .. } | CsrError::UriCount { .. } | CsrError::Spiffe(_) => uri_advice(id),
-        CsrError::CaRequested | CsrError::PathLength { .. } => "leave `isCA` out of the Certificate".into(),
+        CsrError::CaRequested | CsrError::PathLength { .. } => "remove `isCA` from the cert-manager Certificate".into(),
         CsrError::KeyUsages { .. } | CsrError::Purpose { .. } => {
             "leave `usages` out of the Certificate, or set it to `server auth` and `client auth`".into()
         }
@@ -44,7 +46,7 @@ fn csr_advice(refusal: &CsrError, id: &SpiffeId) -> String {
             "choose another `privateKey` in the Certificate, such as `{algorithm: ECDSA, size: 256}`".into()
         }
         CsrError::UnknownExtension { .. } | CsrError::UnexpectedAttribute { .. } => {
-            "remove the field that requests this from the Certificate".into()
+            "remove the cert-manager Certificate field that adds this extension or attribute to the CSR".into()
         }
         CsrError::TooLarge { .. }
         | CsrError::Pem(_)

@@ -89,7 +89,7 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
         .into_response())
 }
 
-/// Returns the response's status code, applying any override from the query.
+/// Returns the HTTP status for `condition`. As in Vault, query parameters such as `standbycode` override it.
 fn status(call: &RequestContext, condition: VaultHealthState) -> Result<StatusCode, HttpError> {
     let is_well = condition == VaultHealthState::Standby && call.parameters.flag("standbyok")?;
     let (default, parameter) = if is_well { VaultHealthState::Active.status() } else { condition.status() };

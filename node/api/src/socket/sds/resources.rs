@@ -139,8 +139,9 @@ impl<'a> Resources<'a> {
     pub(super) fn unknown(&self, name: &str) -> Status {
         let services = self.identity.leaves.iter().filter_map(|leaf| leaf.service().map(ToString::to_string));
         Status::invalid_argument(format!(
-            "there is no secret `{}` for this program; request {OWN_LEAF}, {ROOTS}, {ROOTS_BY_DOMAIN}, {SCHEME}{}, \
-             the SPIFFE ID of a federated trust domain that has roots, or one of the program's services ({})",
+            "there is no secret `{}` for this SDS client; request {OWN_LEAF}, {ROOTS}, {ROOTS_BY_DOMAIN}, \
+             {SCHEME}{}, the SPIFFE ID of a federated trust domain that has roots, or one of the client's \
+             services ({})",
             Redacted::new(name),
             self.own.name,
             services.collect::<Vec<_>>().join(", ")

@@ -143,7 +143,7 @@ fn only_the_first_certificate_of_an_entry_is_used() {
 
 #[test]
 fn a_jwt_key_that_clients_could_not_use_is_ignored() {
-    assert_ignored(with(key_entry(), "kid", Value::Null), "no `kid`");
+    assert_ignored(with(key_entry(), "kid", Value::Null), "no key ID (`kid`)");
     assert_ignored(with(key_entry(), "crv", json!("secp256k1")), "not supported");
     assert_ignored(with(key_entry(), "y", key_entry()["y"].clone()), "malformed");
     assert_ignored(with(key_entry(), "d", json!("AAAA")), "private key");

@@ -114,12 +114,12 @@ fn jwk_members_decide_whether_a_key_verifies() {
     }
     assert_eq!(verify(&pem::encode("RSA PUBLIC KEY", &key.der_bytes().into()), &token), Ok(()));
     for (extra, reason) in [
-        (json!({ "use": "enc" }), "its `use` does not permit"),
-        (json!({ "key_ops": ["encrypt"] }), "its `key_ops` does not permit"),
-        (json!({ "key_ops": "verify" }), "its `key_ops` is missing or malformed"),
+        (json!({ "use": "enc" }), "`use` does not permit"),
+        (json!({ "key_ops": ["encrypt"] }), "`key_ops` does not permit"),
+        (json!({ "key_ops": "verify" }), "`key_ops` is missing or malformed"),
         (json!({ "alg": "RSA-OAEP" }), "`alg` RSA-OAEP is not supported"),
-        (json!({ "alg": "PS256" }), "its algorithm is RS256, but the key is for PS256"),
-        (json!({ "kid": "other" }), "its key ID (kid) `k` is not in the key set"),
+        (json!({ "alg": "PS256" }), "the token is signed with RS256, but the verification key is for PS256"),
+        (json!({ "kid": "other" }), "the token's key ID (kid) `k` is not in the key set"),
         (json!({ "n": URL_SAFE_NO_PAD.encode(&modulus[..128]) }), "an RSA key of 1024 bits"),
         (json!({ "kty": "oct" }), "the key type oct is not supported"),
     ] {

@@ -128,7 +128,7 @@ fn only_compact_serialization_is_accepted() {
 fn other_header_parameters_are_rejected() {
     for name in ["jku", "x5t", "cty", "private"] {
         let error = with_header(&json!({ "alg": "ES256", name: "a" })).unwrap_err();
-        assert!(error.contains(&format!("its header has `{name}`")), "{error}");
+        assert!(error.contains(&format!("the token's header has `{name}`")), "{error}");
     }
 }
 

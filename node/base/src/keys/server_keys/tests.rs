@@ -61,7 +61,7 @@ fn an_issuer_key_is_active_once_its_certificate_is_there_and_goes_when_it_is_ret
     let (_, keys) = keys();
     let unknown = KeyId([1; 20]);
     let text = keys.activate_issuer(unknown).unwrap_err().to_string();
-    assert!(text.ends_with("but the pending key is none"), "{text}");
+    assert!(text.ends_with("pending issuer key is none"), "{text}");
 
     let pending = id(&keys.new_issuer_key(KeyKind::Ed25519).unwrap());
     assert!(matches!(keys.activate_issuer(unknown), Err(ServerKeysError::IssuerKeyMismatch { .. })));

@@ -34,7 +34,7 @@ impl AlertMetrics {
         let help = "1 while a root rotation has a failing step, has made no progress for 5 minutes, or is paused during a \
              compromise";
         registry.register("rotation_stalled", help, self.rotation_stalled.clone());
-        let help = "Settings whose values differ between servers that must share them";
+        let help = "Settings that must be the same on all servers but currently differ";
         registry.register("mismatched_settings", help, self.mismatched_settings.clone());
     }
 }

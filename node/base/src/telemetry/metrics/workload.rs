@@ -93,8 +93,8 @@ pub(super) struct AgentMetrics {
 
 impl AgentMetrics {
     pub(super) fn register(&self, registry: &mut MetricRegistry) {
-        let help = "1-based position in the server list of the server that this agent streams updates from; 0 if there is \
-             none";
+        let help =
+            "Position (from 1) of the currently connected server in this agent's server list; 0 if there is none";
         registry.register("agent_stream_server", help, self.server.clone());
         let help = "Time of the last message from a server, as a Unix timestamp in seconds; 0 if there has been none";
         registry.register("agent_server_heard_timestamp_seconds", help, self.heard.clone());
@@ -116,7 +116,7 @@ impl AgentMetrics {
         registry.register("agent_socket_connections_refused", help, self.socket_connections_refused.clone());
         registry.register(
             "agent_topics_followed",
-            "Topics that this agent subscribes to in addition to the trust bundle, by kind",
+            "This agent's subscriptions to server state other than the trust bundle, by kind",
             self.followed.clone(),
         );
         let help = "Connections and requests that this agent has allowed or denied, by client and service";
@@ -136,7 +136,8 @@ impl AgentStreamMetrics {
         registry.register("agent_streams", "Open update streams from this server to agents", self.streams.clone());
         registry.register(
             "agent_topics",
-            "Topics that agents subscribe to on this server in addition to the trust bundle",
+            "Topics (such as a token or a service's intentions) that agents subscribe to on this server, \
+             excluding the trust bundle",
             self.topics.clone(),
         );
     }

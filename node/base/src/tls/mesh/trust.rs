@@ -153,8 +153,9 @@ impl MeshTrust {
         }
         let roots: Vec<&[u8]> = roots.iter().map(Der::as_bytes).collect();
         let verified = verify_path(leaf.as_bytes(), &above, &roots, now, peer.usage).map(drop);
-        verified
-            .map_err(|error| revoked.map_or_else(|| error.to_string(), |key| format!("its issuer {key} is revoked")))
+        verified.map_err(|error| {
+            revoked.map_or_else(|| error.to_string(), |key| format!("the issuing CA with key ID {key} is revoked"))
+        })
     }
 }
 

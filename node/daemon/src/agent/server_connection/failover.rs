@@ -106,7 +106,7 @@ impl ServerLink {
         });
         if has_moved {
             self.metrics.count_failover();
-            log::warn!(from = failed, %to, reason = failure_reason(failure), "the server cannot sign; failing over to another server");
+            log::warn!(from = failed, %to, reason = failure_reason(failure), "the server cannot sign certificates; failing over to another server");
         }
     }
 

@@ -47,7 +47,8 @@ impl Session<'_> {
                 // Check for a suspension first, because messages that were in flight during it are stale.
                 biased;
                 // This cannot fail, because the client owns the sender.
-                _ = slept.changed() => return Err(Status::aborted("the agent was suspended and is fetching its state again").into()),
+                _ = slept.changed() => return Err(Status::aborted("the agent has resumed from a suspension and is \
+                    fetching its state from the servers again").into()),
                 Ok(()) = current.changed() => {
                     if let Some(next) = current.borrow().clone().filter(|next| next.server != self.server) {
                         return Ok(next);
@@ -77,7 +78,7 @@ impl Session<'_> {
                 self.next = self
                     .next
                     .checked_add(1)
-                    .ok_or_else(|| Status::aborted("the stream has run out of subscription numbers"))?;
+                    .ok_or_else(|| Status::aborted("the agent's update stream has run out of subscription IDs"))?;
                 let number = self.next;
                 let asks_by = secret.filter(|_| matches!(topic, Topic::Destination(_)));
                 let by = asks_by.and_then(|secret| self.by_topic.get(&Topic::Token(secret_digest(&secret))).copied());
@@ -171,14 +172,15 @@ pub(super) async fn wait_until_caught_up(
 ) -> Result<(), StreamEnd> {
     let until = Instant::now() + STREAM_IDLE_TIMEOUT;
     loop {
-        let is_at = Revision(next_response(told, until).await?.revision);
-        if is_at >= level {
+        let server_revision = Revision(next_response(told, until).await?.revision);
+        if server_revision >= level {
             return Ok(());
         }
-        log::debug!(%server, %is_at, %level, "a server has an older state than other servers have sent");
+        log::debug!(%server, %server_revision, agent_revision = %level, "a server's state is stale: this agent has \
+            already received a newer revision");
         // The server reports again in a few seconds. Give up if that would be past the deadline.
         if Instant::now() + REVISION_REPORT_INTERVAL > until {
-            return Err(StreamEnd::Behind(is_at));
+            return Err(StreamEnd::Behind(server_revision));
         }
     }
 }

@@ -53,7 +53,8 @@ pub async fn acknowledge_bundles(context: Arc<ServerContext>, is_first: bool) {
     let work = async {
         loop {
             if let Err(error) = acknowledge_or_wait(&context, &mut memory).await {
-                log::debug!(error = %format_chain(&*error), "cannot acknowledge the trust bundle for this server's agents; retrying");
+                log::debug!(error = %format_chain(&*error), "cannot record that this server's agents have applied the \
+                    trust bundle; retrying");
                 sleep(RETRY_DELAY).await;
             }
         }

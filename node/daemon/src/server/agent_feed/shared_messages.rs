@@ -63,7 +63,7 @@ pub async fn publish_shared_messages(
             let deadline = Instant::now() + WATCH_TIMEOUT;
             let changes = WATCHED.iter().map(|key| Box::pin(replica.wait_for(*key, state.modified(key), deadline)));
             if let (Err(error), ..) = select_all(changes).await {
-                log::warn!(%error, "cannot watch the state; updates to agents are delayed");
+                log::warn!(%error, "cannot watch the replicated state for changes; updates to agents are delayed");
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         }

@@ -26,8 +26,9 @@ pub fn not_yet_valid_problem(state: &State, now: Timestamp, status: &Status) -> 
     let ahead = cluster_time_skew(state, status);
     if !state.supports(CLOCKS) && ahead > BACKDATING {
         return Some(format!(
-            "cluster time is {} ahead of the servers' clocks, which were wrong for a while; new leaves become valid \
-             that much too late until `carrack upgrade finish` has raised the feature level",
+            "cluster time is {} ahead of the servers' clocks, which were wrong for a while; the start of each new \
+             certificate's validity is delayed by that amount until `carrack upgrade finish` has raised the \
+             feature level",
             duration::format(ahead)
         ));
     }
@@ -46,9 +47,9 @@ pub fn skew_warning(state: &State, status: &Status) -> Option<String> {
     let ahead = cluster_time_skew(state, status);
     (ahead > AHEAD_MIN).then(|| {
         format!(
-            "cluster time is {} ahead of the servers' clocks, which were wrong for a while; leaves are dated by the \
-             clocks, and cluster time runs slower until both agree, unless you reset it with `carrack clock \
-             set-back`",
+            "cluster time is {} ahead of the servers' clocks, which were wrong for a while; certificate validity \
+             periods use the servers' clocks, and cluster time runs slower until the clocks catch up, unless you \
+             reset it with `carrack clock set-back`",
             duration::format(ahead)
         )
     })

@@ -134,7 +134,10 @@ impl PeerDiscovery {
             _ => failure_reason(&status),
         })?;
         let FindResponse { removed_at_ms, servers, wan_addresses } = response.into_inner();
-        let server = server.get().cloned().ok_or("received a response without an authenticated connection")?;
+        let server = server
+            .get()
+            .cloned()
+            .ok_or("received a response to a discovery request, but the responding server was not authenticated")?;
         let place =
             |peer: Peer| (NodeId(peer.node_id), PeerAddresses { raft: peer.raft_address, grpc: peer.grpc_address });
         Ok(DiscoveryResponse {

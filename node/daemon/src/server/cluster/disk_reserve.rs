@@ -82,7 +82,7 @@ impl DiskReserveTask {
 
 impl Task for DiskReserveTask {
     fn name(&self) -> &'static str {
-        "watch the free space"
+        "monitor free space on disk"
     }
 
     fn scope(&self) -> TaskScope {

@@ -155,7 +155,8 @@ impl PeerDirectory for Peers {
         }
         let state = self.state.load();
         if let Some(removed) = state.removed_member(node) {
-            let reason = format!("it was removed at {}, and its ID is never used again", removed.removed_at);
+            let reason =
+                format!("the server was removed at {}, and its node ID is never used again", removed.removed_at);
             return Err(PeerRejection::NotMember { node, reason });
         }
         match state.member(node) {

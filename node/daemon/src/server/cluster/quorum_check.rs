@@ -31,8 +31,8 @@ impl RemainingVoters {
         }
         let silent = self.silent.join(", ");
         Some(format!(
-            "{needed} of the {all} remaining voters must be reachable, but only {} responded; restart {silent}, or, \
-             if a server is permanently lost, remove that one first",
+            "{needed} of the {all} remaining voters must be reachable, but only {} responded; restart {silent}, \
+             or first remove any server that is permanently lost",
             self.answering
         ))
     }

@@ -87,7 +87,10 @@ impl Transport {
             servers: state.servers_of(&other.name).cloned(),
         });
         for problem in self.wan_trust.replace(others.collect()) {
-            log::error!(problem = format_chain(&problem), "part of the record of another datacenter cannot be used");
+            log::error!(
+                problem = format_chain(&problem),
+                "ignoring unusable trust data (such as a server CA root) in the record of another datacenter"
+            );
         }
     }
 

@@ -17,7 +17,7 @@ pub struct TrustTask {
 
 impl Task for TrustTask {
     fn name(&self) -> &'static str {
-        "update the trusted servers"
+        "update the list of trusted peer servers"
     }
 
     fn scope(&self) -> TaskScope {

@@ -62,7 +62,7 @@ pub enum JoinError {
         tried: String,
     },
     /// A server was reachable, and its certificate was rejected.
-    #[error("no server could be verified: {tried}")]
+    #[error("no server could be verified over TLS: {tried}")]
     Untrusted {
         /// Each address with its error.
         tried: String,
@@ -149,7 +149,7 @@ fn accept(
     // The root pinned in the token already authenticated the responding server. That root may be retired, so it need
     // not be among the roots in the response.
     if roots.is_empty() {
-        return Err(bad("server CA: it contains no root certificate"));
+        return Err(bad("server CA: the bundle contains no root certificate"));
     }
     let chain = chain_pem(&Der::from(response.certificate.as_ref()), &roots);
     keys.activate_server(&chain).map_err(|error| JoinError::OwnKeys(error.into()))?;

@@ -34,7 +34,7 @@ use crate::server::{
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The name of [`JoinPrimaryTask`] in logs and in `carrack status`.
-pub const JOIN_PRIMARY: &str = "join the primary";
+pub const JOIN_PRIMARY: &str = "join the primary datacenter";
 
 /// The reason why this datacenter could not join the primary.
 #[derive(Debug, thiserror::Error)]
@@ -158,7 +158,7 @@ impl PrimaryContact {
         // The root pinned in the token already authenticated the responding server. That root may be retired, so it
         // need not be among the roots in the response.
         if server_roots.is_empty() {
-            return Err(bad("server CA: it contains no root certificate"));
+            return Err(bad("server CA: the bundle contains no root certificate"));
         }
         Ok(Datacenter {
             name,

@@ -32,7 +32,7 @@ pub enum CreateTokenError {
          server, and restart it"
     )]
     NoWan,
-    #[error("cannot commit the token")]
+    #[error("cannot commit the new token to the Raft log")]
     Propose(#[from] ProposeError),
     #[error(transparent)]
     Rejected(#[from] Rejection),

@@ -110,20 +110,20 @@ impl TokenKind {
         }
         let Self { kind, prefix, command } = self;
         let encoded = text.strip_prefix(prefix).ok_or(BadToken::Prefix { kind, prefix, command })?;
-        let json = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| self.damaged("it is not valid base64url"))?;
+        let json = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| self.damaged("the token is not valid base64url"))?;
         let fields = serde_json::from_slice(&Zeroizing::new(json));
-        let fields: TokenJson = fields.map_err(|_| self.damaged("its JSON content is invalid"))?;
+        let fields: TokenJson = fields.map_err(|_| self.damaged("the token's JSON content is invalid"))?;
         if fields.addresses.is_empty() {
-            return Err(self.damaged("it lists no server address"));
+            return Err(self.damaged("the token lists no server address"));
         }
         let name = |what, text: &str| Name::parse(what, text).map_err(|error| self.damaged(&error.to_string()));
         let trust_domain = fields.trust_domain.map(|text| text.parse()).transpose();
         Ok(TokenParts {
             secret: self.secret(&fields.secret)?,
-            pin: fields.pin.parse().map_err(|_| self.damaged("its CA pin is invalid"))?,
+            pin: fields.pin.parse().map_err(|_| self.damaged("the token's CA pin is invalid"))?,
             addresses: fields.addresses,
             primary: fields.primary.map(|text| name("primary datacenter", &text)).transpose()?,
-            trust_domain: trust_domain.map_err(|_| self.damaged("its trust domain is invalid"))?,
+            trust_domain: trust_domain.map_err(|_| self.damaged("the token's trust domain is invalid"))?,
             datacenter: name("datacenter", &fields.datacenter)?,
             node: fields.node.map(|text| name("node name", &text)).transpose()?,
         })
@@ -131,14 +131,15 @@ impl TokenKind {
 
     /// Unwraps an optional field that this kind of token requires.
     pub(crate) fn require<T>(self, part: Option<T>) -> Result<T, BadToken> {
-        part.ok_or_else(|| self.damaged("a field is missing"))
+        part.ok_or_else(|| self.damaged("a required field is missing from the token"))
     }
 
     fn secret(self, text: &str) -> Result<TokenSecret, BadToken> {
-        let secret = URL_SAFE_NO_PAD.decode(text).map_err(|_| self.damaged("its secret is not valid base64url"))?;
+        let secret =
+            URL_SAFE_NO_PAD.decode(text).map_err(|_| self.damaged("the token's secret is not valid base64url"))?;
         let secret = Zeroizing::new(secret);
         let secret = <[u8; SECRET_BYTES]>::try_from(&**secret);
-        secret.map(Zeroizing::new).map_err(|_| self.damaged("its secret has the wrong length"))
+        secret.map(Zeroizing::new).map_err(|_| self.damaged("the token's secret has the wrong length"))
     }
 
     fn damaged(self, reason: &str) -> BadToken {

@@ -140,7 +140,8 @@ impl WanForwarder {
     ) -> Result<ForwardedResponse, WanForwardError> {
         let reached = timeout_at(deadline, self.channels.connect_any(datacenter)).await;
         let reached = reached.unwrap_or_else(|_| {
-            let (datacenter, reason) = (datacenter.name.clone(), "none of its servers responded in time".into());
+            let (datacenter, reason) =
+                (datacenter.name.clone(), "no server in the remote datacenter responded in time".into());
             Err(WanError::Unreachable { datacenter, reason })
         });
         let reached = reached.map_err(WanForwardError::Unreachable)?;
@@ -195,7 +196,10 @@ pub fn request_from_wire(message: CallRequest) -> Result<ForwardedRequest, Malfo
     if message.path_and_query.len() > PATH_BYTES_MAX {
         return Err(bad_message(
             "path",
-            format!("it is {} bytes long, but the limit is {PATH_BYTES_MAX}", message.path_and_query.len()),
+            format!(
+                "the request path is {} bytes long, but the limit is {PATH_BYTES_MAX}",
+                message.path_and_query.len()
+            ),
         ));
     }
     Ok(ForwardedRequest {

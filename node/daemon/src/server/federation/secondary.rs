@@ -55,7 +55,8 @@ async fn is_secondary(replica: &Replica) -> bool {
         }
         let deadline = Instant::now() + RECHECK_INTERVAL;
         if let Err(error) = replica.wait_for(WatchKey::Cluster, Revision(0), deadline).await {
-            log::debug!(%error, "cannot watch for the datacenter's bootstrap; checking again later");
+            log::debug!(%error, "cannot watch the state to detect when this datacenter is bootstrapped; checking again \
+                later");
             sleep_until(deadline).await;
         }
     }

@@ -154,7 +154,8 @@ impl Log for ReplicaLog {
                 }
             };
             if let Err(error) = self.workers.run("followed-digest", work.boxed()) {
-                log::warn!(%error, %table, "cannot compute the digest that compares a table between the datacenters");
+                log::warn!(%error, %table, "cannot compute the digest used to check that a replicated table matches \
+                    between the datacenters");
                 return None;
             }
             digest.await.ok()?
@@ -231,7 +232,7 @@ impl FailedDials {
         // Sort, so that the message does not depend on the order in which the attempts failed.
         self.errors.sort();
         let reason = if self.errors.is_empty() {
-            "it has not advertised any server address".into()
+            "the remote datacenter has not advertised any server address".into()
         } else {
             self.errors.join("; ")
         };

@@ -171,7 +171,7 @@ impl JwtKeys {
                 return self.delete_unpublished(&state);
             }
             if !self.wait_for_change(&state, deadline).await {
-                return Err("the key did not appear in this server's replicated state in time".into());
+                return Err("the new JWT key did not appear in this server's replicated state in time".into());
             }
         }
     }

@@ -21,7 +21,7 @@ pub struct LinkerdListener {
 
 impl LinkerdListener {
     pub fn new(settings: LinkerdSettings) -> Self {
-        let leaf = ListenerLeaf::new("linkerd", "certificate for Linkerd's proxies", identity);
+        let leaf = ListenerLeaf::new("linkerd", "certificate of the Linkerd identity listener", identity);
         Self { settings, leaf: Arc::new(leaf) }
     }
 

@@ -61,7 +61,7 @@ impl ListenerLeaf {
 
     /// Creates the bundle endpoint's leaf, which has this server's own SPIFFE ID.
     pub fn for_bundle_endpoint() -> Self {
-        Self::new("bundle", "certificate for other trust domains", |context| {
+        Self::new("bundle", "certificate of the SPIFFE bundle endpoint", |context| {
             let own = &context.identity;
             let path = SpiffePath::Server { datacenter: own.datacenter.clone() };
             Ok(Identity::Spiffe(SpiffeId { trust_domain: own.trust_domain.clone(), path }))

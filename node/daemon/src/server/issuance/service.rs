@@ -256,7 +256,9 @@ impl IssuanceService {
         let active = self.active.load_full().ok_or_else(|| self.no_issuer_error(state))?;
         let _place = self.admit(state)?;
         if request.slot.as_ref().is_some_and(|slot| slot.len() > SLOT_BYTES_MAX) {
-            return Err(IssueError::InvalidRequest(format!("the slot is longer than {SLOT_BYTES_MAX} bytes")));
+            return Err(IssueError::InvalidRequest(format!(
+                "the slot name in the certificate request is longer than {SLOT_BYTES_MAX} bytes"
+            )));
         }
         match self.sign_and_record(&active, request.clone()).await {
             // A rotation or renewal replaced the issuer during the request. Retry with the new issuer instead of
@@ -339,14 +341,17 @@ impl IssuanceService {
         let config = &state.ca_config().config;
         let servers = u32::try_from(state.members().count()).unwrap_or(u32::MAX).max(1);
         self.admission.try_acquire(config.csr_max_per_second, servers, Instant::now()).map_err(|retry_after| {
-            let reason = format!("CSRMaxPerSecond is {} for this datacenter", config.csr_max_per_second);
+            let reason = format!(
+                "this datacenter's signing rate limit (CSRMaxPerSecond) is {} per second",
+                config.csr_max_per_second
+            );
             IssueError::RateLimited { reason, retry_after }
         })?;
         let configured = usize::try_from(config.csr_max_concurrent).unwrap_or(usize::MAX);
         let limit = if configured == 0 { IN_FLIGHT_MAX } else { configured.min(IN_FLIGHT_MAX) };
         let place = IssuancePermit::try_acquire(&self.in_flight, limit);
         place.ok_or_else(|| IssueError::RateLimited {
-            reason: format!("{limit} requests are already in progress"),
+            reason: format!("this server is at its limit of {limit} concurrent signing requests"),
             retry_after: Duration::from_secs(1),
         })
     }
@@ -417,7 +422,7 @@ pub fn missing_issuer_reason(state: &State) -> String {
         (true, Some(primary)) => {
             format!("{what}, which has expired: replace it with `carrack ca rotate` in the primary `{primary}`")
         }
-        (false, Some(primary)) => format!("{what}, and only the primary `{primary}` can sign one"),
+        (false, Some(primary)) => format!("{what}, and only the primary datacenter `{primary}` can sign a new issuer"),
         (false, None) => what.into(),
     }
 }
@@ -494,7 +499,9 @@ fn check_grant(
     };
     let authorizer = state.authorizer(token);
     let Identity::Spiffe(id) = identity else {
-        return Err(IssueError::denied("a token grants access to SPIFFE IDs, not to DNS names"));
+        return Err(IssueError::denied(
+            "ACL token permissions for certificates apply only to SPIFFE IDs, not to DNS names",
+        ));
     };
     let may_be = authorizer.check_identity(&id.path).map(|()| Grant::Token(token.accessor));
     may_be.map_err(|lacks| IssueError::denied(lacks.message_for(token.accessor)))

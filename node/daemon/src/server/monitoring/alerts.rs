@@ -98,7 +98,8 @@ fn root_problem(state: &State, root: &Root) -> Option<String> {
 /// Returns the operator's next step towards replacing the active root.
 fn replacement_step(state: &State, server: Option<&CompromisedServer>) -> String {
     if state.primary().is_some() {
-        return "Run `carrack ca status` in this datacenter to see why it has not switched to the new root".into();
+        return "Run `carrack ca status` in this datacenter to see why the datacenter has not switched to the new root"
+            .into();
     }
     match server.map(|server| (server.node, respond(state, server))) {
         Some((node, CompromiseStep::Wait(compromise::CompromiseBlocker::RemovalElsewhere(datacenter)))) => {
@@ -123,15 +124,18 @@ fn replacement_step(state: &State, server: Option<&CompromisedServer>) -> String
         _ => {}
     }
     match state.rotation() {
-        _ if state.is_halted() => "Run `carrack ca unhalt`, so that the root can be rotated".into(),
+        _ if state.is_halted() => "Resume issuing with `carrack ca unhalt`, so that the root can be rotated".into(),
         Some(rotation) if rotation.is_paused => format!("Continue rotation {} with `carrack ca resume`", rotation.id),
         Some(rotation) => format!(
             "Wait for rotation {} (`carrack ca status --watch`), or skip its waits with `carrack ca rotate \
              --force-activate`",
             rotation.id
         ),
-        None => "Rotate it with `carrack ca rotate --without-cross-signing`, unless the leader starts a rotation first"
-            .into(),
+        None => {
+            "Rotate the root with `carrack ca rotate --without-cross-signing`, unless the leader starts a rotation \
+         first"
+                .into()
+        }
     }
 }
 
@@ -183,11 +187,14 @@ fn stall_reason(
 ) -> Option<String> {
     let rollback = format!("cancel the rotation with `carrack ca rollback {}`", rotation.id);
     if let Some(error) = error {
-        return Some(format!("its next step fails: {error}. The leader keeps retrying. Fix the cause, or {rollback}"));
+        return Some(format!(
+            "the rotation's next step fails: {error}. The leader keeps retrying. Fix the cause, or {rollback}"
+        ));
     }
     if waits.contains(&RotationBlocker::Paused) {
-        return is_compromise
-            .then(|| "it is paused although a server is compromised. Continue it with `carrack ca resume`".into());
+        return is_compromise.then(|| {
+            "the rotation is paused although a server is compromised. Continue it with `carrack ca resume`".into()
+        });
     }
     if !waits.contains(&RotationBlocker::Decision)
         && (is_waiting_intentionally(waits) || now.since(progress_at) < STALLED_AFTER)
@@ -210,7 +217,7 @@ fn stall_reason(
     });
     let force = if can_force { " stop waiting with `carrack ca rotate --force-activate`," } else { "" };
     Some(format!(
-        "it has made no progress since {progress_at}{}. Fix the cause (see `carrack ca status` on the \
+        "the rotation has made no progress since {progress_at}{}. Fix the cause (see `carrack ca status` on the \
          leader),{force} or {rollback}",
         causes.collect::<String>()
     ))

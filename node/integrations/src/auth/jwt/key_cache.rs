@@ -72,7 +72,7 @@ impl FetchState {
 
     fn verify<'a>(&self, endpoint: &KeyEndpoint, token: &SignedToken<'a>) -> Result<VerifiedToken<'a>, VerifyError> {
         let Some(provider) = self.keys_newer_than(KEY_AGE_MAX) else {
-            let error = self.error.as_deref().unwrap_or("no fetch has finished");
+            let error = self.error.as_deref().unwrap_or("no request for the JWKS has completed yet");
             return Err(VerifyError::Unavailable(format!("{PLATFORM_KEYS}{endpoint} cannot be fetched: {error}")));
         };
         match (provider.keys.verify(token), &self.error) {

@@ -16,7 +16,7 @@ pub fn parse_key_set(text: &str) -> Result<usize, String> {
 pub fn verify_token(config: Value, token: &str, now: Timestamp) -> Result<Value, String> {
     let method = JwtMethod::read(config).map_err(|error| error.to_string())?;
     let KeySource::Static(texts) = &method.keys else {
-        return Err("verification without IO requires JWTValidationPubKeys".into());
+        return Err("offline JWT verification requires static keys in JWTValidationPubKeys".into());
     };
     let token = UnverifiedToken::parse(token).map_err(|error| error.to_string())?;
     let token = method.check_header(&token)?;

@@ -144,8 +144,8 @@ fn unknown_header_parameters_are_ignored_unless_critical() {
         (json!({ "b64": false }), "`b64`"),
         (json!({ "kid": 1 }), "`kid` must be a string"),
         (json!({ "alg": "none" }), "no signature"),
-        (json!({ "alg": "HS256\n" }), "it is signed by HS256\\n"),
-        (json!({ "alg": "RS256" }), "its algorithm is RS256, but the key is for EdDSA"),
+        (json!({ "alg": "HS256\n" }), "the token is signed with HS256\\n"),
+        (json!({ "alg": "RS256" }), "the token is signed with RS256, but the verification key is for EdDSA"),
     ] {
         assert_refused(check(header), reason);
     }
@@ -172,7 +172,7 @@ fn new_keys_must_be_public_and_well_formed() {
     set["keys"][0]["use"] = json!("enc");
     assert_refused(parse_key_set(&set.to_string()), "no key in the set can verify signatures");
     set["keys"][0]["d"] = json!("AQAB");
-    assert_refused(parse_key_set(&set.to_string()), "keys[0] has the private member `d`");
+    assert_refused(parse_key_set(&set.to_string()), "keys[0] contains private key material (`d`)");
 }
 
 const MALFORMED_PEM: &str = "-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n";

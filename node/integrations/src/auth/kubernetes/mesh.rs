@@ -138,9 +138,9 @@ impl Mesh {
         let is_same_cluster = reviews().any(|review| review.method == *current && accounts.contains(&review.digest));
         (!is_same_cluster).then(|| {
             format!(
-                "their certificates were issued through the auth method `{former}`, but the oldest method is now \
-                 `{current}`, which may belong to another cluster; set {} on every server to the correct method, and \
-                 recreate that method if it was deleted",
+                "proxy certificates were previously issued through the auth method `{former}`, but the default \
+                 (oldest) method is now `{current}`, which may belong to another Kubernetes cluster; set {} on \
+                 every server to the correct method, and recreate that method if it was deleted",
                 self.setting
             )
         })

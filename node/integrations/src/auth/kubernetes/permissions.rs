@@ -59,7 +59,7 @@ pub(super) fn missing_permissions_message(missing: &[ResourceAttributes], token:
     let account = subject(token).and_then(|user| Account::from_username(&user, "any"));
     let (namespace, name) = account.map_or(("NAMESPACE".into(), "ACCOUNT".into()), |it| (it.namespace, it.name));
     format!(
-        "its service account lacks the cluster-wide permission to {}. Apply this with `kubectl apply -f -`, then update the auth method again:
+        "its service account lacks the cluster-wide permission to {}. Apply the following manifest with `kubectl apply -f -`, then update the auth method again:
 
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

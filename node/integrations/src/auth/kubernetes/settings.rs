@@ -86,13 +86,13 @@ pub fn base_url(host: &str) -> Result<String, String> {
         _ if text.parse::<Ipv6Addr>().is_ok() => format!("https://[{text}]"),
         _ => format!("https://{text}"),
     };
-    let url = Url::parse(&text).map_err(|error| format!("it is not a valid host, host:port or URL: {error}"))?;
+    let url =
+        Url::parse(&text).map_err(|error| format!("the address is not a valid host, host:port or URL: {error}"))?;
     let has_more = !url.username().is_empty() || url.password().is_some() || url.query().or(url.fragment()).is_some();
     if url.host_str().is_none() || has_more {
-        return Err(
-            "it must be a host, host:port or URL such as https://10.0.0.1:6443, without credentials, query or fragment"
-                .into(),
-        );
+        return Err("the API server address must be a host, host:port or URL such as https://10.0.0.1:6443, without \
+             credentials, query or fragment"
+            .into());
     }
     Ok(text.trim_end_matches('/').into())
 }

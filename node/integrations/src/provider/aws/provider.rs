@@ -274,8 +274,8 @@ impl CaProvider for AwsProvider {
             let (old_root, new_root) = (read(&root.made.certificate)?, read(&wanted.next_root)?);
             let request = wanted.request.ok_or_else(|| {
                 self.refused(
-                    "AWS can cross-sign only a root whose provider can create a CSR; run `carrack ca rollback`, \
-                     then rotate with `--without-cross-signing`"
+                    "AWS can cross-sign the new root only if that root's CA provider can create a CSR; run \
+                     `carrack ca rollback`, then rotate with `--without-cross-signing`"
                         .into(),
                 )
             })?;

@@ -84,8 +84,8 @@ impl VaultProvider {
                     "is not a new CA"
                 };
                 return Err(self.refused(format!(
-                    "the default issuer at {place} {reason}; make an issuer with a new key the default, or run \
-                     `carrack ca rotate`"
+                    "the default issuer at {place} {reason}; set the mount's default to an issuer with a new key, \
+                     or run `carrack ca rotate`"
                 )));
             }
             _ => own,
@@ -95,16 +95,17 @@ impl VaultProvider {
         }
         if usage.has_active_root && history.active.as_ref().is_some_and(has_parent_ca) {
             return Err(self.refused(format!(
-                "the active root at {place} is signed by your company's CA, and the next root would be self-signed; \
-                 to stay under that CA, have it sign a new intermediate and make that the mount's default issuer; to \
-                 leave it, run `carrack ca rotate --allow-self-signed` (API: AllowSelfSigned)"
+                "the active root at {place} is signed by your company's CA, but the next root would be \
+                 self-signed; to keep chaining to that CA, have it sign a new intermediate and set that as the \
+                 mount's default issuer; to switch to a self-signed root, run `carrack ca rotate \
+                 --allow-self-signed` (API: AllowSelfSigned)"
             )));
         }
         if is_default_company_signed && !usage.has_active_root && !usage.has_generated_root {
             return Err(self.refused(format!(
-                "the company-signed default issuer at {place} cannot be adopted, because carrack has already used \
-                 it or a newer issuer of that mount; have a new intermediate signed and make it the default, or use \
-                 an empty mount for a self-signed root"
+                "the default issuer at {place}, which your company's CA signed, cannot become the next root, \
+                 because carrack has already used it or a newer issuer in that mount; have a new intermediate \
+                 signed and make it the default, or use an empty mount for a self-signed root"
             )));
         }
         Ok(next)
@@ -126,7 +127,8 @@ impl VaultProvider {
             }
         }
         Err(self.refused(format!(
-            "{NAMES_MAX} outdated issuers at {} have the name {}; run `carrack ca rollback` and rotate again",
+            "cannot name the new root: {NAMES_MAX} outdated Vault issuers at {} already use the name {} and its \
+             numbered variants; run `carrack ca rollback` and rotate again",
             self.settings.location(),
             request.name
         )))
@@ -254,6 +256,10 @@ impl VaultProvider {
             made => drop(made.map_err(|trouble| self.failed(&trouble))?),
         }
         let made = self.issuer(name).await?;
-        made.ok_or_else(|| self.refused("Vault generated a root, but cannot find it by its issuer name".into()))
+        made.ok_or_else(|| {
+            self.refused(
+                "Vault generated a root, but looking up the new root by its issuer name returned nothing".into(),
+            )
+        })
     }
 }

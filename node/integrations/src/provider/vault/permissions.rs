@@ -16,9 +16,9 @@ impl RequiredPermissions<'_> {
     fn all(&self) -> Vec<(String, &'static str, &'static str)> {
         let mount = self.mount;
         let mut all = vec![
-            (format!("{mount}/issuers"), "list", "finds the roots of the trust bundle"),
+            (format!("{mount}/issuers"), "list", "lists the mount's issuers to find the roots in the trust bundle"),
             (format!("{mount}/issuer/+/json"), "read", "reads the root's certificate"),
-            (format!("{mount}/issuer/+/sign-intermediate"), "update", "signs the servers' issuers"),
+            (format!("{mount}/issuer/+/sign-intermediate"), "update", "signs each server's issuer certificate"),
             (format!("{mount}/issuer/+/sign-self-issued"), "update", "cross-signs the next root"),
         ];
         if self.makes_root {

@@ -43,7 +43,8 @@ fn warnings(loaded: &LoadedConfig, cluster: &Cluster, is_secondary: bool, create
     };
     if let Some(configured) = loaded.config.trust_domain.as_ref().filter(|name| **name != cluster.trust_domain) {
         let why = format!(
-            "it is set to `{configured}`, but the trust domain was set to `{}` at bootstrap and cannot change",
+            "the configured value is `{configured}`, but the trust domain was set to `{}` at bootstrap and cannot \
+             change",
             cluster.trust_domain
         );
         ignore(&["trust_domain"], &why);
@@ -62,16 +63,17 @@ fn warnings(loaded: &LoadedConfig, cluster: &Cluster, is_secondary: bool, create
     if is_secondary {
         ignore(
             &INITIAL_CA_SETTINGS,
-            "a secondary uses the primary's CA configuration; change it there with `carrack ca config`",
+            "a secondary datacenter uses the primary's CA configuration; change the configuration in the primary \
+             with `carrack ca config`",
         );
     } else {
         if !creates_datacenter {
             ignore(
                 &INITIAL_CA_SETTINGS,
-                "it applies only at bootstrap; show or change the current value with `carrack ca config`",
+                "this setting applies only at bootstrap; show or change the current value with `carrack ca config`",
             );
         }
-        let why = "it applies only in a secondary, and this datacenter is the primary";
+        let why = "this setting applies only in a secondary datacenter, and this datacenter is the primary";
         ignore(&["ca.halt_staleness_max", "acl.token_staleness_max"], why);
     }
     warnings

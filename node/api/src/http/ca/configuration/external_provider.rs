@@ -28,7 +28,7 @@ use crate::http::{error::HttpError, request::context::RequestContext};
 /// another provider.
 #[derive(Default)]
 pub(crate) struct ProviderChoice {
-    /// The provider record to commit first, with the revision of the record that it replaces.
+    /// The provider record to commit before the configuration, with the revision of the record that it replaces.
     pub(super) record: Option<(Revision, Box<ExternalProvider>)>,
     /// The provider that the root moves to. `None` if the root stays with its current provider.
     pub(super) moves_to: Option<String>,
@@ -244,7 +244,10 @@ fn read_vault(keys: &mut Fields) -> Result<Settings, HttpError> {
     let is_without_use = keys.non_empty_text("IntermediatePKIPath")?.is_some()
         | keys.non_empty_text("IntermediatePKINamespace")?.is_some();
     if is_without_use {
-        log::info!("IntermediatePKIPath is ignored: the servers' own issuers sign leaves, and Vault signs the issuers");
+        log::info!(
+            "IntermediatePKIPath is ignored: each carrack server signs leaves with its own issuer (intermediate CA), \
+         and Vault signs only those issuers"
+        );
     }
     Ok(Settings::Vault(settings))
 }

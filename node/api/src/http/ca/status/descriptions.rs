@@ -73,8 +73,9 @@ pub(super) fn describe_forced_impact(waits: &RotationBlocker, rotation: &Rotatio
              they receive it, because there is no cross-signed certificate"
         )),
         RotationBlocker::Datacenter { name, has_active: false, .. } => Some(format!(
-            "datacenter {name} cannot verify peers of another datacenter until it reconnects: it has not confirmed \
-             that it has the currently active root either, and cross-signing links the new root only to that root"
+            "datacenter {name} cannot verify peers of another datacenter until it reconnects: it has not \
+             confirmed receiving the new root or the currently active root, and the new root is cross-signed only \
+             by the active root"
         )),
         RotationBlocker::Local(LocalPrerequisite::Agents { named, .. })
             if !rotation.is_cross_signed && !named.is_empty() =>
@@ -118,20 +119,24 @@ pub(super) fn describe_local_wait(lacks: &LocalPrerequisite) -> String {
         // No agent is known to lag. The server is still counting its agents, or waiting for the agents that were
         // connected before it restarted.
         LocalPrerequisite::Agents { servers, lagging: 0, .. } => format!(
-            "{} must still report that all its agents have the new root; a server that has just restarted waits one \
-             minute for its previous agents to reconnect",
+            "waiting for {} to report that all connected agents have the new root; a server that has just \
+             restarted waits one minute for its previous agents to reconnect",
             list(servers)
         ),
         LocalPrerequisite::Agents { servers, lagging, named } => {
             let which = if named.is_empty() { String::new() } else { format!(", including {}", list(named)) };
             format!(
-                "agents of {} do not have the new root yet ({lagging} lagging{which}); if an agent does not \
-                 recover, stop it (the rotation skips it one minute later) or remove it with `carrack agent remove`",
+                "agents connected to {} do not have the new root yet ({lagging} lagging{which}); if an agent does \
+                 not recover, stop it (the rotation skips it one minute later) or remove it with `carrack agent \
+                 remove`",
                 list(servers)
             )
         }
         LocalPrerequisite::Issuers { servers } => {
-            format!("no issuer under the new root yet on {}; run `carrack status` to see why", list(servers))
+            format!(
+                "there is no issuer certificate signed by the new root yet on {}; run `carrack status` to see why",
+                list(servers)
+            )
         }
     }
 }

@@ -15,8 +15,8 @@ pub(super) fn refused_roots(refused: &RefusedRoots) -> String {
         false => "The log of the primary's leader may have more details",
     };
     format!(
-        "this datacenter rejects the primary's roots, and applies only the primary's halts and root taints: \
-         {reason}. {next}"
+        "this datacenter rejects the primary's roots, and applies only issuance halts and root taints (marks of \
+         compromise) from the primary: {reason}. {next}"
     )
 }
 
@@ -29,8 +29,8 @@ fn refusing_problem(state: &State, other: &Datacenter) -> Option<String> {
     let follows = state.forgotten_activation(&other.name)?;
     let name = &other.name;
     Some(format!(
-        "datacenter `{name}` issues certificates under a root (activation {follows}) that this datacenter lost when \
-         it was restored from older backups, so it rejects this datacenter's roots. Run `carrack ca rotate` to \
-         create a root that both datacenters share"
+        "datacenter `{name}` rejects this datacenter's roots. `{name}` issues certificates under a root \
+         (activation number {follows}) that this datacenter lost when it was restored from older backups. Run \
+         `carrack ca rotate` to create a root that both datacenters share"
     ))
 }

@@ -19,7 +19,9 @@ const SERVER_SUBSCRIPTIONS_MAX: usize = 500_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubscriptionLimitError {
     /// The limit for one stream.
-    #[error("an agent can subscribe to at most {STREAM_SUBSCRIPTIONS_MAX} tokens and destinations")]
+    #[error(
+        "an agent can subscribe to updates for at most {STREAM_SUBSCRIPTIONS_MAX} ACL tokens and destination services"
+    )]
     PerStream,
     /// The limit for all streams of this server.
     #[error(

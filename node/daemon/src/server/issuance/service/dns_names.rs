@@ -45,7 +45,10 @@ pub(super) fn select(
             Ok(()) => names.extend([name.clone()]),
             // An older release or a rollback can leave a registered name that violates the root's name constraints.
             // Refusing the leaf would cut the service off from the mesh.
-            Err(violation) => log::warn!(%service, %violation, "a registered DNS name is omitted from the certificate"),
+            Err(violation) => {
+                log::warn!(%service, %violation, "omitted a service's registered DNS name from its certificate, \
+                    because the name violates the root's name constraints")
+            }
         }
     }
     Ok(names)

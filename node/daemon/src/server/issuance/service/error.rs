@@ -21,7 +21,7 @@ pub enum IssueError {
     #[error("{}", carrack_raft::error_chain::format_chain(.0))]
     CsrRefused(CsrError),
     /// The identity in the CSR differs from the identity in the request.
-    #[error("the CSR requests {asked}, but the request is for {named}")]
+    #[error("the CSR contains the identity {asked}, but the signing request is for {named}")]
     IdentityMismatch {
         /// The identity in the CSR.
         asked: Identity,

@@ -98,7 +98,7 @@ impl IssuanceService {
         let within = request.service.namespace();
         if !state.has_namespace(within) {
             return Err(match state.namespace(within) {
-                Some(_) => IssueError::denied(format!("namespace `{within}` is deleted")),
+                Some(_) => IssueError::denied(format!("namespace `{within}` has been deleted")),
                 None => IssueError::namespace_not_found(within),
             });
         }

@@ -67,7 +67,7 @@ pub async fn poll_peers(context: &ServerContext) {
             // Not worth a warning: `carrack status` detects unreachable servers separately, and older releases send no
             // report.
             Err(error) => {
-                log::debug!(server = %member.name, error, "cannot fetch the report of a server");
+                log::debug!(server = %member.name, error, "cannot fetch a peer server's status report");
                 lock(peers).remove(&member.node);
             }
         }
@@ -155,7 +155,7 @@ async fn exchange(context: &ServerContext, channels: &WanChannels, state: &State
         // Not worth a warning: the replication streams report an unreachable primary, and older releases lack this
         // service.
         Err(error) => {
-            log::debug!(error, "cannot exchange reports with the primary");
+            log::debug!(error, "cannot exchange status reports with the primary datacenter");
             false
         }
     }

@@ -74,12 +74,15 @@ async fn discover(client: &reqwest::Client, url: &str) -> Result<(String, String
     let url = url.trim_end_matches('/');
     let text = get(client, &format!("{url}/.well-known/openid-configuration")).await?;
     let document = serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}'));
-    let document = document.map_err(|error| format!("the document is not valid JSON: {error}"))?;
-    let issuer = document["issuer"].as_str().ok_or("the document has no `issuer`")?;
+    let document = document.map_err(|error| format!("the OIDC discovery document is not valid JSON: {error}"))?;
+    let issuer = document["issuer"].as_str().ok_or("the OIDC discovery document has no `issuer`")?;
     if issuer.trim_end_matches('/') != url {
-        return Err(format!("the document's issuer is `{}`, which must equal OIDCDiscoveryURL", printable(issuer)));
+        return Err(format!(
+            "the issuer `{}` in the OIDC discovery document does not match OIDCDiscoveryURL",
+            printable(issuer)
+        ));
     }
-    let jwks_uri = document["jwks_uri"].as_str().ok_or("the document has no `jwks_uri`")?;
+    let jwks_uri = document["jwks_uri"].as_str().ok_or("the OIDC discovery document has no `jwks_uri`")?;
     RemoteEndpoint { url: jwks_uri.into(), ca: None }.check().map_err(|error| format!("`jwks_uri`: {error}"))?;
     Ok((jwks_uri.into(), issuer.into()))
 }
@@ -87,7 +90,7 @@ async fn discover(client: &reqwest::Client, url: &str) -> Result<(String, String
 async fn get(client: &reqwest::Client, url: &str) -> Result<String, String> {
     let response = client.get(url).send().await.map_err(describe_request_error)?;
     if !response.status().is_success() {
-        return Err(format!("the provider responded with HTTP status {}", response.status().as_u16()));
+        return Err(format!("the identity provider responded with HTTP status {}", response.status().as_u16()));
     }
     String::from_utf8(read_body(response, RESPONSE_BYTES_MAX).await?).map_err(|_| "the response is not UTF-8".into())
 }
