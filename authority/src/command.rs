@@ -3,7 +3,7 @@
 
 mod kinds;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -24,6 +24,7 @@ use crate::{
     login::{AuthMethod, BindingRule},
     member::{Addresses, AdmitServer, JoinToken, Member, ServerCertificate, ServerCertificateRequest},
     partners::BundleHost,
+    restore::RestoreChunk,
     root::{Ca, CrossCert, NewRoot, SealedKey},
     rotation::{RotationControl, RotationRequest, Standing},
     spiffe::{Name, TrustDomain, service_name},
@@ -60,7 +61,7 @@ pub struct Bootstrap {
     pub trust_domain: TrustDomain,
     /// The feature level of the first server.
     pub feature_level: FeatureLevel,
-    /// The operator's age recipient for recovery. Every root key is also sealed to it.
+    /// The operator's age recipients for recovery. Every root key is also sealed to them.
     pub recovery: Option<String>,
     /// The first server, with its certificate.
     pub member: Member,
@@ -530,5 +531,21 @@ pub enum Command {
         /// The SPIFFE bundle refresh hint that the server or datacenter publishes, or `None` if no federated trust
         /// domain polls it.
         refresh_hint: Option<Duration>,
+    },
+    /// Stages part of a restore from a backup. It has no effect until [`Self::CommitRestore`].
+    StageRestore(Arc<RestoreChunk>),
+    /// Applies all staged changes of a restore atomically.
+    CommitRestore {
+        /// The ID of the restore.
+        restore: Uuid,
+        /// The number of chunks that must have been staged.
+        chunks: u64,
+        /// The [restorable revision](crate::State::restorable_revision) that the changes were planned from.
+        expected: Revision,
+    },
+    /// Replaces the operator's recovery recipients. The leader then reseals every secret.
+    SetRecoveryRecipients {
+        /// The age recipients. The proposer has parsed them.
+        recipients: BTreeSet<String>,
     },
 }

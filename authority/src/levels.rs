@@ -100,6 +100,11 @@ pub const BANNED_ROOT_KEYS: FeatureLevel = THIRD;
 pub const EXPIRED_SERVER_CA: FeatureLevel = THIRD;
 /// The feature level from which the source of an intention can be an identity of a federated trust domain.
 pub const FOREIGN_SOURCES: FeatureLevel = THIRD;
+/// The feature level from which a backup can be restored into a running datacenter.
+pub const BACKUPS: FeatureLevel = THIRD;
+/// The feature level from which a datacenter can have several recovery recipients and replace them. Kubernetes reviewer
+/// tokens are sealed to them too.
+pub const RECOVERY_RECIPIENTS: FeatureLevel = THIRD;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -218,6 +223,8 @@ impl Command {
             | Self::DeleteFederatedBundle { .. } => TRUST,
             Self::NoteFlows(_) => FLOWS,
             Self::AnnounceRefreshHint { .. } => PARTNER_WAIT,
+            Self::StageRestore(_) | Self::CommitRestore { .. } => BACKUPS,
+            Self::SetRecoveryRecipients { .. } => RECOVERY_RECIPIENTS,
         }
     }
 }
@@ -281,6 +288,7 @@ impl StateRecord {
             Self::Flow(_) => FLOWS,
             Self::PartnerPolling(_) => PARTNER_WAIT,
             Self::BannedRootKey(_) => BANNED_ROOT_KEYS,
+            Self::FormerServerRoot(_) | Self::StagedChunk(_) => BACKUPS,
         }
     }
 }

@@ -25,6 +25,7 @@ pub mod parameters;
 pub mod partners;
 pub mod plan;
 pub mod redacted;
+pub mod restore;
 pub mod revocation;
 pub mod root;
 pub mod rotation;

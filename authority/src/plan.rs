@@ -11,6 +11,7 @@ pub mod namespaces;
 pub mod partner_wait;
 pub mod reissue;
 pub mod renew;
+pub mod restore;
 pub mod rotate;
 pub mod seal;
 pub mod server_ca;

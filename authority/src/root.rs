@@ -25,6 +25,17 @@ pub const ROOT_CHAIN_MAX: usize = 4;
 /// Maximum size of a sealed key. An RSA 4096 key is under 3 KiB, and each recipient adds a few hundred bytes.
 pub const SEALED_KEY_BYTES_MAX: usize = 64 * 1024;
 
+/// Maximum number of recovery recipients of a datacenter.
+pub const RECOVERY_RECIPIENTS_MAX: usize = 8;
+/// The separator between recovery recipients in their stored form.
+pub const RECIPIENT_SEPARATOR: &str = ",";
+
+/// Splits the stored form of the recovery recipients. The released record types have a single string for them, which
+/// holds a sorted list from feature level 3.
+pub fn recovery_recipients(stored: Option<&str>) -> impl Iterator<Item = &str> {
+    stored.into_iter().flat_map(|list| list.split(RECIPIENT_SEPARATOR))
+}
+
 /// The CA that a root belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Ca {
@@ -63,7 +74,7 @@ pub struct SealedKey {
     pub ciphertext: Der,
     /// The node ID and age recipient of each server that can unseal the key, sorted by node ID.
     pub slots: Vec<(NodeId, String)>,
-    /// The operator's recovery recipient, if there is one.
+    /// The operator's recovery recipients, in the format of [`recovery_recipients`].
     pub recovery: Option<String>,
 }
 

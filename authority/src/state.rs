@@ -25,6 +25,7 @@ mod readers;
 mod records;
 mod refused_roots;
 mod replication;
+mod restore;
 mod retired;
 mod revocations;
 mod revoked_issuers;
@@ -69,6 +70,7 @@ use crate::{
     member::{JoinToken, Member, RemovedMember},
     outcome::{Applied, Outcome, Rejection, WatchKey},
     partners::PartnerPolling,
+    restore::StagedChunk,
     revocation::{Revocations, RevokedIssuers},
     root::{Ca, RootSet},
     rotation::{Fence, LastRotation, PendingActivation, ReportedStanding, Rotation, TaintedRoot},
@@ -95,7 +97,7 @@ pub struct Cluster {
     pub datacenter: Name,
     /// The SPIFFE trust domain of all identities.
     pub trust_domain: TrustDomain,
-    /// The operator's age recipient for recovery.
+    /// The operator's age recipients for recovery, in the format of [`crate::root::recovery_recipients`].
     pub recovery: Option<String>,
     /// The feature level, which limits what the state and the stored data may contain.
     pub feature_level: FeatureLevel,
@@ -152,6 +154,8 @@ pub struct State {
     admitted_by: OrdMap<NodeId, AccessorId>,
     mesh: RootSet,
     server: RootSet,
+    /// The keys of the server CA roots that have been pruned.
+    former_server_roots: OrdSet<KeyId>,
     issuers: OrdMap<KeyId, Arc<Issuer>>,
     issuer_requests: OrdMap<NodeId, Arc<IssuerRequest>>,
     config: StoredCaConfig,
@@ -210,6 +214,8 @@ pub struct State {
     pending_activation: Option<PendingActivation>,
     /// In a secondary, whether the primary has halted issuance in every datacenter.
     is_primary_halted: bool,
+    /// The chunks of the restore in progress, by number.
+    staged_restore: OrdMap<u64, StagedChunk>,
     pub(crate) histories: Histories,
     modified: OrdMap<WatchKey, Revision>,
     /// The last revision of each destination whose name contains uppercase letters, indexed by its case-insensitive
@@ -386,6 +392,11 @@ impl State {
             Command::AnnounceRefreshHint { host, refresh_hint } => {
                 self.announce_refresh_hint(change, proposer, host, *refresh_hint)
             }
+            Command::StageRestore(chunk) => self.stage_restore(change, chunk),
+            Command::CommitRestore { restore, chunks, expected } => {
+                self.commit_restore(change, *restore, *chunks, *expected)
+            }
+            Command::SetRecoveryRecipients { recipients } => self.set_recovery_recipients(change, recipients),
         }
     }
 
@@ -411,6 +422,7 @@ impl State {
         self.expire_revoked_issuers(change);
         self.expire_jwt_keys(change);
         self.expire_flows(change);
+        self.expire_staged_restore(change);
     }
 
     /// Returns the index of the last applied entry.
@@ -521,6 +533,7 @@ impl State {
 }
 
 /// The context of the log entry being applied, which tracks what the entry has changed so far.
+#[derive(Clone)]
 struct ApplyContext {
     index: u64,
     now: Timestamp,

@@ -26,6 +26,7 @@ pub mod probe;
 pub mod proxy;
 pub mod server;
 mod service;
+pub mod snapshot;
 pub mod status;
 pub mod token;
 pub mod upgrade;
@@ -107,6 +108,9 @@ pub enum Command {
     /// Show the status of a rolling upgrade of the servers, or finish it
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
+    /// Save, inspect and restore backups of a datacenter
+    #[command(subcommand)]
+    Snapshot(snapshot::SnapshotCommand),
     /// Compare cluster time (the timestamps in the Raft log) with the servers' clocks, and correct it
     #[command(subcommand)]
     Clock(clock::ClockCommand),
@@ -236,6 +240,7 @@ fn execute(cli: &Cli, environment: &BTreeMap<String, String>, output: &mut Outpu
         Command::Proxy(arguments) => arguments.run(&cli.connection.selection(environment)?, environment, output),
         Command::Envoy(command) => command.run(&cli.connection.selection(environment)?, environment, output),
         Command::Ca(command) if command.is_local() => command.run_local(output),
+        Command::Snapshot(snapshot::SnapshotCommand::Inspect(arguments)) => arguments.run(output),
         command => {
             let client = connect()?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -255,6 +260,7 @@ async fn run_remote_command(command: &Command, client: &Client, output: &mut Out
         Command::Members(command) => command.run(client, output).await,
         Command::Token(command) => command.run(client, output).await,
         Command::Upgrade(command) => command.run(client, output).await,
+        Command::Snapshot(command) => command.run(client, output).await,
         Command::Clock(command) => command.run(client, output).await,
         Command::Federation(command) => command.run(client, output).await,
         Command::Ca(command) => command.run(client, output).await,

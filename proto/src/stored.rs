@@ -3,6 +3,7 @@
 //!
 //! Each schema version keeps its own types. The golden bytes of every version must remain decodable.
 
+pub mod backup;
 mod digest;
 mod envelope;
 pub mod v1;

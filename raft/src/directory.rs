@@ -26,11 +26,17 @@ pub struct Directory {
 impl Directory {
     /// Opens the directory, creating it with mode 0700 if needed, and deletes leftover temporary files.
     pub fn open(path: impl Into<PathBuf>) -> io::Result<Self> {
+        Self::open_shared(path, "")
+    }
+
+    /// Like [`Self::open`], for a directory that other processes write to. It deletes only the leftover temporary files
+    /// whose names start with `prefix`.
+    pub fn open_shared(path: impl Into<PathBuf>, prefix: &str) -> io::Result<Self> {
         let path = path.into();
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
         let directory = Self { path };
         for name in directory.names()? {
-            if name.ends_with(UNFINISHED) {
+            if name.starts_with(prefix) && name.ends_with(UNFINISHED) {
                 directory.remove(&name)?;
             }
         }

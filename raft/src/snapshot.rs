@@ -12,8 +12,8 @@ use carrack_authority::state::State;
 use openraft::RaftSnapshotBuilder;
 use tokio::sync::{mpsc, oneshot};
 
-pub use self::file::SnapshotError;
 use self::file::{CHUNK_BYTES, Reader, Writer};
+pub use self::file::{RECORDS_MAX, SnapshotError, write_in_batches};
 use crate::{
     ports::{Files, NewFile, Workers},
     type_config::{SnapshotMeta, TypeConfig},

@@ -82,6 +82,9 @@ impl Command {
             | Self::PutFederatedBundle { .. }
             | Self::DeleteFederatedBundle { .. }
             | Self::AnnounceRefreshHint { .. }
+            | Self::StageRestore(_)
+            | Self::CommitRestore { .. }
+            | Self::SetRecoveryRecipients { .. }
             | Self::NoteFlows(_) => true,
             Self::Bootstrap(_)
             | Self::RecordServerCertificate { .. }
@@ -128,6 +131,7 @@ impl Command {
                 | Self::PublishJwtKey(_)
                 | Self::ConfirmJwtKey { .. }
                 | Self::DeleteJwtKey { .. }
+                | Self::StageRestore(_)
         )
     }
 }

@@ -1,6 +1,7 @@
-//! Applies the commands that bootstrap a datacenter, raise its feature level, and halt or resume issuance.
+//! Applies the commands that bootstrap a datacenter, raise its feature level, halt or resume issuance, and replace
+//! its recovery recipients.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
     ApplyContext, Cluster, State, check,
@@ -14,10 +15,10 @@ use crate::{
     federation::{Cursor, Datacenter, ReplicationProgress, Table},
     id::{FeatureLevel, Revision},
     key::{CERTIFICATE_BYTES_MAX, REQUEST_BYTES_MAX},
-    levels::{CLOCKS, UPGRADE_REVISIONS},
+    levels::{CLOCKS, RECOVERY_RECIPIENTS, UPGRADE_REVISIONS},
     member::{FIRST_NODE_MAX, RECIPIENT_BYTES_MAX},
     outcome::{Outcome, Rejection, WatchKey},
-    root::{Ca, Root, RootPhase},
+    root::{Ca, RECIPIENT_SEPARATOR, RECOVERY_RECIPIENTS_MAX, Root, RootPhase, recovery_recipients},
     time::Timestamp,
 };
 
@@ -120,6 +121,34 @@ impl State {
         Ok(Outcome::Done)
     }
 
+    pub(super) fn set_recovery_recipients(
+        &mut self,
+        change: &mut ApplyContext,
+        recipients: &BTreeSet<String>,
+    ) -> Result<Outcome, Rejection> {
+        let list = Vec::from_iter(recipients.iter().map(String::as_str));
+        check_recovery_recipients(&list)?;
+        if let Some(member) = self.members().find(|member| recipients.contains(&member.sealing_recipient)) {
+            let reason = format!("it is the key of server {}; generate a separate key with `age-keygen`", member.name);
+            return Err(check::invalid("a recovery recipient", reason));
+        }
+        if !self.recovery_recipients().eq(list.iter().copied()) {
+            self.change_cluster(change, |cluster| cluster.recovery = Some(list.join(RECIPIENT_SEPARATOR)));
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Returns the age recipients of the operator's recovery keys.
+    pub fn recovery_recipients(&self) -> impl Iterator<Item = &str> {
+        recovery_recipients(self.cluster.as_ref().and_then(|cluster| cluster.recovery.as_deref()))
+    }
+
+    /// Returns the age recipients that Kubernetes reviewer tokens must be sealed to.
+    pub fn reviewer_token_recipients(&self) -> Vec<String> {
+        let recovery = self.recovery_recipients().filter(|_| self.supports(RECOVERY_RECIPIENTS));
+        self.members().map(|member| member.sealing_recipient.as_str()).chain(recovery).map(str::to_owned).collect()
+    }
+
     /// Returns whether issuance is halted, either in this datacenter or by the primary for all datacenters.
     pub fn is_halted(&self) -> bool {
         self.is_primary_halted || self.cluster.as_ref().is_some_and(|cluster| cluster.is_halted)
@@ -138,6 +167,14 @@ impl State {
     }
 }
 
+fn check_recovery_recipients(recipients: &[&str]) -> Result<(), Rejection> {
+    if recipients.is_empty() || recipients.iter().any(|it| it.is_empty() || it.contains(RECIPIENT_SEPARATOR)) {
+        return Err(check::invalid("the list of recovery recipients", "it must contain one or more age public keys"));
+    }
+    check::at_most("recovery recipients", recipients.len(), RECOVERY_RECIPIENTS_MAX)?;
+    recipients.iter().try_for_each(|recipient| check::text("recovery recipient", recipient, RECIPIENT_BYTES_MAX))
+}
+
 /// Validates the bootstrap command. All later commands rely on these invariants.
 fn check_bootstrap(change: &ApplyContext, bootstrap: &Bootstrap) -> Result<(), Rejection> {
     let Bootstrap { member, feature_level: level, server_root, .. } = bootstrap;
@@ -151,7 +188,12 @@ fn check_bootstrap(change: &ApplyContext, bootstrap: &Bootstrap) -> Result<(), R
         return Err(Rejection::TooOld { who, supports: member.supports, level: *level });
     }
     check_server(&member.addresses, &member.sealing_recipient)?;
-    check::text("recovery recipient", bootstrap.recovery.as_deref().unwrap_or_default(), RECIPIENT_BYTES_MAX)?;
+    match bootstrap.recovery.as_deref() {
+        Some(list) if *level >= RECOVERY_RECIPIENTS => {
+            check_recovery_recipients(&recovery_recipients(Some(list)).collect::<Vec<_>>())?;
+        }
+        recipient => check::text("recovery recipient", recipient.unwrap_or_default(), RECIPIENT_BYTES_MAX)?,
+    }
     if let Some(certificate) = &member.certificate {
         check::der("the server certificate", &certificate.certificate, CERTIFICATE_BYTES_MAX)?;
     }

@@ -15,6 +15,7 @@ impl State {
             Command::RecordIssuance(_)
             | Command::RecordNamedIssuance { .. }
             | Command::NoteFlows(_)
+            | Command::StageRestore(_)
             | Command::CreateAgentToken(_)
             | Command::AdmitAgent { .. } => true,
             Command::PutToken { expected, .. }
@@ -73,6 +74,8 @@ impl State {
             | Command::AnnounceStanding { .. }
             | Command::AnnounceReader { .. }
             | Command::AnnounceRefreshHint { .. }
+            | Command::CommitRestore { .. }
+            | Command::SetRecoveryRecipients { .. }
             | Command::RecordClocks { .. }
             | Command::SetTimeBack { .. }
             | Command::DeleteUnusedToken { .. }

@@ -121,6 +121,18 @@ impl State {
         Ok(Outcome::Done)
     }
 
+    /// Writes an intention from a backup. Unlike [`Self::put_intention`], it keeps the intention's own JWT requirement,
+    /// because the destination's other intentions are being restored too.
+    pub(super) fn restore_intention(&mut self, change: &mut ApplyContext, saved: &Intention) -> Result<(), Rejection> {
+        self.require_primary(INTENTION_LABEL)?;
+        let Some(restored) = self.with_stored_metadata(change, saved) else { return Ok(()) };
+        self.check_source_and_destination(&restored)?;
+        self.check_destination_size(&restored)?;
+        self.check_intention(change, &restored)?;
+        self.write_intention(change, restored);
+        check::at_most("intentions", self.intentions.count(), INTENTIONS_MAX)
+    }
+
     /// Rejects an intention whose source or destination is invalid.
     fn check_source_and_destination(&self, intention: &Intention) -> Result<(), Rejection> {
         self.check_full_id(&intention.source)?;

@@ -27,6 +27,7 @@ use crate::{
     member::{JoinToken, Member, RemovedMember},
     outcome::WatchKey,
     partners::PartnerPolling,
+    restore::StagedChunk,
     revocation::{Revocation, RevokedIssuer},
     root::{Ca, Root},
     rotation::{Fence, LastRotation, PendingActivation, ReportedStanding, Rotation, TaintedRoot},
@@ -174,6 +175,10 @@ pub enum StateRecord {
     PartnerPolling(Arc<PartnerPolling>),
     /// The public key of a root that can never be used again.
     BannedRootKey(KeyId),
+    /// The public key of a pruned server CA root, which may have signed backups.
+    FormerServerRoot(KeyId),
+    /// A chunk of the restore in progress.
+    StagedChunk(StagedChunk),
 }
 
 /// An error for snapshot records that do not form a valid state.
@@ -280,6 +285,8 @@ impl State {
             Box::new(self.removed_by.iter().map(|(node, entry)| StateRecord::RemovedBy(*node, *entry))),
             Box::new(polling.cloned().map(StateRecord::PartnerPolling).into_iter()),
             Box::new(self.banned_root_keys.iter().copied().map(StateRecord::BannedRootKey)),
+            Box::new(self.former_server_roots.iter().copied().map(StateRecord::FormerServerRoot)),
+            Box::new(self.staged_restore.values().cloned().map(StateRecord::StagedChunk)),
         ];
         tables.into_iter().flatten()
     }

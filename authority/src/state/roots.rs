@@ -153,6 +153,7 @@ impl State {
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
         self.server.roots.remove(id);
+        self.remember_server_root(*id);
         change.touch(WatchKey::Roots(Ca::Server));
         Ok(Outcome::Done)
     }

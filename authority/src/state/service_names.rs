@@ -61,14 +61,34 @@ impl State {
             self.prune_released_names(change);
             check::has_capacity("services with DNS names", self.named_services.count(), NAMED_SERVICES_MAX)?;
         }
-        for name in new {
-            if let Some(owner) = self.named_services.owner(name).cloned() {
+        self.assign_names(change, service, names);
+        Ok(Outcome::Done)
+    }
+
+    /// Writes a service's DNS names from a backup. The caller must discard the state if this fails.
+    pub(super) fn restore_service_names(
+        &mut self,
+        change: &mut ApplyContext,
+        service: &Name,
+        names: &BTreeSet<DnsName>,
+    ) -> Result<(), Rejection> {
+        self.require_primary("a service's DNS names")?;
+        self.require_readers(SERVICE_NAMES)?;
+        self.check_namespace(service.namespace())?;
+        check::at_most("DNS names of a service", names.len(), NAMES_MAX)?;
+        self.assign_names(change, service, names);
+        check::at_most("services with DNS names", self.named_services.count(), NAMED_SERVICES_MAX)
+    }
+
+    /// Replaces a service's DNS names, and removes them from the other services that have them.
+    fn assign_names(&mut self, change: &mut ApplyContext, service: &Name, names: &BTreeSet<DnsName>) {
+        for name in names {
+            if let Some(owner) = self.named_services.owner(name).filter(|owner| owner.service != *service).cloned() {
                 let left = owner.names.iter().filter(|other| *other != name).cloned().collect();
                 self.write_names(change, &owner.service, left);
             }
         }
         self.write_names(change, service, names.clone());
-        Ok(Outcome::Done)
     }
 
     /// Checks that a DNS name can be assigned to `service`. A name belongs to one service. Reassigning it requires

@@ -67,6 +67,11 @@ pub fn ecdsa_der_to_jws(signature: &[u8], bytes: usize) -> Option<Vec<u8>> {
     inside.is_empty().then_some(numbers)
 }
 
+/// Verifies a DER-encoded ECDSA signature with SHA-256, which is how a P-256 [`Signer`](crate::key::Signer) signs.
+pub fn verify_ecdsa_sha256(key: &PublicKey, message: &[u8], signature: &[u8]) -> Result<(), SignatureError> {
+    verify(key, rustls_pki_types::alg_id::ECDSA_SHA256.as_ref(), message, signature)
+}
+
 /// Verifies `signature` over `message` with `key`. `algorithm` is the content of the signature's AlgorithmIdentifier.
 pub(crate) fn verify(
     key: &PublicKey,

@@ -24,6 +24,7 @@ mod namespaces;
 mod own_issuers;
 mod partner_wait;
 mod reissue;
+mod restore;
 mod restored_primary;
 mod revisions;
 mod revocations;

@@ -76,6 +76,8 @@ pub struct Config {
     pub bundle: BundleSettings,
     /// How JWT-SVIDs are signed.
     pub jwt: JwtSettings,
+    /// The schedule of this server's backups.
+    pub backup: BackupSettings,
     /// Raft timeouts and snapshot settings.
     pub raft: RaftSettings,
     /// Log format and level.
@@ -89,10 +91,20 @@ impl Config {
     }
 }
 
+/// The schedule on which a server saves backups.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupSettings {
+    /// The directory for the backup files. If `None`, the server saves no scheduled backups.
+    pub directory: Option<PathBuf>,
+    pub interval: Duration,
+    /// The number of backup files to keep.
+    pub retain: u64,
+}
+
 /// The operator's choice of how to recover the root key if all servers are lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Recovery {
-    /// The root key is also encrypted to this age public key.
+    /// The root key is also encrypted to these age public keys, which are sorted and separated by commas.
     Recipient(String),
     /// No recovery key exists. If the servers' keys are lost, the root key is lost too.
     Without,

@@ -6,6 +6,7 @@ pub(crate) mod config;
 pub(crate) mod config_file;
 pub(super) mod confirmation;
 pub(crate) mod export;
+mod recovery_key;
 mod revoke;
 pub(crate) mod rollback;
 pub mod rotation;
@@ -85,6 +86,12 @@ pub enum CaCommand {
         /// Directory in which to write root.pem and root.key.age
         #[arg(long, value_name = "DIR", default_value = "carrack-root")]
         out: PathBuf,
+    },
+    /// Show or replace the recovery recipients: the public keys to which this datacenter's CA keys are also encrypted
+    RecoveryKey {
+        /// age public keys that replace all current recipients, as printed by `age-keygen`
+        #[arg(value_name = "AGE1...", value_delimiter = ',')]
+        recipients: Vec<String>,
     },
     /// Show the details of certificates
     Inspect {
@@ -187,6 +194,7 @@ impl CaCommand {
             Self::Csr(arguments) => ceremony::request(arguments, client, output).await,
             Self::Import(arguments) => ceremony::import(arguments, client, output).await,
             Self::Export { out } => export::export(out, client, output).await,
+            Self::RecoveryKey { recipients } => recovery_key::run(recipients, client, output).await,
             Self::Inspect { files } if files.is_empty() => {
                 let what = format!("the trust bundle from {}", client.address());
                 print(&Certificate::read_all(&what, pem(client).await?.as_bytes())?, output)

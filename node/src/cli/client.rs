@@ -10,7 +10,10 @@ use carrack_authority::{
     spiffe::{DEFAULT_NAMESPACE, Name},
     x509::pem::CERTIFICATE,
 };
-use carrack_daemon::server::error_reason::{ERROR_REASON, ErrorReason};
+use carrack_daemon::{
+    backup::ARCHIVE_BYTES_MAX,
+    server::error_reason::{ERROR_REASON, ErrorReason},
+};
 use reqwest::{
     Method, Response, StatusCode,
     header::{HeaderMap, HeaderValue},
@@ -31,6 +34,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for a non-blocking request. A write may wait a few seconds for a leader, and a CA configuration change
 /// waits up to 30 s for its new root.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time limit for transferring and processing a backup of the maximum size.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(900);
 /// Extra time allowed for a blocking query beyond its `wait`. Consul adds up to a sixteenth of the wait as jitter.
 const BLOCKING_SLACK: Duration = Duration::from_secs(60);
 /// Maximum size of a response body. A page of 10,000 issuance records is about 8 MiB.
@@ -45,6 +50,9 @@ pub struct Client {
     connection: Connection,
     header: Option<(&'static str, String)>,
     sends_namespace: bool,
+    /// The media type of request bodies.
+    media_type: &'static str,
+    response_bytes_max: usize,
 }
 
 impl Client {
@@ -57,7 +65,14 @@ impl Client {
             .no_proxy()
             .redirect(Policy::none())
             .connect_timeout(CONNECT_TIMEOUT);
-        Ok(Self { http: builder.build().map_err(setup)?, connection, header: None, sends_namespace: true })
+        Ok(Self {
+            http: builder.build().map_err(setup)?,
+            connection,
+            header: None,
+            sends_namespace: true,
+            media_type: "application/json",
+            response_bytes_max: RESPONSE_BYTES_MAX,
+        })
     }
 
     /// Returns a client for another address, with the same token and trusted CAs. The new client sends the user's
@@ -206,6 +221,18 @@ impl Client {
         Self { header, ..self.clone() }.write(path, body).await
     }
 
+    /// Downloads a backup.
+    pub async fn download_backup(&self, path: &str, query: &[(&str, String)]) -> Result<Vec<u8>, CliError> {
+        let client = Self { response_bytes_max: ARCHIVE_BYTES_MAX, ..self.clone() };
+        client.send(Method::GET, path, query, None, BACKUP_TIMEOUT).await
+    }
+
+    /// Uploads a backup and parses the JSON response.
+    pub async fn upload_backup(&self, method: Method, path: &str, archive: Vec<u8>) -> Result<Value, CliError> {
+        let (request, client) = (format!("{method} {path}"), Self { media_type: "application/x-gzip", ..self.clone() });
+        self.parse_json(&request, &client.send(method, path, &[], Some(archive), BACKUP_TIMEOUT).await?)
+    }
+
     /// Sends a DELETE request.
     pub async fn delete(&self, path: &str) -> Result<(), CliError> {
         self.send(Method::DELETE, path, &[], None, REQUEST_TIMEOUT).await.map(|_| ())
@@ -260,15 +287,15 @@ impl Client {
             builder = builder.header(*name, value);
         }
         if let Some(body) = body {
-            builder = builder.header("Content-Type", "application/json").body(body);
+            builder = builder.header("Content-Type", self.media_type).body(body);
         }
         let response = builder.send().await.map_err(unreachable)?;
         let (status, headers) = (response.status(), response.headers().clone());
-        let body = read_bounded_body(response).await.map_err(unreachable)?;
+        let body = read_bounded_body(response, self.response_bytes_max).await.map_err(unreachable)?;
         let body = body.ok_or_else(|| CliError::ResponseTooLarge {
             address: self.address().into(),
             request: request.clone(),
-            bytes_max: RESPONSE_BYTES_MAX,
+            bytes_max: self.response_bytes_max,
         })?;
         match status {
             // A 202 means that the request is recorded but not carried out yet, so it must not count as success.
@@ -311,10 +338,10 @@ fn pending_message(request: &str, body: &[u8]) -> String {
 }
 
 /// Reads the response body. Returns `None` if it exceeds the size limit.
-async fn read_bounded_body(mut response: Response) -> Result<Option<Vec<u8>>, reqwest::Error> {
+async fn read_bounded_body(mut response: Response, bytes_max: usize) -> Result<Option<Vec<u8>>, reqwest::Error> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
-        if body.len() + chunk.len() > RESPONSE_BYTES_MAX {
+        if body.len() + chunk.len() > bytes_max {
             return Ok(None);
         }
         body.extend_from_slice(&chunk);

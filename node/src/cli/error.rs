@@ -10,7 +10,7 @@ use carrack_base::{
     keys::secret::KeyError,
     terminal_text::{multi_line, single_line, with_indentation},
 };
-use carrack_daemon::{proxy::ProxyError, server::error_reason::ErrorReason};
+use carrack_daemon::{backup::error::BackupError, proxy::ProxyError, server::error_reason::ErrorReason};
 use carrack_raft::error_chain::{find_cause, format_chain, readable_message};
 use carrack_startup::{AgentStartError, StartError};
 
@@ -84,6 +84,14 @@ pub enum CliError {
         what: String,
         /// Advice on what to do next.
         next: String,
+    },
+    /// A backup failed verification.
+    #[error("cannot use {what}")]
+    Backup {
+        /// The source of the backup, such as a file name.
+        what: String,
+        #[source]
+        source: Box<BackupError>,
     },
     /// A certificate or CSR is invalid.
     #[error("{what} cannot be used: {why}")]

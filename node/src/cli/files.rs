@@ -38,9 +38,14 @@ pub const STANDARD_INPUT: &str = "-";
 
 /// Reads a file or standard input.
 fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, CliError> {
+    read_up_to(path, FILE_BYTES_MAX)
+}
+
+/// Reads a file or standard input of at most `bytes_max` bytes.
+pub(super) fn read_up_to(path: &Path, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>, CliError> {
     let bytes = match path.to_str() {
-        Some(STANDARD_INPUT) => input_file::read_bytes_from(io::stdin(), FILE_BYTES_MAX),
-        _ => input_file::read_bytes(path, FILE_BYTES_MAX),
+        Some(STANDARD_INPUT) => input_file::read_bytes_from(io::stdin(), bytes_max),
+        _ => input_file::read_bytes(path, bytes_max),
     };
     bytes.map_err(|source| CliError::File { action: "read", path: path.into(), source })
 }
@@ -131,7 +136,11 @@ pub fn write_all(directory: &Path, files: &[(String, &[u8])]) -> Result<Vec<Path
     made.map_err(|source| failed("create the directory", directory, source))?;
     for (name, contents) in files {
         let new = directory.join(format!(".{name}.new"));
-        write_synced(&new, contents).map_err(|source| failed("write", &new, source))?;
+        if let Err(source) = write_synced(&new, contents) {
+            // A partial file would keep a full disk full. The write error is the one to report.
+            let _ = fs::remove_file(&new);
+            return Err(failed("write", &new, source));
+        }
     }
     let mut written = Vec::new();
     for (name, _) in files {

@@ -14,6 +14,7 @@ use carrack_base::{
     telemetry::{metrics::Metrics, traffic::Traffic},
     tls::clock::TlsClock,
 };
+use carrack_daemon::backup::Backups;
 use carrack_daemon::server::{
     agent_feed::{overdue_agents::OverdueAgents, shared_messages::SharedMessages, topics::Topics},
     cluster::{discovery::PeerDiscovery, peer_health::PeerHealth, transport::Transport},
@@ -313,6 +314,7 @@ impl ServerBuilder {
             silence: PeerHealth::default(),
             halt_seen: HaltTimer::default(),
             overdue_agents: OverdueAgents::default(),
+            backups: Backups::new(self.ports.workers.clone()),
             has_caught_up: AtomicBool::new(false),
         })
     }

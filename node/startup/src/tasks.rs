@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use carrack_authority::federation::Datacenter;
 use carrack_base::{config::Recovery, tls::clock::TlsClock};
 use carrack_daemon::{
+    backup::schedule::BackupTask,
     leader::{
         compromise::CompromiseTask,
         federated_bundles::FederatedBundlesTask,
@@ -81,6 +82,9 @@ impl ServerBuilder {
         for leaf in of_linkerd.into_iter().chain(&context.bundle_leaf) {
             all.push(Arc::new(ListenerLeafTask { context: context.clone(), leaf: leaf.clone() }));
         }
+        all.extend(
+            BackupTask::new(context.clone(), self.config.backup.clone()).map(|task| Arc::new(task) as Arc<dyn Task>),
+        );
         all.push(Arc::new(JwtKeyTask::new(context.clone())));
         all.push(Arc::new(FederatedBundlesTask {
             replica: context.replica.clone(),

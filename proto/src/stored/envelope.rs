@@ -83,6 +83,10 @@ kinds! {
     SnapshotEnd = 9,
     /// The incarnations file: [`super::v1::StoredIncarnations`].
     Incarnations = 10,
+    /// The header of a backup: [`super::backup::BackupHead`].
+    BackupHead = 11,
+    /// The trailer of a backup: [`super::backup::BackupSignature`].
+    BackupSignature = 12,
     /// A Raft protocol message between two servers.
     RaftMessage = 64,
     /// Commands that a server forwards to the leader.

@@ -521,7 +521,7 @@ fn outcomes() -> Vec<Outcome> {
 #[test]
 fn commands_of_each_level() {
     check_levels("commands", Kind::Commands, commands(), Command::level);
-    assert_eq!(names(&commands()).len(), 80, "a new command needs its golden bytes");
+    assert_eq!(names(&commands()).len(), 83, "a new command needs its golden bytes");
 }
 
 #[test]
@@ -533,7 +533,7 @@ fn an_entry_of_schema_1() {
 #[test]
 fn records_of_each_level() {
     check_levels("records", Kind::SnapshotRecords, records(), StateRecord::level);
-    assert_eq!(names(&records()).len(), 56, "a new kind of record needs its golden bytes");
+    assert_eq!(names(&records()).len(), 58, "a new kind of record needs its golden bytes");
 }
 
 #[test]

@@ -31,7 +31,7 @@ const RECORDS_PER_ENVELOPE: usize = 128;
 const RECORDS_BYTES_PER_ENVELOPE: usize = 256 << 10;
 /// Maximum number of records read from a snapshot, so that a corrupt or malicious file cannot exhaust memory. It
 /// exceeds the sum of all table limits.
-const RECORDS_MAX: u64 = 16 << 20;
+pub const RECORDS_MAX: u64 = 16 << 20;
 
 /// Maximum snapshot size. The whole snapshot is loaded into memory, so a corrupt or malicious file could otherwise
 /// exhaust it.
@@ -127,6 +127,27 @@ impl SnapshotError {
     }
 }
 
+/// Passes the records of `state` to `write`, in batches that each fit into one envelope.
+pub fn write_in_batches<E: From<EncodeError>>(
+    state: &State,
+    mut write: impl FnMut(&[StateRecord]) -> Result<(), E>,
+) -> Result<(), E> {
+    let (mut together, mut bytes) = (Vec::with_capacity(RECORDS_PER_ENVELOPE), 0);
+    for record in state.to_records() {
+        let length = stored::encoded_length(&record)?;
+        let is_large = bytes + length > RECORDS_BYTES_PER_ENVELOPE;
+        let is_full = together.len() >= RECORDS_PER_ENVELOPE || is_large;
+        if is_full && !together.is_empty() {
+            write(&together)?;
+            together.clear();
+            bytes = 0;
+        }
+        bytes += length;
+        together.push(record);
+    }
+    write(&together)
+}
+
 /// Writes a snapshot file.
 pub(super) struct Writer {
     file: Box<dyn NewFile>,
@@ -144,20 +165,7 @@ impl Writer {
     pub(super) fn write(&mut self, meta: &SnapshotMeta, state: &State) -> Result<(), SnapshotError> {
         let level = state.feature_level();
         self.put(Kind::SnapshotHead, Schema::FIRST, &meta_to_head(meta))?;
-        let (mut together, mut bytes) = (Vec::with_capacity(RECORDS_PER_ENVELOPE), 0);
-        for record in state.to_records() {
-            let length = stored::encoded_length(&record)?;
-            let is_large = bytes + length > RECORDS_BYTES_PER_ENVELOPE;
-            let is_full = together.len() >= RECORDS_PER_ENVELOPE || is_large;
-            if is_full && !together.is_empty() {
-                self.put_records(&together, level)?;
-                together.clear();
-                bytes = 0;
-            }
-            bytes += length;
-            together.push(record);
-        }
-        self.put_records(&together, level)
+        write_in_batches(state, |records| self.put_records(records, level))
     }
 
     fn put_records(&mut self, records: &[StateRecord], level: FeatureLevel) -> Result<(), SnapshotError> {

@@ -209,7 +209,7 @@ fn bounds_are_refused_with_what_they_are() {
         "Sources[0] is too large: too many permissions: found 65, but at most 64 are allowed"
     );
     let long = exact(&format!("/{}", "x".repeat(bounds::TEXT_BYTES_MAX)));
-    assert!(refusal(entry("db", &[long])).contains("bytes in a path or header: 2049"));
+    assert!(refusal(entry("db", &[long])).contains("bytes in a path or header: found 2049"));
     let regex = HeaderDraft { regex: "a".into(), ..header("x") };
     let mut patterns = l7(HttpDraft { header: vec![regex; 16], ..HttpDraft::default() });
     assert!(entry("db", &[patterns.clone()]).verify().is_ok());

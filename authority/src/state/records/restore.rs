@@ -149,6 +149,12 @@ impl State {
             }
             StateRecord::Flow(flow) => ensure_unique("a traffic record", self.flows.put(Arc::unwrap_or_clone(flow))),
             StateRecord::BannedRootKey(key) => ensure_unique("a banned root key", self.banned_root_keys.insert(key)),
+            StateRecord::FormerServerRoot(key) => {
+                ensure_unique("a former server CA root", self.former_server_roots.insert(key))
+            }
+            StateRecord::StagedChunk(staged) => {
+                ensure_unique("a chunk of a restore", self.staged_restore.insert(staged.chunk.number, staged))
+            }
             StateRecord::PartnerPolling(polling) => {
                 let former = std::mem::replace(&mut self.partner_polling, polling);
                 ensure_unique(

@@ -131,7 +131,9 @@ async fn admit(
     let entered = check_head(&api_state, listener, &routes, peer, &mut request).await;
     let CheckedHead { route, variable, parameters } = entered.map_err(|error| error.before_body(&unread))?;
     let (parts, body) = request.into_parts();
-    let body = body::read(body, &parts.headers, route.body_bytes_max).await;
+    // The caller of a request for another datacenter is not authorized yet, so it must not get a backup's body limit.
+    let forwarded_max = parameters.other_datacenter.as_ref().map_or(usize::MAX, |_| body::CONFIG_ENTRY_BODY_BYTES_MAX);
+    let body = body::read(body, &parts.headers, route.body_bytes_max.min(forwarded_max)).await;
     let body = body.map_err(|error| error.before_body(&unread))?;
     if let Some(datacenter) = &parameters.other_datacenter {
         let passage = ForwardableRequest::new(parts, body);

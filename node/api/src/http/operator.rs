@@ -2,6 +2,7 @@
 
 pub(crate) mod agent_self;
 pub(crate) mod agents;
+pub(crate) mod backup;
 pub(crate) mod clock;
 pub(crate) mod consul_metrics;
 pub(crate) mod federation;

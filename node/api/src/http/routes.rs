@@ -3,26 +3,27 @@
 
 use axum::http::Method;
 use carrack_authority::federation::Table;
+use carrack_daemon::backup::ARCHIVE_BYTES_MAX;
 
 pub use super::request::context::{NamespaceUse, Route};
 use super::{
     acl::{bootstrap, permission_checks, policies, replication, roles, templated_policies, tokens},
     ca::{
-        compromise, configuration, dns_names, issuance_log, jwt_svids, leaves, revoked_issuers, root_csr, root_export,
-        roots, rotation, server_ca, sign, status as ca_status, trust_bundles,
+        compromise, configuration, dns_names, issuance_log, jwt_svids, leaves, recovery_key, revoked_issuers, root_csr,
+        root_export, roots, rotation, server_ca, sign, status as ca_status, trust_bundles,
     },
     embedded_agent,
     intention::{authorize, config_entries, reads, traffic, writes},
     login,
     login::{auth_methods, binding_rules, dry_run},
     namespaces,
-    operator::{agents, clock, federation, health, members, one_time_tokens, raft, status, upgrade},
+    operator::{agents, backup, clock, federation, health, members, one_time_tokens, raft, status, upgrade},
     request::{
         authorization::{
             RoutePermission,
             RoutePermission::{
                 AclRead, AclReadScoped, AclWrite, AclWriteScoped, AgentRead, AnyToken, IntentionRead, IntentionWrite,
-                NamespaceRead, NamespaceWrite, OperatorRead, OperatorWrite, Public, ServiceWrite,
+                Management, NamespaceRead, NamespaceWrite, OperatorRead, OperatorWrite, Public, ServiceWrite,
             },
         },
         body,
@@ -39,7 +40,9 @@ const fn route(method: Method, path: &'static str, right: RoutePermission, handl
         ServiceWrite | IntentionRead | IntentionWrite | AclReadScoped | AclWriteScoped => NamespaceUse::Scoped,
         NamespaceRead | NamespaceWrite => NamespaceUse::Independent,
         // Routes with these permissions accept a namespace only if their table entry opts in.
-        Public | AnyToken | OperatorRead | OperatorWrite | AclRead | AclWrite | AgentRead => NamespaceUse::Refused,
+        Public | AnyToken | OperatorRead | OperatorWrite | AclRead | AclWrite | AgentRead | Management => {
+            NamespaceUse::Refused
+        }
     };
     Route {
         method,
@@ -364,7 +367,15 @@ pub static ROUTES: &[Route] = &[
     get("/v1/agent/members", AnyToken, |call| Box::pin(raft::gossip_members(call))).any_namespace(),
     get("/v1/operator/raft/configuration", OperatorRead, |call| Box::pin(raft::raft_configuration(call)))
         .any_namespace(),
+    // Consul API: backups.
+    get("/v1/snapshot", Management, |call| Box::pin(backup::save(call))).any_namespace(),
+    put("/v1/snapshot", Management, |call| Box::pin(backup::restore(call))).body_limit(ARCHIVE_BYTES_MAX),
     // carrack-specific API.
+    post("/v1/carrack/snapshot/plan", Management, |call| Box::pin(backup::plan(call)))
+        .any_namespace()
+        .body_limit(ARCHIVE_BYTES_MAX),
+    get("/v1/carrack/ca/recovery-key", OperatorRead, |call| Box::pin(recovery_key::read(call))).any_namespace(),
+    put("/v1/carrack/ca/recovery-key", Management, |call| Box::pin(recovery_key::replace(call))),
     get("/v1/carrack/status", OperatorRead, |call| Box::pin(status::read(call))).any_namespace(),
     get("/v1/carrack/upgrade", OperatorRead, |call| Box::pin(upgrade::read(call))).any_namespace(),
     put("/v1/carrack/upgrade/finish", OperatorWrite, |call| Box::pin(upgrade::finish(call))),

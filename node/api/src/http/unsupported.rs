@@ -22,7 +22,6 @@ pub const UNSUPPORTED_PREFIXES: &[(&str, &str)] = &[
     ("/v1/imported-services", "imported services"),
     ("/v1/peering", "cluster peering"),
     ("/v1/config/", "config entries of kinds other than service-intentions"),
-    ("/v1/snapshot", "snapshots over HTTP"),
     ("/v1/operator/autopilot", "autopilot; servers are listed at /v1/carrack/members"),
     ("/v1/operator/keyring", "the gossip keyring"),
     ("/v1/operator/raft", "this Raft operation; to remove a server, use /v1/carrack/members"),

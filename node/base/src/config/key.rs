@@ -84,7 +84,7 @@ impl Key {
     /// Returns `true` if the setting accepts several values. They are given as a repeated flag, a TOML array, or one
     /// string delimited by [`SEPARATOR`].
     pub fn is_list(&self) -> bool {
-        [ADDRESSES, NAMES].contains(&self.form)
+        [ADDRESSES, NAMES, RECIPIENTS].contains(&self.form)
     }
 }
 
@@ -96,6 +96,8 @@ const SWITCH: &str = "true|false";
 const ADDRESSES: &str = "HOST[:PORT]";
 /// The value placeholder of a list of host names.
 const NAMES: &str = "HOST";
+/// The value placeholder of a list of age recipients.
+const RECIPIENTS: &str = "AGE1...";
 /// The delimiter between the values of a list.
 pub const SEPARATOR: &str = ",";
 
@@ -166,8 +168,9 @@ keys! {
         "Name of this server; default: the name stored in the data directory, otherwise the host name";
     "trust_domain", "trust-domain", "NAME", "":
         "SPIFFE trust domain, used at bootstrap only; default: <uuid>.carrack";
-    "recovery_recipient", "recovery-recipient", "AGE1...", "":
-        "age public key to which the root key is also encrypted, for disaster recovery; used at bootstrap only";
+    "recovery_recipient", "recovery-recipient", RECIPIENTS, "":
+        "age public key to which the CA keys are also encrypted, for disaster recovery; may be repeated; used at \
+         bootstrap only";
     "without_recovery", "without-recovery", SWITCH, "false":
         "Bootstrap without a recovery key; the root key is then unrecoverable if the servers' keys are lost";
     "server_address", "server-address", ADDRESSES, "":
@@ -249,6 +252,12 @@ keys! {
          issuance in the meantime";
     "acl.token_staleness_max", "token-staleness-max", "DURATION|unlimited", "unlimited":
         "How long a secondary datacenter keeps accepting global ACL tokens after losing contact with the primary";
+    "backup.directory", "backup-directory", "DIR", "":
+        "Directory in which this server saves scheduled backups; created if missing; default: no scheduled backups";
+    "backup.interval", "backup-interval", "DURATION", "1h":
+        "Interval between scheduled backups, from 1s to 720h";
+    "backup.retain", "backup-retain", "NUMBER", "168":
+        "Number of scheduled backups that this server keeps; it deletes its oldest one after saving a new one";
     "raft.heartbeat_interval", "raft-heartbeat-interval", "DURATION", "100ms":
         "Interval between the Raft leader's heartbeats";
     "raft.election_timeout_min", "raft-election-timeout-min", "DURATION", "500ms":

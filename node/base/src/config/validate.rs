@@ -1,7 +1,7 @@
 //! Validates settings, individually and against each other. All rules are checked, so that every problem is reported at
 //! once.
 
-use std::{net::IpAddr, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, path::PathBuf, time::Duration};
 
 use carrack_authority::{
     ca_config::{BadCaConfig, CSR_LIMIT_MAX, CaConfig, INTERMEDIATE_TTL_MIN, LEAF_TTL_MIN, ROOT_TTL_MAX},
@@ -9,14 +9,15 @@ use carrack_authority::{
     key::KeyKind,
     partners::REFRESH_HINT_MAX,
     redacted::Redacted,
+    root::{RECIPIENT_SEPARATOR, RECOVERY_RECIPIENTS_MAX},
     spiffe::{Name, TrustDomain},
     trust::can_sign_jwts,
     x509::dns_name::DnsName,
 };
 
 use super::{
-    AclSettings, BundleSettings, Config, HostPort, JwtSettings, LinkerdSettings, LogFormat, LogSettings, Purpose,
-    RaftSettings, Recovery, duration,
+    AclSettings, BackupSettings, BundleSettings, Config, HostPort, JwtSettings, LinkerdSettings, LogFormat,
+    LogSettings, Purpose, RaftSettings, Recovery, duration,
     key::SEPARATOR,
     listeners::{GRPC_PORT, Listeners},
     parse_host_name,
@@ -44,6 +45,10 @@ const SERVER_ADDRESSES_MAX: usize = 32;
 const HTTP_CONNECTIONS_MIN: usize = 16;
 /// Maximum connection limit. It exceeds what operating systems allow one process.
 const HTTP_CONNECTIONS_MAX: usize = 1_000_000;
+/// Maximum interval between scheduled backups.
+const BACKUP_INTERVAL_MAX: Duration = Duration::from_secs(30 * 86_400);
+/// Maximum number of scheduled backups to keep. It is more than a year of hourly backups.
+const BACKUPS_RETAINED_MAX: u64 = 10_000;
 /// The setting value that lets carrack choose the value automatically.
 pub const AUTO: &str = "auto";
 /// The setting value that disables a duration limit.
@@ -73,7 +78,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
     let token_staleness_max = staleness_max(reader, "acl.token_staleness_max");
     let default_intention_policy = default_intention_policy(reader);
     let (linkerd, istio_auth_method) = (linkerd(reader), auth_method(reader, "istio.auth_method"));
-    let (bundle, jwt) = (bundle(reader), jwt(reader));
+    let (bundle, jwt, backup) = (bundle(reader), jwt(reader), backup(reader));
     Some(Config {
         data_dir: data_dir?,
         disk_reserve: disk_reserve?,
@@ -92,6 +97,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
         istio_auth_method: istio_auth_method?,
         bundle: bundle?,
         jwt: jwt?,
+        backup: backup?,
         raft: raft?,
         log: log?,
     })
@@ -99,16 +105,30 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
 
 pub(super) fn data_dir(reader: &mut Reader) -> Option<PathBuf> {
     let remedy = "specify a data directory, for example --data-dir /var/lib/carrack";
-    reader.require("data_dir", remedy, |text| {
-        let path = PathBuf::from(text);
-        match path {
-            path if path.starts_with("~") => {
-                Err("`~` is only expanded by a shell, so this path would refer to a directory named `~`")
-            }
-            path if path.exists() && !path.is_dir() => Err("the path exists but is not a directory"),
-            path => Ok(path),
+    reader.require("data_dir", remedy, directory)
+}
+
+fn directory(text: &str) -> Result<PathBuf, &'static str> {
+    let path = PathBuf::from(text);
+    match path {
+        path if path.starts_with("~") => {
+            Err("`~` is only expanded by a shell, so this path would refer to a directory named `~`")
         }
-    })
+        path if path.exists() && !path.is_dir() => Err("the path exists but is not a directory"),
+        path => Ok(path),
+    }
+}
+
+fn backup(reader: &mut Reader) -> Option<BackupSettings> {
+    let directory = reader.read("backup.directory", "set it to a directory, such as /var/backups/carrack", directory);
+    let remedy = format!("use a duration from 1s to {}, such as 1h", duration::format(BACKUP_INTERVAL_MAX));
+    let interval = reader.read("backup.interval", &remedy, |text| match duration::parse(text) {
+        Err(error) => Err(error.to_string()),
+        Ok(interval) if (Duration::from_secs(1)..=BACKUP_INTERVAL_MAX).contains(&interval) => Ok(interval),
+        Ok(_) => Err("the interval is out of range".into()),
+    });
+    let retain = reader.number("backup.retain", 1, BACKUPS_RETAINED_MAX);
+    Some(BackupSettings { directory, interval: interval?, retain: retain? })
 }
 
 /// Reads `disk_reserve`. Returns `Some(None)` for `auto`, which derives the reserve from the disk size.
@@ -182,7 +202,14 @@ fn node_name(reader: &mut Reader, kept: Option<Name>) -> Option<Name> {
 fn recovery(reader: &mut Reader, purpose: Purpose) -> Option<Recovery> {
     const NAME: &str = "recovery_recipient";
     let remedy = "generate a key with `age-keygen` and use its public key, which starts with age1";
-    let recipient = reader.read(NAME, remedy, |text| text.parse::<age::x25519::Recipient>().map(|key| key.to_string()));
+    let recipient = reader.read(NAME, remedy, |text| {
+        let parse = |text: &str| text.trim().parse::<age::x25519::Recipient>().map(|key| key.to_string());
+        let recipients = text.split(SEPARATOR).map(parse).collect::<Result<BTreeSet<_>, _>>()?;
+        match recipients.len() {
+            0..=RECOVERY_RECIPIENTS_MAX => Ok(Vec::from_iter(recipients).join(RECIPIENT_SEPARATOR)),
+            count => Err(format!("{count} recipients are listed, but the limit is {RECOVERY_RECIPIENTS_MAX}")),
+        }
+    });
     let is_given = reader.text(NAME).is_some();
     let is_without = reader.switch("without_recovery")?;
     match (is_given, is_without) {

@@ -105,6 +105,13 @@ pub trait Sealer: Send + Sync {
     fn unseal(&self, sealed: &[u8], identity: &SealingIdentity) -> Result<Zeroizing<Vec<u8>>, SealError>;
 }
 
+/// Parses the identities in a key file, as `age-keygen` writes it: one per line, with comments and blank lines.
+pub fn read_identities(sealer: &dyn Sealer, text: &str) -> Result<Vec<SealingIdentity>, SealError> {
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let identities: Vec<_> = lines.map(|line| sealer.read_identity(line)).collect::<Result<_, _>>()?;
+    if identities.is_empty() { Err(SealError::BadIdentity) } else { Ok(identities) }
+}
+
 /// An error from sealing or unsealing. It never contains plaintext or key bytes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {

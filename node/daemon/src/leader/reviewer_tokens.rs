@@ -13,7 +13,7 @@ use crate::server::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, 
 /// The name of this task in `status`.
 pub const NAME: &str = "maintain Kubernetes token reviewer JWTs";
 
-/// The leader task that keeps every reviewer token sealed to exactly the current servers.
+/// The leader task that keeps every reviewer token sealed to exactly the current servers and recovery recipients.
 pub struct ReviewerTokensTask {
     pub replica: Replica,
     pub kubernetes: Arc<Kubernetes>,
@@ -29,13 +29,12 @@ impl Task for ReviewerTokensTask {
     }
 
     fn watches(&self) -> &'static [WatchKey] {
-        &[WatchKey::Members, WatchKey::Policies]
+        &[WatchKey::Cluster, WatchKey::Members, WatchKey::Policies]
     }
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            let slots = observed.state.sealing_slots();
-            let recipients: Vec<String> = slots.into_iter().map(|(_, recipient)| recipient).collect();
+            let recipients = observed.state.reviewer_token_recipients();
             let methods = observed.state.logins().methods().filter(|method| method.kind == KUBERNETES);
             let mut failures = ItemFailures::default();
             for method in methods {

@@ -1,4 +1,5 @@
-//! Reseals secrets when the set of servers changes. A new server becomes a recipient before it is promoted to voter,
+//! Reseals secrets when the set of servers or the recovery recipients change.
+//! A new server becomes a recipient before it is promoted to voter,
 //! and a removed server stops being one.
 
 use std::sync::Arc;
@@ -35,6 +36,7 @@ impl Task for SealTask {
 
     fn watches(&self) -> &'static [WatchKey] {
         &[
+            WatchKey::Cluster,
             WatchKey::Members,
             WatchKey::Roots(Ca::Mesh),
             WatchKey::Roots(Ca::Server),

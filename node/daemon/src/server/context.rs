@@ -43,6 +43,7 @@ use super::{
     monitoring::reports::Reports,
     reconciler::TaskErrors,
 };
+use crate::backup::Backups;
 
 /// The identity of this server and of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,6 +122,8 @@ pub struct ServerContext {
     pub halt_seen: HaltTimer,
     /// The agents that have stopped renewing their certificates.
     pub overdue_agents: OverdueAgents,
+    /// The worker and the schedule status for backups.
+    pub backups: Backups,
     /// Whether this server has caught up with the leader since the process started.
     pub has_caught_up: AtomicBool,
 }

@@ -11,7 +11,7 @@ use carrack_authority::{
     id::{Revision, Serial},
     key::{Der, KeyKind, Signer},
     member::{Addresses, Member},
-    root::{CrossCert, NewRoot, ROOT_CHAIN_MAX, Root, SealedKey},
+    root::{CrossCert, NewRoot, ROOT_CHAIN_MAX, Root, SealedKey, recovery_recipients},
     spiffe::{Name, TrustDomain},
     state::Cluster,
     time::Timestamp,
@@ -140,9 +140,10 @@ impl BuiltinProvider {
         self.seal_bytes(&self.unseal_bytes(sealed)?, seal_to)
     }
 
-    /// Encrypts data to every server and to the recovery recipient.
+    /// Encrypts data to every server and to the recovery recipients.
     pub(crate) fn seal_bytes(&self, bytes: &[u8], seal_to: &SealRecipients) -> Result<SealedKey, ProviderError> {
-        let texts = seal_to.slots.iter().map(|(_, recipient)| recipient).chain(&seal_to.recovery);
+        let texts = seal_to.slots.iter().map(|(_, recipient)| recipient.as_str());
+        let texts = texts.chain(recovery_recipients(seal_to.recovery.as_deref()));
         let recipients = texts.map(|text| text.parse::<Recipient>()).collect::<Result<Vec<_>, _>>();
         let recipients = recipients.map_err(ProviderError::Seal)?;
         let ciphertext = self.sealer.seal(bytes, &recipients).map_err(ProviderError::Seal)?;
@@ -151,7 +152,7 @@ impl BuiltinProvider {
     }
 
     /// Decrypts data that is sealed to this server.
-    pub(crate) fn unseal_bytes(&self, sealed: &SealedKey) -> Result<Zeroizing<Vec<u8>>, ProviderError> {
+    pub fn unseal_bytes(&self, sealed: &SealedKey) -> Result<Zeroizing<Vec<u8>>, ProviderError> {
         let identity = self.keys.sealing()?;
         self.sealer.unseal(sealed.ciphertext.as_bytes(), &identity).map_err(ProviderError::Open)
     }
@@ -192,9 +193,13 @@ impl BuiltinProvider {
         Ok(self.maker.import(std::str::from_utf8(pem).unwrap_or_default())?)
     }
 
+    /// Decrypts the key of a root and returns a signer for it.
+    pub fn signer(&self, root: &Root) -> Result<Arc<dyn Signer>, ProviderError> {
+        Ok(self.maker.signer(&self.unseal(root)?)?)
+    }
+
     fn open(&self, root: &Root) -> Result<CertificateAuthority, ProviderError> {
-        let signer = self.maker.signer(&self.unseal(root)?)?;
-        signing::authority(root, signer)
+        signing::authority(root, self.signer(root)?)
     }
 
     pub(super) fn serial(&self) -> Serial {
@@ -283,8 +288,7 @@ impl CaProvider for BuiltinProvider {
         root: &'a Root,
         trust_domain: &'a TrustDomain,
     ) -> BoxFuture<'a, Result<Option<Der>, ProviderError>> {
-        async move { signing::cross_sign_csr(root, trust_domain, &*self.maker.signer(&self.unseal(root)?)?).map(Some) }
-            .boxed()
+        async move { signing::cross_sign_csr(root, trust_domain, &*self.signer(root)?).map(Some) }.boxed()
     }
 }
 

@@ -37,8 +37,8 @@ impl Dev {
         let sealer = carrack_base::keys::sealing::AgeSealer;
         let path = self.directory.join(RECOVERY);
         if let Some(text) = self.read(RECOVERY)? {
-            let key = text.lines().find(|line| !line.starts_with('#')).unwrap_or_default();
-            return Ok(sealer.read_identity(key).map_err(DevError::Recovery)?.recipient().to_string());
+            let identities = carrack_base::keys::sealing::read_identities(&sealer, &text);
+            return Ok(identities.map_err(DevError::Recovery)?[0].recipient().to_string());
         }
         let identity = sealer.generate().map_err(DevError::Recovery)?;
         let text = format!(

@@ -29,6 +29,7 @@ use crate::cli::{
     output::Output,
     proxy::envoy::EnvoyCommand,
     service::ServiceCommand,
+    snapshot::SnapshotCommand,
     token::TokenCommand,
     upgrade::UpgradeCommand,
 };
@@ -58,6 +59,7 @@ impl NamespaceClass {
             Command::Members(MembersCommand::Remove { .. })
             | Command::Token(TokenCommand::Join { .. } | TokenCommand::Agent { .. } | TokenCommand::Delete { .. })
             | Command::Upgrade(UpgradeCommand::Finish)
+            | Command::Snapshot(SnapshotCommand::Restore { plan: false, .. })
             | Command::Clock(ClockCommand::SetBack)
             | Command::Federation(FederationCommand::Token { .. } | FederationCommand::Remove { .. })
             | Command::Jwt(JwtCommand::Revoke { .. })
@@ -68,6 +70,9 @@ impl NamespaceClass {
             | Command::Members(MembersCommand::List)
             | Command::Token(TokenCommand::List)
             | Command::Upgrade(UpgradeCommand::Status)
+            | Command::Snapshot(
+                SnapshotCommand::Save { .. } | SnapshotCommand::Inspect(_) | SnapshotCommand::Restore { plan: true, .. },
+            )
             | Command::Clock(ClockCommand::Status)
             | Command::Federation(FederationCommand::List | FederationCommand::Show { .. })
             // A revocation records only a serial number, so it has no namespace.
@@ -111,12 +116,14 @@ impl NamespaceClass {
         match command {
             CaCommand::Status { probes, .. } if !probes.is_empty() => Scoped,
             CaCommand::Config { changes, plan, .. } if changes.is_empty() || *plan => Shared,
+            CaCommand::RecoveryKey { recipients } if recipients.is_empty() => Shared,
             CaCommand::Roots { .. }
             | CaCommand::Export { .. }
             | CaCommand::Inspect { .. }
             | CaCommand::Status { .. }
             | CaCommand::Revoked => Shared,
             CaCommand::Config { .. }
+            | CaCommand::RecoveryKey { .. }
             | CaCommand::Csr(_)
             | CaCommand::Import(_)
             | CaCommand::Halt

@@ -11,11 +11,12 @@ use carrack_authority::{
     external_ca::{ExternalProvider, RequestedRoot},
     federation::{Change, Cursor, ReplicationUpdate, Table},
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision},
-    intention::Party,
+    intention::{IntentionKey, Party},
     key::{KeyKind, PublicKey},
     levels::readers::Reader,
     login::{AuthMethod, BindKind, BindingRule, NamespaceRule},
     partners::{BundleHost, PartnerPolling},
+    restore::{RestoreChange, RestoreChunk, StagedChunk},
     rotation::RotationControl,
     service_names::ServiceNames,
     spiffe::Name,
@@ -52,6 +53,22 @@ fn role() -> Role {
         created: Revision(16),
         modified: Revision(17),
     }
+}
+
+fn restore_chunk() -> Arc<RestoreChunk> {
+    let changes = vec![
+        RestoreChange::DeletePolicy(PolicyId(Uuid::from_u128(73))),
+        RestoreChange::PutRole(Arc::new(role())),
+        RestoreChange::DeleteRole(RoleId(Uuid::from_u128(74))),
+        RestoreChange::DeleteIntention(IntentionKey(Uuid::from_u128(75))),
+        RestoreChange::SourceOrder(party("db"), [party("web")].into()),
+        RestoreChange::PutAuthMethod(Arc::new(method())),
+        RestoreChange::DeleteAuthMethod(name("m")),
+        RestoreChange::PutBindingRule(Arc::new(rule())),
+        RestoreChange::DeleteBindingRule(Uuid::from_u128(76)),
+        RestoreChange::PutServiceNames(service_names().service, service_names().names),
+    ];
+    Arc::new(RestoreChunk { restore: Uuid::from_u128(77), number: 78, changes })
 }
 
 fn party(text: &str) -> Party {
@@ -225,6 +242,9 @@ pub(crate) fn commands() -> Vec<Command> {
             refresh_hint: None,
         },
         Command::ControlRotation { rotation: Revision(66), control: RotationControl::SkipPartnerWait },
+        Command::StageRestore(restore_chunk()),
+        Command::CommitRestore { restore: Uuid::from_u128(80), chunks: 81, expected: Revision(82) },
+        Command::SetRecoveryRecipients { recipients: ["age1x".into(), "age1y".into()].into() },
     ];
     readers.into_iter().chain(others).collect()
 }
@@ -268,6 +288,8 @@ pub(crate) fn records() -> Vec<StateRecord> {
             restarted: Some((Revision(69), Timestamp(70))),
             skipped: Some(Revision(71)),
         })),
+        StateRecord::FormerServerRoot(KeyId([83; 20])),
+        StateRecord::StagedChunk(StagedChunk { chunk: restore_chunk(), staged_at: Timestamp(84) }),
         StateRecord::WrittenCaConfig(Arc::new(WrittenCaConfig {
             keys: "{}".into(),
             config: config(),

@@ -275,6 +275,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::HiddenToken(..)
         | StateRecord::AuthMethod(..)
         | StateRecord::Intention(..)
+        | StateRecord::StagedChunk(..)
         | StateRecord::SourceOrder(..) => 2 * COMMAND_BYTES_MAX,
         StateRecord::Member(..)
         | StateRecord::Issuer(..)
@@ -312,6 +313,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::Fence(..)
         | StateRecord::TaintedRoot(..)
         | StateRecord::BannedRootKey(..)
+        | StateRecord::FormerServerRoot(..)
         | StateRecord::Standing(..)
         | StateRecord::PendingActivation(..)
         | StateRecord::PrimaryHalted(..)

@@ -41,7 +41,7 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     };
     let Some(recipient) = &sealed.recovery else {
         let text = "the datacenter was bootstrapped with `--without-recovery`, so only its servers can decrypt the root \
-             key: the key can be recovered only from backups of their data directories";
+                    key; add a recovery key with `carrack ca recovery-key`";
         return Err(HttpError::Conflict(text.into()));
     };
     log::warn!(root = %made.id, accessor = view.caller.accessor().map(log::display), "exporting the sealed key (encrypted private key) of the active root");

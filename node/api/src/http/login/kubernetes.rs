@@ -169,7 +169,7 @@ impl SettingsDraft {
         }
         let former = state.logins().method(&method.name).filter(|former| former.kind == KUBERNETES);
         let former = former.and_then(|former| Settings::from_stored(&former.config).ok());
-        let recipients = state.sealing_slots().into_iter().map(|(_, recipient)| recipient).collect::<Vec<_>>();
+        let recipients = state.reviewer_token_recipients();
         settings.token = match token {
             TokenDraft::None => None,
             TokenDraft::Unchanged => {

@@ -63,6 +63,8 @@ fn update_gauges(api_state: &ApiState) {
     metrics.set_datacenter_report_ages(unheard.map(|(name, silence)| (name.to_string(), silence)));
     let compromised = alerts::compromised_roots(context, &applied.state);
     metrics.set_alerts(&AlertReading {
+        is_backup_failing: context.backups.schedule.problem(context.replica.cluster_time()).is_some(),
+        last_backup: context.backups.schedule.last_success(),
         compromised_roots: compromised.len(),
         is_active_root_compromised: compromised.iter().any(|root| root.is_active),
         is_rotation_stalled: alerts::stalled_rotation(context, &applied.state).is_some(),

@@ -22,7 +22,7 @@ use carrack_daemon::{
     server::{
         agent_feed::{connections::ClonedAgent, overdue_agents::OverdueAgent},
         cluster::{clock_problems, leaderless},
-        monitoring::{alerts, metrics_task::watched_certificates, reports::settings},
+        monitoring::{alerts, metrics_task::watched_certificates, reports, reports::settings},
     },
 };
 use carrack_raft::rejoin_instructions;
@@ -107,6 +107,7 @@ fn problems(
     }
     problems.extend(alerts::compromised_roots(context, state).into_iter().map(|root| root.problem));
     problems.extend(alerts::stalled_rotation(context, state));
+    problems.extend(reports::backup_problems(context, state));
     problems.extend(settings::mismatches(context, state));
     problems.extend(privileged_anonymous_token(state));
     problems.extend(namespace_references::problems(state));

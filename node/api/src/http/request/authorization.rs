@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     State,
-    acl::{AccessorId, Token, resolve::Authorizer, token::secret_digest},
+    acl::{AccessorId, Token, policy::GLOBAL_MANAGEMENT, resolve::Authorizer, token::secret_digest},
     intention::Party,
     redacted::Redacted,
     spiffe::Name,
@@ -49,6 +49,8 @@ pub enum RoutePermission {
     NamespaceWrite,
     /// `agent:read` on the node that receives the request.
     AgentRead,
+    /// A management token: one with the `global-management` policy.
+    Management,
 }
 
 impl RoutePermission {
@@ -67,6 +69,7 @@ impl RoutePermission {
             Self::NamespaceRead => Some("namespace:read"),
             Self::NamespaceWrite => Some("namespace:write"),
             Self::AgentRead => Some("agent:read"),
+            Self::Management => Some(GLOBAL_MANAGEMENT),
         }
     }
 }
@@ -148,6 +151,8 @@ pub enum RequiredPermission<'a> {
     NamespaceWrite(&'a Name),
     /// `agent:read`
     AgentRead(&'a Name),
+    /// The `global-management` policy, without a rule that denies `operator:write` or `acl:write`.
+    Management,
 }
 
 impl<'a> RequiredPermission<'a> {
@@ -177,6 +182,7 @@ impl<'a> RequiredPermission<'a> {
             (RoutePermission::NamespaceRead, PathVariable::Namespace(name)) => Self::NamespaceRead(name),
             (RoutePermission::NamespaceWrite, PathVariable::Namespace(name)) => Self::NamespaceWrite(name),
             (RoutePermission::AgentRead, _) => Self::AgentRead(machine),
+            (RoutePermission::Management, _) => Self::Management,
             (
                 RoutePermission::ServiceWrite
                 | RoutePermission::IntentionRead
@@ -209,6 +215,7 @@ impl<'a> RequiredPermission<'a> {
             Self::NamespaceRead(namespace) => ("namespace:read", Some(namespace.as_str())),
             Self::NamespaceWrite(namespace) => ("namespace:write", Some(namespace.as_str())),
             Self::AgentRead(machine) => ("agent:read", Some(machine.as_str())),
+            Self::Management => (GLOBAL_MANAGEMENT, None),
         }
     }
 
@@ -227,6 +234,11 @@ impl<'a> RequiredPermission<'a> {
             Self::NamespaceRead(namespace) => authorizer.namespace_read(namespace),
             Self::NamespaceWrite(namespace) => authorizer.namespace_write(namespace),
             Self::AgentRead(machine) => authorizer.agent_read(machine),
+            Self::Management => {
+                authorizer.is_management()
+                    && authorizer.operator_write()
+                    && authorizer.acl_write(&Name::default_namespace())
+            }
         }
     }
 

@@ -22,8 +22,10 @@ pub const CONFIG_ENTRY_BODY_BYTES_MAX: usize = 240 * 1024;
 /// Size limit for a request body that contains one intention. An intention can be 64 KiB, and JSON escaping adds to
 /// that.
 pub const INTENTION_BODY_BYTES_MAX: usize = 128 * 1024;
-/// Timeout for reading a request body. The largest allowed body takes about this long at 200 kbit/s.
+/// Timeout for reading a request body. The largest JSON body takes about this long at 200 kbit/s.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The slowest accepted upload rate for a body of the largest size. It extends the timeout for backups.
+const BYTES_PER_SECOND_MIN: usize = 2 << 20;
 
 /// Reads a request body of at most `bytes_max` bytes.
 pub async fn read(body: Body, headers: &HeaderMap, bytes_max: usize) -> Result<Bytes, HttpError> {
@@ -31,9 +33,10 @@ pub async fn read(body: Body, headers: &HeaderMap, bytes_max: usize) -> Result<B
     if announced.is_some_and(|announced| announced > bytes_max as u64) {
         return Err(HttpError::BodyTooLarge { bytes_max });
     }
-    match timeout(BODY_TIMEOUT, collect(body, bytes_max)).await {
+    let limit = BODY_TIMEOUT.max(Duration::from_secs((bytes_max / BYTES_PER_SECOND_MIN) as u64));
+    match timeout(limit, collect(body, bytes_max)).await {
         Ok(collected) => collected,
-        Err(_) => Err(HttpError::BodyTimeout(BODY_TIMEOUT)),
+        Err(_) => Err(HttpError::BodyTimeout(limit)),
     }
 }
 

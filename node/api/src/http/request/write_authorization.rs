@@ -99,6 +99,9 @@ pub(crate) fn authorize(
         | Command::DeleteAuthMethod { .. }
         | Command::PutBindingRule { .. }
         | Command::DeleteBindingRule { .. } => require(RequiredPermission::AclWrite(&Name::default_namespace()))?,
+        Command::StageRestore(_) | Command::CommitRestore { .. } | Command::SetRecoveryRecipients { .. } => {
+            require(RequiredPermission::Management)?;
+        }
         // Everything else, including any command added later, changes the datacenter as a whole.
         _ => require(RequiredPermission::OperatorWrite)?,
     }

@@ -1,5 +1,6 @@
 //! Gauges for the problems in `carrack status` that should page an operator.
 
+use carrack_authority::time::Timestamp;
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::{Metrics, register::MetricRegistry};
@@ -15,6 +16,10 @@ pub struct AlertReading {
     pub is_rotation_stalled: bool,
     /// The number of settings that must be the same on all servers but differ.
     pub mismatched_settings: usize,
+    /// Whether this server's last scheduled backup failed or the next one is overdue.
+    pub is_backup_failing: bool,
+    /// The time of this server's newest scheduled backup.
+    pub last_backup: Option<Timestamp>,
 }
 
 #[derive(Default)]
@@ -23,6 +28,8 @@ pub(super) struct AlertMetrics {
     active_root_compromised: Gauge,
     rotation_stalled: Gauge,
     mismatched_settings: Gauge,
+    backup_failing: Gauge,
+    last_backup: Gauge,
 }
 
 impl AlertMetrics {
@@ -36,6 +43,10 @@ impl AlertMetrics {
         registry.register("rotation_stalled", help, self.rotation_stalled.clone());
         let help = "Settings that must be the same on all servers but currently differ";
         registry.register("mismatched_settings", help, self.mismatched_settings.clone());
+        let help = "1 while this server's last scheduled backup has failed or the next one is overdue";
+        registry.register("backup_failing", help, self.backup_failing.clone());
+        let help = "Unix time of this server's newest scheduled backup; 0 if there is none";
+        registry.register("backup_last_success_timestamp_seconds", help, self.last_backup.clone());
     }
 }
 
@@ -47,5 +58,7 @@ impl Metrics {
         self.alerts.active_root_compromised.set(i64::from(reading.is_active_root_compromised));
         self.alerts.rotation_stalled.set(i64::from(reading.is_rotation_stalled));
         self.alerts.mismatched_settings.set(count(reading.mismatched_settings));
+        self.alerts.backup_failing.set(i64::from(reading.is_backup_failing));
+        self.alerts.last_backup.set(reading.last_backup.map_or(0, |time| time.seconds().cast_signed()));
     }
 }

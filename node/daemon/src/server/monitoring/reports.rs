@@ -132,7 +132,21 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
         settings: reports.own_settings.get().cloned().unwrap_or_default(),
         rotation_error: context.troubles.error_for(ROTATE),
         datacenters: lock(&reports.datacenters).values().cloned().collect(),
+        backup_problem: context.backups.schedule.problem(context.replica.cluster_time()),
     }
+}
+
+/// Returns one problem for each server of this datacenter whose scheduled backups fail or are overdue.
+pub fn backup_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    let problems = state.members().filter_map(|member| {
+        let problem = if member.node == context.identity.node {
+            context.backups.schedule.problem(context.replica.cluster_time())
+        } else {
+            lock(&context.reports().peers).get(&member.node)?.1.backup_problem.clone()
+        };
+        Some(format!("on server {}, {}", member.name, problem?))
+    });
+    problems.collect()
 }
 
 /// Returns this datacenter's report for another datacenter.
@@ -158,8 +172,11 @@ pub fn datacenter_report(context: &ServerContext, state: &State) -> DatacenterRe
     report
 }
 
+fn shorten(text: &str) -> String {
+    text.chars().take(TEXT_CHARACTERS_MAX).collect()
+}
+
 fn bounded(mut report: DatacenterReport) -> DatacenterReport {
-    let shorten = |text: &str| text.chars().take(TEXT_CHARACTERS_MAX).collect::<String>();
     report.servers.truncate(MEMBERS_MAX);
     report.servers.retain(|server| Name::parse("node name", &server.node_name).is_ok());
     for server in &mut report.servers {
@@ -176,5 +193,6 @@ fn bounded(mut report: DatacenterReport) -> DatacenterReport {
 fn bounded_response(mut response: ReportResponse) -> ReportResponse {
     response.settings = settings::select(&response.settings, Scope::Datacenter);
     response.datacenters = response.datacenters.into_iter().take(DATACENTERS_MAX).map(bounded).collect();
+    response.backup_problem = response.backup_problem.as_deref().map(shorten);
     response
 }

@@ -49,9 +49,10 @@ fn warnings(loaded: &LoadedConfig, cluster: &Cluster, is_secondary: bool, create
         );
         ignore(&["trust_domain"], &why);
     }
-    let recovery = cluster.recovery.as_ref().map_or_else(
-        || "the datacenter was bootstrapped without a recovery recipient".to_owned(),
-        |recipient| format!("the datacenter was bootstrapped with the recovery recipient {recipient}"),
+    let recovery = format!(
+        "this setting applies only at bootstrap, and the datacenter's recovery recipients are: {}; replace them with \
+         `carrack ca recovery-key`",
+        cluster.recovery.as_deref().unwrap_or("none")
     );
     match &loaded.config.recovery {
         Some(Recovery::Recipient(own)) if cluster.recovery.as_ref() != Some(own) => {

@@ -24,6 +24,7 @@ use carrack_authority::{
     },
     outcome::WatchKey,
     partners::{BundleHost, PartnerPolling},
+    restore::FORMER_SERVER_ROOTS_MAX,
     revocation::{REVOKED_ISSUERS_MAX, RevokedIssuer},
     root::{BANNED_ROOT_KEYS_MAX, PROVIDER_BYTES_MAX},
     rotation::{
@@ -378,6 +379,7 @@ async fn the_largest_providers_settings_and_rotations_come_back() {
     let polling = PartnerPolling { refresh_hints, restarted: Some((FIRST, AT)), skipped: Some(FIRST) };
     table.push(StateRecord::PartnerPolling(Arc::new(polling)));
     table.extend(numbers(BANNED_ROOT_KEYS_MAX).map(|number| StateRecord::BannedRootKey(key(number))));
+    table.extend(numbers(FORMER_SERVER_ROOTS_MAX).map(|number| StateRecord::FormerServerRoot(key(number))));
     table.extend(rotations());
     table.extend(numbers(EXTERNAL_PROVIDERS_MAX).map(outside_provider));
     table.extend(numbers(ROOTS_MAX).flat_map(tainted_root));

@@ -1,0 +1,264 @@
+//! Plans a restore into a running datacenter: the changes that make its policies, roles, intentions, auth methods,
+//! binding rules and DNS names equal to those in a backup.
+//!
+//! A namespace is restored only if both states have it. The contents of any other namespace stay as they are.
+
+mod records;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use self::records::{DnsNames, Restorable};
+use crate::{
+    State,
+    acl::{PolicyId, Role},
+    intention::{Intention, Party},
+    login::{AuthMethod, BindingRule},
+    restore::RestoreChange,
+    spiffe::{DEFAULT_NAMESPACE, Name},
+};
+
+/// What a restore does with one record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RestoreAction {
+    Create,
+    Update,
+    Delete,
+    /// The record differs from the backup, but is not changed.
+    Skip,
+}
+
+/// A record that differs between the datacenter and the backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Difference {
+    pub action: RestoreAction,
+    /// The type of the record, such as `policy`.
+    pub kind: &'static str,
+    pub name: String,
+    /// The reason for a skip, or a side effect of the change.
+    pub note: Option<String>,
+}
+
+/// The changes of a restore in the order in which they must be applied, and their description for the operator.
+#[derive(Clone, Debug, Default)]
+pub struct RestorePlan {
+    pub changes: Vec<RestoreChange>,
+    pub differences: Vec<Difference>,
+}
+
+/// Adapts the sealed secrets in an auth method from a backup to the current servers. The error is the reason for
+/// skipping the method.
+pub type AdaptAuthMethod<'a> = &'a dyn Fn(&AuthMethod) -> Result<AuthMethod, String>;
+
+/// Plans the restore of `backup` into `current`. In a secondary, only auth methods and binding rules are restored,
+/// because the other records belong to the primary.
+pub fn plan(current: &State, backup: &State, adapt: AdaptAuthMethod<'_>) -> RestorePlan {
+    let mut planner = Planner { current, backup, plan: RestorePlan::default() };
+    if current.primary().is_none() {
+        planner.policies();
+        planner.roles();
+        planner.namespaces();
+        planner.intentions();
+        planner.dns_names();
+    }
+    let special = planner.auth_methods(adapt);
+    planner.binding_rules(&special);
+    planner.plan
+}
+
+/// The auth methods whose binding rules cannot simply be compared with the backup.
+#[derive(Default)]
+struct SpecialMethods {
+    /// Methods that are deleted and created again, which deletes their current rules.
+    replaced: BTreeSet<Name>,
+    /// Methods that are not restored. Their rules stay as they are too.
+    skipped: BTreeSet<Name>,
+}
+
+struct Planner<'a> {
+    current: &'a State,
+    backup: &'a State,
+    plan: RestorePlan,
+}
+
+impl Planner<'_> {
+    /// Returns whether a namespace is the same one in both states. A namespace that was deleted and created again may
+    /// belong to another team.
+    fn is_restored(&self, namespace: &str) -> bool {
+        let id = |state: &State| state.namespace(namespace).filter(|role| role.is_live_namespace()).map(|role| role.id);
+        namespace == DEFAULT_NAMESPACE || (id(self.current).is_some() && id(self.current) == id(self.backup))
+    }
+
+    fn skip(&mut self, kind: &'static str, name: String, reason: impl Into<String>) {
+        self.plan.differences.push(Difference { action: RestoreAction::Skip, kind, name, note: Some(reason.into()) });
+    }
+
+    /// Adds the changes that turn `current` into `wanted`. Deletions come first, because they free names and capacity.
+    fn reconcile<'t, T: Restorable + 't>(&mut self, current: impl IntoIterator<Item = &'t T>, wanted: Vec<T>) {
+        let mut unwanted: BTreeMap<T::Key, &T> = current.into_iter().map(|it| (it.restore_key(), it)).collect();
+        let puts = wanted.into_iter().filter_map(|wanted| match unwanted.remove(&wanted.restore_key()) {
+            None => Some((RestoreAction::Create, wanted.label(), wanted.put())),
+            Some(found) if found.content() == wanted.content() => None,
+            Some(_) => Some((RestoreAction::Update, wanted.label(), wanted.put())),
+        });
+        let puts: Vec<_> = puts.collect();
+        let deletions = unwanted.into_values().map(|it| (RestoreAction::Delete, it.label(), it.delete()));
+        for (action, name, change) in deletions.chain(puts) {
+            let note = self.side_effect(&change);
+            self.plan.differences.push(Difference { action, kind: T::KIND, name, note });
+            self.plan.changes.push(change);
+        }
+    }
+
+    fn side_effect(&self, change: &RestoreChange) -> Option<String> {
+        let RestoreChange::DeleteAuthMethod(name) = change else { return None };
+        let count = self.current.acl().login_token_count(name);
+        (count > 0).then(|| format!("also deletes the tokens of its logins ({count})"))
+    }
+
+    fn policies(&mut self) {
+        let [current, backup] = [self.current, self.backup].map(|state| {
+            let policies = state.acl().policies().map(|policy| &**policy);
+            policies.filter(|policy| self.is_restored(policy.namespace())).collect::<Vec<_>>()
+        });
+        self.reconcile(current, backup.into_iter().cloned().collect());
+    }
+
+    fn roles(&mut self) {
+        let [current, backup] = [self.current, self.backup].map(|state| {
+            let roles = state.acl().roles().map(|role| &**role).filter(|role| role.of_namespace.is_none());
+            roles.filter(|role| self.is_restored(role.namespace())).collect::<Vec<_>>()
+        });
+        let wanted = backup.into_iter().map(|role| self.without_dangling_links(role)).collect();
+        self.reconcile(current, wanted);
+    }
+
+    /// Removes a changed role's links to records that were deleted before the backup, because a write rejects them.
+    fn without_dangling_links(&self, saved: &Role) -> Role {
+        let (acl, mut role) = (self.backup.acl(), saved.clone());
+        if self.current.acl().role(role.id).is_none_or(|found| found.content() != role.content()) {
+            role.policies.retain(|id| *id == PolicyId::GLOBAL_MANAGEMENT || acl.policy(*id).is_some());
+            role.of_namespace.iter_mut().for_each(|namespace| namespace.roles.retain(|id| acl.role(*id).is_some()));
+        }
+        role
+    }
+
+    fn namespaces(&mut self) {
+        let (current, backup) = (self.current, self.backup);
+        let live = current.namespaces().chain(backup.namespaces()).filter(|role| role.is_live_namespace());
+        for name in live.map(|role| role.namespace()).collect::<BTreeSet<&str>>() {
+            match (current.namespace(name), backup.namespace(name)) {
+                (Some(found), Some(saved)) if self.is_restored(name) => {
+                    let wanted = self.without_dangling_links(saved);
+                    if found.content() != wanted.content() {
+                        let (action, name) = (RestoreAction::Update, name.to_owned());
+                        self.plan.differences.push(Difference { action, kind: "namespace", name, note: None });
+                        self.plan.changes.push(wanted.put());
+                    }
+                }
+                _ if current.has_namespace(name) => {
+                    self.skip("namespace", name.into(), "created after the backup; its contents are not changed");
+                }
+                _ => self.skip("namespace", name.into(), "deleted after the backup; its contents are not restored"),
+            }
+        }
+    }
+
+    fn intentions(&mut self) {
+        let (current, backup) = (self.current, self.backup);
+        let is_restored = |party: &Party| *party == Party::Everywhere || self.is_restored(party.namespace());
+        let [found, saved] = [current, backup].map(|state| {
+            let all = state.intentions().all().map(|intention| &**intention);
+            all.filter(|it| is_restored(&it.destination) && is_restored(&it.source)).collect::<Vec<_>>()
+        });
+        let mut wanted = Vec::new();
+        for intention in saved {
+            if self.is_source_known(&intention.source) {
+                wanted.push(intention.clone());
+                continue;
+            }
+            let found = current.intentions().find_by_key(intention.key());
+            if found.is_none_or(|found| found.content() != intention.content()) {
+                self.skip(Intention::KIND, intention.label(), "the source's trust domain is no longer federated");
+            }
+            wanted.extend(found.map(|found| Intention::clone(found)));
+        }
+        let destinations: BTreeSet<Party> = wanted.iter().map(|intention| intention.destination.clone()).collect();
+        self.reconcile(found, wanted);
+        // The order goes last, because deleting a destination's last intention also deletes its order.
+        let is_changed = !self.plan.changes.is_empty();
+        for destination in destinations {
+            let order = backup.source_order(&destination);
+            if order != current.source_order(&destination) || (is_changed && !order.is_empty()) {
+                self.plan.changes.push(RestoreChange::SourceOrder(destination, order.into()));
+            }
+        }
+    }
+
+    fn is_source_known(&self, source: &Party) -> bool {
+        source.full_id().is_none_or(|id| {
+            self.current.cluster().is_some_and(|cluster| cluster.trust_domain == *id.trust_domain())
+                || self.current.federated_bundle(id.trust_domain()).is_some()
+        })
+    }
+
+    fn dns_names(&mut self) {
+        let current = self.current;
+        let [found, mut wanted] = [current, self.backup].map(|state| {
+            let named = state.named_services().all().filter(|record| !record.names.is_empty());
+            let named = named.filter(|record| self.is_restored(record.service.namespace()));
+            named.map(|record| DnsNames(record.service.clone(), record.names.clone())).collect::<Vec<_>>()
+        });
+        for DnsNames(service, names) in &mut wanted {
+            names.retain(|name| match current.named_services().owner(name) {
+                Some(owner) if !self.is_restored(owner.service.namespace()) => {
+                    let reason = format!("{name} now belongs to {}, whose namespace is not restored", owner.service);
+                    self.skip(DnsNames::KIND, service.to_string(), reason);
+                    false
+                }
+                _ => true,
+            });
+        }
+        wanted.retain(|DnsNames(_, names)| !names.is_empty());
+        self.reconcile(&found, wanted);
+    }
+
+    fn auth_methods(&mut self, adapt: AdaptAuthMethod<'_>) -> SpecialMethods {
+        let (current, backup) = (self.current.logins(), self.backup.logins());
+        let (mut wanted, mut replaced, mut special) = (Vec::new(), Vec::new(), SpecialMethods::default());
+        for saved in backup.methods() {
+            let found = current.method(&saved.name).map(|found| &**found);
+            match adapt(saved) {
+                Ok(method) => {
+                    // The type and token locality of a method cannot be updated, so it is deleted and created again.
+                    if let Some(found) = found.filter(|it| (&it.kind, it.is_global) != (&saved.kind, saved.is_global)) {
+                        replaced.push(found);
+                        special.replaced.insert(saved.name.clone());
+                    }
+                    wanted.push(method);
+                }
+                Err(reason) => {
+                    self.skip(AuthMethod::KIND, saved.label(), reason);
+                    wanted.extend(found.cloned());
+                    special.skipped.insert(saved.name.clone());
+                }
+            }
+        }
+        self.reconcile(replaced, Vec::new());
+        let kept = current.methods().filter(|method| !special.replaced.contains(&method.name));
+        self.reconcile(kept.map(|method| &**method), wanted);
+        special
+    }
+
+    fn binding_rules(&mut self, special: &SpecialMethods) {
+        let (current, backup) = (self.current, self.backup);
+        let is_restored = |rule: &&BindingRule| {
+            let is_known = |name: &&str| current.namespace(name).or(backup.namespace(name)).is_some();
+            rule.namespace().filter(is_known).is_none_or(|name| self.is_restored(name))
+                && !special.skipped.contains(&rule.method)
+        };
+        let [mut found, saved] = [current, backup]
+            .map(|state| state.logins().rules().map(|rule| &**rule).filter(is_restored).collect::<Vec<_>>());
+        found.retain(|rule| !special.replaced.contains(&rule.method));
+        self.reconcile(found, saved.into_iter().cloned().collect());
+    }
+}

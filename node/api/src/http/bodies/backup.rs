@@ -1,0 +1,44 @@
+//! Response bodies of the routes for backups and recovery keys.
+
+use serde::{Deserialize, Serialize};
+
+/// The response of `PUT /v1/snapshot` and `POST /v1/carrack/snapshot/plan`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct RestoreResponse {
+    pub datacenter: String,
+    /// The time at which the backup was taken.
+    pub taken_at: String,
+    /// Whether this is a secondary datacenter, in which only auth methods and binding rules are restored.
+    pub secondary: bool,
+    /// The Raft index of the entry that applied the restore. `None` for a plan, and if there was nothing to change.
+    pub index: Option<u64>,
+    pub created: usize,
+    pub updated: usize,
+    pub deleted: usize,
+    pub skipped: usize,
+    /// The records that differ from the backup, starting with the skipped ones. A long list is truncated.
+    pub differences: Vec<DifferenceEntry>,
+}
+
+/// A record that differs between the datacenter and the backup.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct DifferenceEntry {
+    /// `create`, `update`, `delete` or `skip`.
+    pub action: String,
+    pub kind: String,
+    pub name: String,
+    /// The reason for a skip, or a side effect of the change.
+    pub note: Option<String>,
+}
+
+/// The response of `GET` and `PUT /v1/carrack/ca/recovery-key`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct RecoveryKeyResponse {
+    /// The age public keys of the datacenter's recovery keys.
+    pub recipients: Vec<String>,
+    /// The secrets that the leader has not yet encrypted to exactly these recipients.
+    pub pending: Vec<String>,
+}

@@ -1,0 +1,58 @@
+//! `/v1/carrack/ca/recovery-key`: shows and replaces the recovery recipients of this datacenter.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use axum::response::Response;
+use carrack_authority::{Command, State, login::KUBERNETES, plan::seal::sealed_records};
+use carrack_base::{json_fields::Fields, keys::sealing::Recipient, log};
+use carrack_integrations::auth::kubernetes::settings::Settings;
+use tokio::time::{Instant, sleep};
+
+use crate::http::{bodies::backup::RecoveryKeyResponse, error::HttpError, request::context::RequestContext};
+
+/// How long a replacement waits for the leader to reseal the secrets.
+const RESEAL_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// `GET /v1/carrack/ca/recovery-key`
+pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
+    let view = call.view().await?;
+    Ok(call.json(&describe(view.state()))?.with_freshness(view.freshness).into_response())
+}
+
+/// `PUT /v1/carrack/ca/recovery-key`
+pub(crate) async fn replace(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the recovery key request", &call.body)?;
+    let given = fields.texts("Recipients")?;
+    fields.finish()?;
+    let parse = |text: &String| text.trim().parse::<Recipient>().map(|recipient| recipient.to_string());
+    let recipients = given.iter().map(parse).collect::<Result<BTreeSet<_>, _>>();
+    let recipients = recipients.map_err(|error| HttpError::BadRequest(error.to_string()))?;
+    let view = call.committed_view().await?;
+    let listed = Vec::from_iter(recipients.iter().cloned()).join(", ");
+    call.propose(Command::SetRecoveryRecipients { recipients }).await?;
+    let accessor = view.caller.accessor().map(log::display);
+    log::warn!(accessor, recipients = listed, "an operator replaced the recovery recipients");
+    let deadline = Instant::now() + RESEAL_TIMEOUT;
+    loop {
+        let response = describe(call.committed_view().await?.state());
+        if response.pending.is_empty() || Instant::now() >= deadline {
+            return Ok(call.json(&response)?.into_response());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn describe(state: &State) -> RecoveryKeyResponse {
+    let wanted = state.cluster().and_then(|cluster| cluster.recovery.as_ref());
+    let keys = sealed_records(state).filter(|record| record.key().is_some_and(|key| key.recovery.as_ref() != wanted));
+    let recipients = state.reviewer_token_recipients();
+    let tokens = state.logins().methods().filter(|method| method.kind == KUBERNETES).filter(|method| {
+        Settings::from_stored(&method.config).is_ok_and(|it| it.token.is_some_and(|token| !token.is_for(&recipients)))
+    });
+    let tokens = tokens.map(|method| format!("the reviewer token of the auth method `{}`", method.name));
+    RecoveryKeyResponse {
+        recipients: state.recovery_recipients().map(str::to_owned).collect(),
+        pending: keys.map(|record| record.to_string()).chain(tokens).collect(),
+    }
+}

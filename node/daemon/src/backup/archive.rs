@@ -1,0 +1,116 @@
+//! The outer layer of a backup file: a gzip-compressed tar archive of `meta.json`, `state.bin` and `SHA256SUMS`. This is
+//! the layout of a Consul snapshot, which `consul snapshot save` verifies.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, Read},
+};
+
+use carrack_authority::{id::Digest, time::Timestamp};
+use flate2::{Compression, bufread::GzDecoder, write::GzEncoder};
+use sha2::{Digest as _, Sha256};
+use tar::{Archive, Builder, Header};
+
+use super::error::BackupError;
+
+/// Maximum size of a backup file.
+pub const ARCHIVE_BYTES_MAX: usize = 1 << 30;
+/// Maximum size of `state.bin` after decompression.
+const STATE_BYTES_MAX: u64 = 4 << 30;
+/// Maximum size of `meta.json`, of `SHA256SUMS`, and of the padding after the last member.
+const SMALL_BYTES_MAX: u64 = 64 << 10;
+
+const META: &str = "meta.json";
+const STATE: &str = "state.bin";
+const SUMS: &str = "SHA256SUMS";
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+
+/// Builds the archive.
+pub(super) fn pack(meta: &[u8], state: &[u8], modified: Timestamp) -> Result<Vec<u8>, BackupError> {
+    check_size(state.len() as u64, STATE_BYTES_MAX)?;
+    let sums = sum_line(META, Sha256::new_with_prefix(meta)) + "\n" + &sum_line(STATE, Sha256::new_with_prefix(state));
+    let sums = sums + "\n";
+    // Most of the state is digests and random IDs, so stronger compression would gain little.
+    let mut builder = Builder::new(GzEncoder::new(Vec::new(), Compression::fast()));
+    let failed = |error: io::Error| BackupError::Save(error.into());
+    for (name, content) in [(META, meta), (STATE, state), (SUMS, sums.as_bytes())] {
+        let mut header = Header::new_ustar();
+        header.set_size(content.len() as u64);
+        header.set_mode(0o600);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(modified.seconds());
+        builder.append_data(&mut header, name, content).map_err(failed)?;
+    }
+    let archive = builder.into_inner().and_then(GzEncoder::finish).map_err(failed)?;
+    check_size(archive.len() as u64, ARCHIVE_BYTES_MAX as u64)?;
+    Ok(archive)
+}
+
+/// Streams `state.bin` through `read_state`, which must consume it, and verifies the checksums. Returns the content of
+/// `meta.json` and the result of `read_state`.
+pub(super) fn unpack<T>(
+    archive: &[u8],
+    mut read_state: impl FnMut(&mut dyn Read) -> Result<T, BackupError>,
+) -> Result<(Vec<u8>, T), BackupError> {
+    if !archive.starts_with(&GZIP_MAGIC) {
+        return Err(BackupError::NotGzip);
+    }
+    let mut tar = Archive::new(GzDecoder::new(archive));
+    let (mut small, mut state) = (BTreeMap::new(), None);
+    // In raw mode, the tar reader does not buffer extension headers, whose size is unbounded.
+    for entry in tar.entries()?.raw(true) {
+        let mut entry = entry?;
+        match [META, STATE, SUMS].into_iter().find(|name| *name.as_bytes() == *entry.path_bytes()) {
+            Some(STATE) if state.is_none() => {
+                check_size(entry.size(), STATE_BYTES_MAX)?;
+                let mut hashed = HashingReader { inner: entry, hash: Sha256::new() };
+                state = Some((read_state(&mut hashed)?, hashed.hash));
+            }
+            Some(name) if name != STATE && !small.contains_key(name) => {
+                check_size(entry.size(), SMALL_BYTES_MAX)?;
+                let mut content = Vec::new();
+                entry.read_to_end(&mut content)?;
+                small.insert(name, content);
+            }
+            _ => return Err(wrong_members()),
+        }
+    }
+    // The gzip checksum is verified at the end of the stream.
+    let padding = io::copy(&mut tar.into_inner().take(SMALL_BYTES_MAX + 1), &mut io::sink())?;
+    check_size(padding, SMALL_BYTES_MAX)?;
+    let (Some(meta), Some((state, hash)), Some(sums)) = (small.remove(META), state, small.remove(SUMS)) else {
+        return Err(wrong_members());
+    };
+    let expected = BTreeSet::from([sum_line(META, Sha256::new_with_prefix(&meta)), sum_line(STATE, hash)]);
+    if String::from_utf8_lossy(&sums).lines().map(str::to_owned).collect::<BTreeSet<_>>() != expected {
+        return Err(BackupError::Damaged(format!("its content does not match the checksums in {SUMS}")));
+    }
+    Ok((meta, state))
+}
+
+fn wrong_members() -> BackupError {
+    BackupError::Damaged(format!("the archive must contain exactly {META}, {STATE} and {SUMS}"))
+}
+
+fn check_size(bytes: u64, limit: u64) -> Result<(), BackupError> {
+    if bytes > limit { Err(BackupError::TooLarge { limit, unit: "bytes" }) } else { Ok(()) }
+}
+
+/// Formats a checksum as `sha256sum` does.
+fn sum_line(name: &str, hash: Sha256) -> String {
+    format!("{}  {name}", Digest(hash.finalize().into()))
+}
+
+struct HashingReader<R> {
+    inner: R,
+    hash: Sha256,
+}
+
+impl<R: Read> Read for HashingReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.inner.read(buffer)?;
+        self.hash.update(&buffer[..count]);
+        Ok(count)
+    }
+}

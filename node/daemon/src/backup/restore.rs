@@ -1,0 +1,88 @@
+//! Prepares the restore of a backup into the running datacenter: checks that this datacenter signed the backup, and
+//! turns the difference into Raft commands.
+
+use std::sync::Arc;
+
+use carrack_authority::{
+    Command, State,
+    login::AuthMethod,
+    plan::restore::{self, RestorePlan},
+    restore::{RestoreChange, RestoreChunk},
+    root::Ca,
+};
+use carrack_integrations::auth::kubernetes::{Kubernetes, settings::Settings};
+use carrack_proto::stored::{backup::BackupHead, encoded_length};
+use uuid::Uuid;
+
+use super::{error::BackupError, file::Backup, secrets::settings_with_token};
+
+/// The size up to which a chunk is filled with changes. It is half of the limit for a Raft command.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// Verifies that `archive` is a backup of the datacenter whose state is `current`, and decodes it.
+pub fn load(archive: &[u8], current: &State) -> Result<(BackupHead, State), BackupError> {
+    let backup = Backup::verify(archive)?;
+    let (head, expected) = (&backup.head, current.cluster().map(|cluster| cluster.id).unwrap_or_default());
+    if head.cluster != expected {
+        return Err(BackupError::OtherCluster { datacenter: head.datacenter.clone(), found: head.cluster, expected });
+    }
+    // Roots that were pruned before feature level 3 are not recorded, but the last two are in the active root's chain.
+    let is_in_chain = current.roots(Ca::Server).active().is_some_and(|root| root.made.chain.contains(&head.signer));
+    if !current.is_backup_signer(&backup.signer) && !is_in_chain {
+        return Err(BackupError::UnknownSigner);
+    }
+    let state = backup.state()?;
+    Ok((backup.head, state))
+}
+
+/// Plans the restore of `backup` into `current`.
+pub fn plan(current: &State, backup: &State, kubernetes: &Kubernetes) -> RestorePlan {
+    restore::plan(current, backup, &|saved| with_usable_reviewer_token(saved, current, kubernetes))
+}
+
+/// Returns an auth method from a backup, with a reviewer token that the current servers can decrypt.
+fn with_usable_reviewer_token(
+    saved: &AuthMethod,
+    current: &State,
+    kubernetes: &Kubernetes,
+) -> Result<AuthMethod, String> {
+    let Some(settings) = settings_with_token(saved) else { return Ok(saved.clone()) };
+    let unseal = |settings: &Settings| kubernetes.unseal_reviewer_token(&saved.name, settings).ok().flatten();
+    let found = current.logins().method(&saved.name).and_then(|found| settings_with_token(found));
+    let token = match (unseal(&settings), found) {
+        // Encryption is randomized, so an unchanged token keeps its ciphertext and does not count as a difference.
+        (Some(token), Some(found)) if unseal(&found).as_ref() == Some(&token) => found.token,
+        (Some(token), _) => Some(kubernetes.seal(&token, current.reviewer_token_recipients())?),
+        // This server joined after the backup. The current token may be sent only to the API server that it is for.
+        (None, Some(found)) if (&found.host, &found.ca) == (&settings.host, &settings.ca) => found.token,
+        (None, _) => {
+            return Err("this server joined after the backup and cannot decrypt the reviewer token; restore through \
+                        an older server, or write the auth method with its ServiceAccountJWT and restore again"
+                .into());
+        }
+    };
+    let config = serde_json::to_string(&Settings { token, ..settings }).map_err(|error| error.to_string())?;
+    Ok(AuthMethod { config, ..saved.clone() })
+}
+
+/// Returns the commands that stage and then commit `changes`, which were planned from `current`. `restore` must be
+/// random. There are no commands if there are no changes.
+pub fn commands(current: &State, restore: Uuid, changes: Vec<RestoreChange>) -> Result<Vec<Command>, BackupError> {
+    let (mut chunks, mut bytes) = (Vec::<RestoreChunk>::new(), 0);
+    for change in changes {
+        let length = encoded_length(&change)?;
+        match chunks.last_mut() {
+            Some(last) if bytes + length <= CHUNK_BYTES => {
+                bytes += length;
+                last.changes.push(change);
+            }
+            _ => {
+                bytes = length;
+                chunks.push(RestoreChunk { restore, number: chunks.len() as u64, changes: vec![change] });
+            }
+        }
+    }
+    let (count, expected) = (chunks.len() as u64, current.restorable_revision());
+    let commit = (count > 0).then_some(Command::CommitRestore { restore, chunks: count, expected });
+    Ok(chunks.into_iter().map(|chunk| Command::StageRestore(Arc::new(chunk))).chain(commit).collect())
+}

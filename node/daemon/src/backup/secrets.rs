@@ -1,0 +1,99 @@
+//! The sealed secrets in a backup. A server decrypts them to authenticate the backup that it writes, and an operator
+//! decrypts them with a recovery key to check that backup.
+
+use carrack_authority::{
+    State,
+    login::{AuthMethod, KUBERNETES},
+    plan::seal::{SealedRecord, sealed_records},
+    x509::CertificateFacts,
+};
+use carrack_base::keys::{
+    sealing::{Sealer, SealingIdentity},
+    secret::KeyFactory,
+};
+use carrack_integrations::{
+    auth::kubernetes::{Kubernetes, settings::Settings},
+    provider::BuiltinProvider,
+};
+use zeroize::Zeroizing;
+
+use super::{error::BackupError, file::Backup};
+
+/// Returns the settings of a Kubernetes auth method that has a sealed reviewer token.
+pub(super) fn settings_with_token(method: &AuthMethod) -> Option<Settings> {
+    let settings = (method.kind == KUBERNETES).then(|| Settings::from_stored(&method.config).ok()).flatten();
+    settings.filter(|settings| settings.token.is_some())
+}
+
+/// Decrypts every sealed secret in `state` with this server's key.
+pub(super) fn unseal_on_server(
+    state: &State,
+    builtin: &BuiltinProvider,
+    kubernetes: &Kubernetes,
+) -> Result<Vec<Zeroizing<Vec<u8>>>, BackupError> {
+    let mut secrets = Vec::new();
+    for record in sealed_records(state) {
+        let secret = record.key().map(|sealed| builtin.unseal_bytes(sealed)).transpose();
+        secrets.extend(secret.map_err(|error| BackupError::Save(error.into()))?);
+    }
+    for method in state.logins().methods() {
+        let Some(settings) = settings_with_token(method) else { continue };
+        // One unusable reviewer token must not prevent backups of the CA. The Kubernetes client logs the error, and
+        // `snapshot inspect --recovery-key` reports the token as unrecoverable.
+        if let Ok(Some(token)) = kubernetes.unseal_reviewer_token(&method.name, &settings) {
+            secrets.push(Zeroizing::new(token.as_bytes().to_vec()));
+        }
+    }
+    Ok(secrets)
+}
+
+/// The secrets in a backup that an operator's recovery key decrypts.
+pub struct RecoveredSecrets {
+    /// The CA keys and provider settings, each with its plaintext.
+    pub keys: Vec<(SealedRecord, Zeroizing<Vec<u8>>)>,
+    /// The Kubernetes auth methods that have a reviewer token, each with that token if it is recoverable.
+    pub reviewer_tokens: Vec<(AuthMethod, Option<Zeroizing<String>>)>,
+}
+
+/// Decrypts the secrets of `backup`, whose state is `state`, with any of `identities`. Fails unless every CA key
+/// matches its certificate and authenticates the backup.
+pub fn recover(
+    (backup, state): (&Backup<'_>, &State),
+    identities: &[SealingIdentity],
+    sealer: &dyn Sealer,
+    key_factory: &dyn KeyFactory,
+) -> Result<RecoveredSecrets, BackupError> {
+    let mut recovered = RecoveredSecrets { keys: Vec::new(), reviewer_tokens: Vec::new() };
+    for record in sealed_records(state) {
+        let Some(sealed) = record.key() else { continue };
+        let recipients = sealed.recovery.clone().ok_or(BackupError::NoRecipient)?;
+        let secret = identities.iter().find_map(|identity| sealer.unseal(sealed.ciphertext.as_bytes(), identity).ok());
+        let secret = secret.ok_or_else(|| BackupError::WrongRecoveryKey { secret: record.to_string(), recipients })?;
+        if !backup.is_authenticated_by(&secret) || !matches_certificate(&record, &secret, key_factory) {
+            return Err(BackupError::Forged { secret: record.to_string() });
+        }
+        recovered.keys.push((record, secret));
+    }
+    // A genuine backup always has the sealed key of its signer.
+    let has_signer = |(record, _): &(SealedRecord, _)| matches!(record, SealedRecord::Root(_, root) if root.made.certificate == backup.head.signer);
+    if !recovered.keys.iter().any(has_signer) {
+        return Err(BackupError::Forged { secret: "the key of the server CA".into() });
+    }
+    for method in state.logins().methods() {
+        let Some(sealed) = settings_with_token(method).and_then(|settings| settings.token) else { continue };
+        let token = identities.iter().find_map(|identity| sealed.unseal(sealer, identity).ok());
+        let token = token.filter(|token| backup.is_authenticated_by(token.as_bytes()));
+        recovered.reviewer_tokens.push((AuthMethod::clone(method), token));
+    }
+    Ok(recovered)
+}
+
+/// Returns whether the secret of a root is the private key for its certificate. Other records have no certificate.
+fn matches_certificate(record: &SealedRecord, secret: &[u8], key_factory: &dyn KeyFactory) -> bool {
+    let SealedRecord::Root(_, root) = record else { return true };
+    let signer = key_factory.import(&Zeroizing::new(String::from_utf8_lossy(secret).into_owned()));
+    match (signer.and_then(|key| key_factory.signer(&key)), CertificateFacts::read(root.made.certificate.as_bytes())) {
+        (Ok(signer), Ok(certificate)) => *signer.public_key() == certificate.public_key,
+        _ => false,
+    }
+}

@@ -1,0 +1,164 @@
+//! Saves, inspects and restores backups with the built binary, and follows the procedures in
+//! docs/operations/recovery.md.
+
+mod files;
+mod schedule;
+
+use std::{fs, path::Path};
+
+use carrack_base::keys::sealing::{AgeSealer, Sealer};
+use carrack_tests::{cluster::Cluster, command::Carrack, command::Ended, wait};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+/// An operator's machine, with a recovery key and a place for backups.
+pub(crate) struct Operator {
+    directory: TempDir,
+    pub(crate) recipient: String,
+}
+
+impl Operator {
+    pub(crate) fn new() -> Self {
+        let (directory, key) = (TempDir::new().expect("a temporary directory"), AgeSealer.generate().expect("a key"));
+        let text = format!("\u{feff}# public key: {}\r\n{}\r\n\r\n", key.recipient(), key.expose_text());
+        fs::write(directory.path().join("recovery.key"), text).expect("the key can be written");
+        Self { directory, recipient: key.recipient().to_string() }
+    }
+
+    pub(crate) fn directory(&self) -> &Path {
+        self.directory.path()
+    }
+
+    pub(crate) fn path(&self, name: &str) -> String {
+        self.directory().join(name).display().to_string()
+    }
+
+    pub(crate) fn form(&self, size: usize) -> Cluster {
+        Cluster::form_with(size, &["--recovery-recipient", &self.recipient])
+    }
+
+    #[track_caller]
+    pub(crate) fn save(&self, cluster: &Cluster, name: &str) -> String {
+        cluster.carrack(&["snapshot", "save", &self.path(name)]).expect_output();
+        self.path(name)
+    }
+
+    fn inspect(&self, backup: &str) -> Ended {
+        let key = self.path("recovery.key");
+        Carrack::new(["snapshot", "inspect", backup, "--recovery-key", &key, "--format", "json"]).run()
+    }
+}
+
+#[track_caller]
+pub(crate) fn expect_failure(ended: &Ended, phrase: &str) {
+    assert!(ended.code == Some(1) && ended.errors.contains(phrase), "expected `{phrase}`: {ended:?}");
+}
+
+#[track_caller]
+pub(crate) fn put(cluster: &Cluster, path: &str, body: &Value) -> Value {
+    let answer = cluster.any().client().with_token(&cluster.token).send("PUT", path, Some(body)).expect("a response");
+    assert_eq!(answer.status, 200, "{answer:?}");
+    answer.json()
+}
+
+#[test]
+fn a_restore_undoes_a_bad_change_in_every_datacenter() {
+    let operator = Operator::new();
+    let primary = operator.form(1);
+    let secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let policy =
+        put(&primary, "/v1/acl/policy", &json!({ "Name": "ops", "Rules": "operator = \"write\"\nacl = \"write\"" }));
+    let leaked = put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "ops" }] }));
+    let text = |object: &Value, field: &str| object[field].as_str().expect("the field is a string").to_owned();
+    primary.carrack(&["intention", "create", "web", "db", "--deny"]).expect_output();
+    let backup = operator.save(&primary, "good.snap");
+    for command in [["snapshot", "save", &operator.path("other.snap")], ["snapshot", "restore", &backup]] {
+        expect_failure(&primary.any().carrack(&text(&leaked, "SecretID"), &command), "global-management");
+    }
+
+    primary.carrack(&["acl", "token", "delete", &text(&leaked, "AccessorID")]).expect_output();
+    primary.carrack(&["acl", "policy", "delete", "ops"]).expect_output();
+    primary.carrack(&["intention", "delete", "web", "db"]).expect_output();
+    primary.carrack(&["intention", "create", "*", "*", "--allow"]).expect_output();
+    // The key that signed the backup is replaced and pruned.
+    primary.carrack(&["ca", "rotate", "--server-ca"]).expect_output();
+    let is_allowed = |cluster: &Cluster| {
+        let client = cluster.any().client().with_token(&cluster.token);
+        client.read("/v1/connect/intentions/check?source=web&destination=db").expect("a decision")["Allowed"] == true
+    };
+    wait::until("the bad change to replicate", || wait::holds(is_allowed(&secondary), String::new));
+
+    let plan = primary.carrack(&["snapshot", "restore", &backup, "--plan"]).expect_output();
+    assert!(plan.contains("would create 2, update 0 and delete 1") && plan.contains("* => *"), "{plan}");
+    assert!(is_allowed(&primary), "a plan changes nothing");
+    expect_failure(&secondary.carrack(&["snapshot", "restore", &backup]), "belongs to another datacenter");
+
+    primary.carrack(&["snapshot", "restore", &backup]).expect_output();
+    assert!(!is_allowed(&primary));
+    wait::until("the restore to replicate", || wait::holds(!is_allowed(&secondary), String::new));
+    let client = primary.any().client();
+    assert_eq!(
+        client.with_token(&primary.token).read("/v1/acl/policy/name/ops").expect("the policy")["ID"],
+        policy["ID"]
+    );
+    assert!(client.with_token(&text(&leaked, "SecretID")).read("/v1/acl/token/self").is_err());
+    let again = primary.carrack(&["snapshot", "restore", &backup]).expect_output();
+    assert!(again.contains("nothing to restore"), "{again}");
+}
+
+#[test]
+fn a_restore_that_is_killed_changes_everything_or_nothing_and_can_be_repeated() {
+    const POLICIES: usize = 24;
+    let operator = Operator::new();
+    let mut cluster = operator.form(1);
+    let names: Vec<String> = (0..POLICIES).map(|number| format!("large-{number}")).collect();
+    let create = |name| put(&cluster, "/v1/acl/policy", &json!({ "Name": name, "Rules": "#".repeat(60_000) }));
+    names.iter().for_each(|name| drop(create(name)));
+    let backup = operator.save(&cluster, "full.snap");
+    let client = cluster.any().client().with_token(&cluster.token);
+    let restored = || {
+        let policies = client.read("/v1/acl/policies").expect("the list").to_string();
+        policies.matches("large-").count()
+    };
+    let applied = || client.read("/v1/carrack/status").expect("the status")["AppliedIndex"].as_u64().expect("an index");
+
+    // The restore takes six chunks and one commit. The server is killed once it has applied at least this many entries.
+    for entries in [1, 3, 5, 7] {
+        if restored() > 0 {
+            names.iter().for_each(|name| drop(cluster.carrack(&["acl", "policy", "delete", name]).expect_output()));
+        }
+        let start = applied();
+        let command = cluster.any().command(&cluster.token, &["snapshot", "restore", &backup]);
+        let restore = std::thread::spawn(|| command.run());
+        while applied() < start + entries && !restore.is_finished() {}
+        cluster.server("a").kill();
+        let ended = restore.join().expect("the command does not panic");
+        cluster.server("a").start(carrack_tests::server::Start::Again);
+        cluster.server("a").wait_until_ready();
+        let count = restored();
+        assert!(count == POLICIES || (count == 0 && ended.code != Some(0)), "{count} policies after {ended:?}");
+    }
+    cluster.carrack(&["snapshot", "restore", &backup]).expect_output();
+    assert_eq!(restored(), POLICIES);
+}
+
+#[test]
+fn a_lost_recovery_key_is_replaced_by_several_new_ones() {
+    let (lost, new, spare) = (Operator::new(), Operator::new(), Operator::new());
+    let cluster = lost.form(1);
+    let before = lost.save(&cluster, "before.snap");
+    let secret = AgeSealer.generate().expect("a key");
+    let refused = cluster.carrack(&["ca", "recovery-key", secret.expose_text()]);
+    assert!(refused.code == Some(2) && !refused.errors.contains(secret.expose_text()), "{refused:?}");
+
+    cluster.carrack(&["ca", "recovery-key", &new.recipient, &spare.recipient]).expect_output();
+    let after = new.save(&cluster, "after.snap");
+    for operator in [&new, &spare] {
+        let summary = operator.inspect(&after).expect_json();
+        assert_eq!(summary["RecoveryKeyVerified"], true);
+        assert_eq!(summary["RecoveryRecipients"].as_array().map(Vec::len), Some(2));
+    }
+    expect_failure(&lost.inspect(&after), "the recovery key cannot decrypt");
+    expect_failure(&new.inspect(&before), &lost.recipient);
+    lost.inspect(&before).expect_output();
+}

@@ -1,0 +1,146 @@
+//! Backup files that are damaged, forged, foreign or too new are refused, and valid ones contain no secret.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    io::{Read, Write},
+    sync::Arc,
+};
+
+use carrack_authority::{
+    State,
+    acl::{AccessorId, PolicyId, Token},
+    id::{Digest, FeatureLevel},
+    root::{Ca, Root},
+    state::StateRecord,
+    x509::server::{ServerRootProfile, create_server_root},
+};
+use carrack_base::keys::{
+    aws_lc::AwsLcKeyFactory,
+    sealing::{AgeSealer, Sealer},
+    secret::KeyFactory,
+};
+use carrack_daemon::backup::file::{self, Backup};
+use carrack_proto::stored::{self, Kind, Schema, backup::BackupHead};
+use carrack_tests::command::Carrack;
+use flate2::{Compression, read::GzDecoder, write::GzEncoder};
+use sha2::{Digest as _, Sha256};
+
+use super::{Operator, expect_failure};
+
+type Members = BTreeMap<String, Vec<u8>>;
+
+fn unpack(archive: &[u8]) -> Members {
+    let mut tar = tar::Archive::new(GzDecoder::new(archive));
+    let entries = tar.entries().expect("a tar archive").map(|entry| {
+        let (mut entry, mut content) = (entry.expect("a member"), Vec::new());
+        entry.read_to_end(&mut content).expect("its content");
+        (String::from_utf8_lossy(&entry.path_bytes()).into_owned(), content)
+    });
+    entries.collect()
+}
+
+/// Repacks an archive after `edit`, with correct checksums.
+fn edited(archive: &[u8], edit: impl FnOnce(&mut Members)) -> Vec<u8> {
+    let mut members = unpack(archive);
+    edit(&mut members);
+    let line = |name: &str| format!("{}  {name}\n", Digest(Sha256::digest(&members[name]).into()));
+    members.insert("SHA256SUMS".into(), (line("meta.json") + &line("state.bin")).into_bytes());
+    let mut builder = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::fast()));
+    for (name, content) in members {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(content.len() as u64);
+        builder.append_data(&mut header, name, &*content).expect("memory can be written");
+    }
+    builder.into_inner().and_then(GzEncoder::finish).expect("memory can be written")
+}
+
+fn with_head(archive: &[u8], schema: Schema, head: &BackupHead) -> Vec<u8> {
+    edited(archive, |members| {
+        let state = members.get_mut("state.bin").expect("the state");
+        let length = stored::length(state).expect("a header");
+        state.splice(..length, stored::encode(Kind::BackupHead, schema, head).expect("it can be encoded"));
+    })
+}
+
+/// Adds a management token to a backup, and signs the result with a new server CA whose key is sealed to `recipient`.
+/// This is the best that an attacker with a copy of the backup can do.
+fn forged(archive: &[u8], recipient: &str) -> Vec<u8> {
+    let Backup { head, .. } = Backup::verify(archive).expect("a valid backup");
+    let state = Backup::verify(archive).and_then(|backup| backup.state()).expect("a valid state");
+    let mut root = Root::clone(state.roots(Ca::Server).active().expect("a server CA"));
+    let key = AwsLcKeyFactory.generate(root.made.key_kind).expect("a key");
+    let signer = AwsLcKeyFactory.signer(&key).expect("a signer");
+    let profile = ServerRootProfile {
+        cluster: &head.cluster,
+        datacenter: &head.datacenter,
+        serial: carrack_authority::id::Serial([1; 20]),
+        now: head.taken_at,
+        ttl: std::time::Duration::from_secs(86_400),
+    };
+    root.made.certificate = create_server_root(&*signer, &profile).expect("a certificate").der;
+    let secret = key.to_pem().as_bytes().to_vec();
+    let sealed = AgeSealer.seal(&secret, &[recipient.parse().expect("a recipient")]).expect("it can be sealed");
+    root.made.sealed_key.as_mut().expect("a sealed key").ciphertext = sealed.into();
+    let head = BackupHead { signer: root.made.certificate.clone(), ..head };
+    let accessor = AccessorId(uuid::Uuid::from_u128(1000));
+    let token = Token { accessor, policies: vec![PolicyId::GLOBAL_MANAGEMENT], ..Token::anonymous() };
+    let records = state.to_records().filter(|record| !matches!(record, StateRecord::Root(Ca::Server, _)));
+    let added = [StateRecord::Root(Ca::Server, Arc::new(root)), StateRecord::Token(Arc::new(token))];
+    let state = State::from_records(records.chain(added)).expect("a valid state");
+    file::write(&head, &state, &*signer, &[secret.into()]).expect("it can be encoded")
+}
+
+#[test]
+fn only_an_unmodified_backup_is_accepted() {
+    let operator = Operator::new();
+    let cluster = operator.form(1);
+    let good = fs::read(operator.save(&cluster, "good.snap")).expect("the backup");
+    let state = &unpack(&good)["state.bin"];
+    let token = uuid::Uuid::parse_str(&cluster.token).expect("a UUID");
+    for secret in [cluster.token.as_bytes(), token.as_bytes(), b"PRIVATE KEY", b"AGE-SECRET-KEY"] {
+        assert!(!state.windows(secret.len()).any(|window| window == secret));
+    }
+
+    let head = Backup::verify(&good).expect("a valid backup").head;
+    let older = BackupHead { taken_at: head.taken_at.minus(std::time::Duration::from_secs(1)), ..head.clone() };
+    let next_version = Schema::for_level(FeatureLevel(FeatureLevel::SUPPORTED.0 + 1));
+    let mut flipped = good.clone();
+    flipped[good.len() - 6] ^= 1;
+    // A header that announces 64 GiB of state. The size is refused before any of it is decompressed.
+    let mut header = tar::Header::new_gnu();
+    header.set_path("state.bin").expect("a short name");
+    header.set_size(64 << 30);
+    header.set_cksum();
+    let mut bomb = GzEncoder::new(Vec::new(), Compression::fast());
+    bomb.write_all(header.as_bytes()).expect("memory can be written");
+    let cases = [
+        (Vec::new(), "not gzip-compressed"),
+        (good[..good.len() / 2].to_vec(), "truncated or corrupt"),
+        (good[..good.len() - 1].to_vec(), "truncated or corrupt"),
+        (flipped, "truncated or corrupt"),
+        (bomb.finish().expect("memory can be written"), "exceeds the limit"),
+        (edited(&good, |it| drop(it.insert("state.bin".into(), vec![0x81; 99]))), "not a carrack backup"),
+        (edited(&good, |it| drop(it.insert("meta.json".into(), b"{}".into()))), "does not match the signed header"),
+        (edited(&good, |it| drop(it.insert("notes".into(), Vec::new()))), "must contain exactly"),
+        (with_head(&good, Schema::newest(), &older), "modified after it was signed"),
+        (with_head(&good, next_version, &head), "use a newer release"),
+    ];
+    let file = operator.path("bad.snap");
+    for (archive, phrase) in cases {
+        fs::write(&file, archive).expect("the file can be written");
+        expect_failure(&Carrack::new(["snapshot", "inspect", &file]).run(), phrase);
+        // The CLI verifies a file before it uploads it, so the server is tested with another client.
+        let (url, header) = (format!("http://{}/v1/snapshot", cluster.any().http), format!("X-Consul-Token: {token}"));
+        let curl = Carrack::of("curl".as_ref(), ["-sS", "-T", &file, "-w", " %{http_code}", "-H", &header, &url]);
+        let response = curl.run().expect_output();
+        assert!(response.contains(phrase) && response.ends_with(" 400"), "{response}");
+    }
+
+    fs::write(&file, forged(&good, &operator.recipient)).expect("the file can be written");
+    expect_failure(&cluster.carrack(&["snapshot", "restore", &file]), "may be forged");
+    expect_failure(&operator.inspect(&file), "the backup is forged");
+    fs::write(&file, edited(&good, |_| ())).expect("the file can be written");
+    operator.inspect(&file).expect_output();
+    cluster.carrack(&["snapshot", "restore", &file]).expect_output();
+}
