@@ -74,13 +74,13 @@ fn an_agent_reads_the_intentions_of_its_own_services_alone() {
         ask(3, of("web")).await;
         assert!(matches!(told(stream, 3).await, Told::Intentions(known) if known.intentions.len() == 1));
         ask(4, of("payments")).await;
-        assert!(matches!(told(stream, 4).await, Told::Unavailable(why) if why.contains("no token")));
+        assert!(matches!(told(stream, 4).await, Told::Unavailable(why) if why.contains("none of the ACL tokens")));
 
         // With the token ends what it could read.
         let accessor = token["AccessorID"].as_str().expect("a token has a public id");
         let delete = || client.send("DELETE", &format!("/v1/acl/token/{accessor}"), None);
         let deleted = block_in_place(delete).expect("an answer comes");
         assert_eq!(deleted.status, 200, "{}", deleted.body);
-        assert!(matches!(told(stream, 3).await, Told::Unavailable(why) if why.contains("no token")));
+        assert!(matches!(told(stream, 3).await, Told::Unavailable(why) if why.contains("none of the ACL tokens")));
     });
 }

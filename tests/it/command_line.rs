@@ -72,7 +72,7 @@ fn an_agent_is_told_its_mistakes_at_once_too_before_it_begins() {
     assert!(shown.contains("# CARRACK_AGENT_DATA_DIR\n") && shown.contains("# file\n"), "{shown}");
     fs::write(directory.path().join("agent.toml"), shown).expect("it is written");
     let agent = Carrack::new(["agent", "--config", "agent.toml"]).directory(directory.path()).run();
-    assert!(agent.errors.contains("the data directory agent has not joined a datacenter yet"), "{}", agent.errors);
+    assert!(agent.errors.contains("the data directory agent has no agent identity"), "{}", agent.errors);
 }
 
 #[test]

@@ -118,7 +118,7 @@ fn three_servers_on_one_machine_form_a_datacenter_as_the_page_on_servers_says() 
     let block = block.replace("127.0.1.", &format!("127.{high}.{low}."));
     let terminal = Terminal::open();
     let printed = terminal.start("output", &block).expect_end();
-    for shown in ["web/web.pem: OK", "Leaves             1 recorded"] {
+    for shown in ["web/web.pem: OK", "Leaves             1 in the issuance log"] {
         assert!(printed.contains(shown), "{shown} is not in\n{printed}");
     }
     let voters = printed.lines().filter(|line| line.contains("follower  yes    yes")).count();

@@ -44,7 +44,7 @@ fn two_teams_have_a_web_each_and_what_is_deleted_reaches_nobody() {
     let web = as_json(&["acl", "token", "create", "--service-identity", "web"]);
     let webs: Vec<String> = administrators.iter().map(|secret| made(run(secret, &web), "SecretID")).collect();
     let refused = run(&administrators[0], &["acl", "token", "create", "--service-identity", "team-b/web"]);
-    assert!(refused.output_or_reason().unwrap_err().contains("another namespace, not to `team-a`"));
+    assert!(refused.output_or_reason().unwrap_err().contains("in namespace `team-a` cannot link to"));
     let out = directory.path().join("leaf");
     for named in ["web", "team-a/web"] {
         run(&webs[0], &["leaf", "get", named, "--out", &out.display().to_string()]).expect_output();

@@ -66,7 +66,7 @@ fn a_server_speaks_of_its_own_agents_of_known_bundles_and_takes_nothing_back() {
         record => record,
     });
     let refused = State::from_records(of_nobody).unwrap_err().to_string();
-    assert!(refused.contains("acknowledgement of server 9") && refused.contains("not a member"), "{refused}");
+    assert!(refused.contains("acknowledgement of server 9") && refused.contains("not a cluster member"), "{refused}");
 }
 
 #[test]

@@ -214,7 +214,7 @@ fn bounds_are_refused_with_what_they_are() {
     let mut patterns = l7(HttpDraft { header: vec![regex; 16], ..HttpDraft::default() });
     assert!(entry("db", &[patterns.clone()]).verify().is_ok());
     patterns.permissions.push(patterns.permissions[0].clone());
-    assert!(refusal(entry("db", &[patterns])).contains("regular expressions: 32, at most 16"));
+    assert!(refusal(entry("db", &[patterns])).contains("regular expressions: found 32, but at most 16"));
     let sources: Vec<_> = (0..3000).map(|number| source(&format!("service-{number}"))).collect();
     let message = refusal(entry("db", &sources));
     assert!(message.contains("at most 262144") && message.contains("write them one by one"), "{message}");
