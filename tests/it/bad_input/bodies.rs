@@ -15,7 +15,10 @@ fn a_body_that_is_no_request_is_refused_on_every_route_that_takes_one() {
     let mut victim = Victim::new();
     let accessor = victim.token_of("db")["AccessorID"].as_str().expect("a token has one").to_owned();
     let mut tried = 0;
-    for route in ROUTES.iter().filter(|route| ["PUT", "POST"].contains(&route.method.as_str())) {
+    // The body of the snapshot routes is an archive, which `backups::files` tests.
+    let takes_json =
+        |route: &&Route| ["PUT", "POST"].contains(&route.method.as_str()) && !route.path.contains("/snapshot");
+    for route in ROUTES.iter().filter(takes_json) {
         let path = route.path.replace("{accessor}", &accessor).replace("{id}", &accessor);
         let path = path.replace("{mount}", "pki").replace("{service}", "web");
         let path = path.replace("{trust_domain}", "example.org");
