@@ -28,6 +28,7 @@ use crate::{
     root::{Ca, CrossCert, NewRoot, SealedKey},
     rotation::{RotationControl, RotationRequest, Standing},
     spiffe::{Name, TrustDomain, service_name},
+    takeover::HandbackPart,
     time::Timestamp,
     traffic::TrafficObservation,
     trust::{FederatedBundle, JwtKey},
@@ -548,4 +549,32 @@ pub enum Command {
         /// The age recipients. The proposer has parsed them.
         recipients: BTreeSet<String>,
     },
+    /// Replaces the succession key. `None` discards it, so that the leader generates a new one.
+    SetSuccessionKey(Option<Box<NewRoot>>),
+    /// Makes this secondary the primary.
+    Promote {
+        /// The ID and the sealed key of the active root, if the operator has restored that key from a backup.
+        root_key: Option<(KeyId, SealedKey)>,
+    },
+    /// Switches this datacenter to another primary.
+    Reattach {
+        primary: Box<Datacenter>,
+        /// Whether that primary is the current one, or was promoted to replace it.
+        is_successor: bool,
+    },
+    /// Admits an existing datacenter that presented a federation token, and waits for its handback.
+    ReattachDatacenter(Box<AdmitDatacenter>),
+    /// Merges one part of a secondary's handback. The proposing server has authenticated that datacenter.
+    MergeHandback {
+        datacenter: Name,
+        cluster: Uuid,
+        part: HandbackPart,
+    },
+    /// Fences this primary, because an authenticated secondary reports that it was promoted.
+    Supersede {
+        datacenter: Name,
+        cluster: Uuid,
+    },
+    /// Records an operator's confirmation that the lost servers of a takeover cannot return.
+    DismissLostServers,
 }

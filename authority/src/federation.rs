@@ -112,6 +112,12 @@ pub struct DatacenterInfo {
     pub wan_addresses: Vec<String>,
 }
 
+impl From<Datacenter> for DatacenterInfo {
+    fn from(Datacenter { name, cluster, server_roots, wan_addresses, .. }: Datacenter) -> Self {
+        Self { name, cluster, server_roots, wan_addresses }
+    }
+}
+
 /// An issuer that the primary signed for a server in another datacenter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteIssuer {

@@ -105,6 +105,11 @@ pub const BACKUPS: FeatureLevel = THIRD;
 /// The feature level from which a datacenter can have several recovery recipients and replace them. Kubernetes reviewer
 /// tokens are sealed to them too.
 pub const RECOVERY_RECIPIENTS: FeatureLevel = THIRD;
+/// The feature level from which a datacenter has a succession key, and can be recovered, promoted and reattached.
+pub const TAKEOVER: FeatureLevel = THIRD;
+/// The feature level from which an imported or restored root stays in the trust bundle for one `LeafCertTTL` after it
+/// is retired.
+pub const UNLOGGED_ROOTS: FeatureLevel = THIRD;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -122,6 +127,7 @@ const LATER_VARIANTS: VariantLevels = &[
     ("Party", "Foreign", FOREIGN_SOURCES),
     ("Resource", "Namespace", NAMESPACES),
     ("RotationCause", "FollowsProvider", EXTERNAL_ROOTS),
+    ("RotationCause", "LostKey", TAKEOVER),
     ("RotationCause", "NotYetValid", CLOCKS),
     ("RotationControl", "SkipPartnerWait", PARTNER_WAIT),
     ("Scope", "In", NAMESPACES),
@@ -225,6 +231,13 @@ impl Command {
             Self::AnnounceRefreshHint { .. } => PARTNER_WAIT,
             Self::StageRestore(_) | Self::CommitRestore { .. } => BACKUPS,
             Self::SetRecoveryRecipients { .. } => RECOVERY_RECIPIENTS,
+            Self::SetSuccessionKey(_)
+            | Self::Promote { .. }
+            | Self::Reattach { .. }
+            | Self::ReattachDatacenter(_)
+            | Self::MergeHandback { .. }
+            | Self::Supersede { .. }
+            | Self::DismissLostServers => TAKEOVER,
         }
     }
 }
@@ -289,6 +302,12 @@ impl StateRecord {
             Self::PartnerPolling(_) => PARTNER_WAIT,
             Self::BannedRootKey(_) => BANNED_ROOT_KEYS,
             Self::FormerServerRoot(_) | Self::StagedChunk(_) => BACKUPS,
+            Self::SuccessionKey(_)
+            | Self::Takeover(_)
+            | Self::AwaitedHandback(_)
+            | Self::FormerPosition(_)
+            | Self::SupersededBy(_) => TAKEOVER,
+            Self::UnloggedRoot(_) => UNLOGGED_ROOTS,
         }
     }
 }

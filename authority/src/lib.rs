@@ -33,6 +33,7 @@ pub mod service_names;
 pub mod spiffe;
 pub mod stable_text;
 pub mod state;
+pub mod takeover;
 pub mod time;
 pub mod traffic;
 pub mod trust;

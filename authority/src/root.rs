@@ -18,6 +18,10 @@ pub const ROOTS_MAX: usize = 10;
 /// At one ban per day, that takes 270 years.
 pub const BANNED_ROOT_KEYS_MAX: usize = 100_000;
 
+/// The name of the CA provider that seals root keys in the replicated state.
+pub const BUILTIN: &str = "builtin";
+/// The provider name of a root whose key was lost with the primary's servers.
+pub const LOST_PROVIDER: &str = "lost";
 /// Maximum length of a CA provider's name.
 pub const PROVIDER_BYTES_MAX: usize = 64;
 /// Maximum number of parent certificates that are served with a root.
@@ -113,6 +117,22 @@ pub struct NewRoot {
     pub not_after: Timestamp,
     /// The sealed private key, if the provider stores it in the replicated state.
     pub sealed_key: Option<SealedKey>,
+}
+
+impl NewRoot {
+    /// Returns this root as a primary records it if it does not have the key.
+    pub fn without_key(&self) -> Self {
+        Self { provider: LOST_PROVIDER.into(), sealed_key: None, ..self.clone() }
+    }
+
+    pub fn is_key_lost(&self) -> bool {
+        self.provider == LOST_PROVIDER
+    }
+
+    /// Returns the provider that generates this root's successor, unless an operator chooses another one.
+    pub fn next_provider(&self) -> String {
+        if self.is_key_lost() { BUILTIN.into() } else { self.provider.clone() }
+    }
 }
 
 /// A trust anchor.

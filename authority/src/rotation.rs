@@ -60,6 +60,8 @@ pub enum RotationCause {
     NotYetValid,
     /// The external CA provider has a new root.
     FollowsProvider,
+    /// The active root's key was lost with the primary's servers.
+    LostKey,
 }
 
 impl RotationCause {
@@ -75,6 +77,7 @@ impl RotationCause {
             Self::Compromise => "a server is compromised",
             Self::NotYetValid => "the active root is not valid yet",
             Self::FollowsProvider => "the CA provider has a new root",
+            Self::LostKey => "the key of the active root is lost",
         }
     }
 }

@@ -4,6 +4,7 @@
 mod acknowledgements;
 mod acl;
 mod agents;
+mod apply_context;
 mod banned_roots;
 mod check;
 mod clock;
@@ -13,6 +14,7 @@ mod configuration;
 mod external_ca;
 mod federation;
 mod growth;
+mod handback;
 mod intentions;
 mod issuances;
 mod issuers;
@@ -22,7 +24,9 @@ mod namespaces;
 mod one_time_tokens;
 mod partners;
 mod readers;
+mod reattach;
 mod records;
+mod recovery;
 mod refused_roots;
 mod replication;
 mod restore;
@@ -33,6 +37,7 @@ mod roles;
 mod roots;
 mod rotations;
 mod service_names;
+mod takeover;
 mod traffic;
 mod trust;
 
@@ -46,6 +51,7 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use self::apply_context::ApplyContext;
 pub use self::{
     one_time_tokens::{JoinerKind, UnusedToken},
     records::{InvalidSnapshot, StateHead, StateRecord},
@@ -72,10 +78,11 @@ use crate::{
     partners::PartnerPolling,
     restore::StagedChunk,
     revocation::{Revocations, RevokedIssuers},
-    root::{Ca, RootSet},
+    root::{Ca, NewRoot, RootSet},
     rotation::{Fence, LastRotation, PendingActivation, ReportedStanding, Rotation, TaintedRoot},
     service_names::NamedServices,
     spiffe::{Name, TrustDomain},
+    takeover::{ReplicaPosition, Takeover},
     time::Timestamp,
     traffic::Flows,
     trust::{BundleVersion, FederatedBundle, JwtKey},
@@ -216,6 +223,15 @@ pub struct State {
     is_primary_halted: bool,
     /// The chunks of the restore in progress, by number.
     staged_restore: OrdMap<u64, StagedChunk>,
+    succession_key: Option<Arc<NewRoot>>,
+    takeover: Option<Arc<Takeover>>,
+    /// The secondaries that have not handed back their records yet. Set only in the primary.
+    awaited_handbacks: OrdSet<Name>,
+    /// In a reattached secondary, its position in the former primary's log.
+    former_position: Option<ReplicaPosition>,
+    superseded_by: Option<Name>,
+    /// The roots that may have certificates that are not in the issuance log.
+    unlogged_roots: OrdSet<KeyId>,
     pub(crate) histories: Histories,
     modified: OrdMap<WatchKey, Revision>,
     /// The last revision of each destination whose name contains uppercase letters, indexed by its case-insensitive
@@ -237,7 +253,7 @@ impl State {
         }
         self.now = now;
         let ended_by = self.clock.expiry_cutoff(now);
-        let mut change = ApplyContext { index, now, ended_by, touched: BTreeSet::new(), unmade: BTreeSet::new() };
+        let mut change = ApplyContext::new(index, now, ended_by);
         if has_jumped {
             change.touch(WatchKey::Cluster);
         }
@@ -397,6 +413,15 @@ impl State {
                 self.commit_restore(change, *restore, *chunks, *expected)
             }
             Command::SetRecoveryRecipients { recipients } => self.set_recovery_recipients(change, recipients),
+            Command::SetSuccessionKey(key) => self.set_succession_key(change, key.as_deref()),
+            Command::Promote { root_key } => self.promote(change, root_key.as_ref()),
+            Command::Reattach { primary, is_successor } => self.reattach(change, primary, *is_successor),
+            Command::ReattachDatacenter(admit) => self.reattach_datacenter(change, admit),
+            Command::MergeHandback { datacenter, cluster, part } => {
+                self.merge_handback(change, (datacenter, cluster), part)
+            }
+            Command::Supersede { datacenter, cluster } => self.supersede(change, datacenter, cluster),
+            Command::DismissLostServers => Ok(self.dismiss_lost_servers(change)),
         }
     }
 
@@ -423,6 +448,7 @@ impl State {
         self.expire_jwt_keys(change);
         self.expire_flows(change);
         self.expire_staged_restore(change);
+        self.expire_takeover(change);
     }
 
     /// Returns the index of the last applied entry.
@@ -529,54 +555,5 @@ impl State {
             }
             key => self.modified.get(key).copied().unwrap_or_default(),
         }
-    }
-}
-
-/// The context of the log entry being applied, which tracks what the entry has changed so far.
-#[derive(Clone)]
-struct ApplyContext {
-    index: u64,
-    now: Timestamp,
-    /// The expiry cutoff. Records that have expired by this time are deleted.
-    ended_by: Timestamp,
-    touched: BTreeSet<WatchKey>,
-    /// The keys of records that this entry has both written and deleted.
-    unmade: BTreeSet<Uuid>,
-}
-
-impl ApplyContext {
-    /// Tracks the deletion of a record that was last written at revision `modified`.
-    fn note_deletion(&mut self, key: Uuid, modified: Revision) {
-        if modified == self.revision() {
-            self.unmade.insert(key);
-        }
-    }
-
-    /// Rejects recreating a record in the same entry that wrote and deleted it. Otherwise, one revision would identify
-    /// two different contents, and a compare-and-set could overwrite the wrong one.
-    fn check_not_recreated(&self, what: &str, key: Uuid) -> Result<(), Rejection> {
-        if self.unmade.contains(&key) {
-            return Err(self.same_entry_conflict(what.to_owned()));
-        }
-        Ok(())
-    }
-
-    /// Returns the compare-and-set rejection for a record that the current log entry has already written. No proposer
-    /// can have seen that write yet.
-    const fn same_entry_conflict(&self, what: String) -> Rejection {
-        Rejection::Conflict { what, expected: Revision(0), found: self.revision() }
-    }
-
-    fn touch(&mut self, key: WatchKey) {
-        self.touched.insert(key);
-    }
-
-    /// Returns whether this entry has changed a table.
-    fn has_touched(&self, key: &WatchKey) -> bool {
-        self.touched.contains(key)
-    }
-
-    const fn revision(&self) -> Revision {
-        Revision(self.index)
     }
 }

@@ -143,7 +143,25 @@ async fn confirmed_primary_state(log: &dyn Log) -> Result<State, PrimaryError> {
     Ok(state)
 }
 
+/// Rejects replication to a datacenter that must first hand back its records. A resync would overwrite them.
+pub fn check_may_replicate(state: &State, datacenter: &Name) -> Result<(), PrimaryError> {
+    require_primary(state)?;
+    if state.awaits_handback(datacenter) {
+        return Err(refused(format!(
+            "the primary has taken over from lost servers, and is waiting for `{datacenter}` to hand back its \
+             revocations and roots; this normally takes a few seconds"
+        )));
+    }
+    Ok(())
+}
+
 fn require_primary(state: &State) -> Result<(), PrimaryError> {
+    if let Some(promoted) = state.superseded_by() {
+        return Err(refused(format!(
+            "`{promoted}` was promoted and has replaced this primary; reattach with a federation token from \
+             `{promoted}`, as described in docs/operations/recovery.md"
+        )));
+    }
     match state.primary() {
         Some(primary) => Err(refused(format!("this datacenter is a secondary; the primary is `{primary}`"))),
         None if state.cluster().is_none() => {

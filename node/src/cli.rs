@@ -108,7 +108,7 @@ pub enum Command {
     /// Show the status of a rolling upgrade of the servers, or finish it
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
-    /// Save, inspect and restore backups of a datacenter
+    /// Save, inspect, restore and recover backups of a datacenter
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
     /// Compare cluster time (the timestamps in the Raft log) with the servers' clocks, and correct it
@@ -241,6 +241,7 @@ fn execute(cli: &Cli, environment: &BTreeMap<String, String>, output: &mut Outpu
         Command::Envoy(command) => command.run(&cli.connection.selection(environment)?, environment, output),
         Command::Ca(command) if command.is_local() => command.run_local(output),
         Command::Snapshot(snapshot::SnapshotCommand::Inspect(arguments)) => arguments.run(output),
+        Command::Snapshot(snapshot::SnapshotCommand::Recover(arguments)) => arguments.run(output),
         command => {
             let client = connect()?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -308,7 +308,7 @@ impl IncarnationTracker {
         }
     }
 
-    async fn exclude_self(&self, text: String) {
+    pub(crate) async fn exclude_self(&self, text: String) {
         if self.exclusion_reason().is_some() {
             return;
         }

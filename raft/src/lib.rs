@@ -44,7 +44,10 @@ pub use membership::MembershipError;
 pub use network::{PeerServer, RpcService, Transfer};
 pub use proposer::{ProposalResult, ProposeError};
 pub use reads::ReadError;
-pub use replica::{InitializeError, OpenError, Replica, ReplicaOptions, ReplicaPorts, SurvivorError};
+pub use replica::{
+    InitializeError, OpenError, Replica, ReplicaOptions, ReplicaPorts, SurvivorError,
+    import::{ImportError, StoreImport},
+};
 pub use snapshot::{RECORDS_MAX, SnapshotError, write_in_batches};
 pub use status::{Leadership, MembershipId, MembershipView, Replication, Role, Status};
 pub use tuning::Tuning;

@@ -1,5 +1,6 @@
 //! This crate's main API: one server's replica of the datacenter's Raft log and state. It exposes no openraft types.
 
+pub(crate) mod import;
 mod log_compactor;
 mod open;
 mod survivor;
@@ -255,6 +256,11 @@ impl Replica {
     /// it runs from a stale copy of its data directory, or if its log or state conflicts with that of the others.
     pub fn exclusion_reason(&self) -> Option<String> {
         self.core.starts.exclusion_reason()
+    }
+
+    /// Excludes this server from the cluster, also after restarts. It no longer votes, replicates or issues.
+    pub async fn exclude(&self, reason: String) {
+        self.core.starts.exclude_self(reason).await;
     }
 
     /// Returns the other servers that are known to be excluded from the cluster, each with the reason and recovery

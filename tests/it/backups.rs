@@ -2,12 +2,14 @@
 //! docs/operations/recovery.md.
 
 mod files;
+mod promote;
+mod recover;
 mod schedule;
 
 use std::{fs, path::Path};
 
 use carrack_base::keys::sealing::{AgeSealer, Sealer};
-use carrack_tests::{cluster::Cluster, command::Carrack, command::Ended, wait};
+use carrack_tests::{cluster::Cluster, command::Carrack, command::Ended, http::Http, server::Start, wait};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -61,6 +63,60 @@ pub(crate) fn put(cluster: &Cluster, path: &str, body: &Value) -> Value {
     answer.json()
 }
 
+#[track_caller]
+fn run_json(cluster: &Cluster, arguments: &[&str]) -> Value {
+    cluster.carrack(&[arguments, &["--format", "json"]].concat()).expect_json()
+}
+
+#[track_caller]
+fn text(object: &Value, field: &str) -> String {
+    object[field].as_str().unwrap_or_else(|| panic!("{object} has no string {field}")).to_owned()
+}
+
+fn client(cluster: &Cluster) -> Http {
+    cluster.any().client().with_token(&cluster.token)
+}
+
+/// Returns the IDs of the roots in the trust bundle, with the active root first.
+#[track_caller]
+fn roots(cluster: &Cluster) -> Vec<String> {
+    let bundle = wait::until("the roots", || client(cluster).read("/v1/connect/ca/roots"));
+    let mut roots = bundle["Roots"].as_array().expect("a list of roots").clone();
+    roots.sort_by_key(|root| root["Active"] != true);
+    roots.iter().map(|root| text(root, "ID")).collect()
+}
+
+#[track_caller]
+fn wait_for_token(cluster: &Cluster, token: &Value, is_valid: bool) {
+    let client = cluster.any().client().with_token(&text(token, "SecretID"));
+    wait::until("the token's validity", || match client.read("/v1/acl/token/self") {
+        Ok(_) => wait::holds(is_valid, || "the token is valid".into()),
+        Err(error) => wait::holds(!is_valid && error.contains("ACL not found"), || error),
+    });
+}
+
+/// Waits until the datacenter issues a certificate for a new service, and returns it.
+#[track_caller]
+fn new_leaf(client: &Http, service: &str) -> Value {
+    wait::until("a certificate", || client.read(&format!("/v1/agent/connect/ca/leaf/{service}")))
+}
+
+#[track_caller]
+fn wait_for_problems(cluster: &Cluster, is_expected: impl Fn(&str) -> bool) {
+    wait::until("the problems in the status", || {
+        let problems = cluster.any().status(&cluster.token)?["Problems"].to_string();
+        wait::holds(is_expected(&problems), || problems)
+    });
+}
+
+/// Restarts the first server of `secondary` with a new federation token from `primary`.
+#[track_caller]
+fn reattach(secondary: &mut Cluster, name: &str, primary: &Cluster) {
+    let token = primary.federation_token(name);
+    secondary.servers[0].kill();
+    secondary.servers[0].start(Start::Reattach(&token));
+}
+
 #[test]
 fn a_restore_undoes_a_bad_change_in_every_datacenter() {
     let operator = Operator::new();
@@ -69,7 +125,6 @@ fn a_restore_undoes_a_bad_change_in_every_datacenter() {
     let policy =
         put(&primary, "/v1/acl/policy", &json!({ "Name": "ops", "Rules": "operator = \"write\"\nacl = \"write\"" }));
     let leaked = put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "ops" }] }));
-    let text = |object: &Value, field: &str| object[field].as_str().expect("the field is a string").to_owned();
     primary.carrack(&["intention", "create", "web", "db", "--deny"]).expect_output();
     let backup = operator.save(&primary, "good.snap");
     for command in [["snapshot", "save", &operator.path("other.snap")], ["snapshot", "restore", &backup]] {
@@ -96,12 +151,8 @@ fn a_restore_undoes_a_bad_change_in_every_datacenter() {
     primary.carrack(&["snapshot", "restore", &backup]).expect_output();
     assert!(!is_allowed(&primary));
     wait::until("the restore to replicate", || wait::holds(!is_allowed(&secondary), String::new));
-    let client = primary.any().client();
-    assert_eq!(
-        client.with_token(&primary.token).read("/v1/acl/policy/name/ops").expect("the policy")["ID"],
-        policy["ID"]
-    );
-    assert!(client.with_token(&text(&leaked, "SecretID")).read("/v1/acl/token/self").is_err());
+    assert_eq!(client(&primary).read("/v1/acl/policy/name/ops").expect("the policy")["ID"], policy["ID"]);
+    wait_for_token(&primary, &leaked, false);
     let again = primary.carrack(&["snapshot", "restore", &backup]).expect_output();
     assert!(again.contains("nothing to restore"), "{again}");
 }
@@ -133,7 +184,7 @@ fn a_restore_that_is_killed_changes_everything_or_nothing_and_can_be_repeated() 
         while applied() < start + entries && !restore.is_finished() {}
         cluster.server("a").kill();
         let ended = restore.join().expect("the command does not panic");
-        cluster.server("a").start(carrack_tests::server::Start::Again);
+        cluster.server("a").start(Start::Again);
         cluster.server("a").wait_until_ready();
         let count = restored();
         assert!(count == POLICIES || (count == 0 && ended.code != Some(0)), "{count} policies after {ended:?}");

@@ -31,6 +31,8 @@ pub enum Start<'a> {
     Bootstrap,
     /// As the first of a secondary, with a federation token.
     BootstrapSecondary(&'a str),
+    /// With what its data directory holds, and a federation token of a new primary.
+    Reattach(&'a str),
     /// With a join token.
     Join(&'a str),
     /// With what its data directory holds.
@@ -124,6 +126,12 @@ impl Server {
         self.child = Some(command.stdout(log).stderr(errors).spawn().expect("the carrack binary can be started"));
     }
 
+    /// Returns the `carrack snapshot recover` command that writes this server's data directory.
+    pub fn recover_command(&self, backup: &str, recovery_key: &str) -> Carrack {
+        let command = ["snapshot", "recover", backup, "--recovery-key", recovery_key].map(str::to_owned);
+        Carrack::new(command.into_iter().chain(self.arguments(Start::Again).into_iter().skip(1)))
+    }
+
     fn arguments(&self, start: Start<'_>) -> Vec<String> {
         let mut arguments = vec!["server".to_owned()];
         match start {
@@ -131,6 +139,7 @@ impl Server {
             Start::BootstrapSecondary(token) => {
                 arguments.extend(["--bootstrap".into(), "--join-primary".into(), token.into()]);
             }
+            Start::Reattach(token) => arguments.extend(["--join-primary".into(), token.into()]),
             Start::Join(token) => arguments.extend(["--join".into(), token.into()]),
             Start::Again => {}
         }

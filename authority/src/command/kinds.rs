@@ -85,6 +85,13 @@ impl Command {
             | Self::StageRestore(_)
             | Self::CommitRestore { .. }
             | Self::SetRecoveryRecipients { .. }
+            | Self::SetSuccessionKey(_)
+            | Self::Promote { .. }
+            | Self::Reattach { .. }
+            | Self::ReattachDatacenter(_)
+            | Self::MergeHandback { .. }
+            | Self::Supersede { .. }
+            | Self::DismissLostServers
             | Self::NoteFlows(_) => true,
             Self::Bootstrap(_)
             | Self::RecordServerCertificate { .. }
@@ -132,6 +139,9 @@ impl Command {
                 | Self::ConfirmJwtKey { .. }
                 | Self::DeleteJwtKey { .. }
                 | Self::StageRestore(_)
+                | Self::ReattachDatacenter(_)
+                | Self::Supersede { .. }
+                | Self::DismissLostServers
         )
     }
 }

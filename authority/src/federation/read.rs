@@ -64,7 +64,7 @@ pub fn next_update(state: &State, table: Table, from: &Cursor) -> Option<TableUp
             let activation = state.roots(Ca::Mesh).activation();
             let (trust_domain, config) = (cluster.trust_domain.clone(), state.ca_config().config);
             let tainted = state.tainted_roots().cloned().collect();
-            let switches = EmergencyControls { is_halted: state.is_halted(), tainted };
+            let switches = EmergencyControls { is_halted: cluster.is_halted, tainted };
             Change::CaAndSwitches(Box::new(CaTable { trust_domain, config, roots, activation }), switches)
         }),
         Table::Datacenters => whole_table_update(state, table, from, || {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     id::NodeId,
     member::{FIRST_NODE_MAX, MEMBERS_MAX},
+    time::Timestamp,
 };
 
 /// The servers of another datacenter. Node IDs are assigned in ascending order and never reused, so an ID below `next`
@@ -31,6 +32,13 @@ impl KnownServers {
         let all: BTreeSet<NodeId> = self.present.iter().chain(&heard.present).copied().collect();
         let present = all.into_iter().filter(|node| !self.is_removed(*node) && !heard.is_removed(*node));
         Self { present: present.collect(), next: self.next.max(heard.next) }
+    }
+
+    /// Returns whether this report is from a datacenter that was recovered since the report `earlier`. A recovery
+    /// replaces all servers, and continues with the Unix time in seconds as the next ID.
+    pub(crate) fn is_recovery_of(&self, earlier: &Self, now: Timestamp) -> bool {
+        self.present.iter().all(|node| *node >= earlier.next)
+            && self.next.0 <= now.seconds().saturating_add(NEW_SERVERS_PER_REPORT_MAX)
     }
 
     /// Returns the reason why this server list is invalid, or `None` if it is valid.

@@ -74,7 +74,11 @@ pub fn own_issuers(
         RootPhase::Active => !is_left,
         RootPhase::Retired => false,
     });
-    signing.map(|root| own_issuer(state, node, now, &root.made.id, &has_key)).collect()
+    let statuses = signing.map(|root| (root, own_issuer(state, node, now, &root.made.id, &has_key)));
+    // A request under a root whose key is lost would never be signed.
+    let usable =
+        statuses.filter(|(root, own)| !root.made.is_key_lost() || matches!(own, OwnIssuerStatus::Valid { .. }));
+    usable.map(|(_, own)| own).collect()
 }
 
 /// Returns the root under which the server should request an issuer now. A server can have only one pending request,

@@ -7,8 +7,8 @@ use std::{collections::BTreeSet, time::Duration};
 use crate::{
     State,
     id::{KeyId, NodeId, Revision},
-    levels::SERVER_CA,
-    root::{Ca, RootPhase},
+    levels::{SERVER_CA, TAKEOVER},
+    root::{Ca, NewRoot, RootPhase},
     rotation::EXPIRY_PERCENT,
     time::Timestamp,
 };
@@ -57,9 +57,24 @@ pub fn server_ca(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Op
     if let Some(root) = retired.find(|root| is_left(&root.made.id)) {
         return Some(ServerCaStep::Prune { root: root.made.id, expected: root.modified });
     }
-    let life = active.made.not_after.since(active.made.not_before);
-    let ends_soon = now >= active.made.not_before.plus(life * EXPIRY_PERCENT / 100);
+    is_due(&active.made, now).then_some(ServerCaStep::Replace)
+}
+
+fn is_due(root: &NewRoot, now: Timestamp) -> bool {
+    let life = root.not_after.since(root.not_before);
+    let ends_soon = now >= root.not_before.plus(life * EXPIRY_PERCENT / 100);
     // A root that was generated while the clocks were ahead cannot sign until it becomes valid.
-    let begins_later = active.made.not_before > now;
-    (ends_soon || begins_later).then_some(ServerCaStep::Replace)
+    let begins_later = root.not_before > now;
+    ends_soon || begins_later
+}
+
+/// Returns whether the datacenter has recovery recipients, but no succession key for them yet.
+pub fn lacks_succession_key(state: &State) -> bool {
+    state.supports(TAKEOVER) && state.recovery_recipients().next().is_some() && state.succession_key().is_none()
+}
+
+/// Returns whether the leader must generate a succession key.
+pub fn is_succession_key_due(state: &State, now: Timestamp) -> bool {
+    let is_outdated = state.succession_key().is_some_and(|key| is_due(key, now));
+    lacks_succession_key(state) || (is_outdated && !state.clock().is_unreliable(now))
 }

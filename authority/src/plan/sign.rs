@@ -53,7 +53,7 @@ pub fn requested_issuers(state: &State) -> Vec<SignIssuer> {
     let waiting = state.issuer_requests().filter_map(|request| {
         let root = state.roots(Ca::Mesh).find(&request.root)?;
         let member = state.member(request.node)?;
-        let signs = matches!(root.phase, RootPhase::Prepared | RootPhase::Active);
+        let signs = matches!(root.phase, RootPhase::Prepared | RootPhase::Active) && !root.made.is_key_lost();
         signs.then(|| SignIssuer { member: member.clone(), request: request.clone(), root: root.clone() })
     });
     waiting.collect()

@@ -41,15 +41,7 @@ impl State {
         let mut member = bootstrap.member.clone();
         (member.created, member.modified, member.admitted_at) = (revision, revision, change.now);
         member.is_leaving = false;
-        let root = Root {
-            made: bootstrap.server_root.clone(),
-            phase: RootPhase::Active,
-            activation: 1,
-            bridge: None,
-            phase_since: change.now,
-            created: revision,
-            modified: revision,
-        };
+        let root = Root { activation: 1, ..change.new_root(&bootstrap.server_root, RootPhase::Active) };
         self.cluster = Some(Arc::new(Cluster {
             id: bootstrap.cluster,
             datacenter: bootstrap.datacenter.clone(),
@@ -134,6 +126,7 @@ impl State {
         }
         if !self.recovery_recipients().eq(list.iter().copied()) {
             self.change_cluster(change, |cluster| cluster.recovery = Some(list.join(RECIPIENT_SEPARATOR)));
+            self.discard_succession_key(change);
         }
         Ok(Outcome::Done)
     }
@@ -149,8 +142,12 @@ impl State {
         self.members().map(|member| member.sealing_recipient.as_str()).chain(recovery).map(str::to_owned).collect()
     }
 
-    /// Returns whether issuance is halted, either in this datacenter or by the primary for all datacenters.
+    /// Returns whether issuance is halted: in this datacenter, by the primary for all datacenters, or because another
+    /// primary has superseded this one.
     pub fn is_halted(&self) -> bool {
+        if self.superseded_by.is_some() {
+            return true;
+        }
         self.is_primary_halted || self.cluster.as_ref().is_some_and(|cluster| cluster.is_halted)
     }
 

@@ -72,7 +72,7 @@ impl State {
         self.compromised.values().any(|server| self.is_exposed(root, &server.datacenter, server.node))
     }
 
-    fn is_own_datacenter(&self, datacenter: &Name) -> bool {
+    pub(super) fn is_own_datacenter(&self, datacenter: &Name) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| cluster.datacenter == *datacenter)
     }
 

@@ -15,7 +15,7 @@ use crate::{
     },
     id::{Digest, KeyId, NodeId, Revision},
     key::{CERTIFICATE_BYTES_MAX, Der},
-    levels::{PERMISSIONS, readers::Reader},
+    levels::{PERMISSIONS, TAKEOVER, readers::Reader},
     member::ADDRESS_BYTES_MAX,
     outcome::{Outcome, Rejection, WatchKey},
     partners::BundleHost,
@@ -43,7 +43,7 @@ impl State {
         let mut own = Datacenter {
             name: cluster.datacenter.clone(),
             cluster: cluster.id,
-            server_roots: self.server.bundle().iter().map(|root| root.made.certificate.clone()).collect(),
+            server_roots: self.server_trust_anchors(),
             wan_addresses: wan.collect(),
             is_primary: self.primary.is_none(),
             joined_at: self.members.values().map(|member| member.admitted_at).min().unwrap_or_default(),
@@ -166,7 +166,9 @@ impl State {
             let reason = format!("the token must expire in the future, at most {days} days after {}", change.now);
             return Err(check::invalid(format!("the federation token's expiration time {}", token.expires_at), reason));
         }
-        self.check_free_name(&token.datacenter)?;
+        if !self.awaits_handback(&token.datacenter) {
+            self.check_free_name(&token.datacenter)?;
+        }
         self.evict_used_federation_token();
         let mut token = token.clone();
         (token.consumed, token.created) = (None, change.revision());
@@ -304,8 +306,10 @@ impl State {
         self.announcing_datacenter(name, cluster)?;
         check_servers(name, servers)?;
         let found = self.servers_of.get(name);
+        let is_recovered = self.supports(TAKEOVER) && found.is_some_and(|it| servers.is_recovery_of(it, change.now));
         if let Some(found) =
             found.filter(|found| servers.next.0 > found.next.0.saturating_add(NEW_SERVERS_PER_REPORT_MAX))
+            && !is_recovered
         {
             let (known, told) = (found.next, servers.next);
             let reason = format!(
@@ -326,6 +330,10 @@ impl State {
     pub(super) fn remove_datacenter(&mut self, change: &mut ApplyContext, name: &Name) -> Result<Outcome, Rejection> {
         self.require_primary("the list of datacenters")?;
         self.servers_of.remove(name);
+        self.awaited_handbacks.remove(name);
+        if self.superseded_by.take_if(|promoted| promoted == name).is_some() {
+            change.touch(WatchKey::Cluster);
+        }
         if self.standings.remove(name).is_some() {
             change.touch(WatchKey::Rotation);
         }

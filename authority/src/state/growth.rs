@@ -76,6 +76,13 @@ impl State {
             | Command::AnnounceRefreshHint { .. }
             | Command::CommitRestore { .. }
             | Command::SetRecoveryRecipients { .. }
+            | Command::SetSuccessionKey(_)
+            | Command::Promote { .. }
+            | Command::Reattach { .. }
+            | Command::ReattachDatacenter(_)
+            | Command::MergeHandback { .. }
+            | Command::Supersede { .. }
+            | Command::DismissLostServers
             | Command::RecordClocks { .. }
             | Command::SetTimeBack { .. }
             | Command::DeleteUnusedToken { .. }

@@ -278,7 +278,14 @@ impl State {
                 "the server is not marked as leaving, because its removal has not been requested",
             ));
         }
-        let (name, store) = (member.name.clone(), member.store);
+        let member = member.clone();
+        self.drop_member(change, &member);
+        Ok(Outcome::Done)
+    }
+
+    /// Replaces a server's record with a tombstone, and retires its keys.
+    pub(super) fn drop_member(&mut self, change: &mut ApplyContext, member: &Member) {
+        let (node, name, store) = (member.node, member.name.clone(), member.store);
         self.members.remove(&node);
         self.admitted_by.remove(&node);
         if self.removed.len() >= REMOVED_MEMBERS_MAX
@@ -296,7 +303,6 @@ impl State {
         self.remove_acknowledgement(change, node);
         self.remove_refresh_hint(&BundleHost::Server(node));
         change.touch(WatchKey::Members);
-        Ok(Outcome::Done)
     }
 
     pub(super) fn require_member(&self, node: NodeId) -> Result<&Arc<Member>, Rejection> {

@@ -29,10 +29,11 @@ use crate::{
     partners::PartnerPolling,
     restore::StagedChunk,
     revocation::{Revocation, RevokedIssuer},
-    root::{Ca, Root},
+    root::{Ca, NewRoot, Root},
     rotation::{Fence, LastRotation, PendingActivation, ReportedStanding, Rotation, TaintedRoot},
     service_names::ServiceNames,
     spiffe::Name,
+    takeover::{ReplicaPosition, Takeover},
     time::Timestamp,
     traffic::Flow,
     trust::{BundleVersion, FederatedBundle, JwtKey},
@@ -179,6 +180,17 @@ pub enum StateRecord {
     FormerServerRoot(KeyId),
     /// A chunk of the restore in progress.
     StagedChunk(StagedChunk),
+    /// The server CA root whose key is sealed only to the recovery recipients.
+    SuccessionKey(Arc<NewRoot>),
+    Takeover(Arc<Takeover>),
+    /// A secondary that must hand back its records before it replicates from this primary.
+    AwaitedHandback(Name),
+    /// A reattached secondary's position in its former primary's log.
+    FormerPosition(ReplicaPosition),
+    /// The promoted datacenter that has replaced this primary.
+    SupersededBy(Name),
+    /// A root that may have certificates that are not in the issuance log.
+    UnloggedRoot(KeyId),
 }
 
 /// An error for snapshot records that do not form a valid state.
@@ -287,6 +299,12 @@ impl State {
             Box::new(self.banned_root_keys.iter().copied().map(StateRecord::BannedRootKey)),
             Box::new(self.former_server_roots.iter().copied().map(StateRecord::FormerServerRoot)),
             Box::new(self.staged_restore.values().cloned().map(StateRecord::StagedChunk)),
+            Box::new(self.succession_key.iter().cloned().map(StateRecord::SuccessionKey)),
+            Box::new(self.takeover.iter().cloned().map(StateRecord::Takeover)),
+            Box::new(self.awaited_handbacks.iter().cloned().map(StateRecord::AwaitedHandback)),
+            Box::new(self.former_position.map(StateRecord::FormerPosition).into_iter()),
+            Box::new(self.superseded_by.iter().cloned().map(StateRecord::SupersededBy)),
+            Box::new(self.unlogged_roots.iter().copied().map(StateRecord::UnloggedRoot)),
         ];
         tables.into_iter().flatten()
     }

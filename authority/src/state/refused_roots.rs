@@ -7,6 +7,7 @@ use crate::{
     outcome::Rejection,
     root::{Root, RootPhase},
     rotation::TaintedRoot,
+    spiffe::TrustDomain,
 };
 
 /// The reason why a secondary rejects the primary's roots.
@@ -34,18 +35,19 @@ impl State {
     /// Builds a change that applies only the primary's halt flag and tainted roots. The rejected roots and
     /// configuration are replaced with the local ones.
     pub fn switches_only_change(&self, refused: &CaTable, switches: &EmergencyControls) -> Change {
-        let ca = CaTable {
-            trust_domain: self.cluster().map_or_else(|| refused.trust_domain.clone(), |own| own.trust_domain.clone()),
-            config: self.ca_config().config,
-            roots: self.mesh.bundle().iter().map(|root| self.as_received(root)).collect(),
-            activation: self.received_activation(),
-        };
+        let ca = self.received_ca_table(self.cluster().map_or(&refused.trust_domain, |own| &own.trust_domain).clone());
         // Keep the local taint on any root that the primary does not have, because the primary cannot know that the
         // root is safe.
         let is_known = |tainted: &&TaintedRoot| refused.roots.iter().any(|root| root.made.id == tainted.root);
         let own = self.tainted_roots().filter(|tainted| !is_known(tainted)).cloned();
         let tainted = switches.tainted.iter().cloned().chain(own).collect();
         Change::CaAndSwitches(Box::new(ca), EmergencyControls { tainted, ..switches.clone() })
+    }
+
+    /// Returns the CA table that this secondary last accepted from the primary.
+    pub(super) fn received_ca_table(&self, trust_domain: TrustDomain) -> CaTable {
+        let roots = self.mesh.bundle().iter().map(|root| self.as_received(root)).collect();
+        CaTable { trust_domain, config: self.ca_config().config, roots, activation: self.received_activation() }
     }
 
     /// Returns a copy of `root` with the lifecycle phase that the primary reported. That phase can differ from the

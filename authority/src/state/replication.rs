@@ -89,6 +89,7 @@ impl State {
         // Only a complete update counts as being in sync. After a partial one, the remainder may still delete a token.
         let heard_at = if *is_all { change.now } else { progress.heard_at };
         self.followed.insert(*table, ReplicationProgress { cursor: *to, heard_at });
+        self.former_position.take_if(|_| *table == Table::Tokens);
         change.touch(WatchKey::Replication);
         Ok(Outcome::Done)
     }
@@ -207,6 +208,10 @@ impl State {
         }
         for heard in &ca.roots {
             self.replicate_root(change, heard);
+        }
+        // The lost servers of a recovered secondary may have had issuers under roots that its backup lacks.
+        if self.takeover.as_ref().is_some_and(|it| self.replication_progress(Table::Ca).heard_at < it.at) {
+            self.inherit_all_roots();
         }
     }
 

@@ -156,9 +156,12 @@ impl State {
         self.put_root(change, ca, Root { phase, phase_since, activation, ..to.clone() });
     }
 
-    /// Records the expiry of the last leaf under a root when issuance switches away from that root.
+    /// Records the expiry of the last leaf under a root when issuance switches away from that root. Leaves that are not
+    /// in the issuance log are assumed to be valid for one more `LeafCertTTL`.
     pub(super) fn record_fence(&mut self, root: &Root, activation: u64) {
         let (root, last_not_after) = (root.made.id, self.root_standing(root, &[]).last_not_after);
+        let unlogged = self.unlogged_roots.contains(&root).then(|| self.now.plus(self.config.config.leaf_ttl));
+        let last_not_after = last_not_after.max(unlogged.unwrap_or_default());
         self.fences.insert(root, Fence { root, activation, last_not_after });
     }
 
@@ -251,7 +254,10 @@ impl State {
             return (is_left && until >= now).then_some(RootDependency::Leaves { datacenter, unexpired, until });
         }
         let issuers = self.remote_issuers.values().filter(|it| it.datacenter == *name && it.root == *root);
-        let until = issuers.map(|issuer| issuer.not_after).max()?.plus(CLOCK_SKEW);
+        // Under an imported or restored root, the datacenter may have issuers that this primary has no record of.
+        let unrecorded = self.mesh.find(root).filter(|_| self.unlogged_roots.contains(root));
+        let expiries = issuers.map(|issuer| issuer.not_after).chain(unrecorded.map(|root| root.made.not_after));
+        let until = expiries.max()?.plus(CLOCK_SKEW);
         (until >= now).then(|| RootDependency::NoFence { datacenter: name.clone(), until })
     }
 
@@ -280,6 +286,7 @@ impl State {
             self.ban_root_key(id);
         }
         self.mesh.roots.remove(id);
+        self.unlogged_roots.remove(id);
         self.fences.remove(id);
         self.pending_activation = self.pending_activation.filter(|heard| heard.root != *id);
         change.touch(WatchKey::Roots(Ca::Mesh));

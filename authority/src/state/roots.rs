@@ -56,22 +56,12 @@ impl State {
             self.check_not_banned(made)?;
         }
         if ca == Ca::Server {
-            let recorded = self.server.roots.values().map(|root| &root.made.certificate);
-            check_server_roots_bytes(recorded.chain([&made.certificate]))?;
+            check_server_roots_bytes(self.server_trust_anchors().iter().chain([&made.certificate]))?;
         }
         if let Some(sealed) = &made.sealed_key {
             self.check_recipients(sealed)?;
         }
-        let root = Root {
-            made: made.clone(),
-            phase: RootPhase::Prepared,
-            activation: 0,
-            bridge: None,
-            phase_since: change.now,
-            created: change.revision(),
-            modified: change.revision(),
-        };
-        self.put_root(change, ca, root);
+        self.put_root(change, ca, change.new_root(made, RootPhase::Prepared));
         Ok(())
     }
 
@@ -137,6 +127,10 @@ impl State {
         self.add_prepared_root(change, Ca::Server, made)?;
         let root = self.require_root(Ca::Server, &made.id)?;
         self.switch_active_root(change, Ca::Server, &root, self.server.activation + 1);
+        // A compromised server could have installed a succession key of its own.
+        if self.compromised.values().any(|server| self.is_own_datacenter(&server.datacenter)) {
+            self.discard_succession_key(change);
+        }
         Ok(Outcome::Done)
     }
 

@@ -95,6 +95,7 @@ impl State {
             }
             RootSource::Supplied(made) => {
                 self.add_prepared_root(change, Ca::Mesh, made)?;
+                self.mark_unlogged(&made.id);
                 rotation.root = Some(made.id);
             }
         }
@@ -134,6 +135,10 @@ impl State {
         }
         check::unchanged(format!("rotation {id}"), expected, rotation.modified)?;
         self.add_prepared_root(change, Ca::Mesh, made)?;
+        // The provider may have signed certificates under this root before carrack used it.
+        if self.outside_providers.contains_key(&made.provider) {
+            self.mark_unlogged(&made.id);
+        }
         if self.supports(EXTERNAL_ROOTS) {
             // A root that already existed in an external provider determines the key type.
             self.put_key_kind(change, made.key_kind);
@@ -399,6 +404,9 @@ impl State {
         let Some(former) = self.mesh.find(&rotation.former).cloned() else {
             return refused(format!("the previous root {} has already been pruned", rotation.former));
         };
+        if former.made.is_key_lost() {
+            return refused(format!("the key of the previous root {} is lost", rotation.former));
+        }
         if former.made.not_after <= change.now.plus(self.config.config.leaf_ttl) {
             let (id, end) = (rotation.former, former.made.not_after);
             return refused(format!(
@@ -438,6 +446,20 @@ impl State {
         };
         self.put_rotation(change, back);
         Ok(Outcome::Done)
+    }
+
+    /// Abandons the rotation in progress, if there is one. Its prepared root is retired, because lost servers may have
+    /// activated it.
+    pub(super) fn cancel_rotation(&mut self, change: &mut ApplyContext) {
+        let Some(rotation) = self.rotation().cloned() else { return };
+        let root = rotation.root.and_then(|root| self.mesh.find(&root)).cloned();
+        if let Some(root) = root.filter(|root| root.phase == RootPhase::Prepared) {
+            self.record_fence(&root, self.mesh.activation);
+            let (phase, phase_since) = (RootPhase::Retired, change.now);
+            self.put_root(change, Ca::Mesh, Root { phase, phase_since, ..Root::clone(&root) });
+        }
+        let end = if rotation.activated_at.is_some() { RotationEnd::Finished } else { RotationEnd::Abandoned };
+        self.end_rotation(change, &rotation, end);
     }
 
     fn end_rotation(&mut self, change: &mut ApplyContext, rotation: &Arc<Rotation>, end: RotationEnd) {

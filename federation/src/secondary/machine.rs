@@ -486,14 +486,8 @@ impl SecondaryMachine {
 
     fn poll_announcement(&mut self, state: &State, now: Instant, verdict: &mut MachineOutput) {
         let Some(own) = state.own_datacenter() else { return };
-        let facts = DatacenterInfo {
-            name: own.name,
-            cluster: own.cluster,
-            server_roots: own.server_roots,
-            wan_addresses: own.wan_addresses,
-        };
         let to_tell = Announcement {
-            facts,
+            facts: DatacenterInfo::from(own),
             servers: state.own_servers(),
             reads: state.feature_level(),
             deleted_namespaces: state.namespaces_to_confirm(),

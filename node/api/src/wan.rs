@@ -85,12 +85,16 @@ impl WanService {
         &self.parts
     }
 
-    /// Commits a command to the Raft log, to record information that another datacenter reported about itself.
     async fn record(&self, command: Command) -> Result<(), Status> {
-        let outcome = self.parts.log.propose(command, carrack_daemon::server::reconciler::PROPOSE_TIMEOUT).await;
-        let outcome = outcome.map_err(|error| Status::unavailable(error.to_string()))?;
-        outcome.into_result().map(drop).map_err(|rejection| Status::failed_precondition(rejection.to_string()))
+        record(&self.parts.log, command).await
     }
+}
+
+/// Commits a command to the Raft log, to record information that another datacenter reported about itself.
+async fn record(log: &ReplicaLog, command: Command) -> Result<(), Status> {
+    let outcome = log.propose(command, carrack_daemon::server::reconciler::PROPOSE_TIMEOUT).await;
+    let outcome = outcome.map_err(|error| Status::unavailable(error.to_string()))?;
+    outcome.into_result().map(drop).map_err(|rejection| Status::failed_precondition(rejection.to_string()))
 }
 
 /// Returns a gRPC server builder with the WAN port's limits. There is no request timeout, because streams and blocking
@@ -158,6 +162,7 @@ impl WanService {
         let message = request.into_inner();
         let table = table_from_wire(message.table).map_err(malformed)?;
         let from = cursor_from_wire(message.from).map_err(malformed)?;
+        primary::check_may_replicate(&self.parts.log.state(), &peer.datacenter).map_err(status)?;
         let place = self.parts.shares.for_datacenter(&peer.datacenter).try_acquire_stream()?;
         log::debug!(datacenter = %peer.datacenter, server = %peer.node, %table, revision = %from.revision, "another \
             datacenter started replicating a state table from this datacenter");

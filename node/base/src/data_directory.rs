@@ -29,6 +29,8 @@ const STORE: &str = "store-id";
 const SERVER_CA: &str = "server-ca.pem";
 /// File that stores the server's advertised IP address, if that address was detected rather than configured.
 const ADDRESS: &str = "advertised-address";
+/// File that `carrack snapshot recover` writes first, so that the command can be repeated after a crash.
+const RECOVERED_FROM: &str = "recovered-from";
 const KEYS: &str = "keys";
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snapshots";
@@ -147,9 +149,9 @@ pub enum DataDirectoryError {
     Empty { path: PathBuf },
     /// A bootstrap or a join was interrupted.
     #[error(
-        "the data directory {path} is only partially initialized (it contains {found}), because a bootstrap or join \
-         was interrupted; repeat the same command with the same token to resume, or delete the directory to start \
-         over",
+        "the data directory {path} is only partially initialized (it contains {found}), because a bootstrap, join or \
+         recovery was interrupted; repeat the same command with the same token to resume, or delete the directory to \
+         start over",
         path = path.display(),
         found = found.join(", ")
     )]
@@ -316,6 +318,15 @@ impl DataDirectory {
             |name: &str| self.files.remove(name).map_err(|source| io_error("delete", &self.root.join(name), source));
         remove(BOOTSTRAP_SECRET)?;
         remove(BOOTSTRAP_RESET)
+    }
+
+    /// Returns the note that [`Self::write_recovery_note`] stored, if this directory was recovered from a backup.
+    pub fn recovery_note(&self) -> Result<Option<String>, DataDirectoryError> {
+        self.read_optional(RECOVERED_FROM)
+    }
+
+    pub fn write_recovery_note(&self, note: &str) -> Result<(), DataDirectoryError> {
+        self.put(RECOVERED_FROM, note)
     }
 
     /// Returns `true` if the operator has requested single-server recovery with the `go-on-alone` file.

@@ -1,8 +1,10 @@
 //! Backups of a datacenter's replicated state: their file format, and how a server saves, schedules and restores them.
 
 mod archive;
+pub mod drill;
 pub mod error;
 pub mod file;
+pub mod recover;
 pub mod restore;
 pub mod schedule;
 pub mod secrets;

@@ -4,6 +4,7 @@
 
 pub mod compromise;
 pub mod federated_bundles;
+pub mod fence;
 pub mod initialize;
 pub mod members;
 pub mod merge_intentions;

@@ -256,6 +256,8 @@ pub enum ProviderError {
         /// The names of the available providers.
         known: String,
     },
+    #[error("the key of root {0} was lost with the primary's servers")]
+    KeyLost(KeyId),
     /// The provider rejected the operation or could not complete it.
     #[error("the CA provider `{provider}` failed: {reason}")]
     Refused { provider: String, reason: String },

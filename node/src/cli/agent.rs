@@ -151,8 +151,8 @@ impl AgentArgs {
         let has_joined = config.data_dir.join(AGENT_FILE).exists();
         if has_joined && self.join.is_some() {
             loaded.warnings.push(format!(
-                "the join token (--join) has no effect: the agent in {} has already joined. To join again, start \
-                 with an empty data directory",
+                "the join token (--join) normally has no effect: the agent in {} has already joined. The token is used \
+                 only if it comes from a rebuilt or recovered datacenter",
                 config.data_dir.display()
             ));
         }

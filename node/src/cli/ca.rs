@@ -167,6 +167,9 @@ pub enum CaCommand {
     },
     /// List revoked issuers
     Revoked,
+    /// After a recovery or a promotion, confirm that the lost servers cannot return. `carrack status` stops reporting
+    /// them, and the leader stops dialing their addresses
+    DismissLostServers,
 }
 
 impl CaCommand {
@@ -200,6 +203,13 @@ impl CaCommand {
                 print(&Certificate::read_all(&what, pem(client).await?.as_bytes())?, output)
             }
             Self::Inspect { .. } => self.run_local(output),
+            Self::DismissLostServers => {
+                client.delete("/v1/carrack/lost-servers").await?;
+                if output.format() == Format::Json {
+                    return output.json(&json!({ "Dismissed": true }));
+                }
+                output.line("The lost servers are dismissed.")
+            }
             Self::Halt => halt(true, client, output).await,
             Self::Unhalt => halt(false, client, output).await,
             Self::Rotate(arguments) => rotation::rotate(arguments, client, output).await,

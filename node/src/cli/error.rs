@@ -12,7 +12,7 @@ use carrack_base::{
 };
 use carrack_daemon::{backup::error::BackupError, proxy::ProxyError, server::error_reason::ErrorReason};
 use carrack_raft::error_chain::{find_cause, format_chain, readable_message};
-use carrack_startup::{AgentStartError, StartError};
+use carrack_startup::{AgentStartError, RecoverError, StartError};
 
 use super::dev::DevError;
 
@@ -135,6 +135,8 @@ pub enum CliError {
     },
     #[error("the server failed to start")]
     Server(#[source] Box<StartError>),
+    #[error("the datacenter was not recovered")]
+    Recover(#[source] Box<RecoverError>),
     #[error("the agent failed to start")]
     Agent(#[source] Box<AgentStartError>),
     /// `carrack dev` failed.

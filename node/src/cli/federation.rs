@@ -1,4 +1,6 @@
-//! `carrack federation token|list|show|remove`: manages the datacenters of the trust domain.
+//! `carrack federation token|list|show|remove|promote`: manages the datacenters of the trust domain.
+
+mod promote;
 
 use std::time::Duration;
 
@@ -7,6 +9,7 @@ use carrack_authority::time::format_short_duration;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
+use self::promote::PromoteArguments;
 use super::{
     api::{FederationToken, encode_path_segment},
     client::Client,
@@ -52,6 +55,8 @@ pub enum FederationCommand {
         #[arg(value_name = "NAME")]
         name: String,
     },
+    /// Make this secondary the primary, because the primary is lost. Requires a management token
+    Promote(PromoteArguments),
 }
 
 impl FederationCommand {
@@ -75,6 +80,7 @@ impl FederationCommand {
             Self::List => list(client, output).await,
             Self::Show { name } => show(name.as_deref(), client, output).await,
             Self::Remove { name } => remove(name, client, output).await,
+            Self::Promote(arguments) => arguments.run(client, output).await,
         }
     }
 }
@@ -89,7 +95,8 @@ async fn token(body: &Value, client: &Client, output: &mut Output<'_>) -> Result
     output.line(&format!("A federation token for the datacenter {name}, valid for one use until {end}:"))?;
     output.line(&format!("\n{}\n", visible(&token.token)))?;
     output.line("Run this on the first server of the new datacenter, with its own data directory:")?;
-    output.line(&format!("\n{}", visible(&token.command)))
+    output.line(&format!("\n{}", visible(&token.command)))?;
+    output.line("\nTo reattach an existing datacenter instead, restart one of its servers with `--join-primary TOKEN`.")
 }
 
 async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {

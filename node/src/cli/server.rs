@@ -41,17 +41,18 @@ pub struct ServerArgs {
     #[arg(long, value_name = "TOKEN", env = "CARRACK_JOIN_TOKEN", hide_env_values = true)]
     pub join: Option<String>,
     /// With --bootstrap: create the datacenter as a secondary, with a token from
-    /// `carrack federation token --datacenter <name>` in the primary; `@FILE` reads the token from a file
+    /// `carrack federation token --datacenter <name>` in the primary. If the data directory already contains a server,
+    /// reattach its datacenter to that primary. `@FILE` reads the token from a file
     #[arg(
         long,
         value_name = "TOKEN",
-        requires = "bootstrap",
+        conflicts_with_all = ["join", "all_restored"],
         env = "CARRACK_JOIN_PRIMARY_TOKEN",
         hide_env_values = true
     )]
     pub join_primary: Option<String>,
     /// Confirm that every server of the datacenter was restored from a backup of its data directory. Pass this flag to
-    /// each server, on its first start only (see docs/operations/recovery.md)
+    /// each server, on its first start only (see docs/operations/data-directories.md)
     #[arg(long, conflicts_with_all = ["bootstrap", "join"])]
     pub all_restored: bool,
     /// The server's configuration file and settings.
@@ -96,6 +97,12 @@ impl ServerArgs {
         // Ignore token errors on a restart. A supervisor passes the same arguments every time, and the token file may
         // have been deleted.
         if is_initialized(&loaded.config.data_dir) && !self.all_restored {
+            match token {
+                Ok(Some(Token::Federation(token))) => return Ok((loaded, StartMode::Reattach(token))),
+                // Without --bootstrap, the token can only be meant for a reattachment.
+                Err(error) if self.join_primary.is_some() && !self.bootstrap => return Err(error),
+                _ => {}
+            }
             loaded.warnings.extend(self.first_start_flag().map(|flag| {
                 format!(
                     "{flag} has no effect: the data directory {} already contains server {} of datacenter {}, which \
@@ -106,6 +113,10 @@ impl ServerArgs {
                 )
             }));
             return Ok((loaded, StartMode::Restart));
+        }
+        if self.join_primary.is_some() && !self.bootstrap {
+            let what = "--join-primary needs --bootstrap, because the data directory contains no server";
+            return Err(CliError::usage(what, "add --bootstrap to create a new secondary datacenter"));
         }
         let start = match token? {
             Some(Token::Join(token)) => StartMode::Join(token),

@@ -1,6 +1,7 @@
-//! `carrack snapshot`: saves, inspects and restores backups of a datacenter.
+//! `carrack snapshot`: saves, inspects, restores and recovers backups of a datacenter.
 
 mod inspect;
+mod recover;
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +11,8 @@ use clap::Subcommand;
 use reqwest::Method;
 use serde_json::json;
 
-use self::inspect::InspectArguments;
+pub(super) use self::recover::unlock;
+use self::{inspect::InspectArguments, recover::RecoverArguments};
 use super::{
     client::Client,
     error::CliError,
@@ -43,13 +45,18 @@ pub enum SnapshotCommand {
         #[arg(long)]
         plan: bool,
     },
+    /// Recover a datacenter that has lost all its servers: write a data directory from a backup, without contacting
+    /// a server. Takes the settings of `carrack server`
+    Recover(Box<RecoverArguments>),
 }
 
 impl SnapshotCommand {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Save { file, stale } => save(file, *stale, client, output).await,
-            Self::Inspect(arguments) => arguments.run(output),
+            Self::Inspect(_) | Self::Recover(_) => {
+                unreachable!("commands that need no server are dispatched before the client is created")
+            }
             Self::Restore { file, plan } => restore(file, *plan, client, output).await,
         }
     }

@@ -215,7 +215,7 @@ impl Asking<'_> {
         let response = timeout(PATIENCE, router.oneshot(request)).await.expect("it answers").unwrap();
         let (parts, body) = response.into_parts();
         let bytes = to_bytes(body, ANSWER_BYTES_MAX).await.unwrap();
-        let text = String::from_utf8(bytes.to_vec()).unwrap();
+        let text = String::from_utf8_lossy(&bytes).into_owned();
         Answered { status: parts.status, headers: parts.headers, text }
     }
 

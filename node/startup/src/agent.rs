@@ -358,6 +358,20 @@ async fn load_or_join(
     clock: &TlsClock,
 ) -> Result<(AgentIdentity, ServerContacts), AgentStartError> {
     match (directory.joined()?, &options.join) {
+        (Some(joined), Some(token)) if is_reattachment(&joined, token) => {
+            match join(token, directory, &*ports.key_maker, &ports.network, clock).await {
+                Ok(rejoined) => {
+                    log::warn!("this agent has joined again with the token, and no longer trusts its former servers");
+                    Ok(rejoined)
+                }
+                Err(error @ AgentJoinError::Directory(_)) => Err(error.into()),
+                Err(error) => {
+                    log::warn!(%error, "cannot join again with the token; this agent continues with its current \
+                        servers");
+                    Ok(joined)
+                }
+            }
+        }
         // A token is not an error here, because a supervisor passes the same command line on every start.
         (Some(joined), token) => {
             if let Some(token) = token.as_ref().filter(|token| token.node != joined.0.node) {
@@ -375,6 +389,14 @@ async fn load_or_join(
         (None, None) => Err(AgentStartError::NotJoined { path: options.data_dir.clone() }),
         (None, Some(token)) => Ok(join(token, directory, &*ports.key_maker, &ports.network, clock).await?),
     }
+}
+
+/// Returns whether `token` is for this agent, and comes from a server CA root that the agent does not know. That is the
+/// case after the datacenter was rebuilt or recovered.
+fn is_reattachment((identity, contacts): &(AgentIdentity, ServerContacts), token: &AgentTokenText) -> bool {
+    (&token.node, &token.datacenter, &token.trust_domain)
+        == (&identity.node, &identity.datacenter, &identity.trust_domain)
+        && contacts.server_roots.iter().all(|root| root.digest() != token.pin)
 }
 
 fn serve_http(

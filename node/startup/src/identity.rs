@@ -5,6 +5,7 @@ use carrack_authority::{State, federation::Datacenter, id::StoreId, spiffe::Trus
 use carrack_base::{
     config::{Config, join_addresses},
     data_directory::{DataDirectory, DirectoryState, NodeIdentity},
+    log,
 };
 use carrack_daemon::server::enroll::{
     bootstrap::FIRST_NODE,
@@ -26,7 +27,6 @@ impl ServerBuilder {
     /// Returns this server's identity, either from the data directory or by bootstrapping or joining a datacenter.
     pub(super) async fn identity(&self, data: &DataDirectory, start: StartMode) -> Result<NodeIdentity, StartError> {
         match (data.contents()?, start) {
-            (DirectoryState::Initialised(_), StartMode::Restart | StartMode::Restored) => Ok(data.require_identity()?),
             (DirectoryState::Initialised(identity), StartMode::Bootstrap | StartMode::BootstrapSecondary(_)) => {
                 Err(self.already_initialized_error(&identity, "--bootstrap"))
             }
@@ -34,7 +34,7 @@ impl ServerBuilder {
                 Err(self.already_initialized_error(&identity, "--join"))
             }
             // If the data directory has no identity, the error explains whether it is empty or only partly initialized.
-            (_, StartMode::Restart | StartMode::Restored) => Ok(data.require_identity()?),
+            (_, StartMode::Restart | StartMode::Reattach(_) | StartMode::Restored) => Ok(data.require_identity()?),
             (contents, StartMode::Bootstrap) => {
                 if contents == DirectoryState::Empty {
                     other_servers::ensure_no_existing_datacenter(&self.config, &self.ports.network, &self.tls_clock())
@@ -98,6 +98,23 @@ impl ServerBuilder {
     fn stored_federation_token(&self) -> Result<Option<FederationTokenText>, StartError> {
         let text = self.keys.federation_token().map_err(|error| StartError::OwnKeys(error.into()))?;
         text.map(|text| text.parse().map_err(|error: BadToken| StartError::OwnKeys(error.into()))).transpose()
+    }
+
+    /// Returns the client for reattaching with the token on the command line, unless that token cannot apply.
+    pub(super) fn reattachment_contact(&self, identity: &NodeIdentity) -> Result<Option<PrimaryContact>, StartError> {
+        // A stored token belongs to the first join, which has not finished yet.
+        let (Some(token), None) = (self.reattach_with.clone(), self.stored_federation_token()?) else {
+            return Ok(None);
+        };
+        let reason = match self.check_federation_token(&token) {
+            Err(error) => error.to_string(),
+            Ok(()) if token.trust_domain == identity.trust_domain => {
+                return Ok(Some(self.primary_contact(self.with_configured_addresses(token))));
+            }
+            Ok(()) => format!("the token is for the trust domain `{}`, which cannot be changed", token.trust_domain),
+        };
+        log::warn!(reason, "the federation token (--join-primary) has no effect");
+        Ok(None)
     }
 
     fn primary_contact(&self, token: FederationTokenText) -> PrimaryContact {

@@ -6,6 +6,7 @@ mod identity;
 mod listeners;
 mod other_servers;
 mod recorded_addresses;
+mod recover;
 mod server;
 mod start;
 mod start_error;
@@ -14,7 +15,8 @@ mod tls_clock;
 
 pub use self::{
     agent::{Agent, AgentOptions, AgentPorts, AgentStartError},
+    recover::{RecoverError, RecoverOptions, Recovered, drill, recover},
     server::Server,
-    start::StartMode,
+    start::{StartMode, advertised_addresses},
     start_error::StartError,
 };

@@ -66,6 +66,8 @@ pub enum StartMode {
     Join(JoinTokenText),
     /// Restarts from the existing data directory.
     Restart,
+    /// Restarts, and reattaches the datacenter to the primary that created the token if the token is unused.
+    Reattach(FederationTokenText),
     /// Restarts from a backup of the data directory. Every server of the datacenter must be restored this way.
     Restored,
 }
@@ -75,7 +77,8 @@ pub(super) async fn start(config: Config, start: StartMode, ports: ServerPorts) 
     let store = data.keys().map_err(|source| StartError::Keys { path: data.root().into(), source })?;
     let keys = ServerKeys::new(store, ports.key_maker.clone(), ports.sealer.clone());
     let is_restored = matches!(start, StartMode::Restored);
-    let parts = ServerBuilder { config, ports, keys: Arc::new(keys), is_restored };
+    let reattach_with = if let StartMode::Reattach(token) = &start { Some(token.clone()) } else { None };
+    let parts = ServerBuilder { config, ports, keys: Arc::new(keys), is_restored, reattach_with };
     let identity = parts.identity(&data, start).await?;
     parts.check_identity(&identity)?;
     parts.run(data, identity).await
@@ -88,6 +91,7 @@ pub(super) struct ServerBuilder {
     pub(super) keys: Arc<ServerKeys>,
     /// Whether every server of the datacenter was restored from a backup.
     is_restored: bool,
+    pub(super) reattach_with: Option<FederationTokenText>,
 }
 
 /// The components that exist once the Raft log is open.
@@ -350,8 +354,13 @@ impl ServerBuilder {
     }
 
     pub(super) fn addresses(&self) -> Addresses {
-        let advertise = &self.config.advertise;
-        let wan = advertise.wan.as_ref().map(ToString::to_string);
-        Addresses { raft: advertise.raft.to_string(), grpc: advertise.grpc.to_string(), wan }
+        advertised_addresses(&self.config)
     }
+}
+
+/// Returns the addresses that a server with this configuration records in the replicated state.
+pub fn advertised_addresses(config: &Config) -> Addresses {
+    let advertise = &config.advertise;
+    let wan = advertise.wan.as_ref().map(ToString::to_string);
+    Addresses { raft: advertise.raft.to_string(), grpc: advertise.grpc.to_string(), wan }
 }

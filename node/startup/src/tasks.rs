@@ -9,6 +9,7 @@ use carrack_daemon::{
     leader::{
         compromise::CompromiseTask,
         federated_bundles::FederatedBundlesTask,
+        fence::FenceTask,
         initialize::InitializeTask,
         members::MembersTask,
         merge_intentions::MergeIntentionsTask,
@@ -38,6 +39,7 @@ use carrack_daemon::{
             bootstrap::{BootstrapSettings, BootstrapTask},
             federation_token::FederationTokenText,
             join_primary::JoinPrimaryTask,
+            reattach::ReattachTask,
         },
         federation::{
             refresh_hint::RefreshHintTask,
@@ -86,6 +88,10 @@ impl ServerBuilder {
             BackupTask::new(context.clone(), self.config.backup.clone()).map(|task| Arc::new(task) as Arc<dyn Task>),
         );
         all.push(Arc::new(JwtKeyTask::new(context.clone())));
+        all.push(Arc::new(FenceTask::new(context.clone())));
+        if let Some(contact) = self.reattachment_contact(&opened.identity)? {
+            all.push(Arc::new(ReattachTask::new(context.replica.clone(), contact)));
+        }
         all.push(Arc::new(FederatedBundlesTask {
             replica: context.replica.clone(),
             clock: opened.clock.tls(),

@@ -95,6 +95,8 @@ kinds! {
     Outcomes = 66,
     /// A chunk of a snapshot file that is being sent to another server.
     SnapshotPiece = 67,
+    /// One part of the records that a secondary hands back to a primary.
+    Handback = 68,
 }
 
 /// An error from decoding an envelope.

@@ -8,6 +8,7 @@ mod golden;
 mod intentions;
 mod later;
 mod rotations;
+mod takeover;
 
 use std::{collections::BTreeSet, fmt::Debug, sync::Arc, time::Duration};
 
@@ -521,7 +522,7 @@ fn outcomes() -> Vec<Outcome> {
 #[test]
 fn commands_of_each_level() {
     check_levels("commands", Kind::Commands, commands(), Command::level);
-    assert_eq!(names(&commands()).len(), 83, "a new command needs its golden bytes");
+    assert_eq!(names(&commands()).len(), 90, "a new command needs its golden bytes");
 }
 
 #[test]
@@ -533,7 +534,7 @@ fn an_entry_of_schema_1() {
 #[test]
 fn records_of_each_level() {
     check_levels("records", Kind::SnapshotRecords, records(), StateRecord::level);
-    assert_eq!(names(&records()).len(), 58, "a new kind of record needs its golden bytes");
+    assert_eq!(names(&records()).len(), 64, "a new kind of record needs its golden bytes");
 }
 
 #[test]

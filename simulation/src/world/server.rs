@@ -378,6 +378,7 @@ impl Server {
             StartMode::Restart | StartMode::Restored => "again",
             StartMode::Bootstrap => "bootstrap",
             StartMode::BootstrapSecondary(_) => "bootstrap as a secondary",
+            StartMode::Reattach(_) => "reattach",
             StartMode::Join(_) => "join",
         };
         shared.note_detail(

@@ -155,6 +155,16 @@ impl State {
             StateRecord::StagedChunk(staged) => {
                 ensure_unique("a chunk of a restore", self.staged_restore.insert(staged.chunk.number, staged))
             }
+            StateRecord::SuccessionKey(key) => ensure_unique("the succession key", self.succession_key.replace(key)),
+            StateRecord::Takeover(takeover) => ensure_unique("the takeover", self.takeover.replace(takeover)),
+            StateRecord::AwaitedHandback(name) => {
+                ensure_unique("an awaited handback", self.awaited_handbacks.insert(name))
+            }
+            StateRecord::FormerPosition(position) => {
+                ensure_unique("the position in the former primary's log", self.former_position.replace(position))
+            }
+            StateRecord::SupersededBy(name) => ensure_unique("the promoted primary", self.superseded_by.replace(name)),
+            StateRecord::UnloggedRoot(root) => ensure_unique("an imported root", self.unlogged_roots.insert(root)),
             StateRecord::PartnerPolling(polling) => {
                 let former = std::mem::replace(&mut self.partner_polling, polling);
                 ensure_unique(

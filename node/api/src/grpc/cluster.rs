@@ -13,13 +13,15 @@ use carrack_authority::{
     x509::csr::{CsrLimits, VerifiedServerCsr},
 };
 use carrack_base::{keys::sealing::Recipient, log, tls::peer::PeerIdentity};
+use carrack_daemon::leader::fence::handle_fence_request;
 use carrack_daemon::server::{
     context::ServerContext,
     monitoring::reports::{has_recorded_key, server_report},
     reconciler::PROPOSE_TIMEOUT,
 };
 use carrack_proto::server::{
-    FindRequest, FindResponse, JoinRequest, JoinResponse, Peer, ReportRequest, ReportResponse, cluster_server,
+    FenceRequest, FenceResponse, FindRequest, FindResponse, JoinRequest, JoinResponse, Peer, ReportRequest,
+    ReportResponse, cluster_server,
 };
 use carrack_raft::ProposeError;
 use tokio::time::Instant;
@@ -91,6 +93,7 @@ impl ClusterService {
 impl cluster_server::Cluster for ClusterService {
     rpcs! {
         ClusterService:
+        fence(FenceRequest) -> FenceResponse;
         find(FindRequest) -> FindResponse;
         join(JoinRequest) -> JoinResponse;
         report(ReportRequest) -> ReportResponse;
@@ -98,6 +101,10 @@ impl cluster_server::Cluster for ClusterService {
 }
 
 impl ClusterService {
+    async fn fence(&self, request: Request<FenceRequest>) -> Result<Response<FenceResponse>, Status> {
+        handle_fence_request(&self.context, request.into_inner()).await.map(|()| Response::new(FenceResponse {}))
+    }
+
     async fn find(&self, request: Request<FindRequest>) -> Result<Response<FindResponse>, Status> {
         let shown = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.agent_key);
         let applied = self.context.replica.state();

@@ -7,8 +7,10 @@ use carrack_authority::{
     Command, Rejection, State,
     acl::token::federation_secret_digest,
     federation::{AdmitDatacenter, DatacenterInfo},
+    levels::TAKEOVER,
     redacted::Redacted,
     spiffe::Name,
+    takeover::LostServers,
 };
 use carrack_base::log;
 use carrack_daemon::server::{context::ServerContext, reconciler::PROPOSE_TIMEOUT};
@@ -73,7 +75,12 @@ impl FederationService {
         }
         let own =
             state.own_datacenter().ok_or_else(|| Status::unavailable("this datacenter is not initialized yet"))?;
+        let former_primary_cluster_id = match state.takeover().map(|takeover| &takeover.lost) {
+            Some(LostServers::Primary(_, cluster)) => uuid_to_wire(*cluster),
+            _ => Default::default(),
+        };
         Ok(Response::new(WelcomeResponse {
+            former_primary_cluster_id,
             primary: own.name.to_string(),
             cluster_id: uuid_to_wire(own.cluster),
             trust_domain: self.context.identity.trust_domain.to_string(),
@@ -84,14 +91,18 @@ impl FederationService {
 
     async fn join(&self, request: Request<JoinFederationRequest>) -> Result<Response<JoinFederationResponse>, Status> {
         let request = request.into_inner();
-        self.authenticate(&request.secret, &request.datacenter).await?;
+        let state = self.authenticate(&request.secret, &request.datacenter).await?;
         let admit = AdmitDatacenter {
             secret: federation_secret_digest(&request.secret),
             facts: parse_datacenter_facts(&request)?,
         };
         let name = admit.facts.name.clone();
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
-        let proposed = self.context.replica.propose(Command::AdmitDatacenter(Box::new(admit)), deadline).await;
+        let command = match request.is_reattachment && state.supports(TAKEOVER) {
+            true => Command::ReattachDatacenter(Box::new(admit)),
+            false => Command::AdmitDatacenter(Box::new(admit)),
+        };
+        let proposed = self.context.replica.propose(command, deadline).await;
         let proposed = proposed.map_err(|error| match error {
             ProposeError::Overloaded => Status::resource_exhausted(error.to_string()),
             error => Status::unavailable(format!("{error}; it is safe to retry the join")),

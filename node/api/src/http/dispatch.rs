@@ -248,7 +248,7 @@ fn primary_to_forward_to(api_state: &ApiState, answered: &Result<Response, HttpE
 /// another datacenter.
 fn has_local_token(api_state: &ApiState, parameters: &Parameters) -> bool {
     let applied = api_state.context.replica.state();
-    let caller = Caller::identify(parameters.secret.as_ref(), &applied.state, api_state.authorization_context().now);
+    let caller = Caller::identify(parameters.secret.as_ref(), &applied.state, api_state.context.replica.cluster_time());
     caller.is_ok_and(|caller| caller.token().is_ok_and(|token| token.is_local))
 }
 
@@ -324,7 +324,7 @@ fn check_caller(
     parameters: &Parameters,
     text: Option<&str>,
 ) -> Result<(Name, PathVariable), HttpError> {
-    let moment = api_state.authorization_context();
+    let moment = api_state.authorization_context(route);
     let namespace = request_namespace(parameters, state, moment.now);
     let variable = PathVariable::parse(route.right, text, &namespace)?;
     route.right.check(parameters, &namespace, &variable, state, moment)?;

@@ -14,4 +14,5 @@ pub(crate) mod raft;
 pub(crate) mod replica_status;
 pub(crate) mod snapshot_transfers;
 pub(crate) mod status;
+pub(crate) mod takeover;
 pub(crate) mod upgrade;

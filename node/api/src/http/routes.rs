@@ -17,7 +17,7 @@ use super::{
     login,
     login::{auth_methods, binding_rules, dry_run},
     namespaces,
-    operator::{agents, backup, clock, federation, health, members, one_time_tokens, raft, status, upgrade},
+    operator::{agents, backup, clock, federation, health, members, one_time_tokens, raft, status, takeover, upgrade},
     request::{
         authorization::{
             RoutePermission,
@@ -57,6 +57,7 @@ const fn route(method: Method, path: &'static str, right: RoutePermission, handl
         passed_on: None,
         rows: &[],
         is_vaults: false,
+        accepts_stale_token: false,
         handler,
     }
 }
@@ -86,6 +87,12 @@ impl Route {
     const fn node_local(mut self) -> Self {
         self.is_forwardable = false;
         self
+    }
+
+    /// Marks the route as one that must work while the primary is lost. Its handler applies `acl.token_staleness_max`.
+    const fn without_primary(mut self) -> Self {
+        self.accepts_stale_token = true;
+        self.node_local()
     }
 
     /// Declares the permissions that the handler checks on the resources named in the request.
@@ -411,6 +418,8 @@ pub static ROUTES: &[Route] = &[
     .any_namespace()
     .primary_fallback(),
     put("/v1/carrack/federation/token", OperatorWrite, |call| Box::pin(federation::create_token(call))),
+    put("/v1/carrack/promotion", Management, |call| Box::pin(takeover::promote(call))).without_primary(),
+    delete("/v1/carrack/lost-servers", OperatorWrite, |call| Box::pin(takeover::dismiss(call))),
     delete("/v1/carrack/federation/{datacenter}", OperatorWrite, |call| Box::pin(federation::remove(call))),
     put("/v1/carrack/agent-token", OperatorWrite, |call| Box::pin(agents::create_token(call))),
     post("/v1/carrack/agent-login", Public, |call| Box::pin(login::agent::login(call))).any_namespace(),

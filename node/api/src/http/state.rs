@@ -16,7 +16,7 @@ use tokio::{
 
 use super::{
     acl::token_list_cache::TokenListCache, forwarding::permits::ForwardingLimits,
-    request::authorization::AuthorizationContext,
+    request::authorization::AuthorizationContext, routes::Route,
 };
 
 /// Maximum number of concurrent blocking queries without a token. Anyone can send these.
@@ -78,11 +78,11 @@ impl ApiState {
     }
 
     /// Returns the node name, cluster time and token staleness limit for a permission check.
-    pub(crate) fn authorization_context(&self) -> AuthorizationContext<'_> {
+    pub(crate) fn authorization_context(&self, route: &Route) -> AuthorizationContext<'_> {
         AuthorizationContext {
             node: &self.context.identity.name,
             now: self.context.replica.cluster_time(),
-            token_staleness_max: self.context.token_staleness_max,
+            token_staleness_max: self.context.token_staleness_max.filter(|_| !route.accepts_stale_token),
         }
     }
 

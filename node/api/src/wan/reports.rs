@@ -1,13 +1,22 @@
-//! The `Reports` service: a secondary sends its status report, and receives the primary's.
+//! The `Reports` service: a secondary sends its status report, and receives the primary's. The same service
+//! carries the messages of a takeover.
 
 use std::sync::Arc;
 
-use carrack_base::tls::wan_port::attach_peer_datacenter;
-use carrack_daemon::server::{context::ServerContext, monitoring::reports::datacenter_report};
-use carrack_proto::server::{DatacenterReport, reports_server};
+use carrack_authority::Command;
+use carrack_base::{log, tls::wan_port::attach_peer_datacenter};
+use carrack_daemon::server::{
+    context::ServerContext, federation::wan::ReplicaLog, monitoring::reports::datacenter_report,
+};
+use carrack_proto::{
+    server::{
+        DatacenterReport, HandbackRequest, HandbackResponse, SupersedeRequest, SupersedeResponse, reports_server,
+    },
+    stored::{self, Kind},
+};
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
 
-use super::{PeerInterceptor, REQUEST_BYTES_MAX, WanParts, peer, quotas::DatacenterQuotas};
+use super::{PeerInterceptor, REQUEST_BYTES_MAX, WanParts, peer, quotas::DatacenterQuotas, record};
 use crate::{
     http::{self, ApiState},
     rpcs::rpcs,
@@ -16,6 +25,7 @@ use crate::{
 /// The `Reports` gRPC service, which exchanges status reports between datacenters.
 pub struct Reports {
     context: Arc<ServerContext>,
+    log: Arc<ReplicaLog>,
     shares: Arc<DatacenterQuotas>,
 }
 
@@ -26,6 +36,7 @@ pub fn reports(
 ) -> InterceptedService<reports_server::ReportsServer<Reports>, PeerInterceptor> {
     let server = reports_server::ReportsServer::new(Reports {
         context: http::server_context(api_state),
+        log: parts.log.clone(),
         shares: parts.shares.clone(),
     });
     InterceptedService::new(server.max_decoding_message_size(REQUEST_BYTES_MAX), attach_peer_datacenter)
@@ -35,6 +46,8 @@ impl reports_server::Reports for Reports {
     rpcs! {
         Reports:
         exchange(DatacenterReport) -> DatacenterReport;
+        hand_back(HandbackRequest) -> HandbackResponse;
+        supersede(SupersedeRequest) -> SupersedeResponse;
     }
 }
 
@@ -51,6 +64,30 @@ impl Reports {
             request.into_inner(),
             context.replica.cluster_time(),
         );
-        Ok(Response::new(datacenter_report(context, &applied.state)))
+        let awaits_handback = applied.state.awaits_handback(&peer.datacenter);
+        Ok(Response::new(DatacenterReport { awaits_handback, ..datacenter_report(context, &applied.state) }))
+    }
+
+    async fn hand_back(&self, request: Request<HandbackRequest>) -> Result<Response<HandbackResponse>, Status> {
+        let peer = peer(&request)?;
+        if !self.context.replica.state().state.awaits_handback(&peer.datacenter) {
+            return Err(Status::failed_precondition("the primary has not requested a handback from this datacenter"));
+        }
+        let part = stored::decode(Kind::Handback, &request.into_inner().part);
+        let part = part.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        record(&self.log, Command::MergeHandback { datacenter: peer.datacenter, cluster: peer.cluster, part }).await?;
+        Ok(Response::new(HandbackResponse {}))
+    }
+
+    async fn supersede(&self, request: Request<SupersedeRequest>) -> Result<Response<SupersedeResponse>, Status> {
+        let peer = peer(&request)?;
+        self.shares.for_datacenter(&peer.datacenter).admit_report()?;
+        if self.context.replica.state().state.superseded_by().is_none() {
+            record(&self.log, Command::Supersede { datacenter: peer.datacenter.clone(), cluster: peer.cluster })
+                .await?;
+            log::error!(promoted = %peer.datacenter, "another datacenter was promoted to primary; this datacenter is \
+                fenced and issues no more certificates");
+        }
+        Ok(Response::new(SupersedeResponse {}))
     }
 }

@@ -12,6 +12,7 @@ use std::{
 };
 
 use age::secrecy::ExposeSecret;
+use carrack_authority::redacted::Redacted;
 use low_order::has_low_order;
 use zeroize::Zeroizing;
 
@@ -56,14 +57,12 @@ impl FromStr for Recipient {
         let parsed = age::x25519::Recipient::from_str(text).map(|recipient| recipient.to_string());
         match parsed {
             Ok(recipient) if !has_low_order(&recipient) => Ok(Self(recipient.into())),
-            _ => Err(SealError::BadRecipient { text: text.chars().take(RECIPIENT_SHOWN_CHARS).collect() }),
+            _ => Err(SealError::BadRecipient { text: Redacted::new(text).to_string() }),
         }
     }
 }
 
 const IDENTITY_PREFIX: &str = "AGE-SECRET-KEY-";
-/// Maximum number of characters of an invalid recipient to quote in an error. A valid recipient has 62.
-const RECIPIENT_SHOWN_CHARS: usize = 70;
 
 /// An age X25519 identity: the private key that decrypts sealed values. It is zeroized on drop and redacted in `Debug`
 /// output.
@@ -118,7 +117,7 @@ pub enum SealError {
     /// The text is not a valid age recipient.
     #[error("`{text}` is not an age recipient: expected `age1` followed by 58 characters, as printed by `age-keygen`")]
     BadRecipient {
-        /// The invalid input, truncated.
+        /// The invalid input, redacted because it may be a misplaced secret.
         text: String,
     },
     /// A secret key was supplied where a public key is expected.

@@ -30,6 +30,7 @@ use crate::network::Network;
 pub struct AnyServerDialer {
     network: Arc<dyn Network>,
     connector: TlsConnector,
+    unverified: TlsConnector,
     rule: Arc<AnyServerRule>,
     clock: TlsClock,
 }
@@ -45,8 +46,9 @@ impl AnyServerDialer {
         let members = MemberVerifier::new(trust.clone(), None);
         let others = WanVerifier::new(wan_trust.clone(), None);
         let rule = Arc::new(AnyServerRule { trust: trust.clone(), members, others });
-        let connector = TlsConnector::from(mutual_client(identity, rule.clone(), &clock));
-        Self { network, connector, rule, clock }
+        let connector = TlsConnector::from(mutual_client(identity.clone(), rule.clone(), &clock));
+        let unverified = TlsConnector::from(mutual_client(identity, Arc::new(UnverifiedServerRule), &clock));
+        Self { network, connector, unverified, rule, clock }
     }
 
     /// Connects to `host:port`, and returns the stream with the server's verified identity.
@@ -59,6 +61,12 @@ impl AnyServerDialer {
         let server = verified.map_err(|refusal| io::Error::new(io::ErrorKind::InvalidData, refusal))?;
         Ok((Box::new(stream), server.id))
     }
+
+    /// Connects to a server that is no longer trusted, and returns the identity that it claims. The caller must send no
+    /// secret and trust no response.
+    pub async fn dial_unverified(&self, address: &str) -> io::Result<(BoxedStream, ServerId)> {
+        connect_unverified(&*self.network, &self.unverified, address).await
+    }
 }
 
 /// Returns the identity that the server at `host:port` claims, without verifying it. The caller has no CA bundle yet,
@@ -70,6 +78,14 @@ pub async fn probe_unverified_server_id(
 ) -> io::Result<ServerId> {
     let connector =
         TlsConnector::from(Arc::new(client(Verifier::new(Arc::new(UnverifiedServerRule)), clock, Alpn::Http2, None)));
+    connect_unverified(network, &connector, address).await.map(|(_, id)| id)
+}
+
+async fn connect_unverified(
+    network: &dyn Network,
+    connector: &TlsConnector,
+    address: &str,
+) -> io::Result<(BoxedStream, ServerId)> {
     let stream = timeout(CONNECT_TIMEOUT, network.connect(address)).await.map_err(timed_out)??;
     let stream = timeout(HANDSHAKE_TIMEOUT, connector.connect(placeholder_server_name(), stream))
         .await
@@ -77,7 +93,8 @@ pub async fn probe_unverified_server_id(
         .map_err(explain)?;
     let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let named = read_server(presented, PeerSide::Server);
-    named.map(|(_, id)| id).map_err(|refusal| io::Error::new(io::ErrorKind::InvalidData, refusal))
+    let (_, id) = named.map_err(|refusal| io::Error::new(io::ErrorKind::InvalidData, refusal))?;
+    Ok((Box::new(stream), id))
 }
 
 /// A certificate verifier that accepts any certificate that contains a server ID, without verifying its chain.

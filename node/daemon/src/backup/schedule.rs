@@ -9,7 +9,12 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{WatchKey, plan::seal::can_unseal_everything, root::Ca, time::Timestamp};
+use carrack_authority::{
+    WatchKey,
+    plan::{seal::can_unseal_everything, server_ca::lacks_succession_key},
+    root::Ca,
+    time::Timestamp,
+};
 use carrack_base::{config::BackupSettings, log};
 use carrack_raft::{AppliedState, Directory, error_chain::describe, ports::Files};
 use futures::future::{BoxFuture, FutureExt};
@@ -126,8 +131,9 @@ impl Task for BackupTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let state = &observed.state;
-            // A new datacenter has no root to back up yet, and a new server cannot sign a backup yet.
-            if state.roots(Ca::Mesh).active().is_none() || !can_unseal_everything(state, self.context.identity.node) {
+            // A new datacenter has no root or succession key to back up yet, and a new server cannot sign a backup yet.
+            let is_incomplete = state.roots(Ca::Mesh).active().is_none() || lacks_succession_key(state);
+            if is_incomplete || !can_unseal_everything(state, self.context.identity.node) {
                 return Ok(Step::Idle(self.settings.interval.min(CHECK_INTERVAL)));
             }
             let saved = self.save_if_due().await.map_err(|error| describe(&*error));

@@ -5,6 +5,7 @@ use carrack_authority::{
     State,
     login::{AuthMethod, KUBERNETES},
     plan::seal::{SealedRecord, sealed_records},
+    root::SealedKey,
     x509::CertificateFacts,
 };
 use carrack_base::keys::{
@@ -53,6 +54,8 @@ pub struct RecoveredSecrets {
     pub keys: Vec<(SealedRecord, Zeroizing<Vec<u8>>)>,
     /// The Kubernetes auth methods that have a reviewer token, each with that token if it is recoverable.
     pub reviewer_tokens: Vec<(AuthMethod, Option<Zeroizing<String>>)>,
+    /// The private half of the succession key, if the backup has one.
+    pub succession_key: Option<Zeroizing<Vec<u8>>>,
 }
 
 /// Decrypts the secrets of `backup`, whose state is `state`, with any of `identities`. Fails unless every CA key
@@ -63,12 +66,15 @@ pub fn recover(
     sealer: &dyn Sealer,
     key_factory: &dyn KeyFactory,
 ) -> Result<RecoveredSecrets, BackupError> {
-    let mut recovered = RecoveredSecrets { keys: Vec::new(), reviewer_tokens: Vec::new() };
-    for record in sealed_records(state) {
-        let Some(sealed) = record.key() else { continue };
+    let mut recovered = RecoveredSecrets { keys: Vec::new(), reviewer_tokens: Vec::new(), succession_key: None };
+    let unseal = |sealed: &SealedKey, name: String| {
         let recipients = sealed.recovery.clone().ok_or(BackupError::NoRecipient)?;
         let secret = identities.iter().find_map(|identity| sealer.unseal(sealed.ciphertext.as_bytes(), identity).ok());
-        let secret = secret.ok_or_else(|| BackupError::WrongRecoveryKey { secret: record.to_string(), recipients })?;
+        secret.ok_or(BackupError::WrongRecoveryKey { secret: name, recipients })
+    };
+    for record in sealed_records(state) {
+        let Some(sealed) = record.key() else { continue };
+        let secret = unseal(sealed, record.to_string())?;
         if !backup.is_authenticated_by(&secret) || !matches_certificate(&record, &secret, key_factory) {
             return Err(BackupError::Forged { secret: record.to_string() });
         }
@@ -79,6 +85,8 @@ pub fn recover(
     if !recovered.keys.iter().any(has_signer) {
         return Err(BackupError::Forged { secret: "the key of the server CA".into() });
     }
+    let succession_key = state.succession_key().and_then(|key| key.sealed_key.as_ref());
+    recovered.succession_key = succession_key.map(|sealed| unseal(sealed, "the succession key".into())).transpose()?;
     for method in state.logins().methods() {
         let Some(sealed) = settings_with_token(method).and_then(|settings| settings.token) else { continue };
         let token = identities.iter().find_map(|identity| sealed.unseal(sealer, identity).ok());

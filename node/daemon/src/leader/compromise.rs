@@ -108,7 +108,7 @@ impl CompromiseTask {
 /// the new one.
 pub fn compromise_rotation(state: &State) -> Result<Command, StepError> {
     let active = state.roots(Ca::Mesh).active().ok_or("there is no active root")?;
-    let (provider, key_kind) = (active.made.provider.clone(), state.ca_config().config.key_kind);
+    let (provider, key_kind) = (active.made.next_provider(), state.ca_config().config.key_kind);
     Ok(Command::StartRotation(Box::new(RotationRequest {
         cause: RotationCause::Compromise,
         expected_active: active.made.id,

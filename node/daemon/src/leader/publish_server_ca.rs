@@ -96,8 +96,7 @@ impl Task for PublishServerCaTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let state = &observed.state;
-            let roots: Vec<_> = state.roots(Ca::Server).bundle().iter().map(|it| it.made.certificate.clone()).collect();
-            let roots = pem::encode_certificates(&roots);
+            let roots = pem::encode_certificates(&state.server_trust_anchors());
             self.sent
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)

@@ -11,7 +11,7 @@ use carrack_authority::{
         renew::RECHECK_INTERVAL,
         seal::{Reseal, SealedRecord, plan},
     },
-    root::Ca,
+    root::{Ca, SealedKey},
 };
 use carrack_integrations::provider::{BuiltinProvider, SealRecipients};
 use carrack_raft::{AppliedState, Replica};
@@ -67,22 +67,26 @@ impl SealTask {
         let Some(former) = reseal.sealed.key() else { return Ok(()) };
         let seal_to = SealRecipients { slots: reseal.slots, recovery: reseal.recovery };
         let anew = self.builtin.reseal(former, &seal_to).map_err(|error| error.to_string())?;
-        let command = match reseal.sealed {
-            SealedRecord::Root(ca, root) => {
-                Command::ResealRoot { ca, root: root.made.id, expected: root.modified, sealed: anew }
-            }
-            SealedRecord::Provider(provider) => {
-                let (expected, provider) = (provider.modified, ExternalProvider::clone(&provider));
-                let provider = Box::new(ExternalProvider { settings: anew, ..provider });
-                Command::PutExternalProvider { expected, provider }
-            }
-            SealedRecord::RequestedRoot(requested) => {
-                let (expected, requested) = (requested.modified, RequestedRoot::clone(&requested));
-                let requested = Box::new(RequestedRoot { sealed_key: Some(anew), ..requested });
-                Command::PutRequestedRoot { expected, requested }
-            }
-        };
-        propose(&self.replica, command).await?;
+        propose(&self.replica, reseal_command(reseal.sealed, anew)).await?;
         Ok(())
+    }
+}
+
+/// Returns the command that replaces the sealed secret in `record` with `anew`.
+pub(crate) fn reseal_command(record: SealedRecord, anew: SealedKey) -> Command {
+    match record {
+        SealedRecord::Root(ca, root) => {
+            Command::ResealRoot { ca, root: root.made.id, expected: root.modified, sealed: anew }
+        }
+        SealedRecord::Provider(provider) => {
+            let (expected, provider) = (provider.modified, ExternalProvider::clone(&provider));
+            let provider = Box::new(ExternalProvider { settings: anew, ..provider });
+            Command::PutExternalProvider { expected, provider }
+        }
+        SealedRecord::RequestedRoot(requested) => {
+            let (expected, requested) = (requested.modified, RequestedRoot::clone(&requested));
+            let requested = Box::new(RequestedRoot { sealed_key: Some(anew), ..requested });
+            Command::PutRequestedRoot { expected, requested }
+        }
     }
 }

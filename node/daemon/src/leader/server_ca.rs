@@ -1,11 +1,11 @@
 //! Replaces the server CA's root. The previous root is removed from the trust bundle once no reachable server presents
-//! a certificate issued under it.
+//! a certificate issued under it. The same task keeps the succession key current.
 
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
-    plan::server_ca::{ServerCaStep, expired_at, server_ca},
+    plan::server_ca::{ServerCaStep, expired_at, is_succession_key_due, server_ca},
     root::Ca,
     time::Timestamp,
 };
@@ -29,6 +29,15 @@ pub struct ServerCaTask {
     pub replica: Replica,
     pub builtin: Arc<BuiltinProvider>,
     pub presence: Arc<ServerPresence>,
+}
+
+impl ServerCaTask {
+    fn new_succession_key(&self, state: &State, now: Timestamp) -> Result<Command, StepError> {
+        let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
+        let seal_to = SealRecipients { slots: Vec::new(), recovery: cluster.recovery.clone() };
+        let key = self.builtin.generate_server_root(&cluster.id, &cluster.datacenter, now, &seal_to)?;
+        Ok(Command::SetSuccessionKey(Some(Box::new(key))))
+    }
 }
 
 impl Task for ServerCaTask {
@@ -56,6 +65,10 @@ impl Task for ServerCaTask {
                     propose(&self.replica, Command::PruneServerRoot { root, expected }).await?;
                     log::info!(%root, "removed the server CA's retired root from the trust bundle, because no server uses a \
                          certificate issued under it");
+                }
+                None if is_succession_key_due(state, now) => {
+                    propose(&self.replica, self.new_succession_key(state, now)?).await?;
+                    log::info!("generated a succession key, which only the recovery key can decrypt");
                 }
                 None => {
                     let is_draining = state.roots(Ca::Server).bundle().len() > 1;

@@ -8,4 +8,5 @@ pub mod join;
 pub mod join_primary;
 pub mod join_token;
 pub mod one_time_token;
+pub mod reattach;
 pub mod token_format;

@@ -2,6 +2,7 @@
 
 pub(crate) mod bundle_fetch_status;
 pub mod forwarding;
+pub(crate) mod handback;
 pub mod refresh_hint;
 pub mod secondary;
 pub mod wan;

@@ -6,6 +6,7 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
+pub use carrack_authority::root::BUILTIN;
 use carrack_authority::{
     external_ca::RequestedRoot,
     id::{Revision, Serial},
@@ -42,9 +43,6 @@ use zeroize::Zeroizing;
 use super::{
     CaProvider, CrossCertToSign, IssuerToSign, ProviderError, RootRequest, SealRecipients, certificate_error, signing,
 };
-
-/// The provider's name in root records.
-pub const BUILTIN: &str = "builtin";
 
 /// The lifetime of a server CA root.
 pub const SERVER_ROOT_TTL: Duration = Duration::from_secs(10 * 365 * 86_400);
@@ -108,13 +106,24 @@ impl BuiltinProvider {
         former: &Root,
     ) -> Result<NewRoot, ProviderError> {
         let mut root = self.generate_server_root(cluster, datacenter, now, seal_to)?;
+        let cross_cert = self.cross_sign_server_root(&self.open(former)?, &root, cluster, now)?;
+        let behind = [cross_cert, former.made.certificate.clone()].into_iter().chain(former.made.chain.iter().cloned());
+        root.chain = behind.take(ROOT_CHAIN_MAX).collect();
+        Ok(root)
+    }
+
+    /// Cross-signs a new root of the server CA, so that peers that trust `signed_by` accept it.
+    pub fn cross_sign_server_root(
+        &self,
+        signed_by: &CertificateAuthority,
+        root: &NewRoot,
+        cluster: &Uuid,
+        now: Timestamp,
+    ) -> Result<Der, ProviderError> {
         let new_root = CertificateFacts::read(root.certificate.as_bytes()).map_err(certificate_error)?;
         let trust_domain = &cluster_trust_domain(cluster);
         let profile = CrossCertProfile { new_root: &new_root, trust_domain, serial: self.serial(), now };
-        let bridge = sign_cross_cert(&self.open(former)?, &profile).map_err(certificate_error)?;
-        let behind = [bridge.der, former.made.certificate.clone()].into_iter().chain(former.made.chain.iter().cloned());
-        root.chain = behind.take(ROOT_CHAIN_MAX).collect();
-        Ok(root)
+        Ok(sign_cross_cert(signed_by, &profile).map_err(certificate_error)?.der)
     }
 
     /// Signs a server certificate under a root of the server CA.
@@ -141,7 +150,7 @@ impl BuiltinProvider {
     }
 
     /// Encrypts data to every server and to the recovery recipients.
-    pub(crate) fn seal_bytes(&self, bytes: &[u8], seal_to: &SealRecipients) -> Result<SealedKey, ProviderError> {
+    pub fn seal_bytes(&self, bytes: &[u8], seal_to: &SealRecipients) -> Result<SealedKey, ProviderError> {
         let texts = seal_to.slots.iter().map(|(_, recipient)| recipient.as_str());
         let texts = texts.chain(recovery_recipients(seal_to.recovery.as_deref()));
         let recipients = texts.map(|text| text.parse::<Recipient>()).collect::<Result<Vec<_>, _>>();
@@ -196,6 +205,13 @@ impl BuiltinProvider {
     /// Decrypts the key of a root and returns a signer for it.
     pub fn signer(&self, root: &Root) -> Result<Arc<dyn Signer>, ProviderError> {
         Ok(self.maker.signer(&self.unseal(root)?)?)
+    }
+
+    /// Returns a signer for the PEM-encoded private key of `root`. Fails if the key belongs to another certificate.
+    pub fn signer_from_pem(&self, root: &NewRoot, pem: &[u8]) -> Result<Arc<dyn Signer>, ProviderError> {
+        let signer = self.maker.signer(&self.import_key(pem)?)?;
+        CertificateAuthority::new(root.certificate.clone(), signer.clone()).map_err(certificate_error)?;
+        Ok(signer)
     }
 
     fn open(&self, root: &Root) -> Result<CertificateAuthority, ProviderError> {

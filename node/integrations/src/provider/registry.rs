@@ -57,6 +57,9 @@ impl Providers {
 
     /// Returns the provider that holds the key of a root.
     pub fn for_root(&self, state: &State, root: &Root) -> Result<Arc<dyn CaProvider>, ProviderError> {
+        if root.made.is_key_lost() {
+            return Err(ProviderError::KeyLost(root.made.id));
+        }
         self.by_name(state, &root.made.provider)
     }
 

@@ -59,9 +59,9 @@ impl NamespaceClass {
             Command::Members(MembersCommand::Remove { .. })
             | Command::Token(TokenCommand::Join { .. } | TokenCommand::Agent { .. } | TokenCommand::Delete { .. })
             | Command::Upgrade(UpgradeCommand::Finish)
-            | Command::Snapshot(SnapshotCommand::Restore { plan: false, .. })
+            | Command::Snapshot(SnapshotCommand::Restore { plan: false, .. } | SnapshotCommand::Recover(_))
             | Command::Clock(ClockCommand::SetBack)
-            | Command::Federation(FederationCommand::Token { .. } | FederationCommand::Remove { .. })
+            | Command::Federation(FederationCommand::Token { .. } | FederationCommand::Remove { .. } | FederationCommand::Promote(_))
             | Command::Jwt(JwtCommand::Revoke { .. })
             | Command::Bundle(BundleCommand::Set { .. } | BundleCommand::Federate(_) | BundleCommand::Delete { .. }) => {
                 DatacenterWide
@@ -126,6 +126,7 @@ impl NamespaceClass {
             | CaCommand::RecoveryKey { .. }
             | CaCommand::Csr(_)
             | CaCommand::Import(_)
+            | CaCommand::DismissLostServers
             | CaCommand::Halt
             | CaCommand::Unhalt
             | CaCommand::Rotate(_)

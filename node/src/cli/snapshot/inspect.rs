@@ -89,6 +89,15 @@ pub(super) fn read_recovery_key(path: &Path) -> Result<Vec<SealingIdentity>, Cli
     })
 }
 
+/// Returns a warning if the backup has recovery recipients but no succession key.
+pub(super) fn succession_warning(state: &State) -> Option<String> {
+    (state.succession_key().is_none() && state.recovery_recipients().next().is_some()).then(|| {
+        "the backup has no succession key, which needs feature level 3. After a recovery, returning servers are not \
+         fenced, and peers need new tokens if the server CA was rotated after the backup"
+            .into()
+    })
+}
+
 fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSecrets>) -> Summary {
     let (head, acl) = (&backup.head, state.acl());
     let roots = state.roots(Ca::Mesh).bundle().into_iter().map(|root| RootSummary {
@@ -123,6 +132,7 @@ fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSec
                 .into(),
         );
     }
+    warnings.extend(succession_warning(state));
     Summary {
         datacenter: head.datacenter.to_string(),
         primary_datacenter: state.primary().map(ToString::to_string),

@@ -74,7 +74,7 @@ pub(crate) fn acknowledgement_records() -> [StateRecord; 2] {
     [StateRecord::Acknowledgement(told), StateRecord::Modified(WatchKey::Acknowledgements, Revision(199))]
 }
 
-fn revoked_issuer() -> RevokedIssuer {
+pub(crate) fn revoked_issuer() -> RevokedIssuer {
     let (issuer, root, reason) = (KeyId([200; 20]), KeyId([201; 20]), "lost machine".to_owned());
     RevokedIssuer { issuer, root, until: Timestamp(202), reason, revoked_at: Timestamp(203) }
 }

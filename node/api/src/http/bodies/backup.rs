@@ -42,3 +42,24 @@ pub struct RecoveryKeyResponse {
     /// The secrets that the leader has not yet encrypted to exactly these recipients.
     pub pending: Vec<String>,
 }
+
+/// The response of `PUT /v1/carrack/promotion`.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct PromotionResponse {
+    pub datacenter: String,
+    pub former_primary: String,
+    /// Whether this datacenter is now the primary. `false` for a plan.
+    pub promoted: bool,
+    /// The time until which every table was in sync with the former primary. `None` once the datacenter is promoted.
+    pub replicated_until: Option<String>,
+    /// The active root.
+    #[serde(rename = "RootID")]
+    pub root_id: String,
+    /// Whether the datacenter has the private key of that root.
+    pub has_root_key: bool,
+    /// The ID of the rotation in progress.
+    pub rotation: Option<u64>,
+    /// The other secondaries, which must be reattached.
+    pub reattach: Vec<String>,
+}

@@ -342,7 +342,7 @@ fn reimport_active_root(state: &State, root: &Root) -> Result<ImportedRoot, Http
 }
 
 fn provider_generated_root(call: &RequestContext, state: &State, key_kind: KeyKind) -> Result<RootSource, HttpError> {
-    let provider = active_root(state)?.made.provider.clone();
+    let provider = active_root(state)?.made.next_provider();
     call.api_state
         .context
         .providers

@@ -3,7 +3,11 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use axum::response::Response;
-use carrack_authority::{Command, State, login::KUBERNETES, plan::seal::sealed_records};
+use carrack_authority::{
+    Command, State,
+    login::KUBERNETES,
+    plan::{seal::sealed_records, server_ca::lacks_succession_key},
+};
 use carrack_base::{json_fields::Fields, keys::sealing::Recipient, log};
 use carrack_integrations::auth::kubernetes::settings::Settings;
 use tokio::time::{Instant, sleep};
@@ -51,8 +55,9 @@ fn describe(state: &State) -> RecoveryKeyResponse {
         Settings::from_stored(&method.config).is_ok_and(|it| it.token.is_some_and(|token| !token.is_for(&recipients)))
     });
     let tokens = tokens.map(|method| format!("the reviewer token of the auth method `{}`", method.name));
+    let succession_key = lacks_succession_key(state).then(|| "the succession key".to_owned());
     RecoveryKeyResponse {
         recipients: state.recovery_recipients().map(str::to_owned).collect(),
-        pending: keys.map(|record| record.to_string()).chain(tokens).collect(),
+        pending: keys.map(|record| record.to_string()).chain(tokens).chain(succession_key).collect(),
     }
 }

@@ -243,7 +243,7 @@ impl RotationOptions {
             WITHOUT_CROSS_SIGNING_OPTION,
         )? && self.is_cross_signed;
         let key_kind = self.key_kind.unwrap_or(state.ca_config().config.key_kind);
-        let provider = self.provider.unwrap_or_else(|| active.made.provider.clone());
+        let provider = self.provider.unwrap_or_else(|| active.made.next_provider());
         providers.by_name(state, &provider).map_err(|error| HttpError::BadRequest(format!("Provider: {error}")))?;
         let wanted = RootSource::Generated { provider, key_kind };
         let is_cross_signed = is_cross_signed

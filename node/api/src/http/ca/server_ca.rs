@@ -2,7 +2,7 @@
 
 use axum::response::Response;
 use carrack_authority::{
-    Rejection, State,
+    Command, Rejection, State,
     id::NodeId,
     levels::SERVER_CA,
     plan::{
@@ -33,9 +33,8 @@ struct ServerCaRotationResponse {
 
 const NOT_CROSS_SIGNED: &str = "the previous root had expired, so it could not cross-sign the new one. The servers of this datacenter renew \
      their certificates automatically. HTTPS clients need the new server-ca.pem. Each agent must join again, with a \
-     new token and an empty data directory. Other datacenters do not trust the new root: run `carrack federation \
-     remove` in the primary for each affected secondary, and join it again with a new token and empty data \
-     directories";
+     new token. Other datacenters do not trust the new root: run `carrack federation remove` in the primary for each \
+     affected secondary, and reattach it with a new token (docs/operations/recovery.md)";
 
 /// Replaces the root of the server CA. If the request has `RemovedNodeID`, the root is replaced only if that server
 /// could have decrypted the current root key, so the request is idempotent.
@@ -51,6 +50,10 @@ pub(crate) async fn rotate(call: RequestContext) -> Result<Response, HttpError> 
     let mut root = active_root_id(state)?;
     let warning = expired_at(state, call.now()).filter(|_| is_new).map(|_| NOT_CROSS_SIGNED);
     if is_new {
+        // The removed server could have installed a succession key of its own.
+        if removed.is_some() && state.succession_key().is_some() {
+            call.propose(Command::SetSuccessionKey(None)).await?;
+        }
         let command = operator_replacement(&call.api_state.context.builtin, state, call.now());
         let proposed = call.propose(command.map_err(|error| HttpError::Internal(format_chain(&*error)))?).await;
         // The leader also replaces the root after `ca revoke --server`, and may have won the race.

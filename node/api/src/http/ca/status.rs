@@ -312,7 +312,8 @@ fn entry(rotation: &Rotation, phase: String) -> RotationEntry {
         ended_at: None,
         waits: Vec::new(),
         rolls_back: rotation.cause == RotationCause::RollBack,
-        irreversible: rotation.cause == RotationCause::Compromise,
+        irreversible: rotation.cause == RotationCause::Compromise
+            || (rotation.cause == RotationCause::LostKey && rotation.activated_at.is_some()),
         cut_off_if_forced: Vec::new(),
         partner_wait_until: None,
     }

@@ -105,6 +105,7 @@ static LOG_IN_ROUTE: Route = Route {
     passed_on: None,
     rows: &[],
     is_vaults: false,
+    accepts_stale_token: false,
     handler: |call| Box::pin(login(call)),
 };
 

@@ -2,7 +2,7 @@
 //! metrics need a token.
 
 use axum::{body::Body, http::StatusCode, response::Response};
-use carrack_authority::{State, root::Ca, time::Timestamp};
+use carrack_authority::{State, root::Ca, spiffe::Name, time::Timestamp};
 use carrack_base::telemetry::{
     labels::Queue,
     metrics::{AlertReading, Metrics},
@@ -93,6 +93,9 @@ pub(crate) fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<S
     if let Some(removal) = context.removal_reason() {
         return vec![removal.to_owned()];
     }
+    if let Some(promoted) = state.superseded_by() {
+        return vec![superseded_problem(promoted)];
+    }
     let mut reasons = Vec::new();
     if state.cluster().is_none() {
         reasons.push("the datacenter is not initialized yet: this server has no state".into());
@@ -122,4 +125,14 @@ pub(crate) fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<S
         reasons.push(format!("this server has {}", missing_issuer_reason(state)));
     }
     reasons
+}
+
+/// Describes a primary that the datacenter `promoted` has superseded.
+pub(crate) fn superseded_problem(promoted: &Name) -> String {
+    format!(
+        "this datacenter is fenced and accepts no changes or certificate requests, because `{promoted}` was \
+             promoted to primary. Reattach it to `{promoted}` or stop its servers (docs/operations/recovery.md). If no \
+             operator promoted `{promoted}`, treat it as compromised and run `carrack federation remove {promoted}` \
+             here"
+    )
 }

@@ -29,7 +29,7 @@ use carrack_raft::rejoin_instructions;
 
 use super::{
     federation, health, integration_problems, members, raft, replica_status::ReplicaSummary, snapshot_transfers,
-    upgrade,
+    takeover, upgrade,
 };
 use crate::http::{
     bodies::status::{
@@ -101,12 +101,13 @@ fn problems(
 ) -> Vec<String> {
     let context = &call.api_state.context;
     let mut problems: Vec<String> = health::not_ready_reasons(context, state);
-    // A removed server's knowledge of the other servers is out of date.
-    if context.removal_reason().is_some() {
+    // A removed server's or superseded primary's knowledge of the others is out of date.
+    if context.removal_reason().is_some() || state.superseded_by().is_some() {
         return problems;
     }
     problems.extend(alerts::compromised_roots(context, state).into_iter().map(|root| root.problem));
     problems.extend(alerts::stalled_rotation(context, state));
+    problems.extend(takeover::problems(state));
     problems.extend(reports::backup_problems(context, state));
     problems.extend(settings::mismatches(context, state));
     problems.extend(privileged_anonymous_token(state));

@@ -28,6 +28,7 @@ use super::{
 };
 use crate::http::{
     error::{HttpError, RETRY_AFTER},
+    operator::health,
     response::{Freshness, ResponseBuilder},
     state::ApiState,
 };
@@ -82,6 +83,8 @@ pub struct Route {
     pub rows: &'static [&'static str],
     /// Whether the route belongs to the Vault-compatible API, which has its own headers and error format.
     pub is_vaults: bool,
+    /// Whether the route's permission check ignores `acl.token_staleness_max`.
+    pub accepts_stale_token: bool,
     pub handler: Handler,
 }
 
@@ -279,7 +282,7 @@ impl RequestContext {
             &namespace,
             &self.variable,
             &applied.state,
-            self.api_state.authorization_context(),
+            self.api_state.authorization_context(self.route),
         )?;
         let freshness = self.freshness(&applied, consistency);
         Ok(StateView { applied, caller, freshness, scope: self.parameters.explicit_namespace.clone() })
@@ -380,6 +383,9 @@ impl RequestContext {
         if authorize(&command, self.route.right, &view.caller, view.state())? == Verdict::NothingToDelete {
             return Ok(ProposalResult { index: view.state().index(), outcome: Outcome::Done });
         }
+        if let Some(promoted) = view.state().superseded_by().filter(|_| !is_allowed_when_superseded(&command)) {
+            return Err(HttpError::Conflict(health::superseded_problem(promoted)));
+        }
         drop(view);
         let deadline = Instant::now() + WRITE_TIMEOUT;
         let proposed = replica.propose(command, deadline).await.map_err(map_propose_error)?;
@@ -442,4 +448,17 @@ fn map_watch_error(_: TooManyWatchers) -> HttpError {
 
 fn shutting_down_error() -> HttpError {
     HttpError::Unavailable("this server is shutting down; retry on another server".into())
+}
+
+/// Returns whether a primary that was superseded by a promotion still accepts a command. Any other change would not
+/// reach the federation. These commands keep the servers running, or respond to a false notice of promotion.
+const fn is_allowed_when_superseded(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::RemoveDatacenter { .. }
+            | Command::ReportCompromise { .. }
+            | Command::RevokeIssuer { .. }
+            | Command::BootstrapAcl { .. }
+            | Command::RequestRemoval { .. }
+    )
 }

@@ -99,7 +99,10 @@ pub(crate) fn authorize(
         | Command::DeleteAuthMethod { .. }
         | Command::PutBindingRule { .. }
         | Command::DeleteBindingRule { .. } => require(RequiredPermission::AclWrite(&Name::default_namespace()))?,
-        Command::StageRestore(_) | Command::CommitRestore { .. } | Command::SetRecoveryRecipients { .. } => {
+        Command::StageRestore(_)
+        | Command::CommitRestore { .. }
+        | Command::SetRecoveryRecipients { .. }
+        | Command::Promote { .. } => {
             require(RequiredPermission::Management)?;
         }
         // Everything else, including any command added later, changes the datacenter as a whole.

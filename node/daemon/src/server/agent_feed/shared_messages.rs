@@ -108,7 +108,7 @@ pub fn bundle(state: &State, default_policy: DefaultPolicy) -> Option<BundleUpda
         trust_domain: cluster.trust_domain.clone(),
         primary: state.primary().unwrap_or(&cluster.datacenter).clone(),
         roots: state.roots(Ca::Mesh).bundle().iter().map(bare).collect(),
-        server_roots: state.roots(Ca::Server).bundle().iter().map(|root| root.made.certificate.clone()).collect(),
+        server_roots: state.server_trust_anchors(),
         servers: state.members().filter(stays).map(|member| member.addresses.grpc.clone()).collect(),
         revoked_issuers: state.revoked_issuers().clone(),
         leaving: early_renewal_windows(state),

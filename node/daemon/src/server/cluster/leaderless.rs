@@ -52,7 +52,7 @@ impl Task for LeaderlessTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let Some(since) = self.leaderless_since() else { return Ok(Step::Idle(CHECK_INTERVAL)) };
-            if self.search.peers.removal().is_some() {
+            if self.search.peers.removal().is_some() || self.replica.exclusion_reason().is_some() {
                 return Ok(Step::Idle(CHECK_INTERVAL));
             }
             if since.elapsed() < SEARCH_AFTER || observed.state.member(self.search.own.node).is_none() {

@@ -72,8 +72,7 @@ impl Transport {
             // Update the trust store before writing the file, so that a disk failure cannot keep a removed peer
             // trusted.
             self.trust.replace(self.trusted_servers(trusted, state))?;
-            let bundle = roots.bundle().into_iter().map(|root| root.made.certificate.clone());
-            self.data.write_server_ca(&pem::encode_certificates(&bundle.collect::<Vec<_>>()))?;
+            self.data.write_server_ca(&pem::encode_certificates(&state.server_trust_anchors()))?;
         }
         Ok(())
     }

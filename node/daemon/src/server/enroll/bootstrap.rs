@@ -100,12 +100,19 @@ impl BootstrapTask {
              `--without-recovery`",
         )?;
         let now = self.replica.cluster_time();
-        let sealing_recipient = self.keys.sealing()?.recipient().to_string();
-        let slots = vec![(identity.node, sealing_recipient.clone())];
+        let slots = vec![(identity.node, self.keys.sealing()?.recipient().to_string())];
         let seal_to = SealRecipients { slots, recovery: beginning.recovery.clone() };
         let server_root = self.builtin.generate_server_root(&identity.cluster, &identity.datacenter, now, &seal_to)?;
-        let mut member = first_member(identity, beginning, sealing_recipient, self.replica.supported_level(), now);
-        member.certificate = Some(self.certificate(beginning, &member, &server_root, now)?);
+        let server = FirstServer {
+            identity,
+            addresses: &beginning.addresses,
+            supports: self.replica.supported_level(),
+            builtin: &self.builtin,
+            keys: &self.keys,
+            entropy: &*self.entropy,
+        };
+        let cluster = initial_cluster(identity, beginning);
+        let member = server.member(&cluster, &server_root, now, beginning.server_certificate_ttl)?;
         Ok(Bootstrap {
             cluster: identity.cluster,
             datacenter: identity.datacenter.clone(),
@@ -117,49 +124,54 @@ impl BootstrapTask {
             config: beginning.config,
         })
     }
-
-    fn certificate(
-        &self,
-        beginning: &BootstrapSettings,
-        member: &Member,
-        server_root: &NewRoot,
-        now: Timestamp,
-    ) -> Result<ServerCertificate, StepError> {
-        let root = initial_root(server_root.clone(), now);
-        let cluster = initial_cluster(&self.identity, beginning);
-        let key = self.keys.pending_server_key(SERVER_KEY_KIND)?;
-        let csr = VerifiedServerCsr::for_local_key(&*self.keys.signer(&key)?);
-        let public_key = csr.public_key().digest();
-        let (ttl, serial) = (beginning.server_certificate_ttl, random_serial(&*self.entropy));
-        let signed =
-            self.builtin.sign_server(&root, &ServerToSign { csr, cluster: &cluster, member, now, ttl, serial })?;
-        self.keys.activate_server(&chain_pem(&signed.der, std::slice::from_ref(&server_root.certificate)))?;
-        let (not_before, not_after) = (signed.facts.not_before, signed.facts.not_after);
-        Ok(ServerCertificate { certificate: signed.der, public_key, root: root.made.id, not_before, not_after })
-    }
 }
 
-fn first_member(
-    identity: &NodeIdentity,
-    beginning: &BootstrapSettings,
-    sealing_recipient: String,
-    supports: FeatureLevel,
-    now: Timestamp,
-) -> Member {
-    Member {
-        node: identity.node,
-        name: identity.name.clone(),
-        store: identity.store,
-        addresses: beginning.addresses.clone(),
-        sealing_recipient,
-        supports,
-        certificate: None,
-        former_key: None,
-        request: None,
-        is_leaving: false,
-        admitted_at: now,
-        created: Revision::default(),
-        modified: Revision::default(),
+/// The first server of a new or recovered datacenter.
+pub(crate) struct FirstServer<'a> {
+    pub identity: &'a NodeIdentity,
+    pub addresses: &'a Addresses,
+    pub supports: FeatureLevel,
+    pub builtin: &'a BuiltinProvider,
+    pub keys: &'a ServerKeys,
+    pub entropy: &'a dyn Entropy,
+}
+
+impl FirstServer<'_> {
+    /// Signs the server's certificate under `server_root`, saves it in the key store, and returns the server's record.
+    pub(crate) fn member(
+        &self,
+        cluster: &Cluster,
+        server_root: &NewRoot,
+        now: Timestamp,
+        ttl: Duration,
+    ) -> Result<Member, StepError> {
+        let member = Member {
+            node: self.identity.node,
+            name: self.identity.name.clone(),
+            store: self.identity.store,
+            addresses: self.addresses.clone(),
+            sealing_recipient: self.keys.sealing()?.recipient().to_string(),
+            supports: self.supports,
+            certificate: None,
+            former_key: None,
+            request: None,
+            is_leaving: false,
+            admitted_at: now,
+            created: Revision::default(),
+            modified: Revision::default(),
+        };
+        let root = initial_root(server_root.clone(), now);
+        let key = self.keys.pending_server_key(SERVER_KEY_KIND)?;
+        let csr = VerifiedServerCsr::for_local_key(&*self.keys.signer(&key)?);
+        let (public_key, serial) = (csr.public_key().digest(), random_serial(self.entropy));
+        let signed =
+            self.builtin.sign_server(&root, &ServerToSign { csr, cluster, member: &member, now, ttl, serial })?;
+        let chain = [&server_root.chain[..], std::slice::from_ref(&server_root.certificate)].concat();
+        self.keys.activate_server(&chain_pem(&signed.der, &chain))?;
+        let (not_before, not_after) = (signed.facts.not_before, signed.facts.not_after);
+        let certificate =
+            ServerCertificate { certificate: signed.der, public_key, root: root.made.id, not_before, not_after };
+        Ok(Member { certificate: Some(certificate), ..member })
     }
 }
 

@@ -20,6 +20,7 @@ use carrack_proto::{
 };
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
+use uuid::Uuid;
 
 use super::{
     federation_token::FederationTokenText,
@@ -110,6 +111,11 @@ pub struct PrimaryContact {
 impl PrimaryContact {
     /// Fetches the primary's identity, server CA and WAN addresses. This does not consume the token.
     pub async fn fetch_primary(&self) -> Result<Datacenter, JoinPrimaryError> {
+        self.welcome().await.map(|(primary, _)| primary)
+    }
+
+    /// Like [`Self::fetch_primary`]. If that primary was promoted, also returns the cluster that it replaced.
+    pub(super) async fn welcome(&self) -> Result<(Datacenter, Option<Uuid>), JoinPrimaryError> {
         let request =
             WelcomeRequest { secret: self.token.secret.to_vec().into(), datacenter: self.token.datacenter.to_string() };
         let servers = self.servers();
@@ -118,17 +124,19 @@ impl PrimaryContact {
             call_with_timeout(RESPONSE_TIMEOUT, request.clone(), |request| async move { client.welcome(request).await })
         });
         let (address, response) = welcomed.await?;
-        self.primary(&address, response)
+        let replaced = Uuid::from_slice(&response.former_primary_cluster_id).ok();
+        Ok((self.primary(&address, response)?, replaced))
     }
 
     /// Requests that the primary admit this datacenter.
-    async fn join(&self, facts: &DatacenterInfo) -> Result<(), JoinPrimaryError> {
+    pub(super) async fn join(&self, facts: &DatacenterInfo, is_reattachment: bool) -> Result<(), JoinPrimaryError> {
         let request = JoinFederationRequest {
             secret: self.token.secret.to_vec().into(),
             datacenter: facts.name.to_string(),
             cluster_id: uuid_to_wire(facts.cluster),
             server_roots: facts.server_roots.iter().map(der_to_wire).collect(),
             wan_addresses: facts.wan_addresses.clone(),
+            is_reattachment,
         };
         let servers = self.servers();
         let joined = servers.try_servers(|channel| {
@@ -206,13 +214,7 @@ impl Task for JoinPrimaryTask {
             }
             let token = text.parse::<FederationTokenText>()?;
             let contact = PrimaryContact { token, network: self.network.clone(), clock: self.clock.clone() };
-            let facts = DatacenterInfo {
-                name: own.name,
-                cluster: own.cluster,
-                server_roots: own.server_roots,
-                wan_addresses: own.wan_addresses,
-            };
-            contact.join(&facts).await?;
+            contact.join(&own.into(), false).await?;
             self.keys.delete_federation_token()?;
             log::info!(primary = %contact.token.primary, "this datacenter has joined the primary");
             Ok(Step::Acted)

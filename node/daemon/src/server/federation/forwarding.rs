@@ -89,6 +89,9 @@ pub trait DatacenterForwarder: Send + Sync {
         request: ForwardedRequest,
         duration: Duration,
     ) -> BoxFuture<'a, Result<ForwardedResponse, WanForwardError>>;
+
+    /// Returns whether any server of `datacenter` accepts a new connection from this server.
+    fn is_reachable<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, bool>;
 }
 
 /// Forwards requests over the WAN to the datacenters in the replicated state.
@@ -98,6 +101,10 @@ pub struct WanForwarder {
 }
 
 impl DatacenterForwarder for WanForwarder {
+    fn is_reachable<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, bool> {
+        async move { self.channels.probe(datacenter).await.iter().any(Result::is_ok) }.boxed()
+    }
+
     fn call<'a>(
         &'a self,
         datacenter: &'a str,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use carrack_authority::{WatchKey, id::Revision, plan::renew::RECHECK_INTERVAL};
+use carrack_authority::{State, WatchKey, id::Revision, plan::renew::RECHECK_INTERVAL};
 use carrack_base::log;
 use carrack_federation::{
     Log, PrimaryPort,
@@ -14,8 +14,8 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// Replicates from the primary whenever this server is the leader, until `stopped` becomes `true`. Does nothing in the
-/// primary datacenter.
+/// Replicates from the primary whenever this server is the leader, until `stopped` becomes `true`. Does nothing while
+/// this datacenter is the primary.
 pub async fn replicate_from_primary(
     replica: Replica,
     log: Arc<dyn Log>,
@@ -24,19 +24,19 @@ pub async fn replicate_from_primary(
     mut stopped: watch::Receiver<bool>,
 ) {
     let work = async {
-        if !is_secondary(&replica).await {
-            return;
-        }
         loop {
+            wait_for_attachment(&replica, |attachment| attachment.is_some()).await;
             wait_for_leadership(&replica, Leadership::is_ready_leader).await;
+            let Some(current) = attachment(&replica.state().state) else { continue };
             let shown = watch::Sender::new(SecondaryStatus::default());
             let mut seen = shown.subscribe();
             tokio::select! {
                 () = run(log.clone(), primary.clone(), shown) => {}
                 () = publish(&status, &mut seen) => {}
                 () = wait_for_leadership(&replica, |leadership| !leadership.is_ready_leader()) => {}
+                () = wait_for_attachment(&replica, |attachment| attachment != Some(current)) => {}
             }
-            // This server lost leadership, so its replication status is stale.
+            // This server lost leadership, or the datacenter was promoted or reattached, so its replication status is stale.
             status.send_replace(None);
         }
     };
@@ -46,17 +46,21 @@ pub async fn replicate_from_primary(
     }
 }
 
-/// Waits until the datacenter is bootstrapped, and returns whether it is a secondary. The result never changes.
-async fn is_secondary(replica: &Replica) -> bool {
+/// Returns the revision at which this datacenter attached to its primary, or `None` if it has no primary.
+fn attachment(state: &State) -> Option<Revision> {
+    state.datacenter(state.primary()?).map(|primary| primary.created)
+}
+
+async fn wait_for_attachment(replica: &Replica, is_wanted: impl Fn(Option<Revision>) -> bool) {
     loop {
-        let state = &replica.state().state;
-        if state.cluster().is_some() {
-            return state.primary().is_some();
+        let applied = replica.state();
+        if is_wanted(attachment(&applied.state)) {
+            return;
         }
-        let deadline = Instant::now() + RECHECK_INTERVAL;
-        if let Err(error) = replica.wait_for(WatchKey::Cluster, Revision(0), deadline).await {
-            log::debug!(%error, "cannot watch the state to detect when this datacenter is bootstrapped; checking again \
-                later");
+        let (seen, deadline) = (applied.state.modified(&WatchKey::Cluster), Instant::now() + RECHECK_INTERVAL);
+        drop(applied);
+        if let Err(error) = replica.wait_for(WatchKey::Cluster, seen, deadline).await {
+            log::debug!(%error, "cannot watch the state to detect a change of the primary; checking again later");
             sleep_until(deadline).await;
         }
     }

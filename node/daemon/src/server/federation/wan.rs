@@ -410,11 +410,16 @@ impl WanChannels {
 
     /// Returns whether a server of `datacenter` rejects this datacenter as unknown, and none of its servers accepts it.
     pub(crate) async fn is_unknown_to(&self, datacenter: &Datacenter) -> bool {
+        let results = self.probe(datacenter).await;
+        let is_unknown = |error| matches!(TlsFailure::find(error), Some(TlsFailure::NotFederated));
+        results.iter().all(Result::is_err) && results.iter().any(|it| it.as_ref().is_err_and(|error| is_unknown(error)))
+    }
+
+    /// Connects to each server of `datacenter`, and returns the results of the attempts that did not time out.
+    pub(super) async fn probe(&self, datacenter: &Datacenter) -> Vec<std::io::Result<()>> {
         let probe = |address| timeout(CONNECT_TIMEOUT, self.dialer.connect_confirmed(&datacenter.name, address));
         let results = join_all(datacenter.wan_addresses.iter().map(String::as_str).map(probe)).await;
-        let is_unknown = |error| matches!(TlsFailure::find(error), Some(TlsFailure::NotFederated));
-        let finished = || results.iter().flatten();
-        finished().all(Result::is_err) && finished().any(|result| result.as_ref().is_err_and(|error| is_unknown(error)))
+        results.into_iter().flatten().map(|connected| connected.map(drop)).collect()
     }
 
     /// Drops the connection to `datacenter` if it goes to `address`, so that the next request prefers another server.

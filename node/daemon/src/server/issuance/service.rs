@@ -77,8 +77,9 @@ pub const HALT_UNKNOWN: &str = "halt_unknown";
 pub const NO_ROOM: &str = "no_room";
 
 /// The error message for a global token in a secondary that has had no contact with the primary for too long.
-pub const TOKEN_IS_STALE: &str = "this datacenter has had no contact with the primary for longer than acl.token_staleness_max, and accepts only \
-     local tokens until contact is restored";
+pub const TOKEN_IS_STALE: &str = "this datacenter has had no contact with the primary for longer than \
+    acl.token_staleness_max, and accepts only local tokens until contact is restored. If the primary is lost, run \
+    `carrack federation promote` on the machine of a server of this datacenter";
 
 /// The credential that authorizes a request for a leaf.
 #[derive(Clone, Debug)]
@@ -423,6 +424,9 @@ pub fn missing_issuer_reason(state: &State) -> String {
             format!("{what}, which has expired: replace it with `carrack ca rotate` in the primary `{primary}`")
         }
         (false, Some(primary)) => format!("{what}, and only the primary datacenter `{primary}` can sign a new issuer"),
+        (false, None) if state.roots(Ca::Mesh).active().is_some_and(|root| root.made.is_key_lost()) => {
+            format!("{what}, whose key is lost: `carrack ca status` shows the rotation that replaces it")
+        }
         (false, None) => what.into(),
     }
 }

@@ -44,8 +44,8 @@ pub(super) fn describe_wait(waits: &RotationBlocker, rotation: &Rotation, now: T
         }
         RotationBlocker::Datacenter { name, heard_at: None, lacks, .. } => {
             format!(
-                "datacenter {name} {lacks} (it has never reported its status; its servers may run a release that \
-                 does not support root rotation)"
+                "datacenter {name} {lacks} (it has never reported its status; it may need to be reattached after a \
+                 promotion, or its servers may run a release that does not support root rotation)"
             )
         }
         RotationBlocker::Partners { until } => {
@@ -73,9 +73,9 @@ pub(super) fn describe_forced_impact(waits: &RotationBlocker, rotation: &Rotatio
              they receive it, because there is no cross-signed certificate"
         )),
         RotationBlocker::Datacenter { name, has_active: false, .. } => Some(format!(
-            "datacenter {name} cannot verify peers of another datacenter until it reconnects: it has not \
-             confirmed receiving the new root or the currently active root, and the new root is cross-signed only \
-             by the active root"
+            "datacenter {name} cannot verify peers of another datacenter until it reconnects: it has not confirmed \
+             receiving the new root or the currently active root, and no cross-signed certificate links the new root \
+             to an older one"
         )),
         RotationBlocker::Local(LocalPrerequisite::Agents { named, .. })
             if !rotation.is_cross_signed && !named.is_empty() =>
@@ -146,7 +146,8 @@ pub(super) fn describe_dependency(depends: &RootDependency) -> String {
     match depends {
         RootDependency::Leaves { datacenter, unexpired: 0, until } => {
             format!(
-                "the last certificate{} has expired; the root is kept until {until} to allow for clock skew",
+                "no recorded certificate{} is still valid; the root is kept until {until}, to allow for clock skew and \
+                 for certificates that are not in the issuance log",
                 in_datacenter(datacenter.as_ref())
             )
         }
@@ -155,8 +156,9 @@ pub(super) fn describe_dependency(depends: &RootDependency) -> String {
             format!("{unexpired} certificates{there} are still valid; the root is kept until {until}")
         }
         RootDependency::NoFence { datacenter, until } => format!(
-            "datacenter {datacenter} has not confirmed that it stopped issuing under this root; wait until its last \
-             issuer expires at {until}, or remove the datacenter with `carrack federation remove {datacenter}`"
+            "datacenter {datacenter} has not confirmed that it stopped issuing under this root; wait until {until}, \
+             when no issuer of it can be valid any more, or remove the datacenter with `carrack federation remove \
+             {datacenter}`"
         ),
         RootDependency::NotRetired => "certificates are being issued, or will be issued, under this root".into(),
     }

@@ -12,7 +12,7 @@ use carrack_base::log;
 use carrack_proto::server::{
     ReportRequest, ReportResponse, cluster_client::ClusterClient, reports_client::ReportsClient,
 };
-use carrack_raft::error_chain::format_chain;
+use carrack_raft::error_chain::{describe, format_chain};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::transport::Channel;
@@ -20,7 +20,7 @@ use tonic::transport::Channel;
 use super::{bounded_response, datacenter_report, lock};
 use crate::server::{
     context::ServerContext,
-    federation::wan::WanChannels,
+    federation::{handback::hand_back, wan::WanChannels},
     grpc_client::{call_with_timeout, connect, failure_reason},
 };
 
@@ -108,6 +108,7 @@ async fn report_to_primary(context: &ServerContext, channels: &WanChannels) {
         let applied = context.replica.state();
         let state = &applied.state;
         let Some(primary) = state.primary().and_then(|name| state.datacenter(name)) else {
+            *lock(&context.reports().removal) = None;
             sleep(INTERVAL).await;
             continue;
         };
@@ -149,7 +150,14 @@ async fn exchange(context: &ServerContext, channels: &WanChannels, state: &State
     };
     match response.await {
         Ok(report) => {
+            let awaits_handback = report.awaits_handback;
             context.reports().receive(state, &primary.name, report, context.replica.cluster_time());
+            if awaits_handback && let Err(error) = hand_back(channels, state, primary).await {
+                log::warn!(
+                    error = describe(&*error),
+                    "cannot hand back this datacenter's records to the primary; retrying"
+                );
+            }
             true
         }
         // Not worth a warning: the replication streams report an unreachable primary, and older releases lack this
@@ -167,7 +175,7 @@ fn removal_problem(context: &ServerContext, primary: &Datacenter) -> String {
         "this datacenter was removed from the federation: the primary `{primary}` no longer knows `{own}`, after \
          `carrack federation remove` or a restore from an older backup. It receives no revocations, tokens or \
          intentions, and issues certificates until its issuers expire. To retire it, stop its servers. To join \
-         again, empty their data directories and bootstrap with a new token from `carrack federation token \
+         again, restart one of them with `--join-primary` and a new token from `carrack federation token \
          --datacenter {own}` in {primary}"
     )
 }

@@ -1,0 +1,71 @@
+//! The context in which one log entry is applied.
+
+use std::collections::BTreeSet;
+
+use uuid::Uuid;
+
+use crate::{
+    id::Revision,
+    outcome::{Rejection, WatchKey},
+    root::{NewRoot, Root, RootPhase},
+    time::Timestamp,
+};
+
+/// The context of the log entry being applied, which tracks what the entry has changed so far.
+#[derive(Clone)]
+pub(super) struct ApplyContext {
+    pub(super) index: u64,
+    pub(super) now: Timestamp,
+    /// The expiry cutoff. Records that have expired by this time are deleted.
+    pub(super) ended_by: Timestamp,
+    pub(super) touched: BTreeSet<WatchKey>,
+    /// The keys of records that this entry has both written and deleted.
+    unmade: BTreeSet<Uuid>,
+}
+
+impl ApplyContext {
+    pub(super) const fn new(index: u64, now: Timestamp, ended_by: Timestamp) -> Self {
+        Self { index, now, ended_by, touched: BTreeSet::new(), unmade: BTreeSet::new() }
+    }
+
+    /// Returns the record of a root that this entry adds.
+    pub(super) fn new_root(&self, made: &NewRoot, phase: RootPhase) -> Root {
+        let (created, modified) = (self.revision(), self.revision());
+        Root { made: made.clone(), phase, activation: 0, bridge: None, phase_since: self.now, created, modified }
+    }
+
+    /// Tracks the deletion of a record that was last written at revision `modified`.
+    pub(super) fn note_deletion(&mut self, key: Uuid, modified: Revision) {
+        if modified == self.revision() {
+            self.unmade.insert(key);
+        }
+    }
+
+    /// Rejects recreating a record in the same entry that wrote and deleted it. Otherwise, one revision would identify
+    /// two different contents, and a compare-and-set could overwrite the wrong one.
+    pub(super) fn check_not_recreated(&self, what: &str, key: Uuid) -> Result<(), Rejection> {
+        if self.unmade.contains(&key) {
+            return Err(self.same_entry_conflict(what.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Returns the compare-and-set rejection for a record that the current log entry has already written. No proposer
+    /// can have seen that write yet.
+    pub(super) const fn same_entry_conflict(&self, what: String) -> Rejection {
+        Rejection::Conflict { what, expected: Revision(0), found: self.revision() }
+    }
+
+    pub(super) fn touch(&mut self, key: WatchKey) {
+        self.touched.insert(key);
+    }
+
+    /// Returns whether this entry has changed a table.
+    pub(super) fn has_touched(&self, key: &WatchKey) -> bool {
+        self.touched.contains(key)
+    }
+
+    pub(super) const fn revision(&self) -> Revision {
+        Revision(self.index)
+    }
+}

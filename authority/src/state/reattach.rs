@@ -1,0 +1,106 @@
+//! Attaches an existing datacenter to a primary that was promoted, recovered or rebuilt. The datacenter keeps its
+//! servers, agents, issuers and local records.
+
+use super::{ApplyContext, State, check, federation::check_primary};
+use crate::{
+    federation::{AdmitDatacenter, Cursor, Datacenter, ReplicationProgress, Table},
+    outcome::{Outcome, Rejection, WatchKey},
+    root::{Ca, Root},
+    takeover::{LostServers, ReplicaPosition},
+    time::Timestamp,
+};
+
+impl State {
+    /// Returns whether this datacenter has switched to another primary and has not replicated its tokens yet.
+    pub const fn is_reattaching(&self) -> bool {
+        self.former_position.is_some()
+    }
+
+    /// Rejects a reattachment of a primary, unless it was promoted or superseded.
+    pub fn check_may_reattach(&self) -> Result<(), Rejection> {
+        let was_promoted = self.takeover.as_ref().is_some_and(|it| matches!(it.lost, LostServers::Primary(..)));
+        if self.primary.is_some() || was_promoted || self.superseded_by.is_some() {
+            return Ok(());
+        }
+        Err(check::invalid("the reattachment", "this datacenter is a primary that was neither promoted nor superseded"))
+    }
+
+    /// Switches this datacenter to another primary. `is_successor` is true if that primary continues the former one's
+    /// history, so that root activations and revisions are comparable.
+    pub(super) fn reattach(
+        &mut self,
+        change: &mut ApplyContext,
+        primary: &Datacenter,
+        is_successor: bool,
+    ) -> Result<Outcome, Rejection> {
+        self.check_may_reattach()?;
+        self.cluster.iter().try_for_each(|own| check_primary(primary, &own.datacenter, &own.id))?;
+        let is_successor = is_successor && self.primary.is_some();
+        self.former_position = Some(if is_successor { self.replica_position() } else { ReplicaPosition::default() });
+        if self.primary.is_none() {
+            self.discard_primary_records(change)?;
+        }
+        if !is_successor {
+            // Activation zero makes this datacenter adopt the new primary's roots immediately, like a new secondary.
+            (self.mesh.activation, self.pending_activation) = (0, None);
+            for root in self.mesh.bundle() {
+                let mut root = Root { activation: 0, ..Root::clone(&root) };
+                root.made.sealed_key = None;
+                self.put_root(change, Ca::Mesh, root);
+            }
+        }
+        self.datacenters.clear();
+        self.servers_of.clear();
+        self.init_as_secondary(change, primary);
+        let restarted = |(table, progress): (&Table, &ReplicationProgress)| {
+            // The staleness limits keep counting from the last contact with the former primary.
+            let heard_at = if *table == Table::Datacenters { Timestamp::EPOCH } else { progress.heard_at };
+            (*table, ReplicationProgress { cursor: Cursor::default(), heard_at })
+        };
+        self.followed = self.followed.iter().map(restarted).collect();
+        // Agents receive the primary's name with the roots.
+        for key in [WatchKey::Cluster, WatchKey::Replication, WatchKey::Roots(Ca::Mesh)] {
+            change.touch(key);
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn discard_primary_records(&mut self, change: &mut ApplyContext) -> Result<(), Rejection> {
+        for name in self.datacenters.clone().keys() {
+            self.remove_datacenter(change, name)?;
+        }
+        self.cancel_rotation(change);
+        (self.takeover, self.last_rotation, self.taken_back) = (None, None, None);
+        (self.requested_root, self.rotation_period, self.written_config) = (None, None, None);
+        self.outside_providers = Default::default();
+        self.federation_tokens.clear();
+        self.remote_issuers.clear();
+        self.compromised.clear();
+        change.touch(WatchKey::Rotation);
+        Ok(())
+    }
+
+    /// Admits an existing datacenter, and waits for its handback. A token that was created for an awaited datacenter
+    /// replaces that datacenter's record.
+    pub(super) fn reattach_datacenter(
+        &mut self,
+        change: &mut ApplyContext,
+        admit: &AdmitDatacenter,
+    ) -> Result<Outcome, Rejection> {
+        let name = &admit.facts.name;
+        let Some(token) = self.federation_tokens.get(&admit.secret).filter(|token| token.consumed.is_none()) else {
+            return self.admit_datacenter(change, admit);
+        };
+        let known = self.datacenters.get(name).filter(|_| self.awaits_handback(name));
+        let is_replaced = known.is_some_and(|it| it.cluster == admit.facts.cluster && it.created < token.created);
+        let mut admitted = self.clone();
+        if is_replaced {
+            admitted.datacenters.remove(name);
+            admitted.servers_of.remove(name);
+        }
+        admitted.admit_datacenter(change, admit)?;
+        admitted.awaited_handbacks.insert(name.clone());
+        *self = admitted;
+        Ok(Outcome::Done)
+    }
+}

@@ -1,0 +1,152 @@
+//! Fences the lost servers of a takeover if they return. The leader keeps dialing their addresses until they can no
+//! longer sign, or until an operator dismisses them.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use carrack_authority::{
+    WatchKey,
+    id::NodeId,
+    plan::renew::RECHECK_INTERVAL,
+    takeover::{GenerationCertificate, LostServers},
+    x509::{CertificateFacts, ServerId, signature::verify_ecdsa_sha256},
+};
+use carrack_base::log;
+use carrack_proto::server::{
+    FenceRequest, SupersedeRequest, cluster_client::ClusterClient, reports_client::ReportsClient,
+};
+use carrack_raft::{AppliedState, error_chain::format_chain};
+use futures::future::{BoxFuture, FutureExt, join_all};
+use tokio::time::timeout;
+use tonic::Status;
+
+use crate::server::{
+    context::ServerContext,
+    grpc_client::{connect, failure_reason},
+    monitoring::reports::lock,
+    reconciler::{Step, StepError, Task, TaskScope},
+};
+
+/// Interval between two attempts to reach a lost server. It bounds how long a returning server keeps issuing.
+const DIAL_INTERVAL: Duration = Duration::from_secs(2);
+/// Timeout for connecting to one lost server and receiving its response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The leader task that fences lost servers.
+pub struct FenceTask {
+    context: Arc<ServerContext>,
+    /// The addresses at which a server was fenced, so that each is logged once.
+    fenced: Mutex<BTreeSet<String>>,
+}
+
+impl FenceTask {
+    pub fn new(context: Arc<ServerContext>) -> Self {
+        Self { context, fenced: Mutex::default() }
+    }
+}
+
+impl Task for FenceTask {
+    fn name(&self) -> &'static str {
+        "fence lost servers"
+    }
+
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Cluster]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            let state = &observed.state;
+            let Some(takeover) = state.takeover().filter(|takeover| !takeover.is_dismissed) else {
+                return Ok(Step::Idle(RECHECK_INTERVAL));
+            };
+            // The servers of a recovered datacenter may have moved, or belong to an earlier recovery of the same backup.
+            let configured = self.context.search.configured.iter();
+            let configured = configured.filter(|_| matches!(takeover.lost, LostServers::Own(_)));
+            let is_in_use = |address: &String| state.members().any(|member| member.addresses.grpc == *address);
+            let addresses = takeover.addresses.iter().chain(configured).filter(|address| !is_in_use(address));
+            for address in fence_all(&self.context, &takeover.lost, addresses.collect()).await {
+                if lock(&self.fenced).insert(address.clone()) {
+                    log::warn!(address, "a lost server has returned, and is now fenced; stop it permanently");
+                }
+            }
+            Ok(Step::Idle(DIAL_INTERVAL))
+        }
+        .boxed()
+    }
+}
+
+/// Sends the notice of the takeover to each address. Returns the addresses at which a lost server accepted it.
+async fn fence_all(context: &ServerContext, lost: &LostServers, addresses: BTreeSet<&String>) -> Vec<String> {
+    let attempts = addresses.into_iter().map(|address| async move {
+        let sent = timeout(REQUEST_TIMEOUT, send_notice(context, lost, address)).await;
+        let sent = sent.unwrap_or_else(|elapsed| Err(elapsed.to_string()));
+        // Not worth a warning: lost servers are expected to be unreachable.
+        sent.inspect_err(|error| log::debug!(address, error, "no lost server was fenced")).ok()?;
+        Some(address.clone())
+    });
+    join_all(attempts).await.into_iter().flatten().collect()
+}
+
+async fn send_notice(context: &ServerContext, lost: &LostServers, address: &str) -> Result<(), String> {
+    let (cluster, first_node) = match lost {
+        LostServers::Own(None) => return Err("the backup had no succession key".into()),
+        LostServers::Own(Some(certificate)) => (context.identity.cluster, certificate.first_node),
+        LostServers::Primary(_, cluster) => (*cluster, NodeId(u64::MAX)),
+    };
+    let (dialer, address) = (context.search.dialer.clone(), address.to_owned());
+    let dial = move || {
+        let (dialer, address) = (dialer.clone(), address.clone());
+        async move {
+            match dialer.dial_unverified(&address).await? {
+                (stream, ServerId { cluster: found, node, .. }) if found == cluster && node < first_node => Ok(stream),
+                (_, other) => Err(io::Error::other(format!("another server, {other}, now has this address"))),
+            }
+        }
+    };
+    let channel = connect(|endpoint| endpoint, dial).await.map_err(|error| format_chain(&error))?;
+    let sent = match lost {
+        LostServers::Own(certificate) => {
+            let signature = certificate.iter().flat_map(|certificate| certificate.signature.clone()).collect();
+            ClusterClient::new(channel).fence(FenceRequest { first_node_id: first_node.0, signature }).await.map(drop)
+        }
+        LostServers::Primary(..) => ReportsClient::new(channel).supersede(SupersedeRequest {}).await.map(drop),
+    };
+    sent.map_err(|status| failure_reason(&status))
+}
+
+/// Excludes this server if `request` proves that its datacenter was recovered on other servers. The server passes the
+/// proof on to its peers, because the backup may not list all of them.
+pub async fn handle_fence_request(context: &ServerContext, request: FenceRequest) -> Result<(), Status> {
+    let applied = context.replica.state();
+    let (first_node, signature) = (NodeId(request.first_node_id), request.signature.to_vec());
+    let key = applied.state.succession_key().and_then(|key| CertificateFacts::read(key.certificate.as_bytes()).ok());
+    let message = GenerationCertificate::message(&context.identity.cluster, first_node);
+    let is_signed = key.is_some_and(|key| verify_ecdsa_sha256(&key.public_key, &message, &signature).is_ok());
+    if !is_signed || first_node <= context.identity.node {
+        return Err(Status::permission_denied(
+            "the generation certificate is not signed by this server's succession key, or is not newer than this server",
+        ));
+    }
+    if context.replica.exclusion_reason().is_some() {
+        return Ok(());
+    }
+    let reason = format!(
+        "this server is fenced: its datacenter was recovered from a backup on other servers, starting with server \
+         {first_node}. Its data may include changes that the backup lacks, and can be read with `--stale`. Afterwards, \
+         stop this server and delete its data directory (docs/operations/recovery.md)"
+    );
+    context.replica.exclude(reason).await;
+    let peers = applied.state.members().filter(|member| member.node != context.identity.node);
+    let lost = LostServers::Own(Some(GenerationCertificate { first_node, signature }));
+    fence_all(context, &lost, peers.map(|member| &member.addresses.grpc).collect()).await;
+    Ok(())
+}

@@ -1,0 +1,259 @@
+//! `carrack snapshot recover`: writes a data directory from a backup, or rehearses that with `--drill`.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use carrack_authority::{
+    root::{Ca, LOST_PROVIDER, NewRoot},
+    time::format_short_duration,
+    x509::{CertificateFacts, pem},
+};
+use carrack_base::{
+    config::Purpose,
+    keys::{aws_lc::AwsLcKeyFactory, sealing::AgeSealer},
+    system::SystemClock,
+    telemetry::hardening::harden_process,
+};
+use carrack_daemon::{
+    backup::{file::Backup, recover::UnlockedBackup, secrets},
+    server::ServerPorts,
+};
+use carrack_raft::ports::WallClock;
+use carrack_startup::{RecoverError, RecoverOptions, Recovered, advertised_addresses, drill, recover};
+use serde_json::json;
+
+use super::{
+    inspect::{read_recovery_key, succession_warning},
+    read_archive, unusable,
+};
+use crate::cli::{
+    error::CliError,
+    files,
+    output::{Format, Output},
+    server::settings::{ConfigArgs, ServerFlags},
+};
+
+/// The arguments of `carrack snapshot recover`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct RecoverArguments {
+    /// Backup to recover, or - for standard input
+    file: PathBuf,
+    /// age key file of a recovery recipient of the backup
+    #[arg(long, value_name = "FILE")]
+    recovery_key: PathBuf,
+    /// Rehearse: recover into a temporary directory, issue a test certificate, and delete the directory. Contacts no
+    /// server or CA provider, and ignores the settings
+    #[arg(long)]
+    drill: bool,
+    /// PEM file with roots that were published after the backup. They stay trusted for one LeafCertTTL. Not needed if
+    /// a secondary datacenter survives
+    #[arg(long, value_name = "FILE")]
+    trust_root: Option<PathBuf>,
+    #[command(flatten)]
+    config: ConfigArgs<ServerFlags>,
+}
+
+/// Verifies a backup, and decrypts its secrets with a recovery key.
+pub(in crate::cli) fn unlock(file: &Path, recovery_key: &Path) -> Result<UnlockedBackup, CliError> {
+    harden_process();
+    let (identities, archive) = (read_recovery_key(recovery_key)?, read_archive(file)?);
+    let backup = Backup::verify(&archive).map_err(unusable(file))?;
+    let state = backup.state().map_err(unusable(file))?;
+    let secrets =
+        secrets::recover((&backup, &state), &identities, &AgeSealer, &AwsLcKeyFactory).map_err(unusable(file))?;
+    Ok(UnlockedBackup { head: backup.head, state, secrets })
+}
+
+impl RecoverArguments {
+    pub fn run(&self, output: &mut Output<'_>) -> Result<(), CliError> {
+        let backup = unlock(&self.file, &self.recovery_key)?;
+        let later_roots =
+            self.trust_root.as_deref().map(|path| read_roots(path, &backup)).transpose()?.unwrap_or_default();
+        let setup = |what| move |source: std::io::Error| CliError::Setup { what, source: source.into() };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(setup("the async runtime"))?;
+        let ports = ServerPorts::for_host().map_err(setup("the signing threads"))?;
+        if self.drill {
+            runtime.block_on(run_drill(&backup, later_roots, &ports, output))?;
+        } else {
+            let options = self.options(&backup, later_roots, output)?;
+            let recovered = runtime.block_on(recover(&backup, &options, &ports)).map_err(failed)?;
+            print_recovery(&backup, &recovered, &options.data_dir, output)?;
+        }
+        output.flush()
+    }
+
+    fn options(
+        &self,
+        backup: &UnlockedBackup,
+        later_roots: Vec<NewRoot>,
+        output: &mut Output<'_>,
+    ) -> Result<RecoverOptions, CliError> {
+        let datacenter = &backup.head.datacenter;
+        let loaded = self.config.load(Purpose::Start, [("datacenter", datacenter.to_string())].into())?;
+        loaded.warnings.iter().for_each(|warning| output.note(warning));
+        let config = loaded.config;
+        if config.datacenter != *datacenter {
+            let what =
+                format!("the backup is of datacenter `{datacenter}`, but the settings name `{}`", config.datacenter);
+            return Err(CliError::usage(what, "correct the setting `datacenter`, or use another backup"));
+        }
+        Ok(RecoverOptions {
+            addresses: advertised_addresses(&config),
+            other_addresses: config.server_addresses.iter().map(ToString::to_string).collect(),
+            data_dir: config.data_dir,
+            name: config.node_name,
+            later_roots,
+        })
+    }
+}
+
+fn failed(error: RecoverError) -> CliError {
+    CliError::Recover(Box::new(error))
+}
+
+fn read_roots(path: &Path, backup: &UnlockedBackup) -> Result<Vec<NewRoot>, CliError> {
+    if let Some(primary) = backup.state.primary() {
+        let what = format!("--trust-root does not apply to a secondary, which replicates its roots from `{primary}`");
+        return Err(CliError::usage(what, "remove the flag"));
+    }
+    let invalid = |why: String| CliError::Certificate { what: path.display().to_string(), why };
+    let certificates =
+        pem::decode_certificates(&files::certificates(path)?).map_err(|error| invalid(error.to_string()))?;
+    let roots = certificates.into_iter().map(|certificate| {
+        let facts = CertificateFacts::read(certificate.as_bytes()).map_err(|error| invalid(error.to_string()))?;
+        if !facts.is_ca {
+            return Err(invalid("it contains a certificate that is not a CA".into()));
+        }
+        Ok(NewRoot {
+            id: facts.key_id.unwrap_or(facts.public_key.id),
+            provider: LOST_PROVIDER.into(),
+            certificate,
+            chain: Vec::new(),
+            key_kind: facts.public_key.kind,
+            not_before: facts.not_before,
+            not_after: facts.not_after,
+            sealed_key: None,
+        })
+    });
+    roots.collect()
+}
+
+fn warnings(backup: &UnlockedBackup) -> Vec<String> {
+    let lost_tokens = backup.secrets.reviewer_tokens.iter().filter(|(_, token)| token.is_none());
+    let lost_tokens = lost_tokens.map(|(method, _)| {
+        format!(
+            "the reviewer token of the auth method `{}` cannot be recovered; set its ServiceAccountJWT again",
+            method.name
+        )
+    });
+    lost_tokens.chain(succession_warning(&backup.state)).collect()
+}
+
+async fn run_drill(
+    backup: &UnlockedBackup,
+    later_roots: Vec<NewRoot>,
+    ports: &ServerPorts,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    let mut random = [0; 16];
+    ports.entropy.fill(&mut random);
+    let scratch = std::env::temp_dir().join(format!("carrack-drill-{:032x}", u128::from_le_bytes(random)));
+    let issued = drill(backup, &scratch, later_roots, ports).await;
+    let deleted = fs::remove_dir_all(&scratch);
+    let certificate = issued.map_err(failed)?;
+    deleted.map_err(|source| CliError::File { action: "delete", path: scratch, source })?;
+    if output.format() == Format::Json {
+        return output.json(&json!({
+            "Datacenter": backup.head.datacenter.as_str(),
+            "TakenAt": backup.head.taken_at.floor_to_second().to_string(),
+            "Identity": certificate.identity,
+            "IsLeaf": certificate.is_leaf,
+            "CertPEM": pem::encode_certificates(&certificate.chain),
+            "Warnings": warnings(backup),
+        }));
+    }
+    warnings(backup).iter().for_each(|warning| output.note(warning));
+    if !certificate.is_leaf {
+        output.note("no leaf was issued, because the primary datacenter or an external CA provider holds the root key");
+    }
+    output.line(&format!(
+        "The drill succeeded: it recovered datacenter {} from the backup of {}, and issued and verified a certificate \
+         for {}. Nothing was kept.",
+        backup.head.datacenter,
+        backup.head.taken_at.floor_to_second(),
+        certificate.identity
+    ))
+}
+
+fn print_recovery(
+    backup: &UnlockedBackup,
+    recovered: &Recovered,
+    data_dir: &Path,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    let (state, identity, taken_at) = (&backup.state, &recovered.identity, backup.head.taken_at.floor_to_second());
+    let age = SystemClock.now().since(taken_at).as_secs();
+    let root = state.roots(Ca::Mesh).active().map(|root| root.made.id.to_string());
+    let lost = losses(backup);
+    if output.format() == Format::Json {
+        return output.json(&json!({
+            "Datacenter": identity.datacenter.as_str(),
+            "TrustDomain": identity.trust_domain.to_string(),
+            "NodeName": identity.name.as_str(),
+            "NodeID": identity.node.0,
+            "RootID": root,
+            "TakenAt": taken_at.to_string(),
+            "AgeSeconds": age,
+            "Changed": !recovered.is_repeated,
+            "Lost": lost,
+            "Warnings": warnings(backup),
+        }));
+    }
+    warnings(backup).iter().for_each(|warning| output.note(warning));
+    if recovered.is_repeated {
+        output.note("this data directory was already recovered from the same backup, and was not changed");
+    }
+    output.line(&format!(
+        "Recovered datacenter {} (trust domain {}) as server {} in {}.",
+        identity.datacenter,
+        identity.trust_domain,
+        identity.name,
+        data_dir.display()
+    ))?;
+    let age = format_short_duration(Duration::from_secs(age));
+    output.line(&format!("\nThe backup is from {taken_at}, {age} ago. Since then:"))?;
+    lost.iter().try_for_each(|loss| output.line(&format!("- {loss}")))?;
+    output.line("\nNext, start `carrack server` with the same settings, run `carrack status`, and join more servers.")
+}
+
+/// Describes the changes after the backup that the recovered datacenter lacks.
+fn losses(backup: &UnlockedBackup) -> Vec<String> {
+    let state = &backup.state;
+    let secondaries = Vec::from_iter(state.datacenters().map(|other| other.name.as_str())).join(", ");
+    let global = match state.primary() {
+        Some(primary) => format!("Global data is not lost: the datacenter replicates it again from `{primary}`."),
+        None if secondaries.is_empty() => {
+            "Deleted tokens and revoked certificates are valid again, and a later root is no longer trusted unless you \
+             passed it with --trust-root. Repeat those deletions and revocations."
+                .into()
+        }
+        None => format!(
+            "Deletions of global tokens, revocations and root rotations take effect again when a secondary \
+             ({secondaries}) connects."
+        ),
+    };
+    let records = match state.primary() {
+        Some(_) => "Changes to local tokens, auth methods and binding rules are lost.",
+        None => {
+            "New tokens are lost, and so are changes to policies, roles, intentions, auth methods and local tokens."
+        }
+    };
+    let length = state.issuances().length();
+    let issuances = format!("Certificates after number {length} are missing from the issuance log. They stay valid.");
+    let agents = "Agents and datacenters that joined after the backup need a new token. Those removed after it are admitted again.";
+    vec![global, records.into(), issuances, agents.into()]
+}

@@ -1,0 +1,67 @@
+//! The commands and records of recoveries, promotions and reattachments.
+
+use std::sync::Arc;
+
+use carrack_authority::{
+    Command,
+    acl::AccessorId,
+    federation::{AdmitDatacenter, CaTable, EmergencyControls, Page},
+    id::{Digest, KeyId, NodeId, Revision},
+    rotation::RotationCause,
+    state::StateRecord,
+    takeover::{GenerationCertificate, HandbackPart, LostServers, ReplicaPosition, Takeover},
+    time::Timestamp,
+};
+use uuid::Uuid;
+
+use super::{agents, config, datacenter, facts, name, new_root, remote_issuer, root, rotations, sealed, servers};
+
+const POSITION: ReplicaPosition = ReplicaPosition { ca: Revision(1), tokens: Revision(2) };
+
+pub(crate) fn commands() -> Vec<Command> {
+    let table = CaTable { trust_domain: "td".parse().unwrap(), config: config(), roots: vec![root()], activation: 3 };
+    let page = Page { after: Some(Uuid::from_u128(4)), upto: None };
+    let tokens = vec![(AccessorId(Uuid::from_u128(5)), Digest([6; 32]))];
+    let parts = [
+        HandbackPart::Ca { position: Revision(7), table: Box::new(table), controls: EmergencyControls::default() },
+        HandbackPart::Issuers(vec![remote_issuer()]),
+        HandbackPart::RevokedIssuers(vec![agents::revoked_issuer()]),
+        HandbackPart::Revocations(vec![agents::revocation()]),
+        HandbackPart::Tokens { position: Revision(8), page, tokens },
+        HandbackPart::Done(Box::new(facts()), servers()),
+    ];
+    let parts = parts.map(|part| Command::MergeHandback { datacenter: name("dc2"), cluster: Uuid::from_u128(9), part });
+    let others = [
+        Command::SetSuccessionKey(Some(Box::new(new_root()))),
+        Command::Promote { root_key: Some((KeyId([10; 20]), sealed())) },
+        Command::Reattach { primary: Box::new(datacenter()), is_successor: true },
+        Command::ReattachDatacenter(Box::new(AdmitDatacenter { secret: Digest([11; 32]), facts: facts() })),
+        Command::Supersede { datacenter: name("dc2"), cluster: Uuid::from_u128(12) },
+        Command::DismissLostServers,
+        Command::StartRotation(Box::new(rotations::request(RotationCause::LostKey, rotations::made()))),
+    ];
+    parts.into_iter().chain(others).collect()
+}
+
+pub(crate) fn records() -> Vec<StateRecord> {
+    let takeover = |lost| {
+        StateRecord::Takeover(Arc::new(Takeover {
+            lost,
+            addresses: vec!["a:8503".into()],
+            at: Timestamp(13),
+            revision: Revision(14),
+            roots: [KeyId([15; 20])].into(),
+            position: POSITION,
+            is_dismissed: true,
+        }))
+    };
+    vec![
+        StateRecord::SuccessionKey(Arc::new(new_root())),
+        takeover(LostServers::Own(Some(GenerationCertificate { first_node: NodeId(16), signature: vec![17] }))),
+        takeover(LostServers::Primary(name("dc1"), Uuid::from_u128(18))),
+        StateRecord::AwaitedHandback(name("dc3")),
+        StateRecord::FormerPosition(POSITION),
+        StateRecord::SupersededBy(name("dc2")),
+        StateRecord::UnloggedRoot(KeyId([19; 20])),
+    ]
+}

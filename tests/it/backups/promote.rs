@@ -1,0 +1,162 @@
+//! Promotes a secondary after the primary is lost, and reattaches datacenters to a new primary.
+
+use std::fs;
+
+use carrack_authority::x509::{Usage, pem, verify_chain};
+use carrack_base::{
+    keys::sealing::{AgeSealer, Sealer, read_identities},
+    system::SystemClock,
+};
+use carrack_raft::ports::WallClock;
+use carrack_tests::{cluster::Cluster, http::Http, server::Start, wait};
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::{
+    Operator, client, expect_failure, new_leaf, put, reattach, roots, run_json, text, wait_for_problems, wait_for_token,
+};
+use crate::agent::agent;
+
+/// Checks that each host's current certificate verifies against each host's current trust bundle.
+#[track_caller]
+fn expect_handshakes(hosts: &[Http]) {
+    let leaves = Vec::from_iter(hosts.iter().map(|host| text(&new_leaf(host, "web"), "CertPEM")));
+    for host in hosts {
+        let bundle = wait::until("the roots", || host.send("GET", "/v1/agent/connect/ca/roots?pem=true", None)).body;
+        let anchors = pem::decode_certificates(&bundle).expect("a trust bundle");
+        let anchors = Vec::from_iter(anchors.iter().map(|root| root.as_bytes()));
+        for leaf in &leaves {
+            let chain = pem::decode_certificates(leaf).expect("a chain");
+            let chain = Vec::from_iter(chain.iter().map(|certificate| certificate.as_bytes()));
+            verify_chain(chain[0], &chain[1..], &anchors, SystemClock.now(), Usage::Client).expect("a valid chain");
+        }
+    }
+}
+
+#[test]
+fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_the_old_primary() {
+    let directory = TempDir::new().expect("a temporary directory");
+    let mut old = Cluster::form(1);
+    let mut promoted = Cluster::form_secondary(1, "dc2", &old);
+    let mut other = Cluster::form_secondary(1, "dc3", &old);
+    let agents = [agent(&promoted, "two", &directory), agent(&other, "three", &directory)];
+    let hosts = agents.each_ref().map(|agent| agent.client().with_token(&old.token));
+    let [kept, leaked] = [(); 2].map(|()| put(&old, "/v1/acl/token", &json!({})));
+    old.carrack(&["intention", "create", "web", "db", "--allow"]).expect_output();
+    let local = put(&other, "/v1/acl/token", &json!({ "Local": true }));
+    wait_for_token(&promoted, &leaked, true);
+    wait::until("dc2 to replicate the intention and dc3", || {
+        client(&promoted).read("/v1/connect/intentions/exact?source=web&destination=db")?;
+        let federation = client(&promoted).read("/v1/carrack/federation")?.to_string();
+        wait::holds(federation.contains("dc3"), || federation)
+    });
+    expect_failure(&promoted.carrack(&["federation", "promote"]), "is reachable");
+    expect_handshakes(&hosts);
+
+    // Only dc3 receives the deletion.
+    wait_for_token(&other, &leaked, true);
+    promoted.kill_all();
+    old.carrack(&["acl", "token", "delete", &text(&leaked, "AccessorID")]).expect_output();
+    wait_for_token(&other, &leaked, false);
+    old.kill_all();
+    promoted.servers[0].start(Start::Again);
+    promoted.servers[0].wait_until_ready();
+    let first_root = roots(&promoted).remove(0);
+    assert_eq!(run_json(&promoted, &["federation", "promote", "--plan"])["Promoted"], false);
+    for _ in 0..2 {
+        let response = run_json(&promoted, &["federation", "promote"]);
+        assert!(response["Rotation"].is_u64() && response["Reattach"] == json!(["dc3"]), "{response}");
+        promoted.kill_all();
+        promoted.servers[0].start(Start::Again);
+        promoted.servers[0].wait_until_ready();
+    }
+    let created = put(&promoted, "/v1/acl/token", &json!({}));
+    assert_eq!(roots(&promoted)[0], first_root, "the rotation waits for dc3");
+
+    reattach(&mut other, "dc3", &promoted);
+    let first_leaves = hosts.each_ref().map(|host| new_leaf(host, "web")["SerialNumber"].clone());
+    wait::until("both hosts to renew under the new root", || {
+        expect_handshakes(&hosts);
+        let is_renewed =
+            hosts.iter().zip(&first_leaves).all(|(host, first)| new_leaf(host, "web")["SerialNumber"] != *first);
+        wait::holds(is_renewed && roots(&other)[0] != first_root, String::new)
+    });
+    expect_handshakes(&hosts);
+    for cluster in [&promoted, &other] {
+        for (token, is_valid) in [(&kept, true), (&created, true), (&leaked, false)] {
+            wait_for_token(cluster, token, is_valid);
+        }
+        client(cluster).read("/v1/connect/intentions/exact?source=web&destination=db").expect("the intention");
+        assert!(roots(cluster).contains(&first_root));
+    }
+    wait_for_token(&other, &local, true);
+
+    old.servers[0].start(Start::Again);
+    wait_for_problems(&old, |problems| problems.contains("this datacenter is fenced"));
+    assert!(client(&old).read("/v1/agent/connect/ca/leaf/new").is_err());
+    for command in [&["ca", "unhalt"][..], &["acl", "token", "delete", &text(&kept, "AccessorID")]] {
+        expect_failure(&old.carrack(command), "this datacenter is fenced");
+    }
+    reattach(&mut old, "dc1", &promoted);
+    wait_for_token(&old, &created, true);
+    new_leaf(&client(&old), "new");
+    assert_eq!(roots(&old)[0], roots(&promoted)[0]);
+}
+
+#[test]
+fn a_promotion_with_a_backup_keeps_the_root() {
+    let operator = Operator::new();
+    let mut old = operator.form(1);
+    let mut promoted = Cluster::form_secondary(1, "dc2", &old);
+    let (root, backup) = (roots(&old), operator.save(&old, "dc1.snap"));
+    old.kill_all();
+    let key = operator.path("recovery.key");
+    let response = run_json(&promoted, &["federation", "promote", "--snapshot", &backup, "--recovery-key", &key]);
+    assert!(response["HasRootKey"] == true && response["Rotation"].is_null(), "{response}");
+    promoted.add("b");
+    promoted.wait_until_all_issue();
+    assert_eq!(roots(&promoted), root);
+
+    // The former primary's certificates are not in this datacenter's issuance log, but their root must stay trusted.
+    promoted.carrack(&["ca", "rotate", "--watch"]).expect_output();
+    assert!(roots(&promoted).contains(&root[0]));
+    wait_for_problems(&promoted, |problems| problems.contains("former primary `dc1` can still sign"));
+}
+
+#[test]
+fn a_secondary_and_an_agent_reattach_to_a_primary_that_was_rebuilt_from_an_exported_root() {
+    let (operator, directory) = (Operator::new(), TempDir::new().expect("a temporary directory"));
+    let flags = ["--recovery-recipient", &operator.recipient, "--trust-domain", "mesh.example"];
+    let mut old = Cluster::form_with(1, &flags);
+    let mut secondary = Cluster::form_secondary(1, "dc2", &old);
+    let mut agent = agent(&old, "host", &directory);
+    let (root, local) = (roots(&old).remove(0), put(&secondary, "/v1/acl/token", &json!({ "Local": true })));
+    let serial = text(&new_leaf(&client(&old), "stolen"), "SerialNumber");
+    old.carrack(&["leaf", "revoke", &serial]).expect_output();
+    wait::until("the revocation", || {
+        wait::holds(run_json(&secondary, &["leaf", "revoked"]).to_string().contains(&serial), String::new)
+    });
+    old.carrack(&["ca", "export", "--out", &operator.path("root")]).expect_output();
+    old.kill_all();
+
+    let read = |name| fs::read(operator.path(name)).expect("the file exists");
+    let key = String::from_utf8(read("recovery.key")).expect("a text file");
+    let identities = read_identities(&AgeSealer, key.trim_start_matches('\u{feff}')).expect("a recovery key");
+    let root_key = AgeSealer.unseal(&read("root/root.key.age"), &identities[0]).expect("the root key");
+    fs::write(operator.path("root.key"), &*root_key).expect("the file can be written");
+    let rebuilt = Cluster::form_with(1, &flags);
+    let [key, certificate] = [("PrivateKey", "root.key"), ("RootCert", "root/root.pem")]
+        .map(|(name, file)| format!("{name}=@{}", operator.path(file)));
+    rebuilt.carrack(&["ca", "config", &key, &certificate]).expect_output();
+    wait::until("the imported root", || wait::holds(roots(&rebuilt)[0] == root, String::new));
+
+    reattach(&mut secondary, "dc2", &rebuilt);
+    secondary.token.clone_from(&rebuilt.token);
+    secondary.wait_until_known(&rebuilt.token);
+    wait_for_token(&secondary, &local, true);
+    new_leaf(&client(&secondary), "web");
+    assert!(run_json(&rebuilt, &["leaf", "revoked"]).to_string().contains(&serial));
+    agent.kill();
+    agent.start(Some(&rebuilt.agent_token("host")));
+    new_leaf(&agent.client().with_token(&rebuilt.token), "web");
+}

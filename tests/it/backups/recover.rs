@@ -1,0 +1,251 @@
+//! Recovers datacenters that have lost all their servers.
+
+use std::{fs, process::Stdio};
+
+use carrack_tests::{
+    cluster::Cluster,
+    command::Carrack,
+    server::{Server, Start},
+    wait,
+};
+use flate2::read::GzDecoder;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::{
+    Operator, client, expect_failure, new_leaf, put, reattach, roots, run_json, text, wait_for_problems, wait_for_token,
+};
+use crate::agent::agent;
+
+/// Kills all servers, and replaces them with one that is recovered on a new machine. Returns the lost servers.
+#[track_caller]
+fn recover(cluster: &mut Cluster, operator: &Operator, backup: &str, name: &str) -> Vec<Server> {
+    cluster.kill_all();
+    let mut server = Server::new(name, operator.directory());
+    let output = server.recover_command(backup, &operator.path("recovery.key")).run().expect_output();
+    assert!(output.contains("missing from the issuance log"), "{output}");
+    server.start(Start::Again);
+    server.wait_until_ready();
+    std::mem::replace(&mut cluster.servers, vec![server])
+}
+
+/// Restarts the only server of `secondary` with the new address of `primary`.
+fn point_to(secondary: &mut Cluster, primary: &Cluster) {
+    let server = &mut secondary.servers[0];
+    server.kill();
+    server.flags.extend(["--server-address".into(), primary.any().grpc.to_string()]);
+    server.start(Start::Again);
+}
+
+#[track_caller]
+fn rotate_server_ca(cluster: &Cluster) {
+    cluster.carrack(&["ca", "rotate", "--server-ca"]).expect_output();
+    wait::until("the former server CA root to be pruned", || {
+        let roots = client(cluster).read("/v1/carrack/ca")?["ServerRoots"].clone();
+        wait::holds(roots.as_array().map(Vec::len) == Some(1), || roots.to_string())
+    });
+}
+
+#[test]
+fn a_recovered_primary_keeps_its_peers_and_what_they_know_to_be_revoked() {
+    let (operator, hosts) = (Operator::new(), TempDir::new().expect("a temporary directory"));
+    let mut primary = operator.form(1);
+    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut agent = agent(&primary, "host", &hosts);
+    let [kept, leaked] = [(); 2].map(|()| put(&primary, "/v1/acl/token", &json!({})));
+    wait_for_token(&secondary, &leaked, true);
+    let (first_root, backup) = (roots(&primary).remove(0), operator.save(&primary, "old.snap"));
+
+    // Everything that follows is missing from the backup.
+    primary.carrack(&["acl", "token", "delete", &text(&leaked, "AccessorID")]).expect_output();
+    rotate_server_ca(&primary);
+    primary.carrack(&["ca", "rotate", "--watch"]).expect_output();
+    primary.carrack(&["ca", "revoke", "--root", &first_root, "--force"]).expect_output();
+    let serial = text(&new_leaf(&client(&primary), "stolen"), "SerialNumber");
+    primary.carrack(&["leaf", "revoke", &serial]).expect_output();
+    wait_for_token(&secondary, &leaked, false);
+    let second_root = roots(&primary).remove(0);
+    wait::until("the secondary to drop the root", || wait::holds(roots(&secondary) == [&*second_root], String::new));
+    let server_ca = operator.path("server-ca.pem");
+    fs::copy(primary.any().data_directory().join("server-ca.pem"), &server_ca).expect("the file can be copied");
+    let last_index = primary.any().status(&primary.token).expect("the status")["AppliedIndex"].as_u64();
+
+    let early = Server::new("early", operator.directory());
+    expect_failure(&early.recover_command(&backup, &operator.path("recovery.key")).run(), "still responds");
+    recover(&mut primary, &operator, &backup, "new");
+    assert!(primary.any().status(&primary.token).expect("the status")["AppliedIndex"].as_u64() > last_index);
+    wait_for_problems(&primary, |problems| problems.contains("datacenter `dc2` has not connected"));
+    point_to(&mut secondary, &primary);
+    agent.kill();
+    agent.flags.extend(["--server-address".into(), primary.any().grpc.to_string()]);
+    agent.start(None);
+
+    wait_for_token(&primary, &leaked, false);
+    wait::until("both datacenters to issue under a third root", || {
+        let (here, there) = (roots(&primary), roots(&secondary));
+        wait::holds(here == there && here[1..] == [&*second_root], || format!("{here:?} and {there:?}"))
+    });
+    for cluster in [&primary, &secondary] {
+        wait_for_token(cluster, &kept, true);
+        wait_for_token(cluster, &leaked, false);
+        assert!(run_json(cluster, &["leaf", "revoked"]).to_string().contains(&serial));
+        new_leaf(&client(cluster), "after");
+    }
+    new_leaf(&agent.client().with_token(&primary.token), "through-agent");
+    let https = Carrack::new(["members", "list"]).env("CARRACK_HTTP_ADDR", format!("https://{}", primary.any().https));
+    https.env("CARRACK_CACERT", &server_ca).env("CARRACK_TOKEN", &primary.token).run().expect_output();
+
+    primary.add("second");
+    wait_for_problems(&primary, |problems| problems.contains("can still sign") && problems.contains(&second_root));
+    primary.carrack(&["ca", "revoke", "--root", &second_root, "--force"]).expect_output();
+    wait_for_problems(&primary, |problems| problems == "[]");
+}
+
+#[test]
+fn servers_that_return_are_fenced_even_if_the_backup_does_not_list_them() {
+    let operator = Operator::new();
+    let mut cluster = operator.form(1);
+    let (root, backup) = (roots(&cluster), operator.save(&cluster, "one.snap"));
+    cluster.add("b");
+    let mut lost = recover(&mut cluster, &operator, &backup, "first");
+    assert_eq!(roots(&cluster), root);
+    // The unlisted server starts first, so that it is reachable when the listed one passes the proof on.
+    for server in lost.iter_mut().rev() {
+        server.start(Start::Again);
+        wait::until("the server to listen", || server.client().send("GET", "/livez", None));
+    }
+    for server in &mut lost {
+        let is_fenced = |server: &Server| {
+            let ready = server.client().send("GET", "/readyz", None)?;
+            wait::holds(ready.body.contains("this server is fenced"), || ready.body)
+        };
+        wait::until("the server to be fenced", || is_fenced(server));
+        assert!(server.client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web").is_err());
+        server.kill();
+    }
+
+    // A second recovery of the same backup supersedes the first.
+    let first_id = cluster.any().status(&cluster.token).expect("the status")["NodeId"].as_u64();
+    recover(&mut cluster, &operator, &backup, "second");
+    assert!(cluster.any().status(&cluster.token).expect("the status")["NodeId"].as_u64() > first_id);
+    wait_for_problems(&cluster, |problems| problems.contains("can still sign"));
+    cluster.carrack(&["ca", "dismiss-lost-servers"]).expect_output();
+    wait_for_problems(&cluster, |problems| problems == "[]");
+}
+
+#[test]
+fn a_recovered_secondary_follows_its_primary_again() {
+    let operator = Operator::new();
+    let primary = Cluster::form(1);
+    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    secondary.carrack(&["ca", "recovery-key", &operator.recipient]).expect_output();
+    let local = put(&secondary, "/v1/acl/token", &json!({ "Local": true }));
+    let backup = operator.save(&secondary, "dc2.snap");
+    rotate_server_ca(&secondary);
+    primary.carrack(&["ca", "rotate", "--watch"]).expect_output();
+
+    recover(&mut secondary, &operator, &backup, "new");
+    wait_for_token(&secondary, &local, true);
+    wait_for_token(&secondary, &put(&primary, "/v1/acl/token", &json!({})), true);
+    assert_eq!(roots(&secondary)[0], roots(&primary)[0]);
+    new_leaf(&client(&secondary), "web");
+}
+
+#[test]
+fn a_recovery_that_is_killed_can_be_repeated_and_keeps_a_later_root_trusted() {
+    let operator = Operator::new();
+    let mut cluster = operator.form(1);
+    let (backup, key) = (operator.save(&cluster, "old.snap"), operator.path("recovery.key"));
+    let drill = Carrack::new(["snapshot", "recover", &backup, "--recovery-key", &key, "--drill"]);
+    let scratch = TempDir::new().expect("a temporary directory");
+    assert!(drill.env("TMPDIR", scratch.path()).run().expect_output().contains("/svc/carrack-drill"));
+    assert_eq!(fs::read_dir(scratch.path()).expect("the directory").count(), 0);
+    let first_root = roots(&cluster).remove(0);
+    cluster.carrack(&["ca", "rotate", "--watch"]).expect_output();
+    let (later_root, bundle) = (roots(&cluster).remove(0), operator.path("roots.pem"));
+    fs::write(&bundle, cluster.carrack(&["ca", "roots", "--pem"]).expect_output()).expect("the file can be written");
+    cluster.kill_all();
+    expect_failure(&cluster.servers[0].recover_command(&backup, &key).run(), "is not empty");
+
+    for (number, file) in ["recovered-from", "keys/server.pem", "log", "snapshots", "identity.toml"].iter().enumerate()
+    {
+        let mut server = Server::new(&format!("new{number}"), operator.directory());
+        server.flags = vec!["--trust-root".into(), bundle.clone()];
+        let mut command = server.recover_command(&backup, &key).into_command();
+        let mut child = command.stdout(Stdio::null()).spawn().expect("the command starts");
+        while !server.data_directory().join(file).exists() && child.try_wait().expect("a child").is_none() {}
+        child.kill().and_then(|()| child.wait()).expect("the command can be killed");
+        server.recover_command(&backup, &key).run().expect_output();
+        server.flags.clear();
+        server.start(Start::Again);
+        server.wait_until_ready();
+        cluster.servers = vec![server];
+        assert_eq!(roots(&cluster), [&*first_root, &*later_root]);
+        cluster.kill_all();
+    }
+}
+
+#[test]
+fn after_a_leak_of_the_recovery_key_an_old_backup_cannot_take_over() {
+    let (leaked, new, hosts) = (Operator::new(), Operator::new(), TempDir::new().expect("a temporary directory"));
+    let mut primary = leaked.form(1);
+    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut agent = agent(&primary, "host", &hosts);
+    let (old_root, backup) = (roots(&primary).remove(0), leaked.save(&primary, "stolen.snap"));
+    primary.carrack(&["ca", "recovery-key", &new.recipient]).expect_output();
+    rotate_server_ca(&primary);
+    primary.carrack(&["ca", "rotate", "--without-cross-signing", "--watch"]).expect_output();
+    primary.carrack(&["ca", "revoke", "--root", &old_root, "--force"]).expect_output();
+    new.inspect(&new.save(&primary, "new.snap")).expect_output();
+    let anchors = fs::read_to_string(primary.any().data_directory().join("server-ca.pem")).expect("the server CA");
+    wait::until("the agent to store the new server CA", || {
+        let stored =
+            fs::read_to_string(agent.data_directory().join("agent.toml")).map_err(|error| error.to_string())?;
+        wait::holds(stored.contains(anchors.trim()), || stored)
+    });
+
+    recover(&mut primary, &leaked, &backup, "impostor");
+    agent.kill();
+    agent.flags.extend(["--server-address".into(), primary.any().grpc.to_string()]);
+    agent.start(None);
+    wait::until("the agent to reject the server", || {
+        let body = agent.client().send("GET", "/readyz", None)?.body;
+        wait::holds(body.contains(&primary.any().grpc.to_string()) && body.contains("certificate"), || body)
+    });
+
+    // If that backup is the only one, the operator reattaches each peer with a new token.
+    agent.kill();
+    agent.start(Some(&primary.agent_token("host")));
+    agent.wait_until_ready();
+    reattach(&mut secondary, "dc2", &primary);
+    wait_for_token(&secondary, &put(&primary, "/v1/acl/token", &json!({})), true);
+    assert!(!roots(&primary).contains(&old_root));
+}
+
+/// The fixture contains a backup from feature level 3, with its recovery key and management token. Never regenerate it.
+#[test]
+fn a_backup_from_feature_level_3_is_recovered_completely() {
+    let operator = Operator::new();
+    let fixture = fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/stored/backup-3.tar.gz")).expect("the fixture");
+    tar::Archive::new(GzDecoder::new(&fixture[..])).unpack(operator.directory()).expect("an archive");
+    let read = |name| fs::read_to_string(operator.path(name)).expect("the fixture has this file");
+    let mut server = Server::new("new", operator.directory());
+    server.recover_command(&operator.path("dc1.snap"), &operator.path("recovery.key")).run().expect_output();
+    server.start(Start::Again);
+    server.wait_until_ready();
+
+    let client = server.client().with_token(read("token").trim());
+    let expected: Value = serde_json::from_str(&read("responses.json")).expect("JSON");
+    for (path, records) in expected.as_object().expect("the lists, by route") {
+        let found = client.read(path).expect("a list");
+        let [found, records] = [&found, records].map(|list| list.as_array().expect("a list"));
+        assert!(!records.is_empty() && found.len() == records.len(), "{path}: {found:?}");
+        for (found, record) in found.iter().zip(records) {
+            // A later release may add fields.
+            record.as_object().expect("a record").iter().for_each(|(name, value)| assert_eq!(found[name], *value));
+        }
+    }
+    let bundle = client.send("GET", "/v1/connect/ca/roots?pem=true", None).expect("the roots").body;
+    assert_eq!(bundle.trim(), read("roots.pem").trim());
+    new_leaf(&client, "web");
+}
