@@ -137,7 +137,7 @@ fn figures(clients: usize, seconds: f64, mut seen: Seen, before: &[Usage], after
     }
 }
 
-fn csrs(id: &SpiffeId) -> anyhow::Result<Vec<Bytes>> {
+pub(crate) fn csrs(id: &SpiffeId) -> anyhow::Result<Vec<Bytes>> {
     let one = || {
         let signer = AwsLcKeyFactory.signer(&AwsLcKeyFactory.generate(KeyKind::EcP256)?)?;
         let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id.clone())))?;

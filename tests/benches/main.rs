@@ -3,6 +3,7 @@
 
 mod agents;
 mod authorize;
+mod backup;
 mod client;
 mod follower;
 mod http_load;
@@ -49,6 +50,8 @@ enum What {
     Proxy(proxy::ProxyArguments),
     /// What an agent keeps for a cached service, and a server for a blocked query
     Memory(memory::MemoryArguments),
+    /// Time to save, restore and recover a large datacenter, and the latency of issuing during a save
+    Backup(backup::BackupArguments),
 }
 
 fn main() -> anyhow::Result<()> {
@@ -61,6 +64,7 @@ fn main() -> anyhow::Result<()> {
         What::Agents(arguments) => agents::run(&arguments),
         What::Rotation(arguments) => rotation::run(&arguments),
         What::Proxy(arguments) => proxy::run(&arguments),
+        What::Backup(arguments) => backup::run(&arguments),
         What::Memory(arguments) => memory::run(&arguments),
     }
 }

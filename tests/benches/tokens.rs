@@ -108,7 +108,7 @@ fn fill(primary: &Cluster, arguments: &TokensArguments) -> anyhow::Result<(u64, 
     Ok((last, arguments.tokens as f64 / began.elapsed().as_secs_f64()))
 }
 
-async fn make_tokens(client: Http, next: Arc<AtomicUsize>, count: usize) -> anyhow::Result<u64> {
+pub(crate) async fn make_tokens(client: Http, next: Arc<AtomicUsize>, count: usize) -> anyhow::Result<u64> {
     let mut last = 0;
     loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
