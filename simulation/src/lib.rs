@@ -18,6 +18,7 @@ pub mod invariants;
 pub mod oracle;
 pub mod random;
 pub mod scenario;
+pub mod takeover;
 pub mod timeline;
 pub mod trace;
 pub mod workloads;

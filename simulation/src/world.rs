@@ -159,6 +159,9 @@ impl SimulationRun {
         }
         self.shared.book().check_history(&self.shared);
         self.invariants.finish();
+        if let Err(violation) = crate::takeover::run(Seed(self.shared.scenario.seed)) {
+            self.shared.violate(&violation.invariant, violation.text);
+        }
         if carrack_still_clock::CAN_STOP && !began.elapsed().is_zero() {
             self.shared.violate("same_seed_same_trace", "the machine's clock ran, and libraries read it");
         }

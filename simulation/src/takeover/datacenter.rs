@@ -1,0 +1,168 @@
+//! One datacenter in the takeover simulation: its replicated state, and builders for the records that it needs. The
+//! state machine does not parse keys or certificates, so random bytes stand in for them.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{
+    Command, Entry, Outcome, Proposal, Rejection, State,
+    acl::{AccessorId, PolicyId, Token},
+    ca_config::CaConfig,
+    command::Bootstrap,
+    federation::Datacenter as DatacenterRecord,
+    id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial, StoreId},
+    issuance::{Grant, Holder, Issuance, Keeper},
+    issuer::{IssuerRequest, SignedIssuer},
+    key::{Der, KeyKind},
+    member::{Addresses, Member},
+    root::{BUILTIN, Ca, NewRoot},
+    spiffe::{Identity, Name, SpiffeId},
+    state::Cluster,
+    takeover::Recovery,
+    time::Timestamp,
+};
+use rand::RngExt;
+use uuid::Uuid;
+
+use crate::random::Stream;
+
+pub(super) const DAY: Duration = Duration::from_secs(86_400);
+/// The management token, which is never deleted.
+const MANAGEMENT: AccessorId = AccessorId(Uuid::from_u128(1 << 100));
+
+pub(super) fn name(text: &str) -> Name {
+    Name::parse("name", text).expect("the simulation's names are valid")
+}
+
+pub(super) fn new_root(random: &mut Stream, now: Timestamp) -> NewRoot {
+    let id = KeyId(random.random());
+    NewRoot {
+        id,
+        provider: BUILTIN.into(),
+        certificate: Der::from(id.0.to_vec()),
+        chain: Vec::new(),
+        key_kind: KeyKind::EcP256,
+        not_before: now.minus(DAY),
+        not_after: now.plus(3650 * DAY),
+        sealed_key: None,
+    }
+}
+
+pub(super) fn new_token(random: &mut Stream) -> Token {
+    let accessor = AccessorId(Uuid::from_u128(random.random::<u128>() | 1 << 127));
+    Token { accessor, secret: Digest(random.random()), ..Token::anonymous() }
+}
+
+fn new_member(random: &mut Stream, node: NodeId) -> Member {
+    Member {
+        node,
+        name: name("a"),
+        store: StoreId(random.random()),
+        addresses: Addresses { raft: "a:8300".into(), grpc: "a:8503".into(), wan: Some("a:8302".into()) },
+        sealing_recipient: "age1a".into(),
+        supports: FeatureLevel::SUPPORTED,
+        certificate: None,
+        former_key: None,
+        request: None,
+        is_leaving: false,
+        admitted_at: Timestamp::EPOCH,
+        created: Revision::default(),
+        modified: Revision::default(),
+    }
+}
+
+/// A datacenter with one server, whose log is applied immediately.
+#[derive(Clone)]
+pub(super) struct Datacenter {
+    pub(super) state: State,
+    node: NodeId,
+}
+
+impl Datacenter {
+    /// Bootstraps a datacenter. A primary also gets its first root and its management token.
+    pub(super) fn new(
+        random: &mut Stream,
+        now: Timestamp,
+        datacenter: &str,
+        primary: Option<DatacenterRecord>,
+    ) -> Result<Self, Rejection> {
+        let mut own = Self { state: State::default(), node: NodeId(1) };
+        let bootstrap = Box::new(Bootstrap {
+            cluster: Uuid::from_u128(random.random()),
+            datacenter: name(datacenter),
+            trust_domain: "example.org".parse().expect("the trust domain is valid"),
+            feature_level: FeatureLevel::SUPPORTED,
+            recovery: None,
+            member: new_member(random, own.node),
+            server_root: new_root(random, now),
+            config: CaConfig::default(),
+        });
+        if let Some(primary) = primary {
+            own.apply(now, Command::BootstrapSecondary { bootstrap, primary: Box::new(primary) })?;
+            return Ok(own);
+        }
+        own.apply(now, Command::Bootstrap(bootstrap))?;
+        let root = new_root(random, now);
+        own.apply(now, Command::PublishRoot { ca: Ca::Mesh, root: root.clone() })?;
+        let expected = own.revision();
+        own.apply(now, Command::ActivateRoot { ca: Ca::Mesh, root: root.id, expected, expected_active: None })?;
+        let token = Token { accessor: MANAGEMENT, policies: vec![PolicyId::GLOBAL_MANAGEMENT], ..new_token(random) };
+        own.apply(now, Command::BootstrapAcl { token, reset: None })?;
+        Ok(own)
+    }
+
+    /// Recovers a datacenter from a backup, with the server ID and Raft index that `carrack snapshot recover` chooses.
+    pub(super) fn recover(random: &mut Stream, now: Timestamp, backup: &State) -> Result<Self, Rejection> {
+        let (node, index) = carrack_daemon::backup::recover::first_node_and_index(backup, now);
+        let (member, server_root) = (new_member(random, node), new_root(random, now));
+        let recovery = Recovery { index, now, member, server_root, certificate: None, later_roots: Vec::new() };
+        Ok(Self { state: backup.clone().recover(&recovery)?, node })
+    }
+
+    pub(super) fn apply(&mut self, now: Timestamp, command: Command) -> Result<Outcome, Rejection> {
+        let entry = Entry { stamp: now, proposals: vec![Proposal { proposer: self.node, command }] };
+        self.state.apply(self.state.index() + 1, &entry).outcomes.remove(0).into_result()
+    }
+
+    pub(super) fn revision(&self) -> Revision {
+        Revision(self.state.index())
+    }
+
+    pub(super) fn cluster(&self) -> &Cluster {
+        self.state.cluster().expect("the datacenter is bootstrapped")
+    }
+
+    pub(super) fn record(&self) -> DatacenterRecord {
+        self.state.own_datacenter().expect("the datacenter is bootstrapped")
+    }
+
+    /// Records an issuer under the active root, and a leaf of that issuer.
+    pub(super) fn issue(&mut self, random: &mut Stream, now: Timestamp) -> Result<Outcome, Rejection> {
+        let root = self.state.roots(Ca::Mesh).active().expect("the datacenter has a root").made.id;
+        let (node, key) = (self.node, KeyId(random.random()));
+        let (der, not_before) = (Der::from(key.0.to_vec()), now.minus(Duration::from_secs(60)));
+        let (key_kind, revision) = (KeyKind::EcP256, Revision::default());
+        self.apply(
+            now,
+            Command::RequestIssuer(IssuerRequest { node, root, csr: der.clone(), key, key_kind, revision }),
+        )?;
+        let (expected, not_after) = (self.revision(), now.plus(300 * DAY));
+        self.apply(
+            now,
+            Command::RecordIssuer(SignedIssuer { node, expected, certificate: der, not_before, not_after }),
+        )?;
+        let Cluster { trust_domain, datacenter, .. } = self.cluster().clone();
+        let issuance = Issuance {
+            serial: Serial(random.random()),
+            identity: Arc::new(Identity::Spiffe(SpiffeId::service(trust_domain, datacenter, name("web")))),
+            grant: Arc::new(Grant::Token(MANAGEMENT)),
+            public_key: Digest(random.random()),
+            certificate: Digest(random.random()),
+            not_before,
+            not_after: now.plus(DAY),
+            issuer: key,
+            holder: Arc::new(Holder { keeper: Keeper::Server(node), slot: "web".into() }),
+            deadline: now.plus(Duration::from_secs(5)),
+        };
+        self.apply(now, Command::RecordIssuance(issuance))
+    }
+}

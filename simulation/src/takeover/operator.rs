@@ -1,0 +1,156 @@
+//! The changes that an operator and the leader make in the primary of the takeover simulation.
+
+use std::collections::BTreeSet;
+
+use carrack_authority::{
+    Command, Rejection, State,
+    acl::AccessorId,
+    federation::Table,
+    id::{KeyId, Revision, Serial},
+    key::KeyKind,
+    plan::{restore, rotate::prune},
+    root::{BUILTIN, Ca, RootPhase},
+    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    time::Timestamp,
+};
+use rand::{RngExt, seq::IteratorRandom};
+use uuid::Uuid;
+
+use super::datacenter::{DAY, Datacenter, name, new_root, new_token};
+use crate::random::Stream;
+
+/// A credential that an operator has revoked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Revoked {
+    Token(AccessorId),
+    Leaf(Serial),
+    Root(KeyId),
+}
+
+impl Revoked {
+    /// Returns the table that replicates the revocation.
+    pub(super) const fn table(self) -> Table {
+        match self {
+            Self::Token(_) => Table::Tokens,
+            Self::Leaf(_) => Table::Revocations,
+            Self::Root(_) => Table::Ca,
+        }
+    }
+
+    pub(super) fn is_in_effect(self, state: &State) -> bool {
+        match self {
+            Self::Token(accessor) => state.acl().token(accessor, state.now()).is_none(),
+            Self::Leaf(serial) => state.revocations().find_by_serial(&serial).is_some(),
+            Self::Root(id) => state.roots(Ca::Mesh).find(&id).is_none(),
+        }
+    }
+}
+
+/// The operator of the current primary.
+pub(super) struct Operator<'a> {
+    pub(super) primary: &'a mut Datacenter,
+    pub(super) random: &'a mut Stream,
+    pub(super) now: Timestamp,
+}
+
+impl Operator<'_> {
+    fn apply(&mut self, command: Command) -> Result<(), Rejection> {
+        self.primary.apply(self.now, command).map(drop)
+    }
+
+    pub(super) fn create_token(&mut self) -> Result<(), Rejection> {
+        let token = new_token(self.random);
+        self.apply(Command::PutToken { expected: Revision::default(), token })
+    }
+
+    /// Revokes a random token, leaf or retired root, if there is one.
+    pub(super) fn revoke(&mut self) -> Result<Option<Revoked>, Rejection> {
+        let state = &self.primary.state;
+        let revoked = match self.random.random_range(0..3) {
+            0 => {
+                let tokens = state.acl().tokens().filter(|token| token.policies.is_empty());
+                tokens.choose(self.random).map(|token| Revoked::Token(token.accessor))
+            }
+            1 => Some(Revoked::Leaf(Serial(self.random.random()))),
+            _ => {
+                let retired =
+                    state.roots(Ca::Mesh).bundle().into_iter().filter(|root| root.phase == RootPhase::Retired);
+                retired.choose(self.random).map(|root| Revoked::Root(root.made.id))
+            }
+        };
+        self.apply(match revoked {
+            Some(Revoked::Token(accessor)) => Command::DeleteToken { accessor },
+            Some(Revoked::Leaf(serial)) => {
+                Command::RevokeLeaf { serial, until: self.now.plus(DAY), reason: String::new() }
+            }
+            Some(Revoked::Root(root)) => Command::RevokeRoot { root, reason: String::new(), is_forced: true },
+            None => return Ok(None),
+        })?;
+        Ok(revoked)
+    }
+
+    /// Takes the next step of a forced rotation, or starts one.
+    pub(super) fn rotate(&mut self) -> Result<(), Rejection> {
+        let (state, roots) = (&self.primary.state, self.primary.state.roots(Ca::Mesh));
+        let active = roots.active().expect("the primary has a root").made.id;
+        let Some(running) = state.rotation() else {
+            if state.check_may_rotate().is_err() {
+                return Ok(());
+            }
+            return self.apply(Command::StartRotation(Box::new(RotationRequest {
+                cause: RotationCause::Operator,
+                expected_active: active,
+                wanted: RootSource::Generated { provider: BUILTIN.into(), key_kind: KeyKind::EcP256 },
+                is_cross_signed: false,
+                pauses_before_activation: false,
+                ack_timeout: ACK_TIMEOUT,
+            })));
+        };
+        let (rotation, expected) = (running.id, running.modified);
+        let command = match running.root.and_then(|root| roots.find(&root)) {
+            _ if running.activated_at.is_some() => Command::FinishRotation { rotation, expected },
+            None => {
+                Command::PublishRotationRoot { rotation, expected, root: Box::new(new_root(self.random, self.now)) }
+            }
+            Some(root) => {
+                let (root, expected) = (root.made.id, root.modified);
+                Command::ActivateRoot { ca: Ca::Mesh, root, expected, expected_active: Some(active) }
+            }
+        };
+        match self.apply(command) {
+            // A handback can fill the trust bundle after the rotation has started.
+            Err(Rejection::LimitReached { .. }) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Prunes the roots that the leader would prune, and returns their IDs.
+    pub(super) fn prune(&mut self) -> Result<Vec<KeyId>, Rejection> {
+        let (prunable, _) = prune(&self.primary.state, self.now);
+        prunable.iter().try_for_each(|it| self.apply(Command::PruneRoot { root: it.root, expected: it.expected }))?;
+        Ok(prunable.iter().map(|it| it.root).collect())
+    }
+
+    /// Assigns a random DNS name to a random service.
+    pub(super) fn assign_name(&mut self) -> Result<(), Rejection> {
+        let service = name(&format!("service-{}", self.random.random_range(0..3)));
+        let dns_name = format!("name-{}.example.org", self.random.random_range(0..4));
+        let names = BTreeSet::from([dns_name.parse().expect("the DNS name is valid")]);
+        let current = self.primary.state.named_services().all().find(|record| record.service == service);
+        let expected =
+            current.filter(|record| !record.names.is_empty()).map(|record| record.modified).unwrap_or_default();
+        match self.apply(Command::PutServiceNames { expected, service, names, takes_over: true }) {
+            // A promoted primary learns a secondary's feature level only when that secondary reattaches.
+            Err(Rejection::Conflict { .. } | Rejection::ReadersTooOld { .. }) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Restores a backup into the running primary.
+    pub(super) fn restore(&mut self, backup: &State) -> Result<(), Rejection> {
+        let changes = restore::plan(&self.primary.state, backup, &|method| Ok(method.clone())).changes;
+        let id = Uuid::from_u128(self.random.random());
+        let commands = carrack_daemon::backup::restore::commands(&self.primary.state, id, changes);
+        commands.expect("the changes can be encoded").into_iter().try_for_each(|command| self.apply(command))
+    }
+}
