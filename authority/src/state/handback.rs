@@ -34,6 +34,18 @@ impl State {
         self.awaited_handbacks.contains(datacenter)
     }
 
+    /// Rejects revoking or tainting a retired root that a handback may need. The lost primary may have activated that
+    /// root and revoked the active one, and no root would then be left to switch to.
+    pub(super) fn check_not_needed_by_handback(&self, root: &Root) -> Result<(), Rejection> {
+        let is_inherited = self.roots_of_lost_servers().any(|root| root.phase == RootPhase::Active);
+        let Some(name) = self.awaited_handbacks().next().filter(|_| is_inherited) else { return Ok(()) };
+        let reason = format!(
+            "datacenter `{name}` has not connected since this datacenter took over, and may use this root; connect or \
+             remove that datacenter, or complete `carrack ca rotate` first"
+        );
+        Err(Rejection::WrongPhase { root: root.made.id, phase: root.phase.as_str().into(), reason })
+    }
+
     /// Returns how much of the primary's log this secondary has. After a reattachment, that is the former primary.
     pub(super) fn replica_position(&self) -> ReplicaPosition {
         let revision = |table| self.replication_progress(table).cursor.revision;

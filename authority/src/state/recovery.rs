@@ -88,7 +88,8 @@ impl State {
             let can_hand_back =
                 |name: &_, cluster| self.level_of(&Reader::Datacenter(Clone::clone(name), cluster)) >= TAKEOVER;
             let awaited = self.datacenters().filter(|other| can_hand_back(&other.name, other.cluster));
-            self.awaited_handbacks = awaited.map(|other| other.name.clone()).collect();
+            // A backup from just after a promotion already awaits secondaries whose level it does not know.
+            self.awaited_handbacks.extend(Vec::from_iter(awaited.map(|other| other.name.clone())));
         }
         self.begin_takeover(change, LostServers::Own(certificate.clone()), addresses, position);
         self.advance_all_revisions(change);

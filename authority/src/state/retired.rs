@@ -317,6 +317,7 @@ impl State {
                     .into();
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
+        self.check_not_needed_by_handback(&root)?;
         let tainted_at = change.now;
         self.put_tainted(change, TaintedRoot { root: *id, reason: reason.into(), tainted_at, is_compromised });
         Ok(Outcome::Done)
@@ -354,6 +355,7 @@ impl State {
             };
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason: reason.into() });
         }
+        self.check_not_needed_by_handback(&root)?;
         if !is_forced {
             self.check_drained(&root)?;
         }

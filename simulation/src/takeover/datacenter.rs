@@ -152,7 +152,7 @@ impl Datacenter {
         )?;
         let Cluster { trust_domain, datacenter, .. } = self.cluster().clone();
         let issuance = Issuance {
-            serial: Serial(random.random()),
+            serial: Serial::from_random(random.random()),
             identity: Arc::new(Identity::Spiffe(SpiffeId::service(trust_domain, datacenter, name("web")))),
             grant: Arc::new(Grant::Token(MANAGEMENT)),
             public_key: Digest(random.random()),

@@ -71,22 +71,26 @@ impl Operator<'_> {
                 let tokens = state.acl().tokens().filter(|token| token.policies.is_empty());
                 tokens.choose(self.random).map(|token| Revoked::Token(token.accessor))
             }
-            1 => Some(Revoked::Leaf(Serial(self.random.random()))),
+            1 => Some(Revoked::Leaf(Serial::from_random(self.random.random()))),
             _ => {
                 let retired =
                     state.roots(Ca::Mesh).bundle().into_iter().filter(|root| root.phase == RootPhase::Retired);
                 retired.choose(self.random).map(|root| Revoked::Root(root.made.id))
             }
         };
-        self.apply(match revoked {
+        let result = self.apply(match revoked {
             Some(Revoked::Token(accessor)) => Command::DeleteToken { accessor },
             Some(Revoked::Leaf(serial)) => {
                 Command::RevokeLeaf { serial, until: self.now.plus(DAY), reason: String::new() }
             }
             Some(Revoked::Root(root)) => Command::RevokeRoot { root, reason: String::new(), is_forced: true },
             None => return Ok(None),
-        })?;
-        Ok(revoked)
+        });
+        match result {
+            // A handback may still need the root.
+            Err(Rejection::WrongPhase { .. }) if self.primary.state.awaited_handbacks().next().is_some() => Ok(None),
+            result => result.map(|()| revoked),
+        }
     }
 
     /// Takes the next step of a forced rotation, or starts one.
