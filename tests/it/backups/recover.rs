@@ -114,15 +114,15 @@ fn servers_that_return_are_fenced_even_if_the_backup_does_not_list_them() {
         server.start(Start::Again);
         wait::until("the server to listen", || server.client().send("GET", "/livez", None));
     }
-    for server in &mut lost {
+    for server in &lost {
         let is_fenced = |server: &Server| {
             let ready = server.client().send("GET", "/readyz", None)?;
             wait::holds(ready.body.contains("this server is fenced"), || ready.body)
         };
         wait::until("the server to be fenced", || is_fenced(server));
         assert!(server.client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web").is_err());
-        server.kill();
     }
+    lost.iter_mut().for_each(Server::kill);
 
     // A second recovery of the same backup supersedes the first.
     let first_id = cluster.any().status(&cluster.token).expect("the status")["NodeId"].as_u64();
