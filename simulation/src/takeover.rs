@@ -67,7 +67,7 @@ struct Federation {
     secondary_backups: Vec<State>,
     /// The revocations that must stay in effect. Each has its revision in the primary's log until it has converged.
     revoked: Vec<(Revoked, Option<Revision>)>,
-    /// The roots that may have leaves of lost servers. The simulation ends before those leaves expire.
+    /// The roots under which lost servers may have issued certificates. Those outlast the simulation run.
     inherited: BTreeSet<KeyId>,
 }
 

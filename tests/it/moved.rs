@@ -159,7 +159,7 @@ fn a_secondary_and_an_agent_that_were_away_while_every_server_of_the_primary_was
     secondary.servers[0].start(Start::Again);
     secondary.wait_until_known(&new_token(&primary));
 
-    // The first contact told both where the servers are. The addresses are replicated separately from the tokens.
+    // Both have received the servers' new addresses, which are replicated separately from the tokens.
     wait::until("the secondary to store the primary's new address", || {
         let known = secondary.any().client().with_token(&token).read("/v1/carrack/federation")?.to_string();
         wait::holds(known.contains(&primary.servers[0].wan.to_string()), || known)

@@ -17,7 +17,7 @@ use crate::{
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
 
-/// What a restore does with one record.
+/// The action that a restore takes on one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RestoreAction {
     Create,

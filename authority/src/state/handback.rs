@@ -46,7 +46,7 @@ impl State {
         Err(Rejection::WrongPhase { root: root.made.id, phase: root.phase.as_str().into(), reason })
     }
 
-    /// Returns how much of the primary's log this secondary has. After a reattachment, that is the former primary.
+    /// Returns this secondary's position in the primary's log, or in the previous primary's log during a reattachment.
     pub(super) fn replica_position(&self) -> ReplicaPosition {
         let revision = |table| self.replication_progress(table).cursor.revision;
         self.former_position.unwrap_or(ReplicaPosition { ca: revision(Table::Ca), tokens: revision(Table::Tokens) })

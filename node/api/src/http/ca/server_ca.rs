@@ -50,7 +50,7 @@ pub(crate) async fn rotate(call: RequestContext) -> Result<Response, HttpError> 
     let mut root = active_root_id(state)?;
     let warning = expired_at(state, call.now()).filter(|_| is_new).map(|_| NOT_CROSS_SIGNED);
     if is_new {
-        // The removed server could have installed a succession key of its own.
+        // The removed server could have installed a succession key that an attacker controls.
         if removed.is_some() && state.succession_key().is_some() {
             call.propose(Command::SetSuccessionKey(None)).await?;
         }
