@@ -65,6 +65,8 @@ impl State {
         let (mut position, tokens) = (self.replica_position(), self.replication_progress(Table::Tokens).cursor);
         position.tokens = position.tokens.max(tokens.reading.unwrap_or_default());
         (self.primary, self.former_position) = (None, None);
+        // The former primary has bootstrapped the ACLs. Another bootstrap would give any local user a management token.
+        self.acl.bootstrapped = change.revision();
         self.followed.clear();
         self.hidden_tokens.clear();
         self.remove_datacenter(change, &former.name)?;

@@ -70,6 +70,7 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
         promoted.servers[0].start(Start::Again);
         promoted.servers[0].wait_until_ready();
     }
+    expect_failure(&promoted.any().carrack("", &["acl", "bootstrap"]), "no longer allowed");
     let created = put(&promoted, "/v1/acl/token", &json!({}));
     assert_eq!(roots(&promoted)[0], first_root, "the rotation waits for dc3");
 
