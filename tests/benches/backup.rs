@@ -32,6 +32,7 @@ use crate::{client, latencies::Latencies, leaves::csrs, tokens::make_tokens};
 const TRUST_DOMAIN: &str = "bench.example";
 /// The number of clients that fill the datacenter.
 const FILLING_CLIENTS: usize = 64;
+const FILLING_ROUND: Duration = Duration::from_secs(5);
 /// The number of intentions that the restore must recreate.
 const INTENTIONS: usize = 100;
 
@@ -110,13 +111,15 @@ pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<()> {
 }
 
 /// Creates the tokens and certificates, and returns the number of certificates.
+#[expect(clippy::print_stderr, reason = "filling takes minutes")]
 fn fill(cluster: &Cluster, arguments: &BackupArguments) -> anyhow::Result<usize> {
     let (client, next) = (cluster.leading().client().with_token(&cluster.token), Arc::new(AtomicUsize::new(0)));
     let clients = (0..FILLING_CLIENTS).map(|_| make_tokens(client.clone(), next.clone(), arguments.tokens));
     runtime().block_on(try_join_all(clients))?;
     let mut certificates = 0;
     while certificates < arguments.certificates {
-        certificates += issue(cluster, FILLING_CLIENTS, Duration::from_secs(2))?.count();
+        certificates += issue(cluster, FILLING_CLIENTS, FILLING_ROUND)?.count();
+        eprintln!("issued {certificates} of {} certificates", arguments.certificates);
     }
     Ok(certificates)
 }
@@ -129,10 +132,12 @@ fn issue(cluster: &Cluster, clients: usize, duration: Duration) -> anyhow::Resul
     cluster.wait_until_known(token);
     let roots = ServerRoots::from_pem(&fs::read_to_string(cluster.any().data_directory().join("server-ca.pem"))?)?;
     let id = SpiffeId::service(TRUST_DOMAIN.parse()?, Name::parse("dc", "dc1")?, Name::parse("service", "bench")?);
+    // The clients share their CSRs, because generating keys for each would take longer than issuing.
+    let csrs = csrs(&id)?;
     let seen = runtime().block_on(async {
         let mut ready = Vec::new();
         for server in cluster.servers.iter().cycle().take(clients) {
-            ready.push((grpc::connect(&server.grpc.to_string(), roots.clone()).await?, csrs(&id)?));
+            ready.push((grpc::connect(&server.grpc.to_string(), roots.clone()).await?, csrs.clone()));
         }
         let end = Instant::now() + duration;
         let running =
