@@ -577,4 +577,12 @@ pub enum Command {
     },
     /// Records an operator's confirmation that the lost servers of a takeover cannot return.
     DismissLostServers,
+    /// Makes a shared join secret the only one that admits servers, and retires the previous one.
+    ActivateJoinSecret {
+        fingerprint: Digest,
+    },
+    /// Retires the active join secret.
+    DisableJoinSecret,
+    /// Admits a server that has proved that it knows the active join secret.
+    AdmitServerWithSecret(Box<AdmitServer>),
 }

@@ -110,6 +110,10 @@ pub const TAKEOVER: FeatureLevel = THIRD;
 /// The feature level from which an imported or restored root stays in the trust bundle for one `LeafCertTTL` after it
 /// is retired.
 pub const UNLOGGED_ROOTS: FeatureLevel = THIRD;
+/// The feature level from which servers can join with a shared secret.
+pub const JOIN_SECRETS: FeatureLevel = THIRD;
+/// The feature level from which a server's CSR can request additional DNS names and IP addresses.
+pub const SERVER_NAMES: FeatureLevel = THIRD;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -238,6 +242,7 @@ impl Command {
             | Self::MergeHandback { .. }
             | Self::Supersede { .. }
             | Self::DismissLostServers => TAKEOVER,
+            Self::ActivateJoinSecret { .. } | Self::DisableJoinSecret | Self::AdmitServerWithSecret(_) => JOIN_SECRETS,
         }
     }
 }
@@ -308,6 +313,7 @@ impl StateRecord {
             | Self::FormerPosition(_)
             | Self::SupersededBy(_) => TAKEOVER,
             Self::UnloggedRoot(_) => UNLOGGED_ROOTS,
+            Self::JoinSecrets(_) => JOIN_SECRETS,
         }
     }
 }

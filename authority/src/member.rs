@@ -117,7 +117,7 @@ pub struct JoinToken {
 /// A server's join request, after verification by the receiving server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdmitServer {
-    /// SHA-256 of a domain separation tag and the token's secret.
+    /// SHA-256 of a domain separation tag and the token's secret, or the fingerprint of the shared join secret.
     pub secret: Digest,
     pub name: Name,
     pub store: StoreId,

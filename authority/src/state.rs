@@ -18,6 +18,7 @@ mod handback;
 mod intentions;
 mod issuances;
 mod issuers;
+mod join_secrets;
 mod logins;
 mod members;
 mod namespaces;
@@ -71,6 +72,7 @@ use crate::{
     intention::{Intentions, Party},
     issuance::IssuanceLog,
     issuer::{Issuer, IssuerRequest},
+    join_secret::{JoinSecrets, Retirement},
     levels::{CLOCKS, readers::Reader},
     login::Logins,
     member::{JoinToken, Member, RemovedMember},
@@ -159,6 +161,7 @@ pub struct State {
     join_token_makers: OrdMap<Digest, AccessorId>,
     /// For each server, the ACL token that created its join token.
     admitted_by: OrdMap<NodeId, AccessorId>,
+    join_secrets: Arc<JoinSecrets>,
     mesh: RootSet,
     server: RootSet,
     /// The keys of the server CA roots that have been pruned.
@@ -422,6 +425,9 @@ impl State {
             }
             Command::Supersede { datacenter, cluster } => self.supersede(change, datacenter, cluster),
             Command::DismissLostServers => Ok(self.dismiss_lost_servers(change)),
+            Command::ActivateJoinSecret { fingerprint } => self.activate_join_secret(change, fingerprint),
+            Command::DisableJoinSecret => Ok(self.retire_join_secret(change, Retirement::Disabled)),
+            Command::AdmitServerWithSecret(server) => self.admit_server_with_secret(change, server),
         }
     }
 

@@ -35,5 +35,5 @@ pub use der::DerError;
 pub use facts::{CertificateError, CertificateFacts};
 pub use name::{ca_common_name, common_name, name_text};
 pub use request::{RequestedName, build_cross_cert_csr, build_csr};
-pub use server::ServerId;
+pub use server::{HostNames, ServerId};
 pub use signing::SigningError;

@@ -14,6 +14,7 @@ pub mod dev;
 pub mod error;
 pub mod federation;
 pub mod files;
+mod generated;
 pub mod intention;
 pub mod issuance;
 mod jwt;
@@ -35,6 +36,7 @@ use std::{
     collections::BTreeMap,
     ffi::OsString,
     io::{self, Write},
+    path::PathBuf,
     process::ExitCode,
     sync::LazyLock,
 };
@@ -157,9 +159,20 @@ pub enum Command {
     /// Read the issuance log, the audit record of issued certificates
     #[command(subcommand)]
     Issuance(issuance::IssuanceCommand),
-    /// Validate or show the configuration of a server or agent
+    /// Generate, validate or show the configuration of a server or agent
     #[command(subcommand)]
     Config(config::ConfigCommand),
+    /// Print the completion script for a shell
+    Completion {
+        /// The shell that will load the script
+        shell: clap_complete::Shell,
+    },
+    /// Write a man page for every command
+    ManPages {
+        /// Directory for the pages; created if missing
+        #[arg(long, value_name = "DIR")]
+        out: PathBuf,
+    },
 }
 
 /// Runs the CLI with this process's arguments, environment and standard streams.
@@ -237,6 +250,8 @@ fn execute(cli: &Cli, environment: &BTreeMap<String, String>, output: &mut Outpu
             server::run::agent(arguments, token.as_ref(), &mut output.writer())
         }
         Command::Config(command) => command.run(output),
+        Command::Completion { shell } => generated::completion(*shell, output),
+        Command::ManPages { out } => generated::man_pages(out),
         Command::Proxy(arguments) => arguments.run(&cli.connection.selection(environment)?, environment, output),
         Command::Envoy(command) => command.run(&cli.connection.selection(environment)?, environment, output),
         Command::Ca(command) if command.is_local() => command.run_local(output),
@@ -282,7 +297,12 @@ async fn run_remote_command(command: &Command, client: &Client, output: &mut Out
             Some(command) => command.run(client, output).await,
             None => unreachable!("`carrack agent` without a subcommand is dispatched before the client is created"),
         },
-        Command::Dev(_) | Command::Server(_) | Command::Proxy(_) | Command::Envoy(_) => {
+        Command::Dev(_)
+        | Command::Server(_)
+        | Command::Proxy(_)
+        | Command::Envoy(_)
+        | Command::Completion { .. }
+        | Command::ManPages { .. } => {
             unreachable!("commands that need no server are dispatched before the client is created")
         }
     }

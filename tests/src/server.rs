@@ -206,6 +206,11 @@ impl Server {
         status
     }
 
+    /// Sends SIGHUP, which reloads the configuration.
+    pub fn hang_up(&self) {
+        self.signal(Signal::HUP);
+    }
+
     /// Halts the process without ending it: its connections stay open and silent.
     pub fn pause(&mut self) {
         self.signal(Signal::STOP);

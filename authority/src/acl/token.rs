@@ -117,6 +117,25 @@ pub struct Token {
 }
 
 impl Token {
+    /// Returns the management token that an ACL bootstrap creates.
+    pub fn initial_management(accessor: AccessorId, secret: &Uuid, now: Timestamp) -> Self {
+        Self {
+            accessor,
+            secret: secret_digest(secret),
+            description: "Bootstrap Token (Global Management)".into(),
+            policies: vec![PolicyId::GLOBAL_MANAGEMENT],
+            service_identities: Vec::new(),
+            node_identities: Vec::new(),
+            roles: Vec::new(),
+            auth_method: None,
+            is_local: false,
+            expires_at: None,
+            created_at: now,
+            created: Revision::default(),
+            modified: Revision::default(),
+        }
+    }
+
     /// Returns the initial anonymous token, which applies to requests without a token. It has no permissions until an
     /// operator attaches policies. Its secret is the nil UUID, which clients cannot present.
     pub fn anonymous() -> Self {

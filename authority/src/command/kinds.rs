@@ -92,6 +92,9 @@ impl Command {
             | Self::MergeHandback { .. }
             | Self::Supersede { .. }
             | Self::DismissLostServers
+            | Self::ActivateJoinSecret { .. }
+            | Self::DisableJoinSecret
+            | Self::AdmitServerWithSecret(_)
             | Self::NoteFlows(_) => true,
             Self::Bootstrap(_)
             | Self::RecordServerCertificate { .. }
@@ -142,6 +145,8 @@ impl Command {
                 | Self::ReattachDatacenter(_)
                 | Self::Supersede { .. }
                 | Self::DismissLostServers
+                | Self::ActivateJoinSecret { .. }
+                | Self::AdmitServerWithSecret(_)
         )
     }
 }

@@ -6,6 +6,7 @@ use super::{ApplyContext, State, check};
 use crate::{
     compromise::{COMPROMISED_MAX, CompromisedServer},
     id::{KeyId, NodeId, Revision},
+    join_secret::Retirement,
     outcome::{Outcome, Rejection, WatchKey},
     plan::compromise::{CompromiseStep, respond},
     revocation::REASON_BYTES_MAX,
@@ -104,6 +105,9 @@ impl State {
         };
         self.compromised.insert(key, Arc::new(server));
         self.distrust_jwt_keys(change, datacenter, node);
+        if self.is_own_datacenter(datacenter) {
+            self.retire_join_secret(change, Retirement::Compromised);
+        }
         change.touch(WatchKey::Rotation);
         Ok(Outcome::Done)
     }

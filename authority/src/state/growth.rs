@@ -83,6 +83,9 @@ impl State {
             | Command::MergeHandback { .. }
             | Command::Supersede { .. }
             | Command::DismissLostServers
+            | Command::ActivateJoinSecret { .. }
+            | Command::DisableJoinSecret
+            | Command::AdmitServerWithSecret(_)
             | Command::RecordClocks { .. }
             | Command::SetTimeBack { .. }
             | Command::DeleteUnusedToken { .. }

@@ -108,19 +108,25 @@ impl State {
             }
             None => {}
         }
-        self.check_new_server(server)?;
-        let node = NodeId(self.next_node);
         let mut token = token.clone();
+        let node = self.add_member(change, server)?;
         token.consumed = Some((server.public_key, node));
-        self.next_node += 1;
         self.join_tokens.insert(server.secret, token);
-        self.members.insert(node, Arc::new(new_member(change, node, server)));
         if let Some(maker) = self.join_token_makers.get(&server.secret) {
             self.admitted_by.insert(node, *maker);
         }
-        change.touch(WatchKey::Members);
         change.touch(WatchKey::JoinTokens);
         Ok(Outcome::Admitted { node })
+    }
+
+    /// Records a new server under the next node ID.
+    pub(super) fn add_member(&mut self, change: &mut ApplyContext, server: &AdmitServer) -> Result<NodeId, Rejection> {
+        self.check_new_server(server)?;
+        let node = NodeId(self.next_node);
+        self.next_node += 1;
+        self.members.insert(node, Arc::new(new_member(change, node, server)));
+        change.touch(WatchKey::Members);
+        Ok(node)
     }
 
     /// Handles a server that retries its join after a lost response. The node ID is valid only for the Raft store that

@@ -22,6 +22,7 @@ use crate::{
     intention::{Intention, Party},
     issuance::{BadIssuance, IssuanceLog, IssuanceRecord},
     issuer::{Issuer, IssuerRequest},
+    join_secret::JoinSecrets,
     levels::readers::Reader,
     login::{AuthMethod, BindingRule},
     member::{JoinToken, Member, RemovedMember},
@@ -191,6 +192,8 @@ pub enum StateRecord {
     SupersededBy(Name),
     /// A root that may have certificates that are not in the issuance log.
     UnloggedRoot(KeyId),
+    /// The fingerprints of the active and retired join secrets.
+    JoinSecrets(Arc<JoinSecrets>),
 }
 
 /// An error for snapshot records that do not form a valid state.
@@ -225,6 +228,7 @@ impl State {
     pub fn to_records(&self) -> impl Iterator<Item = StateRecord> + '_ {
         let roots = |ca: Ca| self.roots(ca).roots.values().map(move |root| StateRecord::Root(ca, root.clone()));
         let polling = Some(&self.partner_polling).filter(|polling| ***polling != PartnerPolling::default());
+        let join_secrets = Some(&self.join_secrets).filter(|secrets| ***secrets != JoinSecrets::default());
         // The iterators are boxed because chaining fifty of them produces an 18 KB type that is slow to compile, and
         // every record would pass through the whole chain.
         let tables: Vec<Box<dyn Iterator<Item = StateRecord> + Send + '_>> = vec![
@@ -305,6 +309,7 @@ impl State {
             Box::new(self.former_position.map(StateRecord::FormerPosition).into_iter()),
             Box::new(self.superseded_by.iter().cloned().map(StateRecord::SupersededBy)),
             Box::new(self.unlogged_roots.iter().copied().map(StateRecord::UnloggedRoot)),
+            Box::new(join_secrets.cloned().map(StateRecord::JoinSecrets).into_iter()),
         ];
         tables.into_iter().flatten()
     }

@@ -8,6 +8,7 @@ use super::{ApplyContext, State, check};
 use crate::{
     error_text::counted,
     id::KeyId,
+    join_secret::Retirement,
     levels::COMPROMISE,
     outcome::{Outcome, Rejection, WatchKey},
     revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX, RevokedIssuer, RevokedIssuers},
@@ -87,6 +88,10 @@ impl State {
     }
 
     fn put_revoked(&mut self, change: &mut ApplyContext, revoked: RevokedIssuer) {
+        // The revocation of its issuers is the only report of a compromised server that a secondary receives.
+        if self.primary.is_some() && self.issuers.contains_key(&revoked.issuer) {
+            self.retire_join_secret(change, Retirement::Compromised);
+        }
         self.retire_issuer(change, &revoked.issuer);
         self.revoked_issuers.put(Arc::new(revoked));
         change.touch(WatchKey::RevokedIssuers);

@@ -12,6 +12,7 @@ use super::{
     extension::{AlternativeName, Extensions, KeyUsages, Purpose},
     pem::{self, PemError},
     public_key::PublicKeyError,
+    server::HostNames,
     signature::{self, SignatureError},
 };
 use crate::{
@@ -217,30 +218,50 @@ impl VerifiedIssuerCsr {
     }
 }
 
-/// A verified CSR for a server certificate. It supplies only the key; the names come from the server's membership
-/// record.
+/// A verified CSR for a server certificate. The server's identity comes from its membership record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedServerCsr {
     public_key: PublicKey,
+    names: HostNames,
 }
 
 impl VerifiedServerCsr {
-    /// Verifies a DER-encoded CSR, which must not have any SANs.
+    /// Verifies the DER-encoded CSR of a joining server, which must not have any SANs.
     pub fn verify(der: &[u8], limits: &CsrLimits) -> Result<Self, CsrError> {
+        Self::read(der, limits, false)
+    }
+
+    /// Verifies the DER-encoded CSR of a member, which may request DNS names and IP addresses.
+    pub fn verify_with_names(der: &[u8], limits: &CsrLimits) -> Result<Self, CsrError> {
+        Self::read(der, limits, true)
+    }
+
+    fn read(der: &[u8], limits: &CsrLimits, may_have_names: bool) -> Result<Self, CsrError> {
         let request = ParsedCsr::read(der, limits)?;
         request.check_requested_extensions(LEAF_KEY_USAGES, true)?;
         request.expect_no_ca()?;
-        if let Some(name) = request.extensions.names.iter().flatten().next() {
-            let allowed = "a server's CSR must not have SANs, because the names in its certificate come from its \
-                cluster membership record";
-            return Err(CsrError::UnexpectedName { name: name.clone(), allowed });
+        let mut names = HostNames::default();
+        for name in request.extensions.names.iter().flatten() {
+            match name {
+                AlternativeName::Dns(name) if may_have_names => drop(names.dns.insert(name.parse()?)),
+                AlternativeName::Ip(address) if may_have_names => drop(names.ips.insert(*address)),
+                name => {
+                    let allowed = "the names in a server's certificate come from its cluster membership record";
+                    return Err(CsrError::UnexpectedName { name: name.clone(), allowed });
+                }
+            }
         }
-        Ok(Self { public_key: request.verify_signature()? })
+        Ok(Self { public_key: request.verify_signature()?, names })
     }
 
     /// Creates a verified CSR for a key that this process holds. Having the signer is the proof of possession.
     pub fn for_local_key(signer: &dyn Signer) -> Self {
-        Self { public_key: signer.public_key().clone() }
+        Self { public_key: signer.public_key().clone(), names: HostNames::default() }
+    }
+
+    /// Returns the requested DNS names and IP addresses.
+    pub const fn names(&self) -> &HostNames {
+        &self.names
     }
 
     /// Returns the public key, for which the sender has proven possession.

@@ -8,6 +8,7 @@ use super::{
     der::{self, Reader, tag},
     facts::CertificateFacts,
     name::ca_name,
+    server::HostNames,
     signing::{SigningAdapter, SigningError},
 };
 use crate::{
@@ -26,6 +27,8 @@ pub enum RequestedName<'a> {
     Root(&'a TrustDomain),
     /// A server certificate. Its names come from the server's membership record.
     Server,
+    /// A server certificate with these names in addition to those from the membership record.
+    NamedServer(&'a HostNames),
 }
 
 /// Builds a PKCS#10 CSR for the signer's key.
@@ -54,6 +57,11 @@ pub fn build_csr(signer: &dyn Signer, name: &RequestedName<'_>) -> Result<Der, S
             params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         }
         RequestedName::Server => {}
+        RequestedName::NamedServer(names) => {
+            let dns = names.dns.iter().map(|name| ia5(name.as_str()).map(SanType::DnsName));
+            let ips = names.ips.iter().map(|address| Ok(SanType::IpAddress(*address)));
+            params.subject_alt_names = dns.chain(ips).collect::<Result<_, _>>()?;
+        }
     }
     let adapter = SigningAdapter::new(signer);
     let request = params.serialize_request(&adapter).map_err(|error| adapter.convert_error(&error))?;

@@ -1,7 +1,7 @@
 //! Certificate profiles and identities for the server CA, which secures connections between the servers of one
 //! datacenter. It is separate from the mesh CA.
 
-use std::{fmt, net::IpAddr, str::FromStr, time::Duration};
+use std::{collections::BTreeSet, fmt, net::IpAddr, str::FromStr, time::Duration};
 
 use rcgen::SanType;
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,13 @@ use crate::{
 /// Maximum number of DNS names and IP addresses in one server certificate, including those that an operator configures.
 pub const SERVER_NAMES_MAX: usize = 32;
 const SUFFIX: &str = ".cluster.carrack";
+
+/// The DNS names and IP addresses that an operator adds to a server's certificate.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HostNames {
+    pub dns: BTreeSet<DnsName>,
+    pub ips: BTreeSet<IpAddr>,
+}
 
 /// A server's identity toward other servers: `spiffe://<cluster id>.cluster.carrack/dc/<datacenter>/server/<node id>`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

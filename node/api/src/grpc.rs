@@ -5,6 +5,7 @@ mod agents;
 mod certificates;
 mod cluster;
 mod federation;
+mod formation;
 mod forwarded_requests;
 
 use std::{sync::Arc, time::Duration};
@@ -14,6 +15,7 @@ use carrack_proto::{
     agent::{agents_server::AgentsServer, calls_server::CallsServer},
     server::{
         certificates_server::CertificatesServer, cluster_server::ClusterServer, federation_server::FederationServer,
+        formation_server::FormationServer,
     },
 };
 use tonic::{
@@ -22,11 +24,13 @@ use tonic::{
     transport::Server,
 };
 
+pub use self::formation::routes_of_empty_server;
 use self::{
     agents::{AgentsService, authenticate_agent},
     certificates::CertificatesService,
     cluster::ClusterService,
     federation::FederationService,
+    formation::FormationService,
     forwarded_requests::AgentCallsService,
 };
 use crate::{http::ApiState, wan};
@@ -76,6 +80,7 @@ pub fn routes(context: &Arc<ServerContext>, api_state: &Arc<ApiState>) -> Routes
     let agents = AgentsServer::new(AgentsService::new(context.clone(), api_state.clone()));
     let certificates = CertificatesServer::new(CertificatesService::new(context.clone()));
     let federation = FederationServer::new(FederationService::new(context.clone()));
+    let formation = FormationServer::new(FormationService::for_member(context.clone()));
     let calls = CallsServer::new(AgentCallsService::new(api_state.clone(), context.stopped.clone()));
     let calls = calls.max_decoding_message_size(wan::REQUEST_BYTES_MAX);
     let calls = calls.max_encoding_message_size(WAN_MESSAGE_BYTES_MAX);
@@ -89,6 +94,7 @@ pub fn routes(context: &Arc<ServerContext>, api_state: &Arc<ApiState>) -> Routes
         .add_service(certificates.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(agents.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(federation.max_decoding_message_size(MESSAGE_BYTES_MAX))
+        .add_service(formation.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(calls)
 }
 

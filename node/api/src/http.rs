@@ -17,6 +17,7 @@ pub mod request;
 pub mod response;
 pub mod routes;
 pub mod serve;
+pub mod starting;
 mod state;
 pub mod unsupported;
 mod vault;
@@ -24,7 +25,7 @@ mod vault;
 use std::sync::Arc;
 
 pub use self::{
-    login::unix,
+    login::{initial::InitialAuth, unix},
     state::{ApiState, Listener},
 };
 

@@ -7,6 +7,8 @@
 pub mod agent;
 pub mod duration;
 mod files;
+mod formation;
+mod https;
 pub mod key;
 pub mod layers;
 mod listeners;
@@ -34,6 +36,8 @@ use carrack_authority::{
     redacted::Redacted,
     spiffe::{Name, TrustDomain},
 };
+pub use formation::{FormationSettings, local_address_for};
+pub use https::{CertificateFiles, HttpsSettings};
 pub use layers::Layers;
 pub use problem::{ConfigError, Problem, Source};
 pub use validate::{AUTO, UNLIMITED, level as log_level};
@@ -55,6 +59,8 @@ pub struct Config {
     /// gRPC addresses of other servers in this datacenter or in the primary. They are tried when the recorded addresses
     /// are unreachable.
     pub server_addresses: Vec<HostPort>,
+    pub formation: FormationSettings,
+    pub https: HttpsSettings,
     /// The addresses that this server listens on.
     pub listen: Listen,
     /// The addresses that this server advertises to other nodes.

@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use carrack_authority::id::StoreId;
+use carrack_authority::{formation::Commitment, id::StoreId};
 use carrack_raft::{OpenEngine, ports::Files};
 use uuid::Uuid;
 
@@ -31,6 +31,8 @@ const SERVER_CA: &str = "server-ca.pem";
 const ADDRESS: &str = "advertised-address";
 /// File that `carrack snapshot recover` writes first, so that the command can be repeated after a crash.
 const RECOVERED_FROM: &str = "recovered-from";
+/// File with the store IDs of a [`Commitment`], one per line: the founder, and then all servers.
+const FOUNDER: &str = "founder";
 const KEYS: &str = "keys";
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snapshots";
@@ -141,9 +143,9 @@ pub enum DataDirectoryError {
     },
     /// The directory is empty, but an initialized server was expected.
     #[error(
-        "the data directory {path} is empty: create a new datacenter with `carrack server --bootstrap`, or join an \
-         existing one with `carrack server --join TOKEN`; to get a token, run `carrack token join` on one of its \
-         servers",
+        "the data directory {path} is empty: create a new datacenter with `carrack server --bootstrap` or \
+         `--bootstrap-expect`, or join an existing one with `carrack server --join TOKEN`; to get a token, run \
+         `carrack token join` on one of its servers",
         path = path.display()
     )]
     Empty { path: PathBuf },
@@ -256,6 +258,26 @@ impl DataDirectory {
         let store = draw();
         self.put(STORE, &format!("{store}\n"))?;
         Ok(store)
+    }
+
+    /// Returns this server's commitment to the founder of a new datacenter.
+    pub fn commitment(&self) -> Result<Option<Commitment>, DataDirectoryError> {
+        let Some(text) = self.read_optional(FOUNDER)? else { return Ok(None) };
+        let stores: Result<Vec<StoreId>, _> = text.split_whitespace().map(str::parse).collect();
+        match stores.as_deref() {
+            Ok([founder, servers @ ..]) if servers.contains(founder) => {
+                Ok(Some(Commitment { founder: *founder, servers: servers.iter().copied().collect() }))
+            }
+            _ => Err(io_error("read", &self.root.join(FOUNDER), io::Error::other("the file is damaged"))),
+        }
+    }
+
+    /// Durably stores or deletes this server's commitment.
+    pub fn write_commitment(&self, commitment: Option<&Commitment>) -> Result<(), DataDirectoryError> {
+        let Some(Commitment { founder, servers }) = commitment else {
+            return self.files.remove(FOUNDER).map_err(|source| io_error("delete", &self.root.join(FOUNDER), source));
+        };
+        self.put(FOUNDER, &String::from_iter([founder].into_iter().chain(servers).map(|store| format!("{store}\n"))))
     }
 
     /// Writes the identity file, which is the last step of a bootstrap or join. Idempotent.

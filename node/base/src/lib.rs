@@ -17,6 +17,7 @@ pub mod log;
 pub mod network;
 pub mod open_files;
 mod os;
+mod private_files;
 pub mod system;
 pub mod telemetry;
 pub mod terminal_text;

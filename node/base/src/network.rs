@@ -17,6 +17,9 @@ pub trait Network: Send + Sync {
 
     /// Connects to `host:port`.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>>;
+
+    /// Returns every address that `host:port` resolves to.
+    fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
 }
 
 /// A listening socket.
@@ -42,6 +45,11 @@ impl Network for Tcp {
             Ok(Box::new(stream) as BoxedStream)
         }
         .boxed()
+    }
+
+    fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+        let address = address.to_owned();
+        async move { Ok(tokio::net::lookup_host(address).await?.collect()) }.boxed()
     }
 }
 

@@ -8,6 +8,7 @@ pub mod acceptor;
 mod agent_key;
 pub mod any_server;
 pub mod bundle_endpoint;
+pub mod channel_binding;
 pub mod client;
 pub mod clock;
 mod config;

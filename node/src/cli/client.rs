@@ -2,6 +2,7 @@
 //! failed request in its errors.
 
 pub mod connection;
+mod server_name;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -48,6 +49,8 @@ const ERROR_TEXT_BYTES_MAX: usize = 2048;
 pub struct Client {
     http: reqwest::Client,
     connection: Connection,
+    /// The base URL of requests. Its host is the TLS server name.
+    base_url: String,
     header: Option<(&'static str, String)>,
     sends_namespace: bool,
     /// The media type of request bodies.
@@ -65,8 +68,13 @@ impl Client {
             .no_proxy()
             .redirect(Policy::none())
             .connect_timeout(CONNECT_TIMEOUT);
+        let (base_url, builder) = match server_name::redirect(&connection)? {
+            Some((base_url, resolver)) => (base_url, builder.dns_resolver(Arc::new(resolver))),
+            None => (connection.address.clone(), builder),
+        };
         Ok(Self {
             http: builder.build().map_err(setup)?,
+            base_url,
             connection,
             header: None,
             sends_namespace: true,
@@ -276,7 +284,7 @@ impl Client {
             request: request.clone(),
             source: source.without_url(),
         };
-        let mut builder = self.http.request(method, format!("{}{path}", self.address())).query(query).timeout(timeout);
+        let mut builder = self.http.request(method, format!("{}{path}", self.base_url)).query(query).timeout(timeout);
         if let Some(token) = &self.connection.token {
             builder = builder.header("X-Consul-Token", token);
         }

@@ -1,4 +1,6 @@
-//! `carrack config validate|show`: checks or prints the configuration of a server or agent without starting it.
+//! `carrack config`: generates, checks or prints the configuration of a server or agent without starting it.
+
+mod init;
 
 use carrack_base::config::{
     LoadedConfig, Purpose,
@@ -17,6 +19,9 @@ use super::{
 /// The subcommands of `carrack config`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum ConfigCommand {
+    /// Write the configuration file and the secrets that all servers of a new datacenter share. Existing files are
+    /// never replaced
+    Init(init::InitArgs),
     /// Validate the configuration file, environment variables and flags, and report every problem
     Validate(ConfigPurposeArgs),
     /// Print the effective configuration, with the source of each value
@@ -47,6 +52,7 @@ enum ConfigAction {
 impl ConfigCommand {
     pub fn run(&self, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
+            Self::Init(arguments) => arguments.run(output),
             Self::Validate(arguments) => arguments.load_and_perform(ConfigAction::Validate, output),
             Self::Show(arguments) => arguments.load_and_perform(ConfigAction::Show, output),
         }

@@ -2,7 +2,10 @@
 
 mod promote;
 
-use std::time::Duration;
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use carrack_api::http::bodies::federation::{DatacenterEntry, FederationResponse, HiddenTokenEntry, SecondaryEntry};
 use carrack_authority::time::format_short_duration;
@@ -14,6 +17,7 @@ use super::{
     api::{FederationToken, encode_path_segment},
     client::Client,
     error::CliError,
+    files,
     output::{Format, Output, or_dash, visible, yes_or_no},
     token::duration_text,
 };
@@ -40,6 +44,9 @@ pub enum FederationCommand {
         /// --external-address host with the advertised port
         #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
         external_wan_address: Vec<String>,
+        /// Write the token to this file instead of printing it. If the file exists, create no token
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
     },
     /// List datacenters
     List,
@@ -62,7 +69,7 @@ pub enum FederationCommand {
 impl FederationCommand {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
-            Self::Token { datacenter, ttl, external_address, external_wan_address } => {
+            Self::Token { datacenter, ttl, external_address, external_wan_address, out } => {
                 let mut body = json!({ "Datacenter": datacenter });
                 if let Some(ttl) = ttl {
                     body["TTL"] = json!(ttl);
@@ -75,7 +82,10 @@ impl FederationCommand {
                         body[field] = json!(addresses);
                     }
                 }
-                token(&body, client, output).await
+                match out {
+                    Some(file) => save_token(&body, file, client, output).await,
+                    None => token(&body, client, output).await,
+                }
             }
             Self::List => list(client, output).await,
             Self::Show { name } => show(name.as_deref(), client, output).await,
@@ -97,6 +107,24 @@ async fn token(body: &Value, client: &Client, output: &mut Output<'_>) -> Result
     output.line("Run this on the first server of the new datacenter, with its own data directory:")?;
     output.line(&format!("\n{}", visible(&token.command)))?;
     output.line("\nTo reattach an existing datacenter instead, restart one of its servers with `--join-primary TOKEN`.")
+}
+
+async fn save_token(body: &Value, file: &Path, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let is_new = !file.exists();
+    if is_new {
+        let token: FederationToken = client.typed(TOKEN_ROUTE, &client.write(TOKEN_ROUTE, body).await?)?;
+        let directory = file.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
+        let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        files::write_all(directory, &[(name, format!("{}\n", token.token).as_bytes())])?;
+    }
+    let file = file.display().to_string();
+    match (output.format(), is_new) {
+        (Format::Json, _) => output.json(&json!({ "File": file, "Created": is_new })),
+        (Format::Table, true) => output.line(&format!("Wrote the token to {file}. Pass it as `--join-primary @FILE`.")),
+        (Format::Table, false) => {
+            output.line(&format!("{file} exists, so no token was created. Delete it for a new one."))
+        }
+    }
 }
 
 async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {

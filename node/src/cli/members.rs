@@ -1,4 +1,4 @@
-//! `carrack members list|remove`: lists and removes the datacenter's servers.
+//! `carrack members`: lists and removes the datacenter's servers, transfers leadership, and disables the join secret.
 
 use carrack_api::http::bodies::status::MemberEntry;
 use clap::Subcommand;
@@ -23,6 +23,14 @@ pub enum MembersCommand {
         #[arg(value_name = "NODE")]
         node: String,
     },
+    /// Make another server the Raft leader, for example before maintenance of the current leader
+    TransferLeader {
+        /// Name or ID of the next leader; default: the most up-to-date voter
+        #[arg(value_name = "NODE")]
+        node: Option<String>,
+    },
+    /// Stop admitting servers with the current join secret. Installing a new secret enables joins again
+    DisableJoinSecret,
 }
 
 impl MembersCommand {
@@ -30,7 +38,32 @@ impl MembersCommand {
         match self {
             Self::List => list(client, output).await,
             Self::Remove { node } => remove(node, client, output).await,
+            Self::TransferLeader { node } => transfer_leader(node.as_deref(), client, output).await,
+            Self::DisableJoinSecret => disable_join_secret(client, output).await,
         }
+    }
+}
+
+async fn transfer_leader(node: Option<&str>, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let query = node.map(|node| format!("?id={}", encode_path_segment(node))).unwrap_or_default();
+    let response = client.post(&format!("/v1/operator/raft/transfer-leader{query}"), &serde_json::json!({})).await?;
+    match output.format() {
+        Format::Json => output.json(&response),
+        Format::Table => {
+            let leader: String = client.typed("the leadership transfer", &response["Leader"])?;
+            output.line(&format!("Server {leader} is the leader."))
+        }
+    }
+}
+
+async fn disable_join_secret(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    client.delete("/v1/carrack/join-secret").await?;
+    match output.format() {
+        Format::Json => output.json(&serde_json::json!({ "Disabled": true })),
+        Format::Table => output.line(
+            "No join secret admits servers now. A server that loses its disk needs a join token, or a new secret in \
+             every server's join_secret_file.",
+        ),
     }
 }
 

@@ -3,15 +3,12 @@
 pub(crate) mod run;
 pub mod settings;
 pub(crate) mod signals;
+mod systemd;
 
-use std::{
-    collections::BTreeMap,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs, UdpSocket},
-    path::PathBuf,
-};
+use std::{collections::BTreeMap, path::PathBuf};
 
 use carrack_base::{
-    config::{ConfigError, LoadedConfig, Purpose},
+    config::{ConfigError, LoadedConfig, Purpose, local_address_for},
     data_directory::is_initialized,
 };
 use carrack_daemon::server::enroll::{
@@ -19,6 +16,7 @@ use carrack_daemon::server::enroll::{
     join_token::JoinTokenText,
     token_format::{BadToken, TOKEN_TEXT_BYTES_MAX},
 };
+use carrack_raft::error_chain::describe;
 use carrack_startup::StartMode;
 use clap::Args;
 
@@ -40,7 +38,7 @@ pub struct ServerArgs {
     /// file
     #[arg(long, value_name = "TOKEN", env = "CARRACK_JOIN_TOKEN", hide_env_values = true)]
     pub join: Option<String>,
-    /// With --bootstrap: create the datacenter as a secondary, with a token from
+    /// With --bootstrap or --bootstrap-expect: create the datacenter as a secondary, with a token from
     /// `carrack federation token --datacenter <name>` in the primary. If the data directory already contains a server,
     /// reattach its datacenter to that primary. `@FILE` reads the token from a file
     #[arg(
@@ -94,13 +92,15 @@ impl ServerArgs {
         let token = self.token();
         let found = token.as_ref().ok().and_then(Option::as_ref).map(Token::derived_settings).unwrap_or_default();
         let mut loaded = self.config.load(purpose, found)?;
+        let formation = loaded.config.formation.clone();
+        let may_create = self.bootstrap || formation.expected_servers.is_some();
         // Ignore token errors on a restart. A supervisor passes the same arguments every time, and the token file may
         // have been deleted.
         if is_initialized(&loaded.config.data_dir) && !self.all_restored {
             match token {
                 Ok(Some(Token::Federation(token))) => return Ok((loaded, StartMode::Reattach(token))),
-                // Without --bootstrap, the token can only be meant for a reattachment.
-                Err(error) if self.join_primary.is_some() && !self.bootstrap => return Err(error),
+                // The token can only be meant for a reattachment.
+                Err(error) if self.join_primary.is_some() && !may_create => return Err(error),
                 _ => {}
             }
             loaded.warnings.extend(self.first_start_flag().map(|flag| {
@@ -113,6 +113,23 @@ impl ServerArgs {
                 )
             }));
             return Ok((loaded, StartMode::Restart));
+        }
+        if self.bootstrap && formation.expected_servers.is_some() {
+            let what = "--bootstrap would create a datacenter without waiting for the servers in bootstrap_expect";
+            return Err(CliError::usage(what, "remove one of the two"));
+        }
+        let uses_secret = !self.bootstrap && !self.all_restored && self.join.is_none();
+        if let Some(secret_file) = formation.join_secret_file.filter(|_| uses_secret) {
+            if loaded.config.server_addresses.is_empty() {
+                let what = "the data directory is empty, and joining with the join secret needs a server's address";
+                return Err(CliError::usage(what, "set --server-address"));
+            }
+            let primary = match token {
+                Ok(Some(Token::Federation(token))) => Some(Ok(token)),
+                Ok(_) => None,
+                Err(error) => Some(Err(format!("its federation token is unusable: {}", describe(&error)))),
+            };
+            return Ok((loaded, StartMode::FormOrJoin { secret_file, primary }));
         }
         if self.join_primary.is_some() && !self.bootstrap {
             let what = "--join-primary needs --bootstrap, because the data directory contains no server";
@@ -167,20 +184,10 @@ impl Token {
             Self::Federation(token) => (None, &token.datacenter, &token.addresses),
         };
         let name = name.map(|name| ("node_name", name.to_string()));
-        let address = servers.iter().find_map(|server| local_address_for(server));
+        let address = local_address_for(servers);
         let address = address.map(|address| ("advertise.address", address.to_string()));
         [("datacenter", datacenter.to_string())].into_iter().chain(name).chain(address).collect()
     }
-}
-
-/// Returns the local IP address that this host uses to reach `server`. No packet is sent: connecting a UDP socket only
-/// looks up the route.
-fn local_address_for(server: &str) -> Option<IpAddr> {
-    let server = server.to_socket_addrs().ok()?.next()?;
-    let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(server).ok()?;
-    socket.local_addr().ok().map(|own| own.ip()).filter(|own| !own.is_unspecified())
 }
 
 pub(super) fn token_text(text: &str) -> Result<String, CliError> {

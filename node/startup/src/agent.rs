@@ -18,7 +18,7 @@ use carrack_base::{
     leaf_files::LeafFileWriter,
     local_sockets::{LocalSockets, UnixSockets},
     log,
-    network::{Listen, Network, Tcp},
+    network::{Network, Tcp},
     open_files::OpenFileLimit,
     system::{SystemClock, SystemEntropy},
     telemetry::{labels::Port, metrics::Metrics, traffic::Traffic},
@@ -50,11 +50,12 @@ use carrack_raft::{
 };
 use futures::future::BoxFuture;
 use tokio::{
-    sync::{mpsc, watch},
+    sync::watch,
     task::JoinSet,
     time::{sleep, timeout},
 };
-use tokio_stream::wrappers::ReceiverStream;
+
+use super::listeners::{ListenError, accept, bind};
 
 /// The interval for detecting that the agent was suspended, and for dropping idle subscriptions.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,8 +63,8 @@ const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a stopping agent waits for its tasks to finish.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum number of accepted connections that wait to be served.
-const ACCEPT_QUEUE_MAX: usize = 64;
+/// The process's open file limit is divided by this number to get the share that `listen.metrics` may use.
+const METRICS_SHARE_DIVISOR: usize = 16;
 /// The process's open file limit is divided by this number to get the share that the agent's Unix socket may use.
 const SOCKET_SHARE_DIVISOR: usize = 4;
 
@@ -140,6 +141,8 @@ pub enum AgentStartError {
      address"
     )]
     Listen { address: SocketAddr, source: std::io::Error },
+    #[error(transparent)]
+    Metrics(#[from] ListenError),
     /// The Unix socket cannot be opened.
     #[error("cannot open the socket {} (listen.socket): choose another path, or stop the process that is using the \
         socket", path.display())]
@@ -269,7 +272,8 @@ impl Agent {
             ConnectionLimits::loopback(options.http_connections),
             api_state.metrics.clone(),
         );
-        serve_http(&api_state, listener, acceptor.with_fd_quota(ports.open_files.for_one_port()), &stop, &mut tasks);
+        let accepted = accept(acceptor.with_fd_quota(ports.open_files.for_one_port()), listener, &mut tasks);
+        tasks.spawn(serve::serve(agent_api::router(&api_state), accepted, stop.subscribe()));
         Ok(Self { identity, directory, api_state, stop, tasks: Mutex::new(tasks) })
     }
 
@@ -325,6 +329,17 @@ impl Agent {
         let socket = Socket::open(&*ports.sockets, &path, proof, self.api_state.clone(), share);
         let socket = socket.map_err(|source| AgentStartError::Socket { path, source })?;
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(socket.serve(self.stop.subscribe()));
+        Ok(())
+    }
+
+    /// Starts serving metrics and health checks to other hosts.
+    pub async fn serve_metrics(&self, address: SocketAddr, ports: &AgentPorts) -> Result<(), AgentStartError> {
+        let listener = bind(&*ports.network, Port::Metrics, address).await?;
+        let acceptor = Acceptor::plain(Port::Metrics, ConnectionLimits::HTTP, self.api_state.metrics.clone());
+        let acceptor = acceptor.with_fd_quota(ports.open_files.divide_by(METRICS_SHARE_DIVISOR).for_one_port());
+        let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let accepted = accept(acceptor, listener, &mut tasks);
+        tasks.spawn(serve::serve(agent_api::monitoring_router(&self.api_state), accepted, self.stop.subscribe()));
         Ok(())
     }
 
@@ -397,18 +412,6 @@ fn is_reattachment((identity, contacts): &(AgentIdentity, ServerContacts), token
     (&token.node, &token.datacenter, &token.trust_domain)
         == (&identity.node, &identity.datacenter, &identity.trust_domain)
         && contacts.server_roots.iter().all(|root| root.digest() != token.pin)
-}
-
-fn serve_http(
-    api_state: &Arc<AgentApiState>,
-    listener: Box<dyn Listen>,
-    acceptor: Acceptor,
-    stop: &watch::Sender<bool>,
-    tasks: &mut JoinSet<()>,
-) {
-    let (accepted, connections) = mpsc::channel(ACCEPT_QUEUE_MAX);
-    tasks.spawn(acceptor.run(listener, accepted));
-    tasks.spawn(serve::serve(agent_api::router(api_state), ReceiverStream::new(connections), stop.subscribe()));
 }
 
 async fn run_until_stopped(mut stopped: watch::Receiver<bool>, work: impl Future<Output = ()>) {

@@ -18,7 +18,7 @@ use carrack_daemon::server::enroll::{
 use uuid::{Builder, Uuid};
 
 use super::{
-    other_servers,
+    initial_setup, other_servers,
     start::{ServerBuilder, StartMode},
     start_error::StartError,
 };
@@ -35,28 +35,50 @@ impl ServerBuilder {
             }
             // If the data directory has no identity, the error explains whether it is empty or only partly initialized.
             (_, StartMode::Restart | StartMode::Reattach(_) | StartMode::Restored) => Ok(data.require_identity()?),
+            (DirectoryState::Initialised(identity), StartMode::FormOrJoin { .. }) => Ok(*identity),
+            (_, StartMode::FormOrJoin { secret_file, primary }) => self.form_or_join(data, &secret_file, primary).await,
             (contents, StartMode::Bootstrap) => {
                 if contents == DirectoryState::Empty {
                     other_servers::ensure_no_existing_datacenter(&self.config, &self.ports.network, &self.tls_clock())
                         .await?;
                 }
-                // An earlier attempt to bootstrap as a secondary may have left a federation token behind.
-                self.keys.delete_federation_token().map_err(|error| StartError::OwnKeys(error.into()))?;
-                self.new_datacenter(data, None)
+                self.new_primary(data).await
             }
-            (_, StartMode::BootstrapSecondary(token)) => {
-                self.check_federation_token(&token)?;
-                let token = self.with_configured_addresses(token);
-                self.primary_contact(token.clone()).fetch_primary().await?;
-                let kept = self.keys.store_federation_token(&token.expose_text());
-                kept.map_err(|error| StartError::OwnKeys(error.into()))?;
-                self.new_datacenter(data, Some(&token.trust_domain))
-            }
+            (_, StartMode::BootstrapSecondary(token)) => self.new_secondary(data, token).await,
             (_, StartMode::Join(mut token)) => {
                 token.addresses = join_addresses(&self.config.server_addresses, &token.addresses);
                 self.join(data, &token).await
             }
         }
+    }
+
+    pub(super) async fn new_primary(&self, data: &DataDirectory) -> Result<NodeIdentity, StartError> {
+        self.check_may_create(true).await?;
+        // An earlier attempt to bootstrap as a secondary may have left a federation token behind.
+        self.keys.delete_federation_token().map_err(|error| StartError::OwnKeys(error.into()))?;
+        self.new_datacenter(data, None)
+    }
+
+    pub(super) async fn new_secondary(
+        &self,
+        data: &DataDirectory,
+        token: FederationTokenText,
+    ) -> Result<NodeIdentity, StartError> {
+        self.check_may_create(false).await?;
+        self.check_federation_token(&token)?;
+        let token = self.with_configured_addresses(token);
+        self.primary_contact(token.clone()).fetch_primary().await?;
+        let kept = self.keys.store_federation_token(&token.expose_text());
+        kept.map_err(|error| StartError::OwnKeys(error.into()))?;
+        self.new_datacenter(data, Some(&token.trust_domain))
+    }
+
+    async fn check_may_create(&self, is_primary: bool) -> Result<(), StartError> {
+        if let Some(reason) = self.marker_refusal() {
+            return Err(StartError::Forbidden(reason));
+        }
+        let checked = initial_setup::check_files(&self.config.formation, is_primary).await;
+        checked.map_err(|error| StartError::Forbidden(error.to_string()))
     }
 
     fn check_federation_token(&self, token: &FederationTokenText) -> Result<(), JoinPrimaryError> {
@@ -78,6 +100,10 @@ impl ServerBuilder {
     /// Adds the `server_address` values to the token's addresses. The token is stored until the primary has admitted
     /// this datacenter, so it must stay within the size limit.
     fn with_configured_addresses(&self, mut token: FederationTokenText) -> FederationTokenText {
+        // With `bootstrap_expect`, they are the addresses of this datacenter's own servers.
+        if self.config.formation.expected_servers.is_some() {
+            return token;
+        }
         token.addresses = join_addresses(&self.config.server_addresses, &token.addresses);
         while token.addresses.len() > 1 && token.expose_text().len() > TOKEN_TEXT_BYTES_MAX {
             token.addresses.pop();
@@ -195,7 +221,7 @@ impl ServerBuilder {
         Builder::from_random_bytes(bytes).into_uuid()
     }
 
-    fn random_store(&self) -> StoreId {
+    pub(super) fn random_store(&self) -> StoreId {
         let mut bytes = [0; 16];
         self.ports.entropy.fill(&mut bytes);
         StoreId(bytes)

@@ -2,7 +2,10 @@
 //! crates provide components that do not depend on the whole.
 
 mod agent;
+mod early_listeners;
+mod formation;
 mod identity;
+mod initial_setup;
 mod listeners;
 mod other_servers;
 mod recorded_addresses;
@@ -15,6 +18,7 @@ mod tls_clock;
 
 pub use self::{
     agent::{Agent, AgentOptions, AgentPorts, AgentStartError},
+    formation::PrimaryToken,
     recover::{RecoverError, RecoverOptions, Recovered, drill, recover},
     server::Server,
     start::{StartMode, advertised_addresses},

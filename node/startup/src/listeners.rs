@@ -14,6 +14,7 @@ use carrack_base::{
         client::Alpn,
         clock::TlsClock,
         connection::Connection,
+        identity::ServerIdentity,
         raft_port::attach_peer_server,
     },
 };
@@ -26,15 +27,18 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::{Routes, interceptor::InterceptedService};
 
-use super::server::{ServerTasks, StopSignals};
+use super::{
+    early_listeners::EarlyListeners,
+    server::{ServerTasks, StopSignals},
+};
 
 /// The maximum number of accepted connections that wait to be served. The queue absorbs a burst while the server is
 /// busy.
-const ACCEPT_QUEUE_MAX: usize = 64;
+pub(super) const ACCEPT_QUEUE_MAX: usize = 64;
 
 /// The number of listeners that always get a share of the open files, in addition to Raft: WAN, gRPC, HTTP, HTTPS and
 /// metrics. The Linkerd, Istio and bundle listeners are rarely used, and count only if enabled.
-const STANDARD_LISTENER_COUNT: usize = 5;
+pub(super) const STANDARD_LISTENER_COUNT: usize = 5;
 
 /// A listener cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -61,24 +65,27 @@ pub(super) struct BoundListeners {
     bundle: Option<Box<dyn Listen>>,
     shares: ListenerFdQuotas,
     http_connections: Option<usize>,
+    /// The operator's certificate for the HTTPS listener.
+    https_identity: Option<Arc<ServerIdentity>>,
 }
 
-type AcceptedConnections = ReceiverStream<io::Result<Connection<BoxedStream>>>;
+pub(super) type AcceptedConnections = ReceiverStream<io::Result<Connection<BoxedStream>>>;
 
 impl BoundListeners {
-    /// Binds every configured listener. The error names the first one that fails.
+    /// Binds every configured listener except the early ones. The error names the first one that fails.
     pub(super) async fn bind(
         network: &dyn Network,
         listen: &config::Listen,
         open_files: OpenFileLimit,
+        https_identity: Option<Arc<ServerIdentity>>,
     ) -> Result<Self, ListenError> {
         Ok(Self {
             raft: bind(network, Port::Raft, listen.raft).await?,
             grpc: bind(network, Port::Grpc, listen.grpc).await?,
             wan: bind_optional(network, Port::Wan, listen.wan).await?,
-            http: bind_optional(network, Port::Http, listen.http).await?,
+            http: None,
             https: bind_optional(network, Port::Https, listen.https).await?,
-            metrics: bind_optional(network, Port::Metrics, listen.metrics).await?,
+            metrics: None,
             linkerd: bind_optional(network, Port::Linkerd, listen.linkerd).await?,
             istio: bind_optional(network, Port::Istio, listen.istio).await?,
             bundle: bind_optional(network, Port::Bundle, listen.bundle).await?,
@@ -86,7 +93,15 @@ impl BoundListeners {
                 STANDARD_LISTENER_COUNT + [listen.linkerd, listen.istio, listen.bundle].into_iter().flatten().count(),
             ),
             http_connections: listen.http_connections,
+            https_identity,
         })
+    }
+
+    /// Takes over the HTTP and metrics listeners.
+    pub(super) async fn take_over(&mut self, early: EarlyListeners) {
+        for (port, listener) in early.hand_over().await {
+            *(if port == Port::Http { &mut self.http } else { &mut self.metrics }) = Some(listener);
+        }
     }
 
     /// Spawns the tasks that serve every listener until `stop` is signaled.
@@ -104,8 +119,6 @@ impl BoundListeners {
         let ServerTasks { all_but_raft: tasks, raft_port } = tasks;
         let metrics = &context.metrics;
         let (identity, trust) = (&transport.identity, &transport.trust);
-        let public =
-            |port, alpn, limits| Acceptor::public(port, identity.clone(), clock, alpn, limits, metrics.clone());
         let (limits, taps) = (ConnectionLimits::RAFT, transport.taps.clone());
         let members =
             Acceptor::members(identity.clone(), trust.clone(), clock.clone(), limits, metrics.clone(), taps.clone());
@@ -114,7 +127,7 @@ impl BoundListeners {
         let agents = Acceptor::agents(identity.clone(), clock, ConnectionLimits::RPC, metrics.clone());
         let accepted = accept(agents.with_fd_quota(share.clone()), self.grpc, tasks);
         let api_state = http::ApiState::new(context.clone());
-        tasks.spawn(serve_grpc(context.clone(), api_state.clone(), accepted, stopped.clone()));
+        tasks.spawn(serve_routes(grpc::routes(context, &api_state), Port::Grpc, accepted, stopped.clone()));
         if let Some(listener) = self.wan {
             let (trust, metrics) = (transport.wan_trust.clone(), metrics.clone());
             let others = Acceptor::wan(identity.clone(), trust, clock.clone(), ConnectionLimits::WAN, metrics, taps);
@@ -127,16 +140,14 @@ impl BoundListeners {
             let acceptor = Acceptor::public(Port::Linkerd, shown, clock, Alpn::Http2, ConnectionLimits::RPC, metrics);
             let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
             let service = Routes::new(mesh_ca::linkerd::service(context.clone(), linkerd.clone(), mesh.clone()));
-            tasks.spawn(serve_proxies(service, Port::Linkerd, accepted, stopped.clone()));
+            tasks.spawn(serve_routes(service, Port::Linkerd, accepted, stopped.clone()));
         }
         if let (Some(listener), Some(mesh)) = (self.istio, &meshes.istio) {
-            let accepted = accept(
-                public(Port::Istio, Alpn::Http2, ConnectionLimits::RPC).with_fd_quota(share.clone()),
-                listener,
-                tasks,
-            );
+            let (shown, metrics) = (identity.clone(), metrics.clone());
+            let acceptor = Acceptor::public(Port::Istio, shown, clock, Alpn::Http2, ConnectionLimits::RPC, metrics);
+            let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
             let service = Routes::new(mesh_ca::istio::service(context.clone(), mesh.clone()));
-            tasks.spawn(serve_proxies(service, Port::Istio, accepted, stopped.clone()));
+            tasks.spawn(serve_routes(service, Port::Istio, accepted, stopped.clone()));
         }
         if let (Some(listener), Some(leaf)) = (self.bundle, &context.bundle_leaf) {
             let acceptor = Acceptor::bundle_endpoint(leaf.shown.clone(), clock, metrics.clone());
@@ -145,8 +156,11 @@ impl BoundListeners {
             tasks.spawn(http::serve::serve(router, accepted, stopped.clone()));
         }
         let plain = |port, limits| Acceptor::plain(port, limits, metrics.clone());
+        let https = self.https_identity.unwrap_or_else(|| identity.clone());
+        let https =
+            Acceptor::public(Port::Https, https, clock, Alpn::Http2OrHttp1, ConnectionLimits::HTTP, metrics.clone());
         for (listener, acceptor, kind) in [
-            (self.https, public(Port::Https, Alpn::Http2OrHttp1, ConnectionLimits::HTTP), http::Listener::Https),
+            (self.https, https, http::Listener::Https),
             (self.http, plain(Port::Http, ConnectionLimits::loopback(http_connections)), http::Listener::LoopbackHttp),
             (self.metrics, plain(Port::Metrics, ConnectionLimits::HTTP), http::Listener::Monitoring),
         ] {
@@ -159,11 +173,15 @@ impl BoundListeners {
     }
 }
 
-async fn bind(network: &dyn Network, port: Port, address: SocketAddr) -> Result<Box<dyn Listen>, ListenError> {
+pub(super) async fn bind(
+    network: &dyn Network,
+    port: Port,
+    address: SocketAddr,
+) -> Result<Box<dyn Listen>, ListenError> {
     network.listen(address).await.map_err(|source| ListenError { port, address, source })
 }
 
-async fn bind_optional(
+pub(super) async fn bind_optional(
     network: &dyn Network,
     port: Port,
     address: Option<SocketAddr>,
@@ -175,7 +193,7 @@ async fn bind_optional(
 }
 
 /// Spawns the acceptor and returns its stream of connections. The acceptor exits when the stream is dropped.
-fn accept(acceptor: Acceptor, listener: Box<dyn Listen>, tasks: &mut JoinSet<()>) -> AcceptedConnections {
+pub(super) fn accept(acceptor: Acceptor, listener: Box<dyn Listen>, tasks: &mut JoinSet<()>) -> AcceptedConnections {
     let (accepted, connections) = mpsc::channel(ACCEPT_QUEUE_MAX);
     tasks.spawn(acceptor.run(listener, accepted));
     ReceiverStream::new(connections)
@@ -187,20 +205,6 @@ async fn serve_raft(context: Arc<ServerContext>, accepted: AcceptedConnections, 
         grpc::raft_server().add_service(service).serve_with_incoming_shutdown(accepted, wait_for_stop(stopped));
     if let Err(error) = serving.await {
         log::error!(%error, "the Raft listener failed and no longer serves requests");
-    }
-}
-
-async fn serve_grpc(
-    context: Arc<ServerContext>,
-    api_state: Arc<http::ApiState>,
-    accepted: AcceptedConnections,
-    stopped: watch::Receiver<bool>,
-) {
-    let routes = grpc::routes(&context, &api_state);
-    let serving =
-        grpc::limited_server().add_routes(routes).serve_with_incoming_shutdown(accepted, wait_for_stop(stopped));
-    if let Err(error) = serving.await {
-        log::error!(%error, "the gRPC listener failed and no longer serves requests");
     }
 }
 
@@ -218,10 +222,15 @@ async fn serve_wan(
     }
 }
 
-async fn serve_proxies(service: Routes, port: Port, accepted: AcceptedConnections, stopped: watch::Receiver<bool>) {
+pub(super) async fn serve_routes(
+    service: Routes,
+    port: Port,
+    accepted: AcceptedConnections,
+    stopped: watch::Receiver<bool>,
+) {
     let server = grpc::limited_server().add_routes(service);
     if let Err(error) = server.serve_with_incoming_shutdown(accepted, wait_for_stop(stopped)).await {
-        log::error!(%port, %error, "the listener for mesh proxies failed and no longer serves requests");
+        log::error!(%port, %error, "a gRPC listener failed and no longer serves requests");
     }
 }
 
@@ -232,7 +241,7 @@ async fn keep_leaves_fresh(api_state: Arc<http::ApiState>, stopped: watch::Recei
     }
 }
 
-async fn wait_for_stop(mut stopped: watch::Receiver<bool>) {
+pub(super) async fn wait_for_stop(mut stopped: watch::Receiver<bool>) {
     // An error means that the server was dropped, which also counts as a stop.
     drop(stopped.wait_for(|stopped| *stopped).await);
 }

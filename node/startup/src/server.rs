@@ -6,7 +6,12 @@ use std::{
 };
 
 use carrack_authority::time::format_short_duration;
-use carrack_base::{config::Config, data_directory::DataDirectory, log};
+use carrack_base::{
+    config::Config,
+    data_directory::DataDirectory,
+    log,
+    tls::identity::{CertificateFileError, ServerIdentity},
+};
 use carrack_daemon::server::{ServerPorts, context::ServerContext};
 use futures::future::BoxFuture;
 use tokio::{sync::watch, task::JoinSet};
@@ -21,10 +26,14 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a stopping server waits for Raft connections to close after the replica has shut down.
 const RAFT_LISTENER_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The progress of a starting server that is not waiting for its peers.
+pub(super) const OPENING: &str = "opening the data directory and connecting to the datacenter";
+
 /// A running server.
 pub struct Server {
     pub(super) context: Arc<ServerContext>,
     pub(super) config: Config,
+    pub(super) https_identity: Option<Arc<ServerIdentity>>,
     pub(super) stop: StopSignals,
     pub(super) tasks: Mutex<ServerTasks>,
     /// Keeps the data directory locked while the server runs.
@@ -51,7 +60,23 @@ impl Server {
     /// The future is boxed because an `async fn` is compiled, with everything that it calls, in each crate that awaits
     /// it.
     pub fn start(config: Config, start: StartMode, ports: ServerPorts) -> BoxFuture<'static, Result<Self, StartError>> {
-        Box::pin(start::start(config, start, ports))
+        Self::start_with_progress(config, start, ports).0
+    }
+
+    /// Like [`Self::start`]. The receiver changes whenever the server begins to wait for its peers for another reason.
+    pub fn start_with_progress(
+        config: Config,
+        start: StartMode,
+        ports: ServerPorts,
+    ) -> (BoxFuture<'static, Result<Self, StartError>>, watch::Receiver<String>) {
+        let (progress, receiver) = watch::channel(OPENING.to_owned());
+        (Box::pin(start::start(config, start, ports, progress)), receiver)
+    }
+
+    /// Rereads the operator's HTTPS certificate, and returns whether one is configured.
+    pub fn reload_https_certificate(&self) -> Result<bool, CertificateFileError> {
+        let configured = self.https_identity.as_ref().zip(self.config.https.files.as_ref());
+        configured.map_or(Ok(false), |(identity, files)| identity.load_files(files).map(|()| true))
     }
 
     /// Returns the state that the server's API handlers share.

@@ -1,6 +1,9 @@
 //! Builds and starts a server from its configuration and its data directory.
 
-use std::sync::{Arc, Mutex, atomic::AtomicBool};
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex, atomic::AtomicBool},
+};
 
 use carrack_api::wan::{WanParts, WanService};
 use carrack_authority::{
@@ -12,7 +15,7 @@ use carrack_base::{
     data_directory::{DataDirectory, DirectoryState, NodeIdentity},
     keys::{pool::SigningPool, server_keys::ServerKeys},
     telemetry::{metrics::Metrics, traffic::Traffic},
-    tls::clock::TlsClock,
+    tls::{clock::TlsClock, identity::ServerIdentity},
 };
 use carrack_daemon::backup::Backups;
 use carrack_daemon::server::{
@@ -47,6 +50,8 @@ use futures::future::FutureExt;
 use tokio::sync::watch;
 
 use super::{
+    early_listeners::EarlyListeners,
+    formation::PrimaryToken,
     listeners::BoundListeners,
     other_servers, recorded_addresses,
     server::{Server, ServerTasks, StopSignals},
@@ -64,6 +69,12 @@ pub enum StartMode {
     BootstrapSecondary(FederationTokenText),
     /// Joins the datacenter that created the token.
     Join(JoinTokenText),
+    /// Joins the servers that know the join secret, or forms a new datacenter with them.
+    FormOrJoin {
+        secret_file: PathBuf,
+        /// The federation token, if the new datacenter would be a secondary.
+        primary: Option<PrimaryToken>,
+    },
     /// Restarts from the existing data directory.
     Restart,
     /// Restarts, and reattaches the datacenter to the primary that created the token if the token is unused.
@@ -72,16 +83,33 @@ pub enum StartMode {
     Restored,
 }
 
-pub(super) async fn start(config: Config, start: StartMode, ports: ServerPorts) -> Result<Server, StartError> {
+pub(super) async fn start(
+    config: Config,
+    start: StartMode,
+    ports: ServerPorts,
+    progress: watch::Sender<String>,
+) -> Result<Server, StartError> {
+    let https_identity = config.https.files.as_ref().filter(|_| config.listen.https.is_some()).map(|files| {
+        let identity = ServerIdentity::default();
+        identity.load_files(files).map(|()| Arc::new(identity))
+    });
+    let https_identity = https_identity.transpose()?;
     let data = Arc::new(DataDirectory::new(&config.data_dir, (ports.place)(&config.data_dir)?));
     let store = data.keys().map_err(|source| StartError::Keys { path: data.root().into(), source })?;
-    let keys = ServerKeys::new(store, ports.key_maker.clone(), ports.sealer.clone());
+    let keys = Arc::new(ServerKeys::new(store, ports.key_maker.clone(), ports.sealer.clone()));
     let is_restored = matches!(start, StartMode::Restored);
     let reattach_with = if let StartMode::Reattach(token) = &start { Some(token.clone()) } else { None };
-    let parts = ServerBuilder { config, ports, keys: Arc::new(keys), is_restored, reattach_with };
+    let metrics = Arc::new(Metrics::new());
+    let early = EarlyListeners::serve(&*ports.network, &config.listen, ports.open_files, &metrics, &progress).await;
+    // An error in the data directory or the token is more useful than a port conflict, but formation can wait forever.
+    let early = match early {
+        Err(error) if matches!(start, StartMode::FormOrJoin { .. }) => return Err(error.into()),
+        early => early,
+    };
+    let parts = ServerBuilder { config, ports, keys, metrics, progress, https_identity, is_restored, reattach_with };
     let identity = parts.identity(&data, start).await?;
     parts.check_identity(&identity)?;
-    parts.run(data, identity).await
+    parts.run(data, identity, early?).await
 }
 
 /// The inputs from which a server is built.
@@ -89,6 +117,11 @@ pub(super) struct ServerBuilder {
     pub(super) config: Config,
     pub(super) ports: ServerPorts,
     pub(super) keys: Arc<ServerKeys>,
+    pub(super) metrics: Arc<Metrics>,
+    /// The condition that the starting server is waiting for.
+    pub(super) progress: watch::Sender<String>,
+    /// The operator's certificate for the HTTPS listener.
+    https_identity: Option<Arc<ServerIdentity>>,
     /// Whether every server of the datacenter was restored from a backup.
     is_restored: bool,
     pub(super) reattach_with: Option<FederationTokenText>,
@@ -119,13 +152,20 @@ impl ServerBuilder {
 
     /// Binds the listeners, opens the log, starts serving and starts the tasks, in this order. Binding comes first so
     /// that a port conflict leaves the data directory unchanged.
-    async fn run(mut self, data: Arc<DataDirectory>, identity: NodeIdentity) -> Result<Server, StartError> {
-        let bound = BoundListeners::bind(&*self.ports.network, &self.config.listen, self.ports.open_files).await?;
+    async fn run(
+        mut self,
+        data: Arc<DataDirectory>,
+        identity: NodeIdentity,
+        early: EarlyListeners,
+    ) -> Result<Server, StartError> {
+        let (network, https) = (&*self.ports.network, self.https_identity.clone());
+        let mut bound = BoundListeners::bind(network, &self.config.listen, self.ports.open_files, https).await?;
         let is_first = data.contents()? != DirectoryState::Initialised(Box::new(identity.clone()));
         let opened = self.open(identity, data.clone(), is_first).await?;
         recorded_addresses::fill_unspecified(&mut self.config.advertise, &opened.identity, &opened.replica)?;
         self.update_stored_federation_token()?;
         let primary = self.fetch_primary(&opened.replica.state().state).await?;
+        bound.take_over(early).await;
 
         let stop = StopSignals { all_but_raft: watch::Sender::new(false), raft_port: watch::Sender::new(false) };
         let ((secondary, seen), (told, to_all)) = (watch::channel(None), watch::channel(Arc::default()));
@@ -144,7 +184,8 @@ impl ServerBuilder {
         }
         self.start_reconcilers(&opened, &context, primary, &mut tasks)?;
         start_streams(&context, (log, channels), TaskSenders { secondary, told }, is_first, &mut tasks);
-        Ok(Server { context, config: self.config, stop, tasks: Mutex::new(tasks), _data: data })
+        let (config, https_identity) = (self.config, self.https_identity);
+        Ok(Server { context, config, https_identity, stop, tasks: Mutex::new(tasks), _data: data })
     }
 
     /// Opens the Raft log and the state, and sets up the peer transport with this server's certificate.
@@ -158,7 +199,7 @@ impl ServerBuilder {
         let taps = self.ports.taps.clone();
         let transport = Transport::new(identity.clone(), credential.as_ref(), data.clone(), taps);
         let transport = Arc::new(transport.map_err(StartError::OwnKeys)?);
-        let metrics = Arc::new(Metrics::new());
+        let metrics = self.metrics.clone();
         let clock = CertificateClock::new(self.ports.wall_clock.clone());
         let replica = self.open_replica(is_first, &data, &identity, &transport, &metrics, &clock.tls()).await?;
         clock.attach_replica(replica.clone());
@@ -308,6 +349,7 @@ impl ServerBuilder {
             token_staleness_max: self.config.acl.token_staleness_max,
             halt_staleness_max: self.config.halt_staleness_max,
             http_names: self.config.listen.http_names.clone(),
+            join_secret_file: self.config.formation.join_secret_file.clone(),
             // Without a configured policy, the ACL default applies, which is always deny.
             default_policy: self
                 .config

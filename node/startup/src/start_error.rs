@@ -3,9 +3,11 @@
 use std::path::PathBuf;
 
 use carrack_authority::{id::NodeId, spiffe::Name};
-use carrack_base::{data_directory::DataDirectoryError, keys::store::KeyStoreError};
+use carrack_base::{
+    data_directory::DataDirectoryError, keys::store::KeyStoreError, tls::identity::CertificateFileError,
+};
 use carrack_daemon::server::{
-    enroll::{join::JoinError, join_primary::JoinPrimaryError},
+    enroll::{join::JoinError, join_primary::JoinPrimaryError, join_secret::JoinSecretError},
     reconciler::StepError,
 };
 use carrack_raft::{InitializeError, OpenError};
@@ -79,6 +81,13 @@ pub enum StartError {
          the recipient is an age public key whose private key can decrypt the root key if all servers are lost"
     )]
     NoRecoveryChoice,
+    /// The marker file or an invalid input file prevents a new datacenter.
+    #[error("cannot create the datacenter: {0}")]
+    Forbidden(String),
+    #[error(transparent)]
+    JoinSecret(#[from] JoinSecretError),
+    #[error("cannot use https.cert_file and https.key_file")]
+    HttpsCertificate(#[from] CertificateFileError),
     /// Joining the datacenter failed.
     #[error(transparent)]
     Join(#[from] JoinError),

@@ -39,6 +39,7 @@ use carrack_daemon::{
             bootstrap::{BootstrapSettings, BootstrapTask},
             federation_token::FederationTokenText,
             join_primary::JoinPrimaryTask,
+            join_secret::JoinSecretTask,
             reattach::ReattachTask,
         },
         federation::{
@@ -55,6 +56,7 @@ use carrack_federation::secondary::SecondaryStatus;
 use tokio::sync::watch;
 
 use super::{
+    initial_setup::AfterInitialSetup,
     server::ServerTasks,
     start::{OpenedServer, ServerBuilder},
     start_error::StartError,
@@ -79,7 +81,11 @@ impl ServerBuilder {
         context.reports().set_own_settings(shared_values(&self.config));
         let primary = primary.map(|primary| self.with_external_addresses(primary)).transpose()?;
         let mut all = self.reconcilers(opened, context, self.bootstrap_settings(primary));
-        all.extend(self.join_primary_task(&opened.clock.tls())?);
+        let after_setup = |task| AfterInitialSetup::wrap(task, context, &self.config.formation);
+        all.extend(self.join_primary_task(&opened.clock.tls())?.map(after_setup));
+        if let Some(file) = &self.config.formation.join_secret_file {
+            all.push(Arc::new(JoinSecretTask::new(context.replica.clone(), file.clone())));
+        }
         let of_linkerd = context.linkerd.as_ref().map(|linkerd| &linkerd.leaf);
         for leaf in of_linkerd.into_iter().chain(&context.bundle_leaf) {
             all.push(Arc::new(ListenerLeafTask { context: context.clone(), leaf: leaf.clone() }));
@@ -90,7 +96,7 @@ impl ServerBuilder {
         all.push(Arc::new(JwtKeyTask::new(context.clone())));
         all.push(Arc::new(FenceTask::new(context.clone())));
         if let Some(contact) = self.reattachment_contact(&opened.identity)? {
-            all.push(Arc::new(ReattachTask::new(context.replica.clone(), contact)));
+            all.push(after_setup(Arc::new(ReattachTask::new(context.replica.clone(), contact))));
         }
         all.push(Arc::new(FederatedBundlesTask {
             replica: context.replica.clone(),
@@ -119,11 +125,12 @@ impl ServerBuilder {
     fn reconcilers(
         &self,
         opened: &OpenedServer,
-        context: &ServerContext,
+        context: &Arc<ServerContext>,
         beginning: Option<BootstrapSettings>,
     ) -> Vec<Arc<dyn Task>> {
-        let (OpenedServer { identity, transport, .. }, ServerContext { replica, builtin, .. }) = (opened, context);
+        let (OpenedServer { identity, transport, .. }, ServerContext { replica, builtin, .. }) = (opened, &**context);
         let (entropy, keys) = (self.ports.entropy.clone(), self.keys.clone());
+        let initialize = Arc::new(InitializeTask { replica: replica.clone(), providers: context.providers.clone() });
         vec![
             Arc::new(BootstrapTask {
                 identity: identity.clone(),
@@ -133,7 +140,7 @@ impl ServerBuilder {
                 keys: keys.clone(),
                 entropy: entropy.clone(),
             }),
-            Arc::new(InitializeTask { replica: replica.clone(), providers: context.providers.clone() }),
+            AfterInitialSetup::wrap(initialize, context, &self.config.formation),
             Arc::new(SignTask {
                 replica: replica.clone(),
                 entropy,
@@ -167,6 +174,8 @@ impl ServerBuilder {
             Arc::new(MemberRecordTask {
                 node: identity.node,
                 addresses: self.addresses(),
+                names: self.config.https.names.clone(),
+                renamed_at: Mutex::default(),
                 replica: replica.clone(),
                 keys: keys.clone(),
                 transport: transport.clone(),

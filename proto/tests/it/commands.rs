@@ -6,6 +6,7 @@
 mod agents;
 mod golden;
 mod intentions;
+mod join_secrets;
 mod later;
 mod rotations;
 mod takeover;
@@ -522,7 +523,7 @@ fn outcomes() -> Vec<Outcome> {
 #[test]
 fn commands_of_each_level() {
     check_levels("commands", Kind::Commands, commands(), Command::level);
-    assert_eq!(names(&commands()).len(), 90, "a new command needs its golden bytes");
+    assert_eq!(names(&commands()).len(), 93, "a new command needs its golden bytes");
 }
 
 #[test]
@@ -534,7 +535,7 @@ fn an_entry_of_schema_1() {
 #[test]
 fn records_of_each_level() {
     check_levels("records", Kind::SnapshotRecords, records(), StateRecord::level);
-    assert_eq!(names(&records()).len(), 64, "a new kind of record needs its golden bytes");
+    assert_eq!(names(&records()).len(), 65, "a new kind of record needs its golden bytes");
 }
 
 #[test]

@@ -165,6 +165,10 @@ impl State {
             }
             StateRecord::SupersededBy(name) => ensure_unique("the promoted primary", self.superseded_by.replace(name)),
             StateRecord::UnloggedRoot(root) => ensure_unique("an imported root", self.unlogged_roots.insert(root)),
+            StateRecord::JoinSecrets(secrets) => {
+                let former = std::mem::replace(&mut self.join_secrets, secrets);
+                ensure_unique("the record of join secrets", Some(former).filter(|former| *former != Arc::default()))
+            }
             StateRecord::PartnerPolling(polling) => {
                 let former = std::mem::replace(&mut self.partner_polling, polling);
                 ensure_unique(

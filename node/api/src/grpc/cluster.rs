@@ -15,13 +15,14 @@ use carrack_authority::{
 use carrack_base::{keys::sealing::Recipient, log, tls::peer::PeerIdentity};
 use carrack_daemon::leader::fence::handle_fence_request;
 use carrack_daemon::server::{
+    cluster::leadership_transfer::transfer_as_leader,
     context::ServerContext,
     monitoring::reports::{has_recorded_key, server_report},
     reconciler::PROPOSE_TIMEOUT,
 };
 use carrack_proto::server::{
     FenceRequest, FenceResponse, FindRequest, FindResponse, JoinRequest, JoinResponse, Peer, ReportRequest,
-    ReportResponse, cluster_server,
+    ReportResponse, TransferLeadershipRequest, TransferLeadershipResponse, cluster_server,
 };
 use carrack_raft::ProposeError;
 use tokio::time::Instant;
@@ -55,9 +56,9 @@ impl ClusterService {
         }
     }
 
-    async fn admit(&self, server: AdmitServer) -> Result<NodeId, Status> {
+    pub(super) async fn admit(&self, command: Command) -> Result<NodeId, Status> {
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
-        let proposed = self.context.replica.propose(Command::AdmitServer(Box::new(server)), deadline).await;
+        let proposed = self.context.replica.propose(command, deadline).await;
         let proposed = proposed.map_err(|error| match error {
             ProposeError::Overloaded => Status::resource_exhausted(error.to_string()),
             error => Status::unavailable(format!("{error}; it is safe to retry the join")),
@@ -72,7 +73,7 @@ impl ClusterService {
         }
     }
 
-    async fn wait_for_certificate(&self, node: NodeId) -> Result<JoinResponse, Status> {
+    pub(super) async fn wait_for_certificate(&self, node: NodeId) -> Result<JoinResponse, Status> {
         let deadline = Instant::now() + SIGN_TIMEOUT;
         loop {
             let applied = self.context.replica.state();
@@ -97,6 +98,7 @@ impl cluster_server::Cluster for ClusterService {
         find(FindRequest) -> FindResponse;
         join(JoinRequest) -> JoinResponse;
         report(ReportRequest) -> ReportResponse;
+        transfer_leadership(TransferLeadershipRequest) -> TransferLeadershipResponse;
     }
 }
 
@@ -111,16 +113,28 @@ impl ClusterService {
         self.context.search.handle_request(&applied.state, shown, request.into_inner()).map(Response::new)
     }
 
-    async fn report(&self, request: Request<ReportRequest>) -> Result<Response<ReportResponse>, Status> {
+    /// Checks that the connection presents a key that is recorded for the member `node`.
+    fn authenticate_member<T>(&self, request: &Request<T>, node: u64) -> Result<(), Status> {
         let key = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.agent_key);
         let applied = self.context.replica.state();
-        let member = applied.state.member(NodeId(request.get_ref().node_id));
-        if !member.zip(key).is_some_and(|(member, key)| has_recorded_key(member, key)) {
-            return Err(Status::permission_denied(
-                "only the servers of this datacenter may request a server's status report",
-            ));
+        if !applied.state.member(NodeId(node)).zip(key).is_some_and(|(member, key)| has_recorded_key(member, key)) {
+            return Err(Status::permission_denied("only the servers of this datacenter may send this request"));
         }
+        Ok(())
+    }
+
+    async fn report(&self, request: Request<ReportRequest>) -> Result<Response<ReportResponse>, Status> {
+        self.authenticate_member(&request, request.get_ref().node_id)?;
         Ok(Response::new(server_report(&self.context)))
+    }
+
+    async fn transfer_leadership(
+        &self,
+        request: Request<TransferLeadershipRequest>,
+    ) -> Result<Response<TransferLeadershipResponse>, Status> {
+        self.authenticate_member(&request, request.get_ref().node_id)?;
+        let leader = transfer_as_leader(&self.context.replica, request.get_ref().target.map(NodeId)).await?;
+        Ok(Response::new(TransferLeadershipResponse { leader: leader.0 }))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
@@ -128,13 +142,13 @@ impl ClusterService {
         self.authenticate(&request.secret).await?;
         let server = verify_join_request(&request)?;
         let name = server.name.clone();
-        let node = self.admit(server).await?;
+        let node = self.admit(Command::AdmitServer(Box::new(server))).await?;
         log::info!(%node, %name, "a server joined");
         Ok(Response::new(self.wait_for_certificate(node).await?))
     }
 }
 
-fn verify_join_request(request: &JoinRequest) -> Result<AdmitServer, Status> {
+pub(super) fn verify_join_request(request: &JoinRequest) -> Result<AdmitServer, Status> {
     let invalid = |error: &dyn std::error::Error| Status::invalid_argument(error.to_string());
     let csr = VerifiedServerCsr::verify(&request.csr, &CsrLimits::default()).map_err(|error| invalid(&error))?;
     let store = <[u8; 16]>::try_from(&*request.store_id).map_err(|error| invalid(&error))?;
@@ -174,7 +188,7 @@ fn join_response(state: &State, node: NodeId) -> Option<JoinResponse> {
     })
 }
 
-fn rejection_status(rejection: &Rejection) -> Status {
+pub(super) fn rejection_status(rejection: &Rejection) -> Status {
     let text = rejection.to_string();
     match rejection {
         Rejection::JoinTokenRefused { .. } | Rejection::Removed { .. } => Status::permission_denied(text),

@@ -16,7 +16,7 @@ use axum::{
     extract::{ConnectInfo, Request},
     http::Method,
     response::{IntoResponse, Response},
-    routing::any,
+    routing::{any, get},
 };
 use carrack_authority::{redacted::Redacted, spiffe::Name, stable_text::without_denied_prefix};
 use carrack_base::{
@@ -129,6 +129,22 @@ pub fn router(api_state: &Arc<AgentApiState>) -> axum::Router {
     }
     let api_state = api_state.clone();
     router.fallback(move |request: Request| respond(api_state.clone(), None, request))
+}
+
+/// Returns the router for `listen.metrics`. It serves only the monitoring routes, to clients on any host.
+pub fn monitoring_router(api_state: &Arc<AgentApiState>) -> axum::Router {
+    let mut router = axum::Router::new();
+    for (_, path, handler) in ROUTES.iter().filter(|(_, path, _)| super::operator::health::PATHS.contains(path)) {
+        let api_state = api_state.clone();
+        let answer = move |request: Request| async move {
+            let parameters =
+                Parameters::read(request.uri(), request.headers(), api_state.identity.datacenter.as_str())?;
+            handler(AgentRequestContext { api_state, parameters, variable: None, body: Bytes::new(), place: None })
+                .await
+        };
+        router = router.route(path, get(answer));
+    }
+    router
 }
 
 async fn respond(api_state: Arc<AgentApiState>, route: Option<&'static Route>, request: Request) -> Response {

@@ -372,6 +372,7 @@ pub static ROUTES: &[Route] = &[
     get("/v1/status/peers", Public, |call| Box::pin(raft::peers(call))).any_namespace(),
     get("/v1/catalog/datacenters", Public, |call| Box::pin(raft::datacenters(call))).any_namespace(),
     get("/v1/agent/members", AnyToken, |call| Box::pin(raft::gossip_members(call))).any_namespace(),
+    post("/v1/operator/raft/transfer-leader", OperatorWrite, |call| Box::pin(members::transfer_leader(call))),
     get("/v1/operator/raft/configuration", OperatorRead, |call| Box::pin(raft::raft_configuration(call)))
         .any_namespace(),
     // Consul API: backups.
@@ -410,6 +411,7 @@ pub static ROUTES: &[Route] = &[
     put("/v1/carrack/ca/schedule", OperatorWrite, |call| Box::pin(rotation::schedule(call))).writes(Table::Ca),
     get("/v1/carrack/members", OperatorRead, |call| Box::pin(members::list(call))).any_namespace(),
     delete("/v1/carrack/members/{member}", OperatorWrite, |call| Box::pin(members::remove(call))),
+    delete("/v1/carrack/join-secret", OperatorWrite, |call| Box::pin(members::disable_join_secret(call))),
     put("/v1/carrack/join-token", OperatorWrite, |call| Box::pin(members::issue_join_token(call))),
     get("/v1/carrack/federation", OperatorRead, |call| Box::pin(federation::list(call))).any_namespace(),
     get("/v1/carrack/federation/confirmation/{name}", OperatorRead, |call| {

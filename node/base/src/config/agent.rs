@@ -11,7 +11,8 @@ use carrack_authority::spiffe::Name;
 
 pub use super::files::AgentFiles;
 use super::{
-    ConfigError, HostPort, Layers, LoadedConfig, LogSettings, files, key::AGENT, load_as, read::Reader, show, validate,
+    ConfigError, HostPort, Layers, LoadedConfig, LogSettings, files, key::AGENT, listeners, load_as, read::Reader,
+    show, validate,
 };
 
 /// The setting value that disables a listener.
@@ -34,6 +35,8 @@ pub struct AgentConfig {
     pub http_connections: Option<usize>,
     /// Host names, in addition to the agent's own, under which clients without a token may reach the HTTP listener.
     pub http_names: Vec<String>,
+    /// The listener for metrics and health checks from other hosts, or `None` if it is disabled.
+    pub metrics: Option<SocketAddr>,
     /// How long the agent serves cached data while no server is reachable. `None` means no limit.
     pub staleness_max: Option<Duration>,
     /// The Unix socket on which local workloads get their identity, or `None` if it is disabled.
@@ -61,7 +64,12 @@ impl AgentConfig {
         let http_connections = validate::http_connections(reader);
         let (http_names, staleness_max) = (validate::http_names(reader), validate::agent_staleness_max(reader));
         let (socket, files) = (socket(reader), files::read(reader));
+        let metrics = listeners::listener(reader, "listen.metrics", None);
+        if metrics.flatten().zip(http).is_some_and(|(metrics, http)| listeners::addresses_conflict(metrics, http)) {
+            reader.add_problem("listen.metrics", "it conflicts with listen.http", "give each listener its own port");
+        }
         Some(Self {
+            metrics: metrics?,
             data_dir: data_dir?,
             server_addresses: server_addresses?,
             http: http?,
@@ -79,7 +87,8 @@ impl AgentConfig {
         let servers = show::addresses(&self.server_addresses).map(|servers| ("server_address", servers));
         let connections = show::connections(self.http_connections).map(|most| ("listen.http_connections", most));
         let names = show::names(&self.http_names).map(|names| ("listen.http_names", names));
-        let listen = [("listen.http", text(&self.http))].into_iter().chain(connections).chain(names);
+        let metrics = ("listen.metrics", self.metrics.map_or_else(|| text(&OFF), |address| text(&address)));
+        let listen = [("listen.http", text(&self.http))].into_iter().chain(connections).chain(names).chain([metrics]);
         let own_path = |path: &PathBuf| toml::Value::String(path.display().to_string());
         let path = self.socket.as_ref().map_or_else(|| text(&OFF), |socket| own_path(&socket.path));
         let proof = self.socket.iter().flat_map(|socket| {

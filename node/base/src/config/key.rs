@@ -105,7 +105,7 @@ pub const SEPARATOR: &str = ",";
 pub const LOG_VARIABLE: &str = "CARRACK_LOG";
 
 /// `CARRACK_*` environment variables that are not settings, and that the CLI reads directly.
-pub const OTHER_VARIABLES: [&str; 11] = [
+pub const OTHER_VARIABLES: [&str; 12] = [
     "CARRACK_AGENT_TOKEN",
     "CARRACK_BOOTSTRAP_SECRET",
     "CARRACK_CACERT",
@@ -116,6 +116,7 @@ pub const OTHER_VARIABLES: [&str; 11] = [
     "CARRACK_JOIN_TOKEN",
     LOG_VARIABLE,
     "CARRACK_PROBE",
+    "CARRACK_TLS_SERVER_NAME",
     "CARRACK_TOKEN",
 ];
 
@@ -142,6 +143,8 @@ keys! {
     "listen.http_names", "http-name", NAMES, "":
         "Additional host name that requests without a token may use to reach listen.http, besides localhost and \
          this machine's name; may be repeated";
+    "listen.metrics", "listen-metrics", "IP:PORT|off", "off":
+        "Additional plain HTTP listener that serves only /metrics, /livez and /readyz";
     "listen.socket", "listen-socket", "PATH|off", "off":
         "Unix socket that serves the SPIFFE Workload API, Envoy SDS and Envoy ext_authz to local workloads";
     "socket.auth_method", "socket-auth-method", "NAME", "unix":
@@ -174,8 +177,15 @@ keys! {
     "without_recovery", "without-recovery", SWITCH, "false":
         "Bootstrap without a recovery key; the root key is then unrecoverable if the servers' keys are lost";
     "server_address", "server-address", ADDRESSES, "":
-        "Fallback address of another server in this datacenter or in the primary, used when the recorded \
-         addresses are unreachable; default port 8503; may be repeated";
+        "Address of other servers, used to form or join the datacenter with the join secret, and when the recorded \
+         addresses are unreachable; a name may resolve to several servers; default port 8503; may be repeated";
+    "bootstrap_expect", "bootstrap-expect", "NUMBER", "":
+        "Form a new datacenter once server_address leads to exactly this many servers and all of them are empty";
+    "bootstrap_marker_file", "bootstrap-marker-file", "FILE", "":
+        "Never form a new datacenter while this file exists; it protects against a second CA if all disks are lost";
+    "join_secret_file", "join-secret-file", "FILE", "":
+        "File with a secret that all servers of the datacenter share; an empty server joins with it instead of a \
+         join token; reread while the server runs";
     "default_intention_policy", "default-intention-policy", "allow|deny", "":
         "Action for connections that no intention matches; default: the ACL default policy, which is deny";
     "listen.address", "listen-address", "IP", "0.0.0.0":
@@ -205,6 +215,13 @@ keys! {
     "listen.bundle", "listen-bundle", "IP:PORT|off", "off":
         "Listen address from which other trust domains fetch the trust bundle and JWT-SVID keys; authenticated with \
          this server's SPIFFE ID";
+    "https.names", "https-name", NAMES, "":
+        "Additional DNS name or IP address for this server's certificate, such as that of a load balancer; may be \
+         repeated";
+    "https.cert_file", "https-cert-file", "FILE", "":
+        "PEM certificate chain for listen.https, instead of the certificate from the server CA; reloaded on SIGHUP";
+    "https.key_file", "https-key-file", "FILE", "":
+        "PEM private key of https.cert_file; reloaded on SIGHUP";
     "bundle.polled", "bundle-polled", SWITCH, "false":
         "Declare that other trust domains poll the trust bundle, so a root rotation waits three refresh intervals \
          before activation; implied by listen.bundle";
@@ -252,6 +269,11 @@ keys! {
          issuance in the meantime";
     "acl.token_staleness_max", "token-staleness-max", "DURATION|unlimited", "unlimited":
         "How long a secondary datacenter keeps accepting global ACL tokens after losing contact with the primary";
+    "acl.initial_management_token_file", "initial-management-token-file", "FILE", "":
+        "File with a UUID that becomes the secret of the first management token; used only in a primary whose ACLs \
+         were never bootstrapped";
+    "acl.initial_auth_file", "initial-auth-file", "FILE", "":
+        "JSON file with the AuthMethods and BindingRules of a new datacenter; used only before its CA exists";
     "backup.directory", "backup-directory", "DIR", "":
         "Directory in which this server saves scheduled backups; created if missing; default: no scheduled backups";
     "backup.interval", "backup-interval", "DURATION", "1h":

@@ -167,14 +167,19 @@ impl MergedSettings {
         });
     }
 
-    /// Warns about unknown `CARRACK_*` variables. They are not an error, because an orchestrator such as Kubernetes
-    /// sets such variables for a service named carrack.
+    /// Warns about unknown `CARRACK_*` variables. They are not an error, because other software may set them.
     fn warn_of_unknown_variables(&mut self, environment: &BTreeMap<String, String>) {
         let ours = environment.keys().filter(|name| name.starts_with(VARIABLE_PREFIX));
-        let unknown = ours.filter(|name| !is_known_variable(name));
+        let unknown = ours.filter(|name| !is_known_variable(name) && !is_service_link(name));
         self.warnings
             .extend(unknown.map(|name| format!("ignoring the environment variable {name}: there is no such setting")));
     }
+}
+
+/// Returns whether Kubernetes sets this variable for a Service, such as `CARRACK_PORT_8501_TCP` or
+/// `CARRACK_SERVER_SERVICE_HOST`. The name of no setting contains these words.
+fn is_service_link(name: &str) -> bool {
+    name.ends_with("_SERVICE_HOST") || name.split('_').any(|word| word == "PORT")
 }
 
 fn scalar(value: &toml::Value) -> Option<String> {

@@ -102,7 +102,7 @@ impl Listeners {
 
     /// Determines the advertised addresses, and records a problem for one that no client could connect to.
     ///
-    /// `remembered` is the address detected at an earlier startup. `is_recorded` means that the datacenter has recorded
+    /// `remembered` is a detected address of this host. `is_recorded` means that the datacenter has recorded
     /// this server's addresses, so a host may stay unspecified until the Raft log is open.
     pub(super) fn advertise(
         &self,
@@ -150,13 +150,17 @@ impl Listeners {
     }
 }
 
-fn addresses_conflict(left: SocketAddr, right: SocketAddr) -> bool {
+pub(super) fn addresses_conflict(left: SocketAddr, right: SocketAddr) -> bool {
     let is_any = left.ip().is_unspecified() || right.ip().is_unspecified();
     left.port() == right.port() && (left.ip() == right.ip() || is_any)
 }
 
 /// Reads a listener's address. Returns `Some(None)` if the listener is disabled, and `None` if a problem was recorded.
-fn listener(reader: &mut Reader, name: &'static str, default: Option<SocketAddr>) -> Option<Option<SocketAddr>> {
+pub(super) fn listener(
+    reader: &mut Reader,
+    name: &'static str,
+    default: Option<SocketAddr>,
+) -> Option<Option<SocketAddr>> {
     if reader.text(name).is_none() {
         return default.map(Some);
     }

@@ -1,7 +1,7 @@
 //! Parses settings from text into typed values. An invalid setting is recorded as a problem, and parsing continues with
 //! the next one.
 
-use std::{collections::BTreeMap, fmt::Display, time::Duration};
+use std::{collections::BTreeMap, fmt::Display, path::PathBuf, time::Duration};
 
 use super::{
     duration,
@@ -76,6 +76,14 @@ impl Reader {
             self.add_problem(name, "this setting is required", remedy);
         }
         self.read(name, remedy, read)
+    }
+
+    /// Parses the path of a file, which need not exist yet.
+    pub(super) fn file(&mut self, name: &'static str) -> Option<PathBuf> {
+        self.read(name, "use the absolute path of a file", |text| {
+            let path = PathBuf::from(text);
+            if path.starts_with("~") { Err("`~` is only expanded by a shell") } else { Ok(path) }
+        })
     }
 
     /// Parses a duration.

@@ -1,5 +1,7 @@
 //! Formats the effective configuration as TOML, annotated with the source of each value.
 
+use std::path::PathBuf;
+
 use super::{AUTO, Config, HostPort, LoadedConfig, Recovery, Source, UNLIMITED, duration, key::SERVER, size};
 use crate::terminal_text::{is_printable, toml_string};
 
@@ -20,7 +22,20 @@ impl Config {
             None => text(&"off"),
         };
         let advertised = |address: &HostPort| text(address).filter(|_| !address.is_unspecified());
+        let file = |path: Option<&PathBuf>| text(&path?.display());
+        let (formation, https) = (&self.formation, &self.https);
         match name {
+            "bootstrap_expect" => number(formation.expected_servers? as u64),
+            "bootstrap_marker_file" => file(formation.marker_file.as_ref()),
+            "join_secret_file" => file(formation.join_secret_file.as_ref()),
+            "acl.initial_management_token_file" => file(formation.management_token_file.as_ref()),
+            "acl.initial_auth_file" => file(formation.auth_file.as_ref()),
+            "https.names" => {
+                let dns = https.names.dns.iter().map(ToString::to_string);
+                names(&Vec::from_iter(dns.chain(https.names.ips.iter().map(ToString::to_string))))
+            }
+            "https.cert_file" => file(https.files.as_ref().map(|files| &files.chain)),
+            "https.key_file" => file(https.files.as_ref().map(|files| &files.key)),
             "server_address" => addresses(&self.server_addresses),
             "data_dir" => text(&self.data_dir.display()),
             "disk_reserve" => text(&self.disk_reserve.map_or_else(|| AUTO.to_owned(), size::format)),

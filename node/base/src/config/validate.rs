@@ -16,11 +16,11 @@ use carrack_authority::{
 };
 
 use super::{
-    AclSettings, BackupSettings, BundleSettings, Config, HostPort, JwtSettings, LinkerdSettings, LogFormat,
-    LogSettings, Purpose, RaftSettings, Recovery, duration,
+    AclSettings, BackupSettings, BundleSettings, Config, FormationSettings, HostPort, HttpsSettings, JwtSettings,
+    LinkerdSettings, LogFormat, LogSettings, Purpose, RaftSettings, Recovery, duration,
     key::SEPARATOR,
     listeners::{GRPC_PORT, Listeners},
-    parse_host_name,
+    local_address_for, parse_host_name,
     read::Reader,
     size,
 };
@@ -66,13 +66,18 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
     // Do not fall back to the recorded address if it was auto-detected. It equals the detected address, which the
     // machine may have lost.
     let is_recorded = kept.is_some() && !data_dir.as_deref().is_some_and(has_detected_address);
+    let (formation, https) = (FormationSettings::read(reader), HttpsSettings::read(reader));
+    let purpose = if formation.expected_servers.is_some() && kept.is_none() { Purpose::Bootstrap } else { purpose };
     let node_name = node_name(reader, kept.map(|kept| kept.name));
     let remembered = data_dir.as_deref().and_then(remembered_address);
     let trust_domain = reader.read("trust_domain", "use a name such as example.org", str::parse::<TrustDomain>);
     let recovery = recovery(reader, purpose);
     let server_addresses = server_addresses(reader);
     let listeners = Listeners::read(reader);
-    let advertise = listeners.advertise(reader, remembered, is_recorded);
+    // Servers that share one configuration cannot have their own address in it.
+    let detects = formation.join_secret_file.is_some() && !reader.is_explicitly_set("advertise.address");
+    let peers = server_addresses.iter().flatten().filter(|_| detects).map(ToString::to_string);
+    let advertise = listeners.advertise(reader, remembered.or_else(|| local_address_for(peers)), is_recorded);
     let (ca, raft, log) = (ca(reader), raft(reader), log(reader));
     let halt_staleness_max = staleness_max(reader, "ca.halt_staleness_max");
     let token_staleness_max = staleness_max(reader, "acl.token_staleness_max");
@@ -87,6 +92,8 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
         trust_domain,
         recovery,
         server_addresses: server_addresses?,
+        formation,
+        https,
         listen: listeners.complete()?,
         advertise: advertise?,
         ca: ca?,

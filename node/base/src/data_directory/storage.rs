@@ -4,7 +4,7 @@
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
     io,
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -17,12 +17,11 @@ use super::{DataDirectoryError, KEYS, LOG, SNAPSHOTS, io_error};
 use crate::{
     keys::store::{FileKeyStore, KeyStore, KeyStoreError},
     log,
+    private_files::restrict_data_directory,
 };
 
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
-/// The permission bits for group and others.
-const GROUP_AND_OTHER_BITS: u32 = 0o077;
 const LOCK: &str = "lock";
 /// Maximum number of retries to lock the data directory, five seconds in total. A killed process holds the lock until
 /// the kernel has cleaned it up.
@@ -119,9 +118,8 @@ impl StorageBackend for LocalDirectory {
 }
 
 fn require_owner_only(path: &Path) -> Result<(), DataDirectoryError> {
-    let facts = fs::metadata(path).map_err(|source| io_error("read the permissions of", path, source))?;
-    let mode = facts.permissions().mode() & 0o7777;
-    if mode & GROUP_AND_OTHER_BITS == 0 { Ok(()) } else { Err(DataDirectoryError::Exposed { path: path.into(), mode }) }
+    let refused = restrict_data_directory(path).map_err(|source| io_error("restrict access to", path, source))?;
+    refused.map_or(Ok(()), |mode| Err(DataDirectoryError::Exposed { path: path.into(), mode }))
 }
 
 /// Acquires the directory's lock. Writes this process's ID to the lock file, so that another process can name it in its

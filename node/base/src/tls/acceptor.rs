@@ -17,6 +17,7 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use super::{
     HANDSHAKE_TIMEOUT,
     agent_key::client_key_digest,
+    channel_binding::ChannelBinding,
     client::{Alpn, timed_out},
     clock::TlsClock,
     config::{agents_server, bundle_endpoint_server, mutual_server, public_server},
@@ -211,6 +212,15 @@ impl Acceptor {
     /// Accepts connections until the receiver of `accepted` is dropped. Failed handshakes are counted in metrics and
     /// are not sent to the receiver.
     pub async fn run(self, mut listener: Box<dyn Listen>, accepted: mpsc::Sender<io::Result<Connection<BoxedStream>>>) {
+        self.run_borrowed(&mut *listener, accepted).await;
+    }
+
+    /// Like [`Self::run`], but leaves the listener open, so that another acceptor can take it over.
+    pub async fn run_borrowed(
+        self,
+        listener: &mut dyn Listen,
+        accepted: mpsc::Sender<io::Result<Connection<BoxedStream>>>,
+    ) {
         let connections =
             ConnectionTracker::new(self.limits, self.share.clone(), self.shared.metrics.connections(self.shared.port));
         let mut handshakes = JoinSet::new();
@@ -327,7 +337,8 @@ impl AcceptorShared {
             }
             ListenerSecurity::Agents(tls) => {
                 let stream = self.handshake(tls, stream).await?;
-                let peer = PeerIdentity { agent_key: client_key_digest(stream.get_ref().1), ..peer };
+                let binding = Some(ChannelBinding::export(stream.get_ref().1)?);
+                let peer = PeerIdentity { agent_key: client_key_digest(stream.get_ref().1), binding, ..peer };
                 Ok((RevocableStream::new(Transport::Tls(Box::new(stream)), left, None), peer))
             }
             ListenerSecurity::Mutual { tls, rule, clock, taps } => {

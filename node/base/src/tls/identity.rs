@@ -1,6 +1,10 @@
 //! This server's TLS certificate and key. A renewed certificate is swapped in without restarting listeners or dialers.
 
-use std::sync::Arc;
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use arc_swap::ArcSwapOption;
 use carrack_authority::{
@@ -12,12 +16,16 @@ use rustls::{
     SignatureScheme,
     client::ResolvesClientCert,
     crypto::aws_lc_rs::sign::any_supported_type,
-    pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer},
+    pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, pem::PemObject},
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
+use zeroize::Zeroizing;
 
-use crate::keys::server_keys::ServerCredential;
+use crate::{config::CertificateFiles, input_file::read_text_blocking, keys::server_keys::ServerCredential};
+
+/// Maximum size of an operator's certificate chain or key file.
+const FILE_BYTES_MAX: usize = 256 << 10;
 
 /// The certificate that this server presents on every port and as a client of other servers. Handshakes fail until the
 /// first certificate is set.
@@ -29,7 +37,8 @@ pub struct ServerIdentity {
 #[derive(Debug)]
 struct ActiveCertificate {
     key: Arc<CertifiedKey>,
-    facts: CertificateFacts,
+    /// `None` for an operator's certificate, which need not follow carrack's profiles.
+    facts: Option<CertificateFacts>,
 }
 
 /// An error from loading a TLS certificate and its key.
@@ -49,7 +58,40 @@ pub enum IdentityError {
     Key(#[source] rustls::Error),
 }
 
+/// An error from loading an operator's certificate.
+#[derive(Debug, thiserror::Error)]
+pub enum CertificateFileError {
+    #[error("cannot read {}", path.display())]
+    Unreadable { path: PathBuf, source: io::Error },
+    #[error("{} must contain a PEM certificate, followed by any intermediate certificates", .0.display())]
+    NoCertificate(PathBuf),
+    #[error("{} must contain an unencrypted RSA, ECDSA or Ed25519 private key in PEM format", .0.display())]
+    NoKey(PathBuf),
+    #[error("the key in {} does not belong to the first certificate in {}", .0.key.display(), .0.chain.display())]
+    Mismatch(CertificateFiles),
+}
+
 impl ServerIdentity {
+    /// Sets an operator's certificate for all later handshakes. After an error, the previous certificate stays in use.
+    pub fn load_files(&self, files: &CertificateFiles) -> Result<(), CertificateFileError> {
+        let read = |path: &Path| {
+            read_text_blocking(path, FILE_BYTES_MAX)
+                .map_err(|source| CertificateFileError::Unreadable { path: path.into(), source })
+        };
+        let no_certificate = || CertificateFileError::NoCertificate(files.chain.clone());
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read(&files.chain)?.as_bytes()).collect();
+        let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or_else(no_certificate)?;
+        let key = PrivateKeyDer::from_pem_slice(read(&files.key)?.as_bytes()).ok().map(Zeroizing::new);
+        let signing = key.and_then(|key| any_supported_type(&key).ok());
+        let key = CertifiedKey::new(chain, signing.ok_or_else(|| CertificateFileError::NoKey(files.key.clone()))?);
+        key.keys_match().map_err(|error| match error {
+            rustls::Error::InconsistentKeys(_) => CertificateFileError::Mismatch(files.clone()),
+            _ => no_certificate(),
+        })?;
+        self.shown.store(Some(Arc::new(ActiveCertificate { key: Arc::new(key), facts: None })));
+        Ok(())
+    }
+
     /// Sets the certificate for all later handshakes.
     pub fn set_credential(&self, credential: &ServerCredential) -> Result<(), IdentityError> {
         let chain = pem::decode_certificates(&credential.chain_pem)?;
@@ -60,13 +102,13 @@ impl ServerIdentity {
         let signing = any_supported_type(&pkcs8).map_err(IdentityError::Key)?;
         let key = CertifiedKey::new(chain.iter().map(certificate).collect(), signing);
         key.keys_match().map_err(IdentityError::Key)?;
-        self.shown.store(Some(Arc::new(ActiveCertificate { key: Arc::new(key), facts })));
+        self.shown.store(Some(Arc::new(ActiveCertificate { key: Arc::new(key), facts: Some(facts) })));
         Ok(())
     }
 
     /// Returns the parsed certificate that is currently presented, which may differ from the one on disk.
     pub fn facts(&self) -> Option<CertificateFacts> {
-        self.shown.load().as_ref().map(|shown| shown.facts.clone())
+        self.shown.load().as_ref().and_then(|shown| shown.facts.clone())
     }
 
     /// Returns the key ID of the issuing CA, taken from the second certificate in the chain.

@@ -10,6 +10,7 @@ use carrack_authority::{
 };
 use uuid::Uuid;
 
+use super::channel_binding::ChannelBinding;
 pub use super::connection_limits::ConnectionSlot;
 
 /// The identity of a connection's peer. Handlers read it from the request's extensions.
@@ -22,6 +23,8 @@ pub struct PeerIdentity {
     /// The SHA-256 digest of the SubjectPublicKeyInfo of the key that an agent authenticated with. The replicated state
     /// maps the key to an agent; the certificate's other contents are ignored.
     pub agent_key: Option<Digest>,
+    /// The value over which a peer proves that it knows the join secret. Set only on the gRPC port.
+    pub binding: Option<ChannelBinding>,
     /// The connection's slot on its listener. A handler marks it as authenticated once a request identifies the client,
     /// which protects the connection from eviction.
     pub place: ConnectionSlot,
@@ -30,7 +33,7 @@ pub struct PeerIdentity {
 impl PeerIdentity {
     /// Returns the identity of an unauthenticated client.
     pub fn unauthenticated(address: SocketAddr) -> Self {
-        Self { address, server: None, agent_key: None, place: ConnectionSlot::default() }
+        Self { address, server: None, agent_key: None, binding: None, place: ConnectionSlot::default() }
     }
 }
 

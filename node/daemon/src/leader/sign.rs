@@ -72,7 +72,7 @@ impl SignTask {
 
     async fn sign_server(&self, state: &State, wanted: SignServerCertificate) -> Result<(), StepError> {
         let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
-        let csr = VerifiedServerCsr::verify(wanted.request.csr.as_bytes(), &CsrLimits::default())?;
+        let csr = VerifiedServerCsr::verify_with_names(wanted.request.csr.as_bytes(), &CsrLimits::default())?;
         let to_sign = ServerToSign {
             csr,
             cluster,

@@ -5,6 +5,7 @@ pub mod clock_problems;
 pub mod discovery;
 pub mod disk_reserve;
 pub mod leaderless;
+pub mod leadership_transfer;
 pub mod member_record;
 pub(crate) mod peer_dialer;
 pub mod peer_health;

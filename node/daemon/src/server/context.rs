@@ -1,6 +1,7 @@
 //! The state and services that the HTTP and gRPC handlers of one server share.
 
 use std::{
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -110,6 +111,8 @@ pub struct ServerContext {
     pub halt_staleness_max: Option<Duration>,
     /// Additional host names that clients without a token may use in the HTTP `Host` header.
     pub http_names: Vec<String>,
+    /// The file with the secret that admits servers, if this server has one.
+    pub join_secret_file: Option<PathBuf>,
     /// The default policy for connections that match no intention.
     pub default_policy: DefaultPolicy,
     /// The data directory, which holds this server's files other than the Raft log.

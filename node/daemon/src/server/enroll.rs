@@ -1,12 +1,16 @@
-//! Bootstraps a datacenter, and enrolls servers, agents and secondary datacenters with one-time tokens.
+//! Bootstraps a datacenter, and enrolls servers, agents and secondary datacenters with one-time tokens or the
+//! shared join secret.
 
 pub mod agent_token;
 pub mod bootstrap;
 pub mod federation_token;
 pub(crate) mod first_contact;
+pub mod formation_client;
 pub mod join;
 pub mod join_primary;
+pub mod join_secret;
 pub mod join_token;
 pub mod one_time_token;
 pub mod reattach;
+pub mod replacement;
 pub mod token_format;

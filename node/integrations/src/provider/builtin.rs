@@ -17,7 +17,7 @@ use carrack_authority::{
     state::Cluster,
     time::Timestamp,
     x509::{
-        RequestedName,
+        HostNames, RequestedName,
         authority::{CertificateAuthority, SignedCertificate},
         build_csr,
         certificate::{CrossCertProfile, sign_cross_cert},
@@ -131,7 +131,7 @@ impl BuiltinProvider {
         let authority = self.open(root)?;
         let (cluster, member) = (wanted.cluster, wanted.member);
         let id = ServerId { cluster: cluster.id, datacenter: cluster.datacenter.clone(), node: member.node };
-        let (dns_names, ip_addresses) = server_alt_names(cluster, member);
+        let (dns_names, ip_addresses) = server_alt_names(cluster, member, wanted.csr.names());
         let profile = ServerProfile {
             csr: &wanted.csr,
             id: &id,
@@ -310,12 +310,14 @@ impl CaProvider for BuiltinProvider {
 
 /// Returns the subject alternative names of a server: its own name, its datacenter's name, loopback, and the hosts of
 /// its addresses.
-fn server_alt_names(cluster: &Cluster, member: &Member) -> (Vec<DnsName>, Vec<IpAddr>) {
+pub fn server_alt_names(cluster: &Cluster, member: &Member, added: &HostNames) -> (Vec<DnsName>, Vec<IpAddr>) {
     let mut dns = vec![
         "localhost".to_owned(),
         member.name.to_string(),
         format!("{}.server.{}.{}", member.name, cluster.datacenter, cluster.trust_domain),
         format!("server.{}.{}", cluster.datacenter, cluster.trust_domain),
+        // The usual value of `CONSUL_TLS_SERVER_NAME`.
+        format!("server.{}.consul", cluster.datacenter),
     ];
     let mut addresses = vec![IpAddr::from([127, 0, 0, 1]), IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1])];
     let Addresses { raft, grpc, wan } = &member.addresses;
@@ -328,6 +330,8 @@ fn server_alt_names(cluster: &Cluster, member: &Member) -> (Vec<DnsName>, Vec<Ip
     }
     // Skip node names that are not valid DNS names. Clients reach such a server by its address.
     let mut dns: Vec<DnsName> = dns.iter().filter_map(|name| name.to_ascii_lowercase().parse().ok()).collect();
+    dns.extend(added.dns.iter().cloned());
+    addresses.extend(&added.ips);
     dns.sort();
     dns.dedup();
     addresses.sort();
@@ -371,14 +375,15 @@ mod tests {
             created: Revision::default(),
             modified: Revision::default(),
         };
-        let (dns, ips) = server_alt_names(&cluster, &told(None));
-        let own = ["a", "a.internal", "a.server.dc1.example.org", "localhost", "server.dc1.example.org"];
+        let (dns, ips) = server_alt_names(&cluster, &told(None), &HostNames::default());
+        let own =
+            ["a", "a.internal", "a.server.dc1.example.org", "localhost", "server.dc1.consul", "server.dc1.example.org"];
         assert_eq!(dns.iter().map(ToString::to_string).collect::<Vec<_>>(), own);
         assert_eq!(ips.iter().map(ToString::to_string).collect::<Vec<_>>(), ["10.0.0.1", "127.0.0.1", "::1"]);
 
-        let (named, _) = server_alt_names(&cluster, &told(Some("wan.example.org:443")));
-        assert_eq!((named.len(), named.last().map(ToString::to_string)), (6, Some("wan.example.org".into())));
-        let (_, numbered) = server_alt_names(&cluster, &told(Some("[2001:db8::1]:8302")));
+        let (named, _) = server_alt_names(&cluster, &told(Some("wan.example.org:443")), &HostNames::default());
+        assert_eq!((named.len(), named.last().map(ToString::to_string)), (7, Some("wan.example.org".into())));
+        let (_, numbered) = server_alt_names(&cluster, &told(Some("[2001:db8::1]:8302")), &HostNames::default());
         assert!(numbered.contains(&"2001:db8::1".parse().unwrap()), "{numbered:?}");
     }
 }

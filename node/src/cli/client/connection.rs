@@ -23,6 +23,10 @@ pub struct ConnectionArgs {
     /// CONSUL_CACERT, CONSUL_CAPATH]
     #[arg(long, global = true, value_name = "FILE", help_heading = "Connection")]
     pub cacert: Option<PathBuf>,
+    /// DNS name to verify in the server's HTTPS certificate, instead of the host in --http-addr [env:
+    /// CARRACK_TLS_SERVER_NAME, CONSUL_TLS_SERVER_NAME]
+    #[arg(long, global = true, value_name = "NAME", help_heading = "Connection")]
+    pub tls_server_name: Option<String>,
     /// Namespace for commands that act on services, intentions or ACLs; `*` lists all namespaces [env:
     /// CARRACK_NAMESPACE, CONSUL_NAMESPACE; default: the token's namespace]
     #[arg(long, global = true, value_name = "NAME", help_heading = "Connection")]
@@ -30,7 +34,7 @@ pub struct ConnectionArgs {
 }
 
 /// The resolved connection settings of a command.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct Connection {
     /// The server's base URL: `http://host:port` or `https://host:port`, without a trailing slash.
     pub address: String,
@@ -38,6 +42,8 @@ pub struct Connection {
     pub token: Option<String>,
     /// The file or directory with the CA certificates to trust.
     pub cacert: Option<PathBuf>,
+    /// The name that an HTTPS server's certificate must have, if it is not the host in `address`.
+    pub server_name: Option<String>,
     /// The namespace that the command acts on. `None` means the token's namespace.
     pub namespace: Option<String>,
 }
@@ -77,7 +83,9 @@ impl ConnectionArgs {
         let directory = || set("CONSUL_CAPATH").filter(|_| address.starts_with("https://")).map(str::to_owned);
         let cacert = variable("CARRACK_CACERT", "CONSUL_CACERT").or_else(directory);
         let cacert = self.cacert.clone().or_else(|| cacert.map(PathBuf::from));
-        Ok(Connection { address, token, cacert, namespace })
+        let server_name = self.tls_server_name.clone();
+        let server_name = server_name.or_else(|| variable("CARRACK_TLS_SERVER_NAME", "CONSUL_TLS_SERVER_NAME"));
+        Ok(Connection { address, token, cacert, server_name, namespace })
     }
 
     /// Returns the namespace that the flags and environment select, for commands that do not connect to a server.

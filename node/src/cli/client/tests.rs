@@ -54,7 +54,7 @@ fn file(pem: &str) -> (tempfile::NamedTempFile, PathBuf) {
 }
 
 fn client(server: &TlsServer, cacert: Option<PathBuf>) -> Result<Client, CliError> {
-    Client::new(Connection { address: format!("https://{}", server.address), token: None, cacert, namespace: None })
+    Client::new(Connection { address: format!("https://{}", server.address), cacert, ..Connection::default() })
 }
 
 #[tokio::test]

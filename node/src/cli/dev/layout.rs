@@ -137,5 +137,5 @@ impl Dev {
 }
 
 fn client(address: String, token: Option<&str>) -> Result<Client, DevError> {
-    Ok(Client::new(Connection { address, token: token.map(str::to_owned), cacert: None, namespace: None })?)
+    Ok(Client::new(Connection { address, token: token.map(str::to_owned), ..Connection::default() })?)
 }

@@ -274,7 +274,7 @@ mod tests {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = format!("http://{}", listener.local_addr().expect("an address"));
         drop(listener);
-        let connection = Connection { address, token: token.map(str::to_owned), cacert: None, namespace: None };
+        let connection = Connection { address, token: token.map(str::to_owned), ..Connection::default() };
         Client::new(connection).expect("a client").read(ROOTS, &[]).await.expect_err("nobody is there")
     }
 

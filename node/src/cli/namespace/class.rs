@@ -56,7 +56,10 @@ impl NamespaceClass {
                 Some(AgentCommand::List) => Shared,
                 Some(AgentCommand::Remove { .. }) | None => DatacenterWide,
             },
-            Command::Members(MembersCommand::Remove { .. })
+            Command::Members(
+                MembersCommand::Remove { .. } | MembersCommand::TransferLeader { .. } | MembersCommand::DisableJoinSecret,
+            )
+            | Command::Config(ConfigCommand::Init(_))
             | Command::Token(TokenCommand::Join { .. } | TokenCommand::Agent { .. } | TokenCommand::Delete { .. })
             | Command::Upgrade(UpgradeCommand::Finish)
             | Command::Snapshot(SnapshotCommand::Restore { plan: false, .. } | SnapshotCommand::Recover(_))
@@ -87,6 +90,8 @@ impl NamespaceClass {
                 | NamespaceCommand::Delete { .. },
             )
             | Command::Logout
+            | Command::Completion { .. }
+            | Command::ManPages { .. }
             | Command::Config(ConfigCommand::Validate(_) | ConfigCommand::Show(_)) => Shared,
             Command::Leaf(LeafCommand::Get(_) | LeafCommand::List(_) | LeafCommand::Revoke(_))
             | Command::Service(ServiceCommand::Names(_))

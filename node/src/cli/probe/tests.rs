@@ -101,7 +101,7 @@ impl Agent {
 
     fn workload(&self, service: &str) -> (Target, Client) {
         let address = format!("http://{}", self.address);
-        let connection = Connection { address: address.clone(), token: None, cacert: None, namespace: None };
+        let connection = Connection { address: address.clone(), ..Connection::default() };
         (Target::parse(&format!("{service}@{address}")).unwrap(), Client::new(connection).unwrap())
     }
 

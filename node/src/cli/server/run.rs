@@ -9,7 +9,7 @@ use std::{
 
 use carrack_authority::spiffe::Name;
 use carrack_base::{
-    config::{LogFormat, LogSettings, Source, log_level},
+    config::{Config, LogFormat, LogSettings, Source, log_level},
     open_files::OpenFileLimit,
     telemetry::{hardening::harden_process, logs},
 };
@@ -17,6 +17,7 @@ use carrack_daemon::{
     proxy::{self, ProxyOptions, ProxyPorts},
     server::ServerPorts,
 };
+use carrack_raft::error_chain::format_chain;
 use carrack_startup::{Agent, AgentPorts, Server, StartError, StartMode};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::timeout;
@@ -24,6 +25,7 @@ use tokio::time::timeout;
 use super::{
     DevArgs, ServerArgs,
     signals::{ConfigReloader, ReloadSignal, ShutdownSignals},
+    systemd,
 };
 use crate::cli::{
     agent::{AgentArgs, AgentLogin},
@@ -49,13 +51,18 @@ pub(crate) fn server(arguments: &ServerArgs, output: &mut (dyn Write + Send)) ->
     OpenFileLimit::raise();
     runtime()?.block_on(async {
         let hang_ups = ReloadSignal::new().map_err(|source| setup("the signal handlers", source))?;
+        // As process 1 of a container, a server without handlers would ignore SIGTERM while it waits for its peers.
+        let mut ends = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
+        systemd::start_watchdog();
         let is_first = matches!(start, StartMode::Bootstrap);
         let ports = ServerPorts::for_host().map_err(|source| setup("the signing threads", source))?;
         // Persist an address that was derived from the join token, because later starts may not have the token.
         let found = (loaded.source("advertise.address") == Source::JoinToken)
             .then(|| loaded.config.advertise.raft.host.clone());
-        let creates_datacenter = matches!(start, StartMode::Bootstrap | StartMode::BootstrapSecondary(_));
-        let server = Server::start(loaded.config.clone(), start, ports).await?;
+        let creates_datacenter = matches!(start, StartMode::Bootstrap | StartMode::BootstrapSecondary(_))
+            || loaded.config.formation.expected_servers.is_some();
+        let started = start_server(loaded.config.clone(), start, ports, &mut ends).await?;
+        let Some(server) = started else { return Ok(()) };
         let data = &server.context().data;
         match found {
             Some(address) => data.remember_address(&address).map_err(StartError::Data)?,
@@ -66,14 +73,49 @@ pub(crate) fn server(arguments: &ServerArgs, output: &mut (dyn Write + Send)) ->
         if is_first {
             wait_for_bootstrap(&server).await;
         }
-        let ends = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
         announce(&server, is_first, output)?;
-        hang_ups.reload_until_shutdown(ends, &reloaded).await;
+        hang_ups.reload_until_shutdown(ends, &reloaded, || reload_https_certificate(&server)).await;
         tracing::info!("stopping");
         warnings.abort();
         server.stop().await;
         Ok(())
     })
+}
+
+/// Starts the server. Returns `None` if it receives SIGINT or SIGTERM first.
+async fn start_server(
+    config: Config,
+    mode: StartMode,
+    ports: ServerPorts,
+    ends: &mut ShutdownSignals,
+) -> Result<Option<Server>, StartError> {
+    let (mut starting, mut progress) = Server::start_with_progress(config, mode, ports);
+    loop {
+        tokio::select! {
+            started = &mut starting => return started.map(Some),
+            // A server that waits for its peers counts as started. Otherwise `systemctl start` would block on the first
+            // machine until the operator has started the others.
+            Ok(()) = progress.changed() => systemd::ready(&progress.borrow_and_update()),
+            () = ends.recv() => {
+                systemd::stopping();
+                tracing::info!("stopping before the server has started");
+                return Ok(None);
+            }
+        }
+    }
+}
+
+fn reload_https_certificate(server: &Server) {
+    match server.reload_https_certificate() {
+        Ok(true) => tracing::info!("SIGHUP: reloaded the HTTPS certificate"),
+        Ok(false) => {}
+        Err(error) => {
+            tracing::error!(
+                error = format_chain(&error),
+                "SIGHUP: cannot reload the HTTPS certificate; keeping the current one"
+            );
+        }
+    }
 }
 
 /// Runs an agent until SIGINT or SIGTERM.
@@ -97,7 +139,11 @@ pub(in crate::cli) fn agent(
     runtime()?.block_on(async {
         let hang_ups = ReloadSignal::new().map_err(|source| setup("the signal handlers", source))?;
         let ports = AgentPorts::for_host();
+        systemd::start_watchdog();
         let agent = Agent::start(options, ports.clone()).await?;
+        if let Some(address) = loaded.config.metrics {
+            agent.serve_metrics(address, &ports).await?;
+        }
         agent.start_leaf_files(loaded.config.files.clone(), &ports);
         agent.report_traffic();
         if let Some(socket) = loaded.config.socket.clone() {
@@ -119,7 +165,8 @@ pub(in crate::cli) fn agent(
         );
         let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
         written.map_err(|source| setup("standard output", source))?;
-        hang_ups.reload_until_shutdown(ends, &reloaded).await;
+        systemd::ready(text.lines().next().unwrap_or_default());
+        hang_ups.reload_until_shutdown(ends, &reloaded, || ()).await;
         tracing::info!("stopping");
         agent.stop().await;
         if arguments.leave_on_stop {
@@ -206,10 +253,11 @@ fn announce(server: &Server, is_first: bool, output: &mut (dyn Write + Send)) ->
         "server {} (node id {}) of datacenter {}, trust domain {}\n",
         identity.name, identity.node, identity.datacenter, identity.trust_domain
     );
+    systemd::ready(text.trim_end());
     if let Some(http) = config.listen.http {
         text.push_str(&format!("HTTP API on http://{http}\n"));
     }
-    if is_first {
+    if is_first && config.formation.management_token_file.is_none() {
         text.push_str(
             "\nThe datacenter has been created. Next, run on this host:\n  carrack acl bootstrap                 # \
              prints the management token once; export it as CARRACK_TOKEN\n  carrack token join --node <name>      # \

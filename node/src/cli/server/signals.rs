@@ -7,6 +7,8 @@ use carrack_base::{
 use carrack_raft::error_chain::format_chain;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use super::systemd;
+
 /// The only setting that takes effect without a restart.
 const RELOADABLE_SETTING: &str = "log.level";
 
@@ -79,16 +81,20 @@ impl ReloadSignal {
         signal(SignalKind::hangup()).map(Self)
     }
 
-    /// Reloads the configuration on each SIGHUP, until SIGINT or SIGTERM arrives.
+    /// Reloads the configuration and calls `reload_files` on each SIGHUP, until SIGINT or SIGTERM arrives.
     pub(crate) async fn reload_until_shutdown<C>(
         mut self,
         mut ends: ShutdownSignals,
         reloaded: &ConfigReloader<'_, C>,
+        reload_files: impl Fn(),
     ) {
         loop {
             tokio::select! {
-                () = ends.recv() => return,
-                Some(()) = self.0.recv() => reloaded.reload(),
+                () = ends.recv() => return systemd::stopping(),
+                Some(()) = self.0.recv() => systemd::reloading(|| {
+                    reloaded.reload();
+                    reload_files();
+                }),
             }
         }
     }

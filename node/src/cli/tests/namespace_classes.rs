@@ -14,6 +14,9 @@ const DATACENTER_WIDE: &[&str] = &[
     "agent: --config FILE",
     "agent remove: n1",
     "members remove: s1",
+    "members transfer-leader",
+    "members disable-join-secret",
+    "config init: --out DIR",
     "token join: --node s1",
     "token agent: --node n1",
     "token delete: 1",
@@ -80,6 +83,8 @@ const SHARED: &[&str] = &[
     "namespace list",
     "namespace delete: other",
     "logout",
+    "completion: bash",
+    "man-pages: --out DIR",
     "config validate",
     "config show",
 ];

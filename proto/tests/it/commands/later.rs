@@ -246,7 +246,12 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::CommitRestore { restore: Uuid::from_u128(80), chunks: 81, expected: Revision(82) },
         Command::SetRecoveryRecipients { recipients: ["age1x".into(), "age1y".into()].into() },
     ];
-    readers.into_iter().chain(others).chain(super::takeover::commands()).collect()
+    readers
+        .into_iter()
+        .chain(others)
+        .chain(super::takeover::commands())
+        .chain(super::join_secrets::commands())
+        .collect()
 }
 
 pub(crate) fn records() -> Vec<StateRecord> {
@@ -296,5 +301,5 @@ pub(crate) fn records() -> Vec<StateRecord> {
             rotation_period: Some(Duration::from_secs(20)),
         })),
     ];
-    readers.into_iter().chain(others).chain(super::takeover::records()).collect()
+    readers.into_iter().chain(others).chain(super::takeover::records()).chain(super::join_secrets::records()).collect()
 }

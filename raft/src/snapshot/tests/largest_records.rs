@@ -320,6 +320,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::FormerPosition(..)
         | StateRecord::SupersededBy(..)
         | StateRecord::UnloggedRoot(..)
+        | StateRecord::JoinSecrets(..)
         | StateRecord::Standing(..)
         | StateRecord::PendingActivation(..)
         | StateRecord::PrimaryHalted(..)

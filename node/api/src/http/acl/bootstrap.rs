@@ -4,7 +4,7 @@
 use axum::response::Response;
 use carrack_authority::{
     Command, Rejection,
-    acl::{AccessorId, PolicyId, Token, token::secret_digest},
+    acl::{AccessorId, Token},
     id::Revision,
     redacted::Redacted,
 };
@@ -37,7 +37,7 @@ pub(crate) async fn bootstrap(call: RequestContext) -> Result<Response, HttpErro
         bootstrapped => Some(read_reset_index(&call, bootstrapped)?),
     };
     let secret = secret.unwrap_or_else(|| random_uuid(&call));
-    let token = management_token(&call, &secret);
+    let token = Token::initial_management(AccessorId(random_uuid(&call)), &secret, call.now());
     let command = Command::BootstrapAcl { token: token.clone(), reset };
     let proposed = call.propose(command).await?;
     if let Err(error) = call.api_state.context.data.delete_bootstrap_files() {
@@ -87,22 +87,4 @@ fn read_reset_index(call: &RequestContext, bootstrapped: Revision) -> Result<u64
 
 fn data_directory_error(error: DataDirectoryError) -> HttpError {
     HttpError::Internal(format_chain(&error))
-}
-
-fn management_token(call: &RequestContext, secret: &Uuid) -> Token {
-    Token {
-        accessor: AccessorId(random_uuid(call)),
-        secret: secret_digest(secret),
-        description: "Bootstrap Token (Global Management)".into(),
-        policies: vec![PolicyId::GLOBAL_MANAGEMENT],
-        service_identities: Vec::new(),
-        node_identities: Vec::new(),
-        roles: Vec::new(),
-        auth_method: None,
-        is_local: false,
-        expires_at: None,
-        created_at: call.now(),
-        created: Revision::default(),
-        modified: Revision::default(),
-    }
 }

@@ -7,7 +7,7 @@ use axum::{
     response::Response,
 };
 use carrack_authority::{
-    Command, WatchKey,
+    Command, State, WatchKey,
     id::Revision,
     levels::LOGINS,
     login::{AuthMethod, NAMESPACE_RULES_MAX, NamespaceRule},
@@ -15,6 +15,7 @@ use carrack_authority::{
     stable_text::ACL_NOT_FOUND,
 };
 use carrack_base::{config::duration, json_fields::Fields};
+use carrack_daemon::server::context::ServerContext;
 use carrack_integrations::auth::{jwt::JwtMethod, kubernetes::KUBERNETES};
 use serde::Serialize;
 use serde_json::Value;
@@ -183,12 +184,7 @@ fn with_no_store(mut response: Response) -> Response {
 async fn write(call: &RequestContext, draft: MethodDraft) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     view.state().require(LOGINS)?;
-    let MethodDraft { mut method, kubernetes } = draft;
-    let warning = match kubernetes {
-        Some(settings) => settings.apply_and_check(call, view.state(), &mut method).await?,
-        None => crate::http::login::jwt_warnings::on_write(&method),
-    };
-    check_namespace_rules(&method)?;
+    let (method, warning) = draft.into_method(&call.api_state.context, view.state()).await?;
     let expected = view.state().logins().method(&method.name).map(|former| former.modified).unwrap_or_default();
     let name = method.name.clone();
     let proposed = call.propose(Command::PutAuthMethod { expected, method: Box::new(method) }).await?;
@@ -213,15 +209,34 @@ fn bad(text: String) -> HttpError {
 }
 
 /// An auth method as submitted by a client.
-struct MethodDraft {
+pub(super) struct MethodDraft {
     method: AuthMethod,
     /// The settings of a `kubernetes` auth method. They have not been stored in `method` yet.
     kubernetes: Option<SettingsDraft>,
 }
 
 impl MethodDraft {
+    pub(super) const fn name(&self) -> &Name {
+        &self.method.name
+    }
+
+    /// Builds and checks the auth method. Also returns a warning about a problem that does not prevent saving it.
+    pub(super) async fn into_method(
+        self,
+        context: &ServerContext,
+        state: &State,
+    ) -> Result<(AuthMethod, Option<String>), HttpError> {
+        let Self { mut method, kubernetes } = self;
+        let warning = match kubernetes {
+            Some(settings) => settings.apply_and_check(context, state, &mut method).await?,
+            None => crate::http::login::jwt_warnings::on_write(&method),
+        };
+        check_namespace_rules(&method)?;
+        Ok((method, warning))
+    }
+
     /// Parses an auth method from a request body. `of` is the auth method name in the URL path, if any.
-    fn read(body: &[u8], of: Option<&Name>) -> Result<Self, HttpError> {
+    pub(super) fn read(body: &[u8], of: Option<&Name>) -> Result<Self, HttpError> {
         let mut fields = Fields::from_body("the auth method", body)?;
         let (name, kind) = (fields.non_empty_text("Name")?, fields.non_empty_text("Type")?);
         let (display_name, description) = (fields.text("DisplayName")?, fields.text("Description")?);

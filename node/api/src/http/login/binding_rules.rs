@@ -186,7 +186,7 @@ fn bad(text: impl std::fmt::Display) -> HttpError {
 }
 
 /// A binding rule as submitted by a client.
-struct RuleDraft {
+pub(super) struct RuleDraft {
     id: Option<Uuid>,
     description: String,
     method: Option<Name>,
@@ -196,7 +196,7 @@ struct RuleDraft {
 }
 
 impl RuleDraft {
-    fn read(body: &[u8]) -> Result<Self, HttpError> {
+    pub(super) fn read(body: &[u8]) -> Result<Self, HttpError> {
         let mut fields = Fields::from_body("the binding rule", body)?;
         let id = fields.non_empty_text("ID")?;
         let method = fields.non_empty_text("AuthMethod")?;
@@ -239,7 +239,7 @@ impl RuleDraft {
     }
 
     /// Builds the rule, after checking that its auth method provides every variable that the rule uses.
-    fn into_rule(self, state: &State, id: Uuid) -> Result<BindingRule, HttpError> {
+    pub(super) fn into_rule(self, state: &State, id: Uuid) -> Result<BindingRule, HttpError> {
         let name = self.method.ok_or_else(|| bad("no AuthMethod is set"))?;
         let method = state.logins().method(&name);
         let method =

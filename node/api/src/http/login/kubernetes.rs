@@ -11,6 +11,7 @@ use carrack_authority::{
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
 use carrack_base::{json_fields::Fields, jwt::token::UnverifiedToken, log};
+use carrack_daemon::server::context::ServerContext;
 use carrack_integrations::auth::{
     endpoint::RemoteEndpoint,
     kubernetes::{
@@ -156,11 +157,11 @@ impl SettingsDraft {
     /// limited permissions or Kubernetes is unreachable.
     pub(crate) async fn apply_and_check(
         self,
-        call: &RequestContext,
+        context: &ServerContext,
         state: &State,
         method: &mut AuthMethod,
     ) -> Result<Option<String>, HttpError> {
-        let kubernetes = &call.api_state.context.kubernetes;
+        let kubernetes = &context.kubernetes;
         let Self { mut settings, token } = self;
         if settings.host.is_none() && !kubernetes.pod().is_in_cluster() {
             let text = "Host is required: set it to the address of the Kubernetes API server. It can be omitted only if \

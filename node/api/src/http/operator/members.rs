@@ -1,4 +1,4 @@
-//! Handlers that list and remove this datacenter's servers, and create the tokens with which new servers join.
+//! Handlers that list and remove this datacenter's servers, transfer leadership, and control how new servers join.
 
 use std::time::Duration;
 
@@ -6,8 +6,9 @@ use axum::{http::StatusCode, response::Response};
 use carrack_authority::{Command, State, WatchKey, id::NodeId, member::Member, redacted::Redacted, spiffe::Name};
 use carrack_base::{json_fields::Fields, log};
 use carrack_daemon::server::{
-    cluster::quorum_check::RemainingVoters,
+    cluster::{leadership_transfer, quorum_check::RemainingVoters},
     enroll::{join_token::create_join_token, one_time_token::TOKEN_TTL_DEFAULT},
+    grpc_client::failure_reason,
 };
 use serde::Serialize;
 use tokio::time::Instant;
@@ -114,6 +115,27 @@ async fn wait_for_removal(call: &RequestContext, node: NodeId) -> Result<bool, H
         let seen = applied.state.modified(&WatchKey::Members);
         call.wait_for(WatchKey::Members, seen, deadline).await?;
     }
+}
+
+/// `POST /v1/operator/raft/transfer-leader`: transfers leadership to the server in `?id=`, or to any suitable voter.
+pub(crate) async fn transfer_leader(call: RequestContext) -> Result<Response, HttpError> {
+    let view = call.committed_view().await?;
+    let target = call.parameters.text("id").filter(|text| !text.is_empty());
+    let target = target.map(|text| resolve_server(&view, text)).transpose()?;
+    let leader = leadership_transfer::transfer(&call.api_state.context, target).await.map_err(|status| {
+        let error =
+            if status.code() == tonic::Code::FailedPrecondition { HttpError::Conflict } else { HttpError::Unavailable };
+        error(format!("cannot transfer leadership: {}", failure_reason(&status)))
+    })?;
+    let leader = raft::name(view.state(), leader);
+    log::info!(leader, accessor = view.caller.accessor().map(log::display), "an operator transferred leadership");
+    Ok(call.json(&serde_json::json!({ "Success": true, "Leader": leader }))?.into_response())
+}
+
+/// `DELETE /v1/carrack/join-secret`
+pub(crate) async fn disable_join_secret(call: RequestContext) -> Result<Response, HttpError> {
+    call.propose(Command::DisableJoinSecret).await?;
+    call.respond_true()
 }
 
 #[derive(Serialize)]

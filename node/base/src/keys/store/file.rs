@@ -11,11 +11,10 @@ use std::{
 use zeroize::Zeroizing;
 
 use super::{KEY_FILE_BYTES_MAX, KeySlot, KeyStore, KeyStoreError};
+use crate::private_files::restrict_key;
 
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
-/// The permission bits of group and others.
-const GROUP_AND_OTHER_BITS: u32 = 0o077;
 /// Suffix of the temporary file that is written before the rename.
 const TEMP_SUFFIX: &str = ".new";
 
@@ -127,12 +126,8 @@ fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 fn require_owner_only(path: &Path, permissions: &Permissions, wanted: u32) -> Result<(), KeyStoreError> {
-    let mode = permissions.mode() & 0o7777;
-    if mode & GROUP_AND_OTHER_BITS == 0 {
-        Ok(())
-    } else {
-        Err(KeyStoreError::Exposed { path: path.into(), mode, wanted })
-    }
+    let refused = restrict_key(path, permissions).map_err(|source| io_error("restrict access to", path, source))?;
+    refused.map_or(Ok(()), |mode| Err(KeyStoreError::Exposed { path: path.into(), mode, wanted }))
 }
 
 fn io_error(what: &'static str, path: &Path, source: io::Error) -> KeyStoreError {

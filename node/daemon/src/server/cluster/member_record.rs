@@ -1,16 +1,20 @@
 //! Maintains this server's membership record: its addresses, and the server certificate that authenticates it to its
 //! peers.
 
-use std::sync::Arc;
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+};
 
 use carrack_authority::{
     Command, State, WatchKey,
-    id::{Digest, NodeId, Revision},
+    id::{Digest, FeatureLevel, NodeId, Revision},
     key::{Der, KeyKind},
+    levels::SERVER_NAMES,
     member::{Addresses, ServerCertificateRequest},
     plan::renew::{OwnRecordStep, RECHECK_INTERVAL, keeps_key, own_record},
     root::Ca,
-    x509::request::{RequestedName, build_csr},
+    x509::{CertificateFacts, HostNames, RequestedName, build_csr},
 };
 use carrack_base::{
     keys::{
@@ -19,6 +23,7 @@ use carrack_base::{
     },
     log,
 };
+use carrack_integrations::provider::builtin::server_alt_names;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
@@ -26,6 +31,7 @@ use tokio::time::Instant;
 use super::transport::{Transport, chain_pem};
 use crate::server::{
     enroll::bootstrap::served_ca_chain,
+    monitoring::reports::lock,
     reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope},
 };
 
@@ -36,6 +42,11 @@ pub const SERVER_KEY_KIND: KeyKind = KeyKind::EcP256;
 pub struct MemberRecordTask {
     pub node: NodeId,
     pub addresses: Addresses,
+    /// The names from the `https.names` setting.
+    pub names: HostNames,
+    /// The feature level at which this process last requested a certificate with other names. A leader on an older
+    /// release signs other names than this server expects, so the request is repeated only after an upgrade.
+    pub renamed_at: Mutex<Option<FeatureLevel>>,
     pub replica: Replica,
     pub keys: Arc<ServerKeys>,
     pub transport: Arc<Transport>,
@@ -54,6 +65,12 @@ impl Task for MemberRecordTask {
         &[WatchKey::Members, WatchKey::Roots(Ca::Server), WatchKey::Cluster]
     }
 
+    fn persistent_errors(&self) -> Option<String> {
+        let unsupported = self.replica.state().state.require(SERVER_NAMES).err();
+        let unsupported = unsupported.filter(|_| self.names != HostNames::default());
+        unsupported.map(|rejection| format!("the server certificate lacks the names in https.names: {rejection}"))
+    }
+
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move { self.reconcile(&observed.state).await }.boxed()
     }
@@ -64,7 +81,12 @@ impl MemberRecordTask {
         let is_key_gone = !self.install_certificate(state)?;
         let now = self.replica.cluster_time();
         match own_record(state, self.node, now, &self.addresses, self.replica.supported_level()) {
-            OwnRecordStep::UpToDate { .. } if is_key_gone => self.request_certificate(false).await,
+            OwnRecordStep::UpToDate { .. } if is_key_gone => self.request_certificate(state, false).await,
+            OwnRecordStep::UpToDate { .. } if self.has_outdated_names(state)? => {
+                let step = self.request_certificate(state, true).await?;
+                *lock(&self.renamed_at) = Some(state.feature_level());
+                Ok(step)
+            }
             OwnRecordStep::UpToDate { renew_at } => Ok(Step::Idle(renew_at.since(now).min(RECHECK_INTERVAL))),
             OwnRecordStep::WaitForCertificate | OwnRecordStep::Removed => Ok(Step::Idle(RECHECK_INTERVAL)),
             OwnRecordStep::Announce => {
@@ -73,17 +95,37 @@ impl MemberRecordTask {
                 self.propose(Command::AnnounceServer { node: self.node, addresses, supports }).await
             }
             OwnRecordStep::RequestCertificate => {
-                self.request_certificate(!is_key_gone && keeps_key(state, self.node, now)).await
+                self.request_certificate(state, !is_key_gone && keeps_key(state, self.node, now)).await
             }
         }
     }
 
-    async fn request_certificate(&self, keeps_key: bool) -> Result<Step, StepError> {
+    /// Returns the configured names, or none while an older leader could reject a CSR that has them.
+    fn added_names(&self, state: &State) -> HostNames {
+        if state.supports(SERVER_NAMES) { self.names.clone() } else { HostNames::default() }
+    }
+
+    /// Returns whether the certificate's names differ from this server's current addresses and configured names.
+    fn has_outdated_names(&self, state: &State) -> Result<bool, StepError> {
+        let Some((cluster, member)) = state.cluster().zip(state.member(self.node)) else { return Ok(false) };
+        let Some(recorded) = &member.certificate else { return Ok(false) };
+        if *lock(&self.renamed_at) == Some(state.feature_level()) {
+            return Ok(false);
+        }
+        let facts = CertificateFacts::read(recorded.certificate.as_bytes())?;
+        let (dns, ips) = server_alt_names(cluster, member, &self.added_names(state));
+        let dns = BTreeSet::from_iter(dns.iter().map(ToString::to_string));
+        Ok((dns, BTreeSet::from_iter(ips))
+            != (BTreeSet::from_iter(facts.dns_names), BTreeSet::from_iter(facts.ip_addresses)))
+    }
+
+    async fn request_certificate(&self, state: &State, keeps_key: bool) -> Result<Step, StepError> {
         let shown = if keeps_key { self.keys.server()? } else { None };
-        let (csr, public_key) = match shown {
-            Some(credential) => request_for(&self.keys, &credential.key)?,
-            None => certificate_request(&self.keys)?,
+        let key = match shown {
+            Some(credential) => credential.key,
+            None => self.keys.pending_server_key(SERVER_KEY_KIND)?,
         };
+        let (csr, public_key) = request_for(&self.keys, &key, &self.added_names(state))?;
         let request = ServerCertificateRequest { csr, public_key, revision: Revision::default() };
         self.propose(Command::RequestServerCertificate { node: self.node, request }).await
     }
@@ -120,11 +162,6 @@ impl MemberRecordTask {
     }
 }
 
-/// Returns a CSR for the pending server key, and the digest of that key. Repeated calls use the same key.
-pub(crate) fn certificate_request(keys: &ServerKeys) -> Result<(Der, Digest), StepError> {
-    request_for(keys, &keys.pending_server_key(SERVER_KEY_KIND)?)
-}
-
 /// Returns the CSR of a joining server. If an earlier attempt got a response but did not finish, the pending key is
 /// already the active one. The join token is bound to that key, so the retry must use it too.
 pub(crate) fn joining_request(keys: &ServerKeys) -> Result<Der, StepError> {
@@ -132,10 +169,10 @@ pub(crate) fn joining_request(keys: &ServerKeys) -> Result<Der, StepError> {
         Some(credential) => credential.key,
         None => keys.pending_server_key(SERVER_KEY_KIND)?,
     };
-    request_for(keys, &key).map(|(csr, _)| csr)
+    request_for(keys, &key, &HostNames::default()).map(|(csr, _)| csr)
 }
 
-fn request_for(keys: &ServerKeys, key: &SecretKey) -> Result<(Der, Digest), StepError> {
+fn request_for(keys: &ServerKeys, key: &SecretKey, names: &HostNames) -> Result<(Der, Digest), StepError> {
     let signer = keys.signer(key)?;
-    Ok((build_csr(&*signer, &RequestedName::Server)?, signer.public_key().digest()))
+    Ok((build_csr(&*signer, &RequestedName::NamedServer(names))?, signer.public_key().digest()))
 }

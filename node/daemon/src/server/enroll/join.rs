@@ -107,58 +107,61 @@ pub async fn join(
     network: &Arc<dyn Network>,
     clock: &TlsClock,
 ) -> Result<NodeIdentity, JoinError> {
-    let request = request(token, joiner, keys).map_err(JoinError::OwnKeys)?;
+    let request = joiner.request(&token.node_name, keys)?;
+    let request = JoinRequest { secret: token.secret.to_vec().into(), ..request };
     let contact = FirstContact { addresses: &token.addresses, pin: token.pin, network, clock };
     let joined = contact.try_servers(|channel| {
         let mut client = ClusterClient::new(channel);
         call_with_timeout(RESPONSE_TIMEOUT, request.clone(), |request| async move { client.join(request).await })
     });
     let (address, response) = joined.await?;
-    accept(token, &address, joiner.store, keys, &response)
+    joiner.accept((&token.datacenter, &token.node_name), &address, keys, &response)
 }
 
-fn request(token: &JoinTokenText, joiner: &JoiningServer, keys: &ServerKeys) -> Result<JoinRequest, StepError> {
-    let addresses = &joiner.addresses;
-    let csr = joining_request(keys)?;
-    Ok(JoinRequest {
-        secret: token.secret.to_vec().into(),
-        node_name: token.node_name.to_string(),
-        store_id: joiner.store.0.to_vec().into(),
-        raft_address: addresses.raft.clone(),
-        grpc_address: addresses.grpc.clone(),
-        sealing_recipient: keys.sealing()?.recipient().to_string(),
-        feature_level: joiner.supports.0,
-        csr: csr.as_bytes().to_vec().into(),
-        wan_address: addresses.wan.clone(),
-    })
-}
+impl JoiningServer {
+    /// Returns the join request, without a secret.
+    pub fn request(&self, name: &Name, keys: &ServerKeys) -> Result<JoinRequest, JoinError> {
+        let csr = joining_request(keys).map_err(JoinError::OwnKeys)?;
+        let sealing = keys.sealing().map_err(|error| JoinError::OwnKeys(error.into()))?;
+        Ok(JoinRequest {
+            secret: Default::default(),
+            node_name: name.to_string(),
+            store_id: self.store.0.to_vec().into(),
+            raft_address: self.addresses.raft.clone(),
+            grpc_address: self.addresses.grpc.clone(),
+            sealing_recipient: sealing.recipient().to_string(),
+            feature_level: self.supports.0,
+            csr: csr.as_bytes().to_vec().into(),
+            wan_address: self.addresses.wan.clone(),
+        })
+    }
 
-fn accept(
-    token: &JoinTokenText,
-    address: &str,
-    store: StoreId,
-    keys: &ServerKeys,
-    response: &JoinResponse,
-) -> Result<NodeIdentity, JoinError> {
-    let bad = |what| JoinError::InvalidResponse { address: address.to_owned(), what };
-    let datacenter = Name::parse("datacenter", &response.datacenter).map_err(|_: SpiffeError| bad("datacenter"))?;
-    if datacenter != token.datacenter {
-        return Err(bad("datacenter"));
+    /// Stores the certificate from an authenticated response, and returns this server's new identity.
+    pub fn accept(
+        &self,
+        (datacenter, name): (&Name, &Name),
+        address: &str,
+        keys: &ServerKeys,
+        response: &JoinResponse,
+    ) -> Result<NodeIdentity, JoinError> {
+        let bad = |what| JoinError::InvalidResponse { address: address.to_owned(), what };
+        if response.datacenter != datacenter.as_str() {
+            return Err(bad("datacenter"));
+        }
+        let roots: Vec<Der> = response.server_roots.iter().map(|der| Der::from(der.as_ref())).collect();
+        // The root pinned in a token may be retired, so it need not be among the roots in the response.
+        if roots.is_empty() {
+            return Err(bad("server CA: the bundle contains no root certificate"));
+        }
+        let chain = chain_pem(&Der::from(response.certificate.as_ref()), &roots);
+        keys.activate_server(&chain).map_err(|error| JoinError::OwnKeys(error.into()))?;
+        Ok(NodeIdentity {
+            cluster: Uuid::from_slice(&response.cluster_id).map_err(|_| bad("cluster id"))?,
+            datacenter: datacenter.clone(),
+            trust_domain: response.trust_domain.parse().map_err(|_: SpiffeError| bad("trust domain"))?,
+            node: NodeId(response.node_id),
+            name: name.clone(),
+            store: self.store,
+        })
     }
-    let roots: Vec<Der> = response.server_roots.iter().map(|der| Der::from(der.as_ref())).collect();
-    // The root pinned in the token already authenticated the responding server. That root may be retired, so it need
-    // not be among the roots in the response.
-    if roots.is_empty() {
-        return Err(bad("server CA: the bundle contains no root certificate"));
-    }
-    let chain = chain_pem(&Der::from(response.certificate.as_ref()), &roots);
-    keys.activate_server(&chain).map_err(|error| JoinError::OwnKeys(error.into()))?;
-    Ok(NodeIdentity {
-        cluster: Uuid::from_slice(&response.cluster_id).map_err(|_| bad("cluster id"))?,
-        datacenter,
-        trust_domain: response.trust_domain.parse().map_err(|_: SpiffeError| bad("trust domain"))?,
-        node: NodeId(response.node_id),
-        name: token.node_name.clone(),
-        store,
-    })
 }

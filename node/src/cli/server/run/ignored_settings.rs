@@ -62,6 +62,7 @@ fn warnings(loaded: &LoadedConfig, cluster: &Cluster, is_secondary: bool, create
         _ => {}
     }
     if is_secondary {
+        ignore(&["acl.initial_management_token_file"], "a secondary datacenter uses the primary's management tokens");
         ignore(
             &INITIAL_CA_SETTINGS,
             "a secondary datacenter uses the primary's CA configuration; change the configuration in the primary \

@@ -87,7 +87,8 @@ async fn poll(context: &ServerContext, member: &Member) -> Result<(Channel, Repo
     Ok((channel, bounded_response(response.into_inner())))
 }
 
-async fn connect_to(context: &ServerContext, member: &Member) -> Result<Channel, tonic::transport::Error> {
+/// Connects to the gRPC port of another server of this datacenter.
+pub(crate) async fn connect_to(context: &ServerContext, member: &Member) -> Result<Channel, tonic::transport::Error> {
     let (dialer, address) = (context.search.dialer.clone(), member.addresses.grpc.clone());
     let expected = (context.identity.cluster, member.node);
     let dial = move || {

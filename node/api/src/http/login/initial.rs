@@ -1,0 +1,48 @@
+//! Parses the file in `acl.initial_auth_file`, which holds auth methods and binding rules in the format of the HTTP API.
+
+use carrack_authority::{Command, State, id::Revision};
+use carrack_base::json_fields::Fields;
+use carrack_daemon::server::context::ServerContext;
+use serde_json::Value;
+use uuid::Builder;
+
+use super::{auth_methods::MethodDraft, binding_rules::RuleDraft};
+use crate::http::error::HttpError;
+
+/// The auth methods and binding rules of a new datacenter.
+pub struct InitialAuth {
+    methods: Vec<MethodDraft>,
+    rules: Vec<RuleDraft>,
+}
+
+impl InitialAuth {
+    pub fn parse(text: &str) -> Result<Self, HttpError> {
+        let mut fields = Fields::from_body("the file", text.as_bytes())?;
+        let (methods, rules) = (fields.list("AuthMethods")?, fields.list("BindingRules")?);
+        fields.finish()?;
+        let method = |method: &Value| MethodDraft::read(method.to_string().as_bytes(), None);
+        let rule = |rule: &Value| RuleDraft::read(rule.to_string().as_bytes());
+        Ok(Self {
+            methods: methods.iter().map(method).collect::<Result<_, _>>()?,
+            rules: rules.iter().map(rule).collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// Returns the command that creates the first record that `state` lacks.
+    pub async fn next_command(self, context: &ServerContext, state: &State) -> Result<Option<Command>, HttpError> {
+        let expected = Revision::default();
+        if let Some(draft) = self.methods.into_iter().find(|draft| state.logins().method(draft.name()).is_none()) {
+            let (method, _) = draft.into_method(context, state).await?;
+            return Ok(Some(Command::PutAuthMethod { expected, method: Box::new(method) }));
+        }
+        for (position, draft) in (1..).zip(self.rules) {
+            // Every leader derives the same ID, so a rule is created only once.
+            let id =
+                Builder::from_random_bytes((context.identity.cluster.as_u128() ^ position).to_be_bytes()).into_uuid();
+            if state.logins().rule(&id).is_none() {
+                return Ok(Some(Command::PutBindingRule { expected, rule: Box::new(draft.into_rule(state, id)?) }));
+            }
+        }
+        Ok(None)
+    }
+}

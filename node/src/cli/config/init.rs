@@ -1,0 +1,187 @@
+//! `carrack config init`: writes one configuration file for all servers of a new datacenter, with its secrets.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, Permissions},
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf, absolute},
+};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use carrack_base::{
+    config::{
+        Layers, Purpose,
+        key::{SEPARATOR, SERVER},
+        load,
+    },
+    keys::sealing::{AgeSealer, Sealer, SealingIdentity, read_identities},
+    system::SystemEntropy,
+    terminal_text::toml_string,
+};
+use carrack_raft::ports::Entropy;
+use clap::Args;
+use serde_json::json;
+use uuid::Builder;
+use zeroize::Zeroizing;
+
+use crate::cli::{
+    error::CliError,
+    files,
+    output::{Format, Output},
+    server::settings::ServerFlags,
+};
+
+const SET_GROUP_ID: u32 = 0o2000;
+
+/// The arguments of `carrack config init`.
+#[derive(Clone, Debug, Args)]
+pub struct InitArgs {
+    /// Directory for server.toml and the secrets. Copy it to the same path on every server
+    #[arg(long, value_name = "DIR", default_value = "/etc/carrack")]
+    out: PathBuf,
+    /// File for the private recovery key, which is generated unless the file exists or --recovery-recipient or
+    /// --without-recovery is given
+    #[arg(long, value_name = "FILE", default_value = "recovery.key")]
+    recovery_key: PathBuf,
+    /// Omit the management token, because the datacenter will be a secondary
+    #[arg(long)]
+    secondary: bool,
+    /// The settings to put in server.toml.
+    #[command(flatten)]
+    settings: ServerFlags,
+}
+
+type Settings = BTreeMap<&'static str, String>;
+
+impl InitArgs {
+    pub(super) fn run(&self, output: &mut Output<'_>) -> Result<(), CliError> {
+        let (out, mut settings) = (absolute_path(&self.out)?, self.settings.0.clone());
+        default_to_listed_servers(&mut settings)?;
+        let mut new_files = Vec::new();
+        let mut secrets = vec![("join_secret_file", "join-secret", join_secret())];
+        if !self.secondary {
+            secrets.push(("acl.initial_management_token_file", "management-token", management_token()));
+        }
+        for (setting, name, secret) in secrets {
+            if !settings.contains_key(setting) {
+                settings.insert(setting, out.join(name).display().to_string());
+                new_files.push((out.join(name), secret));
+            }
+        }
+        if !settings.contains_key("recovery_recipient") && !settings.contains_key("without_recovery") {
+            let (path, key) = self.recovery_key(&out)?;
+            settings.insert("recovery_recipient", key.recipient().to_string());
+            new_files.push((path, Zeroizing::new(format!("{}\n", key.expose_text()))));
+        }
+        // Each server detects its own address, and this host may not be one of them.
+        let found = [("advertise.address", "localhost".to_owned())].into();
+        load(&Layers { flags: settings.clone(), found, ..Layers::default() }, Purpose::Bootstrap)?;
+        let (file, text) = (out.join("server.toml"), to_toml(&settings));
+        if file.exists() && files::text(&file)? != text {
+            let what = format!("{} already exists with other settings", file.display());
+            return Err(CliError::usage(what, "edit that file, or choose another directory with --out"));
+        }
+        new_files.push((file.clone(), Zeroizing::new(text)));
+        // server.toml is written last. If it exists, a missing secret was removed on purpose.
+        new_files.retain(|(path, _)| !file.exists() && !path.exists());
+        new_files.iter().try_for_each(|(path, contents)| write(path, contents, &out))?;
+        let written = Vec::from_iter(new_files.iter().map(|(path, _)| path.display().to_string()));
+        self.report(&file, &written, output)
+    }
+
+    /// Returns the path of the recovery key, with the key that is or will be stored there.
+    fn recovery_key(&self, out: &Path) -> Result<(PathBuf, SealingIdentity), CliError> {
+        let path = absolute_path(&self.recovery_key)?;
+        if path.starts_with(out) {
+            let what = format!("the recovery key would be in {}, which is copied to every server", out.display());
+            return Err(CliError::usage(what, "choose another location with --recovery-key"));
+        }
+        let key = match path.exists() {
+            true => read_identities(&AgeSealer, &files::secret_text(&path)?).map(|keys| keys.into_iter().next()),
+            false => AgeSealer.generate().map(Some),
+        };
+        let unusable = |why: String| CliError::Certificate { what: path.display().to_string(), why };
+        let key = key.map_err(|error| unusable(error.to_string()))?;
+        Ok((path.clone(), key.ok_or_else(|| unusable("it contains no age key".into()))?))
+    }
+
+    fn report(&self, file: &Path, written: &[String], output: &mut Output<'_>) -> Result<(), CliError> {
+        if output.format() == Format::Json {
+            return output.json(&json!({ "Config": file.display().to_string(), "Written": written }));
+        }
+        if written.is_empty() {
+            return output.line(&format!("{} already has these settings; nothing was changed.", file.display()));
+        }
+        written.iter().try_for_each(|path| output.line(&format!("wrote {path}")))?;
+        if written.contains(&absolute_path(&self.recovery_key)?.display().to_string()) {
+            output.line(
+                "\nMove the recovery key to a safe place away from the servers. You need it if all servers are lost.",
+            )?;
+        }
+        let (out, file) = (self.out.display(), file.display());
+        output.line(&format!("\nCopy {out} to every server. On each, start `carrack server --config {file}`."))
+    }
+}
+
+fn default_to_listed_servers(settings: &mut Settings) -> Result<(), CliError> {
+    let listed = settings.get("server_address").into_iter().flat_map(|addresses| addresses.split(SEPARATOR));
+    match listed.filter(|address| !address.trim().is_empty()).count() {
+        0 => Err(CliError::usage("the servers' addresses are missing", "list them with --server-address")),
+        1 if !settings.contains_key("bootstrap_expect") => Err(CliError::usage(
+            "--server-address has only one entry, so the number of servers is unknown",
+            "list every server, or pass --bootstrap-expect",
+        )),
+        count => {
+            settings.entry("bootstrap_expect").or_insert_with(|| count.to_string());
+            Ok(())
+        }
+    }
+}
+
+fn join_secret() -> Zeroizing<String> {
+    let mut bytes = Zeroizing::new([0; 32]);
+    SystemEntropy.fill(&mut *bytes);
+    Zeroizing::new(BASE64_STANDARD.encode(bytes.as_slice()) + "\n")
+}
+
+fn management_token() -> Zeroizing<String> {
+    let mut bytes = [0; 16];
+    SystemEntropy.fill(&mut bytes);
+    Zeroizing::new(format!("{}\n", Builder::from_random_bytes(bytes).into_uuid()))
+}
+
+fn to_toml(settings: &Settings) -> String {
+    let (mut text, mut current) = (String::from("# The same file works for every server of the datacenter.\n"), "");
+    for (key, value) in SERVER.keys.iter().filter_map(|key| Some((key, settings.get(key.name)?))) {
+        let (table, name) = key.name.split_once('.').unwrap_or(("", key.name));
+        if table != current {
+            text.push_str(&format!("\n[{table}]\n"));
+            current = table;
+        }
+        let value = match value {
+            _ if key.is_list() => format!("[{}]", Vec::from_iter(value.split(SEPARATOR).map(toml_string)).join(", ")),
+            _ if key.is_switch() || value.parse::<u32>().is_ok_and(|number| number.to_string() == *value) => {
+                value.clone()
+            }
+            _ => toml_string(value),
+        };
+        text.push_str(&format!("{name} = {value}\n"));
+    }
+    text
+}
+
+/// Writes a private file. If `out` has the set-group-ID bit, as the package's directory does, its group can read the
+/// files in it.
+fn write(path: &Path, contents: &str, out: &Path) -> Result<(), CliError> {
+    let (directory, name) = (path.parent().unwrap_or(out), path.file_name().unwrap_or_default());
+    files::write_all(directory, &[(name.to_string_lossy().into_owned(), contents.as_bytes())])?;
+    let failed = |source| CliError::File { action: "set the permissions of", path: path.into(), source };
+    if directory == out && fs::metadata(out).map_err(failed)?.permissions().mode() & SET_GROUP_ID != 0 {
+        fs::set_permissions(path, Permissions::from_mode(0o640)).map_err(failed)?;
+    }
+    Ok(())
+}
+
+fn absolute_path(path: &Path) -> Result<PathBuf, CliError> {
+    absolute(path).map_err(|source| CliError::File { action: "locate", path: path.into(), source })
+}

@@ -1,0 +1,166 @@
+//! The features that service managers, Kubernetes and packages rely on.
+
+use std::{
+    fs::{self, Permissions},
+    os::unix::{fs::PermissionsExt, net::UnixDatagram},
+    path::Path,
+};
+
+use carrack_tests::{
+    agent::Agent,
+    binary,
+    cluster::Cluster,
+    command::Carrack,
+    http::Http,
+    ports::free_address,
+    script,
+    server::{Server, Start},
+    wait,
+};
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::backups::expect_failure;
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).expect("the file exists").permissions().mode() & 0o7777
+}
+
+#[test]
+fn a_server_starts_on_a_kubernetes_volume_and_makes_it_private() {
+    let directory = TempDir::new().expect("a temporary directory");
+    let mut server = Server::new("a", directory.path());
+    let (data, program) = (server.data_directory(), directory.path().join("pod"));
+    let links = "CARRACK_PORT=tcp://10.0.0.1:8501 CARRACK_PORT_8501_TCP_ADDR=10.0.0.1 CARRACK_SERVICE_HOST=10.0.0.1";
+    script::write(&program, &format!("{links} exec '{}' \"$@\"", binary::carrack().display()));
+    (server.program, server.flags) = (Some(program), vec!["--without-recovery".into()]);
+    fs::create_dir_all(&data).expect("a directory can be created");
+    fs::set_permissions(&data, Permissions::from_mode(0o777)).expect("the mode can be set");
+    for _ in 0..2 {
+        server.start(Start::Bootstrap);
+        server.wait_until_ready();
+        server.stop();
+        assert_eq!(
+            [&data, &data.join("keys"), &data.join("keys/server.key")].map(|it| mode(it)),
+            [0o700, 0o700, 0o600]
+        );
+        Carrack::of(Path::new("chmod"), ["-R", "g+rwXs", &data.display().to_string()]).run().expect_output();
+    }
+    assert!(!server.log().contains("ignoring the environment variable"), "{}", server.log_tail());
+
+    fs::set_permissions(data.join("keys/server.key"), Permissions::from_mode(0o664)).expect("the mode can be set");
+    server.start(Start::Again);
+    assert_eq!(server.wait_for_end().code(), Some(1), "a key that every user could read is refused");
+}
+
+#[test]
+fn a_server_and_an_agent_notify_the_service_manager() {
+    let directory = TempDir::new().expect("a temporary directory");
+    let (path, program) = (directory.path().join("notify"), directory.path().join("unit"));
+    let socket = UnixDatagram::bind(&path).expect("a socket");
+    socket.set_read_timeout(Some(wait::PATIENCE)).expect("a timeout");
+    let expect = |wanted: &str| {
+        wait::until(wanted, || {
+            let mut message = [0; 4096];
+            let length = socket.recv(&mut message).expect("a notification");
+            let message = String::from_utf8_lossy(&message[..length]);
+            wait::holds(message.starts_with(wanted), || message.to_string())
+        });
+    };
+    let variables = format!("NOTIFY_SOCKET='{}' WATCHDOG_USEC=30000000 WATCHDOG_PID=$$", path.display());
+    script::write(&program, &format!("{variables} exec '{}' \"$@\"", binary::carrack().display()));
+    let mut cluster = Cluster::form(1);
+
+    let mut agent = Agent::new("host", directory.path());
+    agent.program = Some(program.clone());
+    agent.start(Some(&cluster.agent_token("host")));
+    expect("READY=1\nSTATUS=agent of host");
+    assert!(agent.stop());
+    expect("STOPPING=1");
+
+    let server = cluster.server("a");
+    server.stop();
+    server.program = Some(program);
+    server.start(Start::Again);
+    ["WATCHDOG=1", "READY=1\nSTATUS=server a"].into_iter().for_each(expect);
+    server.hang_up();
+    ["RELOADING=1", "READY=1", "WATCHDOG=1"].into_iter().for_each(expect);
+    server.stop();
+    expect("STOPPING=1");
+
+    let secret = directory.path().join("secret");
+    fs::write(&secret, "s".repeat(32)).expect("a file can be written");
+    server.wipe();
+    server.flags =
+        vec![format!("--join-secret-file={}", secret.display()), format!("--server-address={}", free_address())];
+    server.start(Start::Again);
+    expect("READY=1\nSTATUS=no member of the datacenter was found");
+}
+
+#[test]
+fn an_agents_metrics_listener_serves_only_monitoring_routes() {
+    let (cluster, directory, address) = (Cluster::form(1), TempDir::new().expect("a directory"), free_address());
+    let mut agent = Agent::new("host", directory.path());
+    agent.flags = vec![format!("--listen-metrics={address}")];
+    agent.start(Some(&cluster.agent_token("host")));
+    let client = Http::new(address).with_token(&cluster.token).with_header("Host", "agent.example.org");
+    for (path, status) in [("/readyz", 200), ("/livez", 200), ("/metrics", 200), ("/v1/agent/connect/ca/leaf/web", 404)]
+    {
+        wait::until(path, || {
+            let response = client.send("GET", path, None)?;
+            wait::holds(response.status == status, || response.body.clone())
+        });
+    }
+}
+
+#[test]
+fn leadership_is_transferred_through_any_server_but_never_to_one_that_is_down() {
+    let mut cluster = Cluster::form(3);
+    let transfer = |server: &Server, token: &str, target: &[&str]| {
+        server.carrack(token, &[&["members", "transfer-leader", "--format", "json"], target].concat())
+    };
+    let token = cluster.token.clone();
+    assert_eq!(transfer(cluster.any(), "", &[]).code, Some(1));
+    let follower = cluster.followers().remove(0);
+    wait::until("the follower to lead", || {
+        let response = transfer(cluster.server(&follower), &token, &[&follower]).output_or_reason()?;
+        wait::holds(response.contains(&format!("\"Leader\": \"{follower}\"")), || response)
+    });
+    let former = cluster.leader();
+    wait::until("another leader", || {
+        transfer(cluster.server(&former), &token, &[]).output_or_reason()?;
+        wait::holds(cluster.leader() != former, || "the leader is the same".into())
+    });
+    let down = cluster.followers().remove(0);
+    cluster.server(&down).kill();
+    expect_failure(&cluster.carrack(&["members", "transfer-leader", &down]), "is not a reachable");
+    expect_failure(&cluster.carrack(&["members", "transfer-leader", "unknown"]), "no server has this name");
+}
+
+#[test]
+fn config_init_writes_a_working_configuration_and_replaces_nothing() {
+    let directory = TempDir::new().expect("a temporary directory");
+    let mut server = Server::new("a", directory.path());
+    let init = |more: &[&str]| {
+        let address = format!("--server-address={}", server.grpc);
+        let arguments = ["config", "init", "--out=etc", "--format=json", &address];
+        Carrack::new([&arguments, more].concat()).directory(directory.path()).run()
+    };
+    assert!(init(&["--bootstrap-expect=1", "--leaf-cert-ttl=1s"]).errors.contains("ca.leaf_cert_ttl"));
+    assert_eq!([init(&[]).code, init(&["--bootstrap-expect=1", "--recovery-key=etc/key"]).code], [Some(2); 2]);
+    assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 0);
+    let settings = ["--bootstrap-expect=1", "--trust-domain=example.org"];
+    assert_eq!(init(&settings).expect_json()["Written"].as_array().map(Vec::len), Some(4));
+    assert_eq!(init(&settings).expect_json()["Written"], json!([]));
+    assert_eq!(init(&settings[..1]).code, Some(2));
+    let file = |name: &str| directory.path().join(name);
+    assert_eq!(["etc/join-secret", "etc/management-token", "recovery.key"].map(|name| mode(&file(name))), [0o600; 3]);
+
+    server.flags = vec![format!("--config={}", file("etc/server.toml").display())];
+    server.start(Start::Again);
+    server.wait_until_ready();
+    let [token, backup, key] =
+        ["etc/management-token", "backup", "recovery.key"].map(|it| file(it).display().to_string());
+    server.carrack(&format!("@{token}"), &["snapshot", "save", &backup]).expect_output();
+    Carrack::new(["snapshot", "recover", &backup, "--recovery-key", &key, "--drill"]).run().expect_output();
+}
