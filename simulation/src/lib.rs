@@ -14,6 +14,7 @@ pub mod client;
 pub mod crypto;
 pub mod disk;
 pub mod faults;
+pub mod formation;
 pub mod invariants;
 pub mod oracle;
 pub mod random;

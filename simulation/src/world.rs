@@ -159,7 +159,8 @@ impl SimulationRun {
         }
         self.shared.book().check_history(&self.shared);
         self.invariants.finish();
-        if let Err(violation) = crate::takeover::run(Seed(self.shared.scenario.seed)) {
+        let seed = Seed(self.shared.scenario.seed);
+        if let Err(violation) = crate::takeover::run(seed).and_then(|()| crate::formation::run(seed)) {
             self.shared.violate(&violation.invariant, violation.text);
         }
         if carrack_still_clock::CAN_STOP && !began.elapsed().is_zero() {

@@ -45,6 +45,10 @@ impl Network for SimulatedNetwork {
         let address = address.to_owned();
         async move { Ok(Box::new(TcpStream::connect(address).await?) as BoxedStream) }.boxed()
     }
+
+    fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+        SimulatedRelayNetwork.resolve(address)
+    }
 }
 
 struct SimulatedListener(TcpListener);

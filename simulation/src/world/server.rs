@@ -380,6 +380,7 @@ impl Server {
             StartMode::BootstrapSecondary(_) => "bootstrap as a secondary",
             StartMode::Reattach(_) => "reattach",
             StartMode::Join(_) => "join",
+            StartMode::FormOrJoin { .. } => "form or join",
         };
         shared.note_detail(
             &self.host,
