@@ -9,6 +9,7 @@ mod full_disk;
 mod host_life;
 mod identities;
 mod node_consul;
+mod packaging;
 mod pods;
 mod programs;
 mod providers;

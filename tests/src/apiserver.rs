@@ -15,9 +15,9 @@ use tempfile::TempDir;
 use crate::{ports::free_address, program, wait};
 
 /// The packages with the programs, where the machine has none.
-const SERVER: &str = "kubernetes-server=1.34.3";
-const CLIENT: &str = "kubernetes-client=1.34.3";
-const ETCD: &str = "etcd=3.4.16";
+pub const SERVER: &str = "kubernetes-server=1.34.3";
+pub const CLIENT: &str = "kubernetes-client=1.34.3";
+pub const ETCD: &str = "etcd=3.4.16";
 /// What the administrator shows.
 const ADMINISTRATOR: &str = "of-the-administrator";
 /// A busy machine takes its time to fill an empty etcd.

@@ -1,0 +1,7 @@
+apiVersion: v2
+name: carrack
+description: A highly available certificate authority for service meshes
+type: application
+version: 0.3.0
+appVersion: "0.3.0"
+kubeVersion: ">=1.30.0-0"

@@ -1,0 +1,111 @@
+{{- /* Short enough for the 52 characters of a StatefulSet's name. */}}
+{{- define "carrack.name" -}}
+{{ ternary .Release.Name (printf "%s-carrack" .Release.Name) (contains "carrack" .Release.Name) | trunc 45 | trimSuffix "-" }}
+{{- end }}
+
+{{- define "carrack.selector" -}}
+app.kubernetes.io/name: carrack
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "carrack.labels" -}}
+{{ include "carrack.selector" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end }}
+
+{{- /* The metadata of an object. The argument is a list of the root context and a suffix for the name. */}}
+{{- define "carrack.metadata" -}}
+{{- $root := first . -}}
+name: {{ include "carrack.name" $root }}{{ last . }}
+namespace: {{ $root.Release.Namespace | quote }}
+labels:
+  {{- include "carrack.labels" $root | nindent 2 }}
+{{- end }}
+
+{{- define "carrack.serverSelector" -}}
+{{ include "carrack.selector" . }}
+app.kubernetes.io/component: server
+{{- end }}
+
+{{- define "carrack.secretName" -}}
+{{ .Values.existingSecret | default (printf "%s-secrets" (include "carrack.name" .)) }}
+{{- end }}
+
+{{- /* The name that resolves to all servers. */}}
+{{- define "carrack.servers" -}}
+{{ include "carrack.name" . }}-server.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{- define "carrack.url" -}}
+https://{{ include "carrack.name" . }}.{{ .Release.Namespace }}.svc:8501
+{{- end }}
+
+{{- /* The fields that all containers share. */}}
+{{- define "carrack.container" -}}
+image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+terminationMessagePolicy: FallbackToLogsOnError
+{{- end }}
+
+{{- define "carrack.nonRoot" -}}
+runAsNonRoot: true
+runAsUser: 65532
+runAsGroup: 65532
+fsGroup: 65532
+fsGroupChangePolicy: OnRootMismatch
+seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{- define "carrack.probes" -}}
+startupProbe:
+  httpGet: {path: /livez, port: metrics}
+  periodSeconds: 2
+  failureThreshold: 60
+livenessProbe:
+  httpGet: {path: /livez, port: metrics}
+  timeoutSeconds: 5
+  failureThreshold: 6
+readinessProbe:
+  httpGet: {path: /readyz, port: metrics}
+  periodSeconds: 5
+  timeoutSeconds: 5
+{{- end }}
+
+{{- /* The scheduling fields of a pod. The argument is .Values.server or .Values.agent. */}}
+{{- define "carrack.scheduling" -}}
+priorityClassName: {{ .priorityClassName | quote }}
+nodeSelector: {{ toJson .nodeSelector }}
+tolerations: {{ toJson .tolerations }}
+{{- end }}
+
+{{- /* The environment and the flags that identify a server, both when it runs and when it is recovered. */}}
+{{- define "carrack.podVariables" -}}
+- name: POD_NAME
+  valueFrom: {fieldRef: {fieldPath: metadata.name}}
+- name: POD_IP
+  valueFrom: {fieldRef: {fieldPath: status.podIP}}
+{{- end }}
+
+{{- define "carrack.identityArgs" -}}
+- --data-dir=/var/lib/carrack/data
+- --datacenter={{ .Values.datacenter }}
+- --node-name=$(POD_NAME)
+- --advertise-address=$(POD_NAME).{{ include "carrack.servers" . }}
+- --server-address={{ include "carrack.servers" . }}
+{{- with .Values.federation.advertiseWan }}
+- {{ printf "--advertise-wan=%s" . | quote }}
+{{- end }}
+{{- end }}
+
+{{- define "carrack.claimSpec" -}}
+accessModes: [ReadWriteOnce]
+resources: {requests: {storage: {{ .size | quote }}}}
+{{- with .className }}
+storageClassName: {{ . | quote }}
+{{- end }}
+{{- end }}

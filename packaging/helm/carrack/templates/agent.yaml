@@ -1,0 +1,71 @@
+{{- if .Values.agent.enabled }}
+{{- $socket := .Values.agent.socketDirectory }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "carrack.metadata" (list . "-agent") | nindent 2 }}
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  {{- include "carrack.metadata" (list . "-agent") | nindent 2 }}
+spec:
+  selector:
+    matchLabels:
+      {{- include "carrack.selector" . | nindent 6 }}
+      app.kubernetes.io/component: agent
+  template:
+    metadata:
+      labels:
+        {{- include "carrack.selector" . | nindent 8 }}
+        app.kubernetes.io/component: agent
+      annotations: {{ toJson .Values.agent.podAnnotations }}
+    spec:
+      serviceAccountName: {{ include "carrack.name" . }}-agent
+      imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+      securityContext:
+        {{- if $socket }}
+        runAsUser: 0
+        runAsGroup: 0
+        seccompProfile: {type: RuntimeDefault}
+        {{- else }}
+        {{- include "carrack.nonRoot" . | nindent 8 }}
+        {{- end }}
+      {{- include "carrack.scheduling" .Values.agent | nindent 6 }}
+      containers:
+      - name: agent
+        {{- include "carrack.container" . | nindent 8 }}
+        args:
+        - agent
+        - --login=kubernetes
+        - --leave-on-stop
+        - --http-addr={{ include "carrack.url" . }}
+        - --cacert=/etc/carrack/server-ca/server-ca.pem
+        - --server-address={{ include "carrack.servers" . }}
+        - --listen-metrics=0.0.0.0:9103
+        {{- if $socket }}
+        - --listen-socket=/run/carrack/agent.sock
+        {{- end }}
+        {{- range .Values.agent.extraArgs }}
+        - {{ quote . }}
+        {{- end }}
+        ports:
+        - {name: metrics, containerPort: 9103}
+        {{- include "carrack.probes" . | nindent 8 }}
+        resources: {{ toJson .Values.agent.resources }}
+        volumeMounts:
+        - {name: data, mountPath: /var/lib/carrack-agent}
+        - {name: server-ca, mountPath: /etc/carrack/server-ca, readOnly: true}
+        {{- if $socket }}
+        - {name: socket, mountPath: /run/carrack}
+        {{- end }}
+      volumes:
+      - name: data
+        emptyDir: {}
+      - name: server-ca
+        configMap: {name: carrack-server-ca}
+      {{- if $socket }}
+      - name: socket
+        hostPath: {path: {{ quote $socket }}, type: DirectoryOrCreate}
+      {{- end }}
+{{- end }}

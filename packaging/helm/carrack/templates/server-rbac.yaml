@@ -1,0 +1,49 @@
+{{- $name := printf "%s-server" (include "carrack.name" .) }}
+{{- $unique := printf "%s:%s" .Release.Namespace $name }}
+{{- $subjects := list (dict "kind" "ServiceAccount" "name" $name "namespace" .Release.Namespace) }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "carrack.metadata" (list . "-server") | nindent 2 }}
+---
+# The servers verify the tokens of pods that log in, and delete the logins of deleted service accounts.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ quote $unique }}
+  labels:
+    {{- include "carrack.labels" . | nindent 4 }}
+rules:
+- {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
+- {apiGroups: [""], resources: [serviceaccounts], verbs: [get]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ quote $unique }}
+  labels:
+    {{- include "carrack.labels" . | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ quote $unique }}}
+subjects: {{ toJson $subjects }}
+{{- range prepend .Values.auth.publishServerCATo .Release.Namespace | uniq }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ quote $unique }}
+  namespace: {{ quote . }}
+  labels:
+    {{- include "carrack.labels" $ | nindent 4 }}
+rules:
+- {apiGroups: [""], resources: [configmaps], resourceNames: [carrack-server-ca], verbs: [create, patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ quote $unique }}
+  namespace: {{ quote . }}
+  labels:
+    {{- include "carrack.labels" $ | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ quote $unique }}}
+subjects: {{ toJson $subjects }}
+{{- end }}

@@ -1,0 +1,163 @@
+{{- if eq (empty .Values.recovery.recipients) (not .Values.recovery.disabled) }}
+{{- fail "set either recovery.recipients to public keys from `age-keygen`, or recovery.disabled=true to accept that the root key is lost if all disks are" }}
+{{- end }}
+{{- $restore := .Values.restore }}
+{{- if and $restore.enabled (not (and $restore.file $restore.recoveryKeySecret (or $restore.volume .Values.backup.enabled))) }}
+{{- fail "restore.enabled needs restore.file, restore.recoveryKeySecret, and either restore.volume or backup.enabled" }}
+{{- end }}
+{{- $name := include "carrack.name" . }}
+{{- $service := printf "%s.%s" $name .Release.Namespace }}
+{{- $httpsNames := list $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain) }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "carrack.metadata" (list . "-server") | nindent 2 }}
+spec:
+  serviceName: {{ $name }}-server
+  replicas: {{ ternary 1 .Values.server.replicas $restore.enabled }}
+  # No server becomes ready before the others have started.
+  podManagementPolicy: Parallel
+  minReadySeconds: 5
+  selector:
+    matchLabels:
+      {{- include "carrack.serverSelector" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "carrack.serverSelector" . | nindent 8 }}
+      annotations: {{ toJson .Values.server.podAnnotations }}
+    spec:
+      serviceAccountName: {{ $name }}-server
+      imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+      securityContext:
+        {{- include "carrack.nonRoot" . | nindent 8 }}
+      {{- include "carrack.scheduling" .Values.server | nindent 6 }}
+      {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "carrack.serverSelector" . | fromYaml)) }}
+      affinity:
+        podAntiAffinity:
+          {{- if eq .Values.server.antiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $term }}]
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $term }}}]
+          {{- end }}
+      {{- if $restore.enabled }}
+      initContainers:
+      - name: restore
+        {{- include "carrack.container" . | nindent 8 }}
+        args:
+        - snapshot
+        - recover
+        - {{ printf "/var/backups/carrack/%s" $restore.file | quote }}
+        - --recovery-key=/etc/carrack/recovery/recovery.key
+        {{- include "carrack.identityArgs" . | nindent 8 }}
+        env:
+        {{- include "carrack.podVariables" . | nindent 8 }}
+        resources: {{ toJson .Values.server.resources }}
+        volumeMounts:
+        - {name: data, mountPath: /var/lib/carrack}
+        - {name: {{ ternary "backups" "restore" (empty $restore.volume) }}, mountPath: /var/backups/carrack, readOnly: true}
+        - {name: recovery, mountPath: /etc/carrack/recovery, readOnly: true}
+      {{- end }}
+      containers:
+      - name: server
+        {{- include "carrack.container" . | nindent 8 }}
+        args:
+        - server
+        {{- include "carrack.identityArgs" . | nindent 8 }}
+        - --bootstrap-expect={{ .Values.server.replicas }}
+        - --join-secret-file=/etc/carrack/secrets/join-secret
+        # The published server CA shows that this datacenter has existed, even if all its disks are lost.
+        - --bootstrap-marker-file=/etc/carrack/server-ca/server-ca.pem
+        - --initial-auth-file=/etc/carrack/initial/auth.json
+        - --listen-metrics=0.0.0.0:9102
+        - {{ printf "--https-name=%s" (concat $httpsNames .Values.server.httpsNames | join ",") | quote }}
+        {{- with .Values.recovery.recipients }}
+        - --recovery-recipient={{ join "," . }}
+        {{- else }}
+        - --without-recovery
+        {{- end }}
+        {{- with .Values.trustDomain }}
+        - --trust-domain={{ . }}
+        {{- end }}
+        {{- if .Values.federation.tokenSecret }}
+        - --join-primary=@/etc/carrack/federation/token
+        {{- else }}
+        - --initial-management-token-file=/etc/carrack/secrets/management-token
+        {{- end }}
+        {{- if .Values.backup.enabled }}
+        - --backup-directory=/var/backups/carrack/$(POD_NAME)
+        - --backup-interval={{ .Values.backup.interval }}
+        - --backup-retain={{ .Values.backup.retain }}
+        {{- end }}
+        {{- range .Values.server.extraArgs }}
+        - {{ quote . }}
+        {{- end }}
+        env:
+        {{- include "carrack.podVariables" . | nindent 8 }}
+        {{- if not .Values.federation.tokenSecret }}
+        # For `kubectl exec ... carrack status`.
+        - {name: CARRACK_TOKEN, value: "@/etc/carrack/secrets/management-token"}
+        {{- end }}
+        {{- range .Values.server.extraEnv }}
+        - {{ toJson . }}
+        {{- end }}
+        ports:
+        - {name: raft, containerPort: 8300}
+        - {name: wan, containerPort: 8302}
+        - {name: https, containerPort: 8501}
+        - {name: grpc, containerPort: 8503}
+        - {name: metrics, containerPort: 9102}
+        {{- include "carrack.probes" . | nindent 8 }}
+        resources: {{ toJson .Values.server.resources }}
+        volumeMounts:
+        - {name: data, mountPath: /var/lib/carrack}
+        - {name: secrets, mountPath: /etc/carrack/secrets, readOnly: true}
+        - {name: server-ca, mountPath: /etc/carrack/server-ca, readOnly: true}
+        - {name: initial, mountPath: /etc/carrack/initial, readOnly: true}
+        {{- if .Values.federation.tokenSecret }}
+        - {name: federation, mountPath: /etc/carrack/federation, readOnly: true}
+        {{- end }}
+        {{- if .Values.backup.enabled }}
+        - {name: backups, mountPath: /var/backups/carrack}
+        {{- end }}
+        {{- range .Values.server.extraVolumeMounts }}
+        - {{ toJson . }}
+        {{- end }}
+      # The Secrets are optional, so that a server with its data can restart after they are deleted.
+      volumes:
+      - name: secrets
+        secret: {secretName: {{ include "carrack.secretName" . | quote }}, defaultMode: 288, optional: true}
+      - name: server-ca
+        configMap: {name: carrack-server-ca, optional: true}
+      - name: initial
+        configMap: {name: {{ $name }}-initial}
+      {{- with .Values.federation.tokenSecret }}
+      - name: federation
+        secret: {secretName: {{ quote . }}, defaultMode: 288, optional: true}
+      {{- end }}
+      {{- if and .Values.backup.enabled .Values.backup.volume }}
+      - {{ merge (dict "name" "backups") .Values.backup.volume | toJson }}
+      {{- end }}
+      {{- if $restore.enabled }}
+      - name: recovery
+        secret: {secretName: {{ quote $restore.recoveryKeySecret }}, defaultMode: 288}
+      {{- with $restore.volume }}
+      - {{ merge (dict "name" "restore") . | toJson }}
+      {{- end }}
+      {{- end }}
+      {{- range .Values.server.extraVolumes }}
+      - {{ toJson . }}
+      {{- end }}
+  volumeClaimTemplates:
+  - apiVersion: v1
+    kind: PersistentVolumeClaim
+    metadata: {name: data}
+    spec:
+      {{- include "carrack.claimSpec" .Values.server.storage | nindent 6 }}
+  {{- if and .Values.backup.enabled (not .Values.backup.volume) }}
+  - apiVersion: v1
+    kind: PersistentVolumeClaim
+    metadata: {name: backups}
+    spec:
+      {{- include "carrack.claimSpec" .Values.backup.storage | nindent 6 }}
+  {{- end }}

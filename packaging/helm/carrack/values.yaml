@@ -1,0 +1,107 @@
+# docs/guides/kubernetes.md in the carrack repository explains these values.
+
+image:
+  # No image is published. Build one from packaging/Containerfile, and push it to your registry.
+  repository: carrack
+  # Default: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+clusterDomain: cluster.local
+
+# The datacenter's name and trust domain cannot change after the installation.
+datacenter: dc1
+# Default: a random name. A secondary uses the primary's trust domain.
+trustDomain: ""
+
+# You must either list recipients or set `disabled`.
+recovery:
+  # Public keys from `age-keygen`. Their private keys open a backup after all servers are lost.
+  recipients: []
+  disabled: false
+
+# A Secret with the key `join-secret` and, in a primary, `management-token`. Default: the chart generates one at the
+# installation. Tools that only render the chart, such as Argo CD, need an existing Secret.
+existingSecret: ""
+
+federation:
+  # Makes this datacenter a secondary. The Secret has a token from `carrack federation token` under the key `token`.
+  tokenSecret: ""
+  # The address at which other datacenters reach each server's port 8302. It can use $(POD_NAME) and $(POD_IP).
+  # Default: the pod's DNS name, which works only within this cluster.
+  advertiseWan: ""
+
+server:
+  replicas: 3
+  storage:
+    size: 10Gi
+    className: ""
+  # `required` places each server on its own node, and `preferred` allows fewer nodes than servers.
+  antiAffinity: required
+  # Additional names for the HTTPS certificate, such as that of a load balancer.
+  httpsNames: []
+  # Further settings as flags, such as --leaf-cert-ttl=24h.
+  extraArgs: []
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  podAnnotations: {}
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+  priorityClassName: ""
+  nodeSelector: {}
+  tolerations: []
+
+# The Service for clients, with the ports 8501 (HTTPS) and 8503 (gRPC).
+service:
+  type: ClusterIP
+  annotations: {}
+
+# The servers create the auth method `kubernetes` once, when the datacenter forms. Change it later with `carrack acl`.
+auth:
+  # Lets every pod log in as the service ACCOUNT.NAMESPACE.
+  defaultBindingRule: true
+  # Existing namespaces that also get the ConfigMap carrack-server-ca, with which their pods verify the servers.
+  publishServerCATo: []
+
+networkPolicy:
+  enabled: true
+  # NetworkPolicy peers for each group of ports. An empty list allows any source. Only servers can reach the Raft port.
+  clients: []
+  datacenters: []
+  monitoring: []
+
+backup:
+  enabled: false
+  interval: 1h
+  retain: 168
+  # A volume source, such as {persistentVolumeClaim: {claimName: backups}}. Each server uses its own subdirectory.
+  # Default: one more claim for each server, which Kubernetes lets you add only at the installation.
+  volume: {}
+  storage:
+    size: 10Gi
+    className: ""
+
+# Recovers the datacenter from a backup after all disks are lost. While it is enabled, only one server runs.
+restore:
+  enabled: false
+  # The path of the backup within its volume.
+  file: ""
+  # A volume source with the backup. Default: the backup volume of the first server.
+  volume: {}
+  # A Secret with the private recovery key under the key `recovery.key`.
+  recoveryKeySecret: ""
+
+agent:
+  enabled: false
+  # The directory on each node for agent.sock. It belongs to root, so the agent runs as root without any capability.
+  # With "", the agent has no socket and runs as a non-root user.
+  socketDirectory: /run/carrack
+  extraArgs: []
+  podAnnotations: {}
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+  priorityClassName: ""
+  nodeSelector: {}
+  tolerations: []

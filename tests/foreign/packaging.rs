@@ -1,0 +1,43 @@
+//! Runs the scripts in `packaging/`, which test the packages, the Helm chart and the Compose file. Each runs in its own
+//! PID and mount namespaces, so no process or mount outlives it. They need root.
+
+use std::{path::Path, process::Command};
+
+use carrack_tests::{apiserver, binary, program};
+
+/// Runs a script. Each of `programs` is a name and its conda-forge package, and is passed in an environment variable.
+fn run(script: &str, namespaces: &[&str], programs: &[(&str, &str)]) {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("foreign/packaging").join(script);
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let mut command = Command::new("unshare");
+    command.args(["--pid", "--fork", "--kill-child", "--mount-proc"]).args(namespaces);
+    command.args(["python3", "-B"]).arg(&script).current_dir(directory.path());
+    command.env("CARRACK", binary::carrack()).env("CACHE", binary::target_directory().join("foreign"));
+    for (name, package) in programs {
+        command.env(name.to_uppercase().replace('-', "_"), program::find(name, package).expect("it can be installed"));
+    }
+    let output = command.output().expect("`unshare` of util-linux is installed");
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success(), "{} failed; it needs root:\n{text}", script.display());
+}
+
+#[test]
+fn the_debian_package_and_the_tarball_install_and_issue_a_certificate() {
+    run("test_packages.py", &[], &[]);
+}
+
+#[test]
+fn the_helm_charts_pods_form_a_datacenter_and_survive_lost_volumes() {
+    let programs = [
+        ("helm", "kubernetes-helm=4.2.0"),
+        ("kubectl", apiserver::CLIENT),
+        ("kube-apiserver", apiserver::SERVER),
+        ("etcd", apiserver::ETCD),
+    ];
+    run("test_helm.py", &["--net"], &programs);
+}
+
+#[test]
+fn the_compose_files_services_form_two_datacenters() {
+    run("test_compose.py", &["--net"], &[("docker-compose", "docker-compose=5.5.1")]);
+}

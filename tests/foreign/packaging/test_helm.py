@@ -1,0 +1,134 @@
+"""Installs the chart in a real API server, and runs the pods that it describes."""
+
+import base64
+import json
+import shutil
+import signal
+from pathlib import Path
+
+from kubelet import Kubernetes, Pod
+from sandbox import CARRACK, PACKAGING, run, wait_for
+
+CHART = PACKAGING / "helm/carrack"
+cluster = Kubernetes()
+helm, kubectl = cluster.helm, cluster.kubectl
+
+
+def start(pods):
+    for pod in pods:
+        pod.start()
+
+
+def wait_for_voters(pods, *token):
+    """Waits until all pods are ready voters, and returns their active root."""
+    for pod in pods:
+        pod.wait_until_ready()
+    wait_for("voters", lambda: [it["Voter"] for it in pods[0].execute("members", "list", *token)] == [True] * len(pods))
+    (root,) = {pod.execute("status", *token)["Ca"]["ActiveRootId"] for pod in pods}
+    return root
+
+
+def lose_disk(pod):
+    pod.container.stop(signal.SIGKILL)
+    shutil.rmtree(pod.volumes["data"])
+
+
+def request_certificate(namespace, service):
+    """Runs the chart's test pod in `namespace`. Returns its exit code and the directory of the certificate."""
+    manifest = helm("template", "carrack", CHART, "-n", "carrack", *values, "--show-only", "templates/tests/certificate.yaml")
+    template = json.loads(kubectl("create", "--dry-run=client", "-o", "json", "--filename", "-", input=manifest.stdout))
+    arguments = template["spec"]["containers"][0]["args"]
+    arguments[arguments.index("default.carrack")] = service
+    wait_for("the published server CA", lambda: cluster.read(namespace, "configmap", "carrack-server-ca"))
+    pod = Pod(cluster, namespace, "carrack-test", template)
+    pod.start()
+    return pod.container.process.wait(), pod.volumes["identity"]
+
+
+def upgrade(*settings):
+    helm("upgrade", "carrack", CHART, "-n", "carrack", "--reuse-values", *[f"--set={it}" for it in settings])
+    return cluster.stateful_set_pods("carrack", "carrack-server")
+
+
+print("validate the values")
+run(CARRACK, "config", "init", "--out=unused", "--server-address=localhost", "--bootstrap-expect=3")
+recipient = next(word for word in Path("unused/server.toml").read_text().split('"') if word.startswith("age1"))
+values = [f"--set=recovery.recipients={{{recipient}}}", "--set=backup.enabled=true,backup.interval=2s,backup.retain=2"]
+values += ["--set=auth.publishServerCATo={shop}"]
+helm("lint", "--strict", CHART, *values, "--set=agent.enabled=true")
+assert "recovery.recipients" in helm("template", CHART, check=False).stderr
+for invalid in ["server.replicas=0", "server.replica=3", "recovery.disabled=true", "restore.enabled=true"]:
+    assert helm("template", CHART, *values, f"--set={invalid}", check=False).returncode != 0, invalid
+
+print("form a datacenter")
+for namespace in ["carrack", "shop", "dc2"]:
+    cluster.create_namespace(namespace)
+helm("install", "carrack", CHART, "-n", "carrack", *values)
+secrets = cluster.read("carrack", "secret", "carrack-secrets")["data"]
+servers = cluster.stateful_set_pods("carrack", "carrack-server")
+start(servers[:2])
+wait_for("live servers that wait", lambda: all(pod.probe("livenessProbe")[0] == 200 for pod in servers[:2]))
+assert servers[0].probe("readinessProbe")[0] == 503
+assert servers[1].container.stop() == 0
+start(servers[1:])
+root = wait_for_voters(servers)
+assert "environment variable" not in servers[0].container.log.read_text()
+
+print("log in as a pod")
+code, files = request_certificate("carrack", "default.carrack")
+assert code == 0
+run("openssl", "verify", "-CAfile", files / "roots.pem", "-untrusted", files / "chain.pem", files / "default.carrack.pem")
+assert request_certificate("shop", "default.shop")[0] == 0
+assert request_certificate("shop", "default.carrack")[0] == 1
+
+print("lose the first server's volume, and restart another server")
+lose_disk(servers[0])
+start(servers[:1])
+assert wait_for_voters(servers) == root
+assert servers[1].container.stop() == 0
+start(servers[1:2])
+assert wait_for_voters(servers) == root
+
+print("upgrade, with agents")
+kubectl("label", "namespace", "carrack", "pod-security.kubernetes.io/enforce-")
+helm("upgrade", "carrack", CHART, "-n", "carrack", "--reuse-values", "--set=agent.enabled=true")
+assert cluster.read("carrack", "secret", "carrack-secrets")["data"] == secrets
+agent = Pod(cluster, "carrack", "carrack-agent-1", cluster.read("carrack", "daemonset", "carrack-agent")["spec"]["template"])
+agent.start()
+agent.wait_until_ready()
+assert (agent.volumes["socket"] / "agent.sock").is_socket()
+assert [it["NodeName"] for it in servers[0].execute("agent", "list")] == ["node-1"]
+assert agent.container.stop() == 0
+
+print("add a secondary")
+token = servers[0].execute("federation", "token", "--datacenter=dc2")["Token"]
+kubectl("create", "secret", "generic", "federation", "-n", "dc2", f"--from-literal=token={token}")
+helm("install", "dc2", CHART, "-n", "dc2", "--set=recovery.disabled=true,datacenter=dc2,federation.tokenSecret=federation")
+secondary = cluster.stateful_set_pods("dc2", "dc2-carrack-server")
+start(secondary)
+assert wait_for_voters(secondary, "--token", base64.b64decode(secrets["management-token"]).decode()) == root
+wait_for("the secondary's marker", lambda: cluster.read("dc2", "configmap", "carrack-server-ca"))
+for pod in secondary:
+    pod.container.stop(signal.SIGKILL)
+
+print("lose every data volume, and restore")
+for pod in servers:
+    lose_disk(pod)
+start(servers)
+wait_for("the marker to stop the formation", lambda: all("marker file" in pod.probe("readinessProbe")[1] for pod in servers))
+for pod in servers:
+    assert pod.container.stop() == 0
+backup = max(servers[0].volumes["backups"].glob("*/*.snap")).relative_to(servers[0].volumes["backups"])
+kubectl("create", "secret", "generic", "recovery", "-n", "carrack", "--from-file=recovery.key")
+(first,) = upgrade("restore.enabled=true", f"restore.file={backup}", "restore.recoveryKeySecret=recovery")
+first.start()
+assert wait_for_voters([first]) == root
+assert first.container.stop() == 0
+servers = upgrade("restore.enabled=false")
+start(servers)
+assert wait_for_voters(servers) == root
+
+print("reinstall")
+helm("uninstall", "carrack", "-n", "carrack")
+helm("install", "carrack", CHART, "-n", "carrack", *values)
+assert cluster.read("carrack", "secret", "carrack-secrets")["data"] == secrets
