@@ -61,8 +61,8 @@ pub enum FormationBlocker {
     #[error("no member of the datacenter was found, and server `{server}` refuses to form a new one: {reason}")]
     Refused { server: Name, reason: String },
     #[error(
-        "server_address leads to {found} servers including this one ({names}), but bootstrap_expect needs exactly \
-         {expected}"
+        "server_address resolves to {found} servers including this one ({names}), but bootstrap_expect needs \
+         exactly {expected}"
     )]
     WrongCount { found: usize, names: String, expected: usize },
     #[error("two servers have the name `{0}`; set a unique node_name on each")]
@@ -84,6 +84,11 @@ pub enum FormationBlocker {
 /// Returns the number of voters that a new datacenter of `expected` servers needs before it creates or joins a CA.
 pub const fn initial_quorum(expected: usize) -> usize {
     expected / 2 + 1
+}
+
+/// Returns whether a new datacenter of `expected` servers has enough voters to create or join a CA.
+pub fn may_create_ca(voters: usize, expected: usize) -> bool {
+    voters >= initial_quorum(expected)
 }
 
 /// Plans the next step from one report per address. The reports may include this server, and may be from different

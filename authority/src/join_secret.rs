@@ -10,7 +10,7 @@ pub const RETIRED_SECRETS_MAX: usize = 64;
 /// The reason why a join secret no longer admits servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Retirement {
-    #[error("another server has a newer join secret; copy that secret to every server")]
+    #[error("a newer join secret has replaced this one; install the newest secret, or a new one, on every server")]
     Replaced,
     #[error("an operator has disabled the join secret; install a new secret on every server to enable it again")]
     Disabled,

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
-    formation::{Commitment, EmptyServer, FormationBlocker, FormationStep, Report, initial_quorum, plan},
+    formation::{Commitment, EmptyServer, FormationBlocker, FormationStep, Report, may_create_ca, plan},
     id::StoreId,
     spiffe::Name,
 };
@@ -148,7 +148,7 @@ impl<'a> Site<'a> {
     /// Models the leader's initial setup. Every member counts as a voter, which is the earliest that it can be one.
     fn create_ca(&mut self, founder: StoreId) -> Result<(), Violation> {
         let voters = self.hosts.iter().filter(|host| host.datacenter == Some(founder)).count();
-        if voters >= initial_quorum(self.hosts.len()) {
+        if may_create_ca(voters, self.hosts.len()) {
             self.authorities.insert(founder);
         }
         match self.authorities.len() {

@@ -218,10 +218,12 @@ fn the_initial_token_and_auth_methods_apply_only_once() {
     let mut site = Site::new(1, &[]);
     let flag = format!("--initial-auth-file={}", site.path("auth"));
     site.servers[0].flags.push(flag);
-    site.write("auth", r#"{"AuthMethods": [{"Name": "local"}]}"#);
-    site.start_all();
-    assert_eq!(site.servers[0].wait_for_end().code(), Some(1));
-    assert!(site.servers[0].log().contains("Type is required"), "{}", site.servers[0].log_tail());
+    for (text, error) in [(r#"{"AuthMethods": [{"Name": "local"}]}"#, "Type is required"), ("", "has no AuthMethods")] {
+        site.write("auth", text);
+        site.start_all();
+        assert_eq!(site.servers[0].wait_for_end().code(), Some(1));
+        assert!(site.servers[0].log().contains(error), "{}", site.servers[0].log_tail());
+    }
     let rule = json!({ "AuthMethod": "local", "BindType": "service", "BindName": "${unix.user}" });
     site.write(
         "auth",

@@ -54,7 +54,7 @@ fn a_server_starts_on_a_kubernetes_volume_and_makes_it_private() {
 }
 
 #[test]
-fn a_server_and_an_agent_notify_the_service_manager() {
+fn a_server_and_an_agent_notify_systemd() {
     let directory = TempDir::new().expect("a temporary directory");
     let (path, program) = (directory.path().join("notify"), directory.path().join("unit"));
     let socket = UnixDatagram::bind(&path).expect("a socket");
@@ -148,6 +148,8 @@ fn config_init_writes_a_working_configuration_and_replaces_nothing() {
     };
     assert!(init(&["--bootstrap-expect=1", "--leaf-cert-ttl=1s"]).errors.contains("ca.leaf_cert_ttl"));
     assert_eq!([init(&[]).code, init(&["--bootstrap-expect=1", "--recovery-key=etc/key"]).code], [Some(2); 2]);
+    assert!(init(&["--bootstrap-expect=1", "--node-name=a"]).errors.contains("differs between servers"));
+    assert!(init(&["--server-address=b,b"]).errors.contains("duplicate"));
     assert_eq!(fs::read_dir(directory.path()).expect("a directory").count(), 0);
     let settings = ["--bootstrap-expect=1", "--trust-domain=example.org"];
     assert_eq!(init(&settings).expect_json()["Written"].as_array().map(Vec::len), Some(4));
@@ -163,4 +165,23 @@ fn config_init_writes_a_working_configuration_and_replaces_nothing() {
         ["etc/management-token", "backup", "recovery.key"].map(|it| file(it).display().to_string());
     server.carrack(&format!("@{token}"), &["snapshot", "save", &backup]).expect_output();
     Carrack::new(["snapshot", "recover", &backup, "--recovery-key", &key, "--drill"]).run().expect_output();
+}
+
+#[test]
+fn a_secondarys_configuration_never_forms_a_primary() {
+    let directory = TempDir::new().expect("a temporary directory");
+    let mut server = Server::new("a", directory.path());
+    let address = format!("--server-address={}", server.grpc);
+    let arguments = ["config", "init", "--out=etc", "--secondary", "--bootstrap-expect=1", "--backup-directory=saved"];
+    let printed =
+        Carrack::new([&arguments[..], &[&address]].concat()).directory(directory.path()).run().expect_output();
+    assert!(printed.contains("--join-primary @"), "{printed}");
+    let file = directory.path().join("etc/server.toml");
+    assert!(fs::read_to_string(&file).expect("the configuration").contains("/saved\""));
+    server.flags = vec![format!("--config={}", file.display())];
+    server.start(Start::Again);
+    wait::until("the server to wait for a federation token", || {
+        let reason = server.client().send("GET", "/readyz", None)?.body;
+        wait::holds(reason.contains("has no federation token"), || reason)
+    });
 }

@@ -36,6 +36,10 @@ fn the_certificate_follows_the_configured_names_and_the_advertised_address() {
     assert_eq!(request(server, &ca, "other.example.org").code, Some(1));
     assert_eq!(request(server, &ca, "example.org:443").code, Some(2));
 
+    let shown =
+        Carrack::new(["config", "show", "--advertise-address=192.0.2.1", "--advertise-address=192.0.2.2"]).run();
+    assert!(shown.errors.contains("cannot be used multiple times"), "unlike https.names, it is no list: {shown:?}");
+
     let server = cluster.server("a");
     server.stop();
     server.flags = vec!["--advertise-address=127.0.0.2".into()];
@@ -71,4 +75,12 @@ fn an_operators_certificate_is_reloaded_on_sighup_unless_it_is_invalid() {
     server.hang_up();
     wait::until("the second certificate", || verifies_with("second"));
     assert!(verifies_with("first").is_err());
+
+    expect_openssl(&["x509", "-in", &path("second"), "-signkey", &path("key"), "-days", "0", "-out", &path("cert")]);
+    wait::until("the expiry to be logged", || {
+        let is_refused = server.log().contains("is valid only from");
+        server.hang_up();
+        wait::holds(is_refused, || server.log_tail())
+    });
+    verifies_with("second").expect("the previous certificate");
 }

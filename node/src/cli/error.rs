@@ -293,11 +293,12 @@ fn certificate_advice(error: &rustls::CertificateError) -> &'static str {
             "compare this host's clock with the server's, and correct the one that is wrong"
         }
         Invalid::NotValidForName | Invalid::NotValidForNameContext { .. } => {
-            "connect with the server's advertised address or its node name"
+            "connect with a name that the server's certificate contains, or pass one with --tls-server-name; the \
+             server's setting https.names adds names"
         }
         _ => {
             "the server's certificate was not issued by a CA in the --cacert file: use the `server-ca.pem` from a \
-             server's data directory, not the mesh roots"
+             server's data directory, not the mesh roots. If the server has https.cert_file, use that certificate's CA"
         }
     }
 }

@@ -61,7 +61,7 @@ async fn disable_join_secret(client: &Client, output: &mut Output<'_>) -> Result
     match output.format() {
         Format::Json => output.json(&serde_json::json!({ "Disabled": true })),
         Format::Table => output.line(
-            "No join secret admits servers now. A server that loses its disk needs a join token, or a new secret in \
+            "The join secret is disabled. A server that loses its disk needs a join token, or a new secret in \
              every server's join_secret_file.",
         ),
     }

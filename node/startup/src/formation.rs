@@ -106,12 +106,16 @@ impl ServerBuilder {
             store,
             settings: describe_datacenter(&self.config, primary.and_then(|token| token.as_ref().ok())),
             founder: commitment.map(|commitment| commitment.founder),
-            refusal: self.marker_refusal().or(unusable_token).or(may_only_join),
+            refusal: self.creation_refusal(primary.is_none()).or(unusable_token).or(may_only_join),
         }
     }
 
-    /// Returns why no datacenter may be created, if the marker file exists or cannot be checked.
-    pub(super) fn marker_refusal(&self) -> Option<String> {
+    /// Returns the reason why the settings or the marker file forbid a new datacenter, if they do.
+    pub(super) fn creation_refusal(&self, is_primary: bool) -> Option<String> {
+        if is_primary && self.config.formation.is_secondary {
+            let reason = "`secondary` is set, but the server has no federation token; start it with --join-primary";
+            return Some(reason.into());
+        }
         let marker = self.config.formation.marker_file.as_ref()?;
         match marker.try_exists() {
             Ok(false) => None,

@@ -74,7 +74,7 @@ impl ServerBuilder {
     }
 
     async fn check_may_create(&self, is_primary: bool) -> Result<(), StartError> {
-        if let Some(reason) = self.marker_refusal() {
+        if let Some(reason) = self.creation_refusal(is_primary) {
             return Err(StartError::Forbidden(reason));
         }
         let checked = initial_setup::check_files(&self.config.formation, is_primary).await;

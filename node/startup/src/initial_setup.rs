@@ -7,7 +7,7 @@ use carrack_api::http::{InitialAuth, request::parameters::parse_uuid};
 use carrack_authority::{
     Command, State, WatchKey,
     acl::{AccessorId, Token},
-    formation::initial_quorum,
+    formation::{initial_quorum, may_create_ca},
     id::Revision,
     root::Ca,
 };
@@ -44,9 +44,9 @@ impl AfterInitialSetup {
 
     /// Returns the required number of voters if the datacenter has neither that many nor a CA.
     fn missing_quorum(&self, state: &State) -> Option<usize> {
-        let needed = initial_quorum(self.settings.expected_servers.filter(|_| !has_ca(state))?);
+        let expected = self.settings.expected_servers.filter(|_| !has_ca(state))?;
         let membership = self.context.replica.subscribe().borrow().membership.clone();
-        (membership.is_joint || membership.voters.len() < needed).then_some(needed)
+        (membership.is_joint || !may_create_ca(membership.voters.len(), expected)).then(|| initial_quorum(expected))
     }
 
     async fn next_command(&self, state: &State) -> Result<Option<Command>, StepError> {
@@ -135,5 +135,10 @@ async fn read_management_token(file: &Path) -> Result<Uuid, StepError> {
 async fn read_auth(file: &Path) -> Result<InitialAuth, StepError> {
     let what = format!("the initial auth methods in {}", file.display());
     let text = read_text(file, FILE_BYTES_MAX).await.map_err(|error| format!("cannot read {what}: {error}"))?;
-    InitialAuth::parse(&text).map_err(|error| format!("{what} are invalid: {error}").into())
+    let auth = InitialAuth::parse(&text).map_err(|error| format!("{what} are invalid: {error}"))?;
+    // The file is applied only once, so a truncated one must not go unnoticed.
+    if auth.is_empty() {
+        return Err(format!("{} has no AuthMethods; add them, or unset acl.initial_auth_file", file.display()).into());
+    }
+    Ok(auth)
 }

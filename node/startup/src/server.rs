@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::time::format_short_duration;
+use carrack_authority::time::{Timestamp, format_short_duration};
 use carrack_base::{
     config::Config,
     data_directory::DataDirectory,
@@ -74,9 +74,9 @@ impl Server {
     }
 
     /// Rereads the operator's HTTPS certificate, and returns whether one is configured.
-    pub fn reload_https_certificate(&self) -> Result<bool, CertificateFileError> {
+    pub fn reload_https_certificate(&self, now: Timestamp) -> Result<bool, CertificateFileError> {
         let configured = self.https_identity.as_ref().zip(self.config.https.files.as_ref());
-        configured.map_or(Ok(false), |(identity, files)| identity.load_files(files).map(|()| true))
+        configured.map_or(Ok(false), |(identity, files)| identity.load_files(files, now).map(|()| true))
     }
 
     /// Returns the state that the server's API handlers share.

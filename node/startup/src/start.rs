@@ -91,7 +91,7 @@ pub(super) async fn start(
 ) -> Result<Server, StartError> {
     let https_identity = config.https.files.as_ref().filter(|_| config.listen.https.is_some()).map(|files| {
         let identity = ServerIdentity::default();
-        identity.load_files(files).map(|()| Arc::new(identity))
+        identity.load_files(files, ports.wall_clock.now()).map(|()| Arc::new(identity))
     });
     let https_identity = https_identity.transpose()?;
     let data = Arc::new(DataDirectory::new(&config.data_dir, (ports.place)(&config.data_dir)?));

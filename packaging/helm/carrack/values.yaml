@@ -68,15 +68,19 @@ auth:
 networkPolicy:
   enabled: true
   # NetworkPolicy peers for each group of ports. An empty list allows any source. Only servers can reach the Raft port.
+  # Ports 8501 and 8503. A joining secondary datacenter needs port 8503 too.
   clients: []
+  # Port 8302.
   datacenters: []
+  # Port 9102.
   monitoring: []
 
 backup:
   enabled: false
   interval: 1h
   retain: 168
-  # A volume source, such as {persistentVolumeClaim: {claimName: backups}}. Each server uses its own subdirectory.
+  # A volume source, such as {persistentVolumeClaim: {claimName: backups}}. All servers mount it, so a claim needs
+  # ReadWriteMany. Each server uses its own subdirectory.
   # Default: one more claim for each server, which Kubernetes lets you add only at the installation.
   volume: {}
   storage:
@@ -86,7 +90,8 @@ backup:
 # Recovers the datacenter from a backup after all disks are lost. While it is enabled, only one server runs.
 restore:
   enabled: false
-  # The path of the backup within its volume.
+  # The path within the volume of a backup, or of a directory to use its newest backup. Default: the first server's
+  # directory.
   file: ""
   # A volume source with the backup. Default: the backup volume of the first server.
   volume: {}

@@ -59,7 +59,9 @@ class Network:
         self.hosts_file = Path("hosts").resolve()
         self.hosts_file.write_text("127.0.0.1 localhost\n")
         run("mount", "-t", "tmpfs", "run", "/run")
-        for command in ["link set lo up", "link add br0 type bridge", f"address add {GATEWAY}/16 dev br0", "link set br0 up"]:
+        # By default, a bridge takes the lowest MAC address of its ports, so a new host could invalidate the others' ARP caches.
+        bridge = "link add br0 address 02:00:00:00:00:01 type bridge"
+        for command in ["link set lo up", bridge, f"address add {GATEWAY}/16 dev br0", "link set br0 up"]:
             run("ip", *command.split())
 
     def add_host(self, host, names):

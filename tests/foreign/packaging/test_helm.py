@@ -118,9 +118,9 @@ start(servers)
 wait_for("the marker to stop the formation", lambda: all("marker file" in pod.probe("readinessProbe")[1] for pod in servers))
 for pod in servers:
     assert pod.container.stop() == 0
-backup = max(servers[0].volumes["backups"].glob("*/*.snap")).relative_to(servers[0].volumes["backups"])
+kubectl("delete", "statefulset", "carrack-server", "-n", "carrack")
 kubectl("create", "secret", "generic", "recovery", "-n", "carrack", "--from-file=recovery.key")
-(first,) = upgrade("restore.enabled=true", f"restore.file={backup}", "restore.recoveryKeySecret=recovery")
+(first,) = upgrade("restore.enabled=true", "restore.recoveryKeySecret=recovery")
 first.start()
 assert wait_for_voters([first]) == root
 assert first.container.stop() == 0

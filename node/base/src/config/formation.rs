@@ -16,6 +16,8 @@ pub struct FormationSettings {
     pub expected_servers: Option<usize>,
     /// A file whose existence forbids a new datacenter.
     pub marker_file: Option<PathBuf>,
+    /// Whether a new datacenter must join a primary.
+    pub is_secondary: bool,
     pub join_secret_file: Option<PathBuf>,
     /// The file with the secret of the first management token.
     pub management_token_file: Option<PathBuf>,
@@ -42,6 +44,7 @@ impl FormationSettings {
         Self {
             expected_servers,
             marker_file: reader.file("bootstrap_marker_file"),
+            is_secondary: reader.switch("secondary").unwrap_or_default(),
             join_secret_file,
             management_token_file: reader.file("acl.initial_management_token_file"),
             auth_file: reader.file("acl.initial_auth_file"),

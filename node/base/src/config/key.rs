@@ -95,7 +95,7 @@ const SWITCH: &str = "true|false";
 /// The value placeholder of a list of server addresses.
 const ADDRESSES: &str = "HOST[:PORT]";
 /// The value placeholder of a list of host names.
-const NAMES: &str = "HOST";
+const NAMES: &str = "NAME_OR_IP";
 /// The value placeholder of a list of age recipients.
 const RECIPIENTS: &str = "AGE1...";
 /// The delimiter between the values of a list.
@@ -180,9 +180,11 @@ keys! {
         "Address of other servers, used to form or join the datacenter with the join secret, and when the recorded \
          addresses are unreachable; a name may resolve to several servers; default port 8503; may be repeated";
     "bootstrap_expect", "bootstrap-expect", "NUMBER", "":
-        "Form a new datacenter once server_address leads to exactly this many servers and all of them are empty";
+        "Form a new datacenter once server_address resolves to exactly this many servers and all of them are empty";
     "bootstrap_marker_file", "bootstrap-marker-file", "FILE", "":
         "Never form a new datacenter while this file exists; it protects against a second CA if all disks are lost";
+    "secondary", "secondary", SWITCH, "false":
+        "Never create a primary datacenter; a new datacenter then needs --join-primary";
     "join_secret_file", "join-secret-file", "FILE", "":
         "File with a secret that all servers of the datacenter share; an empty server joins with it instead of a \
          join token; reread while the server runs";

@@ -10,6 +10,7 @@ use arc_swap::ArcSwapOption;
 use carrack_authority::{
     id::KeyId,
     key::Der,
+    time::Timestamp,
     x509::{CertificateError, CertificateFacts, pem},
 };
 use rustls::{
@@ -20,9 +21,10 @@ use rustls::{
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
+use x509_parser::parse_x509_certificate;
 use zeroize::Zeroizing;
 
-use crate::{config::CertificateFiles, input_file::read_text_blocking, keys::server_keys::ServerCredential};
+use crate::{config::CertificateFiles, input_file::read_text_blocking, keys::server_keys::ServerCredential, log};
 
 /// Maximum size of an operator's certificate chain or key file.
 const FILE_BYTES_MAX: usize = 256 << 10;
@@ -69,11 +71,13 @@ pub enum CertificateFileError {
     NoKey(PathBuf),
     #[error("the key in {} does not belong to the first certificate in {}", .0.key.display(), .0.chain.display())]
     Mismatch(CertificateFiles),
+    #[error("the certificate in {} is valid only from {from} until {until}", path.display())]
+    OutsideValidity { path: PathBuf, from: Timestamp, until: Timestamp },
 }
 
 impl ServerIdentity {
     /// Sets an operator's certificate for all later handshakes. After an error, the previous certificate stays in use.
-    pub fn load_files(&self, files: &CertificateFiles) -> Result<(), CertificateFileError> {
+    pub fn load_files(&self, files: &CertificateFiles, now: Timestamp) -> Result<(), CertificateFileError> {
         let read = |path: &Path| {
             read_text_blocking(path, FILE_BYTES_MAX)
                 .map_err(|source| CertificateFileError::Unreadable { path: path.into(), source })
@@ -81,6 +85,17 @@ impl ServerIdentity {
         let no_certificate = || CertificateFileError::NoCertificate(files.chain.clone());
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read(&files.chain)?.as_bytes()).collect();
         let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or_else(no_certificate)?;
+        let validity = parse_x509_certificate(&chain[0]).map_err(|_| no_certificate())?.1.validity().clone();
+        let [from, until] =
+            [validity.not_before, validity.not_after].map(|it| Timestamp::from_date_time(it.to_datetime()));
+        if !(from..=until).contains(&now) {
+            let error = CertificateFileError::OutsideValidity { path: files.chain.clone(), from, until };
+            if self.shown.load().is_some() {
+                return Err(error);
+            }
+            // Raft and the agents do not use this certificate, so it must not prevent a restart.
+            log::warn!(%error, "HTTPS clients will reject this server; replace the certificate and send SIGHUP");
+        }
         let key = PrivateKeyDer::from_pem_slice(read(&files.key)?.as_bytes()).ok().map(Zeroizing::new);
         let signing = key.and_then(|key| any_supported_type(&key).ok());
         let key = CertifiedKey::new(chain, signing.ok_or_else(|| CertificateFileError::NoKey(files.key.clone()))?);

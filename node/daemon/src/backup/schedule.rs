@@ -3,8 +3,8 @@
 //! The file names record when the backups were taken, so a restart neither delays the schedule nor adds a backup.
 
 use std::{
-    io,
-    path::PathBuf,
+    fs, io,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -161,9 +161,7 @@ impl BackupFiles {
     }
 
     fn time_in(&self, name: &str) -> Option<Timestamp> {
-        let (date, time) = name.strip_prefix(&self.prefix)?.strip_suffix(EXTENSION)?.split_once('T')?;
-        let parsed = OffsetDateTime::parse(&format!("{date}T{}", time.replace('-', ":")), &Rfc3339).ok()?;
-        Some(Timestamp::from_date_time(parsed)).filter(|taken_at| self.name(*taken_at) == name)
+        time_in_name(name).filter(|taken_at| self.name(*taken_at) == name)
     }
 
     /// Returns the times of the backups, oldest first. Backups from a clock that was ahead are ignored, so that they
@@ -189,6 +187,19 @@ impl BackupFiles {
     }
 }
 
+/// Returns the path of the newest scheduled backup in `directory`, of any server.
+pub fn newest_backup(directory: &Path) -> io::Result<PathBuf> {
+    let entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
+    let backups = entries.iter().filter_map(|entry| Some((time_in_name(entry.file_name().to_str()?)?, entry.path())));
+    backups.max().map(|(_, path)| path).ok_or_else(|| io::Error::other("the directory contains no scheduled backup"))
+}
+
+fn time_in_name(name: &str) -> Option<Timestamp> {
+    let (start, time) = name.strip_suffix(EXTENSION)?.rsplit_once('T')?;
+    let date = start.get(start.len().checked_sub("1970-01-01".len())?..)?;
+    OffsetDateTime::parse(&format!("{date}T{}", time.replace('-', ":")), &Rfc3339).ok().map(Timestamp::from_date_time)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -201,11 +212,23 @@ mod tests {
         let others = ["carrack-dc1-0-a-b-1970-01-01T00-00-01Z.snap", "carrack-dc1-0-a-keep.snap", "b.unfinished"];
         let from_the_future = files.name(at(900));
         for name in others.into_iter().chain([&*from_the_future]) {
-            std::fs::write(directory.path().join(name), "").unwrap();
+            fs::write(directory.path().join(name), "").unwrap();
         }
         (1..=4).for_each(|second| files.store(at(second), b"backup", 2).unwrap());
         assert_eq!(files.open_and_list(at(5)).unwrap().1, [at(3), at(4)]);
-        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 6);
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 6);
+    }
+
+    #[test]
+    fn the_newest_backup_is_chosen_by_the_time_in_its_name() {
+        let directory = tempfile::tempdir().unwrap();
+        assert!(newest_backup(directory.path()).is_err());
+        let names =
+            ["carrack-dc1-0-a-1970-01-02T00-00-00Z.snap", "carrack-dc1-0-T-1970-01-01T23-00-00Z.snap", "z.snap"];
+        for name in names {
+            fs::write(directory.path().join(name), "").unwrap();
+        }
+        assert_eq!(newest_backup(directory.path()).unwrap(), directory.path().join(names[0]));
     }
 
     #[test]

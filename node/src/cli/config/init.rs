@@ -1,7 +1,7 @@
 //! `carrack config init`: writes one configuration file for all servers of a new datacenter, with its secrets.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, Permissions},
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf, absolute},
@@ -43,9 +43,6 @@ pub struct InitArgs {
     /// --without-recovery is given
     #[arg(long, value_name = "FILE", default_value = "recovery.key")]
     recovery_key: PathBuf,
-    /// Omit the management token, because the datacenter will be a secondary
-    #[arg(long)]
-    secondary: bool,
     /// The settings to put in server.toml.
     #[command(flatten)]
     settings: ServerFlags,
@@ -55,11 +52,11 @@ type Settings = BTreeMap<&'static str, String>;
 
 impl InitArgs {
     pub(super) fn run(&self, output: &mut Output<'_>) -> Result<(), CliError> {
-        let (out, mut settings) = (absolute_path(&self.out)?, self.settings.0.clone());
+        let (out, mut settings) = (absolute_path(&self.out)?, self.shared_settings()?);
         default_to_listed_servers(&mut settings)?;
         let mut new_files = Vec::new();
         let mut secrets = vec![("join_secret_file", "join-secret", join_secret())];
-        if !self.secondary {
+        if !self.is_secondary() {
             secrets.push(("acl.initial_management_token_file", "management-token", management_token()));
         }
         for (setting, name, secret) in secrets {
@@ -87,6 +84,27 @@ impl InitArgs {
         new_files.iter().try_for_each(|(path, contents)| write(path, contents, &out))?;
         let written = Vec::from_iter(new_files.iter().map(|(path, _)| path.display().to_string()));
         self.report(&file, &written, output)
+    }
+
+    fn is_secondary(&self) -> bool {
+        self.settings.0.contains_key("secondary")
+    }
+
+    /// Returns the flags as settings that work on every server and in every working directory.
+    fn shared_settings(&self) -> Result<Settings, CliError> {
+        let mut settings = self.settings.0.clone();
+        for key in SERVER.keys {
+            let Some(value) = settings.get_mut(key.name) else { continue };
+            if key.name == "node_name" || key.name.starts_with("advertise.") {
+                let what = format!("--{} differs between servers, but all servers share server.toml", key.flag);
+                return Err(CliError::usage(what, "pass that flag to `carrack server` instead"));
+            }
+            // Validation reports an empty path and an unexpanded `~`.
+            if matches!(key.form, "FILE" | "DIR") && !value.is_empty() && !value.starts_with('~') {
+                *value = absolute_path(Path::new(value))?.display().to_string();
+            }
+        }
+        Ok(settings)
     }
 
     /// Returns the path of the recovery key, with the key that is or will be stored there.
@@ -119,13 +137,23 @@ impl InitArgs {
             )?;
         }
         let (out, file) = (self.out.display(), file.display());
-        output.line(&format!("\nCopy {out} to every server. On each, start `carrack server --config {file}`."))
+        let mut command = format!("carrack server --config {file}");
+        if self.is_secondary() {
+            let create = "carrack federation token --datacenter NAME --out federation-token";
+            output.line(&format!("\nIn the primary, run `{create}`, and move that file to {out}."))?;
+            command.push_str(&format!(" --join-primary @{out}/federation-token"));
+        }
+        output.line(&format!("\nCopy {out} to every server. On each, start `{command}`."))
     }
 }
 
 fn default_to_listed_servers(settings: &mut Settings) -> Result<(), CliError> {
     let listed = settings.get("server_address").into_iter().flat_map(|addresses| addresses.split(SEPARATOR));
-    match listed.filter(|address| !address.trim().is_empty()).count() {
+    let listed = Vec::from_iter(listed.map(str::trim).filter(|address| !address.is_empty()));
+    match listed.len() {
+        count if BTreeSet::from_iter(&listed).len() < count => {
+            Err(CliError::usage("--server-address has a duplicate entry", "list each server once"))
+        }
         0 => Err(CliError::usage("the servers' addresses are missing", "list them with --server-address")),
         1 if !settings.contains_key("bootstrap_expect") => Err(CliError::usage(
             "--server-address has only one entry, so the number of servers is unknown",

@@ -11,13 +11,14 @@ use carrack_authority::spiffe::Name;
 use carrack_base::{
     config::{Config, LogFormat, LogSettings, Source, log_level},
     open_files::OpenFileLimit,
+    system::SystemClock,
     telemetry::{hardening::harden_process, logs},
 };
 use carrack_daemon::{
     proxy::{self, ProxyOptions, ProxyPorts},
     server::ServerPorts,
 };
-use carrack_raft::error_chain::format_chain;
+use carrack_raft::{error_chain::format_chain, ports::WallClock};
 use carrack_startup::{Agent, AgentPorts, Server, StartError, StartMode};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::timeout;
@@ -106,7 +107,7 @@ async fn start_server(
 }
 
 fn reload_https_certificate(server: &Server) {
-    match server.reload_https_certificate() {
+    match server.reload_https_certificate(SystemClock.now()) {
         Ok(true) => tracing::info!("SIGHUP: reloaded the HTTPS certificate"),
         Ok(false) => {}
         Err(error) => {

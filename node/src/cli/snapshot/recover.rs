@@ -18,7 +18,7 @@ use carrack_base::{
     telemetry::hardening::harden_process,
 };
 use carrack_daemon::{
-    backup::{file::Backup, recover::UnlockedBackup, secrets},
+    backup::{file::Backup, recover::UnlockedBackup, schedule::newest_backup, secrets},
     server::ServerPorts,
 };
 use carrack_raft::ports::WallClock;
@@ -39,7 +39,7 @@ use crate::cli::{
 /// The arguments of `carrack snapshot recover`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RecoverArguments {
-    /// Backup to recover, or - for standard input
+    /// Backup to recover, a directory of scheduled backups to use the newest, or - for standard input
     file: PathBuf,
     /// age key file of a recovery recipient of the backup
     #[arg(long, value_name = "FILE")]
@@ -69,7 +69,16 @@ pub(in crate::cli) fn unlock(file: &Path, recovery_key: &Path) -> Result<Unlocke
 
 impl RecoverArguments {
     pub fn run(&self, output: &mut Output<'_>) -> Result<(), CliError> {
-        let backup = unlock(&self.file, &self.recovery_key)?;
+        let mut file = self.file.clone();
+        if file.is_dir() {
+            file = newest_backup(&file).map_err(|source| CliError::File {
+                action: "find a backup in",
+                path: file,
+                source,
+            })?;
+            output.note(&format!("using the newest backup, {}", file.display()));
+        }
+        let backup = unlock(&file, &self.recovery_key)?;
         let later_roots =
             self.trust_root.as_deref().map(|path| read_roots(path, &backup)).transpose()?.unwrap_or_default();
         let setup = |what| move |source: std::io::Error| CliError::Setup { what, source: source.into() };

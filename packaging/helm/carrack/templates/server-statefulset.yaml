@@ -2,8 +2,8 @@
 {{- fail "set either recovery.recipients to public keys from `age-keygen`, or recovery.disabled=true to accept that the root key is lost if all disks are" }}
 {{- end }}
 {{- $restore := .Values.restore }}
-{{- if and $restore.enabled (not (and $restore.file $restore.recoveryKeySecret (or $restore.volume .Values.backup.enabled))) }}
-{{- fail "restore.enabled needs restore.file, restore.recoveryKeySecret, and either restore.volume or backup.enabled" }}
+{{- if and $restore.enabled (not (and $restore.recoveryKeySecret (or $restore.volume .Values.backup.enabled))) }}
+{{- fail "restore.enabled needs restore.recoveryKeySecret, and either restore.volume or backup.enabled" }}
 {{- end }}
 {{- $name := include "carrack.name" . }}
 {{- $service := printf "%s.%s" $name .Release.Namespace }}
@@ -47,7 +47,7 @@ spec:
         args:
         - snapshot
         - recover
-        - {{ printf "/var/backups/carrack/%s" $restore.file | quote }}
+        - {{ printf "/var/backups/carrack/%s" ($restore.file | default (printf "%s-server-0" $name)) | quote }}
         - --recovery-key=/etc/carrack/recovery/recovery.key
         {{- include "carrack.identityArgs" . | nindent 8 }}
         env:

@@ -28,6 +28,10 @@ impl InitialAuth {
         })
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.methods.is_empty() && self.rules.is_empty()
+    }
+
     /// Returns the command that creates the first record that `state` lacks.
     pub async fn next_command(self, context: &ServerContext, state: &State) -> Result<Option<Command>, HttpError> {
         let expected = Revision::default();
