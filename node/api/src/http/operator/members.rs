@@ -119,6 +119,7 @@ async fn wait_for_removal(call: &RequestContext, node: NodeId) -> Result<bool, H
 
 /// `POST /v1/operator/raft/transfer-leader`: transfers leadership to the server in `?id=`, or to any suitable voter.
 pub(crate) async fn transfer_leader(call: RequestContext) -> Result<Response, HttpError> {
+    Fields::from_body("the leadership transfer request", &call.body)?.finish()?;
     let view = call.committed_view().await?;
     let target = call.parameters.text("id").filter(|text| !text.is_empty());
     let target = target.map(|text| resolve_server(&view, text)).transpose()?;
