@@ -585,4 +585,9 @@ pub enum Command {
     DisableJoinSecret,
     /// Admits a server that has proved that it knows the active join secret.
     AdmitServerWithSecret(Box<AdmitServer>),
+    /// Creates the token of a login, and stores the verified identity for the audit log.
+    PutLoginToken {
+        token: Token,
+        subject: String,
+    },
 }

@@ -77,6 +77,10 @@ bytes_id!(
     StoreId, 16, ""
 );
 bytes_id!(
+    /// The random ID of an API request. It is shorter than a UUID, so that it cannot be mistaken for a token.
+    RequestId, 12, ""
+);
+bytes_id!(
     /// A SHA-256 digest.
     Digest, 32, ""
 );

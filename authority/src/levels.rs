@@ -114,6 +114,9 @@ pub const UNLOGGED_ROOTS: FeatureLevel = THIRD;
 pub const JOIN_SECRETS: FeatureLevel = THIRD;
 /// The feature level from which a server's CSR can request additional DNS names and IP addresses.
 pub const SERVER_NAMES: FeatureLevel = THIRD;
+/// The feature level from which Raft entries carry the origin of their commands, login tokens keep their verified
+/// identity, and policies can have an `audit` rule.
+pub const AUDIT: FeatureLevel = THIRD;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -129,6 +132,7 @@ const LATER_VARIANTS: VariantLevels = &[
     ("Party", "AllOf", NAMESPACES),
     ("Party", "Everywhere", NAMESPACES),
     ("Party", "Foreign", FOREIGN_SOURCES),
+    ("Resource", "Audit", AUDIT),
     ("Resource", "Namespace", NAMESPACES),
     ("RotationCause", "FollowsProvider", EXTERNAL_ROOTS),
     ("RotationCause", "LostKey", TAKEOVER),
@@ -243,6 +247,7 @@ impl Command {
             | Self::Supersede { .. }
             | Self::DismissLostServers => TAKEOVER,
             Self::ActivateJoinSecret { .. } | Self::DisableJoinSecret | Self::AdmitServerWithSecret(_) => JOIN_SECRETS,
+            Self::PutLoginToken { .. } => AUDIT,
         }
     }
 }
@@ -314,6 +319,7 @@ impl StateRecord {
             | Self::SupersededBy(_) => TAKEOVER,
             Self::UnloggedRoot(_) => UNLOGGED_ROOTS,
             Self::JoinSecrets(_) => JOIN_SECRETS,
+            Self::LoginSubject(..) => AUDIT,
         }
     }
 }

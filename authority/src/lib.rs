@@ -3,6 +3,7 @@
 
 pub mod acl;
 pub mod agent;
+pub mod audit;
 pub mod backoff;
 pub mod ca_config;
 pub mod clock;

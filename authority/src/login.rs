@@ -23,6 +23,8 @@ pub const NAMESPACE_RULES_MAX: usize = 64;
 pub const SELECTOR_BYTES_MAX: usize = 8 * 1024;
 /// Maximum length of a binding rule's bind name, including its template variables.
 pub const BIND_NAME_BYTES_MAX: usize = 512;
+/// Maximum length of the verified identity that is stored with a login token.
+pub const SUBJECT_BYTES_MAX: usize = 256;
 /// Maximum number of login tokens per auth method, so that one method cannot fill the token table.
 pub const LOGINS_PER_METHOD_MAX: usize = 50_000;
 

@@ -74,7 +74,7 @@ pub struct RevokedIssuer {
 
 /// The revoked issuers. Cloning is cheap: the map is persistent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RevokedIssuers(OrdMap<KeyId, Arc<RevokedIssuer>>);
+pub struct RevokedIssuers(pub(crate) OrdMap<KeyId, Arc<RevokedIssuer>>);
 
 impl RevokedIssuers {
     pub(crate) fn put(&mut self, revoked: Arc<RevokedIssuer>) -> Option<Arc<RevokedIssuer>> {
@@ -114,7 +114,7 @@ impl FromIterator<RevokedIssuer> for RevokedIssuers {
 #[derive(Clone, Debug, Default)]
 pub struct Revocations {
     by_key: OrdMap<RevocationKey, Arc<Revocation>>,
-    by_serial: OrdMap<Serial, Arc<Revocation>>,
+    pub(crate) by_serial: OrdMap<Serial, Arc<Revocation>>,
     by_end: OrdSet<(Timestamp, RevocationKey)>,
 }
 

@@ -72,7 +72,7 @@ impl ServiceNames {
 /// The DNS names of all services. Cloning is cheap: the maps are persistent.
 #[derive(Clone, Debug, Default)]
 pub struct NamedServices {
-    by_key: OrdMap<ServiceNamesKey, Arc<ServiceNames>>,
+    pub(crate) by_key: OrdMap<ServiceNamesKey, Arc<ServiceNames>>,
     owners: OrdMap<DnsName, ServiceNamesKey>,
     by_change: OrdSet<(Revision, ServiceNamesKey)>,
 }

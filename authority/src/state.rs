@@ -11,6 +11,7 @@ mod clock;
 mod cluster;
 mod compromised;
 mod configuration;
+mod differences;
 mod external_ca;
 mod federation;
 mod growth;
@@ -54,6 +55,7 @@ use uuid::Uuid;
 
 use self::apply_context::ApplyContext;
 pub use self::{
+    differences::RecordChange,
     one_time_tokens::{JoinerKind, UnusedToken},
     records::{InvalidSnapshot, StateHead, StateRecord},
     refused_roots::RefusedRoots,
@@ -62,6 +64,7 @@ pub use self::{
 use crate::{
     acl::{AccessorId, Acl, Token},
     agent::{Acknowledgement, Agent, AgentToken},
+    audit::Transition,
     ca_config::{StoredCaConfig, WrittenCaConfig},
     clock::ClusterClock,
     command::{Command, Entry},
@@ -248,6 +251,16 @@ impl State {
     /// Servers on different releases apply the same entries, so any change in behavior must be gated on a new feature
     /// level (see [`crate::levels`]).
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Applied {
+        self.apply_audited(index, entry, None)
+    }
+
+    /// Like [`Self::apply`], and adds each audited command that is accepted to `transitions`.
+    pub fn apply_audited(
+        &mut self,
+        index: u64,
+        entry: &Entry,
+        mut transitions: Option<&mut Vec<Transition>>,
+    ) -> Applied {
         self.index = index;
         let now = self.clock.to_cluster_time(entry.stamp).max(self.now);
         let has_jumped = self.cluster.is_some() && now.since(self.now) > CLOCK_JUMP;
@@ -261,8 +274,12 @@ impl State {
             change.touch(WatchKey::Cluster);
         }
         self.expire(&mut change);
-        let outcomes = entry.proposals.iter().map(|proposal| {
+        let outcomes = entry.proposals.iter().enumerate().map(|(position, proposal)| {
+            let before = (transitions.is_some() && proposal.command.audit_action().is_some()).then(|| self.clone());
             let decided = self.decide(&mut change, proposal.proposer, &proposal.command);
+            if let (Some(transitions), Some(before), Ok(_)) = (&mut transitions, before, &decided) {
+                transitions.push(Transition { position, before, after: self.clone() });
+            }
             decided.unwrap_or_else(Outcome::Rejected)
         });
         let outcomes = outcomes.collect();
@@ -331,6 +348,7 @@ impl State {
             Command::DeleteRequestedRoot { key } => Ok(self.delete_requested_root(change, key)),
             Command::BootstrapAcl { token, reset } => self.bootstrap_acl(change, token, *reset),
             Command::PutToken { expected, token } => self.put_token(change, *expected, token),
+            Command::PutLoginToken { token, subject } => self.put_login_token(change, token, subject),
             Command::DeleteToken { accessor } => self.delete_token(change, *accessor),
             Command::PutPolicy { expected, policy } => self.put_policy(change, *expected, policy),
             Command::DeletePolicy { policy } => self.delete_policy(change, *policy),

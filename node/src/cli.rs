@@ -1,10 +1,11 @@
 //! The `carrack` command line: argument parsing and dispatch to subcommands.
 //!
-//! The exit code is 0 on success, 1 on failure, 2 for a usage error, and 3 if `status --quiet` finds a problem.
+//! The exit code is 0 on success, 1 on failure, 2 for a usage error, and 3 if `status --quiet` or `audit verify` finds a problem.
 
 pub mod acl;
 pub mod agent;
 pub mod api;
+mod audit;
 mod bundle;
 pub mod ca;
 pub mod client;
@@ -156,6 +157,9 @@ pub enum Command {
     /// Configure Envoy as a service's sidecar proxy
     #[command(subcommand)]
     Envoy(proxy::envoy::EnvoyCommand),
+    /// Search and verify the audit log of changes, logins and denied requests
+    #[command(subcommand)]
+    Audit(audit::AuditCommand),
     /// Read the issuance log, the audit record of issued certificates
     #[command(subcommand)]
     Issuance(issuance::IssuanceCommand),
@@ -255,17 +259,19 @@ fn execute(cli: &Cli, environment: &BTreeMap<String, String>, output: &mut Outpu
         Command::Proxy(arguments) => arguments.run(&cli.connection.selection(environment)?, environment, output),
         Command::Envoy(command) => command.run(&cli.connection.selection(environment)?, environment, output),
         Command::Ca(command) if command.is_local() => command.run_local(output),
+        Command::Audit(command) if command.is_local() => block_on(command.run(None, output)),
         Command::Snapshot(snapshot::SnapshotCommand::Inspect(arguments)) => arguments.run(output),
         Command::Snapshot(snapshot::SnapshotCommand::Recover(arguments)) => arguments.run(output),
         command => {
-            let client = connect()?;
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let runtime =
-                runtime.map_err(|source| CliError::Setup { what: "the async runtime", source: source.into() })?;
-            runtime.block_on(run_remote_command(command, &client, output))?;
+            block_on(run_remote_command(command, &connect()?, output))?;
             output.flush()
         }
     }
+}
+
+fn block_on(command: impl Future<Output = Result<(), CliError>>) -> Result<(), CliError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|source| CliError::Setup { what: "the async runtime", source: source.into() })?.block_on(command)
 }
 
 /// Runs a command that sends requests to a server.
@@ -291,6 +297,7 @@ async fn run_remote_command(command: &Command, client: &Client, output: &mut Out
         Command::Login(arguments) => arguments.run(client, output).await,
         Command::Logout => login::logout(client, output).await,
         Command::Intention(command) => command.run(client, output).await,
+        Command::Audit(command) => command.run(Some(client), output).await,
         Command::Issuance(command) => command.run(client, output).await,
         Command::Config(command) => command.run(output),
         Command::Agent(arguments) => match &arguments.command {

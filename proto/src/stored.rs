@@ -5,11 +5,13 @@
 
 pub mod backup;
 mod digest;
+mod entry;
 mod envelope;
 pub mod v1;
 
 pub(crate) use digest::UnorderedDigest;
 pub use digest::{state_digest, summary_digest};
+pub use entry::decode_entry;
 pub use envelope::{
     DecodeError, EncodeError, HEADER_BYTES, Kind, PAYLOAD_BYTES_MAX, Schema, decode, encode, encode_with,
     encoded_length, length, open,

@@ -3,12 +3,14 @@
 
 use std::{
     io::{self, Read, Write},
+    ops::RangeInclusive,
     sync::Arc,
 };
 
 use carrack_authority::{
     State,
-    command::Entry as Commands,
+    audit::{Origin, Transition},
+    command::{Entry as Commands, Proposal},
     id::{NodeId, StoreId},
     outcome::Outcome,
     time::Timestamp,
@@ -117,6 +119,34 @@ pub trait ApplyObserver: Send + Sync {
     /// Called after the state up to log entry `index` is loaded from a snapshot, received from the leader or read at
     /// startup.
     fn installed(&self, index: u64, state: &State);
+}
+
+/// An audited command that the state machine has accepted.
+#[derive(Debug)]
+pub struct CommittedChange {
+    pub proposal: Proposal,
+    /// The request that caused the command. `None` if a server proposed it by itself, and below feature level 3.
+    pub origin: Option<Origin>,
+    pub transition: Transition,
+}
+
+/// Receives the changes that this server applies, in log order, to write them to the audit log.
+///
+/// After a restart, the changes since the newest snapshot are applied and reported again. A record therefore has to be
+/// durable only before a snapshot includes its change.
+pub trait AuditSink: Send + Sync {
+    /// Called once, before any entry is applied. The server starts from `state`, which is the snapshot at index
+    /// `snapshot`. Its Raft log ends at index `log_end`.
+    fn opened(&self, snapshot: u64, state: &State, log_end: u64);
+
+    /// Reports a change. The state machine waits for the future, so that replaying a long log cannot overflow a queue.
+    fn applied(&self, change: CommittedChange) -> BoxFuture<'_, ()>;
+
+    /// Reports that the entries in `skipped` arrived as the leader's snapshot `state`, and were never applied here.
+    fn installed(&self, skipped: RangeInclusive<u64>, state: &State) -> BoxFuture<'_, ()>;
+
+    /// Makes the records up to log entry `index` durable. A snapshot at that index waits for the future.
+    fn checkpoint(&self, index: u64) -> BoxFuture<'_, ()>;
 }
 
 /// A hook that exits the process after an unrecoverable error. Its argument is the reason. Nothing is written after it

@@ -11,7 +11,7 @@ mod leader_probe;
 
 use std::time::Duration;
 
-use carrack_authority::{command::Command, id::NodeId, outcome::Outcome};
+use carrack_authority::{audit::Origin, command::Command, id::NodeId, outcome::Outcome};
 use carrack_proto::stored;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -68,6 +68,9 @@ pub enum ProposeError {
     /// The command would add a record, but too few servers have enough free disk space. The command was not proposed.
     #[error("{0}")]
     InsufficientDiskSpace(String),
+    /// The audit log is required and cannot be written. The command was not proposed.
+    #[error("{0}")]
+    AuditUnavailable(String),
     /// This server is shutting down.
     #[error("this server is stopping; nothing was changed")]
     Stopped,
@@ -78,6 +81,7 @@ type Reply = oneshot::Sender<Result<ProposalResult, ProposeError>>;
 /// A command that is queued or in flight.
 pub(crate) struct PendingProposal {
     command: Command,
+    origin: Option<Box<Origin>>,
     bytes: usize,
     proposer: NodeId,
     /// Whether another server forwarded the command. A forwarded command is never forwarded again.
@@ -118,6 +122,7 @@ impl Proposer {
     pub(crate) async fn propose(
         &self,
         command: Command,
+        origin: Option<Origin>,
         proposer: NodeId,
         is_forwarded: bool,
         deadline: Instant,
@@ -132,8 +137,19 @@ impl Proposer {
             return Err(ProposeError::TooLarge { bytes, bytes_max });
         }
         let (reply, outcome) = oneshot::channel();
-        let pending =
-            PendingProposal { command, bytes, proposer, is_forwarded, is_maybe_proposed: false, deadline, reply };
+        let bytes =
+            bytes + origin.as_ref().map_or(0, |origin| stored::encoded_length(origin).unwrap_or(ENTRY_BYTES_MAX));
+        let origin = origin.map(Box::new);
+        let pending = PendingProposal {
+            command,
+            origin,
+            bytes,
+            proposer,
+            is_forwarded,
+            is_maybe_proposed: false,
+            deadline,
+            reply,
+        };
         self.queue.try_send(pending).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,

@@ -12,15 +12,13 @@ use std::{
 };
 
 use carrack_authority::{
-    command::{Command, Entry},
+    audit::Origin,
+    command::Command,
     id::{FeatureLevel, NodeId, Revision},
     outcome::{Outcome, WatchKey},
     time::Timestamp,
 };
-use carrack_proto::{
-    raft::raft_server::RaftServer,
-    stored::{self, Kind},
-};
+use carrack_proto::{raft::raft_server::RaftServer, stored};
 use openraft::{
     BasicNode, EntryPayload, Instant as _, ReadPolicy, async_runtime::WatchReceiver, raft::AppendEntriesRequest,
 };
@@ -143,6 +141,17 @@ impl Replica {
     /// A command above the datacenter's feature level is rejected locally, because the leader may run a release that
     /// cannot decode it.
     pub async fn propose(&self, command: Command, deadline: Instant) -> Result<ProposalResult, ProposeError> {
+        self.propose_with_origin(command, None, deadline).await
+    }
+
+    /// Like [`Self::propose`], with the request that caused the command. Pass an origin only if the state supports
+    /// [`AUDIT`](carrack_authority::levels::AUDIT).
+    pub async fn propose_with_origin(
+        &self,
+        command: Command,
+        origin: Option<Origin>,
+        deadline: Instant,
+    ) -> Result<ProposalResult, ProposeError> {
         // An excluded server must not propose, even if it still acts as leader. The other servers have elected their
         // own leader or soon will.
         self.core.starts.check_not_excluded().map_err(|_| ProposeError::NoLeader)?;
@@ -152,7 +161,7 @@ impl Replica {
         if let Some(lack) = self.disk_shortage_error().filter(|_| self.state().state.adds_record(&command)) {
             return Err(ProposeError::InsufficientDiskSpace(lack));
         }
-        self.core.proposer.propose(command, self.node(), false, deadline).await
+        self.core.proposer.propose(command, origin, self.node(), false, deadline).await
     }
 
     async fn refuse_above_level(
@@ -246,10 +255,10 @@ impl Replica {
         let entries = self.core.log.entries_after(self.state().index, UNAPPLIED_MAX).into_iter();
         let decoded = entries.filter_map(|entry| match entry.payload {
             // Skip an entry that cannot be decoded. Applying it later exits the process with the error.
-            EntryPayload::Normal(commands) => stored::decode::<Entry>(Kind::Commands, &commands.0).ok(),
+            EntryPayload::Normal(commands) => stored::decode_entry(&commands.0).ok(),
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
         });
-        decoded.flat_map(|entry| entry.proposals).map(|proposal| proposal.command).collect()
+        decoded.flat_map(|(entry, _)| entry.proposals).map(|proposal| proposal.command).collect()
     }
 
     /// Returns the reason why this server is excluded from the cluster, or `None` if it is not. A server is excluded if
@@ -426,9 +435,10 @@ impl Core {
         &self,
         peer: NodeId,
         command: Command,
+        origin: Option<Origin>,
         deadline: Instant,
     ) -> Result<ProposalResult, ProposeError> {
-        self.proposer.propose(command, peer, true, deadline).await
+        self.proposer.propose(command, origin, peer, true, deadline).await
     }
 
     /// Returns the datacenter's feature level according to this server's applied state.

@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, oneshot};
 use self::file::{CHUNK_BYTES, Reader, Writer};
 pub use self::file::{RECORDS_MAX, SnapshotError, write_in_batches};
 use crate::{
-    ports::{Files, NewFile, Workers},
+    ports::{AuditSink, Files, NewFile, Workers},
     type_config::{SnapshotMeta, TypeConfig},
 };
 
@@ -176,7 +176,7 @@ impl Snapshots {
 
     /// Returns a builder that writes a snapshot of `state`.
     pub(crate) fn builder(&self, meta: SnapshotMeta, state: State) -> Builder {
-        Builder { snapshots: self.clone(), meta, state }
+        Builder { snapshots: self.clone(), meta, state, audit: None }
     }
 
     fn set_current(&self, meta: &SnapshotMeta, name: String, bytes: u64) -> StoredSnapshot {
@@ -207,6 +207,7 @@ pub(crate) struct Builder {
     snapshots: Snapshots,
     meta: SnapshotMeta,
     state: State,
+    audit: Option<Arc<dyn AuditSink>>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
@@ -218,7 +219,16 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 }
 
 impl Builder {
+    /// Makes the snapshot wait until the audit records of its entries are durable, because a restart does not apply
+    /// those entries again.
+    pub(crate) fn after_checkpoint_of(self, audit: Option<Arc<dyn AuditSink>>) -> Self {
+        Self { audit, ..self }
+    }
+
     async fn build(&mut self) -> Result<Snapshot, SnapshotError> {
+        if let Some((audit, last)) = self.audit.as_ref().zip(self.meta.last_log_id) {
+            audit.checkpoint(last.index).await;
+        }
         let (meta, state, files) = (self.meta.clone(), self.state.clone(), self.snapshots.files.clone());
         let name = snapshot_file_name(&meta);
         let file_name = name.clone();

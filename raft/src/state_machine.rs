@@ -5,13 +5,12 @@
 use std::{collections::BTreeSet, io, sync::Arc};
 
 use carrack_authority::{
-    command::Entry as Commands,
     id::FeatureLevel,
     levels,
     outcome::{Outcome, WatchKey},
     state::State,
 };
-use carrack_proto::stored::{self, Kind};
+use carrack_proto::stored;
 use futures::{Stream, TryStreamExt};
 use openraft::{
     EntryPayload, OptionalSend,
@@ -20,7 +19,7 @@ use openraft::{
 
 use crate::{
     applied::StatePublisher,
-    ports::{ApplyObserver, FatalHook},
+    ports::{ApplyObserver, AuditSink, CommittedChange, FatalHook},
     snapshot::{Builder, Snapshot, SnapshotData, Snapshots},
     state_digests::StateDigests,
     type_config::{Entry, EntryOutcomes, LogId, SnapshotMeta, StoredMembership, TypeConfig},
@@ -36,6 +35,7 @@ pub(crate) struct StateMachine {
     snapshots: Snapshots,
     digests: Arc<StateDigests>,
     observer: Option<Arc<dyn ApplyObserver>>,
+    audit: Option<Arc<dyn AuditSink>>,
     fatal: FatalHook,
 }
 
@@ -56,7 +56,13 @@ impl StateMachine {
             observer.installed(index, &state);
         }
         let (last, membership) = (meta.last_log_id, meta.last_membership);
-        Self { state, supports, last, membership, published, snapshots, digests, observer, fatal }
+        Self { state, supports, last, membership, published, snapshots, digests, observer, audit: None, fatal }
+    }
+
+    /// Reports all changes from now on to `audit`. `log_end` is the last index of the Raft log.
+    pub(crate) fn set_audit_sink(&mut self, audit: Arc<dyn AuditSink>, log_end: u64) {
+        audit.opened(index_and_term(self.last).0, &self.state, log_end);
+        self.audit = Some(audit);
     }
 
     /// Returns the publisher through which readers access the applied state.
@@ -64,7 +70,12 @@ impl StateMachine {
         self.published.clone()
     }
 
-    fn apply_entry(&mut self, entry: Entry, touched: &mut BTreeSet<WatchKey>) -> Result<Vec<Outcome>, io::Error> {
+    fn apply_entry(
+        &mut self,
+        entry: Entry,
+        touched: &mut BTreeSet<WatchKey>,
+        changes: &mut Vec<CommittedChange>,
+    ) -> Result<Vec<Outcome>, io::Error> {
         let log_id = entry.log_id;
         let outcomes = match entry.payload {
             EntryPayload::Blank => Vec::new(),
@@ -73,14 +84,20 @@ impl StateMachine {
                 Vec::new()
             }
             EntryPayload::Normal(commands) => {
-                let commands: Commands = stored::decode(Kind::Commands, &commands.0).map_err(|error| {
+                let (commands, mut origins) = stored::decode_entry(&commands.0).map_err(|error| {
                     (self.fatal)(&format!("Raft log entry {} cannot be applied: {error}", log_id.index));
                     io::Error::new(io::ErrorKind::InvalidData, error)
                 })?;
                 let needs = commands.proposals.iter().map(|proposal| proposal.command.level()).max();
                 self.check_level(&format!("Raft log entry {}", log_id.index), needs.unwrap_or(levels::FIRST))?;
                 let before = self.state.now();
-                let mut applied = self.state.apply(log_id.index, &commands);
+                let mut transitions = self.audit.as_ref().map(|_| Vec::new());
+                let mut applied = self.state.apply_audited(log_id.index, &commands, transitions.as_mut());
+                changes.extend(transitions.into_iter().flatten().map(|transition| CommittedChange {
+                    proposal: commands.proposals[transition.position].clone(),
+                    origin: origins.get_mut(transition.position).and_then(Option::take),
+                    transition,
+                }));
                 self.digests.on_entry_applied(log_id.index, before, &self.state);
                 touched.append(&mut applied.touched);
                 if let Some(observer) = &self.observer {
@@ -134,7 +151,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut touched = BTreeSet::new();
         let mut answers: Vec<(ApplyResponder<TypeConfig>, EntryOutcomes)> = Vec::new();
         while let Some((entry, responder)) = entries.try_next().await? {
-            let outcomes = self.apply_entry(entry, &mut touched)?;
+            let mut changes = Vec::new();
+            let outcomes = self.apply_entry(entry, &mut touched, &mut changes)?;
+            if let Some(audit) = &self.audit {
+                for change in changes {
+                    audit.applied(change).await;
+                }
+            }
             if let Some(responder) = responder {
                 answers.push((responder, EntryOutcomes { outcomes }));
             }
@@ -150,7 +173,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn get_snapshot_builder(&mut self) -> Builder {
         let meta = SnapshotMeta { last_log_id: self.last, last_membership: self.membership.clone() };
-        self.snapshots.builder(meta, self.state.clone())
+        self.snapshots.builder(meta, self.state.clone()).after_checkpoint_of(self.audit.clone())
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> Result<(), io::Error> {
@@ -166,6 +189,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             ));
         }
         self.check_level("the leader's snapshot", state.feature_level())?;
+        if let Some(audit) = &self.audit {
+            audit.installed(index_and_term(self.last).0 + 1..=index_and_term(meta.last_log_id).0, &state).await;
+        }
         self.state = state;
         self.last = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -185,8 +211,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 mod tests {
     use std::sync::Mutex;
 
-    use carrack_authority::{id::NodeId, time::Timestamp};
-    use carrack_proto::stored::{HEADER_BYTES, Schema};
+    use carrack_authority::{command::Entry as Commands, id::NodeId, time::Timestamp};
+    use carrack_proto::stored::{HEADER_BYTES, Kind, Schema};
 
     use super::*;
     use crate::{

@@ -18,6 +18,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
+use carrack_base::data_directory::{AUDIT, AuditFiles};
 use carrack_base::keys::store::KeyStore;
 use carrack_raft::{OpenEngine, ports::Files};
 
@@ -65,6 +66,11 @@ impl Disk {
     /// The files of a directory, for the process that starts now. `snapshots` is where the high-water file is.
     pub fn files(&self, area: &str) -> Arc<dyn Files> {
         Arc::new(DiskFiles::new(self.clone(), area))
+    }
+
+    /// Returns the audit log's directory, for the process that starts now.
+    pub fn audit_files(&self) -> Arc<dyn AuditFiles> {
+        Arc::new(DiskFiles::new(self.clone(), AUDIT))
     }
 
     /// The key store, for the process that starts now.

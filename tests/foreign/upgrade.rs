@@ -66,6 +66,8 @@ fn servers_are_upgraded_one_by_one_under_load_and_can_go_back_until_the_level_is
     kill_leader(&mut cluster);
     story.go_on(&cluster, &agent);
 
+    expect_audited(&cluster, story.written);
+
     let received = story.load.stop();
     for server in &cluster.servers {
         // It checks the hash chain through every record.
@@ -112,6 +114,20 @@ impl Story {
         let leaf = wait::until("a leaf from the agent", || agent.client().with_token(&secret).read(&leaf));
         assert!(leaf["ServiceURI"].as_str().is_some_and(|uri| uri.ends_with(&format!("/svc/s{number}"))), "{leaf}");
     }
+}
+
+/// Checks that the audit log names the actor of a write before and after the feature level was raised.
+fn expect_audited(cluster: &Cluster, last: usize) {
+    let list = |flags: &[&str]| -> Vec<Value> {
+        let lines = cluster.carrack(&[&["audit", "list", "--format", "json"], flags].concat()).expect_output();
+        lines.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
+    };
+    let change = |number: usize| list(&["--target", &format!("intention/s{number} => web")]).remove(0);
+    assert_eq!(change(last)["Actor"]["Type"], "token");
+    let (earlier, requests) = (change(last - 2), list(&["--actor", "token", "--action", "intention"]));
+    assert_eq!([&earlier["Actor"]["Type"], &earlier["Changes"][0]["New"]["Action"]], ["unknown", "allow"]);
+    assert!(requests.iter().any(|request| request["Index"] == earlier["Index"]), "{earlier} {requests:?}");
+    cluster.carrack(&["audit", "verify"]).expect_output();
 }
 
 /// Writes by any server, again while no server leads.

@@ -8,6 +8,7 @@ mod agent_failover;
 mod agent_forwards;
 mod agent_in_trouble;
 mod agent_reads;
+mod audit;
 mod backups;
 mod bad_input;
 mod bootstrap_expect;

@@ -73,6 +73,13 @@ fn no_secret_is_anywhere_but_in_its_key_file_and_the_answer_that_made_it() {
         server.kill();
     }
     for server in &cluster.servers {
+        // The search below covers these files, and they have the requests that carried the secrets.
+        let audit = files(&server.data_directory().join("audit"));
+        let audit: String = audit.iter().map(|path| fs::read_to_string(path).expect("it is text")).collect();
+        for action in ["token.create", "token.update", "join-token.create", "server.join", "ca-config.write"] {
+            assert!(audit.contains(action) || audit.contains("audit.gap"), "{action} on {}", server.name);
+        }
+        assert!(!audit.contains("age-encryption.org") && !audit.contains("YWdlLWVuY3J5cHRpb24"), "a sealed key");
         assert_files_are_clean(&server.data_directory(), &needles);
         let found = needles.found_in(&fs::read(server.log_file()).expect("the log lines are there"));
         assert_eq!(found, Vec::<&str>::new(), "in the log lines of {}", server.name);
@@ -133,6 +140,13 @@ fn misplace_secrets(cluster: &Cluster, needles: &mut Needles) {
         let answer = client.send("GET", &path, None).expect("an answer comes");
         assert_ne!(answer.status, 500, "{path}: {}", answer.body);
         assert_eq!(needles.found_in(answer.body.as_bytes()), Vec::<&str>::new(), "{path}: {}", answer.body);
+    }
+    // Failed and denied writes are in the audit log, with their path.
+    let acl = ["acl/token", "acl/policy", "acl/role", "acl/auth-method", "acl/binding-rule"];
+    for path in acl.into_iter().chain(["carrack/members", "carrack/agents", "connect/intentions", "namespace"]) {
+        for client in [&client, &client.with_token(secret)] {
+            client.send("DELETE", &format!("/v1/{path}/{secret}"), None).expect("an answer comes");
+        }
     }
     let (_, key) = key_and_request(cluster, "canary");
     needles.add_key("the key of a configuration", key.as_bytes());
@@ -262,7 +276,7 @@ fn assert_answers_are_clean(cluster: &Cluster, client: Http, accessor: &str, nee
         let path = route.path.replace("/namespace/{name}", "/namespace/team-a");
         let path = path.replace("/templated-policy/name/{name}", "/templated-policy/name/builtin/{name}");
         let path = path.replace("/builtin/{name}", "/builtin/service");
-        let path = path.replace("/confirmation/{name}", "/confirmation/halt");
+        let path = path.replace("/confirmation/{name}", "/confirmation/halt").replace("{server}", "b");
         let path = path.replace("{accessor}", accessor).replace("{name}", "global-management");
         let path = path.replace("/intentions/{id}", &format!("/intentions/{id}"));
         let path = path.replace("/role/{id}", &format!("/role/{role}"));

@@ -185,7 +185,7 @@ impl Datacenter {
     pub async fn add(&mut self, name: &str) -> anyhow::Result<()> {
         let mut place = Place::new(name, &self.name, &self.settings, self.directory.path());
         let first = self.places[0].running().context();
-        let token = create_join_token(first, Name::parse("node name", name)?, TOKEN_TTL_DEFAULT, None).await?.0;
+        let token = create_join_token(first, Name::parse("node name", name)?, TOKEN_TTL_DEFAULT, None, None).await?.0;
         place.start(StartMode::Join(token)).await?;
         self.places.push(place);
         self.wait_until_all_issue().await

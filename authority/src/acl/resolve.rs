@@ -245,6 +245,11 @@ impl Authorizer {
         self.allows_in_default_namespace(Resource::Operator, "", Access::Write)
     }
 
+    /// Returns whether the token may read the audit log.
+    pub fn audit_read(&self) -> bool {
+        self.allows_in_default_namespace(Resource::Audit, "", Access::Read)
+    }
+
     /// Returns whether the token may read mesh-wide settings.
     pub fn mesh_read(&self) -> bool {
         self.allows_in_default_namespace(Resource::Mesh, "", Access::Read)

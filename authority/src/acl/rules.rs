@@ -49,11 +49,14 @@ pub enum Resource {
     Session,
     /// Namespaces, by name: the `policy` of a `namespace` block.
     Namespace,
+    /// The audit log.
+    Audit,
 }
 
 impl Resource {
-    const GLOBAL: [(&'static str, Self); 5] = [
+    const GLOBAL: [(&'static str, Self); 6] = [
         ("acl", Self::Acl),
+        ("audit", Self::Audit),
         ("keyring", Self::Keyring),
         ("mesh", Self::Mesh),
         ("operator", Self::Operator),
@@ -269,7 +272,8 @@ const NAMESPACE_FORM: &str =
 
 /// Resource types that a namespace cannot grant, as in Consul Enterprise. Only operators can grant them, for the whole
 /// datacenter.
-const OPERATOR_RESOURCES: [Resource; 4] = [Resource::Event, Resource::Keyring, Resource::Operator, Resource::Query];
+const OPERATOR_RESOURCES: [Resource; 5] =
+    [Resource::Audit, Resource::Event, Resource::Keyring, Resource::Operator, Resource::Query];
 
 /// The result of parsing a policy's text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

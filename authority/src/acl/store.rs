@@ -18,16 +18,18 @@ const EXPIRED_PER_ENTRY_MAX: usize = 4096;
 /// Tokens, policies and roles. Cloning is cheap: the maps are persistent.
 #[derive(Clone, Debug, Default)]
 pub struct Acl {
-    tokens: OrdMap<AccessorId, Arc<Token>>,
+    pub(crate) tokens: OrdMap<AccessorId, Arc<Token>>,
+    /// The verified identity behind each token that a login in this datacenter created.
+    pub(crate) login_subjects: OrdMap<AccessorId, Arc<str>>,
     by_secret: OrdMap<Digest, AccessorId>,
     by_end: OrdSet<(Timestamp, AccessorId)>,
     /// Tokens that were created by a login, indexed by auth method.
     logins: OrdMap<Name, OrdSet<AccessorId>>,
     /// Tokens indexed by each of their roles. A namespace counts as a role.
     by_role: OrdSet<(RoleId, AccessorId)>,
-    policies: OrdMap<PolicyId, Arc<Policy>>,
+    pub(crate) policies: OrdMap<PolicyId, Arc<Policy>>,
     by_name: OrdMap<String, PolicyId>,
-    roles: OrdMap<RoleId, Arc<Role>>,
+    pub(crate) roles: OrdMap<RoleId, Arc<Role>>,
     roles_by_name: OrdMap<String, RoleId>,
     /// The roles that represent namespaces, by name.
     namespaces: OrdMap<String, RoleId>,
@@ -36,7 +38,7 @@ pub struct Acl {
 
 impl Acl {
     pub(crate) fn put_token(&mut self, token: Arc<Token>) {
-        self.delete_token(token.accessor);
+        self.remove_token_record(token.accessor);
         self.by_secret.insert(token.secret, token.accessor);
         if let Some(end) = token.expires_at {
             self.by_end.insert((end, token.accessor));
@@ -51,6 +53,11 @@ impl Acl {
     }
 
     pub(crate) fn delete_token(&mut self, accessor: AccessorId) -> Option<Arc<Token>> {
+        self.login_subjects.remove(&accessor);
+        self.remove_token_record(accessor)
+    }
+
+    fn remove_token_record(&mut self, accessor: AccessorId) -> Option<Arc<Token>> {
         let token = self.tokens.remove(&accessor)?;
         self.by_secret.remove(&token.secret);
         if let Some(end) = token.expires_at {
@@ -122,6 +129,11 @@ impl Acl {
     /// Returns the token with this accessor ID, unless it has expired.
     pub fn token(&self, accessor: AccessorId, now: Timestamp) -> Option<&Arc<Token>> {
         self.tokens.get(&accessor).filter(|token| token.expires_at.is_none_or(|end| end > now))
+    }
+
+    /// Returns the verified identity of the login that created a token.
+    pub fn login_subject(&self, accessor: AccessorId) -> Option<&str> {
+        self.login_subjects.get(&accessor).map(|subject| &**subject)
     }
 
     /// Returns the accessor IDs of the tokens that were created by logins with `method`.

@@ -32,6 +32,7 @@ impl Command {
             | Self::SetCaConfig { .. }
             | Self::BootstrapAcl { .. }
             | Self::PutToken { .. }
+            | Self::PutLoginToken { .. }
             | Self::DeleteToken { .. }
             | Self::PutPolicy { .. }
             | Self::DeletePolicy { .. }

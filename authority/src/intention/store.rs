@@ -20,7 +20,7 @@ pub struct Intentions {
     /// The destinations that contain uppercase letters, indexed by their lowercase form.
     capitals: OrdMap<Party, OrdSet<Party>>,
     destinations_of: OrdMap<Party, OrdSet<Party>>,
-    by_key: OrdMap<IntentionKey, Arc<Intention>>,
+    pub(crate) by_key: OrdMap<IntentionKey, Arc<Intention>>,
     by_legacy_id: OrdMap<Uuid, IntentionKey>,
 }
 

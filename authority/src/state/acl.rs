@@ -15,6 +15,7 @@ use crate::{
     federation::Table,
     id::Revision,
     levels::{PERMISSIONS, ROLES},
+    login::SUBJECT_BYTES_MAX,
     outcome::{Outcome, Rejection, WatchKey},
     time::Timestamp,
 };
@@ -88,6 +89,21 @@ impl State {
         }
         self.acl.put_token(Arc::new(token));
         Ok(Outcome::Done)
+    }
+
+    pub(super) fn put_login_token(
+        &mut self,
+        change: &mut ApplyContext,
+        token: &Token,
+        subject: &str,
+    ) -> Result<Outcome, Rejection> {
+        if token.auth_method.is_none() || subject.len() > SUBJECT_BYTES_MAX {
+            let reason = format!("it needs an auth method, and a subject of at most {SUBJECT_BYTES_MAX} bytes");
+            return Err(check::invalid("the login token", reason));
+        }
+        let outcome = self.put_token(change, Revision::default(), token)?;
+        self.acl.login_subjects.entry(token.accessor).or_insert_with(|| subject.into());
+        Ok(outcome)
     }
 
     /// Returns whether a token is writable. Built-in tokens are read-only, except that the anonymous token can be given

@@ -16,6 +16,7 @@ impl State {
             | Command::RecordNamedIssuance { .. }
             | Command::NoteFlows(_)
             | Command::StageRestore(_)
+            | Command::PutLoginToken { .. }
             | Command::CreateAgentToken(_)
             | Command::AdmitAgent { .. } => true,
             Command::PutToken { expected, .. }

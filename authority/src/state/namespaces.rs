@@ -380,7 +380,12 @@ fn management_default_rejection(what: String) -> Rejection {
 fn is_within(rule: &Rule, namespace: &str) -> bool {
     let is_there = matches!(&rule.scope, Scope::In { namespaces: NamePattern::Exact(name), .. } if name == namespace);
     let is_of_operators = match rule.resource {
-        Resource::Event | Resource::Keyring | Resource::Operator | Resource::Query | Resource::Namespace => true,
+        Resource::Audit
+        | Resource::Event
+        | Resource::Keyring
+        | Resource::Operator
+        | Resource::Query
+        | Resource::Namespace => true,
         Resource::Node => rule.access == Access::Write,
         _ => false,
     };

@@ -194,6 +194,8 @@ pub enum StateRecord {
     UnloggedRoot(KeyId),
     /// The fingerprints of the active and retired join secrets.
     JoinSecrets(Arc<JoinSecrets>),
+    /// The verified identity of the login that created a token. This record follows the token's record.
+    LoginSubject(AccessorId, Arc<str>),
 }
 
 /// An error for snapshot records that do not form a valid state.
@@ -310,6 +312,9 @@ impl State {
             Box::new(self.superseded_by.iter().cloned().map(StateRecord::SupersededBy)),
             Box::new(self.unlogged_roots.iter().copied().map(StateRecord::UnloggedRoot)),
             Box::new(join_secrets.cloned().map(StateRecord::JoinSecrets).into_iter()),
+            Box::new(
+                self.acl.login_subjects.iter().map(|(of, subject)| StateRecord::LoginSubject(*of, subject.clone())),
+            ),
         ];
         tables.into_iter().flatten()
     }
@@ -343,7 +348,7 @@ impl State {
         Ok(state)
     }
 
-    fn head_record(&self) -> StateRecord {
+    pub(super) fn head_record(&self) -> StateRecord {
         StateRecord::Head(StateHead {
             index: self.index,
             now: self.now,

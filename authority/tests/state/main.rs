@@ -4,6 +4,7 @@
 
 mod acknowledgements;
 mod agents;
+mod audit;
 mod banned_roots;
 mod bounds;
 mod chooser;

@@ -20,6 +20,7 @@ use carrack_authority::{
 use proptest::prelude::*;
 
 use crate::{
+    audit::check_differences,
     chooser::Chooser,
     world::{issuing, raise},
 };
@@ -102,7 +103,11 @@ impl Model {
         let mut before = self.single.clone();
         before.apply(index, &Entry { stamp, proposals: Vec::new() });
         let entry = Entry { stamp, proposals: vec![proposal.clone()] };
-        let outcome = self.single.apply(index, &entry).outcomes.remove(0);
+        let mut transitions = Vec::new();
+        let outcome = self.single.apply_audited(index, &entry, Some(&mut transitions)).outcomes.remove(0);
+        let is_audited = proposal.command.audit_action().is_some() && !matches!(outcome, Outcome::Rejected(_));
+        assert_eq!(transitions.len(), usize::from(is_audited));
+        transitions.iter().for_each(check_differences);
         match (&outcome, &proposal.command) {
             (Outcome::Recorded { sequence }, Command::RecordIssuance(issuance)) => {
                 self.check_recorded(&before, index, *sequence, proposal.proposer, (issuance, &BTreeSet::new()));

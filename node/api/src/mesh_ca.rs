@@ -4,14 +4,16 @@
 pub mod istio;
 pub mod linkerd;
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt::Display, net::IpAddr, sync::Arc, time::Duration};
 
+use carrack_authority::audit::Actor;
 use carrack_authority::{
     id::Digest,
     issuance::{Keeper, Review},
     spiffe::{Identity, Name},
 };
 use carrack_base::log;
+use carrack_daemon::audit::trail::{Refusal, RequestSource, RequestTrail, new_request_id};
 use carrack_daemon::server::{
     context::ServerContext,
     issuance::service::{DnsNameSelection, IssuanceCredential, IssueError, IssueRequest, RecordedLeaf},
@@ -21,6 +23,8 @@ use carrack_integrations::auth::kubernetes::{
 };
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
+
+use crate::audited_rpc;
 
 /// How long a newly started server waits to catch up with the Raft log before it reviews a token.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(7);
@@ -48,7 +52,15 @@ enum ReviewError {
 }
 
 impl Reviewer {
-    async fn review(&self, token: &str) -> Result<ReviewedAccount, ReviewError> {
+    /// Records a denied request for a certificate in the audit log.
+    fn audit_denial(&self, address: Option<IpAddr>, actor: Actor, reason: &dyn Display) {
+        let source = RequestSource { id: new_request_id(&*self.context.entropy), address, via: None };
+        let trail = RequestTrail::new(source, audited_rpc::ISSUE);
+        trail.set_actor(actor);
+        trail.refuse(&self.context, Refusal::Denied, reason);
+    }
+
+    async fn review(&self, token: &str, address: Option<IpAddr>) -> Result<ReviewedAccount, ReviewError> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(ReviewError::InvalidToken(format!("the token has more than {TOKEN_BYTES_MAX} bytes")));
         }
@@ -61,7 +73,10 @@ impl Reviewer {
         let name = &method.name;
         let reviewed = match self.context.kubernetes.authenticate(name, &settings, token).await {
             Ok(proven) => Ok(ReviewedAccount { method: name.clone(), account: proven.account }),
-            Err(KubernetesError::TokenRejected(why)) => Err(ReviewError::InvalidToken(why)),
+            Err(KubernetesError::TokenRejected(why)) => {
+                self.audit_denial(address, Actor::Unknown, &why);
+                Err(ReviewError::InvalidToken(why))
+            }
             Err(
                 trouble @ (KubernetesError::ReviewerToken(_) | KubernetesError::Unavailable(_) | KubernetesError::Busy),
             ) => {

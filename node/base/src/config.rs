@@ -5,6 +5,7 @@
 //! at bootstrap.
 
 pub mod agent;
+mod audit;
 pub mod duration;
 mod files;
 mod formation;
@@ -29,6 +30,7 @@ use std::{
     time::Duration,
 };
 
+pub use self::audit::AuditSettings;
 use carrack_authority::{
     ca_config::CaConfig,
     intention::Action,
@@ -84,6 +86,7 @@ pub struct Config {
     pub jwt: JwtSettings,
     /// The schedule of this server's backups.
     pub backup: BackupSettings,
+    pub audit: AuditSettings,
     /// Raft timeouts and snapshot settings.
     pub raft: RaftSettings,
     /// Log format and level.

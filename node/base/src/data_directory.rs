@@ -1,6 +1,7 @@
 //! A server's data directory, which holds its identity, keys, Raft log and snapshots. The directory is locked while a
 //! process uses it. It can be empty, initialized, or partially initialized after a crash.
 
+mod audit_files;
 mod identity;
 mod storage;
 
@@ -16,6 +17,7 @@ use carrack_raft::{OpenEngine, ports::Files};
 use uuid::Uuid;
 
 pub use self::{
+    audit_files::AuditFiles,
     identity::{IdentityError, NodeIdentity},
     storage::{DiskSpace, LocalDirectory, OpenStorageBackend, StorageBackend},
 };
@@ -36,7 +38,8 @@ const FOUNDER: &str = "founder";
 const KEYS: &str = "keys";
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snapshots";
-const AUDIT: &str = "audit";
+/// The subdirectory with the audit log.
+pub const AUDIT: &str = "audit";
 /// File with the secret that authorizes a remote client to bootstrap the ACL system, which creates the first management
 /// token.
 pub const BOOTSTRAP_SECRET: &str = "acl-bootstrap-secret";
@@ -203,6 +206,11 @@ impl DataDirectory {
     /// Opens the snapshot directory, which also holds the high-water file.
     pub fn snapshots(&self) -> Result<Arc<dyn Files>, DataDirectoryError> {
         self.place.snapshots().map_err(|source| io_error("open", &self.root.join(SNAPSHOTS), source))
+    }
+
+    /// Returns the files of the audit log, and the storage for its checkpoint.
+    pub fn audit(&self) -> (Arc<dyn AuditFiles>, Arc<dyn Files>) {
+        (self.place.audit(), self.files.clone())
     }
 
     /// Returns the free and total disk space, or `None` if the storage has no size limit.
@@ -395,7 +403,7 @@ impl DataDirectory {
     /// interrupted bootstrap or join.
     fn non_empty_parts(&self) -> Result<Vec<String>, DataDirectoryError> {
         let mut found = Vec::new();
-        for part in [KEYS, LOG, SNAPSHOTS, AUDIT] {
+        for part in [KEYS, LOG, SNAPSHOTS] {
             if self.has_entries(part)? {
                 found.push(part.to_owned());
             }

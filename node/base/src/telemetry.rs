@@ -7,5 +7,6 @@ pub mod hardening;
 pub mod labels;
 pub mod logs;
 pub mod metrics;
+pub mod problems;
 pub mod prometheus_text;
 pub mod traffic;

@@ -1,6 +1,7 @@
 //! The components of carrack's long-running roles: server, leader, agent and proxy.
 
 pub mod agent;
+pub mod audit;
 pub mod backup;
 pub mod leader;
 pub mod proxy;

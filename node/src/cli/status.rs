@@ -24,13 +24,22 @@ pub async fn run(client: &Client, output: &mut Output<'_>) -> Result<(), CliErro
 /// Prints only the problems. Returns [`CliError::Problems`] if there are any.
 pub async fn problems(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let answer = client.read(ROUTE, &[]).await?;
-    let problems = client.typed::<StatusResponse>(ROUTE, &answer)?.problems;
+    let status: StatusResponse = client.typed(ROUTE, &answer)?;
+    let problems = &status.problems;
     match output.format() {
         Format::Json => output.json(&serde_json::json!(problems))?,
-        Format::Table => problems.iter().try_for_each(|problem| output.line(&visible(problem)))?,
+        Format::Table => with_codes(&status).try_for_each(|problem| output.line(&visible(&problem)))?,
     }
     output.flush()?;
     if problems.is_empty() { Ok(()) } else { Err(CliError::Problems) }
+}
+
+/// Appends each problem's code to its message. Older servers send no codes.
+fn with_codes(status: &StatusResponse) -> impl Iterator<Item = String> {
+    status.problems.iter().enumerate().map(|(position, message)| match status.problem_details.get(position) {
+        Some(details) => format!("{message} [{}]", details.code),
+        None => message.clone(),
+    })
 }
 
 fn print(status: &StatusResponse, output: &mut Output<'_>) -> Result<(), CliError> {
@@ -94,7 +103,7 @@ fn print(status: &StatusResponse, output: &mut Output<'_>) -> Result<(), CliErro
     if let Some(ca) = &status.ca {
         print_ca(ca, output)?;
     }
-    for problem in &status.problems {
+    for problem in with_codes(status) {
         output.line("")?;
         output.message(&format!("problem: {problem}"))?;
     }

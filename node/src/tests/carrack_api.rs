@@ -61,6 +61,7 @@ async fn the_status_tells_what_an_operator_looks_at_first() {
         "Members",
         "NodeId",
         "NodeName",
+        "ProblemDetails",
         "Problems",
         "Role",
         "Secondary",

@@ -6,12 +6,13 @@ use carrack_api::http::{
     request::authorization::RoutePermission,
     routes::{NamespaceUse, ROUTES, Route},
 };
+use carrack_daemon::audit::trail::AuditAction;
 use serde_json::json;
 
 use super::datacenter::Datacenter;
 
 /// Rules that give one right on `web` and on this machine, and what comes with it.
-const GRANTS: [(&str, &[&str]); 12] = [
+const GRANTS: [(&str, &[&str]); 13] = [
     (r#"service "web" { policy = "read" intentions = "deny" }"#, &["service:read"]),
     (r#"service "web" { policy = "write" intentions = "deny" }"#, &["service:read", "service:write"]),
     (r#"service "web" { policy = "deny" intentions = "read" }"#, &["intention:read"]),
@@ -21,6 +22,7 @@ const GRANTS: [(&str, &[&str]); 12] = [
     (r#"operator = "write""#, &["operator:read", "operator:write", "namespace:read", "namespace:write"]),
     (r#"namespace "web" { policy = "read" }"#, &["namespace:read"]),
     (r#"namespace "web" { policy = "write" }"#, &["namespace:read", "namespace:write"]),
+    (r#"audit = "read""#, &["audit:read"]),
     (r#"acl = "read""#, &["acl:read"]),
     (r#"acl = "write""#, &["acl:read", "acl:write"]),
     (r#"agent_prefix "" { policy = "read" }"#, &["agent:read"]),
@@ -39,8 +41,9 @@ fn needed(route: &Route) -> Vec<&'static str> {
 fn request(route: &Route) -> Option<(String, String)> {
     let path = ["{service}", "{name}"].iter().fold(route.path.to_owned(), |path, part| path.replace(part, "web"));
     let path = ["{accessor}", "{id}"].iter().fold(path, |path, part| path.replace(part, "1"));
-    let path =
-        ["{member}", "{datacenter}", "{node}", "{mount}"].iter().fold(path, |path, part| path.replace(part, "absent"));
+    let path = ["{member}", "{server}", "{datacenter}", "{node}", "{mount}"]
+        .iter()
+        .fold(path, |path, part| path.replace(part, "absent"));
     let deny = json!({ "Action": "deny", "SourceName": "api", "DestinationName": "web" }).to_string();
     let question = json!({ "Target": "web", "ClientCertURI": "spiffe://test.carrack/ns/default/dc/dc1/svc/api" });
     let entry =
@@ -128,4 +131,27 @@ fn the_page_on_rights_says_what_the_table_says() {
         writeln!(page, "| `{} {}` | {rights} | {on} | {namespace} |", route.method, route.path).unwrap();
     }
     expect_test::expect_file!["../../../docs/reference/permissions.md"].assert_eq(&page);
+}
+
+#[test]
+fn every_writing_route_declares_an_audit_action_that_the_manual_lists() {
+    // The actions of the routes that take a body, but commit nothing except a certificate.
+    let read_only = [
+        "backup.plan",
+        "binding-rule.test",
+        "certificate.issue",
+        "connection.authorize",
+        "jwt-svid.issue",
+        "permission.check",
+        "policy.preview",
+    ];
+    let manual = include_str!("../../../docs/operations/audit.md");
+    for route in ROUTES.iter().filter(|route| route.method != "GET" || route.audit != AuditAction::READ) {
+        let is_declared = match route.audit {
+            AuditAction::Always(_) => true,
+            AuditAction::IfDenied(action) => read_only.contains(&action) && route.table.is_none(),
+        };
+        assert!(is_declared, "{} {} needs `.audited(ACTION)`", route.method, route.path);
+        assert!(manual.contains(&format!("`{}`", route.audit.name())), "the manual lacks {}", route.audit.name());
+    }
 }

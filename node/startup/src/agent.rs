@@ -273,7 +273,7 @@ impl Agent {
             api_state.metrics.clone(),
         );
         let accepted = accept(acceptor.with_fd_quota(ports.open_files.for_one_port()), listener, &mut tasks);
-        tasks.spawn(serve::serve(agent_api::router(&api_state), accepted, stop.subscribe()));
+        tasks.spawn(serve::serve(agent_api::router(&api_state), accepted, stop.subscribe(), api_state.entropy.clone()));
         Ok(Self { identity, directory, api_state, stop, tasks: Mutex::new(tasks) })
     }
 
@@ -339,7 +339,12 @@ impl Agent {
         let acceptor = acceptor.with_fd_quota(ports.open_files.divide_by(METRICS_SHARE_DIVISOR).for_one_port());
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         let accepted = accept(acceptor, listener, &mut tasks);
-        tasks.spawn(serve::serve(agent_api::monitoring_router(&self.api_state), accepted, self.stop.subscribe()));
+        tasks.spawn(serve::serve(
+            agent_api::monitoring_router(&self.api_state),
+            accepted,
+            self.stop.subscribe(),
+            self.api_state.entropy.clone(),
+        ));
         Ok(())
     }
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use carrack_api::http;
 use carrack_base::{
     config,
-    network::{Listen, Network},
-    open_files::OpenFileLimit,
+    network::Listen,
     telemetry::{labels::Port, metrics::Metrics},
     tls::acceptor::{Acceptor, ConnectionLimits},
 };
+use carrack_daemon::server::ports::ServerPorts;
 use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,
@@ -27,23 +27,23 @@ pub(super) struct EarlyListeners {
 
 impl EarlyListeners {
     pub(super) async fn serve(
-        network: &dyn Network,
+        ports: &ServerPorts,
         listen: &config::Listen,
-        open_files: OpenFileLimit,
         metrics: &Arc<Metrics>,
         progress: &watch::Sender<String>,
     ) -> Result<Self, ListenError> {
         let mut early = Self { hand_over: watch::Sender::new(false), acceptors: JoinSet::new() };
-        let quota = open_files.for_ports(STANDARD_LISTENER_COUNT).other;
+        let quota = ports.open_files.for_ports(STANDARD_LISTENER_COUNT).other;
         for (port, address) in [(Port::Http, listen.http), (Port::Metrics, listen.metrics)] {
-            let Some(mut listener) = bind_optional(network, port, address).await? else { continue };
+            let Some(mut listener) = bind_optional(&*ports.network, port, address).await? else { continue };
             let acceptor = Acceptor::plain(port, ConnectionLimits::HTTP, metrics.clone()).with_fd_quota(quota.clone());
             let (accepted, connections) = mpsc::channel(ACCEPT_QUEUE_MAX);
             let (router, hand_over) = (http::starting::router(progress.subscribe()), early.hand_over.subscribe());
+            let entropy = ports.entropy.clone();
             // This task exits by itself once the acceptor has stopped and the accepted connections are served.
             tokio::spawn(async move {
                 let never_stopped = watch::Sender::new(false);
-                http::serve::serve(router, ReceiverStream::new(connections), never_stopped.subscribe()).await;
+                http::serve::serve(router, ReceiverStream::new(connections), never_stopped.subscribe(), entropy).await;
             });
             early.acceptors.spawn(async move {
                 tokio::select! {

@@ -153,7 +153,7 @@ impl BoundListeners {
             let acceptor = Acceptor::bundle_endpoint(leaf.shown.clone(), clock, metrics.clone());
             let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
             let router = http::router(&api_state, http::Listener::Bundle);
-            tasks.spawn(http::serve::serve(router, accepted, stopped.clone()));
+            tasks.spawn(http::serve::serve(router, accepted, stopped.clone(), context.entropy.clone()));
         }
         let plain = |port, limits| Acceptor::plain(port, limits, metrics.clone());
         let https = self.https_identity.unwrap_or_else(|| identity.clone());
@@ -166,7 +166,12 @@ impl BoundListeners {
         ] {
             if let Some(listener) = listener {
                 let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
-                tasks.spawn(http::serve::serve(http::router(&api_state, kind), accepted, stopped.clone()));
+                tasks.spawn(http::serve::serve(
+                    http::router(&api_state, kind),
+                    accepted,
+                    stopped.clone(),
+                    context.entropy.clone(),
+                ));
             }
         }
         tasks.spawn(keep_leaves_fresh(api_state, stopped));

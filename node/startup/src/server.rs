@@ -98,6 +98,9 @@ impl Server {
         self.stop.raft_port.send_replace(true);
         // Shut down the replica first, because the peers' replication streams stay open until then.
         self.context.replica.shutdown().await;
+        if let Some(audit) = &self.context.audit {
+            audit.close(self.context.replica.cluster_time()).await;
+        }
         join_or_abort("the connections of the Raft listener", raft_port, RAFT_LISTENER_STOP_TIMEOUT).await;
     }
 }

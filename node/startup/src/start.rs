@@ -5,7 +5,10 @@ use std::{
     sync::{Arc, Mutex, atomic::AtomicBool},
 };
 
-use carrack_api::wan::{WanParts, WanService};
+use carrack_api::{
+    audit_objects,
+    wan::{WanParts, WanService},
+};
 use carrack_authority::{
     intention::{Action, DefaultPolicy},
     member::Addresses,
@@ -17,7 +20,6 @@ use carrack_base::{
     telemetry::{metrics::Metrics, traffic::Traffic},
     tls::{clock::TlsClock, identity::ServerIdentity},
 };
-use carrack_daemon::backup::Backups;
 use carrack_daemon::server::{
     agent_feed::{overdue_agents::OverdueAgents, shared_messages::SharedMessages, topics::Topics},
     cluster::{discovery::PeerDiscovery, peer_health::PeerHealth, transport::Transport},
@@ -37,6 +39,10 @@ use carrack_daemon::server::{
     ports::ServerPorts,
     reconciler::TaskErrors,
 };
+use carrack_daemon::{
+    audit::{AuditLog, AuditPorts},
+    backup::Backups,
+};
 use carrack_federation::secondary::SecondaryStatus;
 use carrack_integrations::{
     auth::kubernetes::{
@@ -45,7 +51,10 @@ use carrack_integrations::{
     },
     provider::{BuiltinProvider, Providers, external::ExternalProviderPorts},
 };
-use carrack_raft::{Replica, ReplicaOptions, ReplicaPorts, Tuning, ports::ListenerProbe};
+use carrack_raft::{
+    Replica, ReplicaOptions, ReplicaPorts, Tuning,
+    ports::{AuditSink, ListenerProbe},
+};
 use futures::future::FutureExt;
 use tokio::sync::watch;
 
@@ -100,7 +109,7 @@ pub(super) async fn start(
     let is_restored = matches!(start, StartMode::Restored);
     let reattach_with = if let StartMode::Reattach(token) = &start { Some(token.clone()) } else { None };
     let metrics = Arc::new(Metrics::new());
-    let early = EarlyListeners::serve(&*ports.network, &config.listen, ports.open_files, &metrics, &progress).await;
+    let early = EarlyListeners::serve(&ports, &config.listen, &metrics, &progress).await;
     // An error in the data directory or the token is more useful than a port conflict, but formation can wait forever.
     let early = match early {
         Err(error) if matches!(start, StartMode::FormOrJoin { .. }) => return Err(error.into()),
@@ -135,6 +144,7 @@ pub(super) struct OpenedServer {
     data: Arc<DataDirectory>,
     metrics: Arc<Metrics>,
     replica: Replica,
+    audit: Option<Arc<AuditLog>>,
 }
 
 /// The channels on which API handlers receive updates from background tasks.
@@ -201,11 +211,24 @@ impl ServerBuilder {
         let transport = Arc::new(transport.map_err(StartError::OwnKeys)?);
         let metrics = self.metrics.clone();
         let clock = CertificateClock::new(self.ports.wall_clock.clone());
-        let replica = self.open_replica(is_first, &data, &identity, &transport, &metrics, &clock.tls()).await?;
+        let audit = self.start_audit_log(&data, &identity)?;
+        let replica = self.open_replica(is_first, &data, &identity, &transport, audit.clone(), &clock.tls()).await?;
         clock.attach_replica(replica.clone());
         data.write_identity(&identity)?;
         transport.update_trust(&replica.state().state).map_err(StartError::OwnKeys)?;
-        Ok(OpenedServer { identity, transport, clock, data, metrics, replica })
+        Ok(OpenedServer { identity, transport, clock, data, metrics, replica, audit })
+    }
+
+    fn start_audit_log(
+        &self,
+        data: &DataDirectory,
+        identity: &NodeIdentity,
+    ) -> Result<Option<Arc<AuditLog>>, StartError> {
+        let ((files, checkpoint), workers) = (data.audit(), self.ports.workers.clone());
+        let ports =
+            AuditPorts { files, checkpoint, workers, metrics: self.metrics.clone(), describe: audit_objects::describe };
+        AuditLog::start(&self.config.audit, identity.datacenter.clone(), identity.name.clone(), ports)
+            .map_err(StartError::Audit)
     }
 
     /// Creates the pool of connections to other datacenters.
@@ -235,7 +258,7 @@ impl ServerBuilder {
         data: &DataDirectory,
         identity: &NodeIdentity,
         transport: &Arc<Transport>,
-        metrics: &Arc<Metrics>,
+        audit: Option<Arc<AuditLog>>,
         clock: &TlsClock,
     ) -> Result<Replica, StartError> {
         let is_alone = data.is_recovery_requested()?;
@@ -263,12 +286,13 @@ impl ServerBuilder {
             engine: data.log(),
             files: data.snapshots()?,
             workers: self.ports.workers.clone(),
-            dialer: Arc::new(transport.dialer(self.ports.network.clone(), clock, metrics)),
+            dialer: Arc::new(transport.dialer(self.ports.network.clone(), clock, &self.metrics)),
             directory: transport.peers.clone(),
             wall_clock: self.ports.wall_clock.clone(),
             entropy: self.ports.entropy.clone(),
             fatal: self.ports.fatal.clone(),
             observer: self.ports.observer.clone(),
+            audit: audit.map(|audit| audit as Arc<dyn AuditSink>),
             survivor: is_alone.then(|| self.connect_probe()),
         };
         Ok(Replica::open(options, ports).await?)
@@ -361,6 +385,7 @@ impl ServerBuilder {
             halt_seen: HaltTimer::default(),
             overdue_agents: OverdueAgents::default(),
             backups: Backups::new(self.ports.workers.clone()),
+            audit: opened.audit.clone(),
             has_caught_up: AtomicBool::new(false),
         })
     }

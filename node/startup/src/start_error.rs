@@ -20,6 +20,8 @@ pub enum StartError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Data(#[from] DataDirectoryError),
+    #[error("cannot start the audit log's threads")]
+    Audit(#[source] std::io::Error),
     /// The key store cannot be opened.
     #[error("cannot open the key store in the data directory {path}", path = path.display())]
     Keys {

@@ -242,5 +242,8 @@ pub(super) fn start_streams(
     tasks.spawn(peer_health::monitor_peers(context.clone(), stopped.clone()));
     tasks.spawn(context.topics.clone().run(stopped.clone()));
     tasks.spawn(record_flows(context.clone(), stopped.clone()));
+    if let Some(audit) = context.audit.clone() {
+        tasks.spawn(audit.flush_periodically(replica.clone(), stopped.clone()));
+    }
     tasks.spawn(refresh_metrics(context.clone(), stopped.clone()));
 }

@@ -87,6 +87,8 @@ kinds! {
     BackupHead = 11,
     /// The trailer of a backup: [`super::backup::BackupSignature`].
     BackupSignature = 12,
+    /// Like `Commands`, followed by the origin of each command. It is written from feature level 3.
+    AttributedCommands = 13,
     /// A Raft protocol message between two servers.
     RaftMessage = 64,
     /// Commands that a server forwards to the leader.
@@ -97,6 +99,8 @@ kinds! {
     SnapshotPiece = 67,
     /// One part of the records that a secondary hands back to a primary.
     Handback = 68,
+    /// The origin of each command that a server forwards to the leader.
+    Origins = 69,
 }
 
 /// An error from decoding an envelope.

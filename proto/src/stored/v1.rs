@@ -43,7 +43,7 @@ pub struct Membership {
 pub enum Payload {
     /// A no-op, which a new leader appends as its first entry.
     Blank,
-    /// The entry's state machine commands, encoded as an envelope of kind `Commands`.
+    /// The entry's state machine commands, encoded as an envelope of kind `Commands` or `AttributedCommands`.
     Commands(Bytes),
     /// A membership change.
     Membership(Membership),

@@ -14,6 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use carrack_authority::{
+    audit::Origin,
     command::Command,
     id::{FeatureLevel, NodeId, StoreId},
 };
@@ -143,9 +144,18 @@ impl RpcService {
         })
     }
 
-    async fn forward_all(&self, peer: NodeId, commands: Vec<Command>, wait: Duration) -> Vec<ForwardResult> {
+    async fn forward_all(
+        &self,
+        peer: NodeId,
+        commands: Vec<Command>,
+        origins: Vec<Option<Origin>>,
+        wait: Duration,
+    ) -> Vec<ForwardResult> {
         let deadline = Instant::now() + wait.min(FORWARD_WAIT_MAX);
-        let proposed = commands.into_iter().map(|command| self.core.propose_forwarded(peer, command, deadline));
+        let mut origins = origins.into_iter();
+        let proposed = commands
+            .into_iter()
+            .map(|command| self.core.propose_forwarded(peer, command, origins.next().flatten(), deadline));
         join_all(proposed).await.into_iter().map(to_forward_result).collect()
     }
 }
@@ -335,7 +345,7 @@ impl Raft for RpcService {
 
     async fn forward(&self, request: Request<ForwardRequest>) -> GrpcResult<ForwardResponse> {
         let peer = self.peer(&request).await?;
-        let ForwardRequest { commands, wait_ms, reads } = request.into_inner();
+        let ForwardRequest { commands, wait_ms, reads, origins } = request.into_inner();
         let commands: Vec<Command> =
             stored::decode(Kind::Forward, &commands).map_err(|error| Status::invalid_argument(error.to_string()))?;
         if commands.len() > FORWARD_COMMANDS_MAX {
@@ -348,7 +358,9 @@ impl Raft for RpcService {
                 "the request contains a command that only the leader may propose, and that cannot be forwarded",
             ));
         }
-        let answers = self.forward_all(peer, commands, Duration::from_millis(wait_ms.into())).await;
+        let origins = if origins.is_empty() { Ok(Vec::new()) } else { stored::decode(Kind::Origins, &origins) };
+        let origins = origins.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let answers = self.forward_all(peer, commands, origins, Duration::from_millis(wait_ms.into())).await;
         let level = self.core.level().max(FeatureLevel(reads));
         let answers: Vec<ForwardResult> = answers.into_iter().map(|answer| answer.readable_at(level)).collect();
         let outcomes = stored::encode(Kind::Outcomes, Schema::FIRST, &answers).map_err(internal)?;

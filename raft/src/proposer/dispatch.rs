@@ -5,8 +5,10 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use carrack_authority::{
+    audit::Origin,
     command::Command,
     id::{FeatureLevel, NodeId},
+    levels::AUDIT,
     outcome::Outcome,
     time::Timestamp,
 };
@@ -242,7 +244,20 @@ pub(super) fn encode_entry(
     let proposals =
         pending.iter().map(|pending| BorrowedProposal { proposer: pending.proposer, command: &pending.command });
     let entry = BorrowedEntry { stamp, proposals: proposals.collect() };
-    stored::encode(Kind::Commands, Schema::for_level(level), &entry).map(Bytes::from)
+    let bytes = match origins(pending) {
+        // A proposer that attaches an origin has applied the upgrade, possibly before this server.
+        Some(origins) => {
+            stored::encode(Kind::AttributedCommands, Schema::for_level(level.max(AUDIT)), &(entry, origins))
+        }
+        None => stored::encode(Kind::Commands, Schema::for_level(level), &entry),
+    };
+    bytes.map(Bytes::from)
+}
+
+/// Returns the origin of each proposal, or `None` if no proposal has one.
+fn origins(pending: &[PendingProposal]) -> Option<Vec<Option<&Origin>>> {
+    let origins = pending.iter().map(|pending| pending.origin.as_deref());
+    origins.clone().any(|origin| origin.is_some()).then(|| origins.collect())
 }
 
 /// Submits a log entry to openraft. The proposals in the batch `flight` receive their outcomes when the entry is
@@ -269,8 +284,11 @@ async fn forward(
     flight: InFlightBatch,
 ) {
     let commands: Vec<&Command> = flight.pending().iter().map(|pending| &pending.command).collect();
-    let commands = match encode_commands(&commands) {
-        Ok(commands) => commands,
+    let origins =
+        origins(flight.pending()).map(|origins| stored::encode(Kind::Origins, Schema::for_level(AUDIT), &origins));
+    let (commands, origins) = match encode_commands(&commands).and_then(|commands| Ok((commands, origins.transpose()?)))
+    {
+        Ok((commands, origins)) => (commands, origins.unwrap_or_default().into()),
         Err(error) => {
             tracing::error!(%error, "cannot encode commands for forwarding to the leader");
             return;
@@ -282,7 +300,9 @@ async fn forward(
     let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
     let mut client = links.control(node, address);
     // The leader responds by its deadline at the latest, so wait only slightly longer than that.
-    match timeout(wait + RETRY_DELAY, client.forward(ForwardRequest { commands, wait_ms, reads: reads.0 })).await {
+    match timeout(wait + RETRY_DELAY, client.forward(ForwardRequest { commands, wait_ms, reads: reads.0, origins }))
+        .await
+    {
         Ok(Ok(response)) => match stored::decode::<Vec<ForwardResult>>(Kind::Outcomes, &response.get_ref().outcomes) {
             Ok(answers) => flight.complete_forwarded(answers),
             Err(error) => {

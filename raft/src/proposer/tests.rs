@@ -34,7 +34,16 @@ fn pending(
     let deadline = Instant::now() + Duration::from_secs(5);
     let proposer = NodeId(2);
     (
-        PendingProposal { command, bytes, proposer, is_forwarded: false, is_maybe_proposed: false, deadline, reply },
+        PendingProposal {
+            command,
+            origin: None,
+            bytes,
+            proposer,
+            is_forwarded: false,
+            is_maybe_proposed: false,
+            deadline,
+            reply,
+        },
         outcome,
     )
 }
@@ -122,16 +131,17 @@ async fn a_borrowed_entry_is_written_as_an_owned_one() {
 async fn a_full_queue_and_a_large_command_are_refused_at_once() {
     let (proposer, mut queue) = Proposer::new();
     let deadline = Instant::now() + Duration::from_secs(5);
-    let waiting: Vec<_> =
-        (0..=QUEUE_MAX).map(|_| Box::pin(proposer.propose(unsafe_to_repeat(), NodeId(1), false, deadline))).collect();
+    let waiting: Vec<_> = (0..=QUEUE_MAX)
+        .map(|_| Box::pin(proposer.propose(unsafe_to_repeat(), None, NodeId(1), false, deadline)))
+        .collect();
     let first = futures::future::select_all(waiting).await;
     assert_eq!((first.0, first.1), (Err(ProposeError::Overloaded), QUEUE_MAX));
     queue.close();
-    let stopped = proposer.propose(unsafe_to_repeat(), NodeId(1), false, deadline).await;
+    let stopped = proposer.propose(unsafe_to_repeat(), None, NodeId(1), false, deadline).await;
     assert_eq!(stopped, Err(ProposeError::Stopped));
     let mut addresses = Addresses { raft: String::new(), grpc: String::new(), wan: None };
     addresses.raft = "a".repeat(COMMAND_BYTES_MAX);
     let large = Command::AnnounceServer { node: NodeId(1), addresses, supports: FeatureLevel(1) };
-    let refused = proposer.propose(large, NodeId(1), false, deadline).await;
+    let refused = proposer.propose(large, None, NodeId(1), false, deadline).await;
     assert!(matches!(refused, Err(ProposeError::TooLarge { .. })));
 }

@@ -28,7 +28,9 @@ use crate::{
     leader_clock::{ClockStatus, ClockTask, LeaderClock, VoterClockPoller},
     log_store::{LogError, LogOwner, LogPorts, LogStore, OpenEngine},
     network::{Identity, LeaderContact, Network, PeerChannels, Transfers},
-    ports::{ApplyObserver, Dialer, Entropy, FatalHook, Files, ListenerProbe, PeerDirectory, WallClock, Workers},
+    ports::{
+        ApplyObserver, AuditSink, Dialer, Entropy, FatalHook, Files, ListenerProbe, PeerDirectory, WallClock, Workers,
+    },
     proposer::{Dispatcher, Proposer},
     reads::{ReadTask, Reader},
     runtime,
@@ -85,6 +87,8 @@ pub struct ReplicaPorts {
     pub fatal: FatalHook,
     /// Optional hook that observes applied entries.
     pub observer: Option<Arc<dyn ApplyObserver>>,
+    /// The audit log, unless it is disabled.
+    pub audit: Option<Arc<dyn AuditSink>>,
     /// Enables single-server recovery, for when all other servers are permanently lost. The function checks whether one
     /// of them is in fact still listening.
     pub survivor: Option<ListenerProbe>,
@@ -175,7 +179,10 @@ impl Replica {
         }
         let digests = Arc::new(StateDigests::new(node, tuning.told_every));
         let (compared, observer) = (digests.clone(), ports.observer);
-        let machine = StateMachine::new(loaded, supports, snapshots.clone(), compared, observer, fatal.clone());
+        let mut machine = StateMachine::new(loaded, supports, snapshots.clone(), compared, observer, fatal.clone());
+        if let Some(audit) = ports.audit {
+            machine.set_audit_sink(audit, log.durable_index());
+        }
         let published = machine.published();
         let identity = Identity { node, store, cluster };
         let (sending, purging) = (Arc::<Transfers>::default(), Arc::<AtomicU64>::default());

@@ -389,6 +389,7 @@ impl Cluster {
         let log = directory.join("log");
         let probe = self.world.probe.clone();
         ReplicaPorts {
+            audit: None,
             files: Arc::new(Probed(Directory::open(directory).unwrap(), probe.clone())),
             engine: Box::new(move || Ok(Box::new(Probed(SledEngine::open(&log)?, probe)))),
             workers: Arc::new(Probed(threads, self.world.probe.clone())),

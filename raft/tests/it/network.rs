@@ -67,7 +67,8 @@ async fn malformed_messages_are_refused_and_change_nothing() {
     let stream = request(futures::stream::iter([junk()]), 2, store(2), &ours);
     let mut answers = client.stream_append(stream).await.unwrap().into_inner();
     assert_eq!(answers.message().await.unwrap_err().code(), Code::InvalidArgument);
-    let forward = ForwardRequest { commands: vec![1, 2, 3].into(), wait_ms: u32::MAX, reads: 0 };
+    let forward =
+        ForwardRequest { commands: vec![1, 2, 3].into(), origins: Default::default(), wait_ms: u32::MAX, reads: 0 };
     let refused = client.forward(request(forward, 2, store(2), &ours)).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
     let huge = Message { envelope: vec![0; 9 << 20].into(), form: None };

@@ -1,10 +1,12 @@
 //! Implements the file storage trait on a simulated disk, for one directory and one process.
 
 use std::{
+    collections::BTreeMap,
     io::{Error, ErrorKind, Read, Result, Write},
     sync::{Arc, MutexGuard},
 };
 
+use carrack_base::data_directory::AuditFiles;
 use carrack_raft::ports::{Files, NewFile};
 use rand::RngExt;
 
@@ -68,6 +70,49 @@ impl Files for DiskFiles {
             state.journal.note(DiskEvent::FileRemoved { area, name });
         }
         Ok(())
+    }
+}
+
+impl AuditFiles for DiskFiles {
+    fn list(&self) -> Result<BTreeMap<String, u64>> {
+        let state = self.state()?;
+        let files = state.files.areas.get(&*self.area).into_iter().flat_map(|area| &area.written);
+        Ok(files.map(|(name, content)| (name.clone(), content.len() as u64)).collect())
+    }
+
+    fn read(&self, name: &str, offset: u64, length: u64) -> Result<Vec<u8>> {
+        let content = Files::read(self, name)?.ok_or(ErrorKind::NotFound)?;
+        let [start, end] =
+            [offset, offset + length].map(|at| usize::try_from(at).unwrap_or(usize::MAX).min(content.len()));
+        Ok(content[start..end].to_vec())
+    }
+
+    /// A failed write leaves a random part of the bytes in the file.
+    fn append(&self, name: &str, bytes: &[u8]) -> Result<()> {
+        let mut state = self.state()?;
+        let checked = state.check_file_write(bytes.len());
+        let length = match &checked {
+            Ok(()) => bytes.len(),
+            Err(error) if error.kind() == ErrorKind::StorageFull => 0,
+            Err(_) => state.random.random_range(0..=bytes.len()),
+        };
+        let content = [state.files.get(&self.area, name).map_or(&[][..], |content| content), &bytes[..length]].concat();
+        let is_durable = checked.is_ok() && !state.faults.lies_about_files;
+        state.files.put(&self.area, name, content.into(), is_durable);
+        // The journal gets only the new bytes, so that the searches for secrets do not scan the whole file again.
+        let (area, name, bytes) = (self.area.to_string(), name.to_owned(), bytes[..length].into());
+        state.journal.note(DiskEvent::FileReplaced { area, name, bytes, is_told: checked.is_ok() });
+        checked
+    }
+
+    fn truncate(&self, name: &str, length: u64) -> Result<()> {
+        let content = AuditFiles::read(self, name, 0, length)?;
+        self.state()?.files.put(&self.area, name, content.into(), true);
+        Ok(())
+    }
+
+    fn remove(&self, name: &str) -> Result<()> {
+        Files::remove(self, name)
     }
 }
 

@@ -186,6 +186,7 @@ const fn is_about_decisions(command: &Command) -> bool {
             | Command::RevokeIssuer { .. }
             | Command::RevokeRoot { .. }
             | Command::PutToken { .. }
+            | Command::PutLoginToken { .. }
             | Command::BootstrapAcl { .. }
             | Command::DeleteToken { .. }
             | Command::ReplicateFromPrimary(_)

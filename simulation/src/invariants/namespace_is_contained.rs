@@ -16,7 +16,11 @@ pub(super) struct NamespaceIsContained;
 impl Invariant for NamespaceIsContained {
     fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
-            let (Command::PutToken { token, .. }, Outcome::Done) = (&proposal.command, outcome) else { continue };
+            let (Command::PutToken { token, .. } | Command::PutLoginToken { token, .. }, Outcome::Done) =
+                (&proposal.command, outcome)
+            else {
+                continue;
+            };
             let Some(author) = token.description.strip_prefix(WRITTEN_BY) else { continue };
             let namespace = applied.after.namespace_of(token);
             if namespace.as_str() != author {

@@ -73,7 +73,12 @@ impl Invariant for NoIssueAfterDelete {
         let tokens = self.tokens.entry(scene.datacenter).or_default();
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             match (&proposal.command, outcome) {
-                (Command::PutToken { token, .. } | Command::BootstrapAcl { token, .. }, Outcome::Done) => {
+                (
+                    Command::PutToken { token, .. }
+                    | Command::PutLoginToken { token, .. }
+                    | Command::BootstrapAcl { token, .. },
+                    Outcome::Done,
+                ) => {
                     tokens.own.insert(token.accessor, token.clone());
                 }
                 (Command::DeleteToken { accessor }, Outcome::Done) => {

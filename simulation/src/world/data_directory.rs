@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use carrack_base::{
-    data_directory::StorageBackend,
+    data_directory::{AuditFiles, StorageBackend},
     keys::store::{KeyStore, KeyStoreError},
 };
 use carrack_raft::{OpenEngine, ports::Files};
@@ -28,6 +28,10 @@ impl StorageBackend for DiskDataDirectory {
 
     fn snapshots(&self) -> io::Result<Arc<dyn Files>> {
         Ok(self.0.files("snapshots"))
+    }
+
+    fn audit(&self) -> Arc<dyn AuditFiles> {
+        self.0.audit_files()
     }
 
     fn has_entries(&self, part: &str) -> io::Result<bool> {

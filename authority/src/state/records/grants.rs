@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{InvalidSnapshot, contradiction, ensure_unique};
 use crate::{
-    acl::{Policy, Role, Token},
+    acl::{AccessorId, Policy, Role, Token},
     intention::Intention,
     state::State,
     time::Timestamp,
@@ -20,6 +20,17 @@ impl State {
         }
         self.acl.put_token(token);
         Ok(())
+    }
+
+    pub(super) fn put_login_subject_record(
+        &mut self,
+        accessor: AccessorId,
+        subject: Arc<str>,
+    ) -> Result<(), InvalidSnapshot> {
+        if !self.acl.tokens.contains_key(&accessor) {
+            return Err(contradiction(format!("the login identity of token {accessor}"), "the token does not exist"));
+        }
+        ensure_unique("a token's login identity", self.acl.login_subjects.insert(accessor, subject))
     }
 
     pub(super) fn put_shadowed_token_record(&mut self, token: Arc<Token>) -> Result<(), InvalidSnapshot> {

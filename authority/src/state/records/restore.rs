@@ -42,6 +42,7 @@ impl State {
             }
             StateRecord::Issuance(record) => Ok(self.issuances.restore(record, holders)?),
             StateRecord::Token(token) => self.put_token_record(token),
+            StateRecord::LoginSubject(accessor, subject) => self.put_login_subject_record(accessor, subject),
             StateRecord::Policy(policy) => self.put_policy_record(policy),
             StateRecord::Modified(key, revision) => {
                 ensure_unique("a table's revision", self.modified.insert(key, revision))

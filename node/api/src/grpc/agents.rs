@@ -8,6 +8,7 @@ mod token_lookups;
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use axum::http::StatusCode;
+use carrack_authority::audit::Actor;
 use carrack_authority::{
     Command, Outcome, Rejection,
     acl::token::agent_secret_digest,
@@ -20,6 +21,7 @@ use carrack_authority::{
     x509::csr::{CsrLimits, VerifiedCsr},
 };
 use carrack_base::{http_date, log, tls::peer::PeerIdentity};
+use carrack_daemon::audit::trail::{AuditAction, RequestTrail};
 use carrack_daemon::server::{
     agent_feed::shared_messages::bundle,
     context::ServerContext,
@@ -39,6 +41,7 @@ use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 
 use super::certificates::{TOKEN_LOOKUP_TIMEOUT, TOKEN_LOOKUPS_MAX, issue_error_status};
 use crate::{
+    audited_rpc,
     http::{
         ApiState,
         unix::{HostProgram, log_in_program},
@@ -77,9 +80,9 @@ impl AgentsService {
         }
     }
 
-    async fn admit(&self, command: Command) -> Result<(), Status> {
+    async fn admit(&self, command: Command, trail: &RequestTrail) -> Result<(), Status> {
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
-        let proposed = self.context.replica.propose(command, deadline).await.map_err(|error| match error {
+        let proposed = trail.propose(&self.context, command, deadline).await.map_err(|error| match error {
             ProposeError::Overloaded => Status::resource_exhausted(error.to_string()),
             error => Status::unavailable(format!("{error}; it is safe to retry the request")),
         })?;
@@ -198,8 +201,18 @@ impl agents_server::Agents for AgentsService {
 
 impl AgentsService {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<OwnCertificate>, Status> {
+        let trail = audited_rpc::trail(&self.context, &request, AuditAction::Always("agent.join"));
+        audited_rpc::finish(&self.context, &trail, self.admit_with_token(request, &trail).await)
+    }
+
+    async fn admit_with_token(
+        &self,
+        request: Request<JoinRequest>,
+        trail: &RequestTrail,
+    ) -> Result<Response<OwnCertificate>, Status> {
         let from = request.extensions().get::<PeerIdentity>().map(|peer| peer.address.ip());
         let JoinRequest { secret, node_name, csr } = request.into_inner();
+        trail.set_target("agent/{name}", Some(node_name.clone()));
         self.authenticate(&secret).await?;
         let invalid = |error: &dyn std::error::Error| Status::invalid_argument(error.to_string());
         let node = Name::parse("node name", &node_name).map_err(|error| invalid(&error))?;
@@ -212,7 +225,8 @@ impl AgentsService {
         let former = self.context.replica.state().state.agent(&node).cloned();
         let former = former.filter(|former| former.public_key != public_key);
         let connected = former.and_then(|former| connected_address(&former, &self.context));
-        self.admit(Command::AdmitAgent { secret, node: node.clone(), public_key }).await?;
+        trail.set_actor(Actor::Agent(node.clone()));
+        self.admit(Command::AdmitAgent { secret, node: node.clone(), public_key }, trail).await?;
         log::info!(%node, "an agent joined");
         if let Some(former) = connected {
             log::error!(
@@ -232,16 +246,20 @@ impl AgentsService {
     async fn leave(&self, request: Request<Nothing>) -> Result<Response<Nothing>, Status> {
         let agent = authenticate_agent(&request, &self.context)?;
         let node = agent.node.clone();
-        self.admit(Command::RemoveAgent { node: node.clone(), expected: agent.modified }).await?;
+        let trail = audited_rpc::trail(&self.context, &request, AuditAction::Always("agent.leave"));
+        trail.set_actor(Actor::Agent(node.clone()));
+        let removed = self.admit(Command::RemoveAgent { node: node.clone(), expected: agent.modified }, &trail).await;
+        audited_rpc::finish(&self.context, &trail, removed)?;
         log::info!(%node, "an agent has left");
         Ok(Response::new(Nothing {}))
     }
 
     async fn log_in(&self, request: Request<Caller>) -> Result<Response<LoggedIn>, Status> {
         let agent = authenticate_agent(&request, &self.context)?;
+        let trail = audited_rpc::trail(&self.context, &request, AuditAction::Always("login"));
         let Caller { auth_method, uid, gid, user, group, path } = request.into_inner();
         let program = HostProgram { auth_method, uid, gid, user, group, path };
-        let secret = log_in_program(&self.api_state, &agent.node, &program).await.map_err(|error| {
+        let secret = log_in_program(&self.api_state, &agent.node, &program, trail.clone()).await.map_err(|error| {
             let text = error.to_string();
             match error.status_and_code().0 {
                 StatusCode::FORBIDDEN => Status::permission_denied(text),
@@ -249,7 +267,8 @@ impl AgentsService {
                 status if status.is_client_error() => Status::invalid_argument(text),
                 _ => Status::unavailable(text),
             }
-        })?;
+        });
+        let secret = audited_rpc::finish(&self.context, &trail, secret)?;
         Ok(Response::new(LoggedIn { secret: secret.as_bytes().to_vec().into() }))
     }
 

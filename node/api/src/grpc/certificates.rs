@@ -9,6 +9,7 @@ use carrack_authority::{
     stable_text::{PERMISSION_DENIED, RATE_LIMITED},
 };
 use carrack_base::tls::peer::PeerIdentity;
+use carrack_daemon::audit::trail::RequestTrail;
 use carrack_daemon::server::{
     context::ServerContext,
     error_reason::ERROR_REASON,
@@ -25,7 +26,7 @@ use tonic::{
 };
 
 use super::agents::agent_process_id;
-use crate::{http::request::parameters::parse_uuid, rpcs::rpcs};
+use crate::{audited_rpc, http::request::parameters::parse_uuid, rpcs::rpcs};
 
 /// The maximum number of concurrent token lookups at the leader. An unauthenticated client can cause a round trip with
 /// each random UUID.
@@ -105,6 +106,16 @@ impl certificates_server::Certificates for CertificatesService {
 
 impl CertificatesService {
     async fn sign(&self, request: Request<SignRequest>) -> Result<Response<SignResponse>, Status> {
+        let trail = audited_rpc::trail(&self.context, &request, audited_rpc::ISSUE);
+        audited_rpc::finish(&self.context, &trail, self.issue(request, &trail).await)
+    }
+
+    async fn issue(
+        &self,
+        request: Request<SignRequest>,
+        trail: &RequestTrail,
+    ) -> Result<Response<SignResponse>, Status> {
+        trail.set_secret(token_secret(request.metadata()).and_then(parse_uuid).as_ref());
         let token = self.authenticate(request.metadata()).await?;
         request.extensions().get::<PeerIdentity>().into_iter().for_each(|peer| peer.place.mark_authenticated());
         let (agent, process) = (self.calling_agent(&request), agent_process_id(request.metadata()));

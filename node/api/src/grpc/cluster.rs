@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use carrack_authority::{
     Command, Outcome, Rejection, State, WatchKey,
     acl::token::join_secret_digest,
+    audit::Actor,
     id::{FeatureLevel, NodeId, StoreId},
     member::{Addresses, AdmitServer},
     root::Ca,
@@ -13,25 +14,34 @@ use carrack_authority::{
     x509::csr::{CsrLimits, VerifiedServerCsr},
 };
 use carrack_base::{keys::sealing::Recipient, log, tls::peer::PeerIdentity};
-use carrack_daemon::leader::fence::handle_fence_request;
 use carrack_daemon::server::{
     cluster::leadership_transfer::transfer_as_leader,
     context::ServerContext,
     monitoring::reports::{has_recorded_key, server_report},
     reconciler::PROPOSE_TIMEOUT,
 };
+use carrack_daemon::{
+    audit::{
+        query,
+        trail::{AuditAction, RequestTrail},
+    },
+    leader::fence::handle_fence_request,
+};
 use carrack_proto::server::{
-    FenceRequest, FenceResponse, FindRequest, FindResponse, JoinRequest, JoinResponse, Peer, ReportRequest,
-    ReportResponse, TransferLeadershipRequest, TransferLeadershipResponse, cluster_server,
+    FenceRequest, FenceResponse, FindRequest, FindResponse, JoinRequest, JoinResponse, Peer, ReadAuditLogRequest,
+    ReadAuditLogResponse, ReportRequest, ReportResponse, TransferLeadershipRequest, TransferLeadershipResponse,
+    cluster_server,
 };
 use carrack_raft::ProposeError;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use crate::rpcs::rpcs;
+use crate::{audited_rpc, rpcs::rpcs};
 
 /// How long a join waits for the leader to sign the new server's certificate.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) const SERVER_JOIN: AuditAction = AuditAction::Always("server.join");
 
 /// The implementation of the `ClusterService` gRPC service.
 pub(super) struct ClusterService {
@@ -56,9 +66,9 @@ impl ClusterService {
         }
     }
 
-    pub(super) async fn admit(&self, command: Command) -> Result<NodeId, Status> {
+    pub(super) async fn admit(&self, command: Command, trail: &RequestTrail) -> Result<NodeId, Status> {
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
-        let proposed = self.context.replica.propose(command, deadline).await;
+        let proposed = trail.propose(&self.context, command, deadline).await;
         let proposed = proposed.map_err(|error| match error {
             ProposeError::Overloaded => Status::resource_exhausted(error.to_string()),
             error => Status::unavailable(format!("{error}; it is safe to retry the join")),
@@ -97,6 +107,7 @@ impl cluster_server::Cluster for ClusterService {
         fence(FenceRequest) -> FenceResponse;
         find(FindRequest) -> FindResponse;
         join(JoinRequest) -> JoinResponse;
+        read_audit_log(ReadAuditLogRequest) -> ReadAuditLogResponse;
         report(ReportRequest) -> ReportResponse;
         transfer_leadership(TransferLeadershipRequest) -> TransferLeadershipResponse;
     }
@@ -123,6 +134,14 @@ impl ClusterService {
         Ok(())
     }
 
+    async fn read_audit_log(
+        &self,
+        request: Request<ReadAuditLogRequest>,
+    ) -> Result<Response<ReadAuditLogResponse>, Status> {
+        self.authenticate_member(&request, request.get_ref().node_id)?;
+        query::serve_peer(&self.context, request.into_inner()).await.map(Response::new)
+    }
+
     async fn report(&self, request: Request<ReportRequest>) -> Result<Response<ReportResponse>, Status> {
         self.authenticate_member(&request, request.get_ref().node_id)?;
         Ok(Response::new(server_report(&self.context)))
@@ -138,11 +157,22 @@ impl ClusterService {
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+        let trail = audited_rpc::trail(&self.context, &request, SERVER_JOIN);
+        audited_rpc::finish(&self.context, &trail, self.admit_with_token(request, &trail).await)
+    }
+
+    async fn admit_with_token(
+        &self,
+        request: Request<JoinRequest>,
+        trail: &RequestTrail,
+    ) -> Result<Response<JoinResponse>, Status> {
         let request = request.into_inner();
+        trail.set_target("server/{name}", Some(request.node_name.clone()));
         self.authenticate(&request.secret).await?;
         let server = verify_join_request(&request)?;
         let name = server.name.clone();
-        let node = self.admit(Command::AdmitServer(Box::new(server))).await?;
+        trail.set_actor(Actor::Server(name.clone()));
+        let node = self.admit(Command::AdmitServer(Box::new(server)), trail).await?;
         log::info!(%node, %name, "a server joined");
         Ok(Response::new(self.wait_for_certificate(node).await?))
     }

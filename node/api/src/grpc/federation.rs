@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use carrack_authority::audit::Actor;
 use carrack_authority::{
     Command, Rejection, State,
     acl::token::federation_secret_digest,
@@ -13,6 +14,7 @@ use carrack_authority::{
     takeover::LostServers,
 };
 use carrack_base::log;
+use carrack_daemon::audit::trail::{AuditAction, RequestTrail};
 use carrack_daemon::server::{context::ServerContext, reconciler::PROPOSE_TIMEOUT};
 use carrack_proto::{
     convert::wan::{der_from_wire, der_to_wire, uuid_from_wire, uuid_to_wire},
@@ -22,7 +24,9 @@ use carrack_raft::ProposeError;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use crate::rpcs::rpcs;
+use crate::{audited_rpc, rpcs::rpcs};
+
+const DATACENTER_JOIN: AuditAction = AuditAction::Always("datacenter.join");
 
 /// The implementation of the `FederationService` gRPC service.
 pub(super) struct FederationService {
@@ -64,7 +68,17 @@ impl federation_server::Federation for FederationService {
 
 impl FederationService {
     async fn welcome(&self, request: Request<WelcomeRequest>) -> Result<Response<WelcomeResponse>, Status> {
+        let trail = audited_rpc::trail(&self.context, &request, DATACENTER_JOIN);
+        audited_rpc::finish(&self.context, &trail, self.describe_primary(request, &trail).await)
+    }
+
+    async fn describe_primary(
+        &self,
+        request: Request<WelcomeRequest>,
+        trail: &RequestTrail,
+    ) -> Result<Response<WelcomeResponse>, Status> {
         let request = request.into_inner();
+        trail.set_target("datacenter/{name}", Some(request.datacenter.clone()));
         let state = self.authenticate(&request.secret, &request.datacenter).await?;
         let token = state.federation_token(&federation_secret_digest(&request.secret));
         if token.is_some_and(|token| token.consumed.is_some()) {
@@ -90,19 +104,30 @@ impl FederationService {
     }
 
     async fn join(&self, request: Request<JoinFederationRequest>) -> Result<Response<JoinFederationResponse>, Status> {
+        let trail = audited_rpc::trail(&self.context, &request, DATACENTER_JOIN);
+        audited_rpc::finish(&self.context, &trail, self.admit(request, &trail).await)
+    }
+
+    async fn admit(
+        &self,
+        request: Request<JoinFederationRequest>,
+        trail: &RequestTrail,
+    ) -> Result<Response<JoinFederationResponse>, Status> {
         let request = request.into_inner();
+        trail.set_target("datacenter/{name}", Some(request.datacenter.clone()));
         let state = self.authenticate(&request.secret, &request.datacenter).await?;
         let admit = AdmitDatacenter {
             secret: federation_secret_digest(&request.secret),
             facts: parse_datacenter_facts(&request)?,
         };
         let name = admit.facts.name.clone();
+        trail.set_actor(Actor::Datacenter(name.clone()));
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         let command = match request.is_reattachment && state.supports(TAKEOVER) {
             true => Command::ReattachDatacenter(Box::new(admit)),
             false => Command::AdmitDatacenter(Box::new(admit)),
         };
-        let proposed = self.context.replica.propose(command, deadline).await;
+        let proposed = trail.propose(&self.context, command, deadline).await;
         let proposed = proposed.map_err(|error| match error {
             ProposeError::Overloaded => Status::resource_exhausted(error.to_string()),
             error => Status::unavailable(format!("{error}; it is safe to retry the join")),

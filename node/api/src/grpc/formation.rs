@@ -3,8 +3,10 @@
 
 use std::{path::PathBuf, sync::Arc};
 
+use carrack_authority::audit::Actor;
 use carrack_authority::{Command, formation::EmptyServer, levels::JOIN_SECRETS, member::AdmitServer, spiffe::Name};
 use carrack_base::log;
+use carrack_daemon::audit::trail::RequestTrail;
 use carrack_daemon::server::{
     context::ServerContext,
     enroll::{
@@ -14,6 +16,7 @@ use carrack_daemon::server::{
     },
     reconciler::PROPOSE_TIMEOUT,
 };
+use carrack_proto::server::JoinResponse;
 use carrack_proto::server::{
     ProbeResponse, SecretJoinRequest, SecretJoinResponse, SecretProof,
     formation_server::{self, FormationServer},
@@ -24,9 +27,9 @@ use tonic::{Request, Response, Status, service::Routes};
 
 use super::{
     MESSAGE_BYTES_MAX,
-    cluster::{ClusterService, rejection_status, verify_join_request},
+    cluster::{ClusterService, SERVER_JOIN, rejection_status, verify_join_request},
 };
-use crate::rpcs::rpcs;
+use crate::{audited_rpc, rpcs::rpcs};
 
 pub(super) struct FormationService {
     secret_file: Option<PathBuf>,
@@ -60,7 +63,14 @@ impl FormationService {
     }
 
     async fn authenticate<T: Sync>(&self, request: &Request<T>, proof: &SecretProof) -> Result<SecretHolder, Status> {
-        authenticate(self.secret_file.as_deref(), &self.datacenter, request.extensions().get(), proof).await
+        let holder =
+            authenticate(self.secret_file.as_deref(), &self.datacenter, request.extensions().get(), proof).await;
+        match &self.server {
+            Responder::Member(context) => {
+                audited_rpc::finish(context, &audited_rpc::trail(context, request, SERVER_JOIN), holder)
+            }
+            Responder::Empty(_) => holder,
+        }
     }
 
     async fn probe(&self, request: Request<SecretProof>) -> Result<Response<ProbeResponse>, Status> {
@@ -83,19 +93,31 @@ impl FormationService {
             return Err(Status::unavailable("the server belongs to no datacenter"));
         };
         let server = AdmitServer { secret: caller.fingerprint, ..verify_join_request(&server.unwrap_or_default())? };
+        let trail = audited_rpc::trail(context, &request, SERVER_JOIN);
+        trail.set_actor(Actor::Server(server.name.clone()));
+        trail.set_target("server/{name}", Some(server.name.to_string()));
+        let admitted = Some(audited_rpc::finish(context, &trail, Self::admit(context, server, &trail).await)?);
+        Ok(Response::new(SecretJoinResponse { mac: caller.response_mac, admitted }))
+    }
+
+    async fn admit(
+        context: &Arc<ServerContext>,
+        server: AdmitServer,
+        trail: &RequestTrail,
+    ) -> Result<JoinResponse, Status> {
         let read = context.replica.read_linearizable(Instant::now() + PROPOSE_TIMEOUT).await;
         let state = &read.map_err(|error| Status::unavailable(error.to_string()))?.state;
         let allowed = state.require(JOIN_SECRETS).and_then(|()| state.check_join_secret(&server.secret));
         allowed.map_err(|rejection| rejection_status(&rejection))?;
+        trail.admit(context).await.map_err(|error| Status::unavailable(error.to_string()))?;
         if let Some(former) = state.members().find(|member| member.name == server.name && member.store != server.store)
         {
             let removed = remove_former_member(&context.replica, former).await;
             removed.map_err(|error| Status::failed_precondition(describe(&*error)))?;
         }
         let (name, cluster) = (server.name.clone(), ClusterService::new(context.clone()));
-        let node = cluster.admit(Command::AdmitServerWithSecret(Box::new(server))).await?;
+        let node = cluster.admit(Command::AdmitServerWithSecret(Box::new(server)), trail).await?;
         log::warn!(%node, %name, "a server joined with the join secret, and will receive the CA's keys");
-        let admitted = Some(cluster.wait_for_certificate(node).await?);
-        Ok(Response::new(SecretJoinResponse { mac: caller.response_mac, admitted }))
+        cluster.wait_for_certificate(node).await
     }
 }

@@ -17,9 +17,15 @@ use tokio::{
 };
 use tonic::{Request, Response, Status};
 
+use super::agents::authenticate_agent;
 use crate::{
+    audited_rpc::peer_address,
     http,
-    http::{ApiState, Listener, forwarding::inbound::handle_forwarded, serve::DRAIN_TIMEOUT},
+    http::{
+        ApiState, Listener,
+        forwarding::inbound::{Forwarder, handle_forwarded},
+        serve::DRAIN_TIMEOUT,
+    },
     rpcs::{RpcStream, rpcs},
 };
 
@@ -55,6 +61,8 @@ impl AgentCallsService {
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<RpcStream<CallResponse>>, Status> {
         let place = self.places.clone().try_acquire_owned();
         let place = place.map_err(|_| Status::resource_exhausted(RATE_LIMITED))?;
+        let agent = authenticate_agent(&request, &self.api_state.context)?;
+        let forwarder = Forwarder::Agent(agent.node.clone(), peer_address(&request));
         let forwarded = call_from_wire(request.get_ref()).and_then(request_from_wire);
         let forwarded = forwarded.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let (api_state, router, mut stopped) = (self.api_state.clone(), self.router.clone(), self.stopped.clone());
@@ -68,7 +76,7 @@ impl AgentCallsService {
                 sleep(DRAIN_TIMEOUT).await;
             };
             tokio::select! {
-                answered = handle_forwarded(&api_state, &router, forwarded) => {
+                answered = handle_forwarded(&api_state, &router, forwarded, forwarder) => {
                     yield Ok(call_response_to_wire(&response_to_wire(answered)));
                 }
                 () = cut_off => yield Err(Status::unavailable("this server is shutting down")),

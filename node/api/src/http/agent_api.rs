@@ -31,6 +31,7 @@ use carrack_daemon::agent::{
     server_connection::ServerLink,
     state_cache::{CacheLookupError, StateCache},
 };
+use carrack_daemon::audit::trail::RequestSource;
 use carrack_proto::convert::agent::TokenPermissions;
 use carrack_raft::ports::Entropy;
 use futures::future::BoxFuture;
@@ -149,6 +150,7 @@ pub fn monitoring_router(api_state: &Arc<AgentApiState>) -> axum::Router {
 
 async fn respond(api_state: Arc<AgentApiState>, route: Option<&'static Route>, request: Request) -> Response {
     let (method, path) = (request.method().clone(), route.map_or("unknown", |(_, path, _)| path));
+    let request_id = request.extensions().get::<RequestSource>().map(|source| source.id);
     let answered = match route {
         Some((_, path, _)) if is_for_other_datacenter(&api_state, &request) && is_forwarded_to_server(path) => {
             forwarding::forward(api_state, request).await
@@ -161,7 +163,7 @@ async fn respond(api_state: Arc<AgentApiState>, route: Option<&'static Route>, r
         None => Err(unsupported::explain(request.uri().path()).before_body(&UnreadBody::for_request(&request))),
     };
     let mut response = answered.unwrap_or_else(|error| {
-        log::debug!(%method, path, "request refused: {error}");
+        log::debug!(request_id = request_id.map(log::display), %method, path, "request refused: {error}");
         error.into_response()
     });
     response::add_default_policy(&mut response);

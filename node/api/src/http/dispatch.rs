@@ -6,12 +6,13 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 use axum::{
     RequestExt,
     extract::{ConnectInfo, RawPathParams, Request},
-    http::{HeaderMap, Method, Uri},
+    http::{HeaderMap, Method, StatusCode, Uri},
     response::{IntoResponse, Response},
     routing::any,
 };
-use carrack_authority::{Rejection, State, redacted::Redacted, spiffe::Name};
+use carrack_authority::{Rejection, State, id::RequestId, redacted::Redacted, spiffe::Name};
 use carrack_base::{log, tls::peer::ConnectionSlot};
+use carrack_daemon::audit::trail::{AuditAction, Refusal, RequestSource, RequestTrail, new_request_id};
 use tokio::time::{Duration, Instant, timeout_at};
 
 use super::{
@@ -22,7 +23,7 @@ use super::{
     request::{
         authorization::{Caller, PathVariable, RoutePermission, request_namespace},
         body,
-        context::{NamespaceUse, RequestContext, Route, map_read_error},
+        context::{NamespaceUse, RequestContext, Route, map_propose_error, map_read_error},
         dns_rebinding::{is_loopback, refuse_unknown_host, refuse_web_pages},
         parameters::{Consistency, Parameters},
     },
@@ -76,13 +77,21 @@ fn respond(
     api_state: Arc<ApiState>,
     listener: Listener,
     routes: Option<Arc<[&'static Route]>>,
-    request: Request,
+    mut request: Request,
 ) -> impl Future<Output = Response> + Send {
     let method = request.method().clone();
     let path = routes.as_ref().map_or("unknown", |routes| routes[0].path);
     let is_vaults = routes.as_ref().is_some_and(|routes| routes[0].is_vaults);
+    let route = routes.iter().flat_map(|routes| routes.iter()).find(|route| route.method == method);
+    let source = request.extensions_mut().remove().unwrap_or_else(|| RequestSource {
+        id: new_request_id(&*api_state.context.entropy),
+        address: None,
+        via: None,
+    });
+    let trail = Arc::new(RequestTrail::new(source, route.map_or(AuditAction::READ, |route| route.audit)));
+    trail.set_target(path, None);
     let admitting = match routes {
-        Some(routes) => Ok(Box::pin(admit(api_state, listener, routes, request))),
+        Some(routes) => Ok(Box::pin(admit(api_state.clone(), listener, routes, request, trail.clone()))),
         None => Err(unsupported::explain(request.uri().path()).before_body(&UnreadBody::for_request(&request))),
     };
     async move {
@@ -90,8 +99,15 @@ fn respond(
             Ok(admitting) => answer(admitting).await,
             Err(error) => Err(error),
         };
+        if answered.is_ok() && trail.records_success() {
+            Box::pin(trail.succeed(&api_state.context)).await;
+        }
+        if let Ok(response) = &answered {
+            log::debug!(request_id = %trail.source.id, %method, path, status = response.status().as_u16(), "request served");
+        }
         let mut response = answered.unwrap_or_else(|error| {
-            log(&method, path, &error);
+            log(trail.source.id, &method, path, &error);
+            trail.refuse(&api_state.context, refusal(&error), &error);
             if is_vaults { vault::error_response(error) } else { error.into_response() }
         });
         response::add_default_policy(&mut response);
@@ -101,12 +117,20 @@ fn respond(
 
 /// Logs a failed request. The query string and path variables are omitted: the query can contain a token, and users
 /// paste tokens into paths by mistake.
-fn log(method: &Method, path: &'static str, error: &HttpError) {
+fn log(request_id: RequestId, method: &Method, path: &'static str, error: &HttpError) {
     let (status, code) = error.status_and_code();
     if status.is_server_error() {
-        log::warn!(%method, path, status = status.as_u16(), code, "request failed: {error}");
+        log::warn!(%request_id, %method, path, status = status.as_u16(), code, "request failed: {error}");
     } else {
-        log::debug!(%method, path, status = status.as_u16(), code, "request refused: {error}");
+        log::debug!(%request_id, %method, path, status = status.as_u16(), code, "request refused: {error}");
+    }
+}
+
+fn refusal(error: &HttpError) -> Refusal {
+    match error {
+        HttpError::OutcomeUnknown(_) => Refusal::OutcomeUnknown,
+        _ if error.status_and_code().0 == StatusCode::FORBIDDEN => Refusal::Denied,
+        _ => Refusal::Failed,
     }
 }
 
@@ -125,10 +149,11 @@ async fn admit(
     listener: Listener,
     routes: Arc<[&'static Route]>,
     mut request: Request,
+    trail: Arc<RequestTrail>,
 ) -> Result<AdmittedRequest, HttpError> {
     let unread = UnreadBody::for_request(&request);
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(peer)| *peer);
-    let entered = check_head(&api_state, listener, &routes, peer, &mut request).await;
+    let entered = check_head(&api_state, listener, &routes, peer, &mut request, &trail).await;
     let CheckedHead { route, variable, parameters } = entered.map_err(|error| error.before_body(&unread))?;
     let (parts, body) = request.into_parts();
     // The caller of a request for another datacenter is not authorized yet, so it must not get a backup's body limit.
@@ -136,7 +161,8 @@ async fn admit(
     let body = body::read(body, &parts.headers, route.body_bytes_max.min(forwarded_max)).await;
     let body = body.map_err(|error| error.before_body(&unread))?;
     if let Some(datacenter) = &parameters.other_datacenter {
-        let passage = ForwardableRequest::new(parts, body);
+        let passage = ForwardableRequest::new(parts, body, trail.source.clone());
+        trail.set_forwarded();
         // The route's filter for forwarded bodies (`passed_on`) parses the body, so the caller must be authorized
         // first.
         if route.passed_on.is_some()
@@ -152,13 +178,28 @@ async fn admit(
         }
         return passage.forward_to(&api_state, route, &parameters, datacenter).await.map(AdmittedRequest::Forwarded);
     }
+    // On the other routes, the handler authorizes the caller, and the request is admitted when it proposes a command.
+    if matches!(route.audit, AuditAction::Always(_)) && route.right.permission().is_some() {
+        trail.admit(&api_state.context).await.map_err(map_propose_error)?;
+    }
     // Requests that other datacenters forwarded can be forwarded again. They cannot loop, because only a secondary
     // forwards them, and only to the primary.
     if !route.falls_back_to_primary {
-        return Ok(AdmittedRequest::Local(RequestContext { api_state, route, peer, parameters, variable, body }));
+        return Ok(AdmittedRequest::Local(RequestContext {
+            api_state,
+            route,
+            peer,
+            parameters,
+            variable,
+            body,
+            trail,
+        }));
     }
-    let passage = Box::new((ForwardableRequest::new(parts, body.clone()), parameters.clone()));
-    Ok(AdmittedRequest::LocalOrPrimary(RequestContext { api_state, route, peer, parameters, variable, body }, passage))
+    let passage = Box::new((ForwardableRequest::new(parts, body.clone(), trail.source.clone()), parameters.clone()));
+    Ok(AdmittedRequest::LocalOrPrimary(
+        RequestContext { api_state, route, peer, parameters, variable, body, trail },
+        passage,
+    ))
 }
 
 /// A request that passed the checks that run before its body is read.
@@ -175,6 +216,7 @@ async fn check_head(
     routes: &[&'static Route],
     peer: Option<SocketAddr>,
     request: &mut Request,
+    trail: &RequestTrail,
 ) -> Result<CheckedHead, HttpError> {
     admit_peer(listener, peer)?;
     refuse_web_pages(request.method(), request.headers())?;
@@ -187,6 +229,10 @@ async fn check_head(
     }
     let text = variable(request).await?;
     let mut parameters = read_parameters(api_state, request.uri(), request.headers())?;
+    trail.set_target(route.path, text.clone());
+    if let Some(secret) = &parameters.secret {
+        trail.set_secret(secret.as_uuid().as_ref());
+    }
     let here = parameters.namespace.clone().unwrap_or_else(Name::default_namespace);
     let mut variable = PathVariable::parse(route.right, text.as_deref(), &here)?;
     if matches!(variable, PathVariable::Service(_) | PathVariable::Destination(_)) {
@@ -225,11 +271,14 @@ async fn handle_or_forward(
     call: RequestContext,
     (passage, parameters): (ForwardableRequest, Parameters),
 ) -> Result<Response, HttpError> {
-    let (api_state, route) = (call.api_state.clone(), call.route);
+    let (api_state, route, trail) = (call.api_state.clone(), call.route, call.trail.clone());
     let answered = (route.handler)(call).await;
     match primary_to_forward_to(&api_state, &answered) {
         Some(primary) if has_local_token(&api_state, &parameters) => Err(local_token_error(&primary, answered)),
-        Some(primary) => passage.forward_to(&api_state, route, &parameters, primary.as_str()).await,
+        Some(primary) => {
+            trail.set_forwarded();
+            passage.forward_to(&api_state, route, &parameters, primary.as_str()).await
+        }
         None => answered,
     }
 }

@@ -134,6 +134,9 @@ pub enum HttpError {
     /// Too few servers have enough free disk space to store another record.
     #[error("{0}")]
     NoDiskSpace(String),
+    /// The audit log cannot be written, and `audit.on_failure` is `block`.
+    #[error("{0}")]
+    AuditUnavailable(String),
     /// The replicated state machine rejected the command.
     #[error("{0}")]
     Rejected(Rejection),
@@ -228,6 +231,7 @@ impl HttpError {
             Self::Halted => (StatusCode::SERVICE_UNAVAILABLE, "halted"),
             Self::HaltUnknown(_) => (StatusCode::SERVICE_UNAVAILABLE, service::HALT_UNKNOWN),
             Self::NoDiskSpace(_) => (StatusCode::SERVICE_UNAVAILABLE, service::NO_ROOM),
+            Self::AuditUnavailable(_) => (StatusCode::SERVICE_UNAVAILABLE, "audit_unavailable"),
             Self::Rejected(rejection) => rejection_status_and_code(rejection),
             Self::UnknownDatacenter(_) => (StatusCode::INTERNAL_SERVER_ERROR, "no_path_to_datacenter"),
             Self::Internal(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),

@@ -19,9 +19,10 @@ use axum::{
     response::Response,
 };
 use carrack_authority::{
-    State,
+    Command, State,
     acl::{AccessorId, Token, policy::DESCRIPTION_BYTES_MAX, token::secret_digest},
     id::Revision,
+    levels::AUDIT,
     login::AuthMethod,
     redacted::Redacted,
     spiffe::Name,
@@ -186,6 +187,7 @@ async fn create_token(
     role: Option<&str>,
 ) -> Result<LoginResult, HttpError> {
     let name = &method.name;
+    let subject = proof.set_as_actor(call, name);
     let tried = evaluate_rules(call, view, method, &proof.fields);
     if let Some(why) = tried.iter().find_map(RuleEvaluation::namespace_error) {
         let text = format!("the auth method `{name}` cannot determine the namespace for the login: {why}");
@@ -241,7 +243,10 @@ async fn create_token(
         }
     }
     token.roles = with_namespace(token.roles, view.state(), &namespace)?;
-    let index = commit_new(call, &token).await?;
+    let index = match view.state().supports(AUDIT) {
+        true => call.propose(Command::PutLoginToken { token: token.clone(), subject }).await?.index,
+        false => commit_new(call, &token).await?,
+    };
     Ok(LoginResult { token, secret, index, note: proof.note })
 }
 
@@ -267,7 +272,7 @@ pub(crate) async fn delete_login_token(call: &RequestContext) -> Result<(), Http
         return Err(HttpError::PermissionDenied(text.into()));
     }
     let accessor = token.accessor;
-    call.propose(carrack_authority::Command::DeleteToken { accessor }).await?;
+    call.propose(Command::DeleteToken { accessor }).await?;
     Ok(())
 }
 

@@ -35,7 +35,7 @@ use super::{
 /// A namespace in Consul's JSON format.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct NamespaceEntry {
+pub(crate) struct NamespaceEntry {
     name: String,
     description: String,
     #[serde(rename = "ACLs", skip_serializing_if = "Option::is_none")]
@@ -75,7 +75,7 @@ impl NamespaceEntry {
         }
     }
 
-    fn from_role(role: &Role, state: &State) -> Self {
+    pub(crate) fn from_role(role: &Role, state: &State) -> Self {
         let of_namespace = role.of_namespace.clone().unwrap_or_default();
         let defaults = AclDefaults {
             policy_defaults: policy_links(&role.policies, state),

@@ -2,6 +2,7 @@
 
 pub(crate) mod agent_self;
 pub(crate) mod agents;
+pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod clock;
 pub(crate) mod consul_metrics;
@@ -10,6 +11,7 @@ pub(crate) mod health;
 pub(crate) mod integration_problems;
 pub(crate) mod members;
 pub(crate) mod one_time_tokens;
+pub(crate) mod problems;
 pub(crate) mod raft;
 pub(crate) mod replica_status;
 pub(crate) mod snapshot_transfers;

@@ -7,6 +7,7 @@ use axum::{
     http::{HeaderName, HeaderValue, StatusCode, header},
     response::Response,
 };
+use carrack_authority::id::RequestId;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
@@ -21,6 +22,9 @@ const FILTERED: HeaderName = HeaderName::from_static("x-consul-results-filtered-
 const DEFAULT_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
 const CACHE: HeaderName = HeaderName::from_static("x-cache");
 const ROTATION: HeaderName = HeaderName::from_static("x-carrack-rotation");
+
+/// The header with the ID under which a request appears in the logs and in the audit log.
+pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-carrack-request-id");
 
 /// The header with the content hash that the client passes to its next hash-based blocking query.
 pub const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");
@@ -139,6 +143,11 @@ pub fn content_hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> String {
 /// Adds the header that reports the default ACL policy, which is always `deny`.
 pub fn add_default_policy(response: &mut Response) {
     response.headers_mut().insert(DEFAULT_POLICY, HeaderValue::from_static("deny"));
+}
+
+/// Returns a request ID as a header value.
+pub(crate) fn request_id_header(id: RequestId) -> HeaderValue {
+    HeaderValue::try_from(id.to_string()).expect("hexadecimal digits are a valid header value")
 }
 
 fn bool_header(is_true: bool) -> HeaderValue {

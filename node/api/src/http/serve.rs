@@ -3,7 +3,7 @@
 
 mod activity;
 
-use std::{future::Future, io, time::Duration};
+use std::{future::Future, io, sync::Arc, time::Duration};
 
 use axum::{
     Router,
@@ -17,6 +17,8 @@ use carrack_base::{
     log,
     tls::{connection::Connection, peer::PeerIdentity},
 };
+use carrack_daemon::audit::trail::{RequestSource, new_request_id};
+use carrack_raft::ports::Entropy;
 use futures::{FutureExt, Stream, StreamExt};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -33,7 +35,10 @@ use tokio::{
 use tower::Service;
 
 use self::activity::{Activity, TrackedStream};
-use super::operator::health;
+use super::{
+    operator::health,
+    response::{REQUEST_ID, request_id_header},
+};
 
 /// Timeout for receiving a request's headers, measured from their first byte.
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -69,6 +74,7 @@ pub async fn serve<S>(
     router: Router,
     accepted: impl Stream<Item = io::Result<Connection<S>>>,
     stopped: watch::Receiver<bool>,
+    entropy: Arc<dyn Entropy>,
 ) where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
@@ -85,7 +91,7 @@ pub async fn serve<S>(
                         let (peer, stop) = (connection.peer().clone(), wait_for_shutdown(stopped.clone()));
                         let router = router.clone();
                         let router = if connection.is_health_check_only() { router.layer(from_fn(monitoring_only)) } else { router };
-                        connections.spawn(serve_connection(connection, peer, router, stop));
+                        connections.spawn(serve_connection(connection, peer, router, stop, entropy.clone()));
                     }
                     // The acceptor handles failed handshakes itself, so they do not appear here.
                     Some(Err(error)) => log::debug!("cannot accept a connection: {error}"),
@@ -119,6 +125,7 @@ pub async fn serve_connection<S>(
     peer: PeerIdentity,
     router: Router,
     stop: impl Future<Output = ()> + Send + 'static,
+    entropy: Arc<dyn Entropy>,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -129,6 +136,8 @@ pub async fn serve_connection<S>(
         let (mut router, request_done) = (router.clone(), of_requests.begin());
         request.extensions_mut().insert(ConnectInfo(peer.address));
         request.extensions_mut().insert(peer.place.clone());
+        let request_id = new_request_id(&*entropy);
+        request.extensions_mut().insert(RequestSource { id: request_id, address: Some(peer.address.ip()), via: None });
         let (stop, waits) = (of_waiting.clone(), is_blocking_query(&request));
         let is_http_2 = request.version() == Version::HTTP_2;
         let activity = of_answers.clone();
@@ -140,7 +149,11 @@ pub async fn serve_connection<S>(
                 () = stop, if waits => Ok((StatusCode::SERVICE_UNAVAILABLE, SHUTDOWN_MESSAGE).into_response()),
             };
             drop(request_done);
-            answered.map(|response| if is_http_2 { response.map(|body| activity.track_body(body)) } else { response })
+            answered.map(|mut response| {
+                log::debug!(%request_id, peer = %address, status = response.status().as_u16(), "sent a response");
+                response.headers_mut().insert(REQUEST_ID, request_id_header(request_id));
+                if is_http_2 { response.map(|body| activity.track_body(body)) } else { response }
+            })
         }
     });
     let builder = limits();

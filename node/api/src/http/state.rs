@@ -1,6 +1,9 @@
 //! State that a server's HTTP listeners share.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use carrack_authority::{WatchKey, root::Ca};
 use carrack_daemon::{
@@ -58,6 +61,7 @@ pub struct ApiState {
     pub(crate) forwarding: ForwardingLimits,
     pub(crate) platform_keys: JwksCache,
     pub(crate) selectors: SelectorCache,
+    pub(crate) problems_counted_at: Mutex<Option<Instant>>,
 }
 
 impl ApiState {
@@ -71,6 +75,7 @@ impl ApiState {
             anonymous_waiting: Semaphore::new(ANONYMOUS_WAITING_MAX),
             anonymous_reads: Semaphore::new(ANONYMOUS_READS_MAX),
             selectors: SelectorCache::default(),
+            problems_counted_at: Mutex::default(),
             token_lists: TokenListCache::default(),
             forwarding: ForwardingLimits::default(),
             platform_keys: JwksCache::default(),

@@ -50,10 +50,11 @@ impl IstioCa {
         let token = shown.and_then(|value| value.strip_prefix(BEARER)).map(|token| token.trim().to_owned());
         let token =
             token.ok_or_else(|| unauthenticated("the request metadata has no `authorization: Bearer` token"))?;
+        let address = crate::audited_rpc::peer_address(&request);
         let IstioCertificateRequest { csr, validity_duration } = request.into_inner();
         let csr = pem::decode_one(&csr, pem::CERTIFICATE_REQUEST, CSR_BYTES_MAX * 3 / 2);
         let csr = csr.map_err(|error| Status::invalid_argument(format!("CSR signing error ({error})")))?;
-        let reviewed = self.0.review(&token).await.map_err(|refusal| match refusal {
+        let reviewed = self.0.review(&token, address).await.map_err(|refusal| match refusal {
             ReviewError::InvalidToken(why) => unauthenticated(&why),
             ReviewError::Unavailable(why) => Status::unavailable(why),
         })?;

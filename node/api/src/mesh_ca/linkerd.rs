@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use carrack_authority::audit::{Actor, LoginIdentity};
 use carrack_authority::{spiffe::Identity, x509::dns_name::DnsName};
 use carrack_daemon::server::{
     context::ServerContext,
@@ -47,6 +48,7 @@ impl Service for LinkerdCa {
 
 impl LinkerdCa {
     async fn certify(&self, request: Request<CertifyRequest>) -> Result<Response<CertifyResponse>, Status> {
+        let address = crate::audited_rpc::peer_address(&request);
         let CertifyRequest { identity, token, certificate_signing_request: csr } = request.into_inner();
         let lacks = [
             (identity.is_empty(), "missing identity"),
@@ -58,7 +60,7 @@ impl LinkerdCa {
         }
         let token =
             std::str::from_utf8(&token).map_err(|_| Status::invalid_argument("the token is not valid UTF-8"))?;
-        let reviewed = self.reviewer.review(token.trim()).await.map_err(|refusal| match refusal {
+        let reviewed = self.reviewer.review(token.trim(), address).await.map_err(|refusal| match refusal {
             ReviewError::InvalidToken(why) => {
                 Status::failed_precondition(format!("authentication token could not be authenticated: {why}"))
             }
@@ -67,6 +69,8 @@ impl LinkerdCa {
         let name = self.name(&reviewed.account)?;
         if name.as_str() != identity {
             let text = "requested identity did not match provided token";
+            let login = LoginIdentity { method: reviewed.method, subject: name.to_string() };
+            self.reviewer.audit_denial(address, Actor::Login(login), &text);
             return Err(Status::failed_precondition(format!("{text}: requested={identity}; found={name}")));
         }
         let name = name.into_linkerd().map_err(|error| Status::internal(error.to_string()))?;

@@ -18,7 +18,11 @@ use super::{
     wait_for_shutdown,
 };
 use crate::{
-    http::{self, ApiState, Listener, serve::DRAIN_TIMEOUT},
+    http::{
+        self, ApiState, Listener,
+        forwarding::inbound::{Forwarder, handle_forwarded},
+        serve::DRAIN_TIMEOUT,
+    },
     rpcs::rpcs,
 };
 
@@ -61,7 +65,7 @@ impl ForwardedRequestService {
         let _place = share.try_acquire_forwarded_request()?;
         let forwarded = request_from_wire(request.into_inner()).map_err(malformed)?;
         log::debug!(datacenter = %peer.datacenter, server = %peer.node, method = %forwarded.method, "received a forwarded request");
-        let answer = http::forwarding::inbound::handle_forwarded(&self.api_state, &self.router, forwarded);
+        let answer = handle_forwarded(&self.api_state, &self.router, forwarded, Forwarder::Server(peer));
         // Shutdown works as on the HTTP ports: in-flight requests get a grace period, then blocking queries are
         // aborted.
         let cut_off = async {

@@ -282,6 +282,17 @@ keys! {
         "Interval between scheduled backups, from 1s to 720h";
     "backup.retain", "backup-retain", "NUMBER", "168":
         "Number of scheduled backups that this server keeps; it deletes its oldest one after saving a new one";
+    "audit.disabled", "audit-disabled", SWITCH, "false":
+        "Write no audit log on this server";
+    "audit.size_max", "audit-size-max", "SIZE", "256MiB":
+        "Limit on the total size of this server's audit log, from 1MiB to 64GiB; the oldest files are deleted";
+    "audit.on_failure", "audit-on-failure", "continue|block", "continue":
+        "Whether this server still accepts changes, logins, joins and backup downloads while it cannot write its \
+         audit log";
+    "audit.stdout", "audit-stdout", SWITCH, "false":
+        "Also write each audit record to standard output";
+    "audit.syslog", "audit-syslog", "PATH|off", "off":
+        "Unix datagram socket of a syslog daemon that also receives each audit record, such as /dev/log";
     "raft.heartbeat_interval", "raft-heartbeat-interval", "DURATION", "100ms":
         "Interval between the Raft leader's heartbeats";
     "raft.election_timeout_min", "raft-election-timeout-min", "DURATION", "500ms":

@@ -16,8 +16,8 @@ use carrack_authority::{
 };
 
 use super::{
-    AclSettings, BackupSettings, BundleSettings, Config, FormationSettings, HostPort, HttpsSettings, JwtSettings,
-    LinkerdSettings, LogFormat, LogSettings, Purpose, RaftSettings, Recovery, duration,
+    AclSettings, AuditSettings, BackupSettings, BundleSettings, Config, FormationSettings, HostPort, HttpsSettings,
+    JwtSettings, LinkerdSettings, LogFormat, LogSettings, Purpose, RaftSettings, Recovery, duration,
     key::SEPARATOR,
     listeners::{GRPC_PORT, Listeners},
     local_address_for, parse_host_name,
@@ -84,6 +84,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
     let default_intention_policy = default_intention_policy(reader);
     let (linkerd, istio_auth_method) = (linkerd(reader), auth_method(reader, "istio.auth_method"));
     let (bundle, jwt, backup) = (bundle(reader), jwt(reader), backup(reader));
+    let audit = AuditSettings::read(reader);
     Some(Config {
         data_dir: data_dir?,
         disk_reserve: disk_reserve?,
@@ -105,6 +106,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
         bundle: bundle?,
         jwt: jwt?,
         backup: backup?,
+        audit: audit?,
         raft: raft?,
         log: log?,
     })

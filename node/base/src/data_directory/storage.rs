@@ -13,15 +13,19 @@ use std::{
 use carrack_raft::{Directory, OpenEngine, engine::SledEngine, ports::Files};
 use rustix::fs::{StatVfs, statvfs};
 
-use super::{DataDirectoryError, KEYS, LOG, SNAPSHOTS, io_error};
+use super::{
+    AUDIT, DataDirectoryError, KEYS, LOG, SNAPSHOTS,
+    audit_files::{AuditDirectory, AuditFiles},
+    io_error,
+};
 use crate::{
     keys::store::{FileKeyStore, KeyStore, KeyStoreError},
     log,
     private_files::restrict_data_directory,
 };
 
-const DIRECTORY_MODE: u32 = 0o700;
-const FILE_MODE: u32 = 0o600;
+pub(super) const DIRECTORY_MODE: u32 = 0o700;
+pub(super) const FILE_MODE: u32 = 0o600;
 const LOCK: &str = "lock";
 /// Maximum number of retries to lock the data directory, five seconds in total. A killed process holds the lock until
 /// the kernel has cleaned it up.
@@ -41,6 +45,9 @@ pub trait StorageBackend: Send + Sync {
 
     /// Opens the snapshot directory, which also holds the high-water file.
     fn snapshots(&self) -> io::Result<Arc<dyn Files>>;
+
+    /// Returns the files of the audit log.
+    fn audit(&self) -> Arc<dyn AuditFiles>;
 
     /// Returns `true` if the subdirectory `part` exists and is not empty.
     fn has_entries(&self, part: &str) -> io::Result<bool>;
@@ -99,6 +106,10 @@ impl StorageBackend for LocalDirectory {
 
     fn snapshots(&self) -> io::Result<Arc<dyn Files>> {
         Ok(Arc::new(Directory::open(self.root.join(SNAPSHOTS))?))
+    }
+
+    fn audit(&self) -> Arc<dyn AuditFiles> {
+        Arc::new(AuditDirectory(self.root.join(AUDIT)))
     }
 
     fn has_entries(&self, part: &str) -> io::Result<bool> {

@@ -240,6 +240,18 @@ pub(super) struct TableLabels {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(super) struct ProblemLabels {
+    pub(super) code: &'static str,
+    /// The datacenter of the reporting server, so that one alert covers all of its servers.
+    pub(super) datacenter: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(super) struct AuditLabels {
+    pub(super) log: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct DatacenterLabels {
     pub(super) datacenter: String,
 }

@@ -44,7 +44,7 @@ use super::{
     monitoring::reports::Reports,
     reconciler::TaskErrors,
 };
-use crate::backup::Backups;
+use crate::{audit::AuditLog, backup::Backups};
 
 /// The identity of this server and of its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,6 +127,8 @@ pub struct ServerContext {
     pub overdue_agents: OverdueAgents,
     /// The worker and the schedule status for backups.
     pub backups: Backups,
+    /// The audit log, unless it is disabled.
+    pub audit: Option<Arc<AuditLog>>,
     /// Whether this server has caught up with the leader since the process started.
     pub has_caught_up: AtomicBool,
 }

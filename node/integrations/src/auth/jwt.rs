@@ -66,10 +66,12 @@ impl JwtMethod {
         token: &UnverifiedToken<'_>,
         cache: &JwksCache,
         now: impl FnOnce() -> Timestamp,
-    ) -> Result<Value, VerifyError> {
+    ) -> Result<(Value, Option<String>), VerifyError> {
         let token = self.check_header(token).map_err(VerifyError::Refused)?;
         let verified = cache.verify(&self.keys, &token).await?;
-        self.check_claims(&verified.payload, verified.discovered_issuer.as_deref(), now()).map_err(VerifyError::Refused)
+        let fields = self.check_claims(&verified.payload, verified.discovered_issuer.as_deref(), now());
+        let claims = verified.payload.claims().map_err(|error| VerifyError::Refused(error.to_string()))?;
+        Ok((fields.map_err(VerifyError::Refused)?, claims.all.get("sub").and_then(Value::as_str).map(str::to_owned)))
     }
 
     /// Returns a warning if `JWTValidationPubKeys` contains unusable keys.

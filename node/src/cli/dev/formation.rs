@@ -67,7 +67,7 @@ impl Dev {
                     let joined = servers.len();
                     wait_until(&name, || is_ready(first, joined), || describe_unready(&servers, joined)).await?;
                     let node = Name::parse("node name", server).expect("the built-in server names are valid");
-                    let made = create_join_token(first.context(), node, STARTUP_TIMEOUT, None).await;
+                    let made = create_join_token(first.context(), node, STARTUP_TIMEOUT, None, None).await;
                     StartMode::Join(made.map_err(|source| DevError::JoinToken { name: shown.clone(), source })?.0)
                 }
             };
@@ -101,7 +101,7 @@ impl Dev {
             false => None,
             true => {
                 let host = Name::parse("node name", HOST).expect("the built-in node name is valid");
-                let made = create_agent_token(server.context(), host, STARTUP_TIMEOUT).await;
+                let made = create_agent_token(server.context(), host, STARTUP_TIMEOUT, None).await;
                 Some(made.map_err(|source| DevError::AgentToken { name: datacenter.clone(), source })?.0)
             }
         };

@@ -89,6 +89,7 @@ impl NamespaceClass {
                 | NamespaceCommand::List
                 | NamespaceCommand::Delete { .. },
             )
+            | Command::Audit(_)
             | Command::Logout
             | Command::Completion { .. }
             | Command::ManPages { .. }

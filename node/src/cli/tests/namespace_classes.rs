@@ -52,6 +52,8 @@ const DATACENTER_WIDE: &[&str] = &[
 ];
 const SHARED: &[&str] = &[
     "agent list",
+    "audit list",
+    "audit verify",
     "status",
     "members list",
     "token list",

@@ -45,9 +45,10 @@ pub(super) fn policy_from_wire(policy: wan::Policy) -> Result<Policy, MalformedM
     })
 }
 
-const RESOURCES: [(Resource, &str); 16] = [
+const RESOURCES: [(Resource, &str); 17] = [
     (Resource::Acl, "acl"),
     (Resource::Agent, "agent"),
+    (Resource::Audit, "audit"),
     (Resource::Event, "event"),
     (Resource::Identity, "identity"),
     (Resource::IdentityIntention, "identity_intention"),

@@ -251,6 +251,7 @@ pub(crate) fn commands() -> Vec<Command> {
         .chain(others)
         .chain(super::takeover::commands())
         .chain(super::join_secrets::commands())
+        .chain(super::audit::commands())
         .collect()
 }
 
@@ -301,5 +302,11 @@ pub(crate) fn records() -> Vec<StateRecord> {
             rotation_period: Some(Duration::from_secs(20)),
         })),
     ];
-    readers.into_iter().chain(others).chain(super::takeover::records()).chain(super::join_secrets::records()).collect()
+    readers
+        .into_iter()
+        .chain(others)
+        .chain(super::takeover::records())
+        .chain(super::join_secrets::records())
+        .chain(super::audit::records())
+        .collect()
 }

@@ -321,6 +321,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::SupersededBy(..)
         | StateRecord::UnloggedRoot(..)
         | StateRecord::JoinSecrets(..)
+        | StateRecord::LoginSubject(..)
         | StateRecord::Standing(..)
         | StateRecord::PendingActivation(..)
         | StateRecord::PrimaryHalted(..)

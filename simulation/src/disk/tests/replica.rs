@@ -65,6 +65,7 @@ async fn open(disk: &Disk, may_create: bool) -> Result<Replica, OpenError> {
     let supports = FeatureLevel::SUPPORTED;
     let options = ReplicaOptions { node, store, cluster, may_create, is_restored: false, supports, tuning };
     let ports = ReplicaPorts {
+        audit: None,
         engine: disk.engine(),
         files: disk.files("snapshots"),
         workers: Arc::new(Alone),

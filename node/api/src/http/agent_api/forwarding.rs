@@ -35,10 +35,11 @@ pub(super) async fn forward(api_state: Arc<AgentApiState>, request: Request) -> 
     let unread = UnreadBody::for_request(&request);
     let parameters = check_request_head(&api_state, &request).map_err(|error| error.before_body(&unread))?;
     let _places = api_state.forwarding.try_acquire(&parameters).map_err(|error| error.before_body(&unread))?;
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
+    let source = parts.extensions.remove().ok_or_else(|| HttpError::Internal("the request has no ID".into()))?;
     let body = body::read(body, &parts.headers, body::CONFIG_ENTRY_BODY_BYTES_MAX).await;
     let body = body.map_err(|error| error.before_body(&unread))?;
-    let request = ForwardableRequest::new(parts, body).to_server(&parameters)?;
+    let request = ForwardableRequest::new(parts, body, source).to_server(&parameters)?;
     let answered =
         send_to_server(&api_state.link, &api_state.state_cache, request, forward_timeout(&parameters)).await?;
     Ok(response(answered))

@@ -74,6 +74,17 @@ pub struct StatusResponse {
     /// The problems that need an operator's attention.
     #[serde(default)]
     pub problems: Vec<String>,
+    /// The same problems, each with its code.
+    #[serde(default)]
+    pub problem_details: Vec<ProblemEntry>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ProblemEntry {
+    /// The stable code, which names a section of the troubleshooting page.
+    pub code: String,
+    pub message: String,
 }
 
 /// The id and name of the Raft leader.

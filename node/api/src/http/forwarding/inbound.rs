@@ -1,26 +1,58 @@
 //! Handles client requests that an agent or a server in another datacenter has forwarded to this server.
 
+use std::net::IpAddr;
+
 use axum::{
     Router,
     body::{Body, Bytes, to_bytes},
     http::{HeaderValue, Request, StatusCode, Uri, header},
 };
-use carrack_daemon::server::federation::forwarding::{ForwardedRequest, ForwardedResponse};
+use carrack_authority::{spiffe::Name, x509::ServerId};
+use carrack_daemon::{
+    audit::trail::{RequestSource, new_request_id},
+    server::federation::forwarding::{ForwardedRequest, ForwardedResponse},
+};
 use tower::ServiceExt;
 
-use super::outbound::{FORWARDED_RESPONSE_BYTES_MAX, is_forwarded_header};
-use crate::http::{routes::written_table, state::ApiState};
+use super::outbound::{CLIENT_ADDRESS, FORWARDED_RESPONSE_BYTES_MAX, is_forwarded_header};
+use crate::http::{response::REQUEST_ID, routes::written_table, state::ApiState};
+
+/// The authenticated peer that forwarded a request.
+pub(crate) enum Forwarder {
+    /// An agent. Its clients are on its own host, so its address is theirs.
+    Agent(Name, Option<IpAddr>),
+    /// A server in another datacenter, which reports the client's address.
+    Server(ServerId),
+}
+
+/// Returns the ID and the client's address of a forwarded request. An older release sends neither.
+fn source(api_state: &ApiState, request: &ForwardedRequest, forwarder: Forwarder) -> RequestSource {
+    let header =
+        |wanted| request.headers.iter().find(|(name, _)| *name == wanted).and_then(|(_, value)| value.to_str().ok());
+    let id = header(REQUEST_ID).and_then(|id| id.parse().ok());
+    let (address, via) = match forwarder {
+        Forwarder::Agent(node, address) => (address, format!("agent/{node}")),
+        Forwarder::Server(server) => (
+            header(CLIENT_ADDRESS).and_then(|address| address.parse().ok()),
+            format!("datacenter/{}/server/{}", server.datacenter, server.node),
+        ),
+    };
+    RequestSource { id: id.unwrap_or_else(|| new_request_id(&*api_state.context.entropy)), address, via: Some(via) }
+}
 
 /// Runs a forwarded request through the local router and returns the response.
 pub(crate) async fn handle_forwarded(
     api_state: &ApiState,
     router: &Router,
     request: ForwardedRequest,
+    forwarder: Forwarder,
 ) -> ForwardedResponse {
     let uri: Result<Uri, _> = request.path_and_query.parse();
     let Ok(uri) = uri else { return plain_text_response(StatusCode::BAD_REQUEST, "the path cannot be decoded") };
     let table = written_table(&request.method, uri.path());
+    let source = source(api_state, &request, forwarder);
     let mut forwarded = Request::new(Body::from(request.body));
+    forwarded.extensions_mut().insert(source);
     *forwarded.method_mut() = request.method;
     *forwarded.uri_mut() = uri;
     for (name, value) in request.headers {

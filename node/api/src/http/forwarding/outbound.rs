@@ -11,7 +11,10 @@ use axum::{
 };
 use carrack_authority::{WatchKey, federation::Table, redacted::Redacted, stable_text::NO_PATH_TO_DATACENTER};
 use carrack_base::log;
-use carrack_daemon::server::federation::forwarding::{ForwardedRequest, ForwardedResponse, WanForwardError};
+use carrack_daemon::{
+    audit::trail::{AuditAction, RequestSource},
+    server::federation::forwarding::{ForwardedRequest, ForwardedResponse, WanForwardError},
+};
 use tokio::time::Instant;
 
 use crate::http::{
@@ -20,6 +23,7 @@ use crate::http::{
         context::Route,
         parameters::{NAMESPACE, Parameters},
     },
+    response::{REQUEST_ID, request_id_header},
     state::ApiState,
 };
 
@@ -34,6 +38,8 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A token secret that matches no token. It is forwarded in place of a client's secret that is not a UUID.
 const INVALID_SECRET: &str = "nobody";
+/// The header with the IP address of the client whose request is forwarded.
+pub(super) const CLIENT_ADDRESS: HeaderName = HeaderName::from_static("x-carrack-client-address");
 const CONSUL_TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
 /// Returns the timeout for a forwarded request.
@@ -47,11 +53,12 @@ pub(crate) fn forward_timeout(parameters: &Parameters) -> Duration {
 pub(crate) struct ForwardableRequest {
     parts: Parts,
     body: Bytes,
+    source: RequestSource,
 }
 
 impl ForwardableRequest {
-    pub(crate) fn new(parts: Parts, body: Bytes) -> Self {
-        Self { parts, body }
+    pub(crate) fn new(parts: Parts, body: Bytes, source: RequestSource) -> Self {
+        Self { parts, body, source }
     }
 
     /// Forwards the request to another datacenter and returns its response.
@@ -85,6 +92,10 @@ impl ForwardableRequest {
         let is_write = route.method != Method::GET;
         let answered = api_state.context.others.call(datacenter, request, within).await;
         let answered = answered.map_err(|error| map_call_error(error, is_write))?;
+        if matches!(route.audit, AuditAction::Always(_)) {
+            let (request_id, status) = (self.source.id, answered.status.as_u16());
+            log::info!(%request_id, action = route.audit.name(), datacenter, status, "forwarded a request");
+        }
         if let Some(table) = route.table.filter(|_| answered.status.is_success()) {
             wait_for_replication(api_state, table, answered.index).await;
         }
@@ -148,7 +159,9 @@ impl ForwardableRequest {
     }
 
     fn headers(&self, parameters: &Parameters) -> Vec<(HeaderName, HeaderValue)> {
-        let mut headers = Vec::new();
+        let mut headers = vec![(REQUEST_ID, request_id_header(self.source.id))];
+        let client = self.source.address.and_then(|address| HeaderValue::try_from(address.to_string()).ok());
+        headers.extend(client.map(|client| (CLIENT_ADDRESS, client)));
         for name in [header::CONTENT_TYPE, header::ACCEPT, NAMESPACE] {
             if let Some(value) = self.parts.headers.get(&name) {
                 headers.push((name, value.clone()));
@@ -242,7 +255,8 @@ mod tests {
         let request = if token.is_empty() { request } else { request.header("x-consul-token", token) };
         let (parts, ()) = request.body(()).unwrap().into_parts();
         let parameters = Parameters::read(&parts.uri, &parts.headers, "dc1").unwrap();
-        (ForwardableRequest::new(parts, Bytes::new()), parameters)
+        let source = RequestSource { id: carrack_authority::id::RequestId([1; 12]), address: None, via: None };
+        (ForwardableRequest::new(parts, Bytes::new(), source), parameters)
     }
 
     const SECRET: &str = "3fae8f1c-5c4d-4c39-9ff9-4d4ba1d5d9a6";
@@ -253,17 +267,20 @@ mod tests {
             let (passage, parameters) = passage(&query, "");
             assert_eq!(passage.path_and_query(Some("dc2")), Ok("/v1/acl/tokens?pretty&dc=dc2".into()));
             assert_eq!(passage.path_and_query(None), Ok("/v1/acl/tokens?dc=dc2&pretty".into()));
-            assert_eq!(passage.headers(&parameters), [(CONSUL_TOKEN, HeaderValue::from_static(SECRET))]);
+            assert_eq!(passage.headers(&parameters)[1..], [(CONSUL_TOKEN, HeaderValue::from_static(SECRET))]);
         }
         let (anonymous, parameters) = passage("dc=dc2", "");
-        assert_eq!(anonymous.headers(&parameters), []);
+        assert_eq!(
+            anonymous.headers(&parameters),
+            [(REQUEST_ID, HeaderValue::from_static("010101010101010101010101"))]
+        );
     }
 
     #[test]
     fn what_cannot_be_a_token_of_ours_is_nobodys_there_too() {
         for other in ["a-password", &"x".repeat(100)] {
             let (passage, parameters) = passage("dc=dc2", other);
-            assert_eq!(passage.headers(&parameters), [(CONSUL_TOKEN, HeaderValue::from_static(INVALID_SECRET))]);
+            assert_eq!(passage.headers(&parameters)[1..], [(CONSUL_TOKEN, HeaderValue::from_static(INVALID_SECRET))]);
         }
     }
 

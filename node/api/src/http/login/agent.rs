@@ -31,6 +31,7 @@ pub(crate) async fn login(call: RequestContext) -> Result<Response, HttpError> {
     // The call to the platform can be slow, so read the state again to pick up changes made in the meantime.
     let view = call.committed_view().await?;
     let method = find_method(view.state(), &name)?;
+    proof.set_as_actor(&call, &name);
     let granted = evaluate_rules(&call, &view, method, &proof.fields).into_iter().filter_map(|tried| tried.granted);
     let mut nodes: Vec<_> = granted
         .filter_map(|granted| match granted {

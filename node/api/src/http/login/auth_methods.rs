@@ -35,7 +35,7 @@ const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 /// An auth method in Consul's JSON format.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct MethodEntry {
+pub(crate) struct MethodEntry {
     name: String,
     #[serde(rename = "Type")]
     kind: String,
@@ -80,6 +80,15 @@ impl MethodEntry {
             modify_index: method.modified.0,
             warning: None,
         }
+    }
+
+    /// Includes the settings, but never the reviewer token. Settings that cannot be parsed are omitted.
+    pub(crate) fn without_secrets(method: &AuthMethod) -> Self {
+        let config = match &*method.kind {
+            KUBERNETES => kubernetes::stored_settings(method).and_then(|settings| kubernetes::config(&settings, None)),
+            _ => read_config(method),
+        };
+        Self { config: config.ok(), ..Self::in_list(method) }
     }
 
     fn with_config(call: &RequestContext, view: &StateView, method: &AuthMethod) -> Result<Self, HttpError> {
@@ -168,8 +177,8 @@ pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> 
 /// `DELETE /v1/acl/auth-method/<name>`
 pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
     let name = call.name("auth method")?;
-    // No auth method can exist until the feature level supports logins.
-    if call.committed_view().await?.state().supports(LOGINS) {
+    // An unknown name may be a pasted secret, which must not reach the Raft log.
+    if call.committed_view().await?.state().logins().method(&name).is_some() {
         call.propose(Command::DeleteAuthMethod { name }).await?;
     }
     call.respond_true()

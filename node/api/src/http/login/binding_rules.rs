@@ -39,7 +39,7 @@ const ANY_NAMESPACE_WARNING: &str = "the binding rule matches service accounts i
 /// A binding rule in Consul's JSON format.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct RuleEntry {
+pub(crate) struct RuleEntry {
     #[serde(rename = "ID")]
     id: String,
     description: String,
@@ -55,7 +55,7 @@ struct RuleEntry {
 }
 
 impl RuleEntry {
-    fn from_rule(rule: &BindingRule) -> Self {
+    pub(crate) fn from_rule(rule: &BindingRule) -> Self {
         let kind = KINDS.iter().find(|(_, kind)| *kind == rule.kind);
         Self {
             id: rule.id.to_string(),
@@ -118,8 +118,8 @@ pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> 
 /// `DELETE /v1/acl/binding-rule/<id>`
 pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> {
     let id = id(&call)?;
-    // No binding rule can exist until the feature level supports logins.
-    if call.committed_view().await?.state().supports(LOGINS) {
+    // An unknown ID may be a pasted secret, which must not reach the Raft log.
+    if call.committed_view().await?.state().logins().rule(&id).is_some() {
         call.propose(Command::DeleteBindingRule { id }).await?;
     }
     call.respond_true()

@@ -166,7 +166,8 @@ pub(crate) async fn test(call: RequestContext) -> Result<Response, HttpError> {
             ));
         }
         Value::Object(attributes) => {
-            VerifiedIdentity { fields: fields_from_attributes(&platform, attributes)?, account: None, note: None }
+            let fields = fields_from_attributes(&platform, attributes)?;
+            VerifiedIdentity { fields, subject: String::new(), account: None, note: None }
         }
         _ => {
             return Err(HttpError::BadBody(

@@ -258,9 +258,14 @@ pub(crate) fn config_for_caller(
     } else {
         None
     };
-    let token = settings.token.as_ref().map(|_| token.map_or_else(|| HIDDEN.to_owned(), |token| token.to_string()));
+    config(&settings, token.as_ref().map(|token| token.as_str()))
+}
+
+/// Returns the settings as the API shows them. Without `token`, a stored reviewer token is shown as hidden.
+pub(super) fn config(settings: &Settings, token: Option<&str>) -> Result<Value, HttpError> {
+    let token = settings.token.as_ref().map(|_| token.unwrap_or(HIDDEN).to_owned());
     let timeout = settings.timeout_seconds.map(|seconds| format!("{seconds}s"));
-    let mut config = serde_json::to_value(&settings).map_err(|error| HttpError::Internal(error.to_string()))?;
+    let mut config = serde_json::to_value(settings).map_err(|error| HttpError::Internal(error.to_string()))?;
     for (name, text) in [(TOKEN, token), ("Timeout", timeout)] {
         if let Some(text) = text {
             config[name] = json!(text);

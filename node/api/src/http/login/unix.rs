@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use axum::{body::Bytes, http::Method};
 use carrack_authority::{Command, State, id::Revision, login::AuthMethod, spiffe::Name};
+use carrack_daemon::audit::trail::{AuditAction, RequestTrail};
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
 
@@ -106,6 +107,7 @@ static LOG_IN_ROUTE: Route = Route {
     rows: &[],
     is_vaults: false,
     accepts_stale_token: false,
+    audit: AuditAction::Always("login"),
     handler: |call| Box::pin(login(call)),
 };
 
@@ -114,10 +116,18 @@ pub(crate) async fn log_in_program(
     api_state: &Arc<ApiState>,
     node: &Name,
     program: &HostProgram,
+    trail: Arc<RequestTrail>,
 ) -> Result<Uuid, HttpError> {
     let (parameters, variable, body) = (Parameters::default(), PathVariable::None, Bytes::new());
-    let call =
-        RequestContext { api_state: api_state.clone(), route: &LOG_IN_ROUTE, peer: None, parameters, variable, body };
+    let call = RequestContext {
+        api_state: api_state.clone(),
+        route: &LOG_IN_ROUTE,
+        peer: None,
+        parameters,
+        variable,
+        body,
+        trail,
+    };
     let view = call.committed_view().await?;
     let method = find_method(view.state(), &parse_method_name(Some(&program.auth_method))?)?;
     if method.kind != UNIX {
@@ -127,7 +137,8 @@ pub(crate) async fn log_in_program(
             method.name, method.kind
         )));
     }
-    let proof = VerifiedIdentity { fields: program.fields(node), account: None, note: None };
+    let subject = format!("uid {} on {node}", program.uid);
+    let proof = VerifiedIdentity { fields: program.fields(node), subject, account: None, note: None };
     let description = token_description(&program.token_meta(node))?;
     create_token(&call, &view, method, proof, description, None).await.map(|made| made.secret)
 }

@@ -2,7 +2,12 @@
 //! JWT signature.
 
 use carrack_authority::{
-    State, login::AuthMethod, redacted::Redacted, spiffe::Name, stable_text::PLATFORM_AUTH_METHOD,
+    State,
+    audit::{Actor, LoginIdentity},
+    login::{AuthMethod, SUBJECT_BYTES_MAX},
+    redacted::Redacted,
+    spiffe::Name,
+    stable_text::PLATFORM_AUTH_METHOD,
 };
 use carrack_base::{jwt::token::UnverifiedToken, log};
 use carrack_integrations::auth::{
@@ -16,7 +21,7 @@ use serde_json::{Value, json};
 use super::{
     super::{
         error::{HttpError, RETRY_AFTER},
-        request::context::RequestContext,
+        request::{authorization::RoutePermission, context::RequestContext},
     },
     auth_methods::read_config,
     kubernetes,
@@ -39,6 +44,8 @@ pub(crate) enum Platform {
 pub(crate) struct VerifiedIdentity {
     /// The verified attributes, in the form that selectors and bind names use.
     pub(crate) fields: Value,
+    /// The platform's name for the workload, for the audit log.
+    pub(crate) subject: String,
     /// The service account, for a Kubernetes login.
     pub(crate) account: Option<Account>,
     /// A note for the operator about the login.
@@ -108,6 +115,11 @@ impl Platform {
         method: &AuthMethod,
         shown: &str,
     ) -> Result<VerifiedIdentity, HttpError> {
+        // In a test of binding rules, the actor is the operator who runs the test.
+        if call.route.right == RoutePermission::Public {
+            call.trail.set_actor(Actor::Unknown);
+            call.trail.set_target("auth-method/{name}", Some(method.name.to_string()));
+        }
         if matches!(self, Self::Unix) {
             return Err(HttpError::BadRequest(format!(
                 "the auth method `{}` uses Unix peer credentials and does not accept bearer tokens; programs log in \
@@ -119,7 +131,10 @@ impl Platform {
             .map_err(|error| HttpError::BadRequest(format!("the BearerToken is not a valid JWT: {error}")))?;
         match self {
             Self::Jwt(settings) => match settings.verify(&token, &call.api_state.platform_keys, || call.now()).await {
-                Ok(fields) => Ok(VerifiedIdentity { fields, account: None, note: None }),
+                Ok((fields, subject)) => {
+                    let subject = subject.unwrap_or_else(|| fields["value"].to_string());
+                    Ok(VerifiedIdentity { fields, subject, account: None, note: None })
+                }
                 Err(VerifyError::Refused(reason)) => Err(refused(&method.name, &reason)),
                 Err(VerifyError::Unavailable(reason)) => Err(HttpError::PlatformUnavailable(reason)),
             },
@@ -154,7 +169,15 @@ impl VerifiedIdentity {
             "serviceaccount": { "namespace": account.namespace, "name": name, "uid": account.uid },
             "pod": { "name": place.pod, "uid": place.pod_uid, "node": place.node },
         });
-        Self { fields, account: Some(account), note }
+        let subject = format!("system:serviceaccount:{}:{}", account.namespace, account.name);
+        Self { fields, subject, account: Some(account), note }
+    }
+
+    /// Makes this identity the request's actor in the audit log, and returns its subject within the size limit.
+    pub(crate) fn set_as_actor(&self, call: &RequestContext, method: &Name) -> String {
+        let subject = self.subject[..self.subject.floor_char_boundary(SUBJECT_BYTES_MAX)].to_owned();
+        call.trail.set_actor(Actor::Login(LoginIdentity { method: method.clone(), subject: subject.clone() }));
+        subject
     }
 }
 

@@ -55,7 +55,7 @@ pub(crate) async fn agent_token(call: &RequestContext, name: Name, ttl: Duration
             agent.joined_at
         )
     });
-    let made = create_agent_token(&call.api_state.context, name, ttl).await;
+    let made = create_agent_token(&call.api_state.context, name, ttl, Some(&call.trail)).await;
     let (token, expires_at) = made?;
     let text = token.expose_text();
     let command = Zeroizing::new(format!("carrack agent --join {}", *text));

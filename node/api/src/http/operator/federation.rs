@@ -16,6 +16,7 @@ use carrack_authority::{
     spiffe::Name,
     time::Timestamp,
 };
+use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 use carrack_base::{
     config::{UNLIMITED, duration},
     json_fields::Fields,
@@ -165,15 +166,16 @@ fn stream(state: &State, known: Option<&SecondaryStatus>, table: Table) -> Strea
 }
 
 /// Returns the federation problems that `status` reports.
-pub(crate) fn problems(call: &RequestContext, state: &State) -> Vec<String> {
+pub(crate) fn problems(call: &RequestContext, state: &State) -> Vec<Problem> {
     let Some(entry) = secondary(call, state) else {
-        return lost_activation::refusing_datacenter_problems(state)
-            .chain(secondary_contact_problems(state, call.now()))
+        return Code::RootsRefused
+            .each(lost_activation::refusing_datacenter_problems(state))
+            .chain(Code::SecondaryUnreachable.each(secondary_contact_problems(state, call.now())))
             .collect();
     };
     // The other problems are consequences of the removal, and their advice would be wrong.
     if let Some(removal) = call.api_state.context.reports().removal() {
-        return vec![removal];
+        return vec![Code::DatacenterRemoved.with(removal)];
     }
     let heard_at = Table::ALL.iter().map(|table| state.replication_progress(*table).heard_at).min().unwrap_or_default();
     let mut silence = primary_contact_problem(call.now(), heard_at, &entry.primary, entry.leader.as_deref());
@@ -181,23 +183,27 @@ pub(crate) fn problems(call: &RequestContext, state: &State) -> Vec<String> {
         // A TLS error means that the primary has not moved, and the stream problem already names the cause.
         silence = None;
     }
-    let mut problems: Vec<String> = streams_problem(&entry.streams, silence.is_none()).into_iter().collect();
+    let mut problems: Vec<Problem> =
+        Code::PrimaryUnreachable.each(streams_problem(&entry.streams, silence.is_none())).collect();
     if entry.refused_roots.is_some() {
-        problems.extend(entry.refused_roots);
+        problems.extend(Code::RootsRefused.each(entry.refused_roots));
     } else if let Some(reason) = entry.unstood.filter(|_| problems.is_empty()) {
-        problems.push(format!("cannot report this datacenter's root status to the primary datacenter: {reason}"));
+        let message = format!("cannot report this datacenter's root status to the primary datacenter: {reason}");
+        problems.push(Code::PrimaryUnreachable.with(message));
     }
-    problems.extend(silence);
+    problems.extend(Code::PrimaryUnreachable.each(silence));
     for unsigned in entry.unsigned_issuers {
-        problems.push(format!(
+        problems.push(Code::IssuerUnsigned.with(format!(
             "the primary datacenter has not signed an issuer (intermediate CA) certificate for server {}: {}",
             unsigned.node_name, unsigned.reason
-        ));
+        )));
     }
     if let Some(reason) = entry.unannounced {
-        problems.push(format!("cannot report this datacenter's current addresses to the primary: {reason}"));
+        let message = format!("cannot report this datacenter's current addresses to the primary: {reason}");
+        problems.push(Code::PrimaryUnreachable.with(message));
     }
-    problems.extend(hidden_tokens_problem(&entry.hidden_tokens, state.shadowed_tokens().count()));
+    problems
+        .extend(Code::TokenShadowed.each(hidden_tokens_problem(&entry.hidden_tokens, state.shadowed_tokens().count())));
     problems
 }
 
@@ -301,7 +307,7 @@ pub(crate) async fn create_token(call: RequestContext) -> Result<Response, HttpE
     })?;
     let name = Name::parse("datacenter", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
     call.committed_view().await?;
-    let made = create_federation_token_via(&call.api_state.context, name, ttl, &external).await;
+    let made = create_federation_token_via(&call.api_state.context, name, ttl, &external, Some(&call.trail)).await;
     let (token, expires_at) = made?;
     let text = token.expose_text();
     let datacenter = token.datacenter.to_string();

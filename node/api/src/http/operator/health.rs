@@ -1,11 +1,14 @@
 //! Monitoring endpoints for liveness, readiness and metrics. None of them needs a quorum, and only the Consul-format
 //! metrics need a token.
 
+use std::{sync::PoisonError, time::Duration};
+
 use axum::{body::Body, http::StatusCode, response::Response};
 use carrack_authority::{State, root::Ca, spiffe::Name, time::Timestamp};
 use carrack_base::telemetry::{
     labels::Queue,
     metrics::{AlertReading, Metrics},
+    problems::{Problem, ProblemCode as Code},
     prometheus_text::MetricsFormat,
 };
 use carrack_daemon::server::{
@@ -14,12 +17,16 @@ use carrack_daemon::server::{
     issuance::service::{halt_unknown_reason, missing_issuer_reason},
     monitoring::{alerts, reports::settings},
 };
+use tokio::time::Instant;
 
-use super::{consul_metrics, federation::time_since_last_reports, replica_status::ReplicaSummary};
-use crate::http::{error::HttpError, request::context::RequestContext, response::ResponseBuilder, state::ApiState};
+use super::{consul_metrics, federation::time_since_last_reports, problems, replica_status::ReplicaSummary};
+use crate::http::{error::HttpError, request::context::RequestContext, response::ResponseBuilder};
 
 /// The media type of plain-text responses.
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
+
+/// How long scrapes reuse the problem counts. Finding problems scans several tables, and a scrape needs no token.
+const PROBLEM_COUNT_TTL: Duration = Duration::from_secs(2);
 
 /// The paths that the monitoring listener serves.
 pub(crate) const PATHS: [&str; 3] = ["/metrics", "/livez", "/readyz"];
@@ -35,24 +42,25 @@ pub(crate) async fn ready(call: RequestContext) -> Result<Response, HttpError> {
     if reasons.is_empty() {
         return Ok(ResponseBuilder::new(TEXT, Body::from("ok\n")).into_response());
     }
-    let text = Body::from(reasons.join("\n") + "\n");
+    let text = Body::from(reasons.into_iter().map(|reason| reason.message + "\n").collect::<String>());
     Ok(ResponseBuilder::new(TEXT, text).with_status(StatusCode::SERVICE_UNAVAILABLE).into_response())
 }
 
 /// `GET /metrics`
 pub(crate) async fn metrics(call: RequestContext) -> Result<Response, HttpError> {
-    update_gauges(&call.api_state);
+    update_gauges(&call);
     metrics_response(&call.api_state.context.metrics, call.now(), call.parameters.metrics_form)
 }
 
 /// `GET /v1/agent/metrics`
 pub(crate) async fn agent_metrics(call: RequestContext) -> Result<Response, HttpError> {
-    update_gauges(&call.api_state);
+    update_gauges(&call);
     consul_metrics::respond(&call.api_state.context.metrics, call.now(), &call.parameters)
 }
 
 /// Updates the gauges that are computed only when metrics are scraped.
-fn update_gauges(api_state: &ApiState) {
+fn update_gauges(call: &RequestContext) {
+    let api_state = &call.api_state;
     let agents = &api_state.context.agents;
     let (context, metrics) = (&api_state.context, &api_state.context.metrics);
     metrics.set_agent_streams(agents.stream_count(), agents.topic_count());
@@ -71,6 +79,11 @@ fn update_gauges(api_state: &ApiState) {
         mismatched_settings: settings::mismatches(context, &applied.state).len(),
     });
     api_state.leaves.update_metrics();
+    let mut counted_at = api_state.problems_counted_at.lock().unwrap_or_else(PoisonError::into_inner);
+    if counted_at.is_none_or(|time| time.elapsed() >= PROBLEM_COUNT_TTL) {
+        metrics.set_problems(context.identity.datacenter.as_str(), &problems::list(call, &applied.state));
+        *counted_at = Some(Instant::now());
+    }
 }
 
 /// Builds the metrics response in the requested exposition format.
@@ -84,27 +97,27 @@ pub(crate) fn metrics_text(metrics: &Metrics, now: Timestamp) -> Result<String, 
 }
 
 /// Returns the reasons why this server cannot issue certificates now. The list is empty if it can.
-pub(crate) fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<String> {
+pub(crate) fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem> {
     let standing = ReplicaSummary::capture(&context.replica);
     // Any other problem would be a consequence of this one, so report it alone.
     if let Some(refusal) = context.replica.exclusion_reason() {
-        return vec![refusal];
+        return vec![Code::ServerExcluded.with(refusal)];
     }
     if let Some(removal) = context.removal_reason() {
-        return vec![removal.to_owned()];
+        return vec![Code::ServerRemoved.with(removal)];
     }
     if let Some(promoted) = state.superseded_by() {
-        return vec![superseded_problem(promoted)];
+        return vec![Code::PrimarySuperseded.with(superseded_problem(promoted))];
     }
     let mut reasons = Vec::new();
     if state.cluster().is_none() {
-        reasons.push("the datacenter is not initialized yet: this server has no state".into());
+        reasons.push(Code::NotInitialized.with("the datacenter is not initialized yet: this server has no state"));
     }
     if standing.leader.is_none() {
-        reasons.push("no leader is known: a majority of the servers must be reachable".into());
+        reasons.push(Code::NoLeader.with("no leader is known: a majority of the servers must be reachable"));
     }
     if state.cluster().is_some() && state.member(context.identity.node).is_none() {
-        reasons.push("this server is not a member of the datacenter".into());
+        reasons.push(Code::NotInitialized.with("this server is not a member of the datacenter"));
     }
     let (now, most) = (context.replica.cluster_time(), context.halt_staleness_max);
     if let Some(since) = context.halt_seen.observe(state.is_halted(), now) {
@@ -112,17 +125,24 @@ pub(crate) fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<S
         let there = primary.map_or_else(String::new, |primary| {
             format!(" in the primary datacenter, {primary}, where issuance was halted")
         });
-        reasons.push(format!(
+        reasons.push(Code::IssuingHalted.with(format!(
             "issuing is halted (since {since} or earlier); an operator can resume it with `carrack ca unhalt`{there}"
-        ));
+        )));
     }
-    reasons.extend(halt_unknown_reason(state, now, most).filter(|_| state.cluster().is_some() && !state.is_halted()));
-    reasons.extend(clock_problems::not_yet_valid_problem(state, now, &context.replica.status()));
-    reasons.extend(context.replica.disk_shortage_error());
+    reasons.extend(
+        Code::HaltUnknown
+            .each(halt_unknown_reason(state, now, most).filter(|_| state.cluster().is_some() && !state.is_halted())),
+    );
+    reasons.extend(Code::NotYetValid.each(clock_problems::not_yet_valid_problem(
+        state,
+        now,
+        &context.replica.status(),
+    )));
+    reasons.extend(Code::DiskFull.each(context.replica.disk_shortage_error()));
     if state.roots(Ca::Mesh).active().is_none() {
-        reasons.push("the CA has no active root yet".into());
+        reasons.push(Code::NotInitialized.with("the CA has no active root yet"));
     } else if context.issuance_service.issuer().is_none() {
-        reasons.push(format!("this server has {}", missing_issuer_reason(state)));
+        reasons.push(Code::NoIssuer.with(format!("this server has {}", missing_issuer_reason(state))));
     }
     reasons
 }

@@ -2,22 +2,24 @@
 //! trust bundles.
 
 use carrack_authority::{State, login::KUBERNETES};
+use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 use carrack_integrations::auth::kubernetes::settings::Settings;
 
 use crate::http::request::context::RequestContext;
 
 /// Lists at most one problem for each mesh, auth method and federated bundle.
-pub(crate) fn list(call: &RequestContext, state: &State) -> Vec<String> {
+pub(crate) fn list(call: &RequestContext, state: &State) -> Vec<Problem> {
     let context = &call.api_state.context;
     let kubernetes = &context.kubernetes;
-    let mut problems: Vec<String> = kubernetes.meshes().enabled().filter_map(|mesh| mesh.problem(state)).collect();
+    let meshes = kubernetes.meshes().enabled().filter_map(|mesh| mesh.problem(state));
+    let mut problems: Vec<Problem> = Code::MeshLoginFailing.each(meshes).collect();
     for method in state.logins().methods().filter(|method| method.kind == KUBERNETES) {
         let expiry = Settings::from_stored(&method.config).and_then(|settings| {
             kubernetes.expiry_problem(&method.name, &settings, call.now()).map_err(|error| error.to_string())
         });
         let unreadable =
             |error| format!("the reviewer token of the auth method `{}` cannot be read: {error}", method.name);
-        problems.extend(expiry.unwrap_or_else(|error| Some(unreadable(error))));
+        problems.extend(Code::ReviewerTokenExpiring.each(expiry.unwrap_or_else(|error| Some(unreadable(error)))));
     }
     problems.extend(state.federated_bundles().filter_map(|bundle| {
         let error = context.bundle_errors.last_error(bundle)?;
@@ -26,10 +28,10 @@ pub(crate) fn list(call: &RequestContext, state: &State) -> Vec<String> {
         } else {
             "the previously fetched bundle stays in use"
         };
-        Some(format!(
+        Some(Code::BundleRefreshFailing.with(format!(
             "the bundle of the trust domain {} cannot be refreshed, so {effect}: {error}",
             bundle.trust_domain
-        ))
+        )))
     }));
     problems
 }

@@ -129,6 +129,7 @@ pub(crate) async fn transfer_leader(call: RequestContext) -> Result<Response, Ht
         error(format!("cannot transfer leadership: {}", failure_reason(&status)))
     })?;
     let leader = raft::name(view.state(), leader);
+    call.trail.set_target("server/{name}", Some(leader.clone()));
     log::info!(leader, accessor = view.caller.accessor().map(log::display), "an operator transferred leadership");
     Ok(call.json(&serde_json::json!({ "Success": true, "Leader": leader }))?.into_response())
 }
@@ -159,7 +160,7 @@ pub(crate) async fn issue_join_token(call: RequestContext) -> Result<Response, H
     })?;
     let name = Name::parse("node name", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
     let maker = call.committed_view().await?.caller.accessor();
-    let made = create_join_token(&call.api_state.context, name, ttl, maker).await;
+    let made = create_join_token(&call.api_state.context, name, ttl, maker, Some(&call.trail)).await;
     let (token, expires_at) = made?;
     let accessor = maker.map(|maker| maker.to_string()).unwrap_or_default();
     log::warn!(

@@ -10,6 +10,7 @@ use carrack_authority::{
     spiffe::Name,
     takeover::{LostServers, Takeover},
 };
+use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 use carrack_base::{json_fields::Fields, log};
 use carrack_daemon::server::issuance::service::TOKEN_IS_STALE;
 use carrack_integrations::provider::SealRecipients;
@@ -114,7 +115,7 @@ pub(crate) async fn dismiss(call: RequestContext) -> Result<Response, HttpError>
 }
 
 /// Returns the problems that remain after a recovery or a promotion.
-pub(super) fn problems(state: &State) -> Vec<String> {
+pub(super) fn problems(state: &State) -> Vec<Problem> {
     let takeover = state.takeover();
     let lost_servers = takeover.filter(|it| !it.is_dismissed).and_then(|it| lost_servers_problem(state, it));
     let was_promoted = takeover.is_some_and(|it| matches!(it.lost, LostServers::Primary(..)));
@@ -141,7 +142,8 @@ pub(super) fn problems(state: &State) -> Vec<String> {
             root.made.id
         )
     });
-    lost_servers.into_iter().chain(awaited).chain(keyless).collect()
+    let problems = Code::LostServersTrusted.each(lost_servers).chain(Code::HandbackPending.each(awaited));
+    problems.chain(Code::RootKeyLost.each(keyless)).collect()
 }
 
 fn lost_servers_problem(state: &State, takeover: &Takeover) -> Option<String> {

@@ -49,6 +49,8 @@ pub enum RoutePermission {
     NamespaceWrite,
     /// `agent:read` on the node that receives the request.
     AgentRead,
+    /// `audit:read`
+    AuditRead,
     /// A management token: one with the `global-management` policy.
     Management,
 }
@@ -69,6 +71,7 @@ impl RoutePermission {
             Self::NamespaceRead => Some("namespace:read"),
             Self::NamespaceWrite => Some("namespace:write"),
             Self::AgentRead => Some("agent:read"),
+            Self::AuditRead => Some("audit:read"),
             Self::Management => Some(GLOBAL_MANAGEMENT),
         }
     }
@@ -151,6 +154,8 @@ pub enum RequiredPermission<'a> {
     NamespaceWrite(&'a Name),
     /// `agent:read`
     AgentRead(&'a Name),
+    /// `audit:read`
+    AuditRead,
     /// The `global-management` policy, without a rule that denies `operator:write` or `acl:write`.
     Management,
 }
@@ -182,6 +187,7 @@ impl<'a> RequiredPermission<'a> {
             (RoutePermission::NamespaceRead, PathVariable::Namespace(name)) => Self::NamespaceRead(name),
             (RoutePermission::NamespaceWrite, PathVariable::Namespace(name)) => Self::NamespaceWrite(name),
             (RoutePermission::AgentRead, _) => Self::AgentRead(machine),
+            (RoutePermission::AuditRead, _) => Self::AuditRead,
             (RoutePermission::Management, _) => Self::Management,
             (
                 RoutePermission::ServiceWrite
@@ -215,6 +221,7 @@ impl<'a> RequiredPermission<'a> {
             Self::NamespaceRead(namespace) => ("namespace:read", Some(namespace.as_str())),
             Self::NamespaceWrite(namespace) => ("namespace:write", Some(namespace.as_str())),
             Self::AgentRead(machine) => ("agent:read", Some(machine.as_str())),
+            Self::AuditRead => ("audit:read", None),
             Self::Management => (GLOBAL_MANAGEMENT, None),
         }
     }
@@ -234,6 +241,7 @@ impl<'a> RequiredPermission<'a> {
             Self::NamespaceRead(namespace) => authorizer.namespace_read(namespace),
             Self::NamespaceWrite(namespace) => authorizer.namespace_write(namespace),
             Self::AgentRead(machine) => authorizer.agent_read(machine),
+            Self::AuditRead => authorizer.audit_read(),
             Self::Management => {
                 authorizer.is_management()
                     && authorizer.operator_write()

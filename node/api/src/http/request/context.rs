@@ -13,6 +13,7 @@ use carrack_authority::{
     Command, Outcome, State, WatchKey, acl::Token, federation::Table, id::Revision, intention::Party, spiffe::Name,
     time::Timestamp,
 };
+use carrack_daemon::audit::trail::{AuditAction, RequestTrail};
 use carrack_raft::{AppliedState, ProposalResult, ProposeError, ReadError, TooManyWatchers};
 use futures::future::{BoxFuture, select_all};
 use serde::Serialize;
@@ -85,6 +86,8 @@ pub struct Route {
     pub is_vaults: bool,
     /// Whether the route's permission check ignores `acl.token_staleness_max`.
     pub accepts_stale_token: bool,
+    /// What the audit log records about requests to the route.
+    pub audit: AuditAction,
     pub handler: Handler,
 }
 
@@ -100,6 +103,7 @@ pub struct RequestContext {
     /// The parsed value of the last variable segment in the URL path, such as a service name or an ID.
     pub variable: PathVariable,
     pub body: Bytes,
+    pub trail: Arc<RequestTrail>,
 }
 
 /// One version of the replicated state, with the caller as authenticated against that version.
@@ -388,7 +392,8 @@ impl RequestContext {
         }
         drop(view);
         let deadline = Instant::now() + WRITE_TIMEOUT;
-        let proposed = replica.propose(command, deadline).await.map_err(map_propose_error)?;
+        let proposed =
+            self.trail.propose(&self.api_state.context, command, deadline).await.map_err(map_propose_error)?;
         if let Outcome::Rejected(rejection) = proposed.outcome {
             return Err(rejection.into());
         }
@@ -438,6 +443,7 @@ pub(crate) fn map_propose_error(error: ProposeError) -> HttpError {
         ProposeError::TooLarge { .. } => HttpError::BadRequest(error.to_string()),
         ProposeError::NotLeader => HttpError::Internal(error.to_string()),
         ProposeError::InsufficientDiskSpace(lack) => HttpError::NoDiskSpace(lack),
+        ProposeError::AuditUnavailable(reason) => HttpError::AuditUnavailable(reason),
         ProposeError::Stopped => shutting_down_error(),
     }
 }

@@ -44,6 +44,8 @@ pub(crate) fn authorize(
         Command::BootstrapAcl { .. } if right == RoutePermission::Public => {}
         Command::PutToken { expected, token }
             if right == RoutePermission::Public && *expected == Revision::default() && token.auth_method.is_some() => {}
+        Command::PutLoginToken { .. } if right == RoutePermission::Public => {}
+        Command::PutLoginToken { token, .. } => require_for_token(token)?,
         Command::PutToken { expected, token } => {
             require_for_token(token)?;
             // If the expected revision is zero, the state machine refuses to replace an existing token.

@@ -25,7 +25,7 @@ fn connect(stop: impl Future<Output = ()> + Send + 'static) -> (DuplexStream, Jo
     let begin = Instant::now();
     let peer = PeerIdentity::unauthenticated("127.0.0.1:4000".parse().unwrap());
     let served = async move {
-        serve_connection(server, peer, router(), stop).await;
+        serve_connection(server, peer, router(), stop, Arc::new(carrack_base::system::SystemEntropy)).await;
         begin.elapsed()
     };
     (client, tokio::spawn(served))

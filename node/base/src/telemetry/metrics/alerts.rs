@@ -1,9 +1,13 @@
-//! Gauges for the problems in `carrack status` that should page an operator.
+//! Metrics for the problems in `carrack status`, and for the audit log.
 
 use carrack_authority::time::Timestamp;
-use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 
 use super::{Metrics, register::MetricRegistry};
+use crate::telemetry::{
+    labels::{AuditLabels, ProblemLabels},
+    problems::{Problem, ProblemCode},
+};
 
 /// The current alerts of one server.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +28,9 @@ pub struct AlertReading {
 
 #[derive(Default)]
 pub(super) struct AlertMetrics {
+    problems: Family<ProblemLabels, Gauge>,
+    audit_records: Family<AuditLabels, Counter>,
+    dropped_audit_records: Counter,
     compromised_roots: Gauge,
     active_root_compromised: Gauge,
     rotation_stalled: Gauge,
@@ -34,6 +41,15 @@ pub(super) struct AlertMetrics {
 
 impl AlertMetrics {
     pub(super) fn register(&self, registry: &mut MetricRegistry) {
+        let help = "Problems that `carrack status` reports on this server, by problem code";
+        registry.register("problems", help, self.problems.clone());
+        registry.register(
+            "audit_records",
+            "Records written to this server's audit log, by log",
+            self.audit_records.clone(),
+        );
+        let help = "Audit records that this server dropped while it could not write its audit log";
+        registry.register("audit_records_dropped", help, self.dropped_audit_records.clone());
         let help = "Compromised or tainted roots that are still in the trust bundle, including the active root";
         registry.register("compromised_roots", help, self.compromised_roots.clone());
         let help = "1 while certificates are issued under a compromised or tainted root";
@@ -51,6 +67,23 @@ impl AlertMetrics {
 }
 
 impl Metrics {
+    /// Sets the gauge of every problem code, which is zero for a code without a current problem.
+    pub fn set_problems(&self, datacenter: &str, problems: &[Problem]) {
+        for code in ProblemCode::ALL {
+            let count = problems.iter().filter(|problem| problem.code == *code).count();
+            let labels = ProblemLabels { code: code.as_str(), datacenter: datacenter.into() };
+            self.alerts.problems.get_or_create(&labels).set(i64::try_from(count).unwrap_or(i64::MAX));
+        }
+    }
+
+    pub fn count_audit_record(&self, log: &'static str) {
+        self.alerts.audit_records.get_or_create(&AuditLabels { log }).inc();
+    }
+
+    pub fn count_dropped_audit_records(&self, count: u64) {
+        self.alerts.dropped_audit_records.inc_by(count);
+    }
+
     /// Updates the alert gauges.
     pub fn set_alerts(&self, reading: &AlertReading) {
         let count = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);

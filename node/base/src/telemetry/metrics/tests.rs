@@ -115,6 +115,8 @@ fn fill(metrics: &Metrics) {
     metrics.count_refused_connection(Port::Raft, "too_many");
     metrics.count_refused_handshake(Port::Raft, "not_a_server");
     metrics.set_queue_depth(Queue::Signing, 0);
+    metrics.set_problems("dc1", &[]);
+    metrics.count_audit_record("changes");
     metrics.set_datacenter_report_ages([("dc2".to_owned(), Duration::ZERO)].into_iter());
     metrics.watch_certificates(vec![WatchedCertificate {
         kind: CertificateKind::Root,

@@ -19,6 +19,7 @@ use super::{
     one_time_token::{CreateTokenError, NewToken, commit},
     token_format::{BadToken, TokenKind, TokenParts, TokenSecret},
 };
+use crate::audit::trail::RequestTrail;
 use crate::server::context::ServerContext;
 
 const KIND: TokenKind =
@@ -85,6 +86,7 @@ pub async fn create_agent_token(
     context: &ServerContext,
     node: Name,
     ttl: Duration,
+    request: Option<&RequestTrail>,
 ) -> Result<(AgentTokenText, Timestamp), CreateTokenError> {
     let applied = context.replica.state();
     let NewToken { secret, pin, addresses, expires_at } =
@@ -99,7 +101,7 @@ pub async fn create_agent_token(
     };
     let (secret, created) = (text.digest(), Revision::default());
     let token = AgentToken { secret, node, expires_at, consumed: None, created };
-    commit(context, Command::CreateAgentToken(token)).await?;
+    commit(context, Command::CreateAgentToken(token), request).await?;
     Ok((text, expires_at))
 }
 

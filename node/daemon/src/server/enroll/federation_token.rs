@@ -22,6 +22,7 @@ use super::{
     one_time_token::{CreateTokenError, NewToken, commit},
     token_format::{BadToken, TokenKind, TokenParts, TokenSecret},
 };
+use crate::audit::trail::RequestTrail;
 use crate::server::{
     context::ServerContext,
     federation::wan::nat::{merge, with_hosts_of},
@@ -145,7 +146,7 @@ pub async fn create_federation_token(
     datacenter: Name,
     ttl: Duration,
 ) -> Result<(FederationTokenText, Timestamp), CreateTokenError> {
-    create_federation_token_via(context, datacenter, ttl, &ExternalAddresses::default()).await
+    create_federation_token_via(context, datacenter, ttl, &ExternalAddresses::default(), None).await
 }
 
 /// Like [`create_federation_token`], for a datacenter that reaches the primary at `external` addresses.
@@ -154,6 +155,7 @@ pub async fn create_federation_token_via(
     datacenter: Name,
     ttl: Duration,
     external: &ExternalAddresses,
+    request: Option<&RequestTrail>,
 ) -> Result<(FederationTokenText, Timestamp), CreateTokenError> {
     let applied = context.replica.state();
     let NewToken { secret, pin, addresses: advertised, expires_at } =
@@ -174,7 +176,7 @@ pub async fn create_federation_token_via(
     };
     let (secret, created) = (text.digest(), Revision::default());
     let token = FederationToken { secret, datacenter, expires_at, consumed: None, created };
-    commit(context, Command::CreateFederationToken(token)).await?;
+    commit(context, Command::CreateFederationToken(token), request).await?;
     Ok((text, expires_at))
 }
 

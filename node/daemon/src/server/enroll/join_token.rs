@@ -20,6 +20,7 @@ use super::{
     one_time_token::{CreateTokenError, NewToken, commit},
     token_format::{BadToken, TokenKind, TokenParts, TokenSecret},
 };
+use crate::audit::trail::RequestTrail;
 use crate::server::context::ServerContext;
 
 const KIND: TokenKind =
@@ -90,6 +91,7 @@ pub async fn create_join_token(
     node_name: Name,
     ttl: Duration,
     maker: Option<AccessorId>,
+    request: Option<&RequestTrail>,
 ) -> Result<(JoinTokenText, Timestamp), CreateTokenError> {
     let applied = context.replica.state();
     let NewToken { secret, pin, addresses, expires_at } =
@@ -107,7 +109,7 @@ pub async fn create_join_token(
         Some(maker) => Command::CreateJoinTokenBy { token, maker },
         None => Command::CreateJoinToken(token),
     };
-    commit(context, command).await?;
+    commit(context, command, request).await?;
     Ok((text, expires_at))
 }
 

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use super::token_format::{SECRET_BYTES, TokenKind, TokenSecret};
+use crate::audit::trail::RequestTrail;
 use crate::server::{context::ServerContext, reconciler::PROPOSE_TIMEOUT};
 
 /// The TTL of a one-time token if the request specifies none.
@@ -73,7 +74,16 @@ impl NewToken {
 }
 
 /// Commits the command that stores a token's digest.
-pub(super) async fn commit(context: &ServerContext, command: Command) -> Result<(), CreateTokenError> {
-    context.replica.propose(command, Instant::now() + PROPOSE_TIMEOUT).await?.outcome.into_result()?;
+pub(super) async fn commit(
+    context: &ServerContext,
+    command: Command,
+    request: Option<&RequestTrail>,
+) -> Result<(), CreateTokenError> {
+    let deadline = Instant::now() + PROPOSE_TIMEOUT;
+    let proposed = match request {
+        Some(request) => request.propose(context, command, deadline).await?,
+        None => context.replica.propose(command, deadline).await?,
+    };
+    proposed.outcome.into_result()?;
     Ok(())
 }

@@ -133,16 +133,30 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
         rotation_error: context.troubles.error_for(ROTATE),
         datacenters: lock(&reports.datacenters).values().cloned().collect(),
         backup_problem: context.backups.schedule.problem(context.replica.cluster_time()),
+        audit_problem: context.audit.as_ref().and_then(|audit| audit.problem()),
     }
 }
 
 /// Returns one problem for each server of this datacenter whose scheduled backups fail or are overdue.
 pub fn backup_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.backup_problem.clone())
+}
+
+/// Returns one problem for each server of this datacenter that cannot write its audit log.
+pub fn audit_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.audit_problem.clone())
+}
+
+fn server_problems(
+    context: &ServerContext,
+    state: &State,
+    select: fn(&ReportResponse) -> Option<String>,
+) -> Vec<String> {
     let problems = state.members().filter_map(|member| {
         let problem = if member.node == context.identity.node {
-            context.backups.schedule.problem(context.replica.cluster_time())
+            select(&server_report(context))
         } else {
-            lock(&context.reports().peers).get(&member.node)?.1.backup_problem.clone()
+            select(&lock(&context.reports().peers).get(&member.node)?.1)
         };
         Some(format!("on server {}, {}", member.name, problem?))
     });
@@ -194,5 +208,6 @@ fn bounded_response(mut response: ReportResponse) -> ReportResponse {
     response.settings = settings::select(&response.settings, Scope::Datacenter);
     response.datacenters = response.datacenters.into_iter().take(DATACENTERS_MAX).map(bounded).collect();
     response.backup_problem = response.backup_problem.as_deref().map(shorten);
+    response.audit_problem = response.audit_problem.as_deref().map(shorten);
     response
 }

@@ -76,15 +76,20 @@ pub async fn poll_peers(context: &ServerContext) {
 }
 
 async fn poll(context: &ServerContext, member: &Member) -> Result<(Channel, ReportResponse), String> {
-    let open = lock(&context.reports().peers).get(&member.node).map(|(channel, _)| channel.clone());
-    let channel = match open {
-        Some(channel) => channel,
-        None => connect_to(context, member).await.map_err(|error| format_chain(&error))?,
-    };
+    let channel = channel_to(context, member).await.map_err(|error| format_chain(&error))?;
     let request = ReportRequest { node_id: context.identity.node.0 };
     let response =
         ClusterClient::new(channel.clone()).report(request).await.map_err(|status| failure_reason(&status))?;
     Ok((channel, bounded_response(response.into_inner())))
+}
+
+/// Returns the open channel to another server of this datacenter, or a new one.
+pub(crate) async fn channel_to(context: &ServerContext, member: &Member) -> Result<Channel, tonic::transport::Error> {
+    let open = lock(&context.reports().peers).get(&member.node).map(|(channel, _)| channel.clone());
+    match open {
+        Some(channel) => Ok(channel),
+        None => connect_to(context, member).await,
+    }
 }
 
 /// Connects to the gRPC port of another server of this datacenter.

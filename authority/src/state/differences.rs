@@ -1,0 +1,79 @@
+//! Compares two versions of the state, for the audit log.
+
+use imbl::{OrdMap, ordmap::DiffItem};
+
+use super::{State, StateRecord};
+use crate::root::Ca;
+
+/// A record before and after a command. A missing side means that the record was created or deleted.
+pub type RecordChange = (Option<StateRecord>, Option<StateRecord>);
+
+#[derive(Default)]
+struct Differences(Vec<RecordChange>);
+
+impl Differences {
+    /// Skips the subtrees that both maps share, so the cost depends on the size of the change.
+    fn table<K: Ord, V: Clone + PartialEq>(&mut self, [old, new]: [&OrdMap<K, V>; 2], wrap: fn(V) -> StateRecord) {
+        let record = |value: &V| Some(wrap(value.clone()));
+        self.0.extend(old.diff(new).map(|item| match item {
+            DiffItem::Add(_, new) => (None, record(new)),
+            DiffItem::Update { old: (_, old), new: (_, new) } => (record(old), record(new)),
+            DiffItem::Remove(_, old) => (record(old), None),
+        }));
+    }
+
+    fn value<V: PartialEq>(&mut self, [old, new]: [Option<V>; 2], wrap: fn(V) -> StateRecord) {
+        if old != new {
+            self.0.push((old.map(wrap), new.map(wrap)));
+        }
+    }
+}
+
+impl State {
+    /// Returns the administrative records that differ in `after`. Certificates, traffic and replication progress are
+    /// not compared. The header stands for the CA configuration.
+    pub fn differences(&self, after: &Self) -> Vec<RecordChange> {
+        let (both, mut found) = ([self, after], Differences::default());
+        found.value(both.map(|it| it.cluster.clone()), StateRecord::Cluster);
+        found.value(both.map(|it| it.primary.clone()), StateRecord::Primary);
+        found.value(both.map(|it| it.superseded_by.clone()), StateRecord::SupersededBy);
+        found.value(both.map(|it| Some(it.is_primary_halted)), StateRecord::PrimaryHalted);
+        if self.config != after.config {
+            found.0.push((Some(self.head_record()), Some(after.head_record())));
+        }
+        found.value(both.map(|it| it.rotation_period), StateRecord::RotationPeriod);
+        found.value(both.map(|it| it.rotation.clone()), StateRecord::Rotation);
+        found.table(both.map(|it| &it.compromised), StateRecord::CompromisedServer);
+        found.table(both.map(|it| &it.mesh.roots), |root| StateRecord::Root(Ca::Mesh, root));
+        found.table(both.map(|it| &it.server.roots), |root| StateRecord::Root(Ca::Server, root));
+        found.table(both.map(|it| &it.tainted), StateRecord::TaintedRoot);
+        found.value(both.map(|it| it.requested_root.clone()), StateRecord::RequestedRoot);
+        found.value(both.map(|it| it.succession_key.clone()), StateRecord::SuccessionKey);
+        found.value(both.map(|it| it.takeover.clone()), StateRecord::Takeover);
+        for (id, provider) in after.outside_providers.iter() {
+            let versions = [self.outside_providers.get(id).cloned(), Some(provider.clone())];
+            found.value(versions, StateRecord::ExternalProvider);
+        }
+        found.table(both.map(|it| &it.members), StateRecord::Member);
+        found.table(both.map(|it| &it.datacenters), StateRecord::Datacenter);
+        found.table(both.map(|it| &it.agents), StateRecord::Agent);
+        found.table(both.map(|it| &it.revoked_issuers.0), StateRecord::RevokedIssuer);
+        found.table(both.map(|it| &it.issuers), StateRecord::Issuer);
+        found.table(both.map(|it| &it.remote_issuers), StateRecord::RemoteIssuer);
+        found.table(both.map(|it| &it.revocations.by_serial), StateRecord::Revocation);
+        found.value(both.map(|it| Some(it.join_secrets.clone())), StateRecord::JoinSecrets);
+        found.table(both.map(|it| &it.join_tokens), StateRecord::JoinToken);
+        found.table(both.map(|it| &it.federation_tokens), StateRecord::FederationToken);
+        found.table(both.map(|it| &it.agent_tokens), StateRecord::AgentToken);
+        found.table(both.map(|it| &it.logins.methods), StateRecord::AuthMethod);
+        found.table(both.map(|it| &it.logins.rules), StateRecord::BindingRule);
+        found.table(both.map(|it| &it.acl.roles), StateRecord::Role);
+        found.table(both.map(|it| &it.acl.policies), StateRecord::Policy);
+        found.table(both.map(|it| &it.intentions.by_key), StateRecord::Intention);
+        found.table(both.map(|it| &it.named_services.by_key), StateRecord::ServiceNames);
+        found.table(both.map(|it| &it.federated_bundles), StateRecord::FederatedBundle);
+        found.table(both.map(|it| &it.jwt_keys), StateRecord::JwtKey);
+        found.table(both.map(|it| &it.acl.tokens), StateRecord::Token);
+        found.0
+    }
+}

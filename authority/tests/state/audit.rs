@@ -1,0 +1,71 @@
+//! The inputs of the audit log: the differences between two states, and the identity behind a login token.
+
+use carrack_authority::{
+    Command, Entry, Outcome, State,
+    acl::Token,
+    audit::Transition,
+    id::{FeatureLevel, Revision},
+    state::StateRecord,
+};
+
+use crate::{logins::method, world::*};
+
+/// The kinds of record that the audit log ignores: certificates, indexes, progress, and details of an audited record.
+const BOOKKEEPING: &str = "Head RemovedMember IssuerRequest Issuance Modified ReplicationProgress Changed Forgotten \
+    ServersOf HiddenToken Acknowledgement LastRotation Fence Standing PendingActivation Reader Clock RolledBack \
+    JoinTokenBy AdmittedBy WrittenCaConfig SourceOrder NamesOfIssuance BundleVersion Flow RemovedBy PartnerPolling \
+    BannedRootKey FormerServerRoot StagedChunk AwaitedHandback FormerPosition UnloggedRoot LoginSubject";
+
+/// Checks that [`State::differences`] finds every record that a comparison of two full snapshots finds.
+pub(crate) fn check_differences(Transition { before, after, .. }: &Transition) {
+    let (old, new): (Vec<_>, Vec<_>) = before.differences(after).into_iter().unzip();
+    for (state, other, found) in [(before, after, old), (after, before, new)] {
+        let unchanged: Vec<StateRecord> = other.to_records().collect();
+        for record in state.to_records().filter(|record| !unchanged.contains(record)) {
+            let text = format!("{record:?}");
+            let is_ignored = BOOKKEEPING.split_whitespace().any(|kind| text.split('(').next() == Some(kind));
+            assert!(is_ignored || found.contains(&Some(record)), "the audit log misses {text}");
+        }
+        assert!(!found.iter().flatten().any(|record| unchanged.contains(record)), "{found:?}");
+    }
+}
+
+fn log_in(level: FeatureLevel, subject: &str) -> (State, Token, Outcome) {
+    let mut state = issuing();
+    raise_to(&mut state, level);
+    let put = Command::PutAuthMethod { expected: Revision(0), method: Box::new(method(None)) };
+    assert_eq!(propose(&mut state, START, put), Outcome::Done);
+    let token =
+        Token { auth_method: Some(name("platform")), is_local: true, expires_at: Some(START.plus(HOUR)), ..token(5) };
+    let outcome = propose(&mut state, START, Command::PutLoginToken { token: token.clone(), subject: subject.into() });
+    (state, token, outcome)
+}
+
+#[test]
+fn a_login_identity_survives_snapshots_and_is_removed_with_its_token() {
+    let (state, token, outcome) = log_in(FeatureLevel::SUPPORTED, "alice");
+    assert_eq!(outcome, Outcome::Done);
+    let state = State::from_records(state.to_records()).unwrap();
+    assert_eq!(state.acl().login_subject(token.accessor), Some("alice"));
+    for command in
+        [Command::DeleteToken { accessor: token.accessor }, Command::DeleteAuthMethod { name: name("platform") }]
+    {
+        let mut state = state.clone();
+        assert_eq!(propose(&mut state, START, command), Outcome::Done);
+        assert_eq!(state.acl().login_subject(token.accessor), None);
+    }
+    // Time advances in small steps, because nothing expires directly after a jump of the clock.
+    let mut state = state;
+    for minutes in 1..=90 {
+        state.apply(state.index() + 1, &Entry { stamp: START.plus(HOUR / 60 * minutes), proposals: Vec::new() });
+    }
+    assert_eq!(state.acl().login_subject(token.accessor), None);
+}
+
+#[test]
+fn a_login_identity_is_bounded_and_needs_feature_level_3() {
+    for (level, subject) in [(FeatureLevel(2), "alice".to_owned()), (FeatureLevel::SUPPORTED, "a".repeat(5000))] {
+        let (state, token, outcome) = log_in(level, &subject);
+        assert!(matches!(outcome, Outcome::Rejected(_)) && state.acl().token(token.accessor, START).is_none());
+    }
+}

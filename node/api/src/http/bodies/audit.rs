@@ -1,0 +1,22 @@
+//! Response bodies of `/v1/carrack/audit`.
+
+use serde::{Deserialize, Serialize};
+
+/// The response to `GET /v1/carrack/audit`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct AuditServers {
+    pub datacenter: String,
+    pub servers: Vec<String>,
+}
+
+/// The response to `GET /v1/carrack/audit/{server}`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct AuditPage {
+    /// The matching lines. They are strings, because a record's hash covers its exact text.
+    pub lines: Vec<String>,
+    /// The `cursor` parameter for the next page.
+    pub cursor: String,
+    pub has_more: bool,
+}

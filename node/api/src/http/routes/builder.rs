@@ -1,0 +1,146 @@
+//! The constructors and options with which the route table declares a route.
+
+use axum::http::Method;
+use carrack_authority::federation::Table;
+use carrack_daemon::audit::trail::AuditAction;
+
+use crate::http::request::{
+    authorization::{
+        RoutePermission,
+        RoutePermission::{
+            AclRead, AclReadScoped, AclWrite, AclWriteScoped, AgentRead, AnyToken, AuditRead, IntentionRead,
+            IntentionWrite, Management, NamespaceRead, NamespaceWrite, OperatorRead, OperatorWrite, Public,
+            ServiceWrite,
+        },
+    },
+    body,
+    context::{ForwardFilter, Handler, NamespaceUse, Route},
+};
+
+const fn route(method: Method, path: &'static str, right: RoutePermission, handler: Handler) -> Route {
+    let namespace_use = match right {
+        ServiceWrite | IntentionRead | IntentionWrite | AclReadScoped | AclWriteScoped => NamespaceUse::Scoped,
+        NamespaceRead | NamespaceWrite => NamespaceUse::Independent,
+        // Routes with these permissions accept a namespace only if their table entry opts in.
+        Public | AnyToken | OperatorRead | OperatorWrite | AclRead | AclWrite | AgentRead | AuditRead | Management => {
+            NamespaceUse::Refused
+        }
+    };
+    Route {
+        method,
+        path,
+        right,
+        named: &[],
+        body_bytes_max: body::BODY_BYTES_MAX,
+        is_forwardable: true,
+        table: None,
+        falls_back_to_primary: false,
+        namespace_use,
+        passed_on: None,
+        rows: &[],
+        is_vaults: false,
+        accepts_stale_token: false,
+        audit: AuditAction::READ,
+        handler,
+    }
+}
+
+pub(super) const fn get(path: &'static str, right: RoutePermission, handler: Handler) -> Route {
+    route(Method::GET, path, right, handler)
+}
+
+pub(super) const fn put(path: &'static str, right: RoutePermission, handler: Handler) -> Route {
+    route(Method::PUT, path, right, handler)
+}
+
+pub(super) const fn post(path: &'static str, right: RoutePermission, handler: Handler) -> Route {
+    route(Method::POST, path, right, handler)
+}
+
+pub(super) const fn delete(path: &'static str, right: RoutePermission, handler: Handler) -> Route {
+    route(Method::DELETE, path, right, handler)
+}
+
+pub(super) const fn put_policy(path: &'static str, handler: Handler) -> Route {
+    put(path, AclWriteScoped, handler).writes(Table::Policies).body_limit(body::POLICY_BODY_BYTES_MAX)
+}
+
+impl Route {
+    /// Declares the action under which the audit log records every request to the route.
+    pub(super) const fn audited(mut self, action: &'static str) -> Self {
+        self.audit = AuditAction::Always(action);
+        self
+    }
+
+    /// Declares that the route changes nothing, or only issues a credential, so that only denials are audited.
+    pub(super) const fn audited_if_denied(mut self, action: &'static str) -> Self {
+        self.audit = AuditAction::IfDenied(action);
+        self
+    }
+
+    /// Marks the route as node-local. It reports on the node that receives the request, so it is never forwarded.
+    pub(super) const fn node_local(mut self) -> Self {
+        self.is_forwardable = false;
+        self
+    }
+
+    /// Marks the route as one that must work while the primary is lost. Its handler applies `acl.token_staleness_max`.
+    pub(super) const fn without_primary(mut self) -> Self {
+        self.accepts_stale_token = true;
+        self.node_local()
+    }
+
+    /// Declares the permissions that the handler checks on the resources named in the request.
+    pub(super) const fn needs(mut self, named: &'static [&'static str]) -> Self {
+        self.named = named;
+        self
+    }
+
+    /// Sets a filter that removes the parts of the body that must not be forwarded to another datacenter.
+    pub(super) const fn forward_filter(mut self, passed_on: ForwardFilter) -> Self {
+        self.passed_on = Some(passed_on);
+        self
+    }
+
+    /// Marks the route as one that may write to `table`, which the primary datacenter owns.
+    pub(super) const fn writes(mut self, table: Table) -> Self {
+        self.table = Some(table);
+        self.primary_fallback()
+    }
+
+    /// Makes a secondary forward the request to the primary when only the primary can handle it.
+    pub(super) const fn primary_fallback(mut self) -> Self {
+        self.falls_back_to_primary = true;
+        self
+    }
+
+    /// Marks the route as namespaced: the request's namespace selects the objects that it reads or writes.
+    pub(super) const fn scoped(mut self) -> Self {
+        self.namespace_use = NamespaceUse::Scoped;
+        self
+    }
+
+    /// Marks the route as accepting any namespace in a request, because its result is correct for all of them.
+    pub(super) const fn any_namespace(mut self) -> Self {
+        self.namespace_use = NamespaceUse::Independent;
+        self
+    }
+
+    /// Marks the route as returning a list whose rows can be filtered on these fields.
+    pub(super) const fn lists(mut self, rows: &'static [&'static str]) -> Self {
+        self.rows = rows;
+        self
+    }
+
+    /// Marks the route as part of the Vault-compatible API.
+    pub(super) const fn vault_api(mut self) -> Self {
+        self.is_vaults = true;
+        self
+    }
+
+    /// Sets the size limit for the request body, in bytes.
+    pub(super) const fn body_limit(mut self, body_bytes_max: usize) -> Self {
+        self.body_bytes_max = body_bytes_max;
+        self
+    }
+}

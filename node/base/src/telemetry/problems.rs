@@ -1,0 +1,257 @@
+//! The table of the problems that `carrack status` can report. The codes in the status response, the `carrack_problems`
+//! metric, the troubleshooting page and the Prometheus alert rules are all derived from it. A code never changes.
+
+#[cfg(test)]
+mod tests;
+
+/// A problem that needs an operator's attention.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Problem {
+    pub code: ProblemCode,
+    /// The details of this occurrence, with the commands that resolve it.
+    pub message: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Severity {
+    /// Issuance or security is affected now.
+    Critical,
+    Warning,
+}
+
+/// The subject of an alert.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// The server that reports the problem.
+    Server,
+    /// The whole datacenter, whichever servers report the problem.
+    Datacenter,
+}
+
+/// One row of the table. The texts are Markdown, with links relative to the troubleshooting page.
+#[derive(Clone, Copy, Debug)]
+pub struct ProblemDefinition {
+    pub severity: Severity,
+    pub scope: Scope,
+    /// How long the problem must last before its alert fires, as a Prometheus duration.
+    pub alert_after: &'static str,
+    pub summary: &'static str,
+    pub remedy: &'static str,
+}
+
+impl ProblemCode {
+    pub fn with(self, message: impl Into<String>) -> Problem {
+        Problem { code: self, message: message.into() }
+    }
+
+    /// Returns one problem with this code for each message.
+    pub fn each(self, messages: impl IntoIterator<Item = String>) -> impl Iterator<Item = Problem> {
+        messages.into_iter().map(move |message| self.with(message))
+    }
+}
+
+macro_rules! problems {
+    ($($name:ident = $code:literal, $severity:ident, $scope:ident, $after:literal: $summary:literal, $remedy:literal;)+) => {
+        /// The kind of a problem.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum ProblemCode {
+            $($name,)+
+        }
+
+        impl ProblemCode {
+            pub const ALL: &[Self] = &[$(Self::$name,)+];
+
+            pub const fn as_str(self) -> &'static str {
+                match self {
+                    $(Self::$name => $code,)+
+                }
+            }
+
+            pub const fn definition(self) -> ProblemDefinition {
+                match self {
+                    $(Self::$name => ProblemDefinition {
+                        severity: Severity::$severity,
+                        scope: Scope::$scope,
+                        alert_after: $after,
+                        summary: $summary,
+                        remedy: $remedy,
+                    },)+
+                }
+            }
+        }
+    };
+}
+
+problems! {
+    NoLeader = "no_leader", Critical, Datacenter, "30s":
+        "The datacenter has no Raft leader, so it issues no certificates and accepts no changes.",
+        "Start the servers that are down, and check the network between them. If they cannot return, see [a majority \
+         of the servers is lost](recovery.md#a-majority-of-the-servers-is-lost).";
+    NotInitialized = "not_initialized", Critical, Server, "5m":
+        "The server has no state, is not a member yet, or its CA has no active root.",
+        "This is normal for a few seconds after a bootstrap or join. If it lasts, run `carrack status` on the leader, \
+         and read the leader's log.";
+    NoIssuer = "no_issuer", Critical, Server, "2m":
+        "The server has no usable issuer, so it cannot sign certificates.",
+        "Check the leader's log for the cause, such as an unavailable CA provider. In a secondary, run `carrack \
+         federation show`, because the primary signs the issuers.";
+    IssuingHalted = "issuing_halted", Critical, Datacenter, "0s":
+        "An operator has halted certificate issuance.",
+        "Run `carrack ca unhalt` before the certificates in use expire. `carrack audit list --action issuance` shows \
+         who [halted issuance](recovery.md#halt-issuance).";
+    HaltUnknown = "halt_unknown", Critical, Datacenter, "30s":
+        "A secondary has stopped issuing, because the primary has been unreachable for longer than \
+         `ca.halt_staleness_max`.",
+        "Restore the connection to the primary. If the primary is lost, [promote a \
+         secondary](recovery.md#the-primary-datacenter-is-lost).";
+    NotYetValid = "not_yet_valid", Critical, Datacenter, "1m":
+        "Cluster time is so far ahead of the servers' clocks that new certificates would not be valid yet.",
+        "Correct the clocks, and then [set cluster time back](clocks.md#set-cluster-time-back).";
+    DiskFull = "disk_full", Critical, Datacenter, "30s":
+        "Too few servers have free disk space, so new certificates and other records are rejected.",
+        "[Free disk space](../guides/servers.md#free-space) on a majority of the servers.";
+    PrimarySuperseded = "primary_superseded", Critical, Datacenter, "0s":
+        "Another datacenter was promoted, so this former primary accepts no changes or certificate requests.",
+        "[Reattach it](recovery.md#reattach-a-datacenter-or-an-agent), or stop its servers. If no operator promoted \
+         the other datacenter, treat that datacenter as compromised.";
+    ServerUnreachable = "server_unreachable", Warning, Datacenter, "30s":
+        "A server does not respond. Another failure may cost the datacenter its quorum.",
+        "Start the server, or check the network. If it is permanently lost, [replace \
+         it](../guides/servers.md#replace-a-server-that-is-lost).";
+    ServerExcluded = "server_excluded", Critical, Server, "0s":
+        "The server takes no part in Raft, because its data directory is stale or its state has diverged.",
+        "Remove the server, and join it again with an empty data directory. See [stale data \
+         directories](data-directories.md#stale-data-directories-are-rejected).";
+    ServerRefused = "server_refused", Warning, Datacenter, "1m":
+        "The servers refuse a peer whose data directory is stale or whose state has diverged.",
+        "Follow the steps for [`server_excluded`](#server_excluded) on that peer.";
+    ServerRemoved = "server_removed", Warning, Server, "5m":
+        "The server was removed from its datacenter, but is still running.",
+        "Stop it. To use the machine again, join it with an empty data directory.";
+    RemovalPending = "removal_pending", Warning, Datacenter, "5m":
+        "The removal of a server has not finished.",
+        "Keep that server running. `carrack status` on the leader reports what blocks [the \
+         removal](../guides/servers.md#remove-a-server).";
+    StateDiverged = "state_diverged", Critical, Datacenter, "0s":
+        "The servers' states differ, and no majority shows which one is correct.",
+        "Copy the data directories, and follow [the procedure for diverged \
+         states](data-directories.md#the-servers-states-have-diverged).";
+    StorageNotDurable = "storage_not_durable", Warning, Server, "5m":
+        "The server's storage can lose acknowledged data in a power failure.",
+        "Move the data directory to [suitable storage](../guides/servers.md#storage).";
+    DiskLow = "disk_low", Warning, Datacenter, "1m":
+        "A server has less free disk space than its reserve.",
+        "[Free disk space](../guides/servers.md#free-space) on that server before its disk fills up.";
+    LinkSlow = "link_slow", Warning, Datacenter, "5m":
+        "The network latency between the servers is too high for the Raft timeouts.",
+        "Reduce [the latency](../guides/servers.md#latency-between-servers), or set the election timeouts that \
+         `carrack status` suggests.";
+    ClockWrong = "clock_wrong", Warning, Datacenter, "5m":
+        "The clock of a server differs from the others.",
+        "Correct that server's [clock](clocks.md).";
+    ClusterTimeAhead = "cluster_time_ahead", Warning, Datacenter, "5m":
+        "Cluster time is ahead of the servers' clocks.",
+        "Run `carrack clock status`. If the clocks are correct, [set cluster time \
+         back](clocks.md#set-cluster-time-back).";
+    SettingsMismatch = "settings_mismatch", Warning, Datacenter, "15m":
+        "Servers have different values for a setting that must be the same everywhere.",
+        "Give [the setting](../guides/datacenters.md#settings-that-must-match) the same value on every server, and \
+         restart the servers that you changed.";
+    TaskFailing = "task_failing", Warning, Server, "5m":
+        "A background task of the server keeps failing.",
+        "`carrack status` on that server names the task and its error. The task is retried, so the problem clears \
+         once you fix the cause.";
+    BackupFailing = "backup_failing", Warning, Datacenter, "30s":
+        "A scheduled backup has failed or is overdue.",
+        "Make sure that `backup.directory` is writable and has free space on the server that `carrack status` names. \
+         See [taking a backup](recovery.md#taking-a-backup).";
+    AuditFailing = "audit_failing", Critical, Datacenter, "1m":
+        "A server cannot write its audit log, or cannot copy it to standard output or syslog.",
+        "Make the `audit` directory writable, free disk space, or restart the program that reads the copy. See [when \
+         a write fails](audit.md#when-a-write-fails).";
+    RootCompromised = "root_compromised", Critical, Datacenter, "0s":
+        "A tainted or compromised root is still in the trust bundle.",
+        "Run the commands that `carrack status` prints: rotate the root if it is active, and then revoke it. See [a \
+         server is compromised](recovery.md#a-server-is-compromised).";
+    RevokedIssuerTrusted = "revoked_issuer_trusted", Critical, Datacenter, "0s":
+        "An issuer is revoked, but verifiers that do not check revocations still accept it through its root.",
+        "Rotate the root, and then revoke it. See [an issuer's key is stolen](recovery.md#an-issuers-key-is-stolen).";
+    RotationStalled = "rotation_stalled", Warning, Datacenter, "30s":
+        "A root rotation has a failing step, has made no progress for 5 minutes, or is paused during a compromise.",
+        "`carrack ca status` on the leader shows what it waits for. Fix the cause, force the activation, or [roll the \
+         rotation back](rotation.md#rolling-back-a-rotation).";
+    CertificateExpiring = "certificate_expiring", Critical, Datacenter, "5m":
+        "A root, issuer or server certificate has passed 80 % of its lifetime without being renewed.",
+        "[Rotate a root](rotation.md#rotating-a-root-that-is-about-to-expire). For an issuer or a server certificate, \
+         the leader's log has the reason why the renewal fails.";
+    DnsNameNotPermitted = "dns_name_not_permitted", Warning, Datacenter, "5m":
+        "The root's name constraints do not permit a DNS name that a service uses.",
+        "Remove the name with `carrack service names`, or rotate to a root that permits it.";
+    RootKeyLost = "root_key_lost", Critical, Datacenter, "0s":
+        "The key of the active root is lost, so no server can get a new issuer.",
+        "Run `carrack ca rotate --without-cross-signing` before the current issuers expire.";
+    LostServersTrusted = "lost_servers_trusted", Warning, Datacenter, "0s":
+        "Servers from before a recovery or promotion could still sign certificates under a trusted root.",
+        "[Retire the lost servers](recovery.md#retire-the-lost-servers).";
+    HandbackPending = "handback_pending", Warning, Datacenter, "5m":
+        "A secondary has not connected since this datacenter took over, so its revocations and token deletions are \
+         not in effect here.",
+        "[Reattach the secondary](recovery.md#reattach-a-datacenter-or-an-agent), or remove it if it is lost.";
+    PrimaryUnreachable = "primary_unreachable", Warning, Datacenter, "1m":
+        "A secondary cannot replicate from the primary, or cannot report to it.",
+        "Check [the firewall rules](../guides/datacenters.md#firewall-rules) and the primary's status. `carrack \
+         federation show` on the secondary's leader has the error.";
+    SecondaryUnreachable = "secondary_unreachable", Warning, Datacenter, "30s":
+        "The primary has received no report from a secondary for 90 seconds.",
+        "Run `carrack status` in that secondary. If it is permanently lost, [remove \
+         it](../guides/datacenters.md#remove-a-datacenter), because it blocks root rotations.";
+    DatacenterRemoved = "datacenter_removed", Critical, Datacenter, "1m":
+        "The primary no longer knows this secondary, so it receives no revocations, tokens or intentions.",
+        "Stop its servers, or [reattach it](recovery.md#reattach-a-datacenter-or-an-agent) with a new federation \
+         token.";
+    RootsRefused = "roots_refused", Critical, Datacenter, "1m":
+        "A secondary rejects the primary's roots, usually because the primary was restored from an older copy.",
+        "Follow the steps that `carrack status` prints. See [secondaries of a restored \
+         primary](data-directories.md#secondaries-of-a-restored-primary).";
+    IssuerUnsigned = "issuer_unsigned", Warning, Datacenter, "5m":
+        "The primary has not signed an issuer for a server of this secondary.",
+        "`carrack federation show` on the secondary's leader has the primary's reason. The server keeps using its \
+         current issuer until that expires.";
+    TokenShadowed = "token_shadowed", Warning, Datacenter, "5m":
+        "A secondary ignores a global token, because a local token has the same accessor ID or secret.",
+        "Delete the local token, or recreate the global token.";
+    AgentsLagging = "agents_lagging", Warning, Datacenter, "5m":
+        "Some agents have not applied the latest trust bundle, which delays a root rotation.",
+        "Read the logs of the agents that `carrack status` names, and run `carrack agent cache` on their hosts.";
+    AgentCloned = "agent_cloned", Warning, Datacenter, "1m":
+        "Two processes use the key of one agent, because its data directory was copied.",
+        "On the host with the copy, stop the agent, empty its data directory, and join it under a unique name.";
+    AgentOverdue = "agent_overdue", Warning, Datacenter, "5m":
+        "An agent has stopped renewing its own certificate, so the certificates of its workloads will expire.",
+        "Start the agent, and read its log. If the host no longer exists, run `carrack agent remove NAME`.";
+    AnonymousPrivileged = "anonymous_privileged", Critical, Datacenter, "0s":
+        "Requests without a token have `acl:write` or `operator:write`.",
+        "Remove the policies and roles of the anonymous token. `carrack audit list --action token.update` shows who \
+         granted them. If no operator did, treat the CA as compromised.";
+    AudienceUnchecked = "audience_unchecked", Warning, Datacenter, "5m":
+        "A JWT auth method accepts tokens that were issued for any audience.",
+        "Set [`BoundAudiences`](../reference/jwt.md#audiences) on the auth method.";
+    SelectorInvalid = "selector_invalid", Warning, Datacenter, "5m":
+        "The selector of a binding rule or namespace rule is invalid, or an upgrade has changed its meaning.",
+        "Rewrite [the selector](../reference/selectors.md#selectors-stored-before-feature-level-3) that `carrack \
+         status` names.";
+    NamespaceReferenced = "namespace_referenced", Warning, Datacenter, "15m":
+        "A binding rule or auth method still refers to a deleted namespace.",
+        "Change or delete it. Otherwise it would apply to a new namespace with the same name.";
+    MeshLoginFailing = "mesh_login_failing", Critical, Server, "2m":
+        "Linkerd or Istio proxies cannot get certificates, because the server cannot verify their tokens.",
+        "Check the Kubernetes auth method and its reviewer token. See [troubleshooting \
+         logins](../guides/identities.md#troubleshooting-logins).";
+    ReviewerTokenExpiring = "reviewer_token_expiring", Warning, Datacenter, "5m":
+        "The reviewer token of a Kubernetes auth method expires soon, has expired or cannot be read.",
+        "[Renew the reviewer token](../guides/identities.md#renewing-the-reviewer-token).";
+    BundleRefreshFailing = "bundle_refresh_failing", Warning, Datacenter, "15m":
+        "The trust bundle of a federated trust domain cannot be fetched.",
+        "Check that trust domain's bundle endpoint. carrack keeps using the last bundle that it fetched, which \
+         becomes outdated at that domain's next rotation.";
+}

@@ -1,0 +1,119 @@
+//! Builds the audit records of a committed command from the states before and after it.
+
+use carrack_authority::{
+    Command, State,
+    audit::{Actor, Transition},
+    id::Digest,
+    levels::AUDIT,
+    root::Ca,
+    state::{RecordChange, StateRecord},
+};
+use carrack_raft::ports::CommittedChange;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use super::record::{ChangeEntry, LogName, Record};
+
+/// Maximum size of one old or new value as JSON. A larger value is replaced by its beginning and its digest.
+const VALUE_BYTES_MAX: usize = 16 << 10;
+const EXCERPT_BYTES: usize = 4 << 10;
+/// Maximum size of the changes in one record. Further changes are only counted.
+const CHANGES_BYTES_MAX: usize = 64 << 10;
+
+/// An object as the audit log shows it.
+pub struct Description {
+    /// The kind and name, such as `policy/readers`.
+    pub target: String,
+    /// The object's fields, without secrets.
+    pub value: Value,
+}
+
+/// Describes a record of `state`, or returns `None` for a record that the audit log does not show.
+pub type Describe = fn(&StateRecord, &State) -> Option<Description>;
+
+/// Returns the records of a change: one if a request caused it, and otherwise one for each log that it concerns.
+pub(super) fn records(change: &CommittedChange, describe: Describe) -> Vec<Record> {
+    let CommittedChange { proposal, origin, transition } = change;
+    let Transition { position, before, after } = transition;
+    let proposer = [after, before].into_iter().find_map(|state| state.member(proposal.proposer)).map(|it| &it.name);
+    let complete = |record: Record, differences: &[RecordChange]| {
+        let (changes, changes_omitted) = describe_changes(differences, transition, describe);
+        let target = main_target(&changes, &record.action, &proposal.command, after).unwrap_or(record.target);
+        Record { target, index: Some(after.index()), position: Some(*position), changes, changes_omitted, ..record }
+    };
+    let differences = before.differences(after);
+    if let Some(origin) = origin {
+        let handled_by = proposer.map(ToString::to_string);
+        return vec![complete(
+            Record { handled_by, ..Record::for_request(origin, "success", after.now()) },
+            &differences,
+        )];
+    }
+    // Below the audit feature level, a command from a request looks like one that a server proposed by itself.
+    let is_own = before.supports(AUDIT) || !proposal.command.is_forwardable();
+    let actor = proposer.filter(|_| is_own).map_or(Actor::Unknown, |name| Actor::Server(name.clone()));
+    let (logins, others): (Vec<_>, Vec<_>) = differences.into_iter().partition(is_login_or_logout);
+    let records = [(LogName::Changes, others), (LogName::Logins, logins)].map(|(log, differences)| {
+        let action = proposal.command.audit_action().unwrap_or_default().into();
+        let (time, outcome, actor) = (after.now(), "success".into(), (&actor).into());
+        complete(Record { time, log, action, outcome, actor, ..Record::default() }, &differences)
+    });
+    records.into_iter().filter(|record| !record.changes.is_empty()).collect()
+}
+
+fn is_login_or_logout(change: &RecordChange) -> bool {
+    matches!(
+        change,
+        (None, Some(StateRecord::Token(token))) | (Some(StateRecord::Token(token)), None) if token.auth_method.is_some()
+    )
+}
+
+/// Returns the changes that fit into a record, and the number of the others.
+fn describe_changes(
+    differences: &[RecordChange],
+    states: &Transition,
+    describe: Describe,
+) -> (Vec<ChangeEntry>, Option<usize>) {
+    let (mut changes, mut bytes) = (Vec::new(), 0);
+    for (count, (old, new)) in differences.iter().enumerate() {
+        let (old, new) = (
+            old.as_ref().and_then(|old| describe(old, &states.before)),
+            new.as_ref().and_then(|new| describe(new, &states.after)),
+        );
+        let Some(target) = new.as_ref().or(old.as_ref()).map(|it| it.target.clone()) else { continue };
+        let [old, new] = [old, new].map(|side| side.map(|it| bounded(it.value)));
+        if old == new {
+            continue;
+        }
+        bytes += target.len() + [&old, &new].into_iter().flatten().map(|value| value.to_string().len()).sum::<usize>();
+        if bytes > CHANGES_BYTES_MAX {
+            return (changes, Some(differences.len() - count));
+        }
+        changes.push(ChangeEntry { target, old, new });
+    }
+    (changes, None)
+}
+
+fn bounded(value: Value) -> Value {
+    let text = value.to_string();
+    if text.len() <= VALUE_BYTES_MAX {
+        return value;
+    }
+    let digest = Digest(Sha256::digest(&text).into()).to_string();
+    json!({ "Truncated": text[..text.floor_char_boundary(EXCERPT_BYTES)], "Bytes": text.len(), "SHA256": digest })
+}
+
+/// Selects the object that a command is about, among the objects that it changed.
+fn main_target(changes: &[ChangeEntry], action: &str, command: &Command, after: &State) -> Option<String> {
+    let root = match command {
+        Command::ActivateRoot { root, .. } | Command::RevokeRoot { root, .. } => Some(*root),
+        Command::ReplaceServerRoot { root, .. } => Some(root.id),
+        Command::CommitRestore { .. } => return Some("backup".into()),
+        Command::FollowActivation { .. } => after.roots(Ca::Mesh).active().map(|root| root.made.id),
+        _ => None,
+    };
+    let (root, kind) = (root.map(|root| format!("root/{root}")), action.split('.').next());
+    let targets = || changes.iter().map(|change| &change.target);
+    let named = targets().find(|target| Some(*target) == root.as_ref());
+    named.or_else(|| targets().find(|target| target.split('/').next() == kind)).or_else(|| targets().next()).cloned()
+}

@@ -1,0 +1,191 @@
+//! The numbered files of one log: appending to the hash chain, rotating, deleting the oldest files and reading pages.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io,
+    sync::Arc,
+};
+
+use carrack_authority::{id::Digest, time::Timestamp};
+use carrack_base::{data_directory::AuditFiles, log};
+
+use super::{
+    query::{Cursor, Page, Query},
+    record::{LogName, NO_RECORD, Record},
+};
+
+/// The number of files into which a log's budget is divided. Deleting one file frees at most this fraction.
+const FILES_MIN: u64 = 8;
+/// Maximum size of a file. A restart reads the newest file to find the end of the chain.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+/// The number of bytes that one read scans. It is several times the size of the largest record.
+const PAGE_BYTES: u64 = 1 << 20;
+
+/// The end of a hash chain.
+#[derive(Clone, Copy)]
+struct Tail {
+    sequence: u64,
+    hash: Digest,
+    file: u64,
+    /// The number of bytes in that file that are known to be durable.
+    length: u64,
+    /// The Raft index, position and time of the newest committed change.
+    change: Option<(u64, usize, Timestamp)>,
+}
+
+/// The files of one log.
+pub(super) struct Segments {
+    log: LogName,
+    files: Arc<dyn AuditFiles>,
+    budget: u64,
+    /// `None` until the existing files have been read.
+    tail: Option<Tail>,
+    /// Whether a failed write may have left bytes after the tail.
+    is_dirty: bool,
+    /// The last index of the Raft log when the server started.
+    pub(super) log_end: u64,
+}
+
+impl Segments {
+    pub(super) const fn new(log: LogName, files: Arc<dyn AuditFiles>, budget: u64) -> Self {
+        Self { log, files, budget, tail: None, is_dirty: false, log_end: 0 }
+    }
+
+    /// Returns whether a committed change is known to be in the files already.
+    ///
+    /// A data directory that was restored under a newer audit log reuses Raft indexes. Those entries are recognized
+    /// because they were not in the Raft log at startup, and have a later time.
+    pub(super) fn has_change(&self, index: u64, position: usize, time: Timestamp) -> bool {
+        self.tail.and_then(|tail| tail.change).is_some_and(|(last, last_position, last_time)| {
+            (index, position) <= (last, last_position) && (index <= self.log_end || time <= last_time)
+        })
+    }
+
+    /// Returns the size of each file, by number.
+    fn sizes(&self) -> io::Result<BTreeMap<u64, u64>> {
+        let files = self.files.list()?.into_iter();
+        Ok(files.filter_map(|(name, size)| Some((self.log.file_number(&name)?, size))).collect())
+    }
+
+    /// Finds the end of the chain, and removes a line that a crash left incomplete. Damaged lines stay in place, so
+    /// that `carrack audit verify` reports them.
+    pub(super) fn open(&mut self) -> io::Result<()> {
+        if self.tail.is_some() {
+            return Ok(());
+        }
+        let mut tail = Tail { sequence: 0, hash: NO_RECORD, file: 0, length: 0, change: None };
+        for (number, size) in self.sizes()?.into_iter().rev() {
+            let (name, start) = (self.log.file_name(number), size.saturating_sub(2 * FILE_BYTES_MAX));
+            let mut bytes = self.files.read(&name, start, size - start)?;
+            if tail.file == 0 {
+                bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1));
+                (tail.file, tail.length) = (number, start + bytes.len() as u64);
+                if tail.length < size {
+                    log::warn!(file = name, "removing an incomplete line from the end of the audit log");
+                }
+                // This also syncs the records that the previous process wrote just before it was killed.
+                self.files.truncate(&name, tail.length)?;
+            }
+            for (record, hash) in String::from_utf8_lossy(&bytes).lines().rev().filter_map(Record::parse_verified) {
+                if tail.sequence == 0 {
+                    (tail.sequence, tail.hash) = (record.sequence, hash);
+                }
+                tail.change = record.change_id().map(|(time, index, position, _)| (index, position, time));
+                if tail.change.is_some() || self.log == LogName::Denials {
+                    self.tail = Some(tail);
+                    return Ok(());
+                }
+            }
+        }
+        self.tail = Some(tail);
+        Ok(())
+    }
+
+    /// Appends the records in `pending` durably, and removes them from it. Changes that the files already have are
+    /// skipped. `written` is called for each new line.
+    pub(super) fn append(
+        &mut self,
+        pending: &mut VecDeque<Record>,
+        mut written: impl FnMut(&Record, &str),
+    ) -> io::Result<()> {
+        self.open()?;
+        pending
+            .retain(|record| !record.change_id().is_some_and(|(time, index, at, _)| self.has_change(index, at, time)));
+        let file_bytes = (self.budget / FILES_MIN).min(FILE_BYTES_MAX);
+        while let Some(mut tail) = self.tail.filter(|_| !pending.is_empty()) {
+            let mut sizes = self.sizes()?;
+            if let Some(size) = sizes.get_mut(&tail.file).filter(|size| self.is_dirty && **size > tail.length) {
+                self.files.truncate(&self.log.file_name(tail.file), tail.length)?;
+                *size = tail.length;
+            }
+            self.is_dirty = false;
+            // A file that another program has changed or deleted is left as it is, and the chain continues in a new one.
+            let is_intact = sizes.get(&tail.file).copied().unwrap_or(0) == tail.length;
+            if tail.file == 0 || tail.length >= file_bytes || !is_intact {
+                tail.file = tail.file.max(sizes.last_key_value().map_or(0, |(number, _)| *number)).saturating_add(1);
+                tail.length = 0;
+                self.tail = Some(tail);
+            }
+            let (mut text, mut count) = (String::new(), 0);
+            for record in pending.iter_mut() {
+                if tail.length + text.len() as u64 >= file_bytes {
+                    break;
+                }
+                (record.sequence, record.previous) = (tail.sequence.saturating_add(1), tail.hash.to_string());
+                let (line, hash) = record.seal()?;
+                (tail.sequence, tail.hash) = (record.sequence, hash);
+                tail.change = record.change_id().map(|(time, index, at, _)| (index, at, time)).or(tail.change);
+                text.extend([&line, "\n"]);
+                count += 1;
+            }
+            self.make_room(&sizes, tail.file, text.len() as u64)?;
+            self.is_dirty = true;
+            self.files.append(&self.log.file_name(tail.file), text.as_bytes())?;
+            self.is_dirty = false;
+            self.tail = Some(Tail { length: tail.length + text.len() as u64, ..tail });
+            pending.drain(..count).zip(text.lines()).for_each(|(record, line)| written(&record, line));
+        }
+        Ok(())
+    }
+
+    /// Deletes the oldest files until `bytes` more fit into the budget.
+    fn make_room(&self, sizes: &BTreeMap<u64, u64>, current: u64, bytes: u64) -> io::Result<()> {
+        let mut total = sizes.values().sum::<u64>() + bytes;
+        for (number, size) in sizes.range(..current) {
+            if total <= self.budget {
+                break;
+            }
+            self.files.remove(&self.log.file_name(*number))?;
+            total -= size;
+        }
+        Ok(())
+    }
+
+    /// Scans the lines after the query's cursor, and returns those that match.
+    pub(super) fn read(&self, query: &Query) -> io::Result<Page> {
+        let mut sizes = self.sizes()?;
+        if let Some(tail) = self.tail.filter(|_| self.is_dirty) {
+            sizes.entry(tail.file).and_modify(|size| *size = tail.length.min(*size));
+        }
+        // Returns the position and file size of the first unread byte.
+        let next = |cursor: Cursor| {
+            let start = |file| if file == cursor.file { cursor.offset } else { 0 };
+            let files = sizes.range(cursor.file..);
+            files
+                .map(|(file, size)| (Cursor { file: *file, offset: start(*file) }, *size))
+                .find(|(at, size)| at.offset < *size)
+        };
+        let Some((start, size)) = next(query.cursor) else {
+            return Ok(Page { lines: Vec::new(), cursor: query.cursor, has_more: false });
+        };
+        let mut bytes =
+            self.files.read(&self.log.file_name(start.file), start.offset, PAGE_BYTES.min(size - start.offset))?;
+        if start.offset + (bytes.len() as u64) < size {
+            bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(bytes.len(), |end| end + 1));
+        }
+        let text = String::from_utf8_lossy(&bytes);
+        let lines = text.split_terminator('\n').filter(|line| query.filter.keeps(line)).map(str::to_owned).collect();
+        let cursor = Cursor { offset: start.offset + bytes.len() as u64, ..start };
+        Ok(Page { lines, cursor, has_more: next(cursor).is_some() })
+    }
+}

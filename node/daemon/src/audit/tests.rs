@@ -1,0 +1,168 @@
+//! Tests of the audit log's files, with a real directory.
+
+use std::{collections::VecDeque, fs, io::Write, path::PathBuf, sync::Arc};
+
+use carrack_authority::{
+    audit::{Actor, Origin},
+    id::RequestId,
+    time::Timestamp,
+};
+use carrack_base::data_directory::{AuditFiles, LocalDirectory, StorageBackend};
+
+use super::{
+    query::Query,
+    record::{LogName, Record},
+    refusals::{DISTINCT_MAX, Refusals},
+    segments::Segments,
+    verify::{Head, Report, Verifier},
+};
+
+const BUDGET: u64 = 64 << 10;
+
+struct Fixture {
+    directory: tempfile::TempDir,
+    files: Arc<dyn AuditFiles>,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        Self { files: LocalDirectory::open(&directory.path().join("data")).unwrap().audit(), directory }
+    }
+
+    /// Opens the log like a new process whose Raft log ends at `log_end`.
+    fn open(&self, log_end: u64) -> Segments {
+        let mut segments = Segments::new(LogName::Changes, self.files.clone(), BUDGET);
+        segments.log_end = log_end;
+        segments
+    }
+
+    fn path(&self, number: u64) -> PathBuf {
+        self.directory.path().join("data/audit").join(LogName::Changes.file_name(number))
+    }
+
+    fn lines(&self) -> Vec<String> {
+        let (segments, mut query, mut lines) = (self.open(0), Query::default(), Vec::new());
+        loop {
+            let page = segments.read(&query).unwrap();
+            lines.extend(page.lines);
+            query.cursor = page.cursor;
+            if !page.has_more {
+                return lines;
+            }
+        }
+    }
+
+    fn indexes(&self) -> Vec<u64> {
+        self.lines().iter().map(|line| Record::parse(line).unwrap().index.unwrap()).collect()
+    }
+}
+
+fn changes(indexes: impl IntoIterator<Item = u64>, start: u64) -> VecDeque<Record> {
+    let change =
+        |index| Record { time: Timestamp(start + index), index: Some(index), position: Some(0), ..Record::default() };
+    indexes.into_iter().map(change).collect()
+}
+
+fn append(segments: &mut Segments, mut records: VecDeque<Record>) {
+    segments.append(&mut records, |_, _| {}).unwrap();
+}
+
+fn verify(lines: &[String], saved: &[Head]) -> Report {
+    let mut verifier = Verifier::new(saved.to_vec());
+    lines.iter().for_each(|line| verifier.check(line, &"here"));
+    verifier.finish()
+}
+
+#[test]
+fn a_replay_after_a_crash_adds_only_the_missing_changes() {
+    let fixture = Fixture::new();
+    append(&mut fixture.open(0), changes(1..=3, 0));
+    fs::OpenOptions::new().append(true).open(fixture.path(1)).unwrap().write_all(b"{\"Sequence\":4,\"Ti").unwrap();
+    append(&mut fixture.open(5), changes(2..=5, 0));
+    assert_eq!(fixture.indexes(), [1, 2, 3, 4, 5]);
+    assert_eq!(verify(&fixture.lines(), &[]).problems, [""; 0]);
+}
+
+#[test]
+fn a_restored_data_directory_reuses_indexes_without_losing_records() {
+    let fixture = Fixture::new();
+    append(&mut fixture.open(0), changes(1..=4, 0));
+    let mut restored = fixture.open(2);
+    append(&mut restored, changes(1..=2, 0));
+    append(&mut restored, changes(3..=5, 1000));
+    assert_eq!(fixture.indexes(), [1, 2, 3, 4, 3, 4, 5]);
+}
+
+#[test]
+fn rotation_keeps_the_budget_and_the_chain() {
+    let fixture = Fixture::new();
+    append(&mut fixture.open(0), changes(1..=1000, 0));
+    let total: u64 = fixture.files.list().unwrap().values().sum();
+    assert!((BUDGET * 3 / 4..=BUDGET).contains(&total), "{total}");
+    let report = verify(&fixture.lines(), &[]);
+    assert!(report.problems.is_empty() && report.heads[0].first_sequence > 1, "{report:?}");
+    assert_eq!(report.heads[0].sequence, 1000);
+}
+
+#[test]
+fn records_wait_while_the_directory_is_unusable() {
+    let fixture = Fixture::new();
+    let (mut segments, directory) = (fixture.open(0), fixture.path(1).parent().unwrap().to_owned());
+    append(&mut segments, changes([1], 0));
+    fs::rename(&directory, directory.with_extension("moved")).unwrap();
+    fs::write(&directory, "").unwrap();
+    let mut pending = changes([2], 0);
+    segments.append(&mut pending, |_, _| panic!("nothing is written")).unwrap_err();
+    fs::remove_file(&directory).unwrap();
+    fs::rename(directory.with_extension("moved"), &directory).unwrap();
+    append(&mut segments, pending);
+    assert_eq!((fixture.indexes(), verify(&fixture.lines(), &[]).problems), (vec![1, 2], Vec::new()));
+}
+
+#[test]
+fn every_changed_byte_and_every_removed_or_moved_record_is_named() {
+    let fixture = Fixture::new();
+    append(&mut fixture.open(0), changes(1..=4, 0));
+    let lines = fixture.lines();
+    let problems = |order: &[usize]| verify(&Vec::from_iter(order.iter().map(|at| lines[*at].clone())), &[]).problems;
+    assert!(problems(&[0, 1, 3])[0].contains("record 3 was removed"));
+    assert!(problems(&[0, 2, 1, 3])[1].contains("record 2 is out of order"));
+    for position in 0..lines[1].len() {
+        let (mut changed, mut bytes) = (lines.clone(), lines[1].clone().into_bytes());
+        bytes[position] ^= 1;
+        changed[1] = String::from_utf8(bytes).unwrap();
+        let problems = verify(&changed, &[]).problems;
+        assert!(problems.len() == 1 && problems[0].starts_with("record 2 in"), "byte {position}: {problems:?}");
+    }
+    let mut rehashed = lines.clone();
+    rehashed[1] = Record { target: "other".into(), ..Record::parse(&lines[1]).unwrap() }.seal().unwrap().0;
+    assert!(verify(&rehashed, &[]).problems[0].contains("record 2 was replaced"));
+}
+
+#[test]
+fn only_a_saved_head_reveals_a_truncated_or_recomputed_chain() {
+    let (original, forged) = (Fixture::new(), Fixture::new());
+    append(&mut original.open(0), changes(1..=4, 0));
+    append(&mut forged.open(0), changes([1, 3, 4, 5, 6], 0));
+    let saved = verify(&original.lines(), &[]).heads;
+    assert_eq!(verify(&original.lines(), &saved).problems, [""; 0]);
+    for (lines, problem) in [(&original.lines()[..3], "truncated"), (&forged.lines()[..], "rewritten")] {
+        assert_eq!(verify(lines, &[]).problems, [""; 0]);
+        assert!(verify(lines, &saved).problems[0].contains(problem));
+    }
+}
+
+#[tokio::test]
+async fn a_flood_of_denials_becomes_a_bounded_number_of_records_that_count_all_of_them() {
+    let mut refusals = Refusals::default();
+    for number in 0..10_000 {
+        let (request, target) = (RequestId([1; 12]), Some(format!("target {}", number % 1000)));
+        let origin =
+            Origin { request, action: "read".into(), target, actor: Actor::Anonymous, address: None, via: None };
+        refusals.add(origin, "denied", "no permission", Timestamp(number));
+    }
+    let records = refusals.take_all();
+    assert_eq!(records.len(), 2 * DISTINCT_MAX + 1);
+    assert_eq!(records.iter().filter_map(|record| record.count).sum::<u64>(), 10_000);
+}

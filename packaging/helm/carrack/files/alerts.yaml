@@ -1,0 +1,420 @@
+# Generated from node/base/src/telemetry/problems.rs.
+groups:
+  - name: carrack
+    rules:
+      - alert: CarrackNoLeader
+        expr: max without (instance, pod) (carrack_problems{code="no_leader"}) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "The datacenter has no Raft leader, so it issues no certificates and accepts no changes."
+          runbook_url: docs/operations/troubleshooting.md#no_leader
+      - alert: CarrackNotInitialized
+        expr: carrack_problems{code="not_initialized"} > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The server has no state, is not a member yet, or its CA has no active root."
+          runbook_url: docs/operations/troubleshooting.md#not_initialized
+      - alert: CarrackNoIssuer
+        expr: carrack_problems{code="no_issuer"} > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The server has no usable issuer, so it cannot sign certificates."
+          runbook_url: docs/operations/troubleshooting.md#no_issuer
+      - alert: CarrackIssuingHalted
+        expr: max without (instance, pod) (carrack_problems{code="issuing_halted"}) > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "An operator has halted certificate issuance."
+          runbook_url: docs/operations/troubleshooting.md#issuing_halted
+      - alert: CarrackHaltUnknown
+        expr: max without (instance, pod) (carrack_problems{code="halt_unknown"}) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "A secondary has stopped issuing, because the primary has been unreachable for longer than `ca.halt_staleness_max`."
+          runbook_url: docs/operations/troubleshooting.md#halt_unknown
+      - alert: CarrackNotYetValid
+        expr: max without (instance, pod) (carrack_problems{code="not_yet_valid"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Cluster time is so far ahead of the servers' clocks that new certificates would not be valid yet."
+          runbook_url: docs/operations/troubleshooting.md#not_yet_valid
+      - alert: CarrackDiskFull
+        expr: max without (instance, pod) (carrack_problems{code="disk_full"}) > 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Too few servers have free disk space, so new certificates and other records are rejected."
+          runbook_url: docs/operations/troubleshooting.md#disk_full
+      - alert: CarrackPrimarySuperseded
+        expr: max without (instance, pod) (carrack_problems{code="primary_superseded"}) > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Another datacenter was promoted, so this former primary accepts no changes or certificate requests."
+          runbook_url: docs/operations/troubleshooting.md#primary_superseded
+      - alert: CarrackServerUnreachable
+        expr: max without (instance, pod) (carrack_problems{code="server_unreachable"}) > 0
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: "A server does not respond. Another failure may cost the datacenter its quorum."
+          runbook_url: docs/operations/troubleshooting.md#server_unreachable
+      - alert: CarrackServerExcluded
+        expr: carrack_problems{code="server_excluded"} > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "The server takes no part in Raft, because its data directory is stale or its state has diverged."
+          runbook_url: docs/operations/troubleshooting.md#server_excluded
+      - alert: CarrackServerRefused
+        expr: max without (instance, pod) (carrack_problems{code="server_refused"}) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The servers refuse a peer whose data directory is stale or whose state has diverged."
+          runbook_url: docs/operations/troubleshooting.md#server_refused
+      - alert: CarrackServerRemoved
+        expr: carrack_problems{code="server_removed"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The server was removed from its datacenter, but is still running."
+          runbook_url: docs/operations/troubleshooting.md#server_removed
+      - alert: CarrackRemovalPending
+        expr: max without (instance, pod) (carrack_problems{code="removal_pending"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The removal of a server has not finished."
+          runbook_url: docs/operations/troubleshooting.md#removal_pending
+      - alert: CarrackStateDiverged
+        expr: max without (instance, pod) (carrack_problems{code="state_diverged"}) > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "The servers' states differ, and no majority shows which one is correct."
+          runbook_url: docs/operations/troubleshooting.md#state_diverged
+      - alert: CarrackStorageNotDurable
+        expr: carrack_problems{code="storage_not_durable"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The server's storage can lose acknowledged data in a power failure."
+          runbook_url: docs/operations/troubleshooting.md#storage_not_durable
+      - alert: CarrackDiskLow
+        expr: max without (instance, pod) (carrack_problems{code="disk_low"}) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A server has less free disk space than its reserve."
+          runbook_url: docs/operations/troubleshooting.md#disk_low
+      - alert: CarrackLinkSlow
+        expr: max without (instance, pod) (carrack_problems{code="link_slow"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The network latency between the servers is too high for the Raft timeouts."
+          runbook_url: docs/operations/troubleshooting.md#link_slow
+      - alert: CarrackClockWrong
+        expr: max without (instance, pod) (carrack_problems{code="clock_wrong"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of a server differs from the others."
+          runbook_url: docs/operations/troubleshooting.md#clock_wrong
+      - alert: CarrackClusterTimeAhead
+        expr: max without (instance, pod) (carrack_problems{code="cluster_time_ahead"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Cluster time is ahead of the servers' clocks."
+          runbook_url: docs/operations/troubleshooting.md#cluster_time_ahead
+      - alert: CarrackSettingsMismatch
+        expr: max without (instance, pod) (carrack_problems{code="settings_mismatch"}) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Servers have different values for a setting that must be the same everywhere."
+          runbook_url: docs/operations/troubleshooting.md#settings_mismatch
+      - alert: CarrackTaskFailing
+        expr: carrack_problems{code="task_failing"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A background task of the server keeps failing."
+          runbook_url: docs/operations/troubleshooting.md#task_failing
+      - alert: CarrackBackupFailing
+        expr: max without (instance, pod) (carrack_problems{code="backup_failing"}) > 0
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: "A scheduled backup has failed or is overdue."
+          runbook_url: docs/operations/troubleshooting.md#backup_failing
+      - alert: CarrackAuditFailing
+        expr: max without (instance, pod) (carrack_problems{code="audit_failing"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A server cannot write its audit log, or cannot copy it to standard output or syslog."
+          runbook_url: docs/operations/troubleshooting.md#audit_failing
+      - alert: CarrackRootCompromised
+        expr: max without (instance, pod) (carrack_problems{code="root_compromised"}) > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "A tainted or compromised root is still in the trust bundle."
+          runbook_url: docs/operations/troubleshooting.md#root_compromised
+      - alert: CarrackRevokedIssuerTrusted
+        expr: max without (instance, pod) (carrack_problems{code="revoked_issuer_trusted"}) > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "An issuer is revoked, but verifiers that do not check revocations still accept it through its root."
+          runbook_url: docs/operations/troubleshooting.md#revoked_issuer_trusted
+      - alert: CarrackRotationStalled
+        expr: max without (instance, pod) (carrack_problems{code="rotation_stalled"}) > 0
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: "A root rotation has a failing step, has made no progress for 5 minutes, or is paused during a compromise."
+          runbook_url: docs/operations/troubleshooting.md#rotation_stalled
+      - alert: CarrackCertificateExpiring
+        expr: max without (instance, pod) (carrack_problems{code="certificate_expiring"}) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A root, issuer or server certificate has passed 80 % of its lifetime without being renewed."
+          runbook_url: docs/operations/troubleshooting.md#certificate_expiring
+      - alert: CarrackDnsNameNotPermitted
+        expr: max without (instance, pod) (carrack_problems{code="dns_name_not_permitted"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The root's name constraints do not permit a DNS name that a service uses."
+          runbook_url: docs/operations/troubleshooting.md#dns_name_not_permitted
+      - alert: CarrackRootKeyLost
+        expr: max without (instance, pod) (carrack_problems{code="root_key_lost"}) > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "The key of the active root is lost, so no server can get a new issuer."
+          runbook_url: docs/operations/troubleshooting.md#root_key_lost
+      - alert: CarrackLostServersTrusted
+        expr: max without (instance, pod) (carrack_problems{code="lost_servers_trusted"}) > 0
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "Servers from before a recovery or promotion could still sign certificates under a trusted root."
+          runbook_url: docs/operations/troubleshooting.md#lost_servers_trusted
+      - alert: CarrackHandbackPending
+        expr: max without (instance, pod) (carrack_problems{code="handback_pending"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A secondary has not connected since this datacenter took over, so its revocations and token deletions are not in effect here."
+          runbook_url: docs/operations/troubleshooting.md#handback_pending
+      - alert: CarrackPrimaryUnreachable
+        expr: max without (instance, pod) (carrack_problems{code="primary_unreachable"}) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A secondary cannot replicate from the primary, or cannot report to it."
+          runbook_url: docs/operations/troubleshooting.md#primary_unreachable
+      - alert: CarrackSecondaryUnreachable
+        expr: max without (instance, pod) (carrack_problems{code="secondary_unreachable"}) > 0
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: "The primary has received no report from a secondary for 90 seconds."
+          runbook_url: docs/operations/troubleshooting.md#secondary_unreachable
+      - alert: CarrackDatacenterRemoved
+        expr: max without (instance, pod) (carrack_problems{code="datacenter_removed"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The primary no longer knows this secondary, so it receives no revocations, tokens or intentions."
+          runbook_url: docs/operations/troubleshooting.md#datacenter_removed
+      - alert: CarrackRootsRefused
+        expr: max without (instance, pod) (carrack_problems{code="roots_refused"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A secondary rejects the primary's roots, usually because the primary was restored from an older copy."
+          runbook_url: docs/operations/troubleshooting.md#roots_refused
+      - alert: CarrackIssuerUnsigned
+        expr: max without (instance, pod) (carrack_problems{code="issuer_unsigned"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The primary has not signed an issuer for a server of this secondary."
+          runbook_url: docs/operations/troubleshooting.md#issuer_unsigned
+      - alert: CarrackTokenShadowed
+        expr: max without (instance, pod) (carrack_problems{code="token_shadowed"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A secondary ignores a global token, because a local token has the same accessor ID or secret."
+          runbook_url: docs/operations/troubleshooting.md#token_shadowed
+      - alert: CarrackAgentsLagging
+        expr: max without (instance, pod) (carrack_problems{code="agents_lagging"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Some agents have not applied the latest trust bundle, which delays a root rotation."
+          runbook_url: docs/operations/troubleshooting.md#agents_lagging
+      - alert: CarrackAgentCloned
+        expr: max without (instance, pod) (carrack_problems{code="agent_cloned"}) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Two processes use the key of one agent, because its data directory was copied."
+          runbook_url: docs/operations/troubleshooting.md#agent_cloned
+      - alert: CarrackAgentOverdue
+        expr: max without (instance, pod) (carrack_problems{code="agent_overdue"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "An agent has stopped renewing its own certificate, so the certificates of its workloads will expire."
+          runbook_url: docs/operations/troubleshooting.md#agent_overdue
+      - alert: CarrackAnonymousPrivileged
+        expr: max without (instance, pod) (carrack_problems{code="anonymous_privileged"}) > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Requests without a token have `acl:write` or `operator:write`."
+          runbook_url: docs/operations/troubleshooting.md#anonymous_privileged
+      - alert: CarrackAudienceUnchecked
+        expr: max without (instance, pod) (carrack_problems{code="audience_unchecked"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A JWT auth method accepts tokens that were issued for any audience."
+          runbook_url: docs/operations/troubleshooting.md#audience_unchecked
+      - alert: CarrackSelectorInvalid
+        expr: max without (instance, pod) (carrack_problems{code="selector_invalid"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The selector of a binding rule or namespace rule is invalid, or an upgrade has changed its meaning."
+          runbook_url: docs/operations/troubleshooting.md#selector_invalid
+      - alert: CarrackNamespaceReferenced
+        expr: max without (instance, pod) (carrack_problems{code="namespace_referenced"}) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A binding rule or auth method still refers to a deleted namespace."
+          runbook_url: docs/operations/troubleshooting.md#namespace_referenced
+      - alert: CarrackMeshLoginFailing
+        expr: carrack_problems{code="mesh_login_failing"} > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Linkerd or Istio proxies cannot get certificates, because the server cannot verify their tokens."
+          runbook_url: docs/operations/troubleshooting.md#mesh_login_failing
+      - alert: CarrackReviewerTokenExpiring
+        expr: max without (instance, pod) (carrack_problems{code="reviewer_token_expiring"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The reviewer token of a Kubernetes auth method expires soon, has expired or cannot be read."
+          runbook_url: docs/operations/troubleshooting.md#reviewer_token_expiring
+      - alert: CarrackBundleRefreshFailing
+        expr: max without (instance, pod) (carrack_problems{code="bundle_refresh_failing"}) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The trust bundle of a federated trust domain cannot be fetched."
+          runbook_url: docs/operations/troubleshooting.md#bundle_refresh_failing
+      - alert: CarrackTargetDown
+        expr: up{job=~".*carrack.*"} == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Prometheus cannot scrape a server or an agent, so its other alerts cannot fire."
+          runbook_url: docs/operations/troubleshooting.md#target_down
+      - alert: CarrackAgentDisconnected
+        expr: carrack_agent_stream_server == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "An agent has no connection to a server, so it cannot renew certificates or receive new intentions."
+          runbook_url: docs/operations/troubleshooting.md#agent_disconnected
+      - alert: CarrackAgentRenewalsFailing
+        expr: sum without (outcome) (increase(carrack_leaf_renewals_total{outcome="failed"}[10m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "An agent or server keeps failing to renew the certificates of its workloads."
+          runbook_url: docs/operations/troubleshooting.md#agent_renewals_failing
+      - alert: CarrackExpiredPeerAccepted
+        expr: increase(carrack_expired_peers_accepted_total[10m]) > 0
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "A server accepted a peer by its recorded key, although the peer's certificate had expired."
+          runbook_url: docs/operations/troubleshooting.md#expired_peer_accepted
+      - alert: CarrackAuditRecordsDropped
+        expr: increase(carrack_audit_records_dropped_total[1h]) > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "A server dropped audit records while it could not write its audit log."
+          runbook_url: docs/operations/troubleshooting.md#audit_records_dropped

@@ -1,0 +1,1 @@
+../helm/carrack/files/alerts.yaml
