@@ -2,6 +2,7 @@
 //! that shows that it detects a violation. It is notified of every applied entry, disk operation and simulation step,
 //! and of the end of the run. Checks are incremental: no step copies or hashes a whole state or log.
 
+mod audit_is_complete;
 mod committed_immutable;
 mod committed_on_quorum;
 mod connected_majority_elects;
@@ -165,6 +166,7 @@ impl DatacenterInvariants {
             Box::new(no_reissue_storm::NoReissueStorm::default()),
             Box::new(deny_takes_effect::DenyTakesEffect::default()),
             Box::new(wakes_its_own::WakesItsOwn::default()),
+            Box::new(audit_is_complete::AuditIsComplete::default()),
             Box::new(no_queue_grows::NoQueueGrows),
             Box::new(connected_majority_elects::ConnectedMajorityElects::default()),
             Box::new(situations::CoverageObserver::default()),
