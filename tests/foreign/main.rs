@@ -1,5 +1,6 @@
 //! Stories told by clients that nobody here wrote, against real servers: `cargo foreign`.
 
+mod alerts;
 mod ansible;
 mod apiserver;
 mod clocks;

@@ -75,6 +75,17 @@ networkPolicy:
   # Port 9102.
   monitoring: []
 
+monitoring:
+  # A PodMonitor for the servers and agents, and a PrometheusRule with the alerts. Both need the Prometheus Operator.
+  podMonitor: false
+  alerts: false
+  # The labels by which your Prometheus selects those two objects, such as {release: prometheus}.
+  labels: {}
+  # The URL of your copy of carrack's manual, for the links in the alerts.
+  docsUrl: docs
+  # A ConfigMap with the dashboard, labelled for Grafana's sidecar.
+  dashboard: false
+
 backup:
   enabled: false
   interval: 1h

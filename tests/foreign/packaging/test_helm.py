@@ -60,11 +60,22 @@ assert "recovery.recipients" in helm("template", CHART, check=False).stderr
 for invalid in ["server.replicas=0", "server.replica=3", "recovery.disabled=true", "restore.enabled=true"]:
     assert helm("template", CHART, *values, f"--set={invalid}", check=False).returncode != 0, invalid
 
+print("render the monitoring objects")
+monitoring = "--set=monitoring.podMonitor=true,monitoring.alerts=true,monitoring.labels.release=main,monitoring.docsUrl=https://wiki.example/ca/"
+pod_monitor, rules = helm("template", CHART, *values, monitoring, "--show-only", "templates/monitoring.yaml").stdout.split("\n---\n")
+assert "kind: PodMonitor" in pod_monitor
+assert all('\n    "release": "main"\n' in it for it in [pod_monitor, rules])
+assert "runbook_url: https://wiki.example/ca/operations/troubleshooting.md#root_compromised" in rules
+Path("rules.yaml").write_text(rules.partition("\nspec:\n")[2])
+run("promtool", "check", "rules", "rules.yaml")
+values += ["--set=monitoring.dashboard=true"]
+
 print("form a datacenter")
 for namespace in ["carrack", "shop", "dc2"]:
     cluster.create_namespace(namespace)
 helm("install", "carrack", CHART, "-n", "carrack", *values)
 secrets = cluster.read("carrack", "secret", "carrack-secrets")["data"]
+assert cluster.read("carrack", "configmap", "carrack-dashboard")["data"]["carrack.json"] == (PACKAGING / "monitoring/dashboard.json").read_text()
 servers = cluster.stateful_set_pods("carrack", "carrack-server")
 start(servers[:2])
 wait_for("live servers that wait", lambda: all(pod.probe("livenessProbe")[0] == 200 for pod in servers[:2]))

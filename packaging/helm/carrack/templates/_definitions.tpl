@@ -23,6 +23,13 @@ labels:
   {{- include "carrack.labels" $root | nindent 2 }}
 {{- end }}
 
+{{- define "carrack.monitoringMetadata" -}}
+{{ include "carrack.metadata" (list . "") }}
+{{- range $name, $value := .Values.monitoring.labels }}
+  {{ $name | quote }}: {{ $value | quote }}
+{{- end }}
+{{- end }}
+
 {{- define "carrack.serverSelector" -}}
 {{ include "carrack.selector" . }}
 app.kubernetes.io/component: server
