@@ -40,6 +40,9 @@ pub(crate) struct LeavesArguments {
     /// Only the leader is asked; default: the clients are spread over the servers
     #[arg(long)]
     leader_only: bool,
+    /// An extra flag for every server, such as --server-flag=--audit-disabled; may be repeated
+    #[arg(long, value_name = "FLAG")]
+    server_flag: Vec<String>,
     /// JSON instead of a table
     #[arg(long)]
     json: bool,
@@ -58,7 +61,7 @@ struct Round {
 }
 
 pub(crate) fn run(arguments: &LeavesArguments) -> anyhow::Result<()> {
-    let mut cluster = Cluster::form(3);
+    let mut cluster = Cluster::form_with(3, &Vec::from_iter(arguments.server_flag.iter().map(String::as_str)));
     let limits = limits::measure(&cluster.any().data_directory())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut rounds = Vec::new();
