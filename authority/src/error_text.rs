@@ -2,9 +2,13 @@
 
 use std::fmt::Debug;
 
-/// Formats a count with a noun that has a regular plural, such as "1 agent" or "2 agents".
+/// Formats a count with a noun that has a regular plural, such as "1 agent" or "2 policies".
 pub fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+    match noun.strip_suffix("cy") {
+        _ if count == 1 => format!("1 {noun}"),
+        Some(stem) => format!("{count} {stem}cies"),
+        None => format!("{count} {noun}s"),
+    }
 }
 
 /// Explains why a certificate path did not verify.

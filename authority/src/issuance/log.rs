@@ -393,6 +393,11 @@ impl IssuanceLog {
         self.records.after(sequence)
     }
 
+    /// Returns the unexpired records before `sequence`, newest first.
+    pub fn before(&self, sequence: u64) -> impl Iterator<Item = &IssuanceRecord> {
+        self.records.before(sequence)
+    }
+
     /// Returns the unexpired records for an identity, in order.
     pub fn for_identity<'a>(&'a self, identity: &Arc<Identity>) -> impl Iterator<Item = &'a IssuanceRecord> {
         let identity = identity.clone();

@@ -95,6 +95,12 @@ impl Pages {
         pages.flat_map(|(_, page)| &page.0).skip_while(move |record| record.sequence <= sequence)
     }
 
+    /// Returns the records before `sequence`, newest first.
+    pub(super) fn before(&self, sequence: u64) -> impl Iterator<Item = &IssuanceRecord> {
+        let pages = self.pages.range(..=page_of(sequence)).rev();
+        pages.flat_map(|(_, page)| page.0.iter().rev()).skip_while(move |record| record.sequence >= sequence)
+    }
+
     /// Returns the record with the highest sequence number.
     pub(super) fn last(&self) -> Option<&IssuanceRecord> {
         self.pages.get_max().and_then(|(_, page)| page.0.last())

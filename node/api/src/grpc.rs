@@ -7,6 +7,7 @@ mod cluster;
 mod federation;
 mod formation;
 mod forwarded_requests;
+mod peer_calls;
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,7 +16,7 @@ use carrack_proto::{
     agent::{agents_server::AgentsServer, calls_server::CallsServer},
     server::{
         certificates_server::CertificatesServer, cluster_server::ClusterServer, federation_server::FederationServer,
-        formation_server::FormationServer,
+        formation_server::FormationServer, peer_calls_server::PeerCallsServer,
     },
 };
 use tonic::{
@@ -32,6 +33,7 @@ use self::{
     federation::FederationService,
     formation::FormationService,
     forwarded_requests::AgentCallsService,
+    peer_calls::PeerCallsService,
 };
 use crate::{http::ApiState, wan};
 
@@ -81,6 +83,7 @@ pub fn routes(context: &Arc<ServerContext>, api_state: &Arc<ApiState>) -> Routes
     let certificates = CertificatesServer::new(CertificatesService::new(context.clone()));
     let federation = FederationServer::new(FederationService::new(context.clone()));
     let formation = FormationServer::new(FormationService::for_member(context.clone()));
+    let peer_calls = PeerCallsServer::new(PeerCallsService::new(api_state.clone()));
     let calls = CallsServer::new(AgentCallsService::new(api_state.clone(), context.stopped.clone()));
     let calls = calls.max_decoding_message_size(wan::REQUEST_BYTES_MAX);
     let calls = calls.max_encoding_message_size(WAN_MESSAGE_BYTES_MAX);
@@ -95,6 +98,7 @@ pub fn routes(context: &Arc<ServerContext>, api_state: &Arc<ApiState>) -> Routes
         .add_service(agents.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(federation.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(formation.max_decoding_message_size(MESSAGE_BYTES_MAX))
+        .add_service(peer_calls.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(calls)
 }
 

@@ -87,6 +87,7 @@ pub struct Config {
     /// The schedule of this server's backups.
     pub backup: BackupSettings,
     pub audit: AuditSettings,
+    pub is_ui_disabled: bool,
     /// Raft timeouts and snapshot settings.
     pub raft: RaftSettings,
     /// Log format and level.

@@ -121,6 +121,15 @@ pub fn toml_string(text: &str) -> String {
     format!("\"{}\"", classify(text).map(escape).collect::<String>())
 }
 
+/// Quotes `text` as one shell word, for commands that users copy and paste.
+pub fn shell_quote(text: &str) -> String {
+    let is_plain = |character: char| character.is_alphanumeric() || "/._-+:@%,=".contains(character);
+    match !text.is_empty() && text.chars().all(is_plain) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

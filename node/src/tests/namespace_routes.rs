@@ -40,6 +40,8 @@ async fn every_route_treats_a_namespace_as_its_row_says() {
         "/v1/acl/logout",
         // A dry run, which changes nothing.
         "/v1/carrack/snapshot/plan",
+        "/v1/carrack/ui/link",
+        "/v1/carrack/ui/sign-in",
         "/v1/carrack/agent-login",
         "/v1/carrack/sign",
         "/v1/auth/token/revoke-self",

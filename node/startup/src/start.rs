@@ -355,6 +355,8 @@ impl ServerBuilder {
             refresh_hint: self.config.bundle.refresh_hint,
             polled_refresh_hint: self.config.polled_refresh_hint(),
             traffic: Traffic::default(),
+            denied_connections: Default::default(),
+            denied_requests: Default::default(),
             identity: ServerIdentityInfo {
                 cluster: identity.cluster,
                 datacenter: identity.datacenter.clone(),
@@ -373,6 +375,7 @@ impl ServerBuilder {
             token_staleness_max: self.config.acl.token_staleness_max,
             halt_staleness_max: self.config.halt_staleness_max,
             http_names: self.config.listen.http_names.clone(),
+            serves_ui: !self.config.is_ui_disabled,
             join_secret_file: self.config.formation.join_secret_file.clone(),
             // Without a configured policy, the ACL default applies, which is always deny.
             default_policy: self

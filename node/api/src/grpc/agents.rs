@@ -282,6 +282,8 @@ impl AgentsService {
             )));
         }
         log::debug!(agent = %agent.node, pairs = seen.len(), "received a traffic report from an agent");
+        let denied = seen.iter().map(|seen| seen.denied).fold(0, u64::saturating_add);
+        self.context.denied_connections.add(denied, self.context.replica.cluster_time());
         seen.into_iter().for_each(|seen| self.context.traffic.add(seen));
         Ok(Response::new(Nothing {}))
     }

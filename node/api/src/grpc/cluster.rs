@@ -43,6 +43,16 @@ const SIGN_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) const SERVER_JOIN: AuditAction = AuditAction::Always("server.join");
 
+/// Checks that the connection presents a key that is recorded for the member `node`.
+pub(super) fn authenticate_member<T>(context: &ServerContext, request: &Request<T>, node: u64) -> Result<(), Status> {
+    let key = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.agent_key);
+    let applied = context.replica.state();
+    if !applied.state.member(NodeId(node)).zip(key).is_some_and(|(member, key)| has_recorded_key(member, key)) {
+        return Err(Status::permission_denied("only the servers of this datacenter may send this request"));
+    }
+    Ok(())
+}
+
 /// The implementation of the `ClusterService` gRPC service.
 pub(super) struct ClusterService {
     context: Arc<ServerContext>,
@@ -124,26 +134,16 @@ impl ClusterService {
         self.context.search.handle_request(&applied.state, shown, request.into_inner()).map(Response::new)
     }
 
-    /// Checks that the connection presents a key that is recorded for the member `node`.
-    fn authenticate_member<T>(&self, request: &Request<T>, node: u64) -> Result<(), Status> {
-        let key = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.agent_key);
-        let applied = self.context.replica.state();
-        if !applied.state.member(NodeId(node)).zip(key).is_some_and(|(member, key)| has_recorded_key(member, key)) {
-            return Err(Status::permission_denied("only the servers of this datacenter may send this request"));
-        }
-        Ok(())
-    }
-
     async fn read_audit_log(
         &self,
         request: Request<ReadAuditLogRequest>,
     ) -> Result<Response<ReadAuditLogResponse>, Status> {
-        self.authenticate_member(&request, request.get_ref().node_id)?;
+        authenticate_member(&self.context, &request, request.get_ref().node_id)?;
         query::serve_peer(&self.context, request.into_inner()).await.map(Response::new)
     }
 
     async fn report(&self, request: Request<ReportRequest>) -> Result<Response<ReportResponse>, Status> {
-        self.authenticate_member(&request, request.get_ref().node_id)?;
+        authenticate_member(&self.context, &request, request.get_ref().node_id)?;
         Ok(Response::new(server_report(&self.context)))
     }
 
@@ -151,7 +151,7 @@ impl ClusterService {
         &self,
         request: Request<TransferLeadershipRequest>,
     ) -> Result<Response<TransferLeadershipResponse>, Status> {
-        self.authenticate_member(&request, request.get_ref().node_id)?;
+        authenticate_member(&self.context, &request, request.get_ref().node_id)?;
         let leader = transfer_as_leader(&self.context.replica, request.get_ref().target.map(NodeId)).await?;
         Ok(Response::new(TransferLeadershipResponse { leader: leader.0 }))
     }

@@ -10,7 +10,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::any,
 };
-use carrack_authority::{Rejection, State, id::RequestId, redacted::Redacted, spiffe::Name};
+use carrack_authority::{Rejection, State, id::RequestId, member::Member, redacted::Redacted, spiffe::Name};
 use carrack_base::{log, tls::peer::ConnectionSlot};
 use carrack_daemon::audit::trail::{AuditAction, Refusal, RequestSource, RequestTrail, new_request_id};
 use tokio::time::{Duration, Instant, timeout_at};
@@ -66,6 +66,7 @@ fn is_served(listener: Listener, route: &Route) -> bool {
         Listener::Monitoring => health::PATHS.contains(&route.path),
         Listener::Bundle => BUNDLE_LISTENER_PATHS.contains(&route.path),
         Listener::Wan => route.is_forwardable,
+        Listener::Peers => route.is_per_server,
         // ACL bootstrap is allowed only on a server's own machine, so it cannot be forwarded by an agent.
         Listener::Agents => route.is_forwardable && route.path != BOOTSTRAP,
     }
@@ -178,6 +179,11 @@ async fn admit(
         }
         return passage.forward_to(&api_state, route, &parameters, datacenter).await.map(AdmittedRequest::Forwarded);
     }
+    if let Some(server) = other_server(&api_state, listener, route, &parameters)? {
+        trail.set_forwarded();
+        let request = ForwardableRequest::new(parts, body, trail.source.clone());
+        return request.forward_to_peer(&api_state, &parameters, &server).await.map(AdmittedRequest::Forwarded);
+    }
     // On the other routes, the handler authorizes the caller, and the request is admitted when it proposes a command.
     if matches!(route.audit, AuditAction::Always(_)) && route.right.permission().is_some() {
         trail.admit(&api_state.context).await.map_err(map_propose_error)?;
@@ -200,6 +206,23 @@ async fn admit(
         RequestContext { api_state, route, peer, parameters, variable, body, trail },
         passage,
     ))
+}
+
+/// Returns the server that the `server` parameter names, unless it is this one. A request is forwarded at most once.
+fn other_server(
+    api_state: &ApiState,
+    listener: Listener,
+    route: &Route,
+    parameters: &Parameters,
+) -> Result<Option<Arc<Member>>, HttpError> {
+    let is_forwardable = route.is_per_server && listener != Listener::Peers;
+    let Some(name) = parameters.text("server").filter(|_| is_forwardable) else { return Ok(None) };
+    let applied = api_state.context.replica.state();
+    let server = applied.state.members().find(|member| member.name.as_str() == name).ok_or_else(|| {
+        let name = Redacted::new(name);
+        HttpError::BadRequest(format!("this datacenter has no server `{name}`; `carrack members list` lists them"))
+    })?;
+    Ok(Some(server.clone()).filter(|server| server.node != api_state.context.identity.node))
 }
 
 /// A request that passed the checks that run before its body is read.

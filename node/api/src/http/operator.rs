@@ -1,5 +1,6 @@
 //! Handlers that operate a datacenter: members, agents, federation, upgrades, health and status.
 
+pub(crate) mod activity;
 pub(crate) mod agent_self;
 pub(crate) mod agents;
 pub(crate) mod audit;
@@ -17,4 +18,5 @@ pub(crate) mod replica_status;
 pub(crate) mod snapshot_transfers;
 pub(crate) mod status;
 pub(crate) mod takeover;
+pub(crate) mod ui_sign_in;
 pub(crate) mod upgrade;

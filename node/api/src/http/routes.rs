@@ -21,7 +21,8 @@ use super::{
     login::{auth_methods, binding_rules, dry_run},
     namespaces,
     operator::{
-        agents, audit, backup, clock, federation, health, members, one_time_tokens, raft, status, takeover, upgrade,
+        activity, agents, audit, backup, clock, federation, health, members, one_time_tokens, raft, status, takeover,
+        ui_sign_in, upgrade,
     },
     request::{
         authorization::RoutePermission::{
@@ -325,12 +326,22 @@ pub static ROUTES: &[Route] = &[
     get("/v1/carrack/ca/recovery-key", OperatorRead, |call| Box::pin(recovery_key::read(call))).any_namespace(),
     put("/v1/carrack/ca/recovery-key", Management, |call| Box::pin(recovery_key::replace(call)))
         .audited("recovery-key.write"),
-    get("/v1/carrack/status", OperatorRead, |call| Box::pin(status::read(call))).any_namespace(),
+    get("/v1/carrack/status", OperatorRead, |call| Box::pin(status::read(call))).any_namespace().per_server(),
+    get("/v1/carrack/activity", OperatorRead, |call| Box::pin(activity::read(call))).any_namespace().per_server(),
+    post("/v1/carrack/ui/link", AnyToken, |call| Box::pin(ui_sign_in::create_link(call)))
+        .audited("ui.link")
+        .any_namespace()
+        .node_local(),
+    post("/v1/carrack/ui/sign-in", AnyToken, |call| Box::pin(ui_sign_in::sign_in(call)))
+        .audited("ui.login")
+        .any_namespace()
+        .node_local()
+        .per_server(),
     get("/v1/carrack/upgrade", OperatorRead, |call| Box::pin(upgrade::read(call))).any_namespace(),
     put("/v1/carrack/upgrade/finish", OperatorWrite, |call| Box::pin(upgrade::finish(call))).audited("cluster.upgrade"),
     get("/v1/carrack/clock", OperatorRead, |call| Box::pin(clock::read(call))).any_namespace(),
     put("/v1/carrack/clock/set-back", OperatorWrite, |call| Box::pin(clock::set_back(call))).audited("clock.set-back"),
-    get("/v1/carrack/ca", OperatorRead, |call| Box::pin(ca_status::read(call))).any_namespace(),
+    get("/v1/carrack/ca", OperatorRead, |call| Box::pin(ca_status::read(call))).any_namespace().per_server(),
     get("/v1/carrack/ca/rotation", OperatorRead, |call| Box::pin(rotation::plan(call)))
         .any_namespace()
         .primary_fallback(),

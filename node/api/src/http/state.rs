@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use super::{
-    acl::token_list_cache::TokenListCache, forwarding::permits::ForwardingLimits,
+    acl::token_list_cache::TokenListCache, forwarding::permits::ForwardingLimits, operator::ui_sign_in::SignInLinks,
     request::authorization::AuthorizationContext, routes::Route,
 };
 
@@ -45,6 +45,8 @@ pub enum Listener {
     Wan,
     /// Client requests that agents forward because they cannot serve them locally.
     Agents,
+    /// Client requests that other servers of this datacenter forward because of their `server` parameter.
+    Peers,
 }
 
 /// Maximum interval between checks of the cached certificates while the roots and revocations do not change.
@@ -62,6 +64,7 @@ pub struct ApiState {
     pub(crate) platform_keys: JwksCache,
     pub(crate) selectors: SelectorCache,
     pub(crate) problems_counted_at: Mutex<Option<Instant>>,
+    pub(crate) sign_in_links: SignInLinks,
 }
 
 impl ApiState {
@@ -76,6 +79,7 @@ impl ApiState {
             anonymous_reads: Semaphore::new(ANONYMOUS_READS_MAX),
             selectors: SelectorCache::default(),
             problems_counted_at: Mutex::default(),
+            sign_in_links: SignInLinks::default(),
             token_lists: TokenListCache::default(),
             forwarding: ForwardingLimits::default(),
             platform_keys: JwksCache::default(),

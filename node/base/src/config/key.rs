@@ -282,6 +282,8 @@ keys! {
         "Interval between scheduled backups, from 1s to 720h";
     "backup.retain", "backup-retain", "NUMBER", "168":
         "Number of scheduled backups that this server keeps; it deletes its oldest one after saving a new one";
+    "ui.disabled", "ui-disabled", SWITCH, "false":
+        "Do not serve the web UI at /ui";
     "audit.disabled", "audit-disabled", SWITCH, "false":
         "Write no audit log on this server";
     "audit.size_max", "audit-size-max", "SIZE", "256MiB":

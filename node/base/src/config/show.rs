@@ -80,6 +80,7 @@ impl Config {
             "ca.halt_staleness_max" => bound(self.halt_staleness_max),
             "acl.token_staleness_max" => bound(self.acl.token_staleness_max),
             "backup.directory" => self.backup.directory.as_ref().and_then(|path| text(&path.display())),
+            "ui.disabled" => Some(toml::Value::Boolean(self.is_ui_disabled)),
             "audit.disabled" => Some(toml::Value::Boolean(self.audit.is_disabled)),
             "audit.size_max" => text(&size::format(self.audit.size_max)),
             "audit.on_failure" => text(&if self.audit.blocks_on_failure { "block" } else { "continue" }),

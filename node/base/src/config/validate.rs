@@ -84,7 +84,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
     let default_intention_policy = default_intention_policy(reader);
     let (linkerd, istio_auth_method) = (linkerd(reader), auth_method(reader, "istio.auth_method"));
     let (bundle, jwt, backup) = (bundle(reader), jwt(reader), backup(reader));
-    let audit = AuditSettings::read(reader);
+    let (audit, is_ui_disabled) = (AuditSettings::read(reader), reader.switch("ui.disabled"));
     Some(Config {
         data_dir: data_dir?,
         disk_reserve: disk_reserve?,
@@ -107,6 +107,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
         jwt: jwt?,
         backup: backup?,
         audit: audit?,
+        is_ui_disabled: is_ui_disabled?,
         raft: raft?,
         log: log?,
     })

@@ -1,6 +1,6 @@
 //! Searches the audit log of this server, or of another server in the datacenter.
 
-use std::{fmt, str::FromStr, time::Duration};
+use std::{fmt, num::NonZeroU32, str::FromStr, time::Duration};
 
 use carrack_authority::{member::Member, time::Timestamp};
 use carrack_proto::server::{ReadAuditLogRequest, ReadAuditLogResponse, cluster_client::ClusterClient};
@@ -19,6 +19,10 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Cursor {
     pub(super) file: u64,
     pub(super) offset: u64,
+}
+
+impl Cursor {
+    pub const END: Self = Self { file: u64::MAX, offset: u64::MAX };
 }
 
 impl fmt::Display for Cursor {
@@ -42,7 +46,7 @@ impl FromStr for Cursor {
 pub struct Filter {
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
-    /// The actor's accessor ID, token description, login identity, auth method, name or type.
+    /// The actor's accessor ID or its first 8 or more characters, token description, login identity, auth method, name or type.
     pub actor: Option<String>,
     /// An action such as `token.create`, or its first part such as `token`.
     pub action: Option<String>,
@@ -54,14 +58,15 @@ pub struct Filter {
 impl Filter {
     pub fn matches(&self, record: &Record) -> bool {
         let actor = &record.actor;
-        let names = [&actor.accessor_id, &actor.description, &actor.identity, &actor.auth_method, &actor.name];
+        let is_accessor =
+            |text: &str| text.len() >= 8 && actor.accessor_id.as_ref().is_some_and(|id| id.starts_with(text));
+        let names = [&actor.description, &actor.identity, &actor.auth_method, &actor.name];
         let mut targets = record.changes.iter().map(|change| &change.target).chain([&record.target]);
         self.since.is_none_or(|since| record.time >= since)
             && self.until.is_none_or(|until| record.time <= until)
-            && self
-                .actor
-                .as_ref()
-                .is_none_or(|it| names.into_iter().flatten().chain([&actor.kind]).any(|name| name == it))
+            && self.actor.as_ref().is_none_or(|it| {
+                is_accessor(it) || names.into_iter().flatten().chain([&actor.kind]).any(|name| name == it)
+            })
             && self
                 .action
                 .as_deref()
@@ -81,6 +86,8 @@ pub struct Query {
     pub log: LogName,
     pub cursor: Cursor,
     pub filter: Filter,
+    /// If set, the search runs backwards from the cursor, and returns at most this many lines.
+    pub newest: Option<NonZeroU32>,
 }
 
 /// The matching lines in one part of a log. It can be empty although the log has more matches.
@@ -107,6 +114,7 @@ pub async fn read(context: &ServerContext, server: &Member, query: Query) -> Res
         action,
         target,
         request_id,
+        newest: query.newest.map(NonZeroU32::get),
     };
     let call = async {
         let channel = channel_to(context, server).await.map_err(|error| format_chain(&error))?;
@@ -122,8 +130,10 @@ pub async fn read(context: &ServerContext, server: &Member, query: Query) -> Res
 
 /// Handles the request of another server, which the caller has authenticated.
 pub async fn serve_peer(context: &ServerContext, request: ReadAuditLogRequest) -> Result<ReadAuditLogResponse, Status> {
-    let ReadAuditLogRequest { log, cursor, since_ms, until_ms, actor, action, target, request_id, .. } = request;
+    let ReadAuditLogRequest { log, cursor, since_ms, until_ms, actor, action, target, request_id, newest, .. } =
+        request;
     let query = Query {
+        newest: newest.and_then(NonZeroU32::new),
         log: log.parse().map_err(Status::invalid_argument)?,
         cursor: cursor.map(|cursor| cursor.parse()).transpose().map_err(Status::invalid_argument)?.unwrap_or_default(),
         filter: Filter {

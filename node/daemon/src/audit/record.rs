@@ -23,8 +23,8 @@ pub const NO_RECORD: Digest = Digest([0; 32]);
 /// The fields that change with every update of an object.
 const DERIVED_FIELDS: [&str; 3] = ["Hash", "ModifyIndex", "UpdatedAt"];
 const SUMMARY_BYTES_MAX: usize = 60;
-/// The actions that workloads cause in the normal course of events.
-const LOGIN_ACTIONS: [&str; 5] = ["login", "logout", "agent.login", "agent.join", "agent.leave"];
+/// The actions that need no administrative permission.
+const LOGIN_ACTIONS: [&str; 7] = ["login", "logout", "agent.login", "agent.join", "agent.leave", "ui.link", "ui.login"];
 
 /// One of the three logs of a server. Each has its own hash chain and size budget, so a flood in one cannot displace
 /// the records of another.

@@ -167,6 +167,9 @@ impl Segments {
         if let Some(tail) = self.tail.filter(|_| self.is_dirty) {
             sizes.entry(tail.file).and_modify(|size| *size = tail.length.min(*size));
         }
+        if let Some(count) = query.newest {
+            return self.read_backwards(&sizes, query, count.get() as usize);
+        }
         // Returns the position and file size of the first unread byte.
         let next = |cursor: Cursor| {
             let start = |file| if file == cursor.file { cursor.offset } else { 0 };
@@ -187,5 +190,33 @@ impl Segments {
         let lines = text.split_terminator('\n').filter(|line| query.filter.keeps(line)).map(str::to_owned).collect();
         let cursor = Cursor { offset: start.offset + bytes.len() as u64, ..start };
         Ok(Page { lines, cursor, has_more: next(cursor).is_some() })
+    }
+
+    /// Scans the lines before the query's cursor, and returns up to `count` that match, newest first.
+    fn read_backwards(&self, sizes: &BTreeMap<u64, u64>, query: &Query, count: usize) -> io::Result<Page> {
+        // Returns the position after the last unread byte.
+        let previous = |cursor: Cursor| {
+            let end = |file, size: u64| if file == cursor.file { cursor.offset.min(size) } else { size };
+            let files = sizes.range(..=cursor.file).rev();
+            files.map(|(file, size)| Cursor { file: *file, offset: end(*file, *size) }).find(|at| at.offset > 0)
+        };
+        let Some(mut cursor) = previous(query.cursor) else {
+            return Ok(Page { lines: Vec::new(), cursor: query.cursor, has_more: false });
+        };
+        let start = cursor.offset.saturating_sub(PAGE_BYTES);
+        let bytes = self.files.read(&self.log.file_name(cursor.file), start, cursor.offset - start)?;
+        let pieces = Vec::from_iter(bytes.split_inclusive(|byte| *byte == b'\n'));
+        // The first piece may be the end of a line that starts in the next page.
+        let (pieces, mut lines) = (&pieces[usize::from(start > 0 && pieces.len() > 1)..], Vec::new());
+        cursor.offset = start + bytes.len() as u64;
+        for piece in pieces.iter().rev() {
+            if lines.len() == count {
+                break;
+            }
+            cursor.offset -= piece.len() as u64;
+            let line = String::from_utf8_lossy(piece.strip_suffix(b"\n").unwrap_or(piece));
+            lines.extend(query.filter.keeps(&line).then(|| line.into_owned()));
+        }
+        Ok(Page { lines, cursor, has_more: previous(cursor).is_some() })
     }
 }

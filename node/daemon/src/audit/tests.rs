@@ -10,7 +10,7 @@ use carrack_authority::{
 use carrack_base::data_directory::{AuditFiles, LocalDirectory, StorageBackend};
 
 use super::{
-    query::Query,
+    query::{Cursor, Query},
     record::{LogName, Record},
     refusals::{DISTINCT_MAX, Refusals},
     segments::Segments,
@@ -42,7 +42,11 @@ impl Fixture {
     }
 
     fn lines(&self) -> Vec<String> {
-        let (segments, mut query, mut lines) = (self.open(0), Query::default(), Vec::new());
+        self.read_all(Query::default())
+    }
+
+    fn read_all(&self, mut query: Query) -> Vec<String> {
+        let (segments, mut lines) = (self.open(0), Vec::new());
         loop {
             let page = segments.read(&query).unwrap();
             lines.extend(page.lines);
@@ -103,6 +107,17 @@ fn rotation_keeps_the_budget_and_the_chain() {
     let report = verify(&fixture.lines(), &[]);
     assert!(report.problems.is_empty() && report.heads[0].first_sequence > 1, "{report:?}");
     assert_eq!(report.heads[0].sequence, 1000);
+}
+
+#[test]
+fn reading_backwards_returns_the_same_lines_across_pages_and_files() {
+    let fixture = Fixture::new();
+    append(&mut Segments::new(LogName::Changes, fixture.files.clone(), 12 << 20), changes(1..=8000, 0));
+    assert!(fs::metadata(fixture.path(1)).unwrap().len() > 1 << 20 && fixture.path(2).exists());
+    for count in [777, u32::MAX] {
+        let lines = fixture.read_all(Query { cursor: Cursor::END, newest: count.try_into().ok(), ..Query::default() });
+        assert!(lines.iter().rev().eq(&fixture.lines()));
+    }
 }
 
 #[test]

@@ -193,6 +193,9 @@ impl RequestTrail {
 
     /// Records a request that got an error. `reason` must not contain a secret.
     pub fn refuse(&self, context: &ServerContext, refusal: Refusal, reason: &dyn std::fmt::Display) {
+        if refusal == Refusal::Denied {
+            context.denied_requests.add(1, context.replica.cluster_time());
+        }
         let outcome = match (refusal, self.action) {
             (Refusal::Denied, _) => "denied",
             (_, AuditAction::IfDenied(_)) => return,

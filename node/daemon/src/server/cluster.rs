@@ -7,6 +7,7 @@ pub mod disk_reserve;
 pub mod leaderless;
 pub mod leadership_transfer;
 pub mod member_record;
+pub mod peer_calls;
 pub(crate) mod peer_dialer;
 pub mod peer_health;
 pub(crate) mod peers;

@@ -41,7 +41,7 @@ use super::{
         listener_leaf::ListenerLeaf,
         service::{IssuanceService, jwt_svid::JwtSvidIssuer},
     },
-    monitoring::reports::Reports,
+    monitoring::{denial_history::DenialHistory, reports::Reports},
     reconciler::TaskErrors,
 };
 use crate::{audit::AuditLog, backup::Backups};
@@ -100,6 +100,10 @@ pub struct ServerContext {
     pub topics: Arc<Topics>,
     /// The service-to-service traffic that agents have reported since traffic was last committed to the log.
     pub traffic: Traffic,
+    /// The connections that this server's agents have denied recently.
+    pub denied_connections: DenialHistory,
+    /// The API requests that this server has denied recently.
+    pub denied_requests: DenialHistory,
     /// The agents that have a stream open to this server.
     pub agents: Arc<ConnectedAgents>,
     /// Becomes `true` when the server shuts down, which ends long-running requests and streams.
@@ -111,6 +115,8 @@ pub struct ServerContext {
     pub halt_staleness_max: Option<Duration>,
     /// Additional host names that clients without a token may use in the HTTP `Host` header.
     pub http_names: Vec<String>,
+    /// Whether the HTTP and HTTPS listeners serve the web UI.
+    pub serves_ui: bool,
     /// The file with the secret that admits servers, if this server has one.
     pub join_secret_file: Option<PathBuf>,
     /// The default policy for connections that match no intention.

@@ -1,5 +1,6 @@
 //! Metrics, alerts, and the reports behind `carrack status`.
 
 pub mod alerts;
+pub mod denial_history;
 pub mod metrics_task;
 pub mod reports;

@@ -6,6 +6,7 @@
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
+use aws_lc_rs::hmac;
 pub use carrack_authority::root::BUILTIN;
 use carrack_authority::{
     external_ca::RequestedRoot,
@@ -164,6 +165,13 @@ impl BuiltinProvider {
     pub fn unseal_bytes(&self, sealed: &SealedKey) -> Result<Zeroizing<Vec<u8>>, ProviderError> {
         let identity = self.keys.sealing()?;
         self.sealer.unseal(sealed.ciphertext.as_bytes(), &identity).map_err(ProviderError::Open)
+    }
+
+    /// Derives a secret for one `purpose` from a root's private key. Every server that can unseal the key gets the same
+    /// secret, and the secret reveals nothing about the key.
+    pub fn derive_secret(&self, root: &Root, purpose: &str) -> Result<Zeroizing<Vec<u8>>, ProviderError> {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, self.unseal(root)?.to_pem().as_bytes());
+        Ok(Zeroizing::new(hmac::sign(&key, purpose.as_bytes()).as_ref().to_vec()))
     }
 
     pub(super) fn new_root(

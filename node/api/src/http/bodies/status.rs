@@ -160,6 +160,8 @@ pub struct IssuerSummary {
     /// The root that signed the issuer.
     #[serde(default)]
     pub root_id: String,
+    #[serde(default)]
+    pub not_before: String,
     /// The expiry time.
     #[serde(default)]
     pub not_after: String,

@@ -1,24 +1,19 @@
 //! Handlers that list this datacenter's unexpired leaves from its issuance log, and that list and revoke leaves for all
 //! datacenters.
 
+mod filter;
+
 use axum::response::Response;
 use carrack_authority::{
-    Command, State, WatchKey,
-    id::Serial,
-    issuance::{Grant, IssuanceRecord},
-    revocation::Revocation,
-    spiffe::{Identity, Name, SpiffePath},
-    time::Timestamp,
+    Command, State, WatchKey, id::Serial, issuance::IssuanceRecord, revocation::Revocation, time::Timestamp,
 };
 use carrack_base::json_fields::Fields;
 use serde::Serialize;
 use serde_json::json;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-use crate::http::{
-    error::HttpError,
-    request::{authorization::service, context::RequestContext},
-};
+use self::filter::LeafFilter;
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// The maximum number of leaves in one response, which is then about 400 KiB.
 const LEAVES_PER_RESPONSE_MAX: usize = 1000;
@@ -40,69 +35,12 @@ struct LeafEntry {
     holder: String,
     issuer: String,
     root: Option<String>,
+    not_before: String,
     not_after: String,
     sequence: u64,
     /// Whether a newer leaf of the same holder has replaced this one.
     superseded: bool,
     revoked: bool,
-}
-
-/// The filters of a request to list leaves.
-#[derive(Debug, Default)]
-struct LeafFilter {
-    service: Option<String>,
-    namespace: Option<String>,
-    token: Option<String>,
-    issuer: Option<String>,
-    root: Option<String>,
-    serial: Option<Serial>,
-}
-
-impl LeafFilter {
-    fn read(call: &RequestContext) -> Result<Self, HttpError> {
-        let text = |name: &str| call.parameters.text(name).map(str::to_owned);
-        let explicit = call.parameters.explicit_namespace.as_ref();
-        let within = explicit.cloned().unwrap_or_else(Name::default_namespace);
-        // A malformed name matches no leaf.
-        let service =
-            text("service").map(|text| service("service", &text, &within).map_or(text, |name| name.to_string()));
-        Ok(Self {
-            // A service name that includes its namespace takes precedence.
-            namespace: text("namespace").or_else(|| explicit.filter(|_| service.is_none()).map(Name::to_string)),
-            service,
-            token: text("accessor"),
-            issuer: text("issuer"),
-            root: text("root"),
-            serial: text("serial").map(|text| serial(&text)).transpose()?,
-        })
-    }
-
-    fn matches(&self, state: &State, record: &IssuanceRecord) -> bool {
-        let issuance = &record.issuance;
-        let is = |wanted: &Option<String>, found: Option<String>| {
-            wanted.as_ref().is_none_or(|wanted| found.is_some_and(|found| found == *wanted))
-        };
-        let token = match &*issuance.grant {
-            Grant::Token(accessor) => Some(accessor.to_string()),
-            Grant::Review(_) | Grant::Agent(_) | Grant::Server(_) => None,
-        };
-        let service = service_of(&issuance.identity);
-        is(&self.service, service.map(ToString::to_string))
-            && is(&self.namespace, service.map(|service| service.namespace().to_owned()))
-            && is(&self.token, token)
-            && is(&self.issuer, Some(issuance.issuer.to_string()))
-            && is(&self.root, root_of(state, record))
-    }
-}
-
-fn service_of(identity: &Identity) -> Option<&Name> {
-    match identity {
-        Identity::Spiffe(id) => match &id.path {
-            SpiffePath::Service { service, .. } => Some(service),
-            SpiffePath::Agent { .. } | SpiffePath::Server { .. } | SpiffePath::Account { .. } => None,
-        },
-        Identity::LinkerdDns(_) => None,
-    }
 }
 
 fn root_of(state: &State, record: &IssuanceRecord) -> Option<String> {
@@ -111,19 +49,17 @@ fn root_of(state: &State, record: &IssuanceRecord) -> Option<String> {
 
 /// `GET /v1/carrack/leaves`. Lists the newest leaves first.
 pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
-    let wanted = LeafFilter::read(&call)?;
+    let filter = LeafFilter::read(&call)?;
+    let limit = call.parameters.parsed("limit", |text| {
+        let limit = text.parse().ok().filter(|limit| (1..=LEAVES_PER_RESPONSE_MAX).contains(limit));
+        limit.ok_or("expected a number from 1 to 1000")
+    })?;
     let view = call.view().await?;
-    let (state, now) = (view.state(), call.now());
-    let log = state.issuances();
-    let found: Vec<&IssuanceRecord> = match &wanted.serial {
-        Some(serial) => log.find(serial).into_iter().collect(),
-        None => log.after(0).collect(),
-    };
-    let alive = found.into_iter().rev().filter(|record| record.issuance.not_after >= now);
-    let mut fitting = alive.filter(|record| wanted.matches(state, record));
-    let leaves: Vec<LeafEntry> =
-        fitting.by_ref().take(LEAVES_PER_RESPONSE_MAX).map(|record| entry(state, record)).collect();
-    let is_cut = fitting.next().is_some();
+    let state = view.state();
+    let mut found = filter.search(state, call.now());
+    let leaves =
+        Vec::from_iter(found.by_ref().take(limit.unwrap_or(LEAVES_PER_RESPONSE_MAX)).map(|it| entry(state, it)));
+    let is_cut = found.next().is_some();
     let index = state.modified(&WatchKey::Issuances).0;
     let answer = call.json(&LeavesResponse { leaves, is_cut })?;
     Ok(answer.with_index(index).with_freshness(view.freshness).into_response())
@@ -138,6 +74,7 @@ fn entry(state: &State, record: &IssuanceRecord) -> LeafEntry {
         holder: issuance.holder.to_string(),
         issuer: issuance.issuer.to_string(),
         root: root_of(state, record),
+        not_before: issuance.not_before.to_string(),
         not_after: issuance.not_after.to_string(),
         sequence: record.sequence,
         superseded: record.superseded_by.is_some(),

@@ -21,7 +21,7 @@ use crate::http::{response::REQUEST_ID, routes::written_table, state::ApiState};
 pub(crate) enum Forwarder {
     /// An agent. Its clients are on its own host, so its address is theirs.
     Agent(Name, Option<IpAddr>),
-    /// A server in another datacenter, which reports the client's address.
+    /// Another server, which reports the client's address.
     Server(ServerId),
 }
 

@@ -9,10 +9,13 @@ use axum::{
     http::{HeaderName, HeaderValue, Method, StatusCode, Uri, header, request::Parts},
     response::Response,
 };
-use carrack_authority::{WatchKey, federation::Table, redacted::Redacted, stable_text::NO_PATH_TO_DATACENTER};
+use carrack_authority::{
+    WatchKey, federation::Table, member::Member, redacted::Redacted, stable_text::NO_PATH_TO_DATACENTER,
+};
 use carrack_base::log;
 use carrack_daemon::{
     audit::trail::{AuditAction, RequestSource},
+    server::cluster::peer_calls,
     server::federation::forwarding::{ForwardedRequest, ForwardedResponse, WanForwardError},
 };
 use tokio::time::Instant;
@@ -100,6 +103,19 @@ impl ForwardableRequest {
             wait_for_replication(api_state, table, answered.index).await;
         }
         Ok(response(answered))
+    }
+
+    /// Forwards the request to another server of this datacenter and returns its response.
+    pub(crate) async fn forward_to_peer(
+        self,
+        api_state: &ApiState,
+        parameters: &Parameters,
+        server: &Member,
+    ) -> Result<Response, HttpError> {
+        let _places = api_state.forwarding.try_acquire(parameters)?;
+        let forwarded = peer_calls::call(&api_state.context, server, self.to_server(parameters)?).await;
+        let unavailable = |reason| HttpError::Unavailable(format!("cannot reach server {}: {reason}", server.name));
+        forwarded.map(response).map_err(unavailable)
     }
 
     /// Checks authorization by sending this request to `datacenter` without its body, because the token may be local to

@@ -100,6 +100,7 @@ static LOG_IN_ROUTE: Route = Route {
     named: &[],
     body_bytes_max: 0,
     is_forwardable: false,
+    is_per_server: false,
     table: None,
     falls_back_to_primary: false,
     namespace_use: NamespaceUse::Scoped,

@@ -3,7 +3,7 @@
 use axum::response::Response;
 use carrack_authority::redacted::Redacted;
 use carrack_daemon::audit::{
-    query::{self, Filter, Page, Query},
+    query::{self, Cursor, Filter, Page, Query},
     record::parse_time,
 };
 
@@ -25,15 +25,17 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let time = |text: &str| parse_time(text).ok_or("expected an RFC 3339 time, such as 2030-01-02T15:04:05Z");
     let text = |name| call.parameters.text(name).map(str::to_owned);
     let filter = Filter {
-        since: parameter(&call, "since", time)?,
-        until: parameter(&call, "until", time)?,
+        since: call.parameters.parsed("since", time)?,
+        until: call.parameters.parsed("until", time)?,
         actor: text("actor"),
         action: text("action"),
         target: text("target"),
         request_id: text("request-id"),
     };
-    let log = parameter(&call, "log", str::parse)?.unwrap_or_default();
-    let cursor = parameter(&call, "cursor", str::parse)?.unwrap_or_default();
+    let log = call.parameters.parsed("log", str::parse)?.unwrap_or_default();
+    let newest = call.parameters.parsed("newest", |text| text.parse().map_err(|_| "expected a positive number"))?;
+    let start = if newest.is_some() { Cursor::END } else { Cursor::default() };
+    let cursor = call.parameters.parsed("cursor", str::parse)?.unwrap_or(start);
     let server = call.local_view()?.state().members().find(|member| member.name.as_str() == call.text()).cloned();
     let server = server.ok_or_else(|| {
         let name = Redacted::new(call.text());
@@ -41,18 +43,9 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
             "this datacenter has no server `{name}`; `GET /v1/carrack/audit` lists its servers"
         ))
     })?;
-    let page = query::read(&call.api_state.context, &server, Query { log, cursor, filter }).await;
+    let page = query::read(&call.api_state.context, &server, Query { log, cursor, filter, newest }).await;
     let Page { lines, cursor, has_more } = page.map_err(|reason| {
         HttpError::Unavailable(format!("cannot read the audit log of server {}: {reason}", server.name))
     })?;
     Ok(call.json(&AuditPage { lines, cursor: cursor.to_string(), has_more })?.with_no_store().into_response())
-}
-
-fn parameter<T>(
-    call: &RequestContext,
-    name: &str,
-    parse: impl Fn(&str) -> Result<T, &'static str>,
-) -> Result<Option<T>, HttpError> {
-    let parsed = call.parameters.text(name).map(parse).transpose();
-    parsed.map_err(|expected| HttpError::BadRequest(format!("the parameter `{name}` is invalid: {expected}")))
 }

@@ -109,6 +109,7 @@ fn issuer_entry(state: &State, issuer: &Issuer) -> IssuerSummary {
         id: issuer.id.to_string(),
         node_name: raft::name(state, issuer.node),
         root_id: issuer.root.to_string(),
+        not_before: issuer.not_before.to_string(),
         not_after: issuer.not_after.to_string(),
         phase: match issuer.phase {
             IssuerPhase::Live => "live".into(),

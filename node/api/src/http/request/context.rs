@@ -70,6 +70,8 @@ pub struct Route {
     pub body_bytes_max: usize,
     /// Whether the request can be forwarded to another datacenter. False for routes that report on the receiving node.
     pub is_forwardable: bool,
+    /// Whether each server has its own response, so that the `server` parameter selects one.
+    pub is_per_server: bool,
     /// The replicated table, owned by the primary datacenter, that the route may write.
     pub table: Option<Table>,
     /// Whether a secondary forwards the request to the primary when only the primary can handle it.

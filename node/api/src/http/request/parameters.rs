@@ -266,6 +266,16 @@ impl Parameters {
         Ok(())
     }
 
+    /// Parses a query parameter. The error of `parse` says what is expected.
+    pub fn parsed<T>(
+        &self,
+        name: &str,
+        parse: impl Fn(&str) -> Result<T, &'static str>,
+    ) -> Result<Option<T>, HttpError> {
+        let parsed = self.text(name).map(parse).transpose();
+        parsed.map_err(|expected| HttpError::BadRequest(format!("the parameter `{name}` is invalid: {expected}")))
+    }
+
     /// Returns whether the request has a filter expression.
     pub const fn has_filter(&self) -> bool {
         self.filter.is_some()

@@ -33,6 +33,7 @@ const fn route(method: Method, path: &'static str, right: RoutePermission, handl
         named: &[],
         body_bytes_max: body::BODY_BYTES_MAX,
         is_forwardable: true,
+        is_per_server: false,
         table: None,
         falls_back_to_primary: false,
         namespace_use,
@@ -81,6 +82,12 @@ impl Route {
     /// Marks the route as node-local. It reports on the node that receives the request, so it is never forwarded.
     pub(super) const fn node_local(mut self) -> Self {
         self.is_forwardable = false;
+        self
+    }
+
+    /// Lets the `server` parameter select the server that handles a request.
+    pub(super) const fn per_server(mut self) -> Self {
+        self.is_per_server = true;
         self
     }
 

@@ -3,6 +3,7 @@
 
 use carrack_authority::{
     State,
+    error_text::counted,
     plan::rotate::{
         LocalPrerequisite, RemotePrerequisite, RotationBlocker, RotationPlan, RotationStep, ScheduleBlocker,
     },
@@ -153,7 +154,8 @@ pub(super) fn describe_dependency(depends: &RootDependency) -> String {
         }
         RootDependency::Leaves { datacenter, unexpired, until } => {
             let there = in_datacenter(datacenter.as_ref());
-            format!("{unexpired} certificates{there} are still valid; the root is kept until {until}")
+            let verb = if *unexpired == 1 { "is" } else { "are" };
+            format!("{}{there} {verb} still valid; the root is kept until {until}", counted(*unexpired, "certificate"))
         }
         RootDependency::NoFence { datacenter, until } => format!(
             "datacenter {datacenter} has not confirmed that it stopped issuing under this root; wait until {until}, \

@@ -1,0 +1,154 @@
+//! The search of `GET /v1/carrack/leaves`. It may scan every unexpired certificate, so it allocates nothing per record.
+
+use std::collections::BTreeSet;
+
+use carrack_authority::{
+    State,
+    id::{KeyId, NodeId, Serial},
+    issuance::{Grant, IssuanceRecord, Keeper},
+    spiffe::{Identity, Name, SpiffePath},
+    time::Timestamp,
+};
+use uuid::Uuid;
+
+use super::serial;
+use crate::http::{
+    error::HttpError,
+    request::{authorization::service, context::RequestContext, parameters::parse_uuid},
+};
+
+/// Agents renew a certificate at about half of its lifetime, so by this percentage the renewal is overdue.
+const RENEWED_BY_PERCENT: u32 = 75;
+
+#[derive(Clone, Copy, Debug)]
+enum Usage {
+    InUse,
+    /// In use, and past the time by which an agent would have renewed it.
+    Expiring,
+    /// In use, and held by a client instead of an agent.
+    Unrenewed,
+}
+
+/// The first hexadecimal digits of an ID, each from 0 to 15.
+#[derive(Debug)]
+struct HexPrefix(Vec<u32>);
+
+impl HexPrefix {
+    fn parse(text: &str) -> Result<Self, &'static str> {
+        let digits: Option<Vec<_>> =
+            text.chars().filter(|it| !matches!(it, ':' | '-')).map(|it| it.to_digit(16)).collect();
+        digits.filter(|digits| digits.len() <= 40).map(Self).ok_or("expected up to 40 hexadecimal digits")
+    }
+
+    fn matches(&self, id: &[u8]) -> bool {
+        let mut digits = id.iter().flat_map(|byte| [byte >> 4, byte & 15]).map(u32::from);
+        self.0.iter().all(|wanted| digits.next() == Some(*wanted))
+    }
+}
+
+/// The conditions that a certificate must meet. A malformed name or ID matches no certificate.
+#[derive(Debug)]
+pub(super) struct LeafFilter {
+    service: Option<String>,
+    namespace: Option<String>,
+    node: Option<String>,
+    token: Option<Option<Uuid>>,
+    issuer: Option<String>,
+    root: Option<String>,
+    serial: Option<Serial>,
+    serial_prefix: Option<HexPrefix>,
+    token_prefix: Option<HexPrefix>,
+    usage: Option<Usage>,
+    /// The sequence number below which the search starts.
+    before: u64,
+}
+
+impl LeafFilter {
+    pub(super) fn read(call: &RequestContext) -> Result<Self, HttpError> {
+        let parameters = &call.parameters;
+        let text = |name: &str| parameters.text(name).map(str::to_owned);
+        let explicit = parameters.explicit_namespace.as_ref();
+        let within = explicit.cloned().unwrap_or_else(Name::default_namespace);
+        let service =
+            text("service").map(|text| service("service", &text, &within).map_or(text, |name| name.to_string()));
+        let usage = parameters.parsed("usage", |text| match text {
+            "in-use" => Ok(Usage::InUse),
+            "expiring" => Ok(Usage::Expiring),
+            "unrenewed" => Ok(Usage::Unrenewed),
+            _ => Err("expected in-use, expiring or unrenewed"),
+        })?;
+        let before = parameters.parsed("before", |text| text.parse().map_err(|_| "expected a sequence number"))?;
+        Ok(Self {
+            // A service name that includes its namespace takes precedence.
+            namespace: text("namespace").or_else(|| explicit.filter(|_| service.is_none()).map(Name::to_string)),
+            service,
+            node: text("node"),
+            token: parameters.text("accessor").map(parse_uuid),
+            issuer: text("issuer"),
+            root: text("root"),
+            serial: parameters.text("serial").map(serial).transpose()?,
+            serial_prefix: parameters.parsed("serial-prefix", HexPrefix::parse)?,
+            token_prefix: parameters.parsed("accessor-prefix", HexPrefix::parse)?,
+            usage,
+            before: before.unwrap_or(u64::MAX),
+        })
+    }
+
+    /// Returns the matching certificates, newest first.
+    pub(super) fn search<'a>(&'a self, state: &'a State, now: Timestamp) -> impl Iterator<Item = &'a IssuanceRecord> {
+        let log = state.issuances();
+        let is = |wanted: &Option<String>, id: KeyId| wanted.as_ref().is_none_or(|wanted| *wanted == id.to_string());
+        let issuers = state.issuers().filter(|it| is(&self.issuer, it.id) && is(&self.root, it.root)).map(|it| it.id);
+        let issuers = (self.issuer.is_some() || self.root.is_some()).then(|| BTreeSet::from_iter(issuers));
+        let server = state.members().find(|it| Some(it.name.as_str()) == self.node.as_deref()).map(|it| it.node);
+        let exact = self.serial.and_then(|serial| log.find(&serial));
+        let all = self.serial.is_none().then(|| log.before(self.before)).into_iter().flatten();
+        exact.into_iter().chain(all).filter(move |record| {
+            record.issuance.not_after >= now
+                && issuers.as_ref().is_none_or(|issuers| issuers.contains(&record.issuance.issuer))
+                && self.matches_fields(record, server)
+                && self.usage.is_none_or(|usage| usage.matches(record, now) && log.is_in_use(record))
+        })
+    }
+
+    /// `server` is the server that the `node` parameter names.
+    fn matches_fields(&self, record: &IssuanceRecord, server: Option<NodeId>) -> bool {
+        let issuance = &record.issuance;
+        let token = if let Grant::Token(accessor) = *issuance.grant { Some(accessor.0) } else { None };
+        let service = || service_of(&issuance.identity);
+        self.serial_prefix.as_ref().is_none_or(|prefix| prefix.matches(&issuance.serial.0))
+            && self.token_prefix.as_ref().is_none_or(|prefix| token.is_some_and(|it| prefix.matches(it.as_bytes())))
+            && self.service.as_deref().is_none_or(|wanted| service().is_some_and(|it| it.as_str() == wanted))
+            && self.namespace.as_deref().is_none_or(|wanted| service().is_some_and(|it| it.namespace() == wanted))
+            && self.token.is_none_or(|wanted| wanted.is_some() && wanted == token)
+            && self.node.as_deref().is_none_or(|wanted| match &issuance.holder.keeper {
+                Keeper::Agent(node) => node.as_str() == wanted,
+                Keeper::Server(node) => Some(*node) == server,
+                Keeper::Login(_) => false,
+            })
+    }
+}
+
+impl Usage {
+    fn matches(self, record: &IssuanceRecord, now: Timestamp) -> bool {
+        let issuance = &record.issuance;
+        match self {
+            Self::InUse => true,
+            Self::Expiring => {
+                let lifetime = issuance.not_after.since(issuance.not_before);
+                now.since(issuance.not_before) * 100 > lifetime * RENEWED_BY_PERCENT
+            }
+            Self::Unrenewed => matches!(issuance.holder.keeper, Keeper::Login(_)),
+        }
+    }
+}
+
+fn service_of(identity: &Identity) -> Option<&Name> {
+    match identity {
+        Identity::Spiffe(id) => match &id.path {
+            SpiffePath::Service { service, .. } => Some(service),
+            SpiffePath::Agent { .. } | SpiffePath::Server { .. } | SpiffePath::Account { .. } => None,
+        },
+        Identity::LinkerdDns(_) => None,
+    }
+}

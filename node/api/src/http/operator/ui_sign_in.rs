@@ -1,0 +1,110 @@
+//! The routes behind signing in to the web UI. They audit each sign-in, and let each sign-in link work once. They need
+//! no quorum, because operators use the UI during an outage.
+
+use std::{
+    collections::VecDeque,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use axum::response::Response;
+use carrack_authority::{acl::AccessorId, id::RequestId};
+use carrack_base::json_fields::Fields;
+use carrack_daemon::audit::trail::new_request_id;
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::http::{
+    error::HttpError,
+    request::context::{RequestContext, map_propose_error},
+};
+
+const LINK_TTL: Duration = Duration::from_secs(15 * 60);
+/// Maximum number of unused links of one token, and of all tokens. A further link invalidates the oldest one.
+const LINKS_PER_TOKEN_MAX: usize = 16;
+const LINKS_MAX: usize = 4096;
+
+struct Link {
+    id: RequestId,
+    accessor: AccessorId,
+    expires_at: Instant,
+}
+
+/// The unused links that this server has created, oldest first. A restart invalidates them.
+#[derive(Default)]
+pub(crate) struct SignInLinks(Mutex<VecDeque<Link>>);
+
+impl SignInLinks {
+    fn unexpired(&self) -> MutexGuard<'_, VecDeque<Link>> {
+        let (mut links, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        links.retain(|link| link.expires_at > now);
+        links
+    }
+
+    fn add(&self, id: RequestId, accessor: AccessorId) {
+        let mut links = self.unexpired();
+        let own = Vec::from_iter((0..links.len()).filter(|at| links[*at].accessor == accessor));
+        if own.len() >= LINKS_PER_TOKEN_MAX {
+            links.remove(own[0]);
+        } else if links.len() >= LINKS_MAX {
+            links.pop_front();
+        }
+        links.push_back(Link { id, accessor, expires_at: Instant::now() + LINK_TTL });
+    }
+
+    /// Removes a link, and returns whether it was valid for this token.
+    fn redeem(&self, id: RequestId, accessor: AccessorId) -> bool {
+        let mut links = self.unexpired();
+        let position = links.iter().position(|link| (link.id, link.accessor) == (id, accessor));
+        position.and_then(|position| links.remove(position)).is_some()
+    }
+}
+
+async fn admit(call: &RequestContext) -> Result<AccessorId, HttpError> {
+    let view = call.local_view()?;
+    let token = view.token().ok().filter(|token| !token.is_anonymous());
+    let token = token.ok_or_else(|| HttpError::PermissionDenied("signing in to the web UI needs a token".into()))?;
+    call.trail.admit(&call.api_state.context).await.map_err(map_propose_error)?;
+    Ok(token.accessor)
+}
+
+/// `POST /v1/carrack/ui/link`
+pub(crate) async fn create_link(call: RequestContext) -> Result<Response, HttpError> {
+    Fields::from_body("the link request", &call.body)?.finish()?;
+    let (accessor, id) = (admit(&call).await?, new_request_id(&*call.api_state.context.entropy));
+    call.api_state.sign_in_links.add(id, accessor);
+    let link = json!({ "ID": id.to_string(), "ExpiresAt": call.now().plus(LINK_TTL).floor_to_second().to_string() });
+    Ok(call.json(&link)?.with_no_store().into_response())
+}
+
+/// `POST /v1/carrack/ui/sign-in`
+pub(crate) async fn sign_in(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the sign-in request", &call.body)?;
+    let link = fields.non_empty_text("Link")?;
+    fields.finish()?;
+    let accessor = admit(&call).await?;
+    if link.is_some_and(|id| !id.parse().is_ok_and(|id| call.api_state.sign_in_links.redeem(id, accessor))) {
+        let reason = "this sign-in link was already used, or has expired; `carrack ui` prints a new one";
+        return Err(HttpError::PermissionDenied(reason.into()));
+    }
+    call.respond_true()
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_link_works_once_for_its_token_until_it_expires_or_that_token_displaces_it() {
+        let links = SignInLinks::default();
+        let (id, [alice, bob]) = (|byte| RequestId([byte; 12]), [1, 2].map(|it| AccessorId(Uuid::from_u128(it))));
+        links.add(id(0), alice);
+        (1..=100).for_each(|byte| links.add(id(byte), bob));
+        assert!(!links.redeem(id(0), bob) && !links.redeem(id(1), bob));
+        assert!(links.redeem(id(0), alice) && !links.redeem(id(0), alice) && links.redeem(id(99), bob));
+        tokio::time::advance(LINK_TTL).await;
+        assert!(!links.redeem(id(100), bob));
+    }
+}
