@@ -16,6 +16,7 @@ pub mod error;
 pub mod federation;
 pub mod files;
 mod generated;
+mod id_prefixes;
 pub mod intention;
 pub mod issuance;
 mod jwt;
@@ -31,6 +32,7 @@ mod service;
 pub mod snapshot;
 pub mod status;
 pub mod token;
+mod ui;
 pub mod upgrade;
 
 use std::{
@@ -79,6 +81,9 @@ pub struct Cli {
         help_heading = "Output"
     )]
     pub format: Format,
+    /// Print complete values in tables, instead of shortening them to fit 120 columns
+    #[arg(long, global = true, help_heading = "Output")]
+    pub wide: bool,
     /// Flags for connecting to a server.
     #[command(flatten)]
     pub connection: ConnectionArgs,
@@ -102,6 +107,8 @@ pub enum Command {
         #[arg(short, long)]
         quiet: bool,
     },
+    /// Print a one-time link that signs in to the web UI with your token
+    Ui,
     /// List and remove servers
     #[command(subcommand)]
     Members(members::MembersCommand),
@@ -197,7 +204,7 @@ pub fn run(
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let given: Vec<String> = arguments.iter().skip(1).map(|it| it.to_string_lossy().into_owned()).collect();
     let redact = |text: &str| redact_secrets(text, &given, environment);
-    let cli = match Cli::try_parse_from(arguments) {
+    let mut cli = match Cli::try_parse_from(arguments) {
         Ok(cli) => cli,
         Err(error) => {
             let is_help = !error.use_stderr();
@@ -211,7 +218,8 @@ pub fn run(
             return ExitCode::from(if is_help { 0 } else { 2 });
         }
     };
-    let outcome = execute(&cli, environment, &mut Output::new(cli.format, output).with_notes(errors));
+    let mut output = Output::new(cli.format, output).with_notes(errors).with_wide_tables(cli.wide);
+    let outcome = execute(&mut cli, environment, &mut output);
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
@@ -234,19 +242,20 @@ fn sanitize_usage_error(error: &clap::Error, text: &str) -> String {
     if quotes_line_break { format!("{}\n", with_continuation_marks(text)) } else { multi_line(text) }
 }
 
-fn execute(cli: &Cli, environment: &BTreeMap<String, String>, output: &mut Output<'_>) -> Result<(), CliError> {
+fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut Output<'_>) -> Result<(), CliError> {
     let class = NamespaceClass::for_command(&cli.command);
     class.check(&cli.connection, environment, output)?;
+    let is_login = matches!(cli.command, Command::Login(_));
     let connect = || {
         let mut environment = environment.clone();
         // A login needs no token, and `CONSUL_HTTP_TOKEN_FILE` often names the file that the login is about to create.
-        if matches!(cli.command, Command::Login(_)) {
+        if is_login {
             environment.remove("CONSUL_HTTP_TOKEN_FILE");
         }
         let client = Client::new(cli.connection.resolve(&environment)?)?;
         Ok(if class == NamespaceClass::Scoped { client } else { client.unscoped() })
     };
-    match &cli.command {
+    match &mut cli.command {
         Command::Dev(arguments) => server::run::dev(arguments, &mut output.writer()),
         Command::Server(arguments) => server::run::server(arguments, &mut output.writer()),
         Command::Agent(arguments) if arguments.command.is_none() => {
@@ -263,7 +272,11 @@ fn execute(cli: &Cli, environment: &BTreeMap<String, String>, output: &mut Outpu
         Command::Snapshot(snapshot::SnapshotCommand::Inspect(arguments)) => arguments.run(output),
         Command::Snapshot(snapshot::SnapshotCommand::Recover(arguments)) => arguments.run(output),
         command => {
-            block_on(run_remote_command(command, &connect()?, output))?;
+            let client = connect()?;
+            block_on(async {
+                id_prefixes::expand(command, &client, output).await?;
+                run_remote_command(command, &client, output).await
+            })?;
             output.flush()
         }
     }
@@ -279,6 +292,7 @@ async fn run_remote_command(command: &Command, client: &Client, output: &mut Out
     match command {
         Command::Status { quiet: false } => status::run(client, output).await,
         Command::Status { quiet: true } => status::problems(client, output).await,
+        Command::Ui => ui::run(client, output).await,
         Command::Members(command) => command.run(client, output).await,
         Command::Token(command) => command.run(client, output).await,
         Command::Upgrade(command) => command.run(client, output).await,

@@ -350,7 +350,7 @@ fn leaves_of_a_revoked_issuer_are_renewed_and_those_that_are_left_are_denied() {
         server.client().with_token(&cluster.token).send("POST", "/v1/agent/connect/authorize", Some(&on_server));
     let on_server = on_server.expect("an answer").json();
     assert!(on_server["Reason"].as_str().is_some_and(|why| why.contains("is revoked: lost disk")), "{on_server}");
-    let shown = server.command(&cluster.token, &["ca", "revoked"]).run().expect_output();
+    let shown = server.command(&cluster.token, &["ca", "revoked", "--wide"]).run().expect_output();
     assert!(shown.contains(&issuer) && shown.contains("lost disk"), "{shown}");
 }
 

@@ -149,7 +149,7 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name()
     assert_eq!(refused.as_ref().map(|answer| answer.status).ok(), Some(404), "{refused:?}");
     let first = revoke(&[]).expect_output();
     assert!(
-        first.contains("1 issuers of server 2 in datacenter dc2") && first.contains("carrack members remove 2"),
+        first.contains("1 issuer of server 2 in datacenter dc2") && first.contains("carrack members remove 2"),
         "{first}"
     );
     assert!(first.contains("`carrack ca revoke --server 2` in datacenter dc2"), "{first}");

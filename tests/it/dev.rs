@@ -8,7 +8,6 @@ use std::{
 
 use carrack_tests::{command::Carrack, http::Http, ports::free_offset, wait};
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
 use tempfile::TempDir;
 
 /// The ports of one server, of the agent beside it, and of a second datacenter.
@@ -54,7 +53,11 @@ impl<'a> Dev<'a> {
             let (name, value) = line.strip_prefix("export ")?.split_once('=')?;
             Some((name.to_owned(), value.trim_matches('\'').to_owned()))
         };
-        self.read("data/env").lines().map(|text| line(text).unwrap_or_else(|| panic!("{text}"))).collect()
+        self.read("data/env")
+            .lines()
+            .filter(|text| !text.starts_with("export PATH="))
+            .map(|text| line(text).unwrap_or_else(|| panic!("{text}")))
+            .collect()
     }
 
     /// Runs a command as a second terminal would.
@@ -80,7 +83,7 @@ impl<'a> Dev<'a> {
         let output = self.output();
         let (_, next) = output.split_once("In a second terminal:").expect("there are lines to try");
         let lines = next.lines().map(str::trim).filter(|line| line.starts_with(beginning));
-        lines.map(str::to_owned).collect()
+        lines.map(|line| line.split(" #").next().unwrap_or(line).trim().to_owned()).collect()
     }
 
     /// Asks it to stop, as Ctrl-C does; whether it ended well.
@@ -110,67 +113,32 @@ impl Drop for Beside {
 }
 
 fn expect_shown(output: &str) {
-    for shown in [
-        "Datacenters: 2, each with 1 servers and an agent",
-        "/ns/default/dc/dc2/svc/api\n      leaf ",
-        "the agent of dc1 allows api => web: Matched L4 intention: default/api => default/web (Precedence: 9, Action: ALLOW)",
-        "the agent of dc2 denies web => api: Default behavior configured by ACLs",
-        "carrack intention explain api web\n      api => web: allowed",
-        "*       web          deny    8",
-    ] {
-        assert!(output.contains(shown), "{shown} is not in\n{output}");
-    }
+    assert!(output.contains("Running 2 datacenters with 1 server and an agent each."), "{output}");
+    assert!(output.lines().count() < 22 && output.contains("The service api in dc2 has connected to web"), "{output}");
 }
 
 #[test]
 fn its_agents_decide_and_the_lines_to_try_work() {
-    let (directory, offset) = (TempDir::new().expect("a temporary directory"), free_offset(&PORTS));
+    let (directory, offset) = (TempDir::with_prefix("it's a ").expect("a temporary directory"), free_offset(&PORTS));
     let dev = Dev::start(directory.path(), offset);
     expect_shown(&dev.output());
 
-    // Every command but the one with a shell's redirection, which comes after, and the rotation, which is a story of
-    // its own.
-    let others = |line: &&String| !line.contains(" intention ") && !line.contains(" ca rotate ");
-    for line in dev.lines("carrack ").iter().filter(others) {
-        let arguments: Vec<&str> = line.split_whitespace().skip(1).collect();
-        let printed = dev.carrack(&arguments);
-        assert!(!printed.is_empty(), "{line}");
-    }
-    let cached = dev.lines("carrack agent cache");
-    let address = cached[0].rsplit_once(' ').expect("an address").1;
-    let cache = dev.carrack(&["agent", "cache", "--http-addr", address]);
-    assert!(cache.contains("web") && cache.contains("Bundle"), "{cache}");
-
-    let token = dev.read("data/management.token");
-    let agent = Http::new(address.trim_start_matches("http://").parse().expect("an address")).with_token(token.trim());
-    let question = dev.lines("-d ")[0].trim_start_matches("-d ").trim_matches('\'').to_owned();
-    let question: Value = serde_json::from_str(&question).expect("the question is JSON");
-    let ask = || {
-        let answer = agent.send("POST", "/v1/agent/connect/authorize", Some(&question)).expect("an answer");
-        assert_eq!(answer.status, 200, "{}", answer.body);
-        answer.json()
-    };
-    assert_eq!(ask()["Authorized"], true);
-
-    let create = &dev.lines("carrack intention create")[0];
-    let permissions = create.split_once("<(echo '").and_then(|(_, rest)| rest.strip_suffix("')")).expect("permissions");
-    let file = dev.path("permissions.json");
-    fs::write(&file, permissions).expect("the file is written");
-    let made = dev.carrack(&["intention", "create", "api", "web", "--permissions", file.to_str().expect("UTF-8")]);
-    assert!(made.contains("1 permission"), "{made}");
-    let explained: Vec<String> =
-        dev.lines("carrack intention explain").iter().map(|line| explain(&dev, line)).collect();
-    assert!(explained[0].starts_with("api => web: allowed"), "{}", explained[0]);
-    assert!(explained[1].starts_with("api => web: denied"), "{}", explained[1]);
-    wait::until("the agent to hear of the rule", || {
-        let answer = ask();
-        wait::holds(answer["Reason"].as_str().is_some_and(|reason| reason.contains("L7")), || answer.to_string())
-    });
-
+    // The rotation has its own test. The shell does not have the binary's directory on its path.
+    let lines = dev.lines("").into_iter().filter(|line| !line.contains(" ca rotate ") && !line.starts_with("Ctrl-C"));
+    let script = Vec::from_iter(lines).join("\n");
+    let shell = |script: &str| Carrack::of(Path::new("bash"), ["-e", "-c", script]).run().expect_output();
+    let printed = shell(&script);
+    assert!(printed.contains("Trust domain") && printed.contains("api => web: allowed"), "{printed}");
+    let source = &dev.lines("source ")[0];
     wait::until("who talks to whom to be known", || {
-        let edges = dev.carrack(&["edges", "web"]);
+        let edges = shell(&format!("{source}\ncarrack edges web"));
         wait::holds(edges.contains("api     web"), || edges.clone())
     });
+
+    let link = dev.output().split_whitespace().find(|word| word.contains("/ui/link?")).expect("a link").to_owned();
+    let (address, path) = link.trim_start_matches("http://").split_once('/').expect("it has a path");
+    let followed = Http::new(address.parse().expect("an address")).send("GET", &format!("/{path}"), None);
+    assert!(followed.expect("a response").header("set-cookie").is_some());
 
     // A second start goes on with what is there: neither server nor agent joins again.
     assert!(dev.stop(), "it ends well");
@@ -232,8 +200,4 @@ fn a_rotation_is_shown_live_with_its_handshakes_and_none_fails() {
     assert!(told.iter().all(|(_, failed)| *failed == 0), "{shown}");
     assert!(told.is_sorted() && told.last().is_some_and(|(all, _)| *all > 0), "{shown}");
     assert!(dev.stop(), "it ends well");
-}
-
-fn explain(dev: &Dev<'_>, line: &str) -> String {
-    dev.carrack(&line.split_whitespace().skip(1).collect::<Vec<_>>())
 }

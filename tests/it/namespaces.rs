@@ -80,7 +80,7 @@ fn two_teams_have_a_web_each_and_what_is_deleted_reaches_nobody() {
     // With the namespace goes all that is in it, after it was said what that is.
     let refused = manage(&["namespace", "delete", "team-a"]).output_or_reason().unwrap_err();
     assert!(
-        refused.contains("2 tokens, 1 policies, 0 roles and 1 intentions") && refused.contains("--force"),
+        refused.contains("2 tokens, 1 policy, 0 roles and 1 intention") && refused.contains("--force"),
         "{refused}"
     );
     manage(&["namespace", "delete", "team-a", "--force"]).expect_output();

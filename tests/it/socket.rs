@@ -128,7 +128,7 @@ fn a_rotation_is_not_watched_for_leaves_that_a_restarted_agent_has_abandoned() {
     let _proxy = Proxy::start("web", &socket, &["--listen", &free_address().to_string(), "--to", "127.0.0.1:1"]);
     let wait_for_leaves = |count: usize| {
         wait::until("the proxy's certificate", || {
-            let listed = cluster.carrack(&["leaf", "list"]).expect_output();
+            let listed = cluster.carrack(&["leaf", "list", "--wide"]).expect_output();
             wait::holds(listed.matches("/svc/web").count() == count, || listed.clone())
         });
     };

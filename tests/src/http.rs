@@ -60,6 +60,7 @@ impl Http {
         let client = reqwest::Client::builder()
             .tls_backend_preconfigured(tls.with_no_client_auth())
             .no_proxy()
+            .redirect(reqwest::redirect::Policy::none())
             .timeout(TIMEOUT)
             .build();
         let client = client.expect("an HTTP client can be made");
@@ -91,15 +92,22 @@ impl Http {
     /// Sends a request; an error says that no answer came.
     pub async fn send_async(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Answer, String> {
         let method = method.parse().map_err(|error| format!("{error}"))?;
-        let mut request = self.client.request(method, format!("{}{path}", self.base));
+        let request = self.client.request(method, format!("{}{path}", self.base));
+        self.execute(if let Some(body) = body { request.json(body) } else { request }).await
+    }
+
+    /// Posts a form whose fields are already URL-encoded.
+    pub fn post_form(&self, path: &str, form: &str) -> Result<Answer, String> {
+        let request = self.client.post(format!("{}{path}", self.base)).body(form.to_owned());
+        runtime().block_on(self.execute(request.header("content-type", "application/x-www-form-urlencoded")))
+    }
+
+    async fn execute(&self, mut request: reqwest::RequestBuilder) -> Result<Answer, String> {
         if let Some(token) = &self.token {
             request = request.header("X-Consul-Token", token);
         }
         for (name, value) in &self.headers {
             request = request.header(name, value);
-        }
-        if let Some(body) = body {
-            request = request.json(body);
         }
         let response = request.send().await.map_err(|error| format!("{error:?}"))?;
         let status = response.status().as_u16();

@@ -1,4 +1,4 @@
-//! Which crate may know which: `tests -> { simulation, node } -> startup -> api -> daemon -> integrations -> base -> {
+//! Which crate may know which: `tests -> { simulation, node } -> startup -> ui -> api -> daemon -> integrations -> base -> {
 //! raft, federation } -> proto -> authority`, `integrations -> aws-pca`, `integrations -> pkcs11 ->
 //! authority`, `simulation -> still-clock`, and nothing else but `workspace-hack`, which has no code.
 
@@ -9,7 +9,7 @@ use cargo_metadata::MetadataCommand;
 use super::files::root;
 
 /// Our crates from the bottom up. Each may name those of the layers below its own.
-const LAYERS: [&[&str]; 11] = [
+const LAYERS: [&[&str]; 12] = [
     &[WORKSPACE_HACK],
     &["carrack-authority", "carrack-aws-pca", STILL_CLOCK],
     &["carrack-proto", "carrack-pkcs11"],
@@ -18,6 +18,7 @@ const LAYERS: [&[&str]; 11] = [
     &["carrack-integrations"],
     &["carrack-daemon"],
     &["carrack-api"],
+    &["carrack-ui"],
     &["carrack-startup"],
     &["carrack", "carrack-simulation"],
     &["carrack-tests"],

@@ -115,10 +115,10 @@ pub async fn run(
     }
     let token = dev.management_token(progress).await?;
     dev.write_environment(&token)?;
-    let shown = dev.run_demo(&datacenters, &token, progress).await?;
+    dev.run_demo(&datacenters, &token, progress).await?;
     progress.end(&format!("ready after {:.1} s", began.elapsed().as_secs_f64()));
     let mut ends = ShutdownSignals::new().map_err(DevError::Signals)?;
-    dev.print_summary(&token, &shown, output)?;
+    dev.print_summary(&token, output).await?;
     let prober = dev.prober(&token)?;
     tokio::select! {
         () = ends.recv() => {}

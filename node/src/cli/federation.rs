@@ -8,6 +8,7 @@ use std::{
 };
 
 use carrack_api::http::bodies::federation::{DatacenterEntry, FederationResponse, HiddenTokenEntry, SecondaryEntry};
+use carrack_authority::error_text::counted;
 use carrack_authority::time::format_short_duration;
 use clap::Subcommand;
 use serde_json::{Value, json};
@@ -202,10 +203,12 @@ async fn show(name: Option<&str>, client: &Client, output: &mut Output<'_>) -> R
         let Some(withheld) = &other.withheld else { continue };
         let (name, level) = (visible(&other.name), or_dash(other.feature_level.map(|level| level.to_string())));
         output.line(&format!(
-            "\nDatacenter {name} is at feature level {level}, so {} policies, {} tokens and {} intentions that \
+            "\nDatacenter {name} is at feature level {level}, so {}, {} and {} that \
              require a higher level are not replicated to it. Upgrade its servers, and run `carrack upgrade finish` \
              there.",
-            withheld.policies, withheld.tokens, withheld.intentions
+            counted(withheld.policies as u64, "policy"),
+            counted(withheld.tokens as u64, "token"),
+            counted(withheld.intentions as u64, "intention")
         ))?;
     }
     match &federation.secondary {

@@ -3,6 +3,7 @@
 pub(crate) mod class;
 pub mod scope;
 
+use carrack_authority::error_text::counted;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -113,7 +114,9 @@ impl NamespaceContents {
 
     fn text(&self) -> String {
         let Self { tokens, policies, roles, intentions, .. } = self;
-        format!("{tokens} tokens, {policies} policies, {roles} roles and {intentions} intentions")
+        let counts = [(tokens, "token"), (policies, "policy"), (roles, "role"), (intentions, "intention")];
+        let [tokens, policies, roles, intentions] = counts.map(|(count, noun)| counted(*count as u64, noun));
+        format!("{tokens}, {policies}, {roles} and {intentions}")
     }
 }
 

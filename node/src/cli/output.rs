@@ -1,12 +1,13 @@
 //! Command output, as human-readable tables or machine-readable JSON. Every method of [`Output`] sanitizes its text, so
 //! callers can pass untrusted values.
 
+pub(crate) mod table;
+
 use std::io::{self, Write};
 
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
-pub use carrack_base::terminal_text::single_line as visible;
 use carrack_base::terminal_text::{escape_json, multi_line, with_continuation_marks};
-use comfy_table::{Table, presets};
+pub use carrack_base::terminal_text::{shell_quote, single_line as visible};
 use serde::Serialize;
 
 use super::error::CliError;
@@ -50,17 +51,28 @@ pub struct Output<'a> {
     format: Format,
     writer: &'a mut (dyn Write + Send),
     notes: Option<&'a mut (dyn Write + Send)>,
+    is_wide: bool,
 }
 
 impl<'a> Output<'a> {
     pub fn new(format: Format, writer: &'a mut (dyn Write + Send)) -> Self {
-        Self { format, writer, notes: None }
+        Self { format, writer, notes: None, is_wide: false }
     }
 
     /// Sends notes to this writer instead of the process's standard error.
     #[must_use]
     pub fn with_notes(self, notes: &'a mut (dyn Write + Send)) -> Self {
         Self { notes: Some(notes), ..self }
+    }
+
+    /// Sets whether tables show complete values.
+    #[must_use]
+    pub fn with_wide_tables(self, is_wide: bool) -> Self {
+        Self { is_wide, ..self }
+    }
+
+    pub const fn is_wide(&self) -> bool {
+        self.is_wide
     }
 
     /// Prints a one-line note on standard error, where it does not mix with output that scripts parse.
@@ -154,31 +166,25 @@ impl<'a> Output<'a> {
     }
 
     fn rows(&mut self, headings: Vec<&str>, rows: impl Iterator<Item = Vec<String>>) -> Result<(), CliError> {
-        let mut table = plain_table();
-        table.set_header(headings);
-        rows.for_each(|row| {
-            table.add_row(row.iter().map(|cell| visible(cell)));
-        });
-        self.aligned(table)
+        let rows = rows.map(|row| row.iter().map(|cell| visible(cell)).collect()).collect();
+        let (text, is_truncated) = table::render(&headings, rows, self.is_wide);
+        self.write_sanitized(&format!("{text}\n"))?;
+        if is_truncated {
+            self.note("--wide shows the truncated values");
+        }
+        Ok(())
     }
 
     /// Prints labeled values in two aligned columns. Labels without a value are omitted.
     pub fn labeled_values(&mut self, facts: impl IntoIterator<Item = impl Into<LabeledValue>>) -> Result<(), CliError> {
-        let mut table = plain_table();
+        let mut table = table::plain();
         for LabeledValue { name, lines } in facts.into_iter().map(Into::into) {
             if !lines.is_empty() {
                 let lines: Vec<String> = lines.iter().map(|line| visible(line)).collect();
                 table.add_row([name.to_owned(), lines.join("\n")]);
             }
         }
-        self.aligned(table)
-    }
-
-    fn aligned(&mut self, mut table: Table) -> Result<(), CliError> {
-        table.column_iter_mut().for_each(|column| {
-            column.set_padding((0, 2));
-        });
-        self.write_sanitized(&format!("{}\n", table.trim_fmt()))
+        self.write_sanitized(&format!("{}\n", table::align(table)))
     }
 }
 
@@ -194,21 +200,6 @@ impl Write for SanitizingWriter<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.0.flush()
-    }
-}
-
-fn plain_table() -> Table {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING);
-    table
-}
-
-/// Quotes `text` as one shell word, for commands that users copy and paste.
-pub fn shell_quote(text: &str) -> String {
-    let is_plain = |character: char| character.is_alphanumeric() || "/._-+:@%,=".contains(character);
-    match !text.is_empty() && text.chars().all(is_plain) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
     }
 }
 

@@ -6,6 +6,7 @@ mod recover;
 use std::path::{Path, PathBuf};
 
 use carrack_api::http::bodies::backup::RestoreResponse;
+use carrack_authority::error_text::counted;
 use carrack_daemon::backup::{ARCHIVE_BYTES_MAX, error::BackupError, file::Backup};
 use clap::Subcommand;
 use reqwest::Method;
@@ -122,8 +123,8 @@ async fn restore(path: &Path, is_plan: bool, client: &Client, output: &mut Outpu
     output.line(&match (created + updated + deleted, is_plan) {
         (0, _) => format!("There is nothing to restore from {backup}."),
         (_, true) => format!(
-            "Restoring {backup} would create {created}, update {updated} and delete {deleted} records. Nothing was \
-             changed."
+            "Restoring {backup} would create {created}, update {updated} and delete {}. Nothing was changed.",
+            counted(deleted as u64, "record")
         ),
         (_, false) => format!("Restored {backup}: {created} created, {updated} updated, {deleted} deleted."),
     })?;

@@ -327,7 +327,7 @@ fn a_plan_of_a_rotation_says_what_each_step_needs_and_changes_nothing() {
           2. The active root cross-signs the new root. Until the cross-signed certificate expires, each chain has 3 certificates: leaf, issuer and cross-signed root.
           3. Every connected agent receives the new root in its trust bundle, and its server reports this. No workload has to reload.
              TLS peers without an agent rely on the cross-signed certificate. If such a peer has not fetched the trust bundle since 2026-01-02T00:00:00Z, its connections fail from step 5 on.
-          4. The 3 servers in this datacenter, and those in every other datacenter, each send a CSR for an issuer under the new root, with the same key type.
+          4. Each server (3 in this datacenter), also in every other datacenter, sends a CSR for an issuer under the new root, with the same key type.
           5. The new root becomes active in the primary, and then in each secondary datacenter when it is ready.
           6. Agents gradually renew the certificates in use:
                dc1: 10000 certificates in about 250 s (40 per second)
@@ -356,7 +356,7 @@ fn a_watch_says_at_its_end_how_handshakes_went_and_of_whom_nothing_is_heard() {
     let watch = ["ca", "status", "--watch", "--probe", &probes[0], "--probe", &probes[1]];
     let shown = server.output(&watch);
     for part in [
-        "all 0 certificates in use are under the active root\n",
+        "all certificates in use (0) are under the active root\n",
         "\nhandshakes: 0 succeeded, 0 failed\n  cannot probe web@http://server: ",
         "with status 403: Permission denied\n",
         "\n  cannot probe api@http://server: ",

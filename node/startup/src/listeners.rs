@@ -166,12 +166,8 @@ impl BoundListeners {
         ] {
             if let Some(listener) = listener {
                 let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
-                tasks.spawn(http::serve::serve(
-                    http::router(&api_state, kind),
-                    accepted,
-                    stopped.clone(),
-                    context.entropy.clone(),
-                ));
+                let router = carrack_ui::mount(http::router(&api_state, kind), context, kind);
+                tasks.spawn(http::serve::serve(router, accepted, stopped.clone(), context.entropy.clone()));
             }
         }
         tasks.spawn(keep_leaves_fresh(api_state, stopped));

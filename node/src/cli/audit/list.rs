@@ -18,7 +18,11 @@ use super::{
 use crate::cli::{
     client::Client,
     error::CliError,
-    output::{Format, Output, visible},
+    output::{
+        Format, Output,
+        table::{PREFIX_DIGITS_MIN, WIDTH_MAX},
+        visible,
+    },
 };
 
 /// Interval between polls with `--follow`.
@@ -155,21 +159,34 @@ impl ListArgs {
     }
 }
 
+fn truncate(text: &str, width: usize) -> String {
+    if text.chars().count() <= width { text.into() } else { text.chars().take(width - 1).chain(['…']).collect() }
+}
+
 /// Prints JSON exactly as it is stored, so that the output of one complete log can be verified.
 fn print(record: &Record, line: &str, is_first: bool, output: &mut Output<'_>) -> Result<(), CliError> {
     if output.format() == Format::Json {
         return output.line(line);
     }
     // The columns have fixed widths, because the rows are printed as they arrive.
+    let is_wide = output.is_wide();
     let row = |[time, action, outcome, actor, address, target]: [&str; 6]| {
-        visible(&format!("{time:20}  {action:23}  {outcome:9}  {actor:36}  {address:15}  {target}"))
+        if is_wide {
+            return visible(&format!("{time:20}  {action:23}  {outcome:9}  {actor:36}  {address:15}  {target}"));
+        }
+        let line = format!("{time:20}  {action:20}  {outcome:9}  {:16}  {target}", truncate(actor, 16));
+        truncate(&visible(&line), WIDTH_MAX.into())
     };
     if is_first {
         output.line(&row(["Time", "Action", "Outcome", "Actor", "Address", "Target"]))?;
     }
     let actor = &record.actor;
     let name = actor.name.as_ref().map(|name| format!("{}/{name}", actor.kind));
-    let name = actor.identity.as_ref().or(actor.accessor_id.as_ref()).or(name.as_ref()).unwrap_or(&actor.kind);
+    let accessor = actor
+        .accessor_id
+        .as_ref()
+        .map(|id| id.chars().take(if is_wide { id.len() } else { PREFIX_DIGITS_MIN }).collect());
+    let name = actor.identity.as_ref().or(accessor.as_ref()).or(name.as_ref()).unwrap_or(&actor.kind);
     let others = record.changes.len().saturating_sub(1) + record.changes_omitted.unwrap_or(0);
     let details = [
         Some(record.target.clone()).filter(|target| !target.is_empty()),

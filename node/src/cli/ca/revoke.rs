@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use carrack_authority::error_text::counted;
 use carrack_authority::redacted::Redacted;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -129,9 +130,9 @@ pub(super) async fn revoke_server(
         return server_root.transpose().map(drop);
     }
     output.line(&format!(
-        "Revoked {}: {} issuers of server {node} in datacenter {}.",
+        "Revoked {}: {} of server {node} in datacenter {}.",
         confirmation.scope(),
-        issuers.len(),
+        counted(issuers.len() as u64, "issuer"),
         visible(datacenter)
     ))?;
     confirmation.print(output)?;

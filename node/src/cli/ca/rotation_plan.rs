@@ -1,5 +1,6 @@
 //! `carrack ca rotate --plan`: a dry run that prints the steps of a root rotation from the cluster's current state.
 
+use carrack_authority::error_text::counted;
 use carrack_authority::plan::reissue::reissue_rate;
 use serde_json::{Value, json};
 
@@ -115,7 +116,7 @@ impl Plan<'_> {
         );
         lines.extend(self.agentless_peer_warning());
         lines.push(format!(
-            "  4. The {servers} servers in this datacenter, and those in every other datacenter, each send a CSR \
+            "  4. Each server ({servers} in this datacenter), also in every other datacenter, sends a CSR \
              for an issuer under the new root, with the same key type."
         ));
         lines.extend(self.partner_wait.map(|wait| {
@@ -153,7 +154,8 @@ impl Plan<'_> {
         let leaves = self.active.into_iter().flat_map(|root| &root.leaves);
         let line = |(name, current): (String, u64)| {
             let seconds = current.div_ceil(self.per_second);
-            format!("       {name}: {current} certificates in about {seconds} s ({} per second)", self.per_second)
+            let current = counted(current, "certificate");
+            format!("       {name}: {current} in about {seconds} s ({} per second)", self.per_second)
         };
         leaves.map(|left| line((visible(&left.datacenter).to_string(), left.current))).collect()
     }

@@ -274,10 +274,7 @@ fn unattended_lines(root: &Root) -> Vec<String> {
     };
     let more = root.unattended_leaves.saturating_sub(root.unattended.len() as u64);
     let more = (more > 0).then(|| {
-        format!(
-            "  {more} more certificates are not renewed automatically: `carrack leaf list --root {}`",
-            visible(&root.id)
-        )
+        format!("  and {more} more without automatic renewal: `carrack leaf list --root {}`", visible(&root.id))
     });
     root.unattended.iter().map(line).chain(more).collect()
 }

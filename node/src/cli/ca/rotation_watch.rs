@@ -1,11 +1,17 @@
 //! `carrack ca status --watch` and `carrack ca rotate --watch`: shows a rotation's progress until the old root has
 //! drained, along with the results of optional mTLS handshake probes.
 
-use std::{io::IsTerminal, sync::Arc, time::Duration};
+use std::{
+    io::IsTerminal,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
+use carrack_authority::error_text::counted;
 use carrack_base::system::SystemClock;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
+use regex::Regex;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -88,7 +94,8 @@ impl<'a> RotationWatch<'a> {
     async fn poll_until_complete(&mut self, output: &mut Output<'_>) -> Result<(), CliError> {
         let (mut shown, mut before) = (Vec::new(), None::<(Instant, u64)>);
         let mut failing_since = None::<Instant>;
-        let mut bar = (output.format() == Format::Table && std::io::stderr().is_terminal()).then(DrainProgressBar::new);
+        let is_terminal = std::io::stdout().is_terminal() && std::io::stderr().is_terminal();
+        let mut bar = (output.format() == Format::Table && is_terminal).then(DrainProgressBar::new);
         loop {
             let (status, answer) = match fetch_draining(self.client).await {
                 Ok(fetched) => fetched,
@@ -111,22 +118,23 @@ impl<'a> RotationWatch<'a> {
                 let rate = before
                     .map_or(0.0, |(at, was)| was.saturating_sub(left) as f64 / now.duration_since(at).as_secs_f64());
                 before = Some((now, left));
+                // The rate differs with every poll, so only the redrawn display has it.
+                let rate = if bar.is_some() { rate } else { 0.0 };
                 let lines: Vec<String> =
                     [progress(&status, rate)].into_iter().chain(remaining_leaf_lines(&status)).collect();
                 if let Some(bar) = &bar {
-                    bar.show(left, all, &[&lines[..], &handshakes].concat());
+                    // No certificate is renewed before the activation.
+                    let is_waiting = status.rotation.as_ref().is_some_and(|rotation| rotation.activated_at.is_none());
+                    bar.show(if is_waiting { all } else { left }, all, &[&lines[..], &handshakes].concat());
                     bar.0.suspend(|| news.drain(..).try_for_each(|line| output.line(&line)))?;
                 }
                 if status.is_rotation_complete() {
                     bar = None;
                 }
-                if bar.is_none() && lines != shown {
-                    [&lines[..], &handshakes].concat().iter().try_for_each(|line| output.line(line))?;
-                }
                 if bar.is_none() {
-                    news.iter().try_for_each(|line| output.line(line))?;
+                    changed_lines(&lines, &mut shown).iter().chain(&news).try_for_each(|line| output.line(line))?;
+                    output.flush()?;
                 }
-                shown = lines;
             }
             if status.is_rotation_complete() {
                 return Ok(());
@@ -144,6 +152,14 @@ impl<'a> RotationWatch<'a> {
     }
 }
 
+/// Returns the lines that differ from those in `shown`, and remembers `lines` for the next call.
+pub(crate) fn changed_lines(lines: &[String], shown: &mut Vec<String>) -> Vec<String> {
+    // The age of a report grows although nothing happens.
+    static AGE: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\([^()]* ago\)").expect("the pattern is valid"));
+    let previous = std::mem::replace(shown, lines.iter().map(|line| AGE.replace_all(line, "").into_owned()).collect());
+    lines.iter().zip(&*shown).filter(|(_, key)| !previous.contains(key)).map(|(line, _)| line.clone()).collect()
+}
+
 /// Adds the handshake probe results to the server's JSON response.
 fn with_handshakes(mut answer: Value, handshakes: Option<Value>) -> Value {
     if let (Some(answer), Some(handshakes)) = (answer.as_object_mut(), handshakes) {
@@ -158,7 +174,7 @@ struct DrainProgressBar(ProgressBar);
 impl DrainProgressBar {
     fn new() -> Self {
         let bar = ProgressBar::new(0);
-        let style = ProgressStyle::with_template("{bar:24} {pos} of {len} certificates  {msg}");
+        let style = ProgressStyle::with_template("{bar:24} {pos}/{len} renewed  {msg}");
         bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
         Self(bar)
     }
@@ -179,7 +195,8 @@ impl Drop for DrainProgressBar {
 /// Formats the rotation's progress as one line. `rate` is the number of certificates per second that move off the
 /// retired roots.
 pub(crate) fn progress(status: &CaStatus, rate: f64) -> String {
-    let (left, all) = status.drain_counts();
+    let (left, total) = status.drain_counts();
+    let all = counted(total, "certificate");
     match &status.rotation {
         Some(rotation) if rotation.waits.is_empty() => {
             format!("rotation {}: {}", rotation.id, visible(&rotation.phase))
@@ -189,23 +206,23 @@ pub(crate) fn progress(status: &CaStatus, rate: f64) -> String {
         }
         None if left > 0 && status.is_rotation_complete() => {
             format!(
-                "all automatically renewed certificates are under the active root; {left} of {all} certificates \
-                 need manual renewal"
+                "all automatically renewed certificates are under the active root; manual renewal is needed for \
+                 {left} of {all}"
             )
         }
         None if left > 0 && rate > 0.0 => {
             let eta = left as f64 / rate;
             format!(
-                "draining: {left} of {all} certificates still under retired roots; {rate:.0}/s, about {eta:.0} s \
+                "draining: {left} of {all} still under retired roots; {rate:.0}/s, about {eta:.0} s \
                  remaining"
             )
         }
-        None if left > 0 => format!("draining: {left} of {all} certificates still under retired roots"),
+        None if left > 0 => format!("draining: {left} of {all} still under retired roots"),
         None => {
             let last = status.last_rotation.as_ref();
             let ended =
                 last.map_or_else(String::new, |last| format!("rotation {} {}: ", last.id, visible(&last.phase)));
-            format!("{ended}all {all} certificates in use are under the active root")
+            format!("{ended}all certificates in use ({total}) are under the active root")
         }
     }
 }
@@ -216,7 +233,12 @@ pub(crate) fn remaining_leaf_lines(status: &CaStatus) -> Vec<String> {
     let left = retired.flat_map(|root| root.leaves.iter().map(move |left| (root, left)));
     let left = left.filter(|(_, left)| left.current > 0);
     let left = left.map(|(root, left)| {
-        format!("{}: {} certificates in use under {}", visible(&left.datacenter), left.current, visible(&root.id))
+        format!(
+            "{}: {} in use under {}",
+            visible(&left.datacenter),
+            counted(left.current, "certificate"),
+            visible(&root.id)
+        )
     });
     let advice = if status.is_rotation_complete() { status.revoked_issuer_lines() } else { Vec::new() };
     left.chain(status.unattended_lines()).chain(advice).collect()
@@ -254,5 +276,14 @@ mod tests {
         assert_eq!(progress(&draining, 0.0), "draining: 14 of 25 certificates still under retired roots");
         assert_eq!(remaining_leaf_lines(&status(Value::Null, [3, 14])).len(), 2);
         assert_eq!(remaining_leaf_lines(&status(Value::Null, [0, 0])), Vec::<String>::new());
+    }
+
+    #[test]
+    fn without_a_terminal_only_changed_lines_are_printed() {
+        let mut shown = Vec::new();
+        let mut poll = |lines: [&str; 2]| changed_lines(&lines.map(String::from), &mut shown);
+        assert_eq!(poll(["waiting: dc2 (last report 1s ago)", "dc1: 5 in use"]).len(), 2);
+        assert_eq!(poll(["waiting: dc2 (last report 2s ago)", "dc1: 5 in use"]), [""; 0]);
+        assert_eq!(poll(["waiting: dc2 (last report 3s ago)", "dc1: 4 in use"]), ["dc1: 4 in use"]);
     }
 }

@@ -78,7 +78,7 @@ impl Dev {
             servers.push(started.map_err(|source| DevError::Start { name: shown, source: Box::new(source) })?);
         }
         progress.begin(&format!(
-            "datacenter {name}: waiting until {count} servers are voters and each has an issuer certificate"
+            "datacenter {name}: waiting until every server ({count}) is a voter and has an issuer certificate"
         ));
         let is_formed = || servers.iter().all(|server| is_ready(server, count));
         wait_until(&name, is_formed, || describe_unready(&servers, count)).await?;

@@ -1,6 +1,7 @@
 //! The directory layout, generated files and listen addresses of `carrack dev`.
 
 use std::{
+    fs,
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
 };
@@ -13,10 +14,11 @@ use super::{DATACENTER_STEP, DevError, DevOptions, PORT_STEP, Progress, SERVERS,
 use crate::cli::{
     client::{Client, connection::Connection},
     files,
+    output::shell_quote,
     probe::Target,
 };
 
-/// The file to `source` in a second terminal. It exports the address, the token, the server CA and the probe targets.
+/// The file to `source` in a second terminal. It sets the address, token, server CA, probe targets and `PATH`.
 pub(super) const ENVIRONMENT: &str = "env";
 /// The file with the management token.
 const TOKEN: &str = "management.token";
@@ -65,15 +67,36 @@ impl Dev {
 
     /// Writes the `env` file for use in a second terminal.
     pub(super) fn write_environment(&self, token: &str) -> Result<(), DevError> {
-        let text = format!(
-            "export CARRACK_HTTP_ADDR='{}'\nexport CARRACK_TOKEN='{token}'\nexport CARRACK_CACERT='{}'\nexport \
-             CARRACK_PROBE='{}'\nexport SPIFFE_ENDPOINT_SOCKET='unix://{}'\n",
-            self.address(0),
-            self.absolute()?.join("dc1").join(SERVERS[0]).join("server-ca.pem").display(),
-            self.targets().iter().map(Target::to_string).collect::<Vec<_>>().join(","),
-            self.socket("dc1")?.display(),
-        );
+        let variables = [
+            ("CARRACK_HTTP_ADDR", self.address(0)),
+            ("CARRACK_TOKEN", token.to_owned()),
+            (
+                "CARRACK_CACERT",
+                self.absolute()?.join("dc1").join(SERVERS[0]).join("server-ca.pem").display().to_string(),
+            ),
+            ("CARRACK_PROBE", self.targets().iter().map(Target::to_string).collect::<Vec<_>>().join(",")),
+            ("SPIFFE_ENDPOINT_SOCKET", format!("unix://{}", self.socket("dc1")?.display())),
+        ];
+        // Values are always quoted, because scripts may parse these lines.
+        let export = |(name, value): (&str, String)| format!("export {name}='{}'\n", value.replace('\'', r"'\''"));
+        let programs = shell_quote(&self.link_program()?.display().to_string());
+        let text = format!("{}export PATH={programs}:\"$PATH\"\n", variables.map(export).concat());
         self.write(ENVIRONMENT, text.as_bytes())
+    }
+
+    /// Returns a directory that contains only a link named `carrack` to this program.
+    fn link_program(&self) -> Result<PathBuf, DevError> {
+        let directory = self.absolute()?.join("bin");
+        let link = directory.join("carrack");
+        let create = || {
+            fs::create_dir_all(&directory)?;
+            if link.is_symlink() {
+                fs::remove_file(&link)?;
+            }
+            std::os::unix::fs::symlink(std::env::current_exe()?, &link)
+        };
+        create().map_err(|source| DevError::File { path: link.clone(), source })?;
+        Ok(directory)
     }
 
     /// Returns the socket path of a datacenter's agent. Unix socket paths are limited in length, so this falls back to
@@ -87,7 +110,7 @@ impl Dev {
     }
 
     /// Returns the absolute path of the data directory, for use from other working directories.
-    fn absolute(&self) -> Result<PathBuf, DevError> {
+    pub(super) fn absolute(&self) -> Result<PathBuf, DevError> {
         std::path::absolute(&self.directory).map_err(|source| DevError::File { path: self.directory.clone(), source })
     }
 

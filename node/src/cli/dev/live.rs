@@ -15,7 +15,7 @@ use super::{
 use crate::cli::{
     ca::{
         rotation_status::{CaStatus, Rotation, fetch_from_primary},
-        rotation_watch::{progress, remaining_leaf_lines},
+        rotation_watch::{changed_lines, progress, remaining_leaf_lines},
     },
     client::Client,
     output::visible,
@@ -136,7 +136,9 @@ impl RotationReporter {
             None => "draining".to_owned(),
         };
         let state: Vec<String> = [progress(status, 0.0)].into_iter().chain(remaining_leaf_lines(status)).collect();
-        let is_due = state != self.shown && now.duration_since(self.reported_at) >= REPORT_INTERVAL;
+        let mut shown = self.shown.clone();
+        let is_due =
+            !changed_lines(&state, &mut shown).is_empty() && now.duration_since(self.reported_at) >= REPORT_INTERVAL;
         if is_due || self.phase.as_ref() != Some(&phase) {
             let (first, left) = state.split_at(1);
             lines.push(format!("{}; {}", first[0], look.line()));
@@ -144,7 +146,7 @@ impl RotationReporter {
             if self.is_over {
                 lines.extend(self.view.summary(seen).into_iter().skip(1));
             }
-            (self.phase, self.shown, self.reported_at) = (Some(phase), state, now);
+            (self.phase, self.shown, self.reported_at) = (Some(phase), shown, now);
         }
         lines
     }
@@ -207,7 +209,7 @@ mod tests {
         assert_eq!(
             told(1700, 420, &draining(0)),
             [
-                "rotation 7 finished: all 0 certificates in use are under the active root; handshakes: 190/s, 320 succeeded, 0 failed"
+                "rotation 7 finished: all certificates in use (0) are under the active root; handshakes: 190/s, 320 succeeded, 0 failed"
             ]
         );
         assert!(live.is_over && live.numbers == (None, Some(7)));

@@ -5,7 +5,7 @@ use carrack_authority::{acl::token::secret_digest, key::Der, spiffe::TrustDomain
 use carrack_base::{
     input_file::read_text_blocking,
     keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory, server_keys::ServerCredential},
-    tls::workload::{VerifiedWorkload, Workload, run_mtls_handshake},
+    tls::workload::{Workload, run_mtls_handshake},
 };
 use carrack_startup::Server;
 use serde::Deserialize;
@@ -20,25 +20,13 @@ use super::{
 };
 use crate::cli::{
     files,
-    intention::{CreateArgs, ExplainArgs, IntentionCommand, PairArgs},
+    intention::{CreateArgs, IntentionCommand, PairArgs},
     output::{Format, Output},
 };
 
 const ROOTS: &str = "/v1/agent/connect/ca/roots";
 const LEAF: &str = "/v1/agent/connect/ca/leaf";
 const AUTHORIZE: &str = "/v1/agent/connect/authorize";
-
-/// The results of the demo.
-pub(super) struct DemoResults {
-    /// The identity and chain that each side of the handshake verified.
-    pub(super) handshake: String,
-    /// The agents' authorization decisions.
-    pub(super) decisions: String,
-    /// The output of `carrack intention explain`.
-    pub(super) explanation: String,
-    /// The SPIFFE ID of the calling service.
-    pub(super) caller: String,
-}
 
 /// A sample service and the identity and serial number of its certificate.
 struct SampleService {
@@ -75,7 +63,7 @@ impl Dev {
         datacenters: &[Datacenter],
         token: &str,
         progress: &mut dyn Progress,
-    ) -> Result<DemoResults, DevError> {
+    ) -> Result<(), DevError> {
         let (first, last) = (&datacenters[0], &datacenters[datacenters.len() - 1]);
         progress.begin(&format!("requesting a certificate for the service {SERVICE} from the agent of {}", first.name));
         let service = self.leaf(first.position, SERVICE, token).await?;
@@ -83,15 +71,12 @@ impl Dev {
         wait_for_token_replication(last, token).await?;
         let caller = self.leaf(last.position, CALLER, token).await?;
         progress.begin(&format!("connecting {CALLER} in {} to {SERVICE} in {} over mTLS", last.name, first.name));
-        let handshake = self.handshake(&first.servers[0]).await?;
+        self.handshake(&first.servers[0]).await?;
         progress.begin(&format!("creating intentions that allow only {CALLER} to connect to {SERVICE}"));
         self.create_intention(CALLER, true, token).await?;
         self.create_intention("*", false, token).await?;
-        let allowed = self.wait_for_decision(first, &caller, &service, true, token).await?;
-        let denied = self.wait_for_decision(last, &service, &caller, false, token).await?;
-        let decisions = format!("{allowed}{denied}");
-        let explanation = self.explanation(token).await?;
-        Ok(DemoResults { handshake, decisions, explanation, caller: caller.uri })
+        self.wait_for_decision(first, &caller, &service, true, token).await?;
+        self.wait_for_decision(last, &service, &caller, false, token).await
     }
 
     /// Requests a certificate and key from a datacenter's agent, and writes the same files as `carrack leaf get`.
@@ -113,19 +98,13 @@ impl Dev {
         Ok(SampleService { name, uri: leaf.service_uri, serial: leaf.serial_number })
     }
 
-    /// Performs an mTLS handshake between the two services with their certificate files, and describes what each side
-    /// verified.
-    async fn handshake(&self, server: &Server) -> Result<String, DevError> {
+    /// Performs an mTLS handshake between the two services with their certificate files.
+    async fn handshake(&self, server: &Server) -> Result<(), DevError> {
         let context = server.context();
         let trust_domain = &context.identity.trust_domain;
         let (called, caller) = (self.workload(SERVICE, trust_domain)?, self.workload(CALLER, trust_domain)?);
         let shaken = run_mtls_handshake(&called, &caller, context.replica.cluster_time()).await;
-        let (seen_by_called, seen_by_caller) = shaken.map_err(|error| DevError::Handshake(Box::new(error)))?;
-        Ok(format!(
-            "{}{}",
-            format_verified_peer(SERVICE, &seen_by_called),
-            format_verified_peer(CALLER, &seen_by_caller)
-        ))
+        shaken.map(drop).map_err(|error| DevError::Handshake(Box::new(error)))
     }
 
     fn workload(&self, service: &str, trust_domain: &TrustDomain) -> Result<Workload, DevError> {
@@ -143,25 +122,13 @@ impl Dev {
 
     /// Creates an intention from `source` to the sample service, by running `carrack intention create`.
     async fn create_intention(&self, source: &str, allow: bool, token: &str) -> Result<(), DevError> {
-        let pair = pair(source);
+        let pair = PairArgs { source: source.into(), destination: SERVICE.into() };
         let created = CreateArgs { pair, allow, deny: !allow, permissions: None, description: String::new() };
-        self.intention(IntentionCommand::Create(created), token).await.map(drop)
+        let (client, mut discarded) = (self.client(0, Some(token))?, std::io::sink());
+        Ok(IntentionCommand::Create(created).run(&client, &mut Output::new(Format::Table, &mut discarded)).await?)
     }
 
-    /// Returns the output of `carrack intention explain`.
-    async fn explanation(&self, token: &str) -> Result<String, DevError> {
-        let asked = ExplainArgs { pair: pair(CALLER), path: None, method: None, headers: Vec::new() };
-        self.intention(IntentionCommand::Explain(asked), token).await
-    }
-
-    async fn intention(&self, command: IntentionCommand, token: &str) -> Result<String, DevError> {
-        let mut printed = Vec::new();
-        command.run(&self.client(0, Some(token))?, &mut Output::new(Format::Table, &mut printed)).await?;
-        Ok(String::from_utf8_lossy(&printed).into_owned())
-    }
-
-    /// Polls the called service's agent until its authorization decision equals `is_allowed`, and formats that
-    /// decision.
+    /// Polls the called service's agent until its authorization decision equals `is_allowed`.
     async fn wait_for_decision(
         &self,
         of: &Datacenter,
@@ -169,7 +136,7 @@ impl Dev {
         called: &SampleService,
         is_allowed: bool,
         token: &str,
-    ) -> Result<String, DevError> {
+    ) -> Result<(), DevError> {
         let client = self.agent_client(of.position, token)?;
         let question = json!({
             "Target": called.name, "ClientCertURI": caller.uri, "ClientCertSerial": caller.serial,
@@ -179,8 +146,7 @@ impl Dev {
             let answer: Value = client.write(AUTHORIZE, &question).await?;
             let Decision { authorized, reason } = client.typed(AUTHORIZE, &answer)?;
             if authorized == is_allowed {
-                let word = if authorized { "allows" } else { "denies" };
-                return Ok(format!("  the agent of {} {word} {} => {}: {reason}\n", of.name, caller.name, called.name));
+                return Ok(());
             }
             if Instant::now() > deadline {
                 return Err(DevError::UnexpectedDecision { caller: caller.name, called: called.name, reason });
@@ -189,10 +155,6 @@ impl Dev {
             sleep(POLL_INTERVAL).await;
         }
     }
-}
-
-fn pair(source: &str) -> PairArgs {
-    PairArgs { source: source.into(), destination: SERVICE.into() }
 }
 
 /// Waits until the token has been replicated from the primary to every server of the datacenter.
@@ -210,15 +172,4 @@ async fn wait_for_token_replication(datacenter: &Datacenter, token: &str) -> Res
         "the management token has not been replicated from the primary yet".into()
     })
     .await
-}
-
-/// Formats the peer identity that one side verified, with the key IDs of each certificate in the chain.
-fn format_verified_peer(by: &str, seen: &VerifiedWorkload) -> String {
-    let mut text = format!("  {by} verified its peer's identity: {}\n", seen.id);
-    for facts in &seen.presented {
-        let kind = if facts.is_ca { "issuer" } else { "leaf  " };
-        let signed_by = facts.authority_key_id.map_or_else(|| "unknown".into(), |id| id.to_string());
-        text.push_str(&format!("      {kind} {}\n        by   {signed_by}\n", facts.public_key.id));
-    }
-    text
 }

@@ -2,7 +2,7 @@
 //! revocations.
 
 use carrack_api::http::bodies::ca::IssuanceEntry;
-use carrack_authority::{acl::AccessorId, issuance::Grant, spiffe::SpiffeId};
+use carrack_authority::spiffe::SpiffeId;
 use clap::{ArgGroup, Args};
 use serde::Deserialize;
 use serde_json::json;
@@ -12,6 +12,7 @@ use crate::cli::{
     ca::confirmation::{Change, Confirmation},
     client::Client,
     error::CliError,
+    id_prefixes::is_prefix,
     issuance,
     namespace::scope::{ServiceArg, is_identity_in_selected_namespace, outside_namespace},
     output::{Format, Output, or_dash, visible},
@@ -58,14 +59,18 @@ pub struct LeafRevokeArgs {
     #[arg(long, value_name = "ID", conflicts_with = "until")]
     pub spiffe_id: Option<SpiffeId>,
     /// Revoke all unexpired certificates that the server's datacenter has issued for the token with this accessor ID
-    #[arg(long, value_name = "ACCESSOR", conflicts_with = "until")]
-    pub accessor: Option<Uuid>,
+    #[arg(long, value_name = "ACCESSOR", conflicts_with = "until", value_parser = accessor)]
+    pub accessor: Option<String>,
     /// Human-readable reason
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub reason: String,
     /// Expiry time of the certificate (RFC 3339); required if another datacenter issued it
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
+}
+
+fn accessor(text: &str) -> Result<String, uuid::Error> {
+    if is_prefix(text) { Ok(text.into()) } else { Uuid::try_parse(text).map(|id| id.to_string()) }
 }
 
 #[derive(Debug, Deserialize)]
@@ -161,7 +166,7 @@ pub(crate) async fn revoke(
             revoke_all(|record| record.identity == id, arguments, client, output).await
         }
         (None, None, accessor) => {
-            let grant = Grant::Token(AccessorId(accessor.unwrap_or_default())).to_string();
+            let grant = format!("token {}", accessor.as_deref().unwrap_or_default());
             let fits = |record: &IssuanceEntry| {
                 record.grant == grant && is_identity_in_selected_namespace(&record.identity, client)
             };

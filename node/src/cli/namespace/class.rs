@@ -91,6 +91,7 @@ impl NamespaceClass {
             )
             | Command::Audit(_)
             | Command::Logout
+            | Command::Ui
             | Command::Completion { .. }
             | Command::ManPages { .. }
             | Command::Config(ConfigCommand::Validate(_) | ConfigCommand::Show(_)) => Shared,

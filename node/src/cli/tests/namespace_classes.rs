@@ -85,6 +85,7 @@ const SHARED: &[&str] = &[
     "namespace list",
     "namespace delete: other",
     "logout",
+    "ui",
     "completion: bash",
     "man-pages: --out DIR",
     "config validate",

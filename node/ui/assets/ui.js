@@ -1,0 +1,146 @@
+// Keeps the page up to date, reports when it is stale, and handles the copy buttons. Pages also work without it.
+
+const REFRESH_MS = 2000;
+const TIMEOUT_MS = 10_000;
+/** A page that takes long to render is refreshed less often, so that it uses at most a tenth of a server's core. */
+const IDLE_FACTOR = 10;
+const REFRESH_MAX_MS = 10_000;
+
+/**
+ * Updates `current` in place, which preserves the focus, the selection, typed text and open details.
+ * @param {ChildNode} current
+ * @param {ChildNode} next
+ */
+function update(current, next) {
+  if (current.nodeName !== next.nodeName) {
+    current.replaceWith(next);
+  } else if (current instanceof Element && next instanceof Element) {
+    updateAttributes(current, next);
+    updateChildren(current, next);
+  } else if (current.nodeValue !== next.nodeValue) {
+    current.nodeValue = next.nodeValue;
+  }
+}
+
+/**
+ * @param {Element} current
+ * @param {Element} next
+ */
+function updateAttributes(current, next) {
+  for (const name of new Set([...current.getAttributeNames(), ...next.getAttributeNames()])) {
+    const value = next.getAttribute(name);
+    if (name === "open" || name === "data-copied" || value === current.getAttribute(name)) continue;
+    if (value === null) current.removeAttribute(name);
+    else current.setAttribute(name, value);
+  }
+}
+
+/**
+ * Matches children by their ID if they have one, so that a row keeps its state when new rows arrive above it.
+ * @param {Element} current
+ * @param {Element} next
+ */
+function updateChildren(current, next) {
+  const idOf = (/** @type {Node} */ node) => (node instanceof Element ? node.getAttribute("id") : null);
+  const wantedIds = new Set([...next.children].map(idOf));
+  for (const child of [...current.children]) {
+    if (idOf(child) && !wantedIds.has(idOf(child))) child.remove();
+  }
+  let cursor = current.firstChild;
+  for (const child of [...next.childNodes]) {
+    // Skip surplus whitespace before a matching row.
+    while (cursor instanceof Text && idOf(child)) {
+      const following = cursor.nextSibling;
+      cursor.remove();
+      cursor = following;
+    }
+    if (cursor && idOf(cursor) === idOf(child)) {
+      const following = cursor.nextSibling;
+      update(cursor, child);
+      cursor = following;
+    } else {
+      current.insertBefore(child, cursor);
+    }
+  }
+  while (cursor) {
+    const following = cursor.nextSibling;
+    cursor.remove();
+    cursor = following;
+  }
+}
+
+/**
+ * Fetches the page again. Returns the reason if that fails.
+ * @param {HTMLElement} content
+ * @returns {Promise<string | null>}
+ */
+async function refresh(content) {
+  let response, page;
+  try {
+    response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+    page = new DOMParser().parseFromString(await response.text(), "text/html");
+  } catch {
+    return "The server does not respond.";
+  }
+  // The session has ended.
+  if (response.redirected) location.assign(response.url);
+  const next = page.getElementById("content");
+  if (!next || response.status >= 500) {
+    return page.getElementById("failure")?.textContent ?? `The server responded with status ${response.status}.`;
+  }
+  update(content, next);
+  return null;
+}
+
+/** @returns {Promise<void>} */
+async function untilVisible() {
+  while (document.hidden) {
+    await new Promise((resolve) => document.addEventListener("visibilitychange", resolve, { once: true }));
+  }
+}
+
+/**
+ * @param {HTMLElement} content
+ * @param {HTMLElement} banner
+ */
+async function keepUpToDate(content, banner) {
+  let [updatedAt, delay] = [new Date(), REFRESH_MS];
+  while (content.hasAttribute("data-live")) {
+    await new Promise((resolve) => setTimeout(resolve, delay));
+    await untilVisible();
+    const start = performance.now();
+    const failure = await refresh(content);
+    delay = failure ? REFRESH_MS : Math.min(Math.max(REFRESH_MS, IDLE_FACTOR * (performance.now() - start)), REFRESH_MAX_MS);
+    if (!failure) updatedAt = new Date();
+    const text = failure ? `This data is stale: it is from ${updatedAt.toLocaleTimeString()}. ${failure} Retrying.` : "";
+    if (banner.textContent !== text) banner.textContent = text;
+    banner.hidden = !failure;
+  }
+}
+
+/** @param {HTMLElement} button */
+async function copy(button) {
+  const isCopied = await navigator.clipboard.writeText(button.dataset.copy ?? "").then(
+    () => true,
+    () => false,
+  );
+  if (!isCopied) prompt("The browser does not allow copying. Copy this text yourself:", button.dataset.copy);
+  const announcement = document.getElementById("announcement");
+  if (announcement) announcement.textContent = isCopied ? "Copied" : "";
+  button.toggleAttribute("data-copied", isCopied);
+  setTimeout(() => button.removeAttribute("data-copied"), 1500);
+}
+
+document.addEventListener("click", ({ target }) => {
+  if (target instanceof HTMLElement && target.matches("[data-copy]")) void copy(target);
+});
+
+// A reload must not repeat the confirmation of an action.
+const address = new URL(location.href);
+if (address.searchParams.has("done")) {
+  address.searchParams.delete("done");
+  history.replaceState(null, "", address);
+}
+
+const [content, banner] = ["content", "stale"].map((id) => document.getElementById(id));
+if (content && banner) void keepUpToDate(content, banner);

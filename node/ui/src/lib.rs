@@ -1,0 +1,111 @@
+//! The web UI that servers serve at `/ui`.
+//!
+//! Pages are rendered on the server. Every read and action is an in-process request to the HTTP API with the user's
+//! token, so the UI has no permissions of its own. It runs no background task.
+
+mod actions;
+mod api;
+mod browser;
+mod session;
+mod sign_in;
+mod templates;
+mod views;
+mod visit;
+
+use std::sync::Arc;
+
+use axum::{
+    Router,
+    extract::Request,
+    http::{StatusCode, header},
+    response::{IntoResponse, Redirect, Response},
+    routing::any,
+};
+use carrack_api::http::Listener;
+use carrack_daemon::server::context::ServerContext;
+use tokio::sync::Semaphore;
+
+use self::{api::Failure, browser::BrowserRequest, session::Sessions, visit::Visit};
+
+/// The path to which `carrack ui` sends its token, to get a sign-in link.
+pub const LINK_PATH: &str = "/ui/link";
+/// Maximum number of pages that one listener renders at once.
+const PAGES_MAX: usize = 64;
+
+/// The state of the UI on one listener.
+struct Ui {
+    api: Router,
+    context: Arc<ServerContext>,
+    is_tls: bool,
+    sessions: Sessions,
+    pages: Semaphore,
+}
+
+/// Adds the UI to the API router of a listener, if that listener serves it.
+pub fn mount(api: Router, context: &Arc<ServerContext>, listener: Listener) -> Router {
+    if !context.serves_ui || !matches!(listener, Listener::LoopbackHttp | Listener::Https) {
+        return api;
+    }
+    let ui = Arc::new(Ui {
+        api: api.clone(),
+        context: context.clone(),
+        is_tls: listener == Listener::Https,
+        sessions: Sessions::new(context.clone()),
+        pages: Semaphore::new(PAGES_MAX),
+    });
+    let handler = any(move |request: Request| async move {
+        let response = route(&ui, request).await.unwrap_or_else(|failure| templates::failure_page(&failure));
+        browser::with_security_headers(response)
+    });
+    api.route("/ui", handler.clone()).route("/ui/", handler.clone()).route("/ui/{*page}", handler)
+}
+
+async fn route(ui: &Ui, request: Request) -> Result<Response, Failure> {
+    let request = BrowserRequest::read(ui, request).await?;
+    let asset = |media_type, text: &'static str| Ok(([(header::CONTENT_TYPE, media_type)], text).into_response());
+    match (request.method().as_str(), request.path()) {
+        ("GET", "/ui/assets/ui.css") => asset("text/css; charset=utf-8", include_str!("../assets/ui.css")),
+        ("GET", "/ui/assets/ui.js") => asset("text/javascript; charset=utf-8", include_str!("../assets/ui.js")),
+        ("GET", "/ui/assets/icon.svg") => asset("image/svg+xml", include_str!("../assets/icon.svg")),
+        ("GET", "/ui/sign-in") => Ok(sign_in::form(ui, &request, None)),
+        ("POST", "/ui/sign-in") => sign_in::submit(ui, &request).await,
+        ("POST", LINK_PATH) => Ok(sign_in::create_link(ui, &request).await),
+        ("GET", LINK_PATH) => sign_in::follow_link(ui, &request).await,
+        ("GET" | "POST", _) => {
+            let Some(visit) = Visit::authenticate(ui, &request).await? else {
+                return Ok(sign_in::redirect(ui, &request));
+            };
+            let busy = |_| Failure::new(StatusCode::SERVICE_UNAVAILABLE, "too many pages are open on this server");
+            let _permit = ui.pages.try_acquire().map_err(busy)?;
+            Ok(Box::pin(route_visit(&visit)).await.unwrap_or_else(|failure| visit.failure_page(&failure)))
+        }
+        _ => Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, "the web UI accepts only GET and POST requests")),
+    }
+}
+
+async fn route_visit(visit: &Visit<'_>) -> Result<Response, Failure> {
+    let (method, path) = (visit.request.method().as_str(), visit.request.path());
+    if let Some(action) = path.strip_prefix("/ui/actions/") {
+        return actions::handle(visit, action).await;
+    }
+    match (method, path) {
+        ("GET", "/ui" | "/ui/") if !visit.may_inspect => {
+            Ok(Redirect::to(if visit.may_audit { "/ui/audit" } else { "/ui/intentions" }).into_response())
+        }
+        ("GET", "/ui" | "/ui/") => views::overview::show(visit).await,
+        ("GET", "/ui/trust") => views::trust::show(visit).await,
+        ("GET", "/ui/trust/roots.pem") => views::trust::download_pem(visit).await,
+        ("GET", "/ui/trust/bundle.json") => views::trust::download_spiffe_bundle(visit).await,
+        ("GET", "/ui/rotation") => views::rotation::show(visit).await,
+        ("GET", "/ui/certificates") => views::certificates::list(visit).await,
+        ("GET", "/ui/certificates/details") => views::certificates::details(visit).await,
+        ("GET", "/ui/intentions") => views::intentions::list(visit).await,
+        ("GET", "/ui/intentions/explain") => views::intentions::explain(visit).await,
+        ("GET", "/ui/intentions/edit") => views::intentions::edit(visit).await,
+        ("GET", "/ui/access") => views::access::list(visit).await,
+        ("GET", "/ui/access/policy") => views::access::policy(visit).await,
+        ("GET", "/ui/audit") => views::audit::show(visit).await,
+        ("POST", "/ui/sign-out") => Ok(sign_in::sign_out(visit)),
+        _ => Err(Failure::new(StatusCode::NOT_FOUND, "the web UI has no page at this address")),
+    }
+}

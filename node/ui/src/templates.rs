@@ -1,0 +1,173 @@
+//! The templates, and the filters with which they format values. Every value is HTML-escaped: no template uses `safe`.
+
+use std::{collections::BTreeMap, sync::LazyLock};
+
+use axum::response::{Html, IntoResponse, Response};
+use carrack_authority::{
+    spiffe::{SpiffeId, SpiffePath},
+    time::Timestamp,
+};
+use carrack_daemon::audit::record::parse_time;
+use minijinja::{
+    Environment, Error, UndefinedBehavior, Value,
+    value::{Kwargs, Serde},
+};
+use serde_json::json;
+
+use crate::{api::Failure, browser};
+
+macro_rules! sources {
+    ($($name:literal),+) => { [$(($name, include_str!(concat!("../templates/", $name)))),+] };
+}
+
+const SOURCES: [(&str, &str); 18] = sources![
+    "access.html",
+    "audit.html",
+    "base.html",
+    "certificate.html",
+    "certificates.html",
+    "confirm.html",
+    "document.html",
+    "edit_intention.html",
+    "explain.html",
+    "failure.html",
+    "intentions.html",
+    "overview.html",
+    "parts.html",
+    "plain_failure.html",
+    "policy.html",
+    "rotation.html",
+    "sign_in.html",
+    "trust.html"
+];
+
+static TEMPLATES: LazyLock<Environment<'static>> = LazyLock::new(|| {
+    let mut templates = Environment::new();
+    // The API omits empty fields, and older servers omit newer ones.
+    templates.set_undefined_behavior(UndefinedBehavior::Chainable);
+    templates.add_filter("relative", relative);
+    templates.add_filter("percent_between", percent_between);
+    templates.add_filter("number", number);
+    templates.add_filter("counted", counted);
+    templates.add_filter("short_id", short_id);
+    templates.add_filter("service", service);
+    templates.add_filter("sentence", sentence);
+    templates.add_function("url", url);
+    for (name, source) in SOURCES {
+        templates.add_template(name, source).expect("a test compiles every template");
+    }
+    templates
+});
+
+pub(crate) fn render(name: &str, values: &serde_json::Value) -> Result<Response, Failure> {
+    let page = TEMPLATES.get_template(name).and_then(|template| template.render(Serde(values)));
+    Ok(Html(page.map_err(Failure::internal)?).into_response())
+}
+
+/// Renders an error for a visitor who may not be signed in.
+pub(crate) fn failure_page(failure: &Failure) -> Response {
+    let page = render("plain_failure.html", &json!({ "message": failure.message }));
+    (failure.status, page.unwrap_or_else(|_| failure.message.clone().into_response())).into_response()
+}
+
+fn time(value: &Value) -> Option<Timestamp> {
+    parse_time(value.as_str()?)
+}
+
+/// Formats a time as `3 minutes ago` or `in 2 days`.
+fn relative(value: &Value, now: &Value) -> String {
+    const DAY: u64 = 86_400;
+    let Some((time, now)) = time(value).zip(time(now)) else { return "unknown".into() };
+    let (unit, name) = match time.seconds().abs_diff(now.seconds()) {
+        0..5 => return "just now".into(),
+        5..90 => (1, "second"),
+        90..5400 => (60, "minute"),
+        seconds if seconds < 2 * DAY => (3600, "hour"),
+        seconds if seconds < 90 * DAY => (DAY, "day"),
+        seconds if seconds < 730 * DAY => (30 * DAY + DAY / 2, "month"),
+        _ => (365 * DAY, "year"),
+    };
+    let span = counted(Some((time.seconds().abs_diff(now.seconds()) + unit / 2) / unit), name);
+    if time > now { format!("in {span}") } else { format!("{span} ago") }
+}
+
+/// Returns the position of a time on a timeline, from 0 to 100.
+fn percent_between(value: &Value, start: &Value, end: &Value) -> f64 {
+    let [value, start, end] = [value, start, end].map(|it| time(it).unwrap_or(Timestamp::EPOCH));
+    let fraction = value.since(start).as_secs_f64() / end.since(start).as_secs_f64().max(1.0);
+    (fraction.min(1.0) * 1e4).round() / 100.0
+}
+
+/// Formats a number with thousands separators.
+fn number(value: Option<u64>) -> String {
+    match value.unwrap_or_default() {
+        value @ 0..1000 => value.to_string(),
+        value => format!("{},{:03}", number(Some(value / 1000)), value % 1000),
+    }
+}
+
+fn counted(count: Option<u64>, noun: &str) -> String {
+    format!("{} {noun}{}", number(count), if count == Some(1) { "" } else { "s" })
+}
+
+/// Returns the first four bytes of a key ID, a serial number or a UUID. Returns any other text as it is.
+fn short_id(id: &str) -> String {
+    if id.len() < 36 || !id.chars().all(|it| it.is_ascii_hexdigit() || matches!(it, ':' | '-')) {
+        return id.into();
+    }
+    id.chars().take(if id.contains(':') { 11 } else { 8 }).collect()
+}
+
+/// Returns the name of the service or agent in a SPIFFE ID, or any other identity as it is.
+fn service(identity: &str) -> String {
+    match identity.parse() {
+        Ok(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => service.to_string(),
+        Ok(SpiffeId { path: SpiffePath::Agent { node, .. }, .. }) => format!("agent {node}"),
+        _ => identity.into(),
+    }
+}
+
+/// Capitalizes a message and ends it with a full stop.
+fn sentence(message: &str) -> String {
+    let mut text = format!("{}.", message.trim_end().trim_end_matches('.'));
+    if let Some(first) = text.get_mut(..1) {
+        first.make_ascii_uppercase();
+    }
+    text
+}
+
+/// `url(path, fields, name=value)` builds a link. The keyword arguments replace those in the optional map `fields`.
+fn url(path: &str, fields: Option<Serde<BTreeMap<String, String>>>, replaced: Kwargs) -> Result<String, Error> {
+    let mut fields = fields.map(|fields| fields.0).unwrap_or_default();
+    fields.remove("done");
+    for name in replaced.args() {
+        fields.insert(name.into(), replaced.get::<Option<Value>>(name)?.map(|it| it.to_string()).unwrap_or_default());
+    }
+    Ok(browser::url(path, fields.iter().map(|(name, value)| (&**name, &**value))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_template_compiles_and_none_disables_escaping_or_needs_an_exception_from_the_policy() {
+        assert_eq!(TEMPLATES.templates().count(), SOURCES.len());
+        for (name, source) in SOURCES {
+            let source = source.replace(' ', "");
+            for forbidden in ["|safe", "autoescape", "style=", "<style", "<script>", "onclick", "://"] {
+                assert!(!source.contains(forbidden), "{name} has {forbidden}");
+            }
+        }
+    }
+
+    #[test]
+    fn times_and_numbers_are_readable() {
+        let now = Value::from("2030-01-01T00:00:00Z");
+        let times =
+            ["2030-01-01T00:00:03Z", "2029-12-31T23:58:00Z", "2030-01-04T00:00:00Z", "2040-01-01T00:00:00Z", ""];
+        let expected = ["just now", "2 minutes ago", "in 3 days", "in 10 years", "unknown"];
+        assert_eq!(times.map(|time| relative(&time.into(), &now)), expected);
+        assert_eq!([1, 1_000_020].map(|count| counted(Some(count), "root")), ["1 root", "1,000,020 roots"]);
+    }
+}

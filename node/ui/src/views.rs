@@ -1,0 +1,25 @@
+//! The pages. Each module reads the API, and prepares the values for its templates.
+
+pub(crate) mod access;
+pub(crate) mod audit;
+pub(crate) mod certificates;
+mod datacenters;
+pub(crate) mod intentions;
+pub(crate) mod overview;
+pub(crate) mod rotation;
+pub(crate) mod trust;
+
+use serde_json::{Value, json};
+
+use crate::visit::Visit;
+
+/// The number of rows in a table.
+const PAGE_ROWS: usize = 50;
+
+/// Returns the rows of the page that the `page` field selects, and the values for the page links.
+fn paginate<'a, T>(visit: &Visit<'_>, rows: &'a [T]) -> (&'a [T], Value) {
+    let last = rows.len().div_ceil(PAGE_ROWS).max(1);
+    let number = visit.field("page").parse().unwrap_or(1).clamp(1, last);
+    let shown = rows.chunks(PAGE_ROWS).nth(number - 1).unwrap_or_default();
+    (shown, json!({ "number": number, "last": last, "total": rows.len() }))
+}

@@ -1,0 +1,87 @@
+//! A request of a signed-in user.
+
+use axum::{
+    http::{Method, StatusCode},
+    response::Response,
+};
+use serde_json::{Value, json};
+use subtle::ConstantTimeEq;
+
+use crate::{
+    Ui,
+    api::{Api, Failure},
+    browser::BrowserRequest,
+    sign_in, templates,
+};
+
+pub(crate) struct Visit<'a> {
+    pub(crate) ui: &'a Ui,
+    pub(crate) request: &'a BrowserRequest,
+    pub(crate) api: Api<'a>,
+    /// The user's token, without its secret.
+    pub(crate) token: Value,
+    /// These permissions only select what a page offers. The API checks every request itself.
+    pub(crate) may_operate: bool,
+    pub(crate) may_inspect: bool,
+    pub(crate) may_audit: bool,
+    csrf_token: String,
+}
+
+impl<'a> Visit<'a> {
+    /// Returns `None` if the request has no valid session, or if its token was deleted or has expired.
+    pub(crate) async fn authenticate(ui: &'a Ui, request: &'a BrowserRequest) -> Result<Option<Self>, Failure> {
+        let Some(cookie) = request.cookie(&sign_in::cookie_name(ui)) else { return Ok(None) };
+        let now = ui.context.replica.cluster_time();
+        let Some(session) = ui.sessions.key()?.open_cookie(cookie, now) else { return Ok(None) };
+        let has_csrf_token = bool::from(request.field("csrf").as_bytes().ct_eq(session.csrf_token.as_bytes()));
+        if request.method() != Method::GET && !has_csrf_token {
+            return Err(Failure::forbidden("the form belongs to another session; reload its page and try again"));
+        }
+        let api = Api::new(ui, request, session.token);
+        let token = match api.get("/v1/acl/token/self", &[]).await {
+            Err(Failure { status: StatusCode::FORBIDDEN, .. }) => return Ok(None),
+            token => token?,
+        };
+        let checks = [("operator", "write"), ("operator", "read"), ("audit", "read")];
+        let allowed = api.check(checks.map(|(resource, access)| json!({ "Resource": resource, "Access": access })));
+        let [may_operate, may_inspect, may_audit] = allowed.await?.try_into().unwrap_or_default();
+        Ok(Some(Self { ui, request, api, token, may_operate, may_inspect, may_audit, csrf_token: session.csrf_token }))
+    }
+
+    pub(crate) fn field(&self, name: &str) -> &str {
+        self.request.field(name)
+    }
+
+    pub(crate) fn datacenter(&self) -> &str {
+        self.ui.context.identity.datacenter.as_str()
+    }
+
+    /// Renders a template with `values`, a JSON object, and with the values that every page has.
+    pub(crate) fn render(&self, template: &str, mut values: Value) -> Result<Response, Failure> {
+        let context = &self.ui.context;
+        values["now"] = json!(context.replica.cluster_time().to_string());
+        values["query"] = json!(self.request.fields);
+        values["path"] = json!(self.request.path());
+        values["csrf"] = json!(self.csrf_token);
+        values["user"] = json!({
+            "accessor": self.token["AccessorID"],
+            "description": self.token["Description"],
+            "may_operate": self.may_operate,
+            "may_audit": self.may_audit,
+        });
+        values["site"] = json!({
+            "datacenter": self.datacenter(),
+            "server": context.identity.name.as_str(),
+            "trust_domain": context.identity.trust_domain.as_str(),
+            "has_leader": context.replica.reachable_leader().is_some(),
+        });
+        templates::render(template, &values)
+    }
+
+    pub(crate) fn failure_page(&self, failure: &Failure) -> Response {
+        let values = json!({ "status": failure.status.as_u16(), "message": failure.message });
+        let mut response = self.render("failure.html", values).unwrap_or_else(|it| templates::failure_page(&it));
+        *response.status_mut() = failure.status;
+        response
+    }
+}

@@ -1,0 +1,53 @@
+//! The CLI's tables fit a terminal, and commands accept the IDs that they show.
+
+use carrack_tests::{cluster::Cluster, wait};
+
+#[test]
+fn tables_fit_120_columns_and_commands_accept_their_shortened_ids() {
+    let cluster = Cluster::form(1);
+    let run = |line: &str| cluster.carrack(&Vec::from_iter(line.split(' '))).expect_output();
+    let cell = |command: &str, row: &str, column: usize| {
+        let table = run(command);
+        let line = table.lines().find(|line| line.contains(row)).unwrap_or_else(|| panic!("{table}"));
+        line.split_whitespace().nth(column).expect("the row has the column").to_owned()
+    };
+    let long = "description-".repeat(20);
+    run(&format!("acl policy create --name readers --description {long} --rules operator=\"read\""));
+    run(&format!("acl role create --name team --description {long} --policy readers"));
+    run(&format!("acl token create --description {long} --role team"));
+    run(&format!("intention create api web --allow --description {long}"));
+    cluster.any().client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web").expect("a certificate");
+    let lists = ["acl token list", "acl policy list", "acl role list", "intention list", "leaf list", "audit list"];
+    for command in lists.into_iter().chain(["ca roots", "members list", "federation list", "jwt keys", "status"]) {
+        let table = run(command);
+        assert!(table.lines().all(|line| line.chars().count() <= 120), "{table}");
+    }
+    assert!(run("acl token list --wide").contains(&long) && run("acl token list --format json").contains(&long));
+
+    for (kind, row) in [("token", "description-"), ("role", "team"), ("policy", "readers")] {
+        let id = cell(&format!("acl {kind} list"), row, 0);
+        assert!(id.len() == 8 && run(&format!("acl {kind} read {id}")).contains(&long), "{id}");
+        run(&format!("acl {kind} delete {id}"));
+        assert!(!run(&format!("acl {kind} list")).contains(&id));
+    }
+    for id in ["abcdef01-0000-4000-8000-000000000001", "abcdef01-0000-4000-8000-000000000002"] {
+        let body = serde_json::json!({ "AccessorID": id });
+        cluster
+            .any()
+            .client()
+            .with_token(&cluster.token)
+            .send("PUT", "/v1/acl/token", Some(&body))
+            .expect("a response");
+    }
+    let refused = cluster.carrack(&["acl", "token", "delete", "abcdef01"]);
+    assert!(refused.code == Some(2) && refused.errors.contains("2 IDs start with"), "{}", refused.errors);
+
+    let (serial, accessor, root) =
+        (cell("leaf list", "web", 0), cell("leaf list", "web", 3), cell("ca roots", "yes", 0));
+    assert_eq!([serial.len(), accessor.len(), root.len()], [11, 8, 11]);
+    assert!(run(&format!("leaf list --root {root} --accessor {accessor}")).contains(&serial));
+    run(&format!("leaf revoke {serial}"));
+    assert!(run("leaf revoked").contains(&serial));
+    run("ca rotate");
+    wait::until("the root to retire", || cluster.carrack(&["ca", "taint", "--root", &root]).output_or_reason());
+}

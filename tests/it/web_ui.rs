@@ -1,0 +1,160 @@
+//! The sessions and permission checks of the web UI, without a browser. `tests/foreign/web_ui.rs` drives its pages.
+
+use std::process::Command;
+
+use carrack_tests::{
+    cluster::Cluster,
+    http::{Answer, Http},
+    server::Server,
+    wait,
+};
+use serde_json::Value;
+
+const VIEWS: [&str; 7] = ["", "trust", "rotation", "certificates", "intentions", "access", "audit"];
+
+fn from_own_page(server: &Server) -> Http {
+    server.client().with_header("origin", &format!("http://{}", server.http))
+}
+
+#[track_caller]
+fn get(client: &Http, path: &str) -> Answer {
+    client.send("GET", path, None).expect("the server responds")
+}
+
+#[track_caller]
+fn cookie(response: &Answer) -> String {
+    let header = response.header("set-cookie").unwrap_or_else(|| panic!("{}", response.body));
+    assert!(header.contains("; HttpOnly; SameSite=Strict"), "{header}");
+    header.split(';').next().expect("it has a value").into()
+}
+
+#[track_caller]
+fn sign_in(server: &Server, token: &str) -> String {
+    cookie(&from_own_page(server).post_form("/ui/sign-in", &format!("token={token}")).expect("a response"))
+}
+
+fn csrf_token(client: &Http) -> String {
+    let page = get(client, "/ui/intentions").body;
+    page.split("name=\"csrf\" value=\"").nth(1).and_then(|rest| rest.split('"').next()).expect("a CSRF token").into()
+}
+
+fn create_token(cluster: &Cluster, flags: &[&str]) -> Value {
+    let token = cluster.carrack(&[&["acl", "token", "create", "--format", "json"], flags].concat()).expect_json();
+    cluster.wait_until_known(token["SecretID"].as_str().expect("a secret"));
+    token
+}
+
+#[test]
+fn a_link_works_once_and_its_session_works_on_every_server_until_the_token_is_deleted() {
+    let mut cluster = Cluster::form(3);
+    let token = create_token(&cluster, &["--policy", "global-management"]);
+    let [secret, accessor] = ["SecretID", "AccessorID"].map(|field| token[field].as_str().expect("a token"));
+    let link = cluster.servers[0].carrack(secret, &["ui"]).expect_output();
+    let path = &link.trim()[link.find("/ui/").expect("a link")..];
+    let session = cookie(&get(&cluster.servers[1].client(), path));
+    assert!(!link.contains(&secret[..8]) && !session.contains(&secret[..8]));
+    for server in &cluster.servers {
+        let repeated = get(&server.client(), path);
+        assert!(repeated.status == 403 && repeated.header("set-cookie").is_none(), "{}", repeated.body);
+        for view in VIEWS.map(|view| format!("/ui/{view}")) {
+            assert_eq!(get(&server.client(), &view).status, 303);
+            let page = get(&server.client().with_header("cookie", &session), &view);
+            assert!(page.status == 200 && !page.body.contains(secret), "{view}: {}", page.body);
+            assert!(page.header("content-security-policy").is_some_and(|policy| policy.contains("script-src 'self';")));
+        }
+        assert_eq!(get(&server.client().with_header("cookie", &session), "/v1/carrack/status").status, 403);
+    }
+    let logins = cluster.carrack(&["audit", "list", "--action", "ui.login", "--log", "logins", "--actor", accessor]);
+    assert_eq!(logins.expect_output().matches("ui.login").count(), 1);
+
+    let is_signed_out = |cluster: &Cluster, session: &str| {
+        wait::until("the session to end", || {
+            let pages =
+                cluster.servers.iter().map(|it| get(&it.client().with_header("cookie", session), "/ui/").status);
+            wait::holds(Vec::from_iter(pages) == [303; 3], String::new)
+        });
+    };
+    cluster.carrack(&["acl", "token", "delete", accessor]).expect_output();
+    is_signed_out(&cluster, &session);
+    let session = sign_in(cluster.any(), &cluster.token);
+    cluster.carrack(&["ca", "rotate", "--server-ca"]).expect_output();
+    is_signed_out(&cluster, &session);
+
+    // Operators need the UI most during an outage.
+    cluster.wait_until_caught_up();
+    cluster.servers[1..].iter_mut().for_each(Server::kill);
+    let client = cluster.servers[0].client().with_header("cookie", &sign_in(&cluster.servers[0], &cluster.token));
+    wait::until("the outage on the overview", || {
+        let page = get(&client, "/ui/").body;
+        wait::holds(page.contains("Issuing has stopped in dc1") && page.contains("no_leader"), || page.clone())
+    });
+}
+
+#[test]
+fn a_write_needs_the_origin_the_csrf_token_and_the_permission_and_is_audited() {
+    let cluster = Cluster::form(1);
+    let (server, halt) = (cluster.any(), "/ui/actions/halt");
+    let post = |client: &Http, path: &str, form: &str| client.post_form(path, form).expect("a response");
+    let session = sign_in(server, &cluster.token);
+    let (client, other) = (from_own_page(server).with_header("cookie", &session), sign_in(server, &cluster.token));
+    let form = format!("csrf={}", csrf_token(&client));
+    let without_origin = server.client().with_header("cookie", &session);
+    for origin in ["http://other.example", "null", "http://127.0.0.1:1"] {
+        assert_eq!(post(&without_origin.with_header("origin", origin), halt, &form).status, 403);
+    }
+    assert_eq!([post(&without_origin, halt, &form).status, post(&client, halt, "").status], [403; 2]);
+    assert_eq!(post(&from_own_page(server).with_header("cookie", &other), halt, &form).status, 403);
+    assert_eq!(post(&server.client(), "/ui/sign-in", &format!("token={}", cluster.token)).status, 403);
+    assert!(get(&client, &format!("{halt}?{form}")).body.contains("carrack ca halt"));
+    let api = from_own_page(server).with_token(&cluster.token);
+    assert_eq!(
+        api.send("PUT", "/v1/carrack/halt", Some(&serde_json::json!({ "Halted": true }))).expect("a response").status,
+        403
+    );
+
+    let service = create_token(&cluster, &["--service-identity", "web"]);
+    let limited =
+        from_own_page(server).with_header("cookie", &sign_in(server, service["SecretID"].as_str().expect("a secret")));
+    assert_eq!(post(&limited, halt, &format!("csrf={}", csrf_token(&limited))).status, 403);
+    assert_eq!(VIEWS.map(|view| get(&limited, &format!("/ui/{view}")).status), [303, 403, 403, 403, 200, 403, 403]);
+    assert_eq!(server.status(&cluster.token).expect("a status")["Halted"], false);
+
+    let save = |fields: &str| post(&client, "/ui/actions/save-intention", &format!("{form}&effect=allow&{fields}"));
+    assert!(save("source=-a&destination=b&review=1").body.contains("carrack intention create --allow -- -a b"));
+    let invalid = save("source=a+b&destination=db&description=kept");
+    assert!(invalid.status == 400 && invalid.body.contains("value=\"kept\""), "{}", invalid.body);
+    assert_eq!(save("source=*/*&destination=*").status, 303);
+    let matrix = get(&client, "/ui/intentions").body;
+    assert!(
+        matrix.contains("other namespaces") && matrix.contains("1 intention<") && !matrix.contains("Unknown"),
+        "{matrix}"
+    );
+
+    let halted = post(&client, halt, &form);
+    assert_eq!((halted.status, &server.status(&cluster.token).expect("a status")["Halted"]), (303, &Value::Bool(true)));
+    let request = halted.header("x-carrack-request-id").expect("a request ID");
+    let record = cluster.carrack(&["audit", "list", "--request-id", request, "--format", "json"]).expect_json();
+    assert_eq!(
+        [&record["Action"], &record["Actor"]["Type"], &record["Address"]],
+        ["issuance.halt", "token", "127.0.0.1"]
+    );
+
+    for next in ["//other.example/ui/", "https://other.example/ui/", "/ui/%0d%0aSet-Cookie:x"] {
+        let signed_in = post(&from_own_page(server), "/ui/sign-in", &format!("token={}&next={next}", cluster.token));
+        assert_eq!(signed_in.header("location"), Some("/ui/"));
+    }
+}
+
+#[test]
+fn the_cookie_is_secure_over_tls_and_a_setting_turns_the_ui_off() {
+    let cluster = Cluster::form(1);
+    let (origin, mut curl) = (format!("https://{}", cluster.any().https), Command::new("curl"));
+    curl.args(["--silent", "--show-error", "--include", "--noproxy", "*", "--header", &format!("Origin: {origin}")]);
+    curl.args(["--data", &format!("token={}", cluster.token), &format!("{origin}/ui/sign-in"), "--cacert"]);
+    let output = curl.arg(cluster.any().data_directory().join("server-ca.pem")).output().expect("curl is installed");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("; SameSite=Strict; Secure"), "{output:?}");
+
+    let disabled = Cluster::form_with(1, &["--ui-disabled"]);
+    assert_eq!(["/ui", "/ui/sign-in"].map(|path| get(&disabled.any().client(), path).status), [501; 2]);
+    assert!(disabled.carrack(&["ui"]).errors.contains("ui.disabled"));
+}
