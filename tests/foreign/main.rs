@@ -20,6 +20,7 @@ mod rotation_under_load;
 mod upgrade;
 mod vault;
 mod verifiers;
+mod web_ui;
 
 use carrack_tests::foreign::Python;
 
