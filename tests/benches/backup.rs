@@ -29,7 +29,7 @@ use tokio::time::Instant;
 
 use crate::{client, latencies::Latencies, leaves::csrs, tokens::make_tokens};
 
-const TRUST_DOMAIN: &str = "bench.example";
+pub(crate) const TRUST_DOMAIN: &str = "bench.example";
 /// The number of clients that fill the datacenter.
 const FILLING_CLIENTS: usize = 64;
 const FILLING_ROUND: Duration = Duration::from_secs(5);
@@ -111,15 +111,20 @@ pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<()> {
 }
 
 /// Creates the tokens and certificates, and returns the number of certificates.
-#[expect(clippy::print_stderr, reason = "filling takes minutes")]
 fn fill(cluster: &Cluster, arguments: &BackupArguments) -> anyhow::Result<usize> {
     let (client, next) = (cluster.leading().client().with_token(&cluster.token), Arc::new(AtomicUsize::new(0)));
     let clients = (0..FILLING_CLIENTS).map(|_| make_tokens(client.clone(), next.clone(), arguments.tokens));
     runtime().block_on(try_join_all(clients))?;
+    issue_at_least(cluster, arguments.certificates)
+}
+
+/// Issues at least `wanted` certificates, and returns their number.
+#[expect(clippy::print_stderr, reason = "filling takes minutes")]
+pub(crate) fn issue_at_least(cluster: &Cluster, wanted: usize) -> anyhow::Result<usize> {
     let mut certificates = 0;
-    while certificates < arguments.certificates {
+    while certificates < wanted {
         certificates += issue(cluster, FILLING_CLIENTS, FILLING_ROUND)?.count();
-        eprintln!("issued {certificates} of {} certificates", arguments.certificates);
+        eprintln!("issued {certificates} of {wanted} certificates");
     }
     Ok(certificates)
 }

@@ -18,6 +18,7 @@ mod process;
 mod proxy;
 mod rotation;
 mod tokens;
+mod ui;
 
 use clap::{Parser, Subcommand};
 
@@ -52,6 +53,8 @@ enum What {
     Memory(memory::MemoryArguments),
     /// Time to save, restore and recover a large datacenter, and the latency of issuing during a save
     Backup(backup::BackupArguments),
+    /// Time to render each view of the web UI in a large datacenter
+    Ui(ui::UiArguments),
 }
 
 fn main() -> anyhow::Result<()> {
@@ -65,6 +68,7 @@ fn main() -> anyhow::Result<()> {
         What::Rotation(arguments) => rotation::run(&arguments),
         What::Proxy(arguments) => proxy::run(&arguments),
         What::Backup(arguments) => backup::run(&arguments),
+        What::Ui(arguments) => ui::run(&arguments),
         What::Memory(arguments) => memory::run(&arguments),
     }
 }
