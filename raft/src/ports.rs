@@ -136,7 +136,7 @@ pub struct CommittedChange {
 /// durable only before a snapshot includes its change.
 pub trait AuditSink: Send + Sync {
     /// Called once, before any entry is applied. The server starts from `state`, which is the snapshot at index
-    /// `snapshot`. Its Raft log ends at index `log_end`.
+    /// `snapshot`. `log_end` is the last index of its Raft log.
     fn opened(&self, snapshot: u64, state: &State, log_end: u64);
 
     /// Reports a change. The state machine waits for the future, so that replaying a long log cannot overflow a queue.

@@ -1,7 +1,7 @@
 //! The web UI that servers serve at `/ui`.
 //!
 //! Pages are rendered on the server. Every read and action is an in-process request to the HTTP API with the user's
-//! token, so the UI has no permissions of its own. It runs no background task.
+//! token, so the UI has no separate permissions. It runs no background task.
 
 mod actions;
 mod api;
@@ -29,7 +29,7 @@ use self::{api::Failure, browser::BrowserRequest, session::Sessions, visit::Visi
 
 /// The path to which `carrack ui` sends its token, to get a sign-in link.
 pub const LINK_PATH: &str = "/ui/link";
-/// Maximum number of pages that one listener renders at once.
+/// Maximum number of pages that one listener renders concurrently.
 const PAGES_MAX: usize = 64;
 
 /// The state of the UI on one listener.

@@ -28,7 +28,7 @@ pub enum Scope {
     Datacenter,
 }
 
-/// One row of the table. The texts are Markdown, with links relative to the troubleshooting page.
+/// One row of the table. The strings are Markdown, with links relative to the troubleshooting page.
 #[derive(Clone, Copy, Debug)]
 pub struct ProblemDefinition {
     pub severity: Severity,

@@ -49,7 +49,7 @@ pub(super) fn records(change: &CommittedChange, describe: Describe) -> Vec<Recor
             &differences,
         )];
     }
-    // Below the audit feature level, a command from a request looks like one that a server proposed by itself.
+    // Below the audit feature level, a command from a request looks like one from a background task.
     let is_own = before.supports(AUDIT) || !proposal.command.is_forwardable();
     let actor = proposer.filter(|_| is_own).map_or(Actor::Unknown, |name| Actor::Server(name.clone()));
     let (logins, others): (Vec<_>, Vec<_>) = differences.into_iter().partition(is_login_or_logout);

@@ -18,7 +18,7 @@ use uuid::Uuid;
 use super::{record::Record, writer::Job};
 use crate::server::{context::ServerContext, monitoring::reports::lock};
 
-/// What the audit log records about the requests to a route or gRPC method.
+/// The audit policy for the requests to a route or gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuditAction {
     /// Every request is recorded under this action, whatever its outcome.

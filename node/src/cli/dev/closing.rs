@@ -1,4 +1,4 @@
-//! The summary that `carrack dev` prints after startup: what is running, the link to the web UI, and commands to try.
+//! The summary that `carrack dev` prints after startup: the addresses, the link to the web UI, and commands to try.
 
 use std::io::Write;
 

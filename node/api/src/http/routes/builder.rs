@@ -115,7 +115,7 @@ impl Route {
         self.primary_fallback()
     }
 
-    /// Makes a secondary forward the request to the primary when only the primary can handle it.
+    /// Marks the route as one that a secondary forwards when only the primary can handle the request.
     pub(super) const fn primary_fallback(mut self) -> Self {
         self.falls_back_to_primary = true;
         self
