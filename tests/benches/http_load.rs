@@ -3,7 +3,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -15,6 +15,8 @@ use crate::latencies::Latencies;
 
 /// What ends the head of an answer.
 const HEAD_END: &[u8] = b"\r\n\r\n";
+/// The last chunk of a chunked body. JSON cannot contain these bytes.
+const LAST_CHUNK: &[u8] = b"\r\n0\r\n\r\n";
 /// How much is read at once.
 const READ_BYTES: usize = 16 * 1024;
 
@@ -32,6 +34,8 @@ pub(crate) struct Round {
     pub(crate) seconds: f64,
     /// The latency of each answer with status 200.
     pub(crate) latencies: Latencies,
+    /// The start time and latency of each of those responses.
+    pub(crate) samples: Vec<(Instant, Duration)>,
     /// The other answers: how many, and the first one.
     pub(crate) refused: (usize, Option<String>),
 }
@@ -41,12 +45,25 @@ impl Round {
     pub(crate) fn rate(&self) -> f64 {
         self.latencies.rate(self.seconds)
     }
+
+    /// Fails if any request was refused.
+    pub(crate) fn require_success(self) -> anyhow::Result<Self> {
+        match &self.refused {
+            (count, Some(first)) => bail!("{count} requests failed; the first response was: {first}"),
+            (_, None) => Ok(self),
+        }
+    }
 }
 
 /// The bytes of a request.
 pub(crate) fn request(method: &str, path: &str, token: &str, body: &str) -> Vec<u8> {
+    request_with_header(method, path, ("X-Consul-Token", token), body)
+}
+
+/// Encodes a request that carries its token in the given header.
+pub(crate) fn request_with_header(method: &str, path: &str, (header, token): (&str, &str), body: &str) -> Vec<u8> {
     let length = body.len();
-    let token = if token.is_empty() { String::new() } else { format!("X-Consul-Token: {token}\r\n") };
+    let token = if token.is_empty() { String::new() } else { format!("{header}: {token}\r\n") };
     format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\n{token}Content-Length: {length}\r\n\r\n{body}").into_bytes()
 }
 
@@ -69,7 +86,7 @@ impl Connection {
         self.stream.write_all(request).await.context("a request could not be sent")
     }
 
-    /// The next answer.
+    /// Reads the next response. A chunked body is returned with its framing.
     pub(crate) async fn answer(&mut self) -> anyhow::Result<(u16, &[u8])> {
         self.read.clear();
         let head = loop {
@@ -80,7 +97,7 @@ impl Connection {
             }
         };
         let (status, length) = read_head(&self.read[..head])?;
-        while self.read.len() < head + length {
+        while length.map_or_else(|| !self.read.ends_with(LAST_CHUNK), |length| self.read.len() < head + length) {
             self.read_more().await?;
         }
         Ok((status, &self.read[head..]))
@@ -95,8 +112,8 @@ impl Connection {
     }
 }
 
-/// Status and length of an answer.
-fn read_head(head: &[u8]) -> anyhow::Result<(u16, usize)> {
+/// Returns the status and the body length of a response. A chunked body has no length.
+fn read_head(head: &[u8]) -> anyhow::Result<(u16, Option<usize>)> {
     let head = std::str::from_utf8(head).context("the head of an answer is no text")?;
     let mut lines = head.split("\r\n");
     let status = lines.next().and_then(|line| line.split(' ').nth(1)).context("an answer has no status")?.parse()?;
@@ -104,7 +121,8 @@ fn read_head(head: &[u8]) -> anyhow::Result<(u16, usize)> {
         let (name, value) = line.split_once(':')?;
         name.eq_ignore_ascii_case("content-length").then(|| value.trim().parse().ok()).flatten()
     });
-    Ok((status, length.context("an answer does not tell its length")?))
+    ensure!(length.is_some() || head.contains("chunked"), "a response has neither a length nor a chunked body");
+    Ok((status, length))
 }
 
 /// Runs clients, each with one connection to the next of the addresses and one request at a time, until the time is
@@ -126,17 +144,18 @@ pub(crate) async fn round(
         let make = make.clone();
         running.spawn(run(connection, end, move |number| make(client, number)));
     }
-    let (mut latencies, mut refused) = (Vec::new(), (0, None));
+    let (mut samples, mut refused) = (Vec::new(), (0, None));
     while let Some(client) = running.join_next().await {
         let (one, (count, first)) = client??;
-        latencies.extend(one);
+        samples.extend(one);
         refused = (refused.0 + count, refused.1.or(first));
     }
     let seconds = began.elapsed().as_secs_f64();
-    Ok(Round { clients, seconds, latencies: Latencies::new(latencies), refused })
+    let latencies = Latencies::new(samples.iter().map(|(_, latency)| *latency).collect());
+    Ok(Round { clients, seconds, latencies, samples, refused })
 }
 
-type Seen = (Vec<Duration>, (usize, Option<String>));
+type Seen = (Vec<(Instant, Duration)>, (usize, Option<String>));
 
 async fn run(mut connection: Connection, end: Instant, make: impl Fn(usize) -> Vec<u8>) -> anyhow::Result<Seen> {
     let (mut latencies, mut refused) = (Vec::new(), (0, None));
@@ -147,7 +166,7 @@ async fn run(mut connection: Connection, end: Instant, make: impl Fn(usize) -> V
             break;
         }
         match connection.send(&request).await? {
-            (200, _) => latencies.push(began.elapsed()),
+            (200, _) => latencies.push((began, began.elapsed())),
             (status, body) => {
                 refused.0 += 1;
                 refused.1.get_or_insert_with(|| format!("{status} {}", String::from_utf8_lossy(body)));

@@ -2,6 +2,11 @@
 
 use std::{fs::File, io::Write, path::Path, sync::Arc, time::Duration};
 
+use aws_lc_rs::{
+    error::Unspecified,
+    rand::SystemRandom,
+    signature::{ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair, UnparsedPublicKey},
+};
 use carrack_authority::{
     id::Serial,
     key::{Der, KeyKind, Signer},
@@ -54,6 +59,27 @@ fn leaves() -> anyhow::Result<f64> {
         count += 1;
     }
     Ok(rate(count, began))
+}
+
+/// Returns the microseconds of P-256 arithmetic for one certificate: with a new key, and with a CSR to verify.
+pub(crate) fn cryptography_micros() -> anyhow::Result<(f64, f64)> {
+    let generate = || EcdsaKeyPair::generate(&ECDSA_P256_SHA256_ASN1_SIGNING);
+    let (issuer, random, message) = (generate()?, SystemRandom::new(), [7; RECORD_BYTES]);
+    let signature = issuer.sign(&random, &message)?;
+    let public_key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, issuer.public_key().as_ref());
+    let with_signature = |operation: &dyn Fn() -> Result<(), Unspecified>| {
+        let (began, mut count) = (Instant::now(), 0);
+        while began.elapsed() < MEASURED_FOR / 2 {
+            operation()?;
+            issuer.sign(&random, &message)?;
+            count += 1;
+        }
+        anyhow::Ok(1e6 / rate(count, began))
+    };
+    Ok((
+        with_signature(&|| generate().map(drop))?,
+        with_signature(&|| public_key.verify(&message, signature.as_ref()))?,
+    ))
 }
 
 fn leaf_issuer(trust_domain: &TrustDomain, datacenter: &Name, now: Timestamp) -> anyhow::Result<LeafIssuer> {

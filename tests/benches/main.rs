@@ -5,18 +5,23 @@ mod agents;
 mod authorize;
 mod backup;
 mod client;
+mod figures;
 mod follower;
 mod http_load;
 mod intentions;
+mod issuing;
 mod latencies;
 mod leaves;
 mod limits;
 mod logins;
 mod memory;
 mod namespaces;
+mod peers;
 mod process;
 mod proxy;
+mod restart;
 mod rotation;
+mod scale;
 mod tokens;
 mod ui;
 
@@ -33,6 +38,12 @@ struct Arguments {
 /// What is measured.
 #[derive(Subcommand)]
 enum What {
+    /// Issuing rate, latency, CPU and memory of carrack and of the Vault, OpenBao and Consul programs on PATH
+    Peers(peers::PeersArguments),
+    /// Latency during snapshots, memory, and the time to fail over and restart, with many certificates
+    Restart(restart::RestartArguments),
+    /// Issuing, reads, replication, restart and rotation in three datacenters, at several sizes
+    Scale(scale::ScaleArguments),
     /// Committed leaves per second on three servers, and the CPU each costs
     Leaves(leaves::LeavesArguments),
     /// How fast secondaries take over the primary's tokens, and how soon a deleted one ends there
@@ -59,6 +70,9 @@ enum What {
 
 fn main() -> anyhow::Result<()> {
     match Arguments::parse().what {
+        What::Peers(arguments) => peers::run(&arguments),
+        What::Restart(arguments) => restart::run(&arguments),
+        What::Scale(arguments) => scale::run(&arguments),
         What::Leaves(arguments) => leaves::run(&arguments),
         What::Tokens(arguments) => tokens::run(&arguments),
         What::Authorize(arguments) => authorize::run(&arguments),

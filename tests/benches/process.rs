@@ -1,6 +1,6 @@
 //! What the operating system counts of a server process (proc(5)): CPU time, bytes written, memory.
 
-use std::fs;
+use std::{fs, io::ErrorKind, path::Path, thread, time::Duration};
 
 use anyhow::Context;
 
@@ -49,4 +49,33 @@ pub(crate) fn usage(process: u32) -> anyhow::Result<Usage> {
         cpu_seconds: (ticks(11)? + ticks(12)?) / TICKS_PER_SECOND,
         bytes_written: written.map_or(Ok(0.0), str::parse)?,
     })
+}
+
+/// Returns the total CPU time of `processes` in seconds.
+pub(crate) fn cpu_seconds(processes: &[u32]) -> anyhow::Result<f64> {
+    processes.iter().map(|process| Ok(usage(*process)?.cpu_seconds)).sum()
+}
+
+/// Returns the mean resident memory of `processes` in MiB.
+pub(crate) fn mean_memory_mib(processes: &[u32]) -> anyhow::Result<f64> {
+    processes.iter().map(|process| Ok(memory(*process)?.resident_mib / processes.len() as f64)).sum()
+}
+
+/// Sleeps for `duration`, and returns the mean CPU use of `processes` in that time, as a percentage of one core.
+pub(crate) fn mean_cpu_percent(processes: &[u32], duration: Duration) -> anyhow::Result<f64> {
+    let before = cpu_seconds(processes)?;
+    thread::sleep(duration);
+    Ok((cpu_seconds(processes)? - before) * 100.0 / duration.as_secs_f64() / processes.len() as f64)
+}
+
+/// Returns the size of a file, or of all files below a directory, in MiB.
+pub(crate) fn disk_mib(path: &Path) -> anyhow::Result<f64> {
+    if path.is_dir() {
+        return fs::read_dir(path)?.map(|entry| disk_mib(&entry?.path())).sum();
+    }
+    match path.metadata() {
+        // A running server renames its temporary files.
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(0.0),
+        metadata => Ok(metadata?.len() as f64 / f64::from(1 << 20)),
+    }
 }

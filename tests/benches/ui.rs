@@ -1,12 +1,13 @@
 //! Measures how long a server takes to respond with each view of the web UI, in a large datacenter of three servers.
 
 use anyhow::{Context, ensure};
-use carrack_tests::{cluster::Cluster, wait};
+use carrack_tests::{cluster::Cluster, http::Http, wait};
 use clap::Args;
 use serde_json::json;
 
 use crate::{
     backup::{TRUST_DOMAIN, issue_at_least},
+    issuing::put,
     latencies::Latencies,
 };
 
@@ -42,22 +43,15 @@ pub(crate) struct UiArguments {
 #[expect(clippy::print_stdout, reason = "the result of a command")]
 pub(crate) fn run(arguments: &UiArguments) -> anyhow::Result<()> {
     let cluster = Cluster::form_with(3, &["--trust-domain", TRUST_DOMAIN]);
-    let (server, destinations) = (cluster.any(), arguments.intentions.div_ceil(SOURCES_PER_DESTINATION));
-    for destination in 0..destinations {
-        let sources =
-            (0..SOURCES_PER_DESTINATION).map(|it| json!({ "Name": format!("client-{it}"), "Action": "allow" }));
-        let name = format!("service-{destination}");
-        let entry = json!({ "Kind": "service-intentions", "Name": name, "Sources": Vec::from_iter(sources) });
-        let written = server.client().with_token(&cluster.token).send("PUT", "/v1/config", Some(&entry));
-        ensure!(written.as_ref().is_ok_and(|response| response.status == 200), "{written:?}");
-    }
+    let server = cluster.any();
+    let intentions = create_intentions(&server.client().with_token(&cluster.token), arguments.intentions)?;
     let certificates = issue_at_least(&cluster, arguments.certificates)?;
     let browser = server.client().with_header("origin", &format!("http://{}", server.http));
     let signed_in =
         browser.post_form("/ui/sign-in", &format!("token={}", cluster.token)).map_err(anyhow::Error::msg)?;
     let cookie = signed_in.header("set-cookie").and_then(|it| it.split(';').next()).context("signing in failed")?;
     let browser = browser.with_header("cookie", cookie);
-    println!("{certificates} certificates, {} intentions", destinations * SOURCES_PER_DESTINATION);
+    println!("{certificates} certificates, {intentions} intentions");
     println!("{:40} {:>9} {:>9}", "page", "median ms", "max ms");
     for page in PAGES.map(|page| format!("/ui/{page}")) {
         let request = |_| {
@@ -70,4 +64,17 @@ pub(crate) fn run(arguments: &UiArguments) -> anyhow::Result<()> {
         println!("{page:40} {:9.1} {:9.1}", times.percentile_ms(50), times.percentile_ms(99));
     }
     Ok(())
+}
+
+/// Creates at least `count` intentions, and returns their number.
+pub(crate) fn create_intentions(operator: &Http, count: usize) -> anyhow::Result<usize> {
+    let destinations = count.div_ceil(SOURCES_PER_DESTINATION);
+    for destination in 0..destinations {
+        let sources =
+            (0..SOURCES_PER_DESTINATION).map(|it| json!({ "Name": format!("client-{it}"), "Action": "allow" }));
+        let name = format!("service-{destination}");
+        let entry = json!({ "Kind": "service-intentions", "Name": name, "Sources": Vec::from_iter(sources) });
+        put(operator, "/v1/config", &entry)?;
+    }
+    Ok(destinations * SOURCES_PER_DESTINATION)
 }

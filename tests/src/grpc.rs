@@ -10,7 +10,7 @@ use carrack_authority::{
 };
 use carrack_base::{
     keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory, server_keys::ServerCredential},
-    network::Tcp,
+    network::{Network, Tcp},
     system::SystemClock,
     tls::{
         client::{Alpn, ClientDialer, ServerRoots},
@@ -67,9 +67,19 @@ pub async fn connect_agent(
     roots: ServerRoots,
     credential: &ServerCredential,
 ) -> anyhow::Result<Channel> {
+    connect_agent_over(Arc::new(Tcp), address, roots, credential).await
+}
+
+/// Like [`connect_agent`], over the given network.
+pub async fn connect_agent_over(
+    network: Arc<dyn Network>,
+    address: &str,
+    roots: ServerRoots,
+    credential: &ServerCredential,
+) -> anyhow::Result<Channel> {
     let shown = Arc::new(ServerIdentity::default());
     shown.set_credential(credential)?;
-    channel(ClientDialer::with_client_identity(Arc::new(Tcp), roots, &clock(), shown), address).await
+    channel(ClientDialer::with_client_identity(network, roots, &clock(), shown), address).await
 }
 
 async fn channel(dialer: ClientDialer, address: &str) -> anyhow::Result<Channel> {

@@ -10,10 +10,15 @@ use anyhow::{Context, ensure};
 
 use crate::binary;
 
+/// Searches `PATH` for a program.
+pub fn on_path(name: &str) -> Option<PathBuf> {
+    let path = env::var_os("PATH").unwrap_or_default();
+    env::split_paths(&path).map(|directory| directory.join(name)).find(|program| program.is_file())
+}
+
 /// Where a program is. `package`: conda-forge's, with its version.
 pub fn find(name: &str, package: &str) -> anyhow::Result<PathBuf> {
-    let path = env::var_os("PATH").unwrap_or_default();
-    if let Some(own) = env::split_paths(&path).map(|directory| directory.join(name)).find(|program| program.is_file()) {
+    if let Some(own) = on_path(name) {
         return Ok(own);
     }
     let directory = binary::target_directory().join("foreign");

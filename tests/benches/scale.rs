@@ -1,0 +1,146 @@
+//! Measures the same operations at several sizes, to show which costs grow faster than their results. The primary has
+//! five servers, and each of the two secondaries has one.
+
+mod fleet;
+
+use std::{
+    sync::{Arc, atomic::AtomicUsize},
+    time::Duration,
+};
+
+use anyhow::{Error, ensure};
+use carrack_tests::{
+    cluster::Cluster,
+    http::{Http, runtime},
+    server::Server,
+    wait,
+};
+use clap::{Args, value_parser};
+use futures::future::try_join_all;
+use serde_json::json;
+
+use self::fleet::Fleet;
+use crate::{
+    figures::{Figures, progress},
+    issuing::{CLIENTS, put},
+    process::{disk_mib, mean_cpu_percent, mean_memory_mib},
+    restart::{fill, restart},
+    tokens::make_tokens,
+    ui::create_intentions,
+};
+
+const CERTIFICATES: usize = 100_000;
+const INTENTIONS: usize = 10_000;
+const TOKENS: usize = 10_000;
+const AGENTS: usize = 1_000;
+const READS: [&str; 12] = [
+    "/v1/carrack/status",
+    "/v1/carrack/ca",
+    "/metrics",
+    "/v1/carrack/activity",
+    "/v1/carrack/leaves",
+    "/v1/carrack/leaves?service=workload-1",
+    "/v1/carrack/issuance",
+    "/v1/connect/intentions/match?by=destination&name=service-1",
+    "/v1/connect/intentions",
+    "/v1/acl/tokens",
+    "/v1/carrack/agents",
+    "/v1/carrack/federation",
+];
+const REQUESTS_PER_READ: usize = 5;
+
+/// The sizes to measure.
+#[derive(Args)]
+pub(crate) struct ScaleArguments {
+    /// Multiples of 100,000 certificates, 10,000 intentions, 10,000 tokens and 1,000 agents
+    #[arg(long, value_delimiter = ',', default_value = "1,10", value_parser = value_parser!(u8).range(1..=10))]
+    factors: Vec<u8>,
+    /// Length of the idle measurement in seconds; periodic checks run once a minute
+    #[arg(long, default_value_t = 60, value_parser = value_parser!(u64).range(1..))]
+    idle_seconds: u64,
+    /// Print every sample as JSON instead of a table
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) fn run(arguments: &ScaleArguments) -> anyhow::Result<()> {
+    let mut figures = Figures::default();
+    let result = arguments.factors.iter().try_for_each(|factor| {
+        let (column, idle) = (format!("{factor} x"), Duration::from_secs(arguments.idle_seconds));
+        measure(usize::from(*factor), idle, &mut |row, value| figures.add(&column, row, value))
+    });
+    // The figures up to a failure took minutes to measure.
+    figures.print(arguments.json)?;
+    result
+}
+
+fn measure(factor: usize, idle: Duration, add: &mut dyn FnMut(&str, f64)) -> anyhow::Result<()> {
+    let mut primary = Cluster::form(5);
+    let operator = primary.leading().client().with_token(&primary.token);
+    progress(&format!("{factor} x: creating tokens and intentions"));
+    let next = Arc::new(AtomicUsize::new(0));
+    let clients = (0..CLIENTS).map(|_| make_tokens(operator.clone(), next.clone(), TOKENS * factor));
+    runtime().block_on(try_join_all(clients))?;
+    create_intentions(&operator, INTENTIONS * factor)?;
+
+    progress("joining secondaries");
+    let _secondaries = ["dc2", "dc3"].map(|name| {
+        let began = wait::now();
+        let secondary = Cluster::form_secondary(1, name, &primary);
+        wait_until_replicated(&secondary);
+        add("catch-up of a new secondary, s", began.elapsed().as_secs_f64());
+        secondary
+    });
+
+    progress("joining agents");
+    let began = wait::now();
+    let fleet = Fleet::connect(&primary, AGENTS * factor)?;
+    add("agents joined and connected/s", (AGENTS * factor) as f64 / began.elapsed().as_secs_f64());
+    fill(&primary, CERTIFICATES * factor, add)?;
+
+    progress("measuring the idle cost and reads");
+    let processes = Vec::from_iter(primary.servers.iter().map(Server::process_id));
+    add("idle CPU per server, %", mean_cpu_percent(&processes, idle)?);
+    add("memory per server, MiB", mean_memory_mib(&processes)?);
+    add("data directory, MiB", disk_mib(&primary.any().data_directory())?);
+    READS.iter().try_for_each(|path| time_reads(&operator, path, "", add))?;
+
+    progress("rotating the root");
+    let began = wait::now();
+    let rotation = put(&operator, "/v1/carrack/ca/rotation", &json!({}))?;
+    wait::until("the new root to be active", || {
+        let status = operator.read("/v1/carrack/ca")?;
+        let is_active = status["Rotation"]["ActivatedAt"].is_string() || status["LastRotation"]["ID"] == rotation["ID"];
+        wait::holds(is_active, || status.to_string())
+    });
+    add("rotation until the new root is active, s", began.elapsed().as_secs_f64());
+    READS[..2].iter().try_for_each(|path| time_reads(&operator, path, " while the old root drains", add))?;
+    fleet.disconnect()?;
+
+    let follower = primary.followers().remove(0);
+    primary.server(&follower).kill();
+    add("restart, s", restart(&mut primary, &follower));
+    Ok(())
+}
+
+fn time_reads(client: &Http, path: &str, condition: &str, add: &mut dyn FnMut(&str, f64)) -> anyhow::Result<()> {
+    for _ in 0..REQUESTS_PER_READ {
+        let began = wait::now();
+        let response = client.send("GET", path, None).map_err(Error::msg)?;
+        ensure!(response.status == 200, "GET {path}: {} {}", response.status, response.body);
+        add(&format!("`{path}`{condition}, ms"), began.elapsed().as_secs_f64() * 1e3);
+    }
+    Ok(())
+}
+
+fn wait_until_replicated(secondary: &Cluster) {
+    let client = secondary.any().client().with_token(&secondary.token);
+    wait::until("the tokens and intentions to be replicated", || {
+        let federation = client.read("/v1/carrack/federation?stale")?;
+        let streams = federation["Secondary"]["Streams"].as_array().ok_or("no streams are listed")?;
+        let is_complete = |table: &str| {
+            streams.iter().any(|it| it["Table"] == table && it["Reading"] == false && it["Revision"].as_u64() > Some(0))
+        };
+        wait::holds(is_complete("tokens") && is_complete("intentions"), || federation.to_string())
+    });
+}

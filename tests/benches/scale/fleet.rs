@@ -1,0 +1,97 @@
+//! Emulates many agents in one process. Each joins with its own token and key, keeps its own TLS connection and stream,
+//! and acknowledges trust bundles. The agents cache no certificates.
+
+use std::{
+    fs, io,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+};
+
+use anyhow::{Context, Error, ensure};
+use carrack_base::{
+    network::{Listen, Network, Tcp},
+    open_files::OpenFileLimit,
+    tls::client::ServerRoots,
+};
+use carrack_raft::ports::BoxedStream;
+use carrack_tests::{
+    cluster::Cluster,
+    grpc::{connect_agent_over, join_agent},
+    http::runtime,
+    wait,
+};
+use futures::{StreamExt, TryStreamExt, future::BoxFuture, stream};
+use serde_json::json;
+use tokio::{net::TcpSocket, task::JoinSet, time::timeout};
+
+use crate::{
+    follower::{Seen, follow},
+    issuing::{CLIENTS, text},
+};
+
+/// The number of distinct destinations whose intentions the agents watch.
+const DESTINATIONS: usize = 100;
+
+/// Agents that are connected to the servers of one datacenter.
+pub(super) struct Fleet {
+    seen: Arc<Seen>,
+    streams: JoinSet<()>,
+}
+
+impl Fleet {
+    pub(super) fn connect(cluster: &Cluster, agents: usize) -> anyhow::Result<Self> {
+        OpenFileLimit::raise();
+        let roots = &ServerRoots::from_pem(&fs::read_to_string(cluster.any().data_directory().join("server-ca.pem"))?)?;
+        let (operator, secret) = (&cluster.leading().client().with_token(&cluster.token), cluster.token.parse()?);
+        let join = |number: usize| async move {
+            let body = json!({ "NodeName": format!("host-{number}") });
+            let created =
+                operator.send_async("PUT", "/v1/carrack/agent-token", Some(&body)).await.map_err(Error::msg)?;
+            ensure!(created.status == 200, "cannot create an agent token: {}", created.body);
+            let server = cluster.servers[number % cluster.servers.len()].grpc.to_string();
+            let credential = join_agent(&server, &text(&created.json(), "/Token")?.parse()?).await?;
+            let source = Ipv4Addr::from_bits(Ipv4Addr::new(127, 1, 0, 1).to_bits() + u32::try_from(number)?);
+            connect_agent_over(Arc::new(LoopbackHost(source)), &server, roots.clone(), &credential).await
+        };
+        runtime().block_on(async {
+            let (seen, mut streams) = (Arc::<Seen>::default(), JoinSet::new());
+            let mut channels = stream::iter(0..agents).map(join).buffer_unordered(CLIENTS);
+            while let Some(channel) = channels.try_next().await? {
+                let destination = format!("service-{}", streams.len() % DESTINATIONS);
+                streams.spawn(follow(channel, secret, vec![destination], seen.clone()));
+            }
+            timeout(wait::PATIENCE, seen.complete(agents))
+                .await
+                .context("the agents did not receive their state")??;
+            Ok(Self { seen, streams })
+        })
+    }
+
+    /// Closes the streams. Fails if a server has closed any of them before.
+    pub(super) fn disconnect(self) -> anyhow::Result<()> {
+        runtime().block_on(self.seen.open(self.streams.len()))
+    }
+}
+
+/// Connects from its own loopback address, because a server limits the connections per client address.
+struct LoopbackHost(Ipv4Addr);
+
+impl Network for LoopbackHost {
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>> {
+        let (source, address) = (SocketAddr::from((self.0, 0)), address.parse());
+        Box::pin(async move {
+            let socket = TcpSocket::new_v4()?;
+            socket.bind(source)?;
+            socket.set_nodelay(true)?;
+            Ok(Box::new(socket.connect(address.map_err(io::Error::other)?).await?) as BoxedStream)
+        })
+    }
+
+    fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Listen>>> {
+        Tcp.listen(address)
+    }
+
+    fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+        Tcp.resolve(address)
+    }
+}
