@@ -20,7 +20,9 @@ use carrack_base::{
     keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
     system::SystemClock,
 };
-use carrack_daemon::server::issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, RecordedLeaf};
+use carrack_daemon::server::issuance::service::{
+    DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf,
+};
 use carrack_raft::ports::WallClock;
 use carrack_startup::{Server, StartMode};
 use carrack_tests::in_process::{Datacenter, until};
@@ -70,7 +72,7 @@ async fn issue(server: &Server, token: &Arc<Token>) -> anyhow::Result<RecordedLe
     let signer = AwsLcKeyFactory.signer(&AwsLcKeyFactory.generate(KeyKind::EcP256)?)?;
     let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id)))?;
     let request = IssueRequest {
-        csr: csr.as_bytes().to_vec(),
+        subject: LeafSubject::Csr(csr.as_bytes().to_vec()),
         granted: IssuanceCredential::Token(token.clone()),
         keeper: Keeper::Login(token.accessor),
         slot: None,

@@ -16,7 +16,7 @@ use carrack_base::log;
 use carrack_daemon::audit::trail::{Refusal, RequestSource, RequestTrail, new_request_id};
 use carrack_daemon::server::{
     context::ServerContext,
-    issuance::service::{DnsNameSelection, IssuanceCredential, IssueError, IssueRequest, RecordedLeaf},
+    issuance::service::{DnsNameSelection, IssuanceCredential, IssueError, IssueRequest, LeafSubject, RecordedLeaf},
 };
 use carrack_integrations::auth::kubernetes::{
     KubernetesError, TOKEN_BYTES_MAX, account::Account, mesh::Mesh, settings::Settings,
@@ -117,7 +117,14 @@ impl Reviewer {
         let issued = self
             .context
             .issuance_service
-            .issue(IssueRequest { csr, granted, keeper, slot: None, ttl: life, dns_names: DnsNameSelection::Requested })
+            .issue(IssueRequest {
+                subject: LeafSubject::Csr(csr),
+                granted,
+                keeper,
+                slot: None,
+                ttl: life,
+                dns_names: DnsNameSelection::Requested,
+            })
             .await?;
         let issuance = &issued.issuance;
         log::info!(identity = %issuance.identity, until = %issuance.not_after, "issued a certificate to a mesh proxy");

@@ -25,7 +25,7 @@ use carrack_daemon::audit::trail::{AuditAction, RequestTrail};
 use carrack_daemon::server::{
     agent_feed::shared_messages::bundle,
     context::ServerContext,
-    issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest},
+    issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject},
     reconciler::PROPOSE_TIMEOUT,
 };
 use carrack_proto::{
@@ -123,7 +123,14 @@ impl AgentsService {
         let issued = self
             .context
             .issuance_service
-            .issue(IssueRequest { csr, granted, keeper, slot, ttl: None, dns_names: DnsNameSelection::Requested })
+            .issue(IssueRequest {
+                subject: LeafSubject::Csr(csr),
+                granted,
+                keeper,
+                slot,
+                ttl: None,
+                dns_names: DnsNameSelection::Requested,
+            })
             .await;
         let issued = issued.map_err(issue_error_status)?;
         let state = &self.context.replica.state().state;

@@ -14,7 +14,7 @@ use carrack_daemon::server::{
     context::ServerContext,
     error_reason::ERROR_REASON,
     issuance::service::{
-        DnsNameSelection, ERROR_CODE, HALT_UNKNOWN, IssuanceCredential, IssueError, IssueRequest, NO_ROOM,
+        DnsNameSelection, ERROR_CODE, HALT_UNKNOWN, IssuanceCredential, IssueError, IssueRequest, LeafSubject, NO_ROOM,
     },
 };
 use carrack_proto::server::{SignRequest, SignResponse, certificates_server};
@@ -123,7 +123,7 @@ impl CertificatesService {
         let slot = self.slot(slot, agent.as_deref(), process);
         let keeper = agent.map_or(Keeper::Login(token.accessor), |agent| Keeper::Agent(agent.node.clone()));
         let request = IssueRequest {
-            csr: csr.into(),
+            subject: LeafSubject::Csr(csr.into()),
             granted: IssuanceCredential::Token(token),
             keeper,
             slot,

@@ -33,6 +33,13 @@ impl KeyFactory for AwsLcKeyFactory {
         pair.to_secret_key().ok_or(KeyError::GenerationFailed { kind })
     }
 
+    /// Avoids parsing the new key, which validates it and takes longer than generating it.
+    fn generate_with_signer(&self, kind: KeyKind) -> Result<(SecretKey, Arc<dyn Signer>), KeyError> {
+        let pair = KeyPair::generate(kind).ok_or(KeyError::GenerationFailed { kind })?;
+        let key = pair.to_secret_key().ok_or(KeyError::GenerationFailed { kind })?;
+        Ok((key, Arc::new(SoftwareSigner::from_pair(pair)?)))
+    }
+
     fn import(&self, pem: &str) -> Result<SecretKey, KeyError> {
         if pem.len() > KEY_PEM_BYTES_MAX {
             return Err(KeyError::TooLarge { bytes: pem.len(), bytes_max: KEY_PEM_BYTES_MAX });

@@ -63,6 +63,12 @@ pub trait KeyFactory: Send + Sync {
     /// Generates a new private key.
     fn generate(&self, kind: KeyKind) -> Result<SecretKey, KeyError>;
 
+    /// Generates a new private key together with its signer.
+    fn generate_with_signer(&self, kind: KeyKind) -> Result<(SecretKey, Arc<dyn Signer>), KeyError> {
+        let key = self.generate(kind)?;
+        self.signer(&key).map(|signer| (key, signer))
+    }
+
     /// Parses a PEM private key: PKCS#8, or the older SEC 1 (RFC 5915) and PKCS#1 formats.
     fn import(&self, pem: &str) -> Result<SecretKey, KeyError>;
 

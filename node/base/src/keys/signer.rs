@@ -22,7 +22,11 @@ impl SoftwareSigner {
     /// Creates a signer for `key`.
     pub fn new(key: &SecretKey) -> Result<Self, KeyError> {
         let kind = key.kind();
-        let pair = KeyPair::from_pkcs8(kind, key.expose_pkcs8()).ok_or(KeyError::Damaged { kind })?;
+        Self::from_pair(KeyPair::from_pkcs8(kind, key.expose_pkcs8()).ok_or(KeyError::Damaged { kind })?)
+    }
+
+    pub(super) fn from_pair(pair: KeyPair) -> Result<Self, KeyError> {
+        let kind = pair.kind();
         let public_key = pair.spki().and_then(|spki| PublicKey::from_spki(&spki).ok());
         let public_key = public_key.filter(|found| found.kind == kind).ok_or(KeyError::Damaged { kind })?;
         Ok(Self { pair, public_key, random: SystemRandom::new() })

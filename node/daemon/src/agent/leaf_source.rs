@@ -1,5 +1,4 @@
-//! The source of cached leaves. On a server, it generates a key and a CSR locally and calls the server's own issuance
-//! service.
+//! The source of cached leaves. On a server, the server's own issuance service generates the key and signs the leaf.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,14 +11,13 @@ use carrack_authority::{
     root::{Ca, RootPhase},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
-    x509::request::{RequestedName, build_csr},
 };
 use carrack_base::{jitter::spread, keys::secret::SecretKey};
 use futures::future::{BoxFuture, FutureExt};
 
 use crate::server::{
     context::ServerContext,
-    issuance::service::{DnsNameSelection, IssuanceCredential, IssueError, IssueRequest, RecordedLeaf},
+    issuance::service::{DnsNameSelection, IssuanceCredential, IssueError, IssueRequest, LeafSubject, RecordedLeaf},
 };
 
 /// The key type of cached leaves, regardless of the CA's key type. Consul's agents use it, and every proxy supports it.
@@ -115,27 +113,18 @@ impl LocalLeafSource {
         Self(context)
     }
 
-    fn request(&self, token: &Arc<Token>, service: &Name) -> Result<(SecretKey, IssueRequest), IssueError> {
-        let unavailable = |error: &dyn std::error::Error| IssueError::Unavailable(error.to_string());
+    fn request(&self, token: Arc<Token>, service: &Name) -> IssueRequest {
         let own = &self.0.identity;
-        let identity = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
-        let key = self.0.key_maker.generate(LEAF_KEY_KIND).map_err(|error| unavailable(&error))?;
-        let signer = self.0.key_maker.signer(&key).map_err(|error| unavailable(&error))?;
-        let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(identity)));
-        let csr = csr.map_err(|error| unavailable(&error))?.as_bytes().to_vec();
-        // A new leaf supersedes the previous one in the same slot of the issuance log, so each token gets its own slot.
-        let (keeper, slot) = (Keeper::Server(own.node), Some(token.accessor.to_string()));
-        Ok((
-            key,
-            IssueRequest {
-                csr,
-                granted: IssuanceCredential::Token(token.clone()),
-                keeper,
-                slot,
-                ttl: None,
-                dns_names: DnsNameSelection::All,
-            },
-        ))
+        let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
+        IssueRequest {
+            subject: LeafSubject::NewKey { factory: self.0.key_maker.clone(), kind: LEAF_KEY_KIND, id },
+            keeper: Keeper::Server(own.node),
+            // A new leaf supersedes the previous one in the same slot, so each token gets its own slot.
+            slot: Some(token.accessor.to_string()),
+            granted: IssuanceCredential::Token(token),
+            ttl: None,
+            dns_names: DnsNameSelection::All,
+        }
     }
 }
 
@@ -144,9 +133,9 @@ impl LeafSource for LocalLeafSource {
         async move {
             let found = self.0.replica.state().state.acl().token(token, self.now()).cloned();
             let token = found.ok_or_else(IssueError::token_not_found)?;
-            let (key, request) = self.request(&token, service)?;
-            let issued = self.0.issuance_service.issue(request).await?;
-            let RecordedLeaf { issuance, certificate, chain, index, named_at, .. } = issued;
+            let issued = self.0.issuance_service.issue(self.request(token, service)).await?;
+            let RecordedLeaf { issuance, certificate, key, chain, index, named_at, .. } = issued;
+            let key = key.expect("the request was for a new key");
             let Issuance { serial, identity, not_before, not_after, issuer, .. } = issuance;
             let root = self.0.replica.state().state.issuer(&issuer).map_or(issuer, |issuer| issuer.root);
             Ok(CachedLeaf {

@@ -81,8 +81,7 @@ impl RemoteLeafSource {
             return Err(IssueError::denied(lacks.message_for(token)));
         }
         let unavailable = |error: &dyn std::error::Error| IssueError::Unavailable(format_chain(error));
-        let key = self.key_maker.generate(LEAF_KEY_KIND).map_err(|error| unavailable(&error))?;
-        let signer = self.key_maker.signer(&key).map_err(|error| unavailable(&error))?;
+        let (key, signer) = self.key_maker.generate_with_signer(LEAF_KEY_KIND).map_err(|error| unavailable(&error))?;
         let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id.clone())));
         let csr = csr.map_err(|error| unavailable(&error))?;
         // A new leaf supersedes the previous one in the same slot of the issuance log, so each token gets its own slot.

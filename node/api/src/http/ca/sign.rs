@@ -8,7 +8,9 @@ use carrack_authority::{
     x509::{csr::CSR_BYTES_MAX, pem},
 };
 use carrack_base::{json_fields::Fields, log};
-use carrack_daemon::server::issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, RecordedLeaf};
+use carrack_daemon::server::issuance::service::{
+    DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf,
+};
 
 use super::roots::bundle_pem;
 use crate::http::{
@@ -35,7 +37,7 @@ pub(crate) async fn sign(call: RequestContext) -> Result<Response, HttpError> {
     let token = call.local_view()?.token()?.clone();
     let keeper = Keeper::Login(token.accessor);
     let request = IssueRequest {
-        csr: csr.as_bytes().to_vec(),
+        subject: LeafSubject::Csr(csr.as_bytes().to_vec()),
         granted: IssuanceCredential::Token(token),
         keeper,
         slot,

@@ -15,7 +15,9 @@ use carrack_authority::{
     x509::{CertificateFacts, csr::CSR_BYTES_MAX, pem},
 };
 use carrack_base::{config::duration, json_fields::Fields};
-use carrack_daemon::server::issuance::service::{DnsNameSelection, IssuanceCredential, IssueRequest, RecordedLeaf};
+use carrack_daemon::server::issuance::service::{
+    DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf,
+};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -147,7 +149,7 @@ pub(crate) async fn sign(call: RequestContext) -> Result<Response, HttpError> {
     let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), call.service()?.clone());
     let token = call.local_view()?.token()?.clone();
     let request = IssueRequest {
-        csr: asked.csr.as_bytes().to_vec(),
+        subject: LeafSubject::Csr(asked.csr.as_bytes().to_vec()),
         keeper: Keeper::Login(token.accessor),
         granted: IssuanceCredential::TokenFor(token, Identity::Spiffe(id.clone())),
         slot: None,

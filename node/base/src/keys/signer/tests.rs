@@ -116,3 +116,12 @@ fn keys_and_signers_print_no_key_bytes() {
     let error = SoftwareSigner::new(&broken).unwrap_err();
     assert_eq!(error, KeyError::Damaged { kind: KeyKind::EcP384 });
 }
+
+#[test]
+fn a_key_and_the_signer_generated_with_it_match() {
+    for kind in [KeyKind::EcP256, KeyKind::EcP384, KeyKind::Ed25519] {
+        let (key, signer) = AwsLcKeyFactory.generate_with_signer(kind).unwrap();
+        assert_eq!(signer.public_key().kind, kind);
+        assert_eq!(signer.public_key(), AwsLcKeyFactory.signer(&key).unwrap().public_key());
+    }
+}

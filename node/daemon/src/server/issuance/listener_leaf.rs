@@ -21,7 +21,7 @@ use carrack_base::{keys::server_keys::ServerCredential, log, tls::identity::Serv
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
 
-use super::service::{DnsNameSelection, IssuanceCredential, IssueRequest};
+use super::service::{DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject};
 use crate::server::{
     cluster::transport::chain_pem,
     context::ServerContext,
@@ -114,8 +114,10 @@ impl ListenerLeafTask {
         let csr = build_csr(&*signer, &RequestedName::Leaf(&identity))?.as_bytes().to_vec();
         let (keeper, slot) = (Keeper::Server(context.identity.node), Some(self.leaf.slot.to_owned()));
         let (granted, dns_names) = (IssuanceCredential::Server, DnsNameSelection::Requested);
-        let issued =
-            context.issuance_service.issue(IssueRequest { csr, granted, keeper, slot, ttl: None, dns_names }).await?;
+        let issued = context
+            .issuance_service
+            .issue(IssueRequest { subject: LeafSubject::Csr(csr), granted, keeper, slot, ttl: None, dns_names })
+            .await?;
         let chain_pem = chain_pem(&issued.certificate, &issued.chain);
         self.leaf.shown.set_credential(&ServerCredential { key, chain_pem })?;
         let issuance = &issued.issuance;

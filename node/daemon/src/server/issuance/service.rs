@@ -7,6 +7,7 @@
 mod dns_names;
 mod error;
 pub mod jwt_svid;
+mod signing;
 
 use std::{
     collections::BTreeSet,
@@ -22,39 +23,35 @@ use carrack_authority::{
     Command, Outcome, Rejection, State,
     acl::Token,
     error_text::variant_words,
-    id::{Digest, KeyId, NodeId, Revision, Serial},
-    issuance::{Grant, Holder, Issuance, Keeper, Review, SLOT_BYTES_MAX},
+    id::{KeyId, NodeId, Revision},
+    issuance::{Issuance, Keeper, Review, SLOT_BYTES_MAX},
     issuer::Issuer,
     key::{Der, Signer},
-    leaf::{LeafIssuer, LeafProfile},
+    leaf::LeafIssuer,
     root::{Ca, Root},
     spiffe::{Identity, Name, SpiffeId, SpiffePath, TrustDomain},
     time::Timestamp,
     x509::{
-        authority,
-        authority::SignedCertificate,
-        csr::{CsrLimits, VerifiedCsr},
-        dns_constraints::DnsConstraints,
-        dns_name::DnsName,
-        facts::CertificateFacts,
-        served_chain::ParentCertificates,
+        dns_constraints::DnsConstraints, dns_name::DnsName, facts::CertificateFacts, served_chain::ParentCertificates,
     },
 };
 use carrack_base::{
     config::{UNLIMITED, duration},
     keys::{
         pool::{PoolError, SigningPool},
+        secret::SecretKey,
         serial::random_serial,
     },
     telemetry::{labels::IssuanceOutcome, metrics::Metrics},
 };
-use carrack_raft::{ProposeError, Replica, ports::Entropy};
+use carrack_raft::{AppliedState, ProposeError, Replica, ports::Entropy};
 use tokio::{
     sync::Notify,
     time::{Instant, timeout_at},
 };
 
-pub use self::error::IssueError;
+use self::signing::{SignedLeaf, sign_leaf};
+pub use self::{error::IssueError, signing::LeafSubject};
 use super::rate_limit::CsrRateLimiter;
 use crate::server::{cluster::clock_problems, reconciler::StepError};
 
@@ -97,10 +94,9 @@ pub enum IssuanceCredential {
 }
 
 /// A request for a leaf.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct IssueRequest {
-    /// The DER-encoded PKCS#10 request.
-    pub csr: Vec<u8>,
+    pub subject: LeafSubject,
     /// The credential that authorizes the request.
     pub granted: IssuanceCredential,
     /// The party that will hold the leaf.
@@ -122,15 +118,14 @@ pub enum DnsNameSelection {
     All,
 }
 
-/// A signed leaf whose record is not committed yet, with its DNS names.
-type SignedLeaf = (Issuance, BTreeSet<DnsName>, SignedCertificate);
-
 /// A leaf whose record is committed.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct RecordedLeaf {
     /// The committed record.
     pub issuance: Issuance,
     pub certificate: Der,
+    /// The private key, if the request was for a [`LeafSubject::NewKey`].
+    pub key: Option<SecretKey>,
     /// The certificates to send after the leaf: its issuer, then the cross-signed certificate if there is one.
     pub chain: Vec<Der>,
     /// The sequence number of the record in the issuance log.
@@ -289,11 +284,12 @@ impl IssuanceService {
         }
         let leaf_ttl = state.ca_config().config.leaf_ttl;
         let ttl = request.ttl.map_or(leaf_ttl, |ttl| ttl.min(leaf_ttl));
-        let (issuance, names, signed) = self.sign(active, state, request, now, ttl).await?;
+        let SignedLeaf { issuance, names, certificate, key } =
+            self.sign(active, applied.clone(), request, now, ttl).await?;
         let (sequence, index) = self.record(&issuance, names).await?;
         let chain = active.chain(issuance.not_after);
         let named_at = Revision(state.index());
-        Ok(RecordedLeaf { issuance, certificate: signed.der, chain, sequence, index, named_at })
+        Ok(RecordedLeaf { issuance, certificate, key, chain, sequence, index, named_at })
     }
 
     /// Fails if this server does not participate in the cluster, if issuing is halted, or if the primary may have
@@ -360,14 +356,14 @@ impl IssuanceService {
     async fn sign(
         &self,
         active: &Arc<ActiveIssuer>,
-        state: &State,
+        applied: Arc<AppliedState>,
         request: IssueRequest,
         now: Timestamp,
         ttl: Duration,
     ) -> Result<SignedLeaf, IssueError> {
         let serial = random_serial(&*self.entropy);
-        let (active, state, node) = (active.clone(), state.clone(), self.node);
-        let work = move || sign_leaf(&active, (&state, node), request, serial, now, ttl);
+        let (active, node) = (active.clone(), self.node);
+        let work = move || sign_leaf(&active, (&applied.state, node), request, serial, now, ttl);
         let began = Instant::now();
         let signed = self.pool.run(work).await.map_err(|error| match error {
             PoolError::Overloaded { .. } => {
@@ -429,86 +425,6 @@ pub fn missing_issuer_reason(state: &State) -> String {
         }
         (false, None) => what.into(),
     }
-}
-
-/// Derives a leaf's default slot, the label that distinguishes one holder's leaves, from its public key. Only a leaf
-/// with the same key then supersedes the leaf. 64 bits are enough to distinguish one holder's keys.
-fn default_slot(public_key: &Digest) -> String {
-    public_key.0[..8].iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// Verifies the request and signs the leaf. This is all of the CPU-intensive work, so it runs outside the async
-/// runtime's threads.
-fn sign_leaf(
-    active: &ActiveIssuer,
-    (state, node): (&State, NodeId),
-    request: IssueRequest,
-    serial: Serial,
-    now: Timestamp,
-    ttl: Duration,
-) -> Result<SignedLeaf, IssueError> {
-    let mistake =
-        |error: &dyn std::error::Error| IssueError::InvalidRequest(carrack_raft::error_chain::format_chain(error));
-    let csr = VerifiedCsr::verify(&request.csr, &CsrLimits::default()).map_err(IssueError::CsrRefused)?;
-    let grant = check_grant(state, node, &request.granted, csr.identity())?;
-    let clocks = state.clock().to_wall_time(now);
-    let profile = LeafProfile { csr: &csr, serial, now, clocks, ttl };
-    let names = dns_names::select(state, &active.constraints, &csr, request.dns_names)?;
-    let signed = active.leaf_issuer.sign_with(&profile, &names).map_err(|error| match error {
-        authority::IssueError::Foreign(_) | authority::IssueError::ForeignTrustDomain { .. } => mistake(&error),
-        error => IssueError::Unavailable(carrack_raft::error_chain::format_chain(&error)),
-    })?;
-    let public_key = csr.public_key().digest();
-    let slot = request.slot.filter(|slot| !slot.is_empty()).unwrap_or_else(|| default_slot(&public_key));
-    let issuance = Issuance {
-        serial,
-        identity: Arc::new(csr.identity().clone()),
-        grant: Arc::new(grant),
-        public_key,
-        certificate: signed.der.digest(),
-        not_before: signed.facts.not_before,
-        not_after: signed.facts.not_after,
-        issuer: active.id,
-        holder: Arc::new(Holder { keeper: request.keeper, slot: slot.into() }),
-        deadline: now.plus(ISSUE_TIMEOUT),
-    };
-    Ok((issuance, names, signed))
-}
-
-/// Authorizes the request against the local state, to reject it early. The state machine checks again when it applies
-/// the record.
-fn check_grant(
-    state: &State,
-    node: NodeId,
-    granted: &IssuanceCredential,
-    identity: &Identity,
-) -> Result<Grant, IssueError> {
-    let token = match granted {
-        // The state machine checks the agent's name and key.
-        IssuanceCredential::Agent(node) => return Ok(Grant::Agent(node.clone())),
-        IssuanceCredential::Server => return Ok(Grant::Server(node)),
-        IssuanceCredential::TokenReview(review, entitled) => {
-            return match identity == entitled {
-                true => Ok(Grant::Review(review.clone())),
-                false => Err(IssueError::PermissionDenied {
-                    text: format!("CSR name does not match requested identity: csr={identity}; req={entitled}"),
-                    reason: None,
-                }),
-            };
-        }
-        IssuanceCredential::TokenFor(_, named) if identity != named => {
-            return Err(IssueError::IdentityMismatch { asked: identity.clone(), named: named.clone() });
-        }
-        IssuanceCredential::Token(token) | IssuanceCredential::TokenFor(token, _) => token,
-    };
-    let authorizer = state.authorizer(token);
-    let Identity::Spiffe(id) = identity else {
-        return Err(IssueError::denied(
-            "ACL token permissions for certificates apply only to SPIFFE IDs, not to DNS names",
-        ));
-    };
-    let may_be = authorizer.check_identity(&id.path).map(|()| Grant::Token(token.accessor));
-    may_be.map_err(|lacks| IssueError::denied(lacks.message_for(token.accessor)))
 }
 
 /// Returns the namespace of `identity` if that namespace does not exist. A deleted namespace exists until it is purged.

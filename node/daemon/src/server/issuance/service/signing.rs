@@ -1,0 +1,158 @@
+//! The part of an issuance that runs on the signing pool: it verifies the CSR or generates the key, authorizes the
+//! request, and signs the certificate.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use carrack_authority::{
+    State,
+    id::{Digest, NodeId, Serial},
+    issuance::{Grant, Holder, Issuance},
+    key::{Der, KeyKind},
+    leaf::LeafProfile,
+    spiffe::{Identity, SpiffeId},
+    time::Timestamp,
+    x509::{
+        authority,
+        csr::{CsrError, CsrLimits, VerifiedCsr},
+        dns_name::DnsName,
+    },
+};
+use carrack_base::keys::secret::{KeyFactory, SecretKey};
+
+use super::{ActiveIssuer, ISSUE_TIMEOUT, IssuanceCredential, IssueError, IssueRequest, dns_names};
+
+/// The key and the identity to certify.
+#[derive(Clone)]
+pub enum LeafSubject {
+    /// A DER-encoded PKCS#10 request, whose signature proves possession of the key.
+    Csr(Vec<u8>),
+    /// A key that this server generates, so it needs no proof of possession.
+    NewKey { factory: Arc<dyn KeyFactory>, kind: KeyKind, id: SpiffeId },
+}
+
+impl LeafSubject {
+    fn verify_or_generate(&self) -> Result<(VerifiedCsr, Option<SecretKey>), IssueError> {
+        match self {
+            Self::Csr(der) => {
+                Ok((VerifiedCsr::verify(der, &CsrLimits::default()).map_err(IssueError::CsrRefused)?, None))
+            }
+            Self::NewKey { factory, kind, id } => {
+                // The same check as for the name in a CSR. A record with an invalid ID could not be decoded.
+                let id = id.to_string().parse().map_err(|error| IssueError::CsrRefused(CsrError::Spiffe(error)))?;
+                let generated = factory.generate_with_signer(*kind);
+                let (key, signer) = generated.map_err(|error| IssueError::Unavailable(error.to_string()))?;
+                Ok((VerifiedCsr::for_local_key(&*signer, Identity::Spiffe(id)), Some(key)))
+            }
+        }
+    }
+}
+
+/// A signed leaf whose record is not committed yet.
+pub(super) struct SignedLeaf {
+    pub(super) issuance: Issuance,
+    pub(super) names: BTreeSet<DnsName>,
+    pub(super) certificate: Der,
+    pub(super) key: Option<SecretKey>,
+}
+
+/// Derives a leaf's default slot, the label that distinguishes one holder's leaves, from its public key. Only a leaf
+/// with the same key then supersedes the leaf. 64 bits are enough to distinguish one holder's keys.
+fn default_slot(public_key: &Digest) -> String {
+    public_key.0[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Verifies the request and signs the leaf. This is all of the CPU-intensive work, so it runs outside the async
+/// runtime's threads.
+pub(super) fn sign_leaf(
+    active: &ActiveIssuer,
+    (state, node): (&State, NodeId),
+    request: IssueRequest,
+    serial: Serial,
+    now: Timestamp,
+    ttl: Duration,
+) -> Result<SignedLeaf, IssueError> {
+    let mistake =
+        |error: &dyn std::error::Error| IssueError::InvalidRequest(carrack_raft::error_chain::format_chain(error));
+    let (csr, key) = request.subject.verify_or_generate()?;
+    let grant = check_grant(state, node, &request.granted, csr.identity())?;
+    let clocks = state.clock().to_wall_time(now);
+    let profile = LeafProfile { csr: &csr, serial, now, clocks, ttl };
+    let names = dns_names::select(state, &active.constraints, &csr, request.dns_names)?;
+    let signed = active.leaf_issuer.sign_with(&profile, &names).map_err(|error| match error {
+        authority::IssueError::Foreign(_) | authority::IssueError::ForeignTrustDomain { .. } => mistake(&error),
+        error => IssueError::Unavailable(carrack_raft::error_chain::format_chain(&error)),
+    })?;
+    let public_key = csr.public_key().digest();
+    let slot = request.slot.filter(|slot| !slot.is_empty()).unwrap_or_else(|| default_slot(&public_key));
+    let issuance = Issuance {
+        serial,
+        identity: Arc::new(csr.identity().clone()),
+        grant: Arc::new(grant),
+        public_key,
+        certificate: signed.der.digest(),
+        not_before: signed.facts.not_before,
+        not_after: signed.facts.not_after,
+        issuer: active.id,
+        holder: Arc::new(Holder { keeper: request.keeper, slot: slot.into() }),
+        deadline: now.plus(ISSUE_TIMEOUT),
+    };
+    Ok(SignedLeaf { issuance, names, certificate: signed.der, key })
+}
+
+/// Authorizes the request against the local state, to reject it early. The state machine checks again when it applies
+/// the record.
+fn check_grant(
+    state: &State,
+    node: NodeId,
+    granted: &IssuanceCredential,
+    identity: &Identity,
+) -> Result<Grant, IssueError> {
+    let token = match granted {
+        // The state machine checks the agent's name and key.
+        IssuanceCredential::Agent(node) => return Ok(Grant::Agent(node.clone())),
+        IssuanceCredential::Server => return Ok(Grant::Server(node)),
+        IssuanceCredential::TokenReview(review, entitled) => {
+            return match identity == entitled {
+                true => Ok(Grant::Review(review.clone())),
+                false => Err(IssueError::PermissionDenied {
+                    text: format!("CSR name does not match requested identity: csr={identity}; req={entitled}"),
+                    reason: None,
+                }),
+            };
+        }
+        IssuanceCredential::TokenFor(_, named) if identity != named => {
+            return Err(IssueError::IdentityMismatch { asked: identity.clone(), named: named.clone() });
+        }
+        IssuanceCredential::Token(token) | IssuanceCredential::TokenFor(token, _) => token,
+    };
+    let authorizer = state.authorizer(token);
+    let Identity::Spiffe(id) = identity else {
+        return Err(IssueError::denied(
+            "ACL token permissions for certificates apply only to SPIFFE IDs, not to DNS names",
+        ));
+    };
+    let may_be = authorizer.check_identity(&id.path).map(|()| Grant::Token(token.accessor));
+    may_be.map_err(|lacks| IssueError::denied(lacks.message_for(token.accessor)))
+}
+
+#[cfg(test)]
+mod tests {
+    use carrack_authority::spiffe::Name;
+    use carrack_base::keys::aws_lc::AwsLcKeyFactory;
+
+    use super::*;
+
+    #[test]
+    fn a_key_is_generated_only_for_an_identity_that_a_csr_could_request() {
+        let name = |text| Name::parse("name", text).unwrap();
+        let generate = |namespace| {
+            let id =
+                SpiffeId::service("example.org".parse().unwrap(), name("dc1"), name("web").within(&name(namespace)));
+            LeafSubject::NewKey { factory: Arc::new(AwsLcKeyFactory), kind: KeyKind::EcP256, id }.verify_or_generate()
+        };
+        let (csr, key) = generate("shop").unwrap();
+        assert_eq!(csr.identity().to_string(), "spiffe://example.org/ns/shop/dc/dc1/svc/web");
+        assert_eq!(csr.public_key(), AwsLcKeyFactory.signer(&key.unwrap()).unwrap().public_key());
+        assert!(matches!(generate("Not_A_Namespace"), Err(IssueError::CsrRefused(_))));
+    }
+}
