@@ -1,7 +1,7 @@
 //! Decides whether a signed leaf certificate is recorded in the issuance log. A server releases a certificate only
 //! after it has been recorded.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::{ApplyContext, State, check};
 use crate::{
@@ -42,16 +42,14 @@ impl State {
         if self.clock.is_too_far_ahead() {
             return Err(dates_refused(issuance, "cluster time is more than a day ahead of the servers' clocks"));
         }
-        check::has_capacity("unexpired certificates", self.issuances.unexpired(), ISSUANCES_MAX)?;
+        self.check_issuance_capacity()?;
         check_serial(&issuance.serial)?;
         check_holder(proposer, &issuance.holder)?;
         self.check_issuer(proposer, issuance)?;
         self.check_dates(change, issuance)?;
         self.check_grant(issuance)?;
         self.check_names_of_leaf(issuance, names)?;
-        if self.supports(QUOTAS) {
-            check_token_quota(&issuance.grant, self.issuances.count_for_grant(&issuance.grant))?;
-        }
+        self.check_quota(&issuance.grant)?;
         let sequence = self.issuances.append(change.index, change.now, issuance, names);
         // The serial was revoked before it was recorded. Count it as revoked, as a server that restores a snapshot
         // would.
@@ -61,6 +59,21 @@ impl State {
         self.extend_login_token(change, &issuance.grant);
         change.touch(WatchKey::Issuances);
         Ok(Outcome::Recorded { sequence })
+    }
+
+    /// Checks that neither the datacenter nor `grant` has reached its limit on unexpired certificates. A server calls
+    /// this before it signs, so that a request over a limit costs no signature and no log entry.
+    pub fn check_issuance_limits(&self, grant: &Arc<Grant>) -> Result<(), Rejection> {
+        self.check_issuance_capacity()?;
+        self.check_quota(grant)
+    }
+
+    fn check_issuance_capacity(&self) -> Result<(), Rejection> {
+        check::has_capacity("unexpired certificates", self.issuances.unexpired(), ISSUANCES_MAX)
+    }
+
+    fn check_quota(&self, grant: &Arc<Grant>) -> Result<(), Rejection> {
+        if self.supports(QUOTAS) { check_token_quota(grant, self.issuances.count_for_grant(grant)) } else { Ok(()) }
     }
 
     fn check_deadline(&self, change: &ApplyContext, issuance: &Issuance) -> Result<(), Rejection> {

@@ -5,11 +5,13 @@ use std::{collections::BTreeSet, ptr, sync::Arc};
 
 use carrack_authority::{
     Command, Outcome, State,
+    command::{Entry, Proposal},
+    id::NodeId,
     intention::Action,
-    issuance::{Issuance, IssuanceRecord},
+    issuance::{Grant, ISSUANCES_PER_TOKEN_MAX, Issuance, IssuanceRecord},
 };
 
-use crate::world::{START, intention, issuance, issuing, party, propose, put_intention, serial};
+use crate::world::{START, accessor, intention, issuance, issuing, party, propose, put_intention, raise, serial};
 
 const RECORDS: u64 = 5000;
 const SOURCES: usize = 10_000;
@@ -53,6 +55,22 @@ fn a_renewal_copies_few_of_the_records_that_a_snapshot_holds() {
     record(&mut state, RECORDS, RECORDS / 2);
     let copies = records(&snapshot).zip(records(&state)).filter(|(old, new)| !ptr::eq(*old, *new)).count();
     assert!((1..=COPIES_PER_WRITE_MAX).contains(&copies), "{copies} of {RECORDS} records were copied");
+}
+
+#[test]
+fn the_check_before_signing_refuses_the_same_request_as_the_state_machine() {
+    let (mut state, template) = (issuing(), issuance(0, "web", START));
+    raise(&mut state);
+    let command = |number| Command::RecordIssuance(Issuance { serial: serial(number), ..template.clone() });
+    for numbers in Vec::from_iter(1..ISSUANCES_PER_TOKEN_MAX).chunks(1000) {
+        let proposals = numbers.iter().map(|number| Proposal { proposer: NodeId(1), command: command(*number) });
+        state.apply(state.index() + 1, &Entry { stamp: START, proposals: proposals.collect() });
+    }
+    assert_eq!(state.check_issuance_limits(&template.grant), Ok(()));
+    record(&mut state, 0, 0);
+    let rejection = state.check_issuance_limits(&template.grant).unwrap_err();
+    assert_eq!(propose(&mut state, START, command(ISSUANCES_PER_TOKEN_MAX)), Outcome::Rejected(rejection));
+    assert_eq!(state.check_issuance_limits(&Arc::new(Grant::Token(accessor(2)))), Ok(()));
 }
 
 /// Consul rewrites all sources of a destination when one of them changes.

@@ -24,7 +24,7 @@ use carrack_authority::{
     acl::Token,
     error_text::variant_words,
     id::{KeyId, NodeId, Revision},
-    issuance::{Issuance, Keeper, Review, SLOT_BYTES_MAX},
+    issuance::{Grant, Issuance, Keeper, Review, SLOT_BYTES_MAX},
     issuer::Issuer,
     key::{Der, Signer},
     leaf::LeafIssuer,
@@ -277,10 +277,14 @@ impl IssuanceService {
         // Check with the same `now` that the record's deadline is based on, so that no leaf is recorded later than the
         // last contact with the primary allows.
         self.check_issuing_enabled(state, now)?;
-        if let IssuanceCredential::Token(token) | IssuanceCredential::TokenFor(token, _) = &request.granted
-            && state.is_stale(token, now, self.token_staleness_max)
-        {
-            return Err(IssueError::denied(TOKEN_IS_STALE));
+        if let IssuanceCredential::Token(token) | IssuanceCredential::TokenFor(token, _) = &request.granted {
+            if state.is_stale(token, now, self.token_staleness_max) {
+                return Err(IssueError::denied(TOKEN_IS_STALE));
+            }
+            if let Err(rejection) = state.check_issuance_limits(&Arc::new(Grant::Token(token.accessor))) {
+                self.metrics.count_rejection(rejection.code());
+                return Err(IssueError::QuotaExceeded(rejection.to_string()));
+            }
         }
         let leaf_ttl = state.ca_config().config.leaf_ttl;
         let ttl = request.ttl.map_or(leaf_ttl, |ttl| ttl.min(leaf_ttl));
