@@ -57,7 +57,7 @@ use self::apply_context::ApplyContext;
 pub use self::{
     differences::RecordChange,
     one_time_tokens::{JoinerKind, UnusedToken},
-    records::{InvalidSnapshot, StateHead, StateRecord},
+    records::{InvalidSnapshot, StateBuilder, StateHead, StateRecord},
     refused_roots::RefusedRoots,
     retired::RootDependency,
 };

@@ -1,6 +1,7 @@
 //! Converts the state to and from the stream of records that snapshots store. Lookup indexes are not stored; they are
 //! rebuilt on restore.
 
+mod builder;
 mod grants;
 mod restore;
 
@@ -9,6 +10,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+pub use self::builder::StateBuilder;
 use super::{Cluster, State};
 use crate::{
     acl::{AccessorId, Policy, Role, Token},
@@ -20,7 +22,7 @@ use crate::{
     federation::{Datacenter, FederationToken, KnownServers, RemoteIssuer, ReplicationProgress, Table},
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision},
     intention::{Intention, Party},
-    issuance::{BadIssuance, IssuanceLog, IssuanceRecord},
+    issuance::{BadIssuance, IssuanceRecord},
     issuer::{Issuer, IssuerRequest},
     join_secret::JoinSecrets,
     levels::readers::Reader,
@@ -40,9 +42,6 @@ use crate::{
     trust::{BundleVersion, FederatedBundle, JwtKey},
     x509::dns_name::DnsName,
 };
-
-/// The highest counter value accepted from a snapshot. No real counter reaches it, and incrementing it cannot overflow.
-const COUNTER_MAX: u64 = u64::MAX / 2;
 
 /// The snapshot header: counters and other values that belong to no table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -321,31 +320,9 @@ impl State {
 
     /// Rebuilds a state from snapshot records.
     pub fn from_records(records: impl IntoIterator<Item = StateRecord>) -> Result<Self, InvalidSnapshot> {
-        let mut records = records.into_iter();
-        let Some(StateRecord::Head(head)) = records.next() else { return Err(InvalidSnapshot::NoHead) };
-        let counters = [head.next_node.0, head.mesh_activation, head.server_activation, head.issuance_length];
-        if let Some(last) = counters.into_iter().find(|counter| *counter > COUNTER_MAX) {
-            return Err(contradiction("the snapshot header", format!("the counter {last} exceeds {COUNTER_MAX}")));
-        }
-        let mut state = Self::from_head(&head);
-        let mut holders = BTreeSet::new();
-        for record in records {
-            state.put_record(record, &mut holders)?;
-        }
-        state.rebuild_uppercase_revisions();
-        if let Some(sequence) = state.issuances.names_without_record() {
-            return Err(contradiction(
-                format!("the DNS name list of issuance record {sequence}"),
-                "the issuance record does not exist",
-            ));
-        }
-        if state.cluster.is_none() && state.to_records().nth(1).is_some() {
-            return Err(contradiction(
-                "a missing datacenter record",
-                "the snapshot contains other records, which require a datacenter record",
-            ));
-        }
-        Ok(state)
+        let mut builder = StateBuilder::default();
+        records.into_iter().try_for_each(|record| builder.push(record))?;
+        builder.finish()
     }
 
     pub(super) fn head_record(&self) -> StateRecord {
@@ -360,21 +337,6 @@ impl State {
             acl_bootstrapped: self.acl.bootstrapped,
             config: self.config,
         })
-    }
-
-    fn from_head(head: &StateHead) -> Self {
-        let mut state = Self {
-            index: head.index,
-            now: head.now,
-            next_node: head.next_node.0,
-            config: head.config,
-            issuances: IssuanceLog::with_head(head.issuance_head, head.issuance_length),
-            ..Self::default()
-        };
-        state.mesh.activation = head.mesh_activation;
-        state.server.activation = head.server_activation;
-        state.acl.bootstrapped = head.acl_bootstrapped;
-        state
     }
 }
 

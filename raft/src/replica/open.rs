@@ -157,7 +157,10 @@ impl Replica {
         let (files, workers, fatal) = (ports.files, ports.workers, ports.fatal);
         let log_ports =
             LogPorts { engine: ports.engine, files: files.clone(), workers: workers.clone(), fatal: fatal.clone() };
-        let log = LogStore::open(LogOwner { node, store, may_create }, log_ports).await;
+        let (log, snapshots) = futures::join!(
+            LogStore::open(LogOwner { node, store, may_create }, log_ports),
+            Snapshots::open(files.clone(), workers.clone())
+        );
         let mut log = log.map_err(|error| match error.is_permanent_loss() {
             true => OpenError::DataLost { node, lost: Box::new(error) },
             false => OpenError::Log(error),
@@ -166,7 +169,7 @@ impl Replica {
             true => OpenError::DataLost { node, lost: Box::new(error) },
             false => OpenError::Snapshot(error),
         };
-        let (snapshots, loaded) = Snapshots::open(files.clone(), workers.clone()).await.map_err(advise)?;
+        let (snapshots, loaded) = snapshots.map_err(advise)?;
         check_snapshot(&log, loaded.as_ref().and_then(|(meta, _)| meta.last_log_id).map(|last| last.index))
             .map_err(advise)?;
         if let Some(level) = loaded.as_ref().map(|(_, state)| state.feature_level()).filter(|level| *level > supports) {

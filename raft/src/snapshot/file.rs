@@ -7,7 +7,7 @@ use std::io::Write;
 
 use carrack_authority::{
     id::FeatureLevel,
-    state::{InvalidSnapshot, State, StateRecord},
+    state::{InvalidSnapshot, State, StateBuilder, StateRecord},
 };
 use carrack_proto::stored::{
     self, DecodeError, EncodeError, HEADER_BYTES, Kind, Schema,
@@ -211,13 +211,23 @@ pub(super) struct Reader {
     good_bytes: u64,
     checksum: u32,
     head: Option<SnapshotHead>,
-    records: Vec<StateRecord>,
+    state: StateBuilder,
+    records: u64,
     is_ended: bool,
 }
 
 impl Reader {
     pub(super) fn new(file: Option<Box<dyn NewFile>>) -> Self {
-        Self { file, pending: Vec::new(), good_bytes: 0, checksum: 0, head: None, records: Vec::new(), is_ended: false }
+        Self {
+            file,
+            pending: Vec::new(),
+            good_bytes: 0,
+            checksum: 0,
+            head: None,
+            state: StateBuilder::default(),
+            records: 0,
+            is_ended: false,
+        }
     }
 
     pub(super) fn push_chunk(&mut self, piece: &[u8]) -> Result<(), SnapshotError> {
@@ -255,10 +265,10 @@ impl Reader {
     pub(super) fn finish(self) -> Result<VerifiedSnapshot, SnapshotError> {
         let Some(head) = self.head else { return Err(SnapshotError::Empty) };
         if !self.is_ended {
-            return Err(SnapshotError::Truncated { records: self.records.len() as u64 });
+            return Err(SnapshotError::Truncated { records: self.records });
         }
         let meta = meta_from_head(head)?;
-        let state = State::from_records(self.records).map_err(SnapshotError::Records)?;
+        let state = self.state.finish().map_err(SnapshotError::Records)?;
         Ok((meta, state, self.file))
     }
 
@@ -279,18 +289,21 @@ impl Reader {
             return Ok(());
         }
         match stored::decode::<Vec<StateRecord>>(Kind::SnapshotRecords, bytes) {
-            Ok(records) => self.records.extend(records),
+            Ok(records) => {
+                self.records += records.len() as u64;
+                records.into_iter().try_for_each(|record| self.state.push(record)).map_err(SnapshotError::Records)?;
+            }
             Err(DecodeError::WrongKind { .. }) => {
                 let end = stored::decode(Kind::SnapshotEnd, bytes).map_err(|source| self.damaged(source))?;
                 self.check_trailer(end)?;
             }
             Err(source) => return Err(self.damaged(source)),
         }
-        if self.records.len() as u64 > RECORDS_MAX { Err(SnapshotError::TooManyRecords) } else { Ok(()) }
+        if self.records > RECORDS_MAX { Err(SnapshotError::TooManyRecords) } else { Ok(()) }
     }
 
     fn check_trailer(&mut self, expected: SnapshotEnd) -> Result<(), SnapshotError> {
-        let found = SnapshotEnd { records: self.records.len() as u64, checksum: self.checksum };
+        let found = SnapshotEnd { records: self.records, checksum: self.checksum };
         self.is_ended = true;
         if expected == found { Ok(()) } else { Err(SnapshotError::TrailerMismatch { expected, found }) }
     }

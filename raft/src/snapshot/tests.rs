@@ -114,11 +114,14 @@ async fn an_envelope_left_out_or_doubled_is_an_error() {
     let without = [&good[..head], &good[head + records..]].concat();
     let doubled = [&good[..head + records], &good[head..]].concat();
     let trailing = [&good[..], &good[head..head + records]].concat();
-    for bad in [without, doubled, trailing] {
+    let errors = [without, doubled, trailing].map(|bad| {
         std::fs::write(&path, bad).unwrap();
-        let error = load(&files, &snapshot_file_name(&meta(7))).unwrap_err();
-        assert!(matches!(error, SnapshotError::TrailerMismatch { .. } | SnapshotError::Trailing), "{error}");
-    }
+        load(&files, &snapshot_file_name(&meta(7))).unwrap_err()
+    });
+    assert!(
+        matches!(errors, [SnapshotError::TrailerMismatch { .. }, SnapshotError::Records(_), SnapshotError::Trailing]),
+        "{errors:?}"
+    );
 }
 
 #[tokio::test]
