@@ -7,6 +7,7 @@ mod directory;
 mod disk_reserve;
 pub mod engine;
 pub mod error_chain;
+mod failover;
 mod heartbeat;
 mod high_water;
 mod incarnations;

@@ -90,7 +90,7 @@ pub(crate) struct Core {
     /// Maximum time that a snapshot transfer may make no progress.
     pub(crate) snapshot_silence: Duration,
     sending: Arc<Transfers>,
-    pub(crate) heard: LeaderContact,
+    pub(crate) heard: Arc<LeaderContact>,
     pub(crate) tuning: Tuning,
     /// Time without contact after which this server considers the leader unreachable.
     silent_after: Duration,

@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     error_chain::format_chain,
+    failover::FailoverTask,
     heartbeat::send_heartbeats,
     high_water::rejoin_instructions,
     incarnations::{IncarnationTracker, IncarnationsFileError, run_announcements},
@@ -217,6 +218,15 @@ impl Replica {
         let mut tasks = JoinSet::new();
         tasks.spawn(watch_leadership(raft.clone(), clock.status(), leadership, fatal.clone()));
         tasks.spawn(send_heartbeats(raft.clone(), follow.clone(), tuning.heartbeat));
+        let contact = Arc::<LeaderContact>::default();
+        let failover = FailoverTask {
+            raft: raft.clone(),
+            links: links.clone(),
+            contact: contact.clone(),
+            leadership: follow.clone(),
+            tuning: tuning.clone(),
+        };
+        tasks.spawn(failover.run());
         let compactor = LogCompactor {
             raft: raft.clone(),
             log: log.clone(),
@@ -280,7 +290,7 @@ impl Replica {
             receiving: Arc::default(),
             snapshot_silence: tuning.snapshot_silence,
             sending,
-            heard: LeaderContact::default(),
+            heard: contact,
             silent_after: LEADER_CONTACT_TIMEOUT_MIN.max(tuning.election_max * 2),
             tuning,
             agents: OnceLock::new(),

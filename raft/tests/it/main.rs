@@ -6,6 +6,7 @@ mod cluster;
 mod copies;
 mod crashes;
 mod differing;
+mod failover;
 mod forwarding;
 mod network;
 mod probe;

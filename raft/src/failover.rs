@@ -1,0 +1,85 @@
+//! Starts an election early when the leader's process has exited.
+//!
+//! A follower normally waits for the leader's lease and an election timeout, because an unresponsive leader may only be
+//! slow. A slow leader's host still accepts connections, so a refused connection is evidence that the leader is gone.
+//! A mistake cannot violate safety: reads use ReadIndex instead of the lease, and the election starts with a pre-vote.
+
+use std::{error::Error, io, sync::Arc, time::Duration};
+
+use carrack_authority::id::NodeId;
+use openraft::{async_runtime::WatchReceiver, errors::Fatal, raft::TransferLeaderRequest};
+use tokio::{sync::watch, time::sleep};
+
+use crate::{
+    network::{LeaderContact, PeerChannels},
+    replica::Raft,
+    status::{Leadership, Role},
+    tuning::Tuning,
+    type_config::{TypeConfig, Vote},
+};
+
+/// The number of heartbeat intervals without contact after which a follower probes the leader.
+const MISSED_HEARTBEATS: u32 = 2;
+/// The delay between the campaigns of two followers. An election on a local network takes less time.
+const CAMPAIGN_SPACING: Duration = Duration::from_millis(50);
+
+/// The background task that detects that the leader has exited.
+pub(crate) struct FailoverTask {
+    pub(crate) raft: Raft,
+    pub(crate) links: Arc<PeerChannels>,
+    pub(crate) contact: Arc<LeaderContact>,
+    pub(crate) leadership: watch::Receiver<Leadership>,
+    pub(crate) tuning: Tuning,
+}
+
+impl FailoverTask {
+    /// Runs until the replica stops.
+    pub(crate) async fn run(mut self) {
+        let probe_after = self.tuning.heartbeat * MISSED_HEARTBEATS;
+        while self.leadership.wait_for(|now| now.role == Role::Follower && now.leader.is_some()).await.is_ok() {
+            let vote = self.vote();
+            let leader = NodeId(vote.leader_id.node_id);
+            let silence = self.contact.since(leader).unwrap_or_default();
+            if silence < probe_after {
+                sleep(probe_after - silence).await;
+                continue;
+            }
+            // Once the lease has expired, openraft's election timer takes over.
+            let has_lease = vote.committed && silence < self.tuning.election_max;
+            if has_lease && self.has_exited(leader).await && self.campaign(vote).await.is_err() {
+                return;
+            }
+            sleep(probe_after).await;
+        }
+    }
+
+    fn vote(&self) -> Vote {
+        self.raft.metrics().borrow_watched().vote
+    }
+
+    async fn has_exited(&self, leader: NodeId) -> bool {
+        let address = self.leadership.borrow().membership.addresses.get(&leader).cloned();
+        let Some(address) = address else { return false };
+        let Err(status) = self.links.read_clock(leader.0, &address).await else { return false };
+        let mut causes = std::iter::successors(status.source(), |error| (*error).source());
+        causes.any(|it| it.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::ConnectionRefused))
+            && self.contact.since(leader).is_some_and(|silence| silence >= self.tuning.heartbeat * MISSED_HEARTBEATS)
+    }
+
+    /// Releases the lease of the leader of `vote`, and starts an election unless another follower does so first.
+    async fn campaign(&self, vote: Vote) -> Result<(), Fatal<TypeConfig>> {
+        let leader = vote.leader_id.node_id;
+        tracing::info!(leader, "the leader refuses connections; starting an election before its lease expires");
+        // In openraft, only a leadership transfer releases a lease. A transfer to another server has no other effect.
+        if let Err(error) = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader, None)).await? {
+            tracing::warn!(%error, "cannot release the leader's lease; waiting for it to expire");
+        }
+        // The highest node ID goes first, because it wins if two servers campaign in the same term.
+        let delay = {
+            let now = self.leadership.borrow();
+            now.membership.voters.range(now.node..).filter(|voter| voter.0 != leader).map(|_| CAMPAIGN_SPACING).sum()
+        };
+        sleep(delay).await;
+        if self.vote() == vote { self.raft.trigger().elect(true).await } else { Ok(()) }
+    }
+}
