@@ -1,6 +1,7 @@
 //! Implements the interfaces that the `federation` crate needs from this server: the replicated log, the CA provider,
 //! and the WAN connections to other datacenters.
 
+mod digests;
 pub(crate) mod nat;
 
 use std::{
@@ -33,8 +34,8 @@ use carrack_federation::{
 use carrack_integrations::provider;
 use carrack_proto::{
     convert::wan::{
-        cursor_to_wire, der_from_wire, der_to_wire, expiring_records_digest, follow_response_from_wire,
-        replicated_table_digest, rotation::rotation_progress_to_wire, servers_to_wire, table_to_wire,
+        cursor_to_wire, der_from_wire, der_to_wire, follow_response_from_wire, rotation::rotation_progress_to_wire,
+        servers_to_wire, table_to_wire,
     },
     wan::{AnnounceRequest, FollowRequest, PublishJwtKeyRequest, SignIssuerRequest, wan_client::WanClient},
 };
@@ -48,10 +49,7 @@ use futures::{
     future::{BoxFuture, FutureExt, join_all, select_all},
     stream::FuturesUnordered,
 };
-use tokio::{
-    sync::oneshot,
-    time::{Instant, sleep_until, timeout},
-};
+use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{
     Code, Status,
     transport::{Channel, Endpoint},
@@ -83,12 +81,12 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 pub struct ReplicaLog {
     replica: Replica,
     presence: Arc<ServerPresence>,
-    workers: Arc<dyn Workers>,
+    digests: digests::TableHasher,
 }
 
 impl ReplicaLog {
-    pub const fn new(replica: Replica, presence: Arc<ServerPresence>, workers: Arc<dyn Workers>) -> Self {
-        Self { replica, presence, workers }
+    pub fn new(replica: Replica, presence: Arc<ServerPresence>, workers: Arc<dyn Workers>) -> Self {
+        Self { replica, presence, digests: digests::TableHasher::new(workers) }
     }
 }
 
@@ -142,25 +140,7 @@ impl Log for ReplicaLog {
         reads: FeatureLevel,
         ending_after: Option<Timestamp>,
     ) -> BoxFuture<'_, Option<Digest>> {
-        async move {
-            let (done, digest) = oneshot::channel();
-            let work = async move {
-                let digest = match ending_after {
-                    None => replicated_table_digest(&state, table, reads),
-                    Some(after) => expiring_records_digest(&state, table, reads, after),
-                };
-                if done.send(digest).is_err() {
-                    log::debug!(%table, "the replication stream closed before the table digest was computed");
-                }
-            };
-            if let Err(error) = self.workers.run("followed-digest", work.boxed()) {
-                log::warn!(%error, %table, "cannot compute the digest used to check that a replicated table matches \
-                    between the datacenters");
-                return None;
-            }
-            digest.await.ok()?
-        }
-        .boxed()
+        self.digests.digest(state, table, reads, ending_after).boxed()
     }
 
     fn propose(&self, command: Command, within: Duration) -> BoxFuture<'_, Result<Outcome, LogError>> {

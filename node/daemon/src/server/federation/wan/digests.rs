@@ -1,0 +1,137 @@
+//! Computes the digests of replicated tables on worker threads. Every replication stream needs them once a minute, so
+//! the primary caches those of the large tables until the table changes.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use carrack_authority::{
+    State, WatchKey,
+    federation::Table,
+    id::{Digest, FeatureLevel, Revision},
+    time::Timestamp,
+};
+use carrack_base::log;
+use carrack_proto::convert::wan::{expiring_records_digest, replicated_table_digest};
+use carrack_raft::ports::Workers;
+use futures::FutureExt;
+use tokio::sync::{Mutex, oneshot};
+
+/// The reader's feature level and the table's revision, which together determine a digest.
+type TableVersion = (FeatureLevel, Revision);
+
+pub(super) struct TableHasher {
+    workers: Arc<dyn Workers>,
+    /// The latest digest of each table. The lock is held during a computation, so that streams share its result.
+    cache: Mutex<BTreeMap<Table, (TableVersion, Digest)>>,
+}
+
+impl TableHasher {
+    pub(super) fn new(workers: Arc<dyn Workers>) -> Self {
+        Self { workers, cache: Mutex::default() }
+    }
+
+    /// Implements [`carrack_federation::Log::digest`].
+    pub(super) async fn digest(
+        &self,
+        state: State,
+        table: Table,
+        reads: FeatureLevel,
+        expiring_after: Option<Timestamp>,
+    ) -> Option<Digest> {
+        // A secondary checks for changes that its revisions do not show, so it must not rely on them.
+        let is_cacheable = expiring_after.is_none() && state.primary().is_none();
+        let version = match table {
+            Table::Tokens if is_cacheable => (reads, state.modified(&WatchKey::Tokens)),
+            Table::Intentions if is_cacheable => (reads, state.modified(&WatchKey::Intentions)),
+            _ => return self.compute(state, table, reads, expiring_after).await,
+        };
+        let mut cache = self.cache.lock().await;
+        if let Some((_, digest)) = cache.get(&table).filter(|(cached, _)| *cached == version) {
+            return Some(*digest);
+        }
+        let digest = self.compute(state, table, reads, None).await?;
+        cache.insert(table, (version, digest));
+        Some(digest)
+    }
+
+    async fn compute(
+        &self,
+        state: State,
+        table: Table,
+        reads: FeatureLevel,
+        expiring_after: Option<Timestamp>,
+    ) -> Option<Digest> {
+        let (done, digest) = oneshot::channel();
+        let work = async move {
+            let digest = match expiring_after {
+                None => replicated_table_digest(&state, table, reads),
+                Some(after) => expiring_records_digest(&state, table, reads, after),
+            };
+            if done.send(digest).is_err() {
+                log::debug!(%table, "the replication stream closed before the table digest was computed");
+            }
+        };
+        if let Err(error) = self.workers.run("followed-digest", work.boxed()) {
+            log::warn!(%error, %table, "cannot compute the digest used to check that a replicated table matches \
+                between the datacenters");
+            return None;
+        }
+        digest.await.ok()?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use carrack_authority::state::{Cluster, StateRecord};
+    use carrack_raft::ports::NamedThreads;
+    use futures::future::BoxFuture;
+
+    use super::*;
+
+    #[derive(Default)]
+    struct CountingWorkers(AtomicUsize);
+
+    impl Workers for CountingWorkers {
+        fn run(&self, name: &str, work: BoxFuture<'static, ()>) -> std::io::Result<()> {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            NamedThreads.run(name, work)
+        }
+    }
+
+    fn state_with(record: StateRecord) -> State {
+        let cluster = Cluster {
+            id: uuid::Uuid::nil(),
+            datacenter: name("dc1"),
+            trust_domain: "example.org".parse().unwrap(),
+            recovery: None,
+            feature_level: FeatureLevel(3),
+            is_halted: false,
+        };
+        State::from_records(State::default().to_records().chain([StateRecord::Cluster(cluster.into()), record]))
+            .unwrap()
+    }
+
+    #[tokio::test]
+    async fn only_the_primary_reuses_a_digest_and_only_for_the_same_revision_and_feature_level() {
+        let workers = Arc::<CountingWorkers>::default();
+        let hasher = TableHasher::new(workers.clone());
+        let tokens_at = |revision| state_with(StateRecord::Modified(WatchKey::Tokens, Revision(revision)));
+        let secondary = state_with(StateRecord::Primary(name("dc0")));
+        for (state, level, computations) in [
+            (tokens_at(1), 3, 1),
+            (tokens_at(1), 3, 1),
+            (tokens_at(2), 3, 2),
+            (tokens_at(2), 2, 3),
+            (secondary.clone(), 3, 4),
+            (secondary, 3, 5),
+        ] {
+            assert!(hasher.digest(state, Table::Tokens, FeatureLevel(level), None).await.is_some());
+            assert_eq!(workers.0.load(Ordering::Relaxed), computations);
+        }
+    }
+
+    fn name(text: &str) -> carrack_authority::spiffe::Name {
+        carrack_authority::spiffe::Name::parse("datacenter", text).unwrap()
+    }
+}
