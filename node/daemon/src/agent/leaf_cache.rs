@@ -196,33 +196,37 @@ impl LeafCache {
     /// Renews leaves as they become due, until the future is dropped.
     pub async fn run_renewals(&self) {
         loop {
-            self.schedule_early_renewals();
-            let due = self.due();
-            let renewals = stream::iter(due).map(|(key, slot)| async move { self.renew(&key, &slot).await });
-            renewals.for_each_concurrent(CONCURRENT_RENEWALS_MAX, |renewal| renewal).await;
+            let (due, next) = self.plan_renewals();
+            stream::iter(&due).for_each_concurrent(CONCURRENT_RENEWALS_MAX, |(key, slot)| self.renew(key, slot)).await;
+            let now = self.source.now();
+            let next = due.into_iter().filter_map(|(_, slot)| self.due_at(&slot, now)).chain(next).min();
+            let delay = next.map_or(CHECK_INTERVAL_MAX, |next| next.since(now));
             // A timeout only means that the next check is due.
-            drop(timeout(self.next_check_delay(), self.woken.notified()).await);
+            drop(timeout(delay.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX), self.woken.notified()).await);
         }
     }
 
-    /// Schedules the early renewals that a server has requested, each at a random time within the requested window.
-    fn schedule_early_renewals(&self) {
-        let now = self.source.now();
-        for (_, slot) in self.all() {
-            let within = slot.leaf.borrow().as_ref().and_then(|leaf| self.source.renew_within(leaf));
-            // Reschedule only if the window has shrunk. Otherwise the renewal would be postponed repeatedly.
-            if let Some(within) = within.filter(|within| slot.plan(now).told.is_none_or(|told| *within < told)) {
-                let at = now.plus(within / u32::from(u8::MAX) * u32::from(self.source.spread()));
-                slot.change_plan(|plan| (plan.told, plan.renew_at) = (Some(within), plan.renew_at.min(at)));
+    /// Scans the cache once. Returns the entries that are due for renewal, and the earliest due time of the others.
+    fn plan_renewals(&self) -> (Vec<(LeafKey, Arc<Slot>)>, Option<Timestamp>) {
+        let (now, mut due, mut next) = (self.source.now(), Vec::new(), None);
+        for (key, slot) in self.all() {
+            self.schedule_early_renewal(&slot, now);
+            match self.due_at(&slot, now) {
+                Some(at) if at <= now => due.push((key, slot)),
+                later => next = later.into_iter().chain(next).min(),
             }
         }
+        (due, next)
     }
 
-    /// Returns the entries that are due for renewal.
-    fn due(&self) -> Vec<(LeafKey, Arc<Slot>)> {
-        let now = self.source.now();
-        let slots = self.all();
-        slots.into_iter().filter(|(_, slot)| self.due_at(slot, now).is_some_and(|due| due <= now)).collect()
+    /// Schedules an early renewal if a server has requested one, at a random time within the requested window.
+    fn schedule_early_renewal(&self, slot: &Slot, now: Timestamp) {
+        let within = slot.leaf.borrow().as_ref().and_then(|leaf| self.source.renew_within(leaf));
+        // Reschedule only if the window has shrunk. Otherwise the renewal would be postponed repeatedly.
+        if let Some(within) = within.filter(|within| slot.plan(now).told.is_none_or(|told| *within < told)) {
+            let at = now.plus(within / u32::from(u8::MAX) * u32::from(self.source.spread()));
+            slot.change_plan(|plan| (plan.told, plan.renew_at) = (Some(within), plan.renew_at.min(at)));
+        }
     }
 
     /// Returns the time at which an entry is due for renewal, or `None` while its first leaf is being fetched.
@@ -236,12 +240,6 @@ impl LeafCache {
                 LeafTrust::Untrusted => true,
             };
         Some(if must_move { now } else { plan.renew_at })
-    }
-
-    fn next_check_delay(&self) -> Duration {
-        let now = self.source.now();
-        let next = self.all().iter().filter_map(|(_, slot)| self.due_at(slot, now)).min();
-        next.map_or(CHECK_INTERVAL_MAX, |next| next.since(now)).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX)
     }
 
     async fn renew(&self, key: &LeafKey, slot: &Slot) {
