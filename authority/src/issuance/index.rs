@@ -51,7 +51,7 @@ impl<K: Ord + Clone + Debug> PageIndex<K> {
     }
 
     /// Returns the pages for `key`, in ascending order.
-    pub(super) fn pages_of(&self, key: &K) -> impl Iterator<Item = u64> + use<'_, K> {
+    pub(super) fn pages_of(&self, key: &K) -> impl DoubleEndedIterator<Item = u64> + use<'_, K> {
         let (one, many) = match self.0.get(key) {
             Some(PageSet::One(page)) => (Some(*page), None),
             Some(PageSet::Many(pages)) => (None, Some(pages)),

@@ -399,7 +399,10 @@ impl IssuanceLog {
     }
 
     /// Returns the unexpired records for an identity, in order.
-    pub fn for_identity<'a>(&'a self, identity: &Arc<Identity>) -> impl Iterator<Item = &'a IssuanceRecord> {
+    pub fn for_identity<'a>(
+        &'a self,
+        identity: &Arc<Identity>,
+    ) -> impl DoubleEndedIterator<Item = &'a IssuanceRecord> + use<'a> {
         let identity = identity.clone();
         let records = self.by_identity.pages_of(&identity).flat_map(|page| self.records.page(page));
         records.filter(move |record| record.issuance.identity == identity)
@@ -410,6 +413,11 @@ impl IssuanceLog {
         let grant = Arc::new(grant.clone());
         let records = self.by_grant.pages_of(&grant).flat_map(|page| self.records.page(page));
         records.filter(move |record| record.issuance.grant == grant)
+    }
+
+    /// Returns the credentials (grants) that have authorized an unexpired leaf.
+    pub fn grants(&self) -> impl Iterator<Item = &Grant> {
+        self.counts_of_grants.keys().map(|grant| &**grant)
     }
 
     /// Returns the number of unexpired leaves that one credential (grant) authorized.

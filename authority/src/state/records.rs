@@ -227,6 +227,11 @@ impl State {
     /// Returns the state's records: the header first, then each table in its key order. Equal states produce identical
     /// records.
     pub fn to_records(&self) -> impl Iterator<Item = StateRecord> + '_ {
+        self.to_records_with_issuances_after(0)
+    }
+
+    /// Like [`Self::to_records`], but omits the issuance records up to `sequence` without reading them.
+    pub fn to_records_with_issuances_after(&self, sequence: u64) -> impl Iterator<Item = StateRecord> + '_ {
         let roots = |ca: Ca| self.roots(ca).roots.values().map(move |root| StateRecord::Root(ca, root.clone()));
         let polling = Some(&self.partner_polling).filter(|polling| ***polling != PartnerPolling::default());
         let join_secrets = Some(&self.join_secrets).filter(|secrets| ***secrets != JoinSecrets::default());
@@ -245,7 +250,7 @@ impl State {
             Box::new(
                 self.issuances.named().map(|(sequence, names)| StateRecord::NamesOfIssuance(sequence, names.clone())),
             ),
-            Box::new(self.issuances.after(0).cloned().map(StateRecord::Issuance)),
+            Box::new(self.issuances.after(sequence).cloned().map(StateRecord::Issuance)),
             Box::new(self.acl.policies().cloned().map(StateRecord::Policy)),
             Box::new(self.acl.roles().cloned().map(StateRecord::Role)),
             Box::new(self.acl.tokens().cloned().map(StateRecord::Token)),

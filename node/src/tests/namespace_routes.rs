@@ -109,6 +109,12 @@ async fn scoped_routes_show_and_change_only_the_named_namespace() {
         let found = datacenter.get(&format!("/v1/carrack/leaves?ns=team-a&service={service}")).managed().ok().await;
         assert_eq!(found["Leaves"].as_array().map(Vec::len), Some(count), "{service}");
     }
+    let search = "/v1/carrack/leaves?service=team-a/of-team-a";
+    let sequence = datacenter.get(search).managed().ok().await["Leaves"][0]["Sequence"].as_u64().unwrap();
+    for (before, count) in [(sequence, 0), (sequence + 1, 1)] {
+        let page = datacenter.get(&format!("{search}&before={before}")).managed().ok().await;
+        assert_eq!(page["Leaves"].as_array().map(Vec::len), Some(count), "before {before}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

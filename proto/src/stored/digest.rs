@@ -1,7 +1,7 @@
 //! Digests of the whole replicated state. Replicas that have applied the same log entries have the same digest, whether
 //! they replayed the log or installed a snapshot.
 
-use carrack_authority::{State, id::Digest, state::StateRecord};
+use carrack_authority::{State, id::Digest};
 use sha2::{Digest as _, Sha256};
 
 use super::envelope::{EncodeError, Kind, Schema, encode_with};
@@ -28,7 +28,7 @@ pub fn summary_digest(state: &State) -> Result<Digest, EncodeError> {
     let schema = Schema::for_level(state.feature_level());
     let (mut sum, mut bytes) = (UnorderedDigest::default(), Vec::new());
     sum.add(&state.issuances().unexpired().to_le_bytes());
-    for record in state.to_records().filter(|record| !matches!(record, StateRecord::Issuance(_))) {
+    for record in state.to_records_with_issuances_after(u64::MAX) {
         bytes.clear();
         encode_with(&mut bytes, Kind::SnapshotRecords, schema, &record)?;
         sum.add(&bytes);

@@ -1,14 +1,15 @@
 //! `GET /v1/carrack/activity`: issuance and denials per minute, for the last hour. It needs no quorum.
 
 use axum::response::Response;
-use carrack_daemon::server::monitoring::denial_history::per_minute;
+use carrack_daemon::server::monitoring::denial_history::{minutes_ago, per_minute};
 use serde_json::json;
 
 use crate::http::{error::HttpError, request::context::RequestContext};
 
 pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let (view, now, context) = (call.local_view()?, call.now(), &call.api_state.context);
-    let issued = view.state().issuances().after(0).map(|record| (record.recorded_at, 1));
+    let times = view.state().issuances().before(u64::MAX).map(|record| record.recorded_at);
+    let issued = times.take_while(|time| *time > now || minutes_ago(*time, now).is_some()).map(|time| (time, 1));
     let activity = json!({
         "Time": now.to_string(),
         "Issued": per_minute(issued, now),

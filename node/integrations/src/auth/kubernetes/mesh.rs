@@ -123,7 +123,8 @@ impl Mesh {
     /// The check uses the issuance log, so it survives restarts. A review's digest covers the service account's UID, so
     /// two methods that reviewed the same account belong to the same cluster.
     fn method_change(&self, state: &State, current: &Name) -> Option<String> {
-        if self.configured_method.is_some() {
+        let is_other_method = |grant: &Grant| matches!(grant, Grant::Review(review) if review.method != *current);
+        if self.configured_method.is_some() || !state.issuances().grants().any(is_other_method) {
             return None;
         }
         let reviews = || {

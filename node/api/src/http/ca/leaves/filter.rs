@@ -1,12 +1,12 @@
 //! The search of `GET /v1/carrack/leaves`. It may scan every unexpired certificate, so it allocates nothing per record.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use carrack_authority::{
     State,
     id::{KeyId, NodeId, Serial},
     issuance::{Grant, IssuanceRecord, Keeper},
-    spiffe::{Identity, Name, SpiffePath},
+    spiffe::{Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
 };
 use uuid::Uuid;
@@ -101,14 +101,24 @@ impl LeafFilter {
         let issuers = state.issuers().filter(|it| is(&self.issuer, it.id) && is(&self.root, it.root)).map(|it| it.id);
         let issuers = (self.issuer.is_some() || self.root.is_some()).then(|| BTreeSet::from_iter(issuers));
         let server = state.members().find(|it| Some(it.name.as_str()) == self.node.as_deref()).map(|it| it.node);
-        let exact = self.serial.and_then(|serial| log.find(&serial));
-        let all = self.serial.is_none().then(|| log.before(self.before)).into_iter().flatten();
-        exact.into_iter().chain(all).filter(move |record| {
+        self.candidates(state).filter(move |record| {
             record.issuance.not_after >= now
                 && issuers.as_ref().is_none_or(|issuers| issuers.contains(&record.issuance.issuer))
                 && self.matches_fields(record, server)
                 && self.usage.is_none_or(|usage| usage.matches(record, now) && log.is_in_use(record))
         })
+    }
+
+    /// Returns the certificates that may match, newest first. A serial number or a service is looked up in an index.
+    fn candidates<'a>(&'a self, state: &'a State) -> Box<dyn Iterator<Item = &'a IssuanceRecord> + Send + 'a> {
+        let log = state.issuances();
+        if let Some(serial) = &self.serial {
+            return Box::new(log.find(serial).into_iter());
+        }
+        let service = self.service.as_ref().and_then(|text| Name::parse_service("service", text).ok());
+        let Some((service, cluster)) = service.zip(state.cluster()) else { return Box::new(log.before(self.before)) };
+        let id = SpiffeId::service(cluster.trust_domain.clone(), cluster.datacenter.clone(), service);
+        Box::new(log.for_identity(&Arc::new(Identity::Spiffe(id))).rev().skip_while(|it| it.sequence >= self.before))
     }
 
     /// `server` is the server that the `node` parameter names.
