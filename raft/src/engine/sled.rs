@@ -1,9 +1,9 @@
 //! The Raft log storage engine on sled 0.34.
 //!
 //! sled's `flush` does not call fsync on Linux (sled#1351), so the engine syncs a second descriptor of the database
-//! file and enforces write ordering. Values are limited to 4 KiB and batches to 128 changes, because sled's files
-//! otherwise grow without bound. A larger entry is split into parts, and the first part is written last. An entry
-//! without its first part was therefore never written completely.
+//! file and enforces write ordering. Values are limited to 4 KiB, because sled's files otherwise grow without bound. A
+//! larger entry is split into parts, and the first part is written last. sled recovers a prefix of its writes, so an
+//! entry without its first part was never written completely.
 
 #[cfg(target_os = "linux")]
 mod file_system;
@@ -24,9 +24,6 @@ use futures::future::BoxFuture;
 
 use super::{Engine, EngineError, IndexedEntry, Slot};
 
-/// Maximum number of changes in one sled batch. Measurements show that larger batches make sled's files grow without
-/// bound.
-const BATCH_CHANGES_MAX: usize = 128;
 /// Maximum size of a stored value. sled moves pages over 128 KiB into separate files, which the engine's fsync would
 /// not cover.
 const VALUE_BYTES_MAX: usize = 4096;
@@ -79,29 +76,15 @@ impl SledEngine {
         Ok(Self { database, log, slots, durable, weakness })
     }
 
-    fn change_log(&self, changes: &[Change]) -> Result<(), EngineError> {
-        for changes in changes.chunks(BATCH_CHANGES_MAX) {
-            let mut batch = sled::Batch::default();
-            for (key, value) in changes {
-                match value {
-                    Some(value) => batch.insert(key, value.as_slice()),
-                    None => batch.remove(key),
-                }
-            }
-            self.log.apply_batch(batch).map_err(failed("write the log"))?;
-        }
-        Ok(())
-    }
-
     /// Returns the log index and part number of every key from index `first` onward.
     fn keys(&self, first: u64) -> Result<Vec<(u64, u16)>, EngineError> {
         let keys = self.log.range(part_key(first, 0)..).keys();
         keys.map(|key| parse_key(&key.map_err(failed("read the log"))?)).collect()
     }
 
-    fn delete(&self, keys: impl Iterator<Item = (u64, u16)>) -> Result<(), EngineError> {
-        let changes: Vec<Change> = keys.map(|(index, part)| (part_key(index, part), None)).collect();
-        self.change_log(&changes)
+    fn delete(&self, mut keys: impl Iterator<Item = (u64, u16)>) -> Result<(), EngineError> {
+        keys.try_for_each(|(index, part)| self.log.remove(part_key(index, part)).map(drop))
+            .map_err(failed("write the log"))
     }
 
     /// Implements [`Engine::recover`], without catching panics.
@@ -153,12 +136,12 @@ impl SledEngine {
 }
 
 type Key = [u8; 10];
-type Change = (Key, Option<Vec<u8>>);
 
 impl Engine for SledEngine {
     fn append(&mut self, entries: &[IndexedEntry]) -> Result<(), EngineError> {
-        let changes: Vec<Change> = entries.iter().flat_map(|(index, bytes)| split_into_parts(*index, bytes)).collect();
-        self.change_log(&changes)
+        // A sled batch would cost a second synchronous write for its manifest, and large batches leak disk space.
+        let mut parts = entries.iter().flat_map(|(index, bytes)| split_into_parts(*index, bytes));
+        parts.try_for_each(|(key, value)| self.log.insert(key, value).map(drop)).map_err(failed("write the log"))
     }
 
     fn truncate_after(&mut self, last: Option<u64>) -> Result<(), EngineError> {
@@ -222,8 +205,8 @@ impl Engine for SledEngine {
     }
 }
 
-/// Splits an entry into parts and returns them as database changes, with the first part last.
-fn split_into_parts(index: u64, bytes: &[u8]) -> impl Iterator<Item = Change> {
+/// Splits an entry into parts and returns their keys and values, with the first part last.
+fn split_into_parts(index: u64, bytes: &[u8]) -> impl Iterator<Item = (Key, Vec<u8>)> {
     let parts = bytes.len().div_ceil(PART_BYTES_MAX).max(1);
     let count = u16::try_from(parts).expect("the envelope size limit keeps the number of parts within a u16");
     let length = u32::try_from(bytes.len()).expect("the envelope size limit keeps the entry length within a u32");
@@ -238,7 +221,7 @@ fn split_into_parts(index: u64, bytes: &[u8]) -> impl Iterator<Item = Change> {
         value.extend_from_slice(piece);
         let sum = checksum(&key, &value[4..]);
         value[..4].copy_from_slice(&sum.to_le_bytes());
-        (key, Some(value))
+        (key, value)
     })
 }
 

@@ -6,7 +6,7 @@ use tokio::{sync::watch, time::Duration};
 use super::{LogStore, Window};
 use crate::type_config::entry_bytes;
 
-/// Maximum number of entries purged in one step. sled batches hold 128 changes, and each step costs one sync.
+/// Maximum number of entries purged in one step. Each step costs one sync.
 const STEP_ENTRIES: usize = 256;
 /// A purge step ends once it covers this many bytes. Entries are stored in 4 KiB parts, and each part is a separate
 /// delete.
