@@ -157,14 +157,16 @@ impl LogStore {
 
     /// Prompts the writer to update the high-water file. Call it at least once per `INDEX_AGE_MAX`.
     pub(crate) fn tick(&self) {
+        let committed = self.window().committed;
         // The tick can be dropped if the queue is full, because the queued writes also update the file.
-        drop(self.shared.jobs.try_send(Job::Tick));
+        drop(self.shared.jobs.try_send(Job::Tick { committed }));
     }
 
     /// Flushes the queued writes and the high-water file, then closes the engine.
     pub(crate) async fn stop(&self) {
         let (done, stopped) = oneshot::channel();
-        if self.shared.jobs.send(Job::Stop { done }).await.is_ok() {
+        let committed = self.window().committed;
+        if self.shared.jobs.send(Job::Stop { committed, done }).await.is_ok() {
             // This cannot hang: the worker drops the sender however it exits.
             drop(stopped.await);
         }
@@ -257,11 +259,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+        // The next append or tick passes it to the writer, which saves a wake-up of that thread.
         self.window().committed = committed;
-        match committed {
-            Some(committed) => self.send(Job::Committed(committed)).await,
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
@@ -274,13 +274,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
-        {
+        let committed = {
             let mut window = self.window();
             for entry in &entries {
                 window.insert(entry.clone());
             }
-        }
-        self.send(Job::Append { entries, callback }).await
+            window.committed
+        };
+        self.send(Job::Append { entries, committed, callback }).await
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {

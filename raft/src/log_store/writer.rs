@@ -24,22 +24,20 @@ use crate::{
 /// Maximum number of jobs per sync. It bounds the latency of the first job, and is more than openraft ever queues.
 const JOBS_PER_COMMIT_MAX: usize = 256;
 
-/// A request to the log writer.
+/// A request to the log writer. `committed` is the last entry known to be committed.
 pub(super) enum Job {
     /// Appends entries to the log.
-    Append { entries: Vec<Entry>, callback: IOFlushed<TypeConfig> },
+    Append { entries: Vec<Entry>, committed: Option<LogId>, callback: IOFlushed<TypeConfig> },
     /// Persists a vote.
     Vote { vote: Vote, done: oneshot::Sender<()> },
     /// Deletes the entries after `last`.
     Truncate { last: Option<u64>, done: oneshot::Sender<()> },
     /// Deletes the entries up to and including `last`.
     Purge { last: LogId, purged: Arc<watch::Sender<Option<u64>>> },
-    /// Records the last entry known to be committed. No caller waits for this write.
-    Committed(LogId),
     /// Updates the high-water file if it is due.
-    Tick,
+    Tick { committed: Option<LogId> },
     /// Flushes pending writes and stops the writer.
-    Stop { done: oneshot::Sender<()> },
+    Stop { committed: Option<LogId>, done: oneshot::Sender<()> },
 }
 
 /// The log writer, which owns the storage engine and the high-water file.
@@ -50,10 +48,11 @@ pub(super) struct Writer {
     size_on_disk: Arc<AtomicU64>,
     /// Index of the last durable entry.
     durable: Arc<AtomicU64>,
-    /// The committed log ID that is still to be written, with the next append or tick. Persisting it lets a restarted
-    /// server apply entries without waiting for a leader. If a crash loses it, the state lacks the latest entries until
-    /// there is a leader.
+    /// The last entry known to be committed. Persisting it lets a restarted server apply entries without waiting for a
+    /// leader. If a crash loses it, the state lacks the latest entries until there is a leader.
     committed: Option<LogId>,
+    /// The value of `committed` that was last written.
+    written_committed: Option<LogId>,
 }
 
 /// The appends that the next sync makes durable.
@@ -71,7 +70,7 @@ impl Writer {
         size_on_disk: Arc<AtomicU64>,
         durable: Arc<AtomicU64>,
     ) -> Self {
-        Self { engine, high_water, fatal, size_on_disk, durable, committed: None }
+        Self { engine, high_water, fatal, size_on_disk, durable, committed: None, written_committed: None }
     }
 
     /// Processes jobs until the queue is closed or a `Stop` job arrives.
@@ -96,9 +95,11 @@ impl Writer {
     async fn process_jobs(&mut self, queue: &mut Vec<Job>) -> Result<Option<oneshot::Sender<()>>, LogError> {
         let mut group = AppendBatch::default();
         for job in queue.drain(..) {
+            if let Job::Append { committed, .. } | Job::Tick { committed } | Job::Stop { committed, .. } = job {
+                self.committed = self.committed.max(committed);
+            }
             match job {
-                Job::Append { entries, callback } => group.add(&entries, callback)?,
-                Job::Committed(committed) => self.committed = Some(committed),
+                Job::Append { entries, callback, .. } => group.add(&entries, callback)?,
                 other => {
                     self.commit(std::mem::take(&mut group)).await?;
                     if let Some(stopped) = self.process_single_job(other).await? {
@@ -128,18 +129,18 @@ impl Writer {
                 self.purge(last).await?;
                 purged.send_replace(Some(last.index));
             }
-            Job::Tick => {
+            Job::Tick { .. } => {
                 self.write_committed()?;
                 self.high_water.raise(None)?;
                 self.update_size_on_disk();
             }
-            Job::Stop { done } => {
+            Job::Stop { done, .. } => {
                 self.write_committed()?;
                 self.engine.sync().await?;
                 self.high_water.save()?;
                 return Ok(Some(done));
             }
-            Job::Append { .. } | Job::Committed(_) => {}
+            Job::Append { .. } => {}
         }
         Ok(None)
     }
@@ -175,9 +176,10 @@ impl Writer {
     }
 
     fn write_committed(&mut self) -> Result<(), LogError> {
-        if let Some(committed) = self.committed.take() {
+        if let Some(committed) = self.committed.filter(|_| self.committed != self.written_committed) {
             let record = stored::encode(Kind::Committed, Schema::FIRST, &log_id_to_stored(&committed))?;
             self.engine.put(Slot::Committed, &record)?;
+            self.written_committed = Some(committed);
         }
         Ok(())
     }
