@@ -8,6 +8,7 @@ mod batch;
 mod dispatch;
 mod in_flight;
 mod leader_probe;
+mod linger;
 
 use std::time::Duration;
 

@@ -28,6 +28,7 @@ use super::{
     batch::ProposalQueue,
     in_flight::{BatchCompletion, BatchRoute, InFlightBatch},
     leader_probe::LeaderProbe,
+    linger::Linger,
 };
 use crate::{
     applied::{AppliedState, StatePublisher},
@@ -62,6 +63,7 @@ struct DispatchLoop {
     entries: usize,
     forwards: usize,
     paused_until: Option<Instant>,
+    linger: Option<Linger>,
     leader_probe: LeaderProbe,
 }
 
@@ -77,6 +79,7 @@ impl Dispatcher {
             entries: 0,
             forwards: 0,
             paused_until: None,
+            linger: None,
             leader_probe: LeaderProbe::default(),
         };
         let mut arrived = Vec::new();
@@ -110,7 +113,8 @@ impl DispatchLoop {
     fn wake_at(&self) -> Option<Instant> {
         let has_place = self.forwards < self.dispatcher.limits.forwards;
         let leader_probe_at = self.leader_probe.wake_at().filter(|_| has_place);
-        let resume_at = self.paused_until.or(leader_probe_at).filter(|_| !self.waiting.is_empty());
+        let linger_until = self.linger.map(|linger| linger.deadline);
+        let resume_at = self.paused_until.or(linger_until).or(leader_probe_at).filter(|_| !self.waiting.is_empty());
         self.waiting.next_deadline().into_iter().chain(resume_at).min()
     }
 
@@ -121,6 +125,7 @@ impl DispatchLoop {
         }
         let now = Instant::now();
         if end.again.is_empty() {
+            self.linger = Linger::after_batch(end.size + self.waiting.len(), now - end.dispatched_at, now);
             self.leader_probe.reset();
             return;
         }
@@ -138,6 +143,10 @@ impl DispatchLoop {
             return;
         }
         self.paused_until = None;
+        self.linger.take_if(|linger| linger.is_over(self.waiting.len(), now));
+        if self.linger.is_some() {
+            return;
+        }
         let leadership = self.dispatcher.leadership.borrow().clone();
         if leadership.role == Role::Leader {
             self.leader_probe.reset();

@@ -1,7 +1,7 @@
 //! Tracks a batch of proposals in flight. The dispatcher is notified exactly once, however the batch completes.
 
 use carrack_authority::outcome::Outcome;
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::Instant};
 
 use super::{PendingProposal, ProposalResult, ProposeError};
 use crate::network::ForwardResult;
@@ -18,12 +18,16 @@ pub(super) enum BatchRoute {
 /// The notification that a batch has completed, with the proposals to retry.
 pub(super) struct BatchCompletion {
     pub(super) way: BatchRoute,
+    pub(super) size: usize,
+    pub(super) dispatched_at: Instant,
     pub(super) again: Vec<PendingProposal>,
 }
 
 /// A batch of proposals in flight. When it is dropped, the outcome of its remaining proposals counts as unknown.
 pub(super) struct InFlightBatch {
     way: BatchRoute,
+    size: usize,
+    dispatched_at: Instant,
     pending: Vec<PendingProposal>,
     again: Vec<PendingProposal>,
     /// The completion channel. It has capacity for every batch that can be in flight.
@@ -32,7 +36,7 @@ pub(super) struct InFlightBatch {
 
 impl InFlightBatch {
     pub(super) fn new(way: BatchRoute, pending: Vec<PendingProposal>, ended: mpsc::Sender<BatchCompletion>) -> Self {
-        Self { way, pending, again: Vec::new(), ended }
+        Self { way, size: pending.len(), dispatched_at: Instant::now(), pending, again: Vec::new(), ended }
     }
 
     pub(super) fn pending(&self) -> &[PendingProposal] {
@@ -69,9 +73,10 @@ impl InFlightBatch {
 impl Drop for InFlightBatch {
     fn drop(&mut self) {
         self.again.extend(std::mem::take(&mut self.pending).into_iter().filter_map(retry_if_safe));
+        let Self { way, size, dispatched_at, .. } = *self;
         // The channel is never full. It is closed only if the dispatcher has exited, and callers then see their reply
         // channels close.
-        drop(self.ended.try_send(BatchCompletion { way: self.way, again: std::mem::take(&mut self.again) }));
+        drop(self.ended.try_send(BatchCompletion { way, size, dispatched_at, again: std::mem::take(&mut self.again) }));
     }
 }
 
