@@ -23,7 +23,8 @@ pub struct Tuning {
     pub election_max: Duration,
     /// Number of log entries between snapshots.
     pub entries_per_snapshot: u64,
-    /// A snapshot is taken early when the commands applied since the last snapshot exceed this size.
+    /// A snapshot is taken early when the commands applied since the last snapshot exceed this size, and also a
+    /// quarter of the size of that snapshot.
     pub snapshot_at_bytes: usize,
     /// Number of entries retained after a snapshot covers them, for followers that lag slightly.
     pub entries_kept: u64,
@@ -56,7 +57,7 @@ impl Default for Tuning {
             election_min: Duration::from_millis(1000),
             election_max: Duration::from_millis(2000),
             entries_per_snapshot: 5000,
-            snapshot_at_bytes: 64 << 20,
+            snapshot_at_bytes: 16 << 20,
             entries_kept: 1000,
             bytes_kept: 32 << 20,
             bytes_kept_for_slow: 256 << 20,

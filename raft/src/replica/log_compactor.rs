@@ -19,6 +19,7 @@ use crate::{
     high_water::INDEX_AGE_MAX,
     log_store::{LogRetention, LogStore},
     network::Transfers,
+    snapshot::Snapshots,
     status::{Metrics, replication_from_metrics},
 };
 
@@ -28,17 +29,21 @@ const CHECK_INTERVAL: Duration = INDEX_AGE_MAX.checked_div(2).expect("the diviso
 /// Minimum pause between two purge steps. Each pause lasts as long as the preceding step, which leaves half of the disk
 /// time for appends.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// The log may grow to the size of the last snapshot divided by this number. A snapshot rewrites the whole state, so
+/// with a fixed threshold, its cost per command would grow with the state.
+const SNAPSHOT_TO_LOG_RATIO: u64 = 4;
 
 /// The background task that triggers snapshots and purges the log.
 pub(super) struct LogCompactor {
     pub(super) raft: Raft,
     pub(super) log: LogStore,
+    pub(super) snapshots: Snapshots,
     /// Outgoing snapshot transfers.
     pub(super) sending: Arc<Transfers>,
     /// Index up to which a purge is blocked by a follower that is still streaming those entries, or 0 if none is. That
     /// follower must switch to a snapshot.
     pub(super) purging: Arc<AtomicU64>,
-    /// A snapshot is triggered when the commands applied since the last snapshot exceed this size.
+    /// The minimum size of the commands applied since the last snapshot that triggers the next one.
     pub(super) snapshot_at_bytes: usize,
     /// Limits on the entries retained after a snapshot covers them.
     pub(super) keep: LogRetention,
@@ -69,7 +74,9 @@ impl LogCompactor {
             let metrics = metrics.borrow_watched();
             (metrics.snapshot.as_ref().map(|last| last.index), metrics.last_applied.as_ref().map(|last| last.index))
         };
-        let is_due = applied.is_some_and(|applied| self.log.bytes_between(snapshot, applied) > self.snapshot_at_bytes);
+        let share = usize::try_from(self.snapshots.current_bytes() / SNAPSHOT_TO_LOG_RATIO).unwrap_or(usize::MAX);
+        let threshold = self.snapshot_at_bytes.max(share);
+        let is_due = applied.is_some_and(|applied| self.log.bytes_between(snapshot, applied) > threshold);
         if is_due && let Err(error) = self.raft.trigger().snapshot().await {
             tracing::debug!(%error, "skipping the snapshot because the replica is stopping");
         }

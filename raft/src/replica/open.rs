@@ -230,6 +230,7 @@ impl Replica {
         let compactor = LogCompactor {
             raft: raft.clone(),
             log: log.clone(),
+            snapshots: snapshots.clone(),
             sending: sending.clone(),
             purging,
             snapshot_at_bytes: tuning.snapshot_at_bytes,
