@@ -13,6 +13,8 @@ use crate::ports::{Files, NewFile};
 
 /// Suffix of temporary files. A file with this suffix at startup is left over from an interrupted write.
 const UNFINISHED: &str = ".unfinished";
+/// A large file is synced in steps of this size. One large sync would delay the syncs of the Raft log on the same disk.
+const UNSYNCED_BYTES_MAX: usize = 1 << 20;
 
 /// Counter that keeps the names of temporary files unique.
 static NEXT_TEMPORARY_NUMBER: AtomicU64 = AtomicU64::new(0);
@@ -83,8 +85,14 @@ impl Files for Directory {
         let number = NEXT_TEMPORARY_NUMBER.fetch_add(1, Ordering::Relaxed);
         let unfinished = self.path.join(format!("{name}.{number}{UNFINISHED}"));
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
-        let new =
-            TemporaryFile { directory: self.clone(), file, unfinished, name: name.to_owned(), is_committed: false };
+        let new = TemporaryFile {
+            directory: self.clone(),
+            file,
+            unfinished,
+            name: name.to_owned(),
+            unsynced_bytes: 0,
+            is_committed: false,
+        };
         Ok(Box::new(new))
     }
 
@@ -109,12 +117,17 @@ struct TemporaryFile {
     file: File,
     unfinished: PathBuf,
     name: String,
+    unsynced_bytes: usize,
     is_committed: bool,
 }
 
 impl Write for TemporaryFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write(bytes)
+        if self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
+            self.file.sync_data()?;
+            self.unsynced_bytes = 0;
+        }
+        self.file.write(bytes).inspect(|written| self.unsynced_bytes += written)
     }
 
     fn flush(&mut self) -> io::Result<()> {

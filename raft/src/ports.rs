@@ -36,6 +36,9 @@ pub trait Entropy: Send + Sync {
 pub trait Workers: Send + Sync {
     /// Starts `work` in the background. `name` becomes the thread name.
     fn run(&self, name: &str, work: BoxFuture<'static, ()>) -> io::Result<()>;
+
+    /// Lets other threads run first. Long work that no request waits for calls this on its own worker.
+    fn lower_priority(&self) {}
 }
 
 /// A directory of files that are written atomically. A file appears complete after `replace` or `commit`, and is never
@@ -172,5 +175,31 @@ impl Workers for NamedThreads {
     fn run(&self, name: &str, work: BoxFuture<'static, ()>) -> io::Result<()> {
         let thread = std::thread::Builder::new().name(name.to_owned());
         thread.spawn(move || futures::executor::block_on(work)).map(drop)
+    }
+
+    /// Only Linux has a nice value per thread. Other systems would slow down the whole process.
+    #[cfg(target_os = "linux")]
+    fn lower_priority(&self) {
+        /// About a tenth of the CPU share of a normal thread, so the work also finishes under full load.
+        const NICE_INCREMENT: i32 = 10;
+        if let Err(error) = rustix::process::nice(NICE_INCREMENT) {
+            tracing::debug!(%error, "cannot lower the priority of a background thread");
+        }
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_calling_thread_gets_a_lower_priority() {
+        let nice = || rustix::process::getpriority_process(None).unwrap();
+        let before = nice();
+        let worker = std::thread::spawn(move || {
+            NamedThreads.lower_priority();
+            nice()
+        });
+        assert_eq!((worker.join().unwrap(), nice()), ((before + 10).min(19), before));
     }
 }

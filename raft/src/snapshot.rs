@@ -231,8 +231,9 @@ impl Builder {
         }
         let (meta, state, files) = (self.meta.clone(), self.state.clone(), self.snapshots.files.clone());
         let name = snapshot_file_name(&meta);
-        let file_name = name.clone();
+        let (file_name, workers) = (name.clone(), self.snapshots.workers.clone());
         let work = move || {
+            workers.lower_priority();
             let mut writer = Writer::new(files.create(&file_name).map_err(SnapshotError::Io)?);
             writer.write(&meta, &state)?;
             let (file, bytes) = writer.finish()?;
