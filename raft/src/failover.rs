@@ -1,7 +1,7 @@
 //! Starts an election early when the leader's process has exited.
 //!
 //! A follower normally waits for the leader's lease and an election timeout, because an unresponsive leader may only be
-//! slow. A slow leader's host still accepts connections, so a refused connection is evidence that the leader is gone.
+//! slow. A slow leader's host still accepts connections, so a refused connection is evidence that the leader is down.
 //! A mistake cannot violate safety: reads use ReadIndex instead of the lease, and the election starts with a pre-vote.
 
 use std::{error::Error, io, sync::Arc, time::Duration};
