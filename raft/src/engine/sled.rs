@@ -58,6 +58,7 @@ impl SledEngine {
         made.map_err(|error| broken(error.to_string()))?;
         wait_until_closed(path).map_err(|error| broken(error.to_string()))?;
         remove_partial_snapshots(path).map_err(|error| broken(error.to_string()))?;
+        remove_orphaned_settings(path).map_err(|error| broken(error.to_string()))?;
         order_writes(path);
         // sled panics on some kinds of corruption. Catching the panic is safe because no sled state is used afterwards.
         let opened = catch_unwind(AssertUnwindSafe(|| open_database(path)));
@@ -382,6 +383,18 @@ fn remove_partial_snapshots(path: &Path) -> std::io::Result<()> {
         if entry.file_name().to_str().is_some_and(|name| name.starts_with("snap.") && name.ends_with(".generating")) {
             std::fs::remove_file(entry.path())?;
         }
+    }
+    Ok(())
+}
+
+/// Deletes sled's settings file if there is no database file yet.
+///
+/// sled creates `conf` in two writes, and then creates `db`. After a crash between those writes, every later open
+/// would report corruption.
+fn remove_orphaned_settings(path: &Path) -> std::io::Result<()> {
+    let settings = path.join("conf");
+    if settings.try_exists()? && !path.join("db").try_exists()? {
+        std::fs::remove_file(settings)?;
     }
     Ok(())
 }

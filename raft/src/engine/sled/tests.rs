@@ -54,6 +54,19 @@ fn a_database_opens_after_an_interrupted_open() {
 }
 
 #[test]
+fn a_database_opens_after_an_interrupted_creation() {
+    let (complete, _engine) = engine();
+    let settings = std::fs::read(complete.path().join("conf")).unwrap();
+    // sled writes the settings and their four-byte checksum separately.
+    for length in [0, settings.len() - 4, settings.len()] {
+        let place = tempfile::tempdir().unwrap();
+        std::fs::write(place.path().join("conf"), &settings[..length]).unwrap();
+        assert_eq!(SledEngine::open(place.path()).unwrap().recover(None).unwrap(), []);
+        assert_eq!(std::fs::read(place.path().join("conf")).unwrap(), settings);
+    }
+}
+
+#[test]
 fn truncating_and_purging_leave_what_is_between() {
     let (_place, mut engine) = engine();
     let entries: Vec<IndexedEntry> = (1..=300).map(|index| entry(index, 5000)).collect();
