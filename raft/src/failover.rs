@@ -8,7 +8,10 @@ use std::{error::Error, io, sync::Arc, time::Duration};
 
 use carrack_authority::id::NodeId;
 use openraft::{async_runtime::WatchReceiver, errors::Fatal, raft::TransferLeaderRequest};
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::{Mutex, watch},
+    time::sleep,
+};
 
 use crate::{
     network::{LeaderContact, PeerChannels},
@@ -28,6 +31,7 @@ pub(crate) struct FailoverTask {
     pub(crate) raft: Raft,
     pub(crate) links: Arc<PeerChannels>,
     pub(crate) contact: Arc<LeaderContact>,
+    pub(crate) vote_lock: Arc<Mutex<()>>,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) tuning: Tuning,
 }
@@ -37,7 +41,7 @@ impl FailoverTask {
     pub(crate) async fn run(mut self) {
         let probe_after = self.tuning.heartbeat * MISSED_HEARTBEATS;
         while self.leadership.wait_for(|now| now.role == Role::Follower && now.leader.is_some()).await.is_ok() {
-            let vote = self.vote();
+            let vote = self.raft.metrics().borrow_watched().vote;
             let leader = NodeId(vote.leader_id.node_id);
             let silence = self.contact.since(leader).unwrap_or_default();
             if silence < probe_after {
@@ -51,10 +55,6 @@ impl FailoverTask {
             }
             sleep(probe_after).await;
         }
-    }
-
-    fn vote(&self) -> Vote {
-        self.raft.metrics().borrow_watched().vote
     }
 
     async fn has_exited(&self, leader: NodeId) -> bool {
@@ -80,6 +80,10 @@ impl FailoverTask {
             now.membership.voters.range(now.node..).filter(|voter| voter.0 != leader).map(|_| CAMPAIGN_SPACING).sum()
         };
         sleep(delay).await;
-        if self.vote() == vote { self.raft.trigger().elect(true).await } else { Ok(()) }
+        // A campaign after a vote for another follower would depose that follower. The metrics cannot rule this out,
+        // because they report a vote only after it is on disk.
+        let _no_vote_in_between = self.vote_lock.lock().await;
+        let current = self.raft.with_raft_state(|state| *state.vote_ref()).await?;
+        if current == vote { self.raft.trigger().elect(true).await } else { Ok(()) }
     }
 }

@@ -91,6 +91,8 @@ pub(crate) struct Core {
     pub(crate) snapshot_silence: Duration,
     sending: Arc<Transfers>,
     pub(crate) heard: Arc<LeaderContact>,
+    /// Held while this server handles a vote request or starts an early election, so that the two do not interleave.
+    pub(crate) vote_lock: Arc<tokio::sync::Mutex<()>>,
     pub(crate) tuning: Tuning,
     /// Time without contact after which this server considers the leader unreachable.
     silent_after: Duration,

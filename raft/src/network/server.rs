@@ -303,6 +303,7 @@ impl Raft for RpcService {
         let peer = self.peer(&request).await?;
         let (spoken, vote) = self.core.read::<VoteRequest<TypeConfig>>(request.into_inner())?;
         let candidate = vote.vote;
+        let _no_campaign_in_between = self.core.vote_lock.lock().await;
         let answer = self.core.raft.vote(check_sender(peer, &candidate, vote)?).await.map_err(internal)?;
         Ok(Response::new(spoken.encode(&answer).map_err(internal)?))
     }

@@ -219,10 +219,12 @@ impl Replica {
         tasks.spawn(watch_leadership(raft.clone(), clock.status(), leadership, fatal.clone()));
         tasks.spawn(send_heartbeats(raft.clone(), follow.clone(), tuning.heartbeat));
         let contact = Arc::<LeaderContact>::default();
+        let vote_lock = Arc::<tokio::sync::Mutex<()>>::default();
         let failover = FailoverTask {
             raft: raft.clone(),
             links: links.clone(),
             contact: contact.clone(),
+            vote_lock: vote_lock.clone(),
             leadership: follow.clone(),
             tuning: tuning.clone(),
         };
@@ -292,6 +294,7 @@ impl Replica {
             snapshot_silence: tuning.snapshot_silence,
             sending,
             heard: contact,
+            vote_lock,
             silent_after: LEADER_CONTACT_TIMEOUT_MIN.max(tuning.election_max * 2),
             tuning,
             agents: OnceLock::new(),

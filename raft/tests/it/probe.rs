@@ -4,6 +4,7 @@
 use std::{
     io::{self, Read, Write},
     sync::{Arc, Condvar, Mutex},
+    time::Duration,
 };
 
 use carrack_raft::{
@@ -25,6 +26,7 @@ pub(crate) struct Seen {
     pub(crate) waiting: usize,
     is_held: bool,
     skips_digests: bool,
+    sync_delay: Duration,
 }
 
 #[derive(Default)]
@@ -47,6 +49,11 @@ impl Probe {
     /// While this is set, no server computes a digest of its state, so differing states are not detected.
     pub(crate) fn skip_digests(&self, skips_digests: bool) {
         self.seen.lock().unwrap().skips_digests = skips_digests;
+    }
+
+    /// Makes every later sync of a Raft log or vote take at least `delay`.
+    pub(crate) fn delay_syncs(&self, delay: Duration) {
+        self.seen.lock().unwrap().sync_delay = delay;
     }
 
     /// Blocks the thread, as a slow disk does.
@@ -145,6 +152,7 @@ impl Engine for Probed<SledEngine> {
     }
 
     fn sync(&mut self) -> BoxFuture<'_, Result<(), EngineError>> {
+        std::thread::sleep(self.1.seen().sync_delay);
         self.0.sync()
     }
 
