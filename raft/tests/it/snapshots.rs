@@ -162,10 +162,11 @@ async fn snapshots_by_size_come_again_and_again_and_not_for_what_is_kept_behind_
     let tuning = Tuning { snapshot_at_bytes: 512 << 10, bytes_kept: 1 << 20, ..quick() };
     let cluster = Cluster::formed(1, tuning).await;
     let replica = cluster.replica(1);
-    for round in 0..3 {
+    for _ in 0..3 {
         let mut written = Vec::new();
         for number in 0..10 {
-            written.push(replica.propose(largest_policy(round * 10 + number), soon()).await.unwrap().index);
+            // A repeated policy is logged but rejected. New ones would grow the state, and with it the threshold.
+            written.push(replica.propose(largest_policy(number), soon()).await.unwrap().index);
         }
         until("a snapshot by size", || replica.status().snapshot >= Some(written[5])).await;
         until("a short log", || replica.status().log_bytes_in_memory < 2 << 20).await;
