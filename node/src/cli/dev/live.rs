@@ -95,6 +95,8 @@ struct RotationReporter {
     phase: Option<String>,
     shown: Vec<String>,
     reported_at: Instant,
+    /// Whether the last report counted a successful handshake. A phase can begin before the first one.
+    has_reported_handshakes: bool,
     is_over: bool,
     numbers: RotationIds,
 }
@@ -107,6 +109,7 @@ impl RotationReporter {
             phase: None,
             shown: Vec::new(),
             reported_at: Instant::now(),
+            has_reported_handshakes: false,
             is_over: false,
             numbers: (None, None),
         }
@@ -137,8 +140,10 @@ impl RotationReporter {
         };
         let state: Vec<String> = [progress(status, 0.0)].into_iter().chain(remaining_leaf_lines(status)).collect();
         let mut shown = self.shown.clone();
-        let is_due =
-            !changed_lines(&state, &mut shown).is_empty() && now.duration_since(self.reported_at) >= REPORT_INTERVAL;
+        let has_handshakes = look.shaken > 0;
+        let has_changed =
+            !changed_lines(&state, &mut shown).is_empty() || has_handshakes != self.has_reported_handshakes;
+        let is_due = has_changed && now.duration_since(self.reported_at) >= REPORT_INTERVAL;
         if is_due || self.phase.as_ref() != Some(&phase) {
             let (first, left) = state.split_at(1);
             lines.push(format!("{}; {}", first[0], look.line()));
@@ -147,6 +152,7 @@ impl RotationReporter {
                 lines.extend(self.view.summary(seen).into_iter().skip(1));
             }
             (self.phase, self.shown, self.reported_at) = (Some(phase), shown, now);
+            self.has_reported_handshakes = has_handshakes;
         }
         lines
     }
@@ -213,6 +219,17 @@ mod tests {
             ]
         );
         assert!(live.is_over && live.numbers == (None, Some(7)));
+    }
+
+    #[test]
+    fn a_phase_that_was_reported_without_handshakes_is_reported_again_with_them() {
+        let (mut live, start) = live(false);
+        let paused = status(rotation("paused"), Value::Null, 0);
+        let mut report = |seconds, shaken| live.report(&paused, &seen(shaken), start + Duration::from_secs(seconds));
+        assert_eq!(report(0, 100), ["rotation 7: paused; handshakes: 0 succeeded, 0 failed"]);
+        assert_eq!(report(1, 100), Vec::<String>::new());
+        assert_eq!(report(2, 150), ["rotation 7: paused; handshakes: 50/s, 50 succeeded, 0 failed"]);
+        assert_eq!(report(3, 200), Vec::<String>::new());
     }
 
     #[test]
