@@ -46,6 +46,7 @@ mod proxies;
 mod proxy_failures;
 mod recovery_key;
 mod restart;
+mod revoked_root;
 mod rotation;
 mod secrets;
 mod server_ca;

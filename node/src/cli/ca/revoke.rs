@@ -12,7 +12,7 @@ use super::confirmation::{Change, Confirmation};
 use crate::cli::{
     ca::{
         rotation::revoked_issuer_advice,
-        rotation_status::{fetch, fetch_from_primary},
+        rotation_status::{Root, fetch, fetch_from_primary},
     },
     client::Client,
     error::CliError,
@@ -53,13 +53,31 @@ pub(super) async fn revoke_root(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
+    // The revocation deletes the record of the cross-signed certificate. A failure to read it must not stop the revocation.
+    let before = fetch_from_primary(client).await;
     client.write(ROOT_REVOCATION, &json!({ "RootID": root, "Reason": reason, "Force": force })).await?;
+    match before {
+        Ok((status, _)) => status.cross_signer_of(root).iter().for_each(|it| output.note(&cross_signer_warning(it))),
+        Err(error) => output.note(&format!(
+            "cannot check whether a root in the trust bundle cross-signed the revoked root ({error}); if one did, \
+             revoke it too"
+        )),
+    }
     let confirmation = Confirmation::wait(Change::RootRevocation, client).await;
     if output.format() == Format::Json {
         return output.json(&confirmation.added_to(json!({ "Revoked": root })));
     }
     output.line(&format!("The root {} is removed from the trust bundle {}.", visible(root), confirmation.scope()))?;
     confirmation.print(output)
+}
+
+fn cross_signer_warning(signer: &Root) -> String {
+    let rotate = if signer.phase == "retired" { "" } else { "`carrack ca rotate` and then " };
+    format!(
+        "verifiers still accept certificates under the revoked root, because root {0} cross-signed it and is in the \
+         trust bundle. To have them rejected, run {rotate}`carrack ca revoke --root {0}`",
+        signer.id
+    )
 }
 
 /// The response to revoking a compromised server.

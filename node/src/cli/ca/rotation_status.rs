@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use carrack_authority::error_text::counted;
+use carrack_authority::id::KeyId;
 use carrack_authority::spiffe::{SpiffeId, SpiffePath};
 use serde::Deserialize;
 use serde_json::Value;
@@ -227,6 +228,15 @@ impl CaStatus {
     /// each.
     pub(crate) fn unattended_lines(&self) -> Vec<String> {
         self.roots.iter().flat_map(unattended_lines).collect()
+    }
+
+    /// Returns the root that cross-signed the root `id`, if both are in the trust bundle.
+    pub(crate) fn cross_signer_of(&self, id: &str) -> Option<&Root> {
+        let find = |id: &str| {
+            let id = id.parse::<KeyId>().ok()?;
+            self.roots.iter().find(|root| root.id.parse::<KeyId>().is_ok_and(|other| other == id))
+        };
+        find(find(id)?.bridge.as_ref()?["SignedByRootID"].as_str()?)
     }
 
     /// Returns one line for each root that has a revoked issuer, with the steps that remove the root.
