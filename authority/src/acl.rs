@@ -1,12 +1,15 @@
 //! Access control: the subset of Consul's ACL tokens, policies and roles that is needed to issue certificates and
 //! operate the cluster.
 
+pub mod annotations;
+pub mod built_in;
 pub mod hcl;
 pub mod namespace;
 pub mod policy;
 pub mod resolve;
 pub mod role;
 pub mod rules;
+pub mod secrets;
 mod store;
 pub mod token;
 

@@ -1,6 +1,7 @@
 //! The commands in the Raft log. The proposer parses all input first and puts the results in the command, so applying a
 //! command involves no parsing.
 
+mod bootstrap;
 mod kinds;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -8,8 +9,9 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+pub use self::bootstrap::Bootstrap;
 use crate::{
-    acl::{AccessorId, Policy, PolicyId, Role, RoleId, Token},
+    acl::{AccessorId, Policy, PolicyId, Role, RoleId, Token, annotations::AnnotatedObject, secrets::TokenSecretKey},
     agent::{AgentToken, LaggingAgents},
     ca_config::CaConfig,
     external_ca::{ExternalProvider, RequestedRoot},
@@ -17,12 +19,13 @@ use crate::{
         AdmitDatacenter, Datacenter, DatacenterInfo, FederationToken, KnownServers, RemoteIssuer, ReplicationUpdate,
     },
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial},
+    import::ImportStep,
     intention::{Intention, Party},
     issuance::Issuance,
     issuer::{IssuerRequest, SignedIssuer},
     levels::readers::Reader,
     login::{AuthMethod, BindingRule},
-    member::{Addresses, AdmitServer, JoinToken, Member, ServerCertificate, ServerCertificateRequest},
+    member::{Addresses, AdmitServer, JoinToken, ServerCertificate, ServerCertificateRequest},
     partners::BundleHost,
     restore::RestoreChunk,
     root::{Ca, CrossCert, NewRoot, SealedKey},
@@ -50,26 +53,6 @@ pub struct Proposal {
     /// The proposing server. For a forwarded command, the receiver sets this to the authenticated TLS peer.
     pub proposer: NodeId,
     pub command: Command,
-}
-
-/// The initial state of a new datacenter.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Bootstrap {
-    /// The ID of this Raft cluster.
-    pub cluster: Uuid,
-    pub datacenter: Name,
-    /// The SPIFFE trust domain of all identities.
-    pub trust_domain: TrustDomain,
-    /// The feature level of the first server.
-    pub feature_level: FeatureLevel,
-    /// The operator's age recipients for recovery. Every root key is also sealed to them.
-    pub recovery: Option<String>,
-    /// The first server, with its certificate.
-    pub member: Member,
-    /// The root of the server CA.
-    pub server_root: NewRoot,
-    /// The CA configuration. A secondary uses it until it has replicated the primary's.
-    pub config: CaConfig,
 }
 
 /// A requested change to the replicated state.
@@ -590,4 +573,18 @@ pub enum Command {
         token: Token,
         subject: String,
     },
+    /// Creates or updates an ACL object, and replaces its annotations.
+    PutAnnotated {
+        /// The object's current revision, or zero if the object must not exist yet.
+        expected: Revision,
+        object: Box<AnnotatedObject>,
+    },
+    /// Creates or reseals the key that encrypts token secrets. `None` deletes the key and every encrypted secret.
+    SetTokenSecretKey {
+        /// The current key's revision, or zero if there must be none.
+        expected: Revision,
+        key: Option<Box<TokenSecretKey>>,
+    },
+    /// Takes one step of an import from Consul.
+    Import(ImportStep),
 }

@@ -117,6 +117,12 @@ pub const SERVER_NAMES: FeatureLevel = THIRD;
 /// The feature level from which Raft entries carry the origin of their commands, login tokens keep their verified
 /// identity, and policies can have an `audit` rule.
 pub const AUDIT: FeatureLevel = THIRD;
+/// The feature level from which ACL objects have annotations, and token secrets can be stored encrypted.
+pub const ANNOTATIONS: FeatureLevel = THIRD;
+/// The feature level from which the policy `builtin/global-read-only` exists.
+pub const READ_ONLY_POLICY: FeatureLevel = THIRD;
+/// The feature level from which a datacenter can import from Consul.
+pub const IMPORT: FeatureLevel = THIRD;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -248,6 +254,8 @@ impl Command {
             | Self::DismissLostServers => TAKEOVER,
             Self::ActivateJoinSecret { .. } | Self::DisableJoinSecret | Self::AdmitServerWithSecret(_) => JOIN_SECRETS,
             Self::PutLoginToken { .. } => AUDIT,
+            Self::PutAnnotated { .. } | Self::SetTokenSecretKey { .. } => ANNOTATIONS,
+            Self::Import(_) => IMPORT,
         }
     }
 }
@@ -320,6 +328,8 @@ impl StateRecord {
             Self::UnloggedRoot(_) => UNLOGGED_ROOTS,
             Self::JoinSecrets(_) => JOIN_SECRETS,
             Self::LoginSubject(..) => AUDIT,
+            Self::Annotations(..) | Self::TokenSecretKey(_) => ANNOTATIONS,
+            Self::Migration(_) | Self::Imported(..) => IMPORT,
         }
     }
 }

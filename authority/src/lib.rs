@@ -14,6 +14,7 @@ pub mod external_ca;
 pub mod federation;
 pub mod formation;
 pub mod id;
+pub mod import;
 pub mod intention;
 pub mod issuance;
 pub mod issuer;

@@ -4,6 +4,7 @@
 mod acknowledgements;
 mod acl;
 mod agents;
+mod annotations;
 mod apply_context;
 mod banned_roots;
 mod check;
@@ -16,6 +17,7 @@ mod external_ca;
 mod federation;
 mod growth;
 mod handback;
+mod import;
 mod intentions;
 mod issuances;
 mod issuers;
@@ -72,6 +74,7 @@ use crate::{
     external_ca::{ExternalProvider, RequestedRoot},
     federation::{ChangeHistory, Datacenter, FederationToken, KnownServers, RemoteIssuer, ReplicationProgress, Table},
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision},
+    import::{ImportKey, ImportStatus, Migration},
     intention::{Intentions, Party},
     issuance::IssuanceLog,
     issuer::{Issuer, IssuerRequest},
@@ -238,6 +241,8 @@ pub struct State {
     superseded_by: Option<Name>,
     /// The roots that may have certificates that are not in the issuance log.
     unlogged_roots: OrdSet<KeyId>,
+    migration: Option<Arc<Migration>>,
+    imported: OrdMap<ImportKey, ImportStatus>,
     pub(crate) histories: Histories,
     modified: OrdMap<WatchKey, Revision>,
     /// The last revision of each destination whose name contains uppercase letters, indexed by its case-insensitive
@@ -349,6 +354,11 @@ impl State {
             Command::BootstrapAcl { token, reset } => self.bootstrap_acl(change, token, *reset),
             Command::PutToken { expected, token } => self.put_token(change, *expected, token),
             Command::PutLoginToken { token, subject } => self.put_login_token(change, token, subject),
+            Command::PutAnnotated { expected, object } => self.put_annotated(change, *expected, object),
+            Command::SetTokenSecretKey { expected, key } => {
+                self.set_token_secret_key(change, *expected, key.as_deref())
+            }
+            Command::Import(step) => self.import(change, step),
             Command::DeleteToken { accessor } => self.delete_token(change, *accessor),
             Command::PutPolicy { expected, policy } => self.put_policy(change, *expected, policy),
             Command::DeletePolicy { policy } => self.delete_policy(change, *policy),

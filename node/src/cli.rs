@@ -17,6 +17,7 @@ pub mod federation;
 pub mod files;
 mod generated;
 mod id_prefixes;
+mod import;
 pub mod intention;
 pub mod issuance;
 mod jwt;
@@ -121,6 +122,9 @@ pub enum Command {
     /// Save, inspect, restore and recover backups of a datacenter
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
+    /// Migrate from Consul: import its ACLs, intentions and root
+    #[command(subcommand)]
+    Import(import::ImportCommand),
     /// Compare cluster time (the timestamps in the Raft log) with the servers' clocks, and correct it
     #[command(subcommand)]
     Clock(clock::ClockCommand),
@@ -272,6 +276,9 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
         Command::Snapshot(snapshot::SnapshotCommand::Inspect(arguments)) => arguments.run(output),
         Command::Snapshot(snapshot::SnapshotCommand::Recover(arguments)) => arguments.run(output),
         command => {
+            if let Command::Import(import) = command {
+                import.use_consul_variables(environment);
+            }
             let client = connect()?;
             block_on(async {
                 id_prefixes::expand(command, &client, output).await?;
@@ -297,6 +304,7 @@ async fn run_remote_command(command: &Command, client: &Client, output: &mut Out
         Command::Token(command) => command.run(client, output).await,
         Command::Upgrade(command) => command.run(client, output).await,
         Command::Snapshot(command) => command.run(client, output).await,
+        Command::Import(command) => command.run(client, output).await,
         Command::Clock(command) => command.run(client, output).await,
         Command::Federation(command) => command.run(client, output).await,
         Command::Ca(command) => command.run(client, output).await,

@@ -1,6 +1,7 @@
 //! The routes, asked as clients ask them, on a server that is a whole datacenter of its own.
 
 mod acl;
+mod acl_annotations;
 mod acl_roles;
 mod agent;
 mod ca;
@@ -8,6 +9,7 @@ mod ca_rotation;
 mod carrack_api;
 mod consul_api;
 mod datacenter;
+mod import;
 mod intentions;
 mod logins;
 mod manual;

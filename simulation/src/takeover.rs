@@ -4,6 +4,7 @@
 //! a datacenter never loses a committed entry. Each table of each secondary lags by a random amount.
 
 mod datacenter;
+mod migration;
 mod operator;
 mod wan;
 
@@ -42,7 +43,7 @@ pub fn run(seed: Seed) -> Result<(), Violation> {
         (0..federation.random.random_range(0..STEPS)).try_for_each(|_| federation.step())?;
         federation.converge()?;
     }
-    Ok(())
+    migration::run(seed)
 }
 
 fn ensure(holds: bool, invariant: &str, text: impl FnOnce() -> String) -> Result<(), Violation> {

@@ -3,7 +3,6 @@
 
 mod chart;
 mod consul;
-mod processes;
 mod vault;
 
 use std::{any::Any, fs, num::NonZero, path::PathBuf, process::Command, sync::Arc, thread, time::Duration};

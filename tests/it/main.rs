@@ -58,7 +58,7 @@ mod startup;
 mod status_problems;
 mod survivor;
 mod tables;
-mod terraform;
+mod token_secrets;
 mod trust;
 mod user_text;
 mod vault_issuer;

@@ -21,6 +21,7 @@ pub mod mesh_ca;
 pub mod openssl;
 pub mod platform;
 pub mod ports;
+pub mod processes;
 pub mod program;
 pub mod proxy;
 pub mod raw;

@@ -21,19 +21,24 @@ pub fn find(name: &str, package: &str) -> anyhow::Result<PathBuf> {
     if let Some(own) = on_path(name) {
         return Ok(own);
     }
+    Ok(install(package)?.join("bin").join(name))
+}
+
+/// Installs a conda-forge package unless it is already installed, and returns its directory.
+pub fn install(package: &str) -> anyhow::Result<PathBuf> {
     let directory = binary::target_directory().join("foreign");
     fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
     let lock = fs::File::create(directory.join("programs.lock"))?;
     lock.lock().context("waiting for another run that installs a program")?;
     let environment = directory.join(package);
-    let (program, stamp) = (environment.join("bin").join(name), environment.join("installed"));
+    let stamp = environment.join("installed");
     if !stamp.exists() {
         let install = ["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"];
         let installed = Command::new("micromamba").args(install).arg(&environment).arg(package).output();
         let Output { status, stderr, .. } =
-            installed.with_context(|| format!("`{name}` is missing: put it or `micromamba` on PATH"))?;
+            installed.with_context(|| format!("cannot install {package}: put `micromamba` on PATH"))?;
         ensure!(status.success(), "micromamba cannot install {package}: {}", String::from_utf8_lossy(&stderr));
         fs::write(&stamp, package)?;
     }
-    Ok(program)
+    Ok(environment)
 }

@@ -10,6 +10,8 @@ use crate::{acl::rules::Rule, id::Revision, spiffe::Name};
 
 /// The name of the built-in policy that grants every permission.
 pub const GLOBAL_MANAGEMENT: &str = "global-management";
+/// The name of the built-in policy that grants read access.
+pub const GLOBAL_READ_ONLY: &str = "builtin/global-read-only";
 /// Maximum number of policies in a datacenter.
 pub const POLICIES_MAX: usize = 10_000;
 /// Maximum length of a policy's HCL text.
@@ -24,6 +26,8 @@ impl PolicyId {
     /// The built-in `global-management` policy, which allows everything and always exists. The ID is the same as in
     /// Consul.
     pub const GLOBAL_MANAGEMENT: Self = Self(Uuid::from_u128(1));
+    /// The built-in `builtin/global-read-only` policy. The ID is the same as in Consul.
+    pub const GLOBAL_READ_ONLY: Self = Self(Uuid::from_u128(2));
 
     /// Returns whether the ID is in the range that Consul reserves.
     pub const fn is_reserved(self) -> bool {

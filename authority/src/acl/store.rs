@@ -5,7 +5,12 @@ use std::{ops::Bound, sync::Arc};
 use imbl::{OrdMap, OrdSet};
 use uuid::Uuid;
 
-use super::{AccessorId, Policy, PolicyId, Role, RoleId, Token, namespace::record_name};
+use super::{
+    AccessorId, Policy, PolicyId, Role, RoleId, Token,
+    annotations::{AclObjectId, Annotations},
+    namespace::record_name,
+    secrets::TokenSecretKey,
+};
 use crate::{
     id::{Digest, Revision},
     spiffe::Name,
@@ -34,6 +39,9 @@ pub struct Acl {
     /// The roles that represent namespaces, by name.
     namespaces: OrdMap<String, RoleId>,
     pub(crate) bootstrapped: Revision,
+    /// The annotations that are not empty, including those of auth methods and binding rules.
+    pub(crate) annotations: OrdMap<AclObjectId, Arc<Annotations>>,
+    pub(crate) secret_key: Option<Arc<TokenSecretKey>>,
 }
 
 impl Acl {
@@ -54,6 +62,7 @@ impl Acl {
 
     pub(crate) fn delete_token(&mut self, accessor: AccessorId) -> Option<Arc<Token>> {
         self.login_subjects.remove(&accessor);
+        self.annotations.remove(&AclObjectId::Token(accessor));
         self.remove_token_record(accessor)
     }
 
@@ -78,12 +87,17 @@ impl Acl {
     }
 
     pub(crate) fn put_policy(&mut self, policy: Arc<Policy>) {
-        self.delete_policy(policy.id);
+        self.remove_policy_record(policy.id);
         self.by_name.insert(policy.name.clone(), policy.id);
         self.policies.insert(policy.id, policy);
     }
 
     pub(crate) fn delete_policy(&mut self, id: PolicyId) -> Option<Arc<Policy>> {
+        self.annotations.remove(&AclObjectId::Policy(id));
+        self.remove_policy_record(id)
+    }
+
+    fn remove_policy_record(&mut self, id: PolicyId) -> Option<Arc<Policy>> {
         let policy = self.policies.remove(&id)?;
         // If two policies were renamed in sequence, the name may already belong to the other policy.
         if self.by_name.get(&policy.name) == Some(&id) {
@@ -93,7 +107,7 @@ impl Acl {
     }
 
     pub(crate) fn put_role(&mut self, role: Arc<Role>) {
-        self.delete_role(role.id);
+        self.remove_role_record(role.id);
         self.roles_by_name.insert(role.name.clone(), role.id);
         if role.of_namespace.is_some() {
             self.namespaces.insert(role.name.clone(), role.id);
@@ -102,6 +116,11 @@ impl Acl {
     }
 
     pub(crate) fn delete_role(&mut self, id: RoleId) -> Option<Arc<Role>> {
+        self.annotations.remove(&AclObjectId::Role(id));
+        self.remove_role_record(id)
+    }
+
+    fn remove_role_record(&mut self, id: RoleId) -> Option<Arc<Role>> {
         let role = self.roles.remove(&id)?;
         // If two roles were renamed in sequence, the name may already belong to the other role.
         if self.roles_by_name.get(&role.name) == Some(&id) {
@@ -229,6 +248,15 @@ impl Acl {
 
     pub fn role_count(&self) -> usize {
         self.roles.len()
+    }
+
+    pub fn annotations(&self, id: &AclObjectId) -> Option<&Annotations> {
+        self.annotations.get(id).map(|annotations| &**annotations)
+    }
+
+    /// Returns the key that encrypts token secrets, if this datacenter stores them.
+    pub const fn secret_key(&self) -> Option<&Arc<TokenSecretKey>> {
+        self.secret_key.as_ref()
     }
 
     /// Returns the revision at which the ACL system was bootstrapped, or zero if it has not been.

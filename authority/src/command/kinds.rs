@@ -33,6 +33,9 @@ impl Command {
             | Self::BootstrapAcl { .. }
             | Self::PutToken { .. }
             | Self::PutLoginToken { .. }
+            | Self::Import(_)
+            | Self::PutAnnotated { .. }
+            | Self::SetTokenSecretKey { .. }
             | Self::DeleteToken { .. }
             | Self::PutPolicy { .. }
             | Self::DeletePolicy { .. }

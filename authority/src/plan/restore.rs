@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use self::records::{DnsNames, Restorable};
 use crate::{
     State,
-    acl::{PolicyId, Role},
+    acl::Role,
     intention::{Intention, Party},
     login::{AuthMethod, BindingRule},
     restore::RestoreChange,
@@ -136,7 +136,7 @@ impl Planner<'_> {
     fn without_dangling_links(&self, saved: &Role) -> Role {
         let (acl, mut role) = (self.backup.acl(), saved.clone());
         if self.current.acl().role(role.id).is_none_or(|found| found.content() != role.content()) {
-            role.policies.retain(|id| *id == PolicyId::GLOBAL_MANAGEMENT || acl.policy(*id).is_some());
+            role.policies.retain(|id| self.backup.policy(*id).is_some());
             role.of_namespace.iter_mut().for_each(|namespace| namespace.roles.retain(|id| acl.role(*id).is_some()));
         }
         role

@@ -403,6 +403,7 @@ pub fn prune(state: &State, now: Timestamp) -> (Vec<PrunableRoot>, Option<Timest
         }
         let ends = depends.iter().filter_map(|depends| match depends {
             RootDependency::Leaves { until, .. } | RootDependency::NoFence { until, .. } => Some(*until),
+            RootDependency::Consul { until } => *until,
             RootDependency::NotRetired => None,
         });
         look_again = ends.chain(look_again).min();

@@ -5,6 +5,7 @@ use std::{fmt, sync::Arc};
 
 use crate::{
     State,
+    acl::secrets::TokenSecretKey,
     external_ca::{ExternalProvider, RequestedRoot},
     id::NodeId,
     root::{Ca, Root, SealedKey},
@@ -19,6 +20,7 @@ pub enum SealedRecord {
     Provider(Arc<ExternalProvider>),
     /// A root that is waiting for a company CA's signature, whose private key is sealed.
     RequestedRoot(Arc<RequestedRoot>),
+    TokenSecretKey(Arc<TokenSecretKey>),
 }
 
 impl SealedRecord {
@@ -26,6 +28,7 @@ impl SealedRecord {
     pub fn key(&self) -> Option<&SealedKey> {
         match self {
             Self::Root(_, root) => root.made.sealed_key.as_ref(),
+            Self::TokenSecretKey(key) => Some(&key.sealed),
             Self::Provider(provider) => Some(&provider.settings),
             Self::RequestedRoot(requested) => requested.sealed_key.as_ref(),
         }
@@ -37,6 +40,7 @@ impl fmt::Display for SealedRecord {
         match self {
             Self::Root(Ca::Mesh, root) => write!(f, "the key of root {}", root.made.id),
             Self::Root(Ca::Server, root) => write!(f, "the key of the server CA's root {}", root.made.id),
+            Self::TokenSecretKey(_) => f.write_str("the key for token secrets"),
             Self::Provider(provider) => write!(f, "the settings of the CA provider `{}`", provider.id),
             Self::RequestedRoot(requested) => write!(f, "the key of the requested root {}", requested.key),
         }
@@ -58,7 +62,8 @@ pub fn sealed_records(state: &State) -> impl Iterator<Item = SealedRecord> + '_ 
     let roots = [Ca::Server, Ca::Mesh].into_iter();
     let roots = roots.flat_map(|ca| state.roots(ca).bundle().into_iter().map(move |root| SealedRecord::Root(ca, root)));
     let providers = state.external_providers().cloned().map(SealedRecord::Provider);
-    roots.chain(providers).chain(state.requested_root().cloned().map(SealedRecord::RequestedRoot))
+    let token_key = state.acl().secret_key().cloned().map(SealedRecord::TokenSecretKey);
+    roots.chain(providers).chain(state.requested_root().cloned().map(SealedRecord::RequestedRoot)).chain(token_key)
 }
 
 /// Returns the secrets that must be resealed.

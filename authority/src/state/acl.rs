@@ -6,6 +6,8 @@ use super::{ApplyContext, State, check};
 use crate::{
     acl::{
         AccessorId, NodeIdentity, Policy, PolicyId, Role, RoleId, ServiceIdentity, Token,
+        annotations::AclObjectId,
+        built_in::{global_management, global_read_only},
         namespace::split,
         policy::{DESCRIPTION_BYTES_MAX, POLICIES_MAX, POLICY_NAME_BYTES_MAX, RULES_BYTES_MAX},
         resolve::Authorizer,
@@ -14,7 +16,7 @@ use crate::{
     },
     federation::Table,
     id::Revision,
-    levels::{PERMISSIONS, ROLES},
+    levels::{PERMISSIONS, READ_ONLY_POLICY, ROLES},
     login::SUBJECT_BYTES_MAX,
     outcome::{Outcome, Rejection, WatchKey},
     time::Timestamp,
@@ -145,6 +147,7 @@ impl State {
             }
         }
         if let Some(gone) = self.acl.delete_token(accessor) {
+            self.revoke_import(AclObjectId::Token(accessor));
             change.note_deletion(accessor.0, gone.modified);
             change.touch(WatchKey::Tokens);
             change.touch(WatchKey::Token(accessor));
@@ -214,6 +217,15 @@ impl State {
         self.acl.token(token.accessor, self.now).is_some_and(|found| found.secret == token.secret)
     }
 
+    /// Returns a stored or built-in policy.
+    pub fn policy(&self, id: PolicyId) -> Option<&Policy> {
+        match id {
+            PolicyId::GLOBAL_MANAGEMENT => Some(global_management()),
+            PolicyId::GLOBAL_READ_ONLY => self.supports(READ_ONLY_POLICY).then(global_read_only),
+            _ => self.acl.policy(id).map(|policy| &**policy),
+        }
+    }
+
     /// Resolves a token's permissions in this datacenter.
     pub fn authorizer(&self, token: &Token) -> Authorizer {
         let (namespaces, roles): (Vec<_>, Vec<_>) =
@@ -244,7 +256,7 @@ impl State {
             return Authorizer::management();
         }
         let datacenter = self.cluster.as_ref().map(|cluster| cluster.datacenter.as_str()).unwrap_or_default();
-        let policies = policies().filter_map(|id| self.acl.policy(*id));
+        let policies = policies().filter(|id| **id != PolicyId::GLOBAL_MANAGEMENT).filter_map(|id| self.policy(*id));
         let policies = policies.filter(|policy| {
             policy.datacenters.is_empty() || policy.datacenters.iter().any(|other| other.as_str() == datacenter)
         });
@@ -276,7 +288,7 @@ pub(super) fn check_policy_bounds(policy: &Policy) -> Result<(), Rejection> {
 
 /// Rejects changes to an ACL token's immutable fields, so that its secret remains the same credential with the same
 /// expiry.
-fn check_same_credential(former: &Token, token: &Token) -> Result<(), Rejection> {
+pub(super) fn check_same_credential(former: &Token, token: &Token) -> Result<(), Rejection> {
     let changed = [
         ("SecretID", former.secret != token.secret),
         ("Local", former.is_local != token.is_local),

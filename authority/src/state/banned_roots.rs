@@ -12,7 +12,7 @@ use crate::{
 
 /// Returns the ID computed from a root's public key, which is what the ban list stores. The root's own ID is only the
 /// key identifier that its certificate claims, so the same key could return under another ID.
-fn root_key_id(root: &NewRoot) -> KeyId {
+pub(super) fn root_key_id(root: &NewRoot) -> KeyId {
     certified_key_id(root.certificate.as_bytes()).unwrap_or(root.id)
 }
 

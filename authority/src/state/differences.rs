@@ -54,6 +54,7 @@ impl State {
             let versions = [self.outside_providers.get(id).cloned(), Some(provider.clone())];
             found.value(versions, StateRecord::ExternalProvider);
         }
+        found.value(both.map(|it| it.migration.clone()), StateRecord::Migration);
         found.table(both.map(|it| &it.members), StateRecord::Member);
         found.table(both.map(|it| &it.datacenters), StateRecord::Datacenter);
         found.table(both.map(|it| &it.agents), StateRecord::Agent);
@@ -73,6 +74,7 @@ impl State {
         found.table(both.map(|it| &it.named_services.by_key), StateRecord::ServiceNames);
         found.table(both.map(|it| &it.federated_bundles), StateRecord::FederatedBundle);
         found.table(both.map(|it| &it.jwt_keys), StateRecord::JwtKey);
+        found.value(both.map(|it| it.acl.secret_key.clone()), StateRecord::TokenSecretKey);
         found.table(both.map(|it| &it.acl.tokens), StateRecord::Token);
         found.0
     }

@@ -16,10 +16,12 @@ impl State {
             | Command::RecordNamedIssuance { .. }
             | Command::NoteFlows(_)
             | Command::StageRestore(_)
+            | Command::Import(_)
             | Command::PutLoginToken { .. }
             | Command::CreateAgentToken(_)
             | Command::AdmitAgent { .. } => true,
             Command::PutToken { expected, .. }
+            | Command::PutAnnotated { expected, .. }
             | Command::PutPolicy { expected, .. }
             | Command::PutRole { expected, .. }
             | Command::PutAuthMethod { expected, .. }
@@ -86,6 +88,7 @@ impl State {
             | Command::DismissLostServers
             | Command::ActivateJoinSecret { .. }
             | Command::DisableJoinSecret
+            | Command::SetTokenSecretKey { .. }
             | Command::AdmitServerWithSecret(_)
             | Command::RecordClocks { .. }
             | Command::SetTimeBack { .. }

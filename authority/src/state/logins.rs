@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::{ApplyContext, State, check};
 use crate::{
-    acl::{Token, policy::DESCRIPTION_BYTES_MAX},
+    acl::{Token, annotations::AclObjectId, policy::DESCRIPTION_BYTES_MAX},
     federation::Table,
     id::Revision,
     issuance::Grant,
@@ -74,9 +74,10 @@ impl State {
     pub(super) fn delete_auth_method(&mut self, change: &mut ApplyContext, name: &Name) -> Result<Outcome, Rejection> {
         let Some(method) = self.logins.methods.remove(name) else { return Ok(Outcome::Done) };
         change.touch(WatchKey::Policies);
+        self.acl.annotations.remove(&AclObjectId::AuthMethod(name.clone()));
         let rules: Vec<Uuid> = self.logins.rules_for_method(name).map(|rule| rule.id).collect();
         for rule in rules {
-            self.logins.rules.remove(&rule);
+            self.delete_binding_rule(change, &rule);
         }
         for accessor in self.acl.login_tokens(name) {
             // Delete expired tokens too, because they would become valid again if cluster time were set back.
@@ -119,6 +120,7 @@ impl State {
 
     pub(super) fn delete_binding_rule(&mut self, change: &mut ApplyContext, id: &Uuid) -> Outcome {
         if self.logins.rules.remove(id).is_some() {
+            self.acl.annotations.remove(&AclObjectId::BindingRule(*id));
             change.touch(WatchKey::Policies);
         }
         Outcome::Done

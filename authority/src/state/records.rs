@@ -13,7 +13,11 @@ use uuid::Uuid;
 pub use self::builder::StateBuilder;
 use super::{Cluster, State};
 use crate::{
-    acl::{AccessorId, Policy, Role, Token},
+    acl::{
+        AccessorId, Policy, Role, Token,
+        annotations::{AclObjectId, Annotations},
+        secrets::TokenSecretKey,
+    },
     agent::{Acknowledgement, Agent, AgentToken},
     ca_config::{StoredCaConfig, WrittenCaConfig},
     clock::ClusterClock,
@@ -21,6 +25,7 @@ use crate::{
     external_ca::{ExternalProvider, RequestedRoot},
     federation::{Datacenter, FederationToken, KnownServers, RemoteIssuer, ReplicationProgress, Table},
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision},
+    import::{ImportKey, ImportStatus, Migration},
     intention::{Intention, Party},
     issuance::{BadIssuance, IssuanceRecord},
     issuer::{Issuer, IssuerRequest},
@@ -195,6 +200,13 @@ pub enum StateRecord {
     JoinSecrets(Arc<JoinSecrets>),
     /// The verified identity of the login that created a token. This record follows the token's record.
     LoginSubject(AccessorId, Arc<str>),
+    /// The annotations of an ACL object. This record follows the object's record.
+    Annotations(AclObjectId, Arc<Annotations>),
+    TokenSecretKey(Arc<TokenSecretKey>),
+    /// The progress of the migration from Consul.
+    Migration(Arc<Migration>),
+    /// An object that was imported from Consul.
+    Imported(ImportKey, ImportStatus),
 }
 
 /// An error for snapshot records that do not form a valid state.
@@ -319,6 +331,10 @@ impl State {
             Box::new(
                 self.acl.login_subjects.iter().map(|(of, subject)| StateRecord::LoginSubject(*of, subject.clone())),
             ),
+            Box::new(self.acl.annotations.iter().map(|(id, it)| StateRecord::Annotations(id.clone(), it.clone()))),
+            Box::new(self.acl.secret_key.iter().cloned().map(StateRecord::TokenSecretKey)),
+            Box::new(self.migration.iter().cloned().map(StateRecord::Migration)),
+            Box::new(self.imported.iter().map(|(key, status)| StateRecord::Imported(key.clone(), *status))),
         ];
         tables.into_iter().flatten()
     }

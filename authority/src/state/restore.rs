@@ -117,7 +117,11 @@ impl State {
         }
     }
 
-    fn apply_restore_change(&mut self, change: &mut ApplyContext, next: &RestoreChange) -> Result<(), Rejection> {
+    pub(super) fn apply_restore_change(
+        &mut self,
+        change: &mut ApplyContext,
+        next: &RestoreChange,
+    ) -> Result<(), Rejection> {
         match next {
             RestoreChange::PutPolicy(policy) => {
                 let expected = self.acl.policy(policy.id).map(|stored| stored.modified).unwrap_or_default();

@@ -44,6 +44,11 @@ pub enum RootDependency {
     },
     /// The root is active or prepared, so leaves are or will be issued under it.
     NotRetired,
+    /// The root was imported from Consul, whose certificates may be in use.
+    Consul {
+        /// The expiry of Consul's last certificate, or `None` until an operator confirms that Consul has stopped.
+        until: Option<Timestamp>,
+    },
 }
 
 impl State {
@@ -231,7 +236,7 @@ impl State {
         if root.phase != RootPhase::Retired {
             return vec![RootDependency::NotRetired];
         }
-        let mut depends = Vec::new();
+        let mut depends = Vec::from_iter(self.consul_dependency(root, now));
         let own = self.root_standing(root, &[]);
         let until = own.last_not_after.plus(CLOCK_SKEW);
         if own.unexpired > 0 || (own.last_not_after > Timestamp::EPOCH && until >= now) {
@@ -380,6 +385,10 @@ impl State {
             );
             Err(check::invalid(format!("the revocation of root {id}"), reason))
         };
+        let is_compromised = self.tainted.get(&id).is_some_and(|tainted| tainted.is_compromised);
+        if !is_compromised && self.consul_dependency(root, self.now).is_some() {
+            return refused("certificates that Consul issued under this root may be in use".into());
+        }
         let own = self.root_standing(root, &[]);
         if own.current > 0 {
             return refused(format!(

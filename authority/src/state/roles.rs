@@ -65,8 +65,7 @@ impl State {
 
     /// Rejects a link to a policy that does not exist.
     pub(super) fn check_policies(&self, policies: &[PolicyId]) -> Result<(), Rejection> {
-        let known = |id: &&PolicyId| **id == PolicyId::GLOBAL_MANAGEMENT || self.acl.policy(**id).is_some();
-        match policies.iter().find(|id| !known(id)) {
+        match policies.iter().find(|id| self.policy(**id).is_none()) {
             Some(unknown) => Err(check::not_found(format!("policy {unknown}"))),
             None => Ok(()),
         }

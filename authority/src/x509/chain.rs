@@ -340,8 +340,8 @@ fn check_leaf(facts: &CertificateFacts, usage: Usage, profile: Profile) -> Resul
     }
 }
 
-/// Runs the checks that webpki omits: the anchor's validity period and path length, and that the leaf's validity is
-/// within its issuer's. Several anchors can share a name and key if a root was reissued with other dates. It is enough
+/// Runs the checks that webpki omits: the anchor's validity period and path length, and that the leaf does not
+/// outlive its issuer. Several anchors can share a name and key if a root was reissued with other dates. It is enough
 /// that one of them allows the path.
 fn check_path(
     leaf: &CertificateFacts,
@@ -369,7 +369,8 @@ fn check_cas(
     now: Timestamp,
     profile: Profile,
 ) -> Result<(), ChainError> {
-    if profile == Profile::Own && !is_nested(leaf, cas[0]) {
+    // A leaf may become valid before its issuer: Consul backdates its leaves, but not its roots.
+    if profile == Profile::Own && leaf.not_after > cas[0].not_after {
         return Err(unsuitable(leaf, "its validity period is not within its issuer's"));
     }
     let mut followers = 0_usize;

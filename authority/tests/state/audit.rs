@@ -14,7 +14,8 @@ use crate::{logins::method, world::*};
 const BOOKKEEPING: &str = "Head RemovedMember IssuerRequest Issuance Modified ReplicationProgress Changed Forgotten \
     ServersOf HiddenToken Acknowledgement LastRotation Fence Standing PendingActivation Reader Clock RolledBack \
     JoinTokenBy AdmittedBy WrittenCaConfig SourceOrder NamesOfIssuance BundleVersion Flow RemovedBy PartnerPolling \
-    BannedRootKey FormerServerRoot StagedChunk AwaitedHandback FormerPosition UnloggedRoot LoginSubject";
+    BannedRootKey FormerServerRoot StagedChunk AwaitedHandback FormerPosition UnloggedRoot LoginSubject Annotations \
+    Imported";
 
 /// Checks that [`State::differences`] finds every record that a comparison of two full snapshots finds.
 pub(crate) fn check_differences(Transition { before, after, .. }: &Transition) {

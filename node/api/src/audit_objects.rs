@@ -46,15 +46,20 @@ fn recipients(sealed: Option<&SealedKey>) -> Option<Value> {
 fn access_control(record: &StateRecord, state: &State) -> Option<Object> {
     Some(match record {
         StateRecord::Token(it) => (format!("token/{}", it.accessor), json!(TokenEntry::new(it, state))),
-        StateRecord::Policy(it) => (format!("policy/{}", it.name), json!(PolicyEntry::new(it))),
+        StateRecord::Policy(it) => (format!("policy/{}", it.name), json!(PolicyEntry::new(it, state))),
         StateRecord::Role(it) if it.of_namespace.is_some() => {
             (format!("namespace/{}", it.namespace()), json!(NamespaceEntry::from_role(it, state)))
         }
         StateRecord::Role(it) => (format!("role/{}", it.name), json!(RoleEntry::new(it, state))),
-        StateRecord::AuthMethod(it) => (format!("auth-method/{}", it.name), json!(MethodEntry::without_secrets(it))),
-        StateRecord::BindingRule(it) => (format!("binding-rule/{}", it.id), json!(RuleEntry::from_rule(it))),
+        StateRecord::AuthMethod(it) => {
+            (format!("auth-method/{}", it.name), json!(MethodEntry::without_secrets(it, state)))
+        }
+        StateRecord::BindingRule(it) => (format!("binding-rule/{}", it.id), json!(RuleEntry::from_rule(it, state))),
         StateRecord::Intention(it) => {
             (format!("intention/{} => {}", it.source, it.destination), json!(IntentionEntry::from_intention(it)))
+        }
+        StateRecord::TokenSecretKey(it) => {
+            ("token-secrets".into(), json!({ "Readable": true, "SealedTo": recipients(Some(&it.sealed)) }))
         }
         StateRecord::ServiceNames(it) => (format!("dns-names/{}", it.service), json!({ "Names": texts(&it.names) })),
         _ => return None,
@@ -201,6 +206,10 @@ fn datacenter(record: &StateRecord, _: &State) -> Option<Object> {
                 "RecoveryRecipients": it.recovery,
             });
             (format!("cluster/{}", it.datacenter), value)
+        }
+        StateRecord::Migration(it) => {
+            let value = json!({ "ConsulIndex": it.consul_index, "RootKeys": texts(&it.roots), "Finished": it.finished_at.is_some() });
+            ("import".into(), value)
         }
         StateRecord::Primary(name) => ("primary".into(), json!({ "Datacenter": name.as_str() })),
         StateRecord::SupersededBy(name) => ("primary".into(), json!({ "SupersededBy": name.as_str() })),

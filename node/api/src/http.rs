@@ -9,6 +9,7 @@ mod dispatch;
 mod embedded_agent;
 pub mod error;
 pub(crate) mod forwarding;
+mod import;
 pub(crate) mod intention;
 pub(crate) mod login;
 pub(crate) mod namespaces;

@@ -79,7 +79,12 @@ impl Fields {
 
     /// Returns whether the field is present, is not `null`, and has not been consumed yet.
     pub fn has(&self, name: &str) -> bool {
-        self.left.get(&normalize_name(name)).is_some_and(|(_, value)| !value.is_null())
+        self.peek(name).is_some_and(|value| !value.is_null())
+    }
+
+    /// Returns a field without consuming it.
+    pub fn peek(&self, name: &str) -> Option<&Value> {
+        self.left.get(&normalize_name(name)).map(|(_, value)| value)
     }
 
     /// Consumes a string field.

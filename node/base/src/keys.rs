@@ -11,3 +11,4 @@ pub mod serial;
 pub mod server_keys;
 pub mod signer;
 pub mod store;
+pub mod token_secrets;

@@ -1,6 +1,6 @@
 //! Backups of a datacenter's replicated state: their file format, and how a server saves, schedules and restores them.
 
-mod archive;
+pub(crate) mod archive;
 pub mod drill;
 pub mod error;
 pub mod file;

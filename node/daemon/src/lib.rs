@@ -3,6 +3,7 @@
 pub mod agent;
 pub mod audit;
 pub mod backup;
+pub mod consul;
 pub mod leader;
 pub mod proxy;
 pub mod server;

@@ -5,10 +5,11 @@ pub(crate) mod auth_method;
 pub(crate) mod binding_rule;
 pub(crate) mod grants;
 pub(crate) mod role;
+pub(crate) mod token_secrets;
 
 use std::path::{Path, PathBuf};
 
-use carrack_api::http::request::parameters::BOOTSTRAP_SECRET;
+use carrack_api::http::{bodies::acl::expand_templates, request::parameters::BOOTSTRAP_SECRET};
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
 use carrack_daemon::server::error_reason::ErrorReason;
 use clap::{Args, Subcommand};
@@ -18,6 +19,7 @@ use self::{
     binding_rule::{MethodCommand, RuleCommand},
     grants::{GrantArgs, format_node_identities, format_service_identities, link_names, links_by_name, update_record},
     role::RoleCommand,
+    token_secrets::TokenSecretsCommand,
 };
 use super::{
     api::{AclLink, AclPolicy, AclToken, encode_path_segment},
@@ -55,6 +57,9 @@ pub enum AclCommand {
     /// Manage and test binding rules, which decide the permissions that a login receives
     #[command(subcommand)]
     BindingRule(RuleCommand),
+    /// Choose whether token secrets can be read after creation, as Terraform requires
+    #[command(subcommand)]
+    TokenSecrets(TokenSecretsCommand),
 }
 
 /// The subcommands of `carrack acl token`.
@@ -154,6 +159,12 @@ pub enum PolicyCommand {
         /// File that contains the policy rules
         #[arg(long, value_name = "FILE")]
         rules_file: Option<PathBuf>,
+        /// Datacenter in which the policy applies; can be repeated, or be a comma-separated list; replaces the current list
+        #[arg(long = "datacenter", visible_alias = "valid-datacenter", value_name = "NAME", value_delimiter = ',')]
+        datacenters: Vec<String>,
+        /// Make the policy apply in every datacenter
+        #[arg(long, conflicts_with = "datacenters")]
+        all_datacenters: bool,
     },
     /// List policies
     List,
@@ -181,6 +192,9 @@ pub struct PolicyCreateArgs {
     /// File that contains the policy rules
     #[arg(long, value_name = "FILE")]
     pub rules_file: Option<PathBuf>,
+    /// Datacenter in which the policy applies; can be repeated, or be a comma-separated list; default: all
+    #[arg(long = "datacenter", visible_alias = "valid-datacenter", value_name = "NAME", value_delimiter = ',')]
+    pub datacenters: Vec<String>,
 }
 
 impl AclCommand {
@@ -194,6 +208,7 @@ impl AclCommand {
             }
             Self::Token(command) => command.run(client, output).await,
             Self::Policy(command) => command.run(client, output).await,
+            Self::TokenSecrets(command) => command.run(client, output).await,
             Self::Role(command) => command.run(client, output).await,
             Self::AuthMethod(command) => command.run(client, output).await,
             Self::BindingRule(command) => command.run(client, output).await,
@@ -213,9 +228,11 @@ impl TokenCommand {
                 let answer = client.read(&route, &[]).await?;
                 match output.format() {
                     Format::Json => output.json(&answer),
-                    Format::Table => {
-                        print_token(client.typed(&route, &answer)?, ServiceNameFormat::for_user(client).await, output)
-                    }
+                    Format::Table => print_token(
+                        client.typed(&route, &expand_templates(&answer))?,
+                        ServiceNameFormat::for_user(client).await,
+                        output,
+                    ),
                 }
             }
             Self::Update { accessor, description, grants, roles } => {
@@ -226,9 +243,11 @@ impl TokenCommand {
                 let answer = update_record(client, &route, changes).await?;
                 match output.format() {
                     Format::Json => output.json(&answer),
-                    Format::Table => {
-                        print_token(client.typed(&route, &answer)?, ServiceNameFormat::for_user(client).await, output)
-                    }
+                    Format::Table => print_token(
+                        client.typed(&route, &expand_templates(&answer))?,
+                        ServiceNameFormat::for_user(client).await,
+                        output,
+                    ),
                 }
             }
             Self::Clone { accessor, description } => {
@@ -311,7 +330,7 @@ fn print_new_token_as(
     if output.format() == Format::Json {
         return output.json(answer);
     }
-    print_token(client.typed("PUT /v1/acl", answer)?, spelling, output)?;
+    print_token(client.typed("PUT /v1/acl", &expand_templates(answer))?, spelling, output)?;
     output.line("\nThe secret is shown only once. To use the token: export CARRACK_TOKEN=<SecretID>")
 }
 
@@ -338,7 +357,7 @@ async fn list_tokens(stale: bool, client: &Client, output: &mut Output<'_>) -> R
     if output.format() == Format::Json {
         return output.json(&answer);
     }
-    let tokens: Vec<AclToken> = client.typed("/v1/acl/tokens", &answer)?;
+    let tokens: Vec<AclToken> = client.typed("/v1/acl/tokens", &expand_templates(&answer))?;
     let spelling = ServiceNameFormat::for_selection(&client.selection());
     let rows = tokens.into_iter().map(|token| {
         let links = |links: &Option<Vec<AclLink>>| or_dash(Some(link_names(links.as_deref()).join(", ")));
@@ -377,12 +396,14 @@ impl PolicyCommand {
                 let answer = client.read(&policy_route(policy), &[]).await?;
                 print_policy(&answer, client, output)
             }
-            Self::Update { policy, name, description, rules, rules_file } => {
+            Self::Update { policy, name, description, rules, rules_file, datacenters, all_datacenters } => {
                 let route = policy_route(policy);
                 let found: AclPolicy = client.typed(&route, &client.read(&route, &[]).await?)?;
                 let rules = rules_text(rules.as_deref(), rules_file.as_deref())?;
                 let changes = [("Name", name.clone()), ("Description", description.clone()), ("Rules", rules)];
-                let changes = changes.into_iter().filter_map(|(field, text)| Some((field, json!(text?)))).collect();
+                let changes = changes.into_iter().filter_map(|(field, text)| Some((field, json!(text?))));
+                let scope = (*all_datacenters || !datacenters.is_empty()).then(|| ("Datacenters", json!(datacenters)));
+                let changes = changes.chain(scope).collect();
                 let answer =
                     update_record(client, &format!("/v1/acl/policy/{}", encode_path_segment(&found.id)), changes)
                         .await?;
@@ -428,7 +449,11 @@ impl PolicyCreateArgs {
     fn body(&self) -> Result<Value, CliError> {
         let rules = rules_text(self.rules.as_deref(), self.rules_file.as_deref())?;
         let rules = rules.ok_or_else(|| CliError::usage("the policy has no rules", "pass --rules or --rules-file"))?;
-        Ok(json!({ "Name": self.name, "Description": self.description, "Rules": rules }))
+        let mut body = json!({ "Name": self.name, "Description": self.description, "Rules": rules });
+        if !self.datacenters.is_empty() {
+            body["Datacenters"] = json!(self.datacenters);
+        }
+        Ok(body)
     }
 }
 

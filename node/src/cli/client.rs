@@ -241,6 +241,24 @@ impl Client {
         self.parse_json(&request, &client.send(method, path, &[], Some(archive), BACKUP_TIMEOUT).await?)
     }
 
+    /// Sends a JSON body that takes as long to transfer and process as a backup, and parses the JSON response.
+    pub async fn upload_json(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Value, CliError> {
+        self.parse_json(&format!("{method} {path}"), &self.send(method, path, &[], Some(body), BACKUP_TIMEOUT).await?)
+    }
+
+    /// Reads a response of up to `bytes_max` bytes, and its `X-Consul-Index`, which is zero if it is absent.
+    pub async fn read_with_index(
+        &self,
+        path: &str,
+        query: &[(&str, String)],
+        bytes_max: usize,
+    ) -> Result<(Value, u64), CliError> {
+        let client = Self { response_bytes_max: bytes_max, ..self.clone() };
+        let (headers, body) = client.request_with_headers(Method::GET, path, query, None, REQUEST_TIMEOUT).await?;
+        let index = headers.get("x-consul-index").and_then(|index| index.to_str().ok()?.parse().ok());
+        Ok((self.parse_json(&format!("GET {path}"), &body)?, index.unwrap_or_default()))
+    }
+
     /// Sends a DELETE request.
     pub async fn delete(&self, path: &str) -> Result<(), CliError> {
         self.send(Method::DELETE, path, &[], None, REQUEST_TIMEOUT).await.map(|_| ())

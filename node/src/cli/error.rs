@@ -93,6 +93,15 @@ pub enum CliError {
         #[source]
         source: Box<BackupError>,
     },
+    /// An import from Consul failed.
+    #[error("{what}")]
+    Import {
+        what: String,
+        /// Advice on what to do next.
+        next: Option<&'static str>,
+        #[source]
+        source: Option<Box<dyn Error + Send + Sync>>,
+    },
     /// A certificate or CSR is invalid.
     #[error("{what} cannot be used: {why}")]
     Certificate {
@@ -196,6 +205,7 @@ impl CliError {
     fn advice(&self) -> Option<String> {
         Some(match self {
             Self::Usage { next, .. } | Self::NothingToDelete { next, .. } => next.clone(),
+            Self::Import { next, .. } => (*next)?.into(),
             Self::Config(_) => {
                 "correct the settings above; `carrack config validate` checks them without starting a server or agent"
                     .into()

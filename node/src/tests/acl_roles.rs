@@ -52,7 +52,8 @@ async fn a_role_is_made_read_changed_listed_and_deleted_and_its_tokens_follow() 
     });
     let role = made(&datacenter, "/v1/acl/role", body).await;
     assert_eq!(role["Policies"], json!([{ "ID": policy["ID"], "Name": "ops" }]));
-    assert_eq!(role["ServiceIdentities"], json!([{ "ServiceName": "web" }, { "ServiceName": "api" }]));
+    assert_eq!(role["ServiceIdentities"], json!([{ "ServiceName": "web" }]));
+    assert_eq!(role["TemplatedPolicies"][0]["TemplateVariables"]["Name"], "api");
     let path = format!("/v1/acl/role/{}", role["ID"].as_str().unwrap());
     assert_eq!(datacenter.get(&path).managed().ok().await, role);
     assert_eq!(datacenter.get("/v1/acl/role/name/shop").managed().ok().await, role);

@@ -128,7 +128,7 @@ fn state(datacenter: &Datacenter) -> State {
     datacenter.server.context().replica.state().state.clone()
 }
 
-async fn propose(datacenter: &Datacenter, command: Command) -> u64 {
+pub(super) async fn propose(datacenter: &Datacenter, command: Command) -> u64 {
     let deadline = Instant::now() + Duration::from_secs(10);
     let proposed = datacenter.server.context().replica.propose(command, deadline).await.unwrap();
     proposed.outcome.into_result().unwrap();

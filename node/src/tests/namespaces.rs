@@ -213,6 +213,8 @@ async fn what_is_no_namespace_is_refused_and_default_stays_as_it_is() {
         refused.assert_error("not_found", "`carrack namespace create`");
     }
     let token = made(&datacenter, "/v1/acl/token?ns=default", json!({ "Description": "old" })).await;
+    assert_eq!(token["Namespace"], "default", "Terraform expects the namespace that it wrote");
+    let token = made(&datacenter, "/v1/acl/token", json!({ "Description": "old" })).await;
     assert_eq!(token.get("Namespace"), None, "Consul's community edition has no such field");
     let unknown = json!({ "Namespace": "nowhere" });
     let refused = datacenter.put("/v1/acl/token").managed().json(&unknown).expect(400).await.text;

@@ -141,6 +141,7 @@ fn every_writing_route_declares_an_audit_action_that_the_manual_lists() {
         "binding-rule.test",
         "certificate.issue",
         "connection.authorize",
+        "import.plan",
         "jwt-svid.issue",
         "permission.check",
         "policy.preview",

@@ -4,8 +4,10 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod agents;
+mod annotations;
 mod audit;
 mod golden;
+mod import;
 mod intentions;
 mod join_secrets;
 mod later;
@@ -524,7 +526,7 @@ fn outcomes() -> Vec<Outcome> {
 #[test]
 fn commands_of_each_level() {
     check_levels("commands", Kind::Commands, commands(), Command::level);
-    assert_eq!(names(&commands()).len(), 94, "a new command needs its golden bytes");
+    assert_eq!(names(&commands()).len(), 97, "a new command needs its golden bytes");
 }
 
 #[test]
@@ -536,7 +538,7 @@ fn an_entry_of_schema_1() {
 #[test]
 fn records_of_each_level() {
     check_levels("records", Kind::SnapshotRecords, records(), StateRecord::level);
-    assert_eq!(names(&records()).len(), 66, "a new kind of record needs its golden bytes");
+    assert_eq!(names(&records()).len(), 70, "a new kind of record needs its golden bytes");
 }
 
 #[test]

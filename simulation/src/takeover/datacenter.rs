@@ -74,7 +74,7 @@ fn new_member(random: &mut Stream, node: NodeId) -> Member {
 #[derive(Clone)]
 pub(super) struct Datacenter {
     pub(super) state: State,
-    node: NodeId,
+    pub(super) node: NodeId,
 }
 
 impl Datacenter {
@@ -123,6 +123,11 @@ impl Datacenter {
         self.state.apply(self.state.index() + 1, &entry).outcomes.remove(0).into_result()
     }
 
+    /// Advances cluster time, as the leader's periodic empty entry does.
+    pub(super) fn tick(&mut self, now: Timestamp) {
+        self.state.apply(self.state.index() + 1, &Entry { stamp: now, proposals: Vec::new() });
+    }
+
     pub(super) fn revision(&self) -> Revision {
         Revision(self.state.index())
     }
@@ -138,6 +143,11 @@ impl Datacenter {
     /// Records an issuer under the active root, and a leaf of that issuer.
     pub(super) fn issue(&mut self, random: &mut Stream, now: Timestamp) -> Result<Outcome, Rejection> {
         let root = self.state.roots(Ca::Mesh).active().expect("the datacenter has a root").made.id;
+        let key = self.add_issuer(random, now, root)?;
+        self.record_leaf(random, now, key, (Grant::Token(MANAGEMENT), Keeper::Server(self.node)))
+    }
+
+    pub(super) fn add_issuer(&mut self, random: &mut Stream, now: Timestamp, root: KeyId) -> Result<KeyId, Rejection> {
         let (node, key) = (self.node, KeyId(random.random()));
         let (der, not_before) = (Der::from(key.0.to_vec()), now.minus(Duration::from_secs(60)));
         let (key_kind, revision) = (KeyKind::EcP256, Revision::default());
@@ -150,17 +160,27 @@ impl Datacenter {
             now,
             Command::RecordIssuer(SignedIssuer { node, expected, certificate: der, not_before, not_after }),
         )?;
+        Ok(key)
+    }
+
+    pub(super) fn record_leaf(
+        &mut self,
+        random: &mut Stream,
+        now: Timestamp,
+        key: KeyId,
+        (grant, keeper): (Grant, Keeper),
+    ) -> Result<Outcome, Rejection> {
         let Cluster { trust_domain, datacenter, .. } = self.cluster().clone();
         let issuance = Issuance {
             serial: Serial::from_random(random.random()),
             identity: Arc::new(Identity::Spiffe(SpiffeId::service(trust_domain, datacenter, name("web")))),
-            grant: Arc::new(Grant::Token(MANAGEMENT)),
+            grant: Arc::new(grant),
             public_key: Digest(random.random()),
             certificate: Digest(random.random()),
-            not_before,
+            not_before: now.minus(Duration::from_secs(60)),
             not_after: now.plus(DAY),
             issuer: key,
-            holder: Arc::new(Holder { keeper: Keeper::Server(node), slot: "web".into() }),
+            holder: Arc::new(Holder { keeper, slot: "web".into() }),
             deadline: now.plus(Duration::from_secs(5)),
         };
         self.apply(now, Command::RecordIssuance(issuance))

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use anyhow::{Context, Error, ensure};
-use carrack_tests::{http::Http, ports::free_address};
+use carrack_tests::{http::Http, ports::free_address, processes::ServerProcesses};
 use serde_json::json;
 
-use super::{Deployment, SERVERS, processes::ServerProcesses};
+use super::{Deployment, SERVERS};
 use crate::issuing::{Workload, create_tokens, leaf_requests, put, text};
 
 pub(super) fn start(program: &Path) -> anyhow::Result<Deployment> {

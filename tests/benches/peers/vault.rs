@@ -4,11 +4,11 @@
 use std::{path::Path, sync::Arc};
 
 use anyhow::{Error, ensure};
-use carrack_tests::{http::Http, ports::free_address};
+use carrack_tests::{http::Http, ports::free_address, processes::ServerProcesses};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair, SanType};
 use serde_json::{Value, json};
 
-use super::{CSRS, Deployment, SERVERS, processes::ServerProcesses};
+use super::{CSRS, Deployment, SERVERS};
 use crate::{
     http_load::request_with_header,
     issuing::{Workload, new_service, put, text},

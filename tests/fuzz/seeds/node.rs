@@ -29,6 +29,14 @@ const SELECTORS: [&str; 5] = [
     "Policies.Name == web",
 ];
 
+const CONSUL_RECORDS: [&[u8]; 5] = [
+    b"\x00\x81\xaaDatacenter\xa3dc1\x0f\x81\xa9ClusterID\xa1a",
+    b"\x0d\x82\xa6Active\xc3\xa8RootCert\xa1c\x0e\x82\xa8RootCert\xa1c\xaaPrivateKey\xa1k",
+    b"\x11\x81\xaeExpirationTime\xaf\x01\x00\x00\x00\x0e\xe2\xc5ad\x1f>\x1b\x8b\x00\x00",
+    b"\x16\xda\x00\x23\xb2service-intentions\x81\xa5Entry\x81\xa4Name\xa2db",
+    b"\x41\xa8\x0a\x04shop\x30\x01",
+];
+
 pub(crate) fn write_jose_seeds(root: &Der, key: &TestSigner, subject: &SpiffeId) -> Result {
     write("bundle", document::write([root], [key.public_key()], 7, DAY).to_string())?;
     write("bundle", document::write([], [key.public_key()], 7, DAY).to_string())?;
@@ -44,6 +52,9 @@ pub(crate) fn write_jose_seeds(root: &Der, key: &TestSigner, subject: &SpiffeId)
 }
 
 pub(crate) fn write_keyless_seeds() -> Result {
+    CONSUL_RECORDS
+        .iter()
+        .try_for_each(|record| write("consul_snapshot", [b"\x81\xa9LastIndex\x07", *record].concat()))?;
     SELECTORS.iter().try_for_each(|selector| write("selector", selector))?;
     for header in [r#"{"alg":"EdDSA"}"#, r#"{"alg":"EdDSA","typ":"JWT","kid":"a","crit":["b64"],"b64":true}"#] {
         write("jwt", format!("{header}\n{LOGIN_CLAIMS}"))?;

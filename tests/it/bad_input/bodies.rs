@@ -48,6 +48,8 @@ fn a_body_that_is_no_request_is_refused_on_every_route_that_takes_one() {
             // Questions come as a list.
             let words = match (route.path.ends_with("/acl/authorize"), body) {
                 (true, [b'{' | b'"', ..]) if !words.contains("JSON") => "must be a list",
+                // The parser's own messages could quote a token secret.
+                _ if route.path.contains("/import/consul") => "not a Consul export",
                 _ => words,
             };
             let (status, answer) = ask(body);
@@ -55,7 +57,10 @@ fn a_body_that_is_no_request_is_refused_on_every_route_that_takes_one() {
             assert!(answer.contains(words), "{line}, {what}: {answer}");
             tried += 1;
         }
-        too_long(&victim, route, &line);
+        // An import can have 256 MiB.
+        if !route.path.contains("/import/consul") {
+            too_long(&victim, route, &line);
+        }
     }
     assert!(tried > 100, "{tried}");
     wrong_types(&victim);

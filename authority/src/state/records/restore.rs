@@ -43,6 +43,19 @@ impl State {
             StateRecord::Issuance(record) => Ok(self.issuances.restore(record, holders)?),
             StateRecord::Token(token) => self.put_token_record(token),
             StateRecord::LoginSubject(accessor, subject) => self.put_login_subject_record(accessor, subject),
+            StateRecord::Annotations(id, _) if self.acl_object_revision(&id).is_none() => {
+                Err(contradiction("an annotation", "its ACL object does not exist"))
+            }
+            StateRecord::Annotations(id, annotations) => {
+                ensure_unique("an annotation", self.acl.annotations.insert(id, annotations))
+            }
+            StateRecord::TokenSecretKey(key) => {
+                ensure_unique("the key for token secrets", self.acl.secret_key.replace(key))
+            }
+            StateRecord::Migration(migration) => ensure_unique("the migration", self.migration.replace(migration)),
+            StateRecord::Imported(key, status) => {
+                ensure_unique("an imported object", self.imported.insert(key, status))
+            }
             StateRecord::Policy(policy) => self.put_policy_record(policy),
             StateRecord::Modified(key, revision) => {
                 ensure_unique("a table's revision", self.modified.insert(key, revision))

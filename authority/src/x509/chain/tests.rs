@@ -257,6 +257,16 @@ fn an_expired_root_is_trusted_no_longer() {
 }
 
 #[test]
+fn a_leaf_may_be_backdated_before_its_issuer() {
+    let mesh = mesh();
+    let dates = Validity { not_before: mesh.issuer.facts.not_before.minus(DAY), not_after: mesh.leaf.facts.not_after };
+    let (key, template) = (seeded(4), odd_leaf(&[&service("web").to_string()]));
+    let leaf =
+        authority(&mesh.issuer, seeded(2)).sign(template, Subject::new(key.public_key()), serial(9), dates).unwrap();
+    assert!(verify(&leaf, &[&mesh.issuer], &[&mesh.root]).is_ok());
+}
+
+#[test]
 fn a_leaf_outside_its_issuers_dates_is_refused() {
     let mesh = mesh();
     let dates = Validity { not_before: mesh.issuer.facts.not_before, not_after: mesh.issuer.facts.not_after.plus(DAY) };

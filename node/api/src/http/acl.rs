@@ -11,4 +11,6 @@ pub(crate) mod roles;
 pub(crate) mod templated_policies;
 pub(crate) mod token_list_cache;
 pub(crate) mod token_request;
+pub(crate) mod token_secrets;
 pub(crate) mod tokens;
+pub(crate) mod written_form;

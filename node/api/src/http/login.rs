@@ -189,25 +189,7 @@ async fn create_token(
     let name = &method.name;
     let subject = proof.set_as_actor(call, name);
     let tried = evaluate_rules(call, view, method, &proof.fields);
-    if let Some(why) = tried.iter().find_map(RuleEvaluation::namespace_error) {
-        let text = format!("the auth method `{name}` cannot determine the namespace for the login: {why}");
-        return Err(HttpError::PermissionDenied(text));
-    }
-    let mut granted = tried.iter().filter_map(|tried| tried.granted.clone()).collect::<Vec<_>>();
-    if let Some(role) = role.filter(|_| !granted.is_empty()) {
-        granted = vault::filter_by_role(granted, role, view.state())?;
-    }
-    let Some(first) = granted.first() else { return Err(no_grant_error(method, &proof, &tried)) };
-    let namespace = parse_namespace(first.namespace())?;
-    if let Some(other) = granted.iter().find(|other| other.namespace() != namespace.as_str()) {
-        return Err(HttpError::PermissionDenied(format!(
-            "the binding rules of the auth method `{name}` grant {} and {}, which are in different namespaces, \
-             but a token belongs to a single namespace; change the rules' Selectors so that no login matches \
-             both, or create an auth method for each namespace",
-            first.describe(view.state()),
-            other.describe(view.state())
-        )));
-    }
+    let (permissions, namespace) = bind_permissions(view.state(), method, &proof, &tried, role)?;
     // Ignore `default`: Consul clients send the auth method's namespace here, which is always `default`.
     let requested = call.parameters.explicit_namespace.as_ref().filter(|requested| !requested.is_default());
     if let Some(requested) = requested.filter(|requested| **requested != namespace) {
@@ -219,21 +201,54 @@ async fn create_token(
     let now = call.now();
     let life = method.max_token_ttl.unwrap_or_else(|| view.state().ca_config().config.leaf_ttl);
     let secret = random_uuid(call);
-    let mut token = Token {
+    let token = Token {
         accessor: AccessorId(random_uuid(call)),
         secret: secret_digest(&secret),
         description,
-        policies: Vec::new(),
-        service_identities: Vec::new(),
-        node_identities: Vec::new(),
-        roles: Vec::new(),
         auth_method: Some(method.name.clone()),
         is_local: !method.is_global,
         expires_at: Some(now.plus(life)),
         created_at: now,
         created: Revision::default(),
         modified: Revision::default(),
+        ..permissions
     };
+    let index = match view.state().supports(AUDIT) {
+        true => call.propose(Command::PutLoginToken { token: token.clone(), subject }).await?.index,
+        false => commit_new(call, &token, Default::default()).await?,
+    };
+    Ok(LoginResult { token, secret, index, note: proof.note })
+}
+
+/// Returns a token template with the permissions that the binding rules grant, and the token's namespace.
+fn bind_permissions(
+    state: &State,
+    method: &AuthMethod,
+    proof: &VerifiedIdentity,
+    tried: &[RuleEvaluation],
+    role: Option<&str>,
+) -> Result<(Token, Name), HttpError> {
+    let name = &method.name;
+    if let Some(why) = tried.iter().find_map(RuleEvaluation::namespace_error) {
+        let text = format!("the auth method `{name}` cannot determine the namespace for the login: {why}");
+        return Err(HttpError::PermissionDenied(text));
+    }
+    let mut granted = tried.iter().filter_map(|tried| tried.granted.clone()).collect::<Vec<_>>();
+    if let Some(role) = role.filter(|_| !granted.is_empty()) {
+        granted = vault::filter_by_role(granted, role, state)?;
+    }
+    let Some(first) = granted.first() else { return Err(no_grant_error(method, proof, tried)) };
+    let namespace = parse_namespace(first.namespace())?;
+    if let Some(other) = granted.iter().find(|other| other.namespace() != namespace.as_str()) {
+        return Err(HttpError::PermissionDenied(format!(
+            "the binding rules of the auth method `{name}` grant {} and {}, which are in different namespaces, \
+             but a token belongs to a single namespace; change the rules' Selectors so that no login matches \
+             both, or create an auth method for each namespace",
+            first.describe(state),
+            other.describe(state)
+        )));
+    }
+    let mut token = Token::anonymous();
     for granted in granted {
         match granted {
             BindingGrant::Service(identity) => add(&mut token.service_identities, identity),
@@ -242,12 +257,8 @@ async fn create_token(
             BindingGrant::Policy(policy, _) => add(&mut token.policies, policy),
         }
     }
-    token.roles = with_namespace(token.roles, view.state(), &namespace)?;
-    let index = match view.state().supports(AUDIT) {
-        true => call.propose(Command::PutLoginToken { token: token.clone(), subject }).await?.index,
-        false => commit_new(call, &token).await?,
-    };
-    Ok(LoginResult { token, secret, index, note: proof.note })
+    token.roles = with_namespace(token.roles, state, &namespace)?;
+    Ok((token, namespace))
 }
 
 fn add<T: PartialEq>(list: &mut Vec<T>, new: T) {

@@ -7,6 +7,7 @@ use carrack_authority::{
     Command, Rejection, State, WatchKey,
     acl::{
         Namespace, Role, RoleId,
+        annotations::{AclObject, AclObjectId, WrittenForm},
         namespace::{Deletion, record_name},
     },
     id::Revision,
@@ -22,6 +23,7 @@ use super::{
         json,
         json::{policy_links, role_links},
         links::{LinkRef, links, policies, roles},
+        written_form::{self, TenancyFields},
     },
     error::HttpError,
     login::namespace_references,
@@ -38,8 +40,11 @@ use super::{
 pub(crate) struct NamespaceEntry {
     name: String,
     description: String,
-    #[serde(rename = "ACLs", skip_serializing_if = "Option::is_none")]
-    acls: Option<AclDefaults>,
+    /// Present even if it is empty, because Terraform's provider crashes otherwise.
+    #[serde(rename = "ACLs")]
+    acls: AclDefaults,
+    #[serde(flatten)]
+    tenancy: TenancyFields,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     meta: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,7 +58,7 @@ pub(crate) struct NamespaceEntry {
 }
 
 /// The policies and roles that apply to every token in a namespace.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct AclDefaults {
     policy_defaults: Vec<json::LinkEntry>,
@@ -66,7 +71,8 @@ impl NamespaceEntry {
         Self {
             name: DEFAULT_NAMESPACE.into(),
             description: "Builtin Default Namespace".into(),
-            acls: None,
+            acls: AclDefaults::default(),
+            tenancy: TenancyFields::new(DEFAULT_NAMESPACE, &WrittenForm::default()),
             meta: BTreeMap::new(),
             deleted_at: None,
             create_index: 1,
@@ -81,11 +87,14 @@ impl NamespaceEntry {
             policy_defaults: policy_links(&role.policies, state),
             role_defaults: role_links(&of_namespace.roles, state),
         };
-        let has_any = !defaults.policy_defaults.is_empty() || !defaults.role_defaults.is_empty();
         Self {
             name: role.namespace().into(),
             description: role.description.clone(),
-            acls: has_any.then_some(defaults),
+            acls: defaults,
+            tenancy: TenancyFields::new(
+                DEFAULT_NAMESPACE,
+                &WrittenForm { names_namespace: false, ..written_form::stored(state, &AclObjectId::Role(role.id)) },
+            ),
             meta: of_namespace.meta,
             deleted_at: of_namespace.deletion.map(|deletion| deletion.at.to_string()),
             create_index: role.created.0,
@@ -133,9 +142,22 @@ pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> 
     if name.is_default() || view.state().namespace(name.as_str()).is_some() {
         return Err(name_unavailable_error(&view, &name));
     }
-    let new = Role {
-        id: RoleId(random_uuid(&call)),
-        name: record_name(name.as_str()),
+    let new = new_record(RoleId(random_uuid(&call)), name.as_str());
+    let form = draft.form.clone();
+    let role = draft.into_role(view.state(), new)?;
+    let warning = namespace_references::creation_warning(name.as_str(), view.state())?;
+    let entry = put(&call, role, form).await?;
+    if let Some(warning) = &warning {
+        log::warn!("{warning}");
+    }
+    Ok(call.json(&NamespaceEntry { warning, ..entry })?.into_response())
+}
+
+/// Returns the record of an empty namespace.
+pub(crate) fn new_record(id: RoleId, name: &str) -> Role {
+    Role {
+        id,
+        name: record_name(name),
         description: String::new(),
         policies: Vec::new(),
         service_identities: Vec::new(),
@@ -143,14 +165,7 @@ pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> 
         of_namespace: Some(Namespace::default()),
         created: Revision::default(),
         modified: Revision::default(),
-    };
-    let role = draft.into_role(&view, new)?;
-    let warning = namespace_references::creation_warning(name.as_str(), view.state())?;
-    let entry = put(&call, role).await?;
-    if let Some(warning) = &warning {
-        log::warn!("{warning}");
     }
-    Ok(call.json(&NamespaceEntry { warning, ..entry })?.into_response())
 }
 
 /// `PUT /v1/namespace/<name>`
@@ -170,8 +185,9 @@ pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> 
     if !former.is_live_namespace() {
         return Err(name_unavailable_error(&view, name));
     }
-    let role = draft.into_role(&view, former)?;
-    Ok(call.json(&put(&call, role).await?)?.into_response())
+    let form = draft.form.clone();
+    let role = draft.into_role(view.state(), former)?;
+    Ok(call.json(&put(&call, role, form).await?)?.into_response())
 }
 
 /// `DELETE /v1/namespace/<name>`
@@ -235,8 +251,8 @@ pub(crate) async fn content(call: RequestContext) -> Result<Response, HttpError>
     call.read(WatchKey::Policies, read).await
 }
 
-async fn put(call: &RequestContext, role: Role) -> Result<NamespaceEntry, HttpError> {
-    let proposed = call.propose(Command::PutRole { expected: role.modified, role: Box::new(role.clone()) }).await?;
+async fn put(call: &RequestContext, role: Role, form: WrittenForm) -> Result<NamespaceEntry, HttpError> {
+    let proposed = written_form::propose(call, role.modified, AclObject::Role(role.clone()).annotated(form)).await?;
     let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
     let written = applied.state.namespace(role.namespace()).cloned().unwrap_or_else(|| role.into());
     Ok(NamespaceEntry::from_role(&written, &applied.state))
@@ -275,16 +291,18 @@ fn name_unavailable_error(view: &StateView, name: &Name) -> HttpError {
 }
 
 /// A namespace as submitted by a client.
-struct NamespaceDraft {
+pub(crate) struct NamespaceDraft {
     name: Option<Name>,
     description: Option<String>,
     defaults: Option<(Vec<LinkRef>, Vec<LinkRef>)>,
     meta: Option<BTreeMap<String, String>>,
+    pub(crate) form: WrittenForm,
 }
 
 impl NamespaceDraft {
-    fn read(body: &[u8]) -> Result<Self, HttpError> {
+    pub(crate) fn read(body: &[u8]) -> Result<Self, HttpError> {
         let mut fields = Fields::from_body("the namespace", body)?;
+        let form = written_form::read(&fields);
         let named = fields.non_empty_text("Name")?.map(|text| name(&text)).transpose()?;
         let description = fields.text("Description")?;
         let defaults = fields.take("ACLs").map(|value| {
@@ -298,23 +316,19 @@ impl NamespaceDraft {
         fields.refuse_unless_empty("Partition")?;
         fields.ignore(&["DeletedAt", "CreateIndex", "ModifyIndex", "Warning"]);
         fields.finish()?;
-        Ok(Self { name: named, description, defaults: defaults.transpose()?, meta })
+        Ok(Self { name: named, description, defaults: defaults.transpose()?, meta, form })
     }
 
-    /// Applies the client's changes to the namespace's stored record. Default policies and roles belong to the
-    /// namespace `default`, so changing them requires `acl:write` there.
-    fn into_role(self, view: &StateView, former: Role) -> Result<Role, HttpError> {
+    /// Applies the client's changes to the namespace's stored record.
+    pub(crate) fn into_role(self, state: &State, former: Role) -> Result<Role, HttpError> {
         let mut role = former;
         let of_namespace = role.of_namespace.get_or_insert_default();
         role.description = self.description.unwrap_or_default();
         of_namespace.meta = self.meta.unwrap_or_default();
         let (policy_links, role_links) = self.defaults.unwrap_or_default();
         let here = Name::default_namespace();
-        let wanted = policies(&policy_links, view.state(), &here, &role.policies)?;
-        let wanted_roles = roles(&role_links, view.state(), &here, &of_namespace.roles)?;
-        if wanted != role.policies || wanted_roles != of_namespace.roles {
-            view.caller.require(RequiredPermission::AclWrite(&here), view.state())?;
-        }
+        let wanted = policies(&policy_links, state, &here, &role.policies)?;
+        let wanted_roles = roles(&role_links, state, &here, &of_namespace.roles)?;
         (role.policies, of_namespace.roles) = (wanted, wanted_roles);
         Ok(role)
     }

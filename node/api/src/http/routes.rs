@@ -5,17 +5,17 @@ mod builder;
 
 use axum::http::Method;
 use carrack_authority::federation::Table;
-use carrack_daemon::backup::ARCHIVE_BYTES_MAX;
+use carrack_daemon::{backup::ARCHIVE_BYTES_MAX, consul::EXPORT_BYTES_MAX};
 
 use self::builder::{delete, get, post, put, put_policy};
 pub use super::request::context::{NamespaceUse, Route};
 use super::{
-    acl::{bootstrap, permission_checks, policies, replication, roles, templated_policies, tokens},
+    acl::{bootstrap, permission_checks, policies, replication, roles, templated_policies, token_secrets, tokens},
     ca::{
         compromise, configuration, dns_names, issuance_log, jwt_svids, leaves, recovery_key, revoked_issuers, root_csr,
         root_export, roots, rotation, server_ca, sign, status as ca_status, trust_bundles,
     },
-    embedded_agent,
+    embedded_agent, import,
     intention::{authorize, config_entries, reads, traffic, writes},
     login,
     login::{auth_methods, binding_rules, dry_run},
@@ -186,6 +186,9 @@ pub static ROUTES: &[Route] = &[
         .audited("policy.delete")
         .writes(Table::Policies),
     get("/v1/acl/policy/name/{name}", AclReadScoped, |call| Box::pin(policies::read_by_name(call))),
+    get("/v1/acl/policy/name/builtin/global-read-only", AclReadScoped, |call| {
+        Box::pin(policies::read_global_read_only(call))
+    }),
     get("/v1/acl/roles", AclReadScoped, |call| Box::pin(roles::list(call))).lists(ROLES),
     put("/v1/acl/role", AclWriteScoped, |call| Box::pin(roles::create(call)))
         .audited("role.create")
@@ -323,6 +326,19 @@ pub static ROUTES: &[Route] = &[
         .audited_if_denied("backup.plan")
         .any_namespace()
         .body_limit(ARCHIVE_BYTES_MAX),
+    // An import can contain a root key, so it is never forwarded.
+    post("/v1/carrack/import/consul/plan", Management, |call| Box::pin(import::plan(call)))
+        .audited_if_denied("import.plan")
+        .node_local()
+        .body_limit(EXPORT_BYTES_MAX),
+    put("/v1/carrack/import/consul", Management, |call| Box::pin(import::apply(call)))
+        .audited("import.apply")
+        .node_local()
+        .body_limit(EXPORT_BYTES_MAX),
+    put("/v1/carrack/import/finish", Management, |call| Box::pin(import::finish(call))).audited("import.finish"),
+    get("/v1/carrack/acl/token-secrets", AclRead, |call| Box::pin(token_secrets::read_setting(call))).any_namespace(),
+    put("/v1/carrack/acl/token-secrets", Management, |call| Box::pin(token_secrets::write_setting(call)))
+        .audited("token-secrets.write"),
     get("/v1/carrack/ca/recovery-key", OperatorRead, |call| Box::pin(recovery_key::read(call))).any_namespace(),
     put("/v1/carrack/ca/recovery-key", Management, |call| Box::pin(recovery_key::replace(call)))
         .audited("recovery-key.write"),

@@ -109,6 +109,7 @@ fn main_target(changes: &[ChangeEntry], action: &str, command: &Command, after: 
         Command::ActivateRoot { root, .. } | Command::RevokeRoot { root, .. } => Some(*root),
         Command::ReplaceServerRoot { root, .. } => Some(root.id),
         Command::CommitRestore { .. } => return Some("backup".into()),
+        Command::Import(_) => return Some("import".into()),
         Command::FollowActivation { .. } => after.roots(Ca::Mesh).active().map(|root| root.made.id),
         _ => None,
     };

@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{self, Read},
+    io::{self, BufRead, Read},
 };
 
 use carrack_authority::{id::Digest, time::Timestamp};
@@ -26,7 +26,7 @@ const SUMS: &str = "SHA256SUMS";
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// Builds the archive.
-pub(super) fn pack(meta: &[u8], state: &[u8], modified: Timestamp) -> Result<Vec<u8>, BackupError> {
+pub(crate) fn pack(meta: &[u8], state: &[u8], modified: Timestamp) -> Result<Vec<u8>, BackupError> {
     check_size(state.len() as u64, STATE_BYTES_MAX)?;
     let sums = sum_line(META, Sha256::new_with_prefix(meta)) + "\n" + &sum_line(STATE, Sha256::new_with_prefix(state));
     let sums = sums + "\n";
@@ -49,11 +49,11 @@ pub(super) fn pack(meta: &[u8], state: &[u8], modified: Timestamp) -> Result<Vec
 
 /// Streams `state.bin` through `read_state`, which must consume it, and verifies the checksums. Returns the content of
 /// `meta.json` and the result of `read_state`.
-pub(super) fn unpack<T>(
-    archive: &[u8],
+pub(crate) fn unpack<T>(
+    mut archive: impl BufRead,
     mut read_state: impl FnMut(&mut dyn Read) -> Result<T, BackupError>,
 ) -> Result<(Vec<u8>, T), BackupError> {
-    if !archive.starts_with(&GZIP_MAGIC) {
+    if !archive.fill_buf()?.starts_with(&GZIP_MAGIC) {
         return Err(BackupError::NotGzip);
     }
     let mut tar = Archive::new(GzDecoder::new(archive));

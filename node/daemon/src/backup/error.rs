@@ -12,7 +12,7 @@ pub enum BackupError {
     #[error("the file is not a backup, because it is not gzip-compressed; create one with `carrack snapshot save`")]
     NotGzip,
     /// The archive has the right layout, but `state.bin` has another format.
-    #[error("the file is not a carrack backup; carrack cannot restore the snapshots of Consul or Vault")]
+    #[error("the file is not a carrack backup; for a Consul snapshot, use `carrack import consul`")]
     OtherProduct,
     /// The compressed stream or the tar archive ends early or is corrupt.
     #[error("the backup is truncated or corrupt; copy the file again, or use another backup")]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command, WatchKey,
+    acl::secrets::TokenSecretKey,
     external_ca::{ExternalProvider, RequestedRoot},
     plan::{
         renew::RECHECK_INTERVAL,
@@ -77,6 +78,10 @@ pub(crate) fn reseal_command(record: SealedRecord, anew: SealedKey) -> Command {
     match record {
         SealedRecord::Root(ca, root) => {
             Command::ResealRoot { ca, root: root.made.id, expected: root.modified, sealed: anew }
+        }
+        SealedRecord::TokenSecretKey(key) => {
+            let resealed = TokenSecretKey { sealed: anew, ..*key };
+            Command::SetTokenSecretKey { expected: key.modified, key: Some(Box::new(resealed)) }
         }
         SealedRecord::Provider(provider) => {
             let (expected, provider) = (provider.modified, ExternalProvider::clone(&provider));

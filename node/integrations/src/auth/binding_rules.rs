@@ -6,7 +6,7 @@ use carrack_authority::{
     acl::{
         NodeIdentity, PolicyId, RoleId, ServiceIdentity,
         namespace::{join, split},
-        policy::GLOBAL_MANAGEMENT,
+        policy::{GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY},
     },
     login::{BindKind, BindingRule},
     redacted::Redacted,
@@ -103,9 +103,10 @@ pub fn grant(
         }
         BindKind::Policy if stored == GLOBAL_MANAGEMENT => BindingGrant::Policy(PolicyId::GLOBAL_MANAGEMENT, stored),
         BindKind::Policy => {
-            let policy = state.acl().policy_by_name(&stored);
+            let built_in = || state.policy(PolicyId::GLOBAL_READ_ONLY).filter(|_| rule.name == GLOBAL_READ_ONLY);
+            let policy = state.acl().policy_by_name(&stored).map(|policy| &**policy).or_else(built_in);
             let policy = policy.ok_or_else(|| format!("there is no policy named `{}`", Redacted::new(&name)))?;
-            BindingGrant::Policy(policy.id, stored)
+            BindingGrant::Policy(policy.id, policy.name.clone())
         }
     }))
 }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use carrack_api::http::bodies::acl::expand_templates;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -196,6 +197,7 @@ impl RuleArgs {
 /// Returns whether a rule binds a name in the selected namespace. A rule that takes its namespace from a variable
 /// matches every namespace.
 fn is_rule_listed(rule: &Value, client: &Client) -> bool {
+    let rule = expand_templates(rule);
     let name = rule["BindName"].as_str().unwrap_or_default();
     name.split_once('/').is_some_and(|(namespace, _)| namespace.contains("${"))
         || is_in_selected_namespace(name, client)
@@ -238,7 +240,7 @@ impl RuleCommand {
                 if output.format() == Format::Json {
                     return output.json(&answer);
                 }
-                let rules: Vec<BindingRuleResponse> = client.typed(RULES, &answer)?;
+                let rules: Vec<BindingRuleResponse> = client.typed(RULES, &expand_templates(&answer))?;
                 let rows = rules.into_iter().map(|rule| {
                     let gives = format!("{} {}", rule.bind_type, rule.bind_name);
                     [rule.id, rule.auth_method, or_dash(Some(rule.selector)), gives, rule.description]
@@ -260,7 +262,7 @@ fn print_rule(answer: &Value, client: &Client, output: &mut Output<'_>) -> Resul
     if output.format() == Format::Json {
         return output.json(answer);
     }
-    let rule: BindingRuleResponse = client.typed("/v1/acl/binding-rule", answer)?;
+    let rule: BindingRuleResponse = client.typed("/v1/acl/binding-rule", &expand_templates(answer))?;
     output.labeled_values([
         ("ID", Some(rule.id)),
         ("Auth method", Some(rule.auth_method)),

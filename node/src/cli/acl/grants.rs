@@ -1,5 +1,6 @@
 //! The flags and output formatting that ACL tokens and roles share: policies, service identities and node identities.
 
+use carrack_api::http::bodies::acl::expand_templates;
 use carrack_authority::spiffe::{Name, SpiffeError};
 use clap::Args;
 use serde_json::{Value, json};
@@ -88,6 +89,11 @@ pub(crate) async fn update_record(
         ));
     }
     let mut record = client.read(route, &[]).await?;
+    // New identities must also replace those that were written as templated policies.
+    if changes.iter().any(|(field, _)| ["ServiceIdentities", "NodeIdentities", "BindType", "BindName"].contains(field))
+    {
+        record = expand_templates(&record);
+    }
     for (field, value) in changes {
         record[field] = value;
     }

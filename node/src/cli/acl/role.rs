@@ -1,5 +1,6 @@
 //! `carrack acl role`: manages roles, which are sets of policies and identities shared by many tokens.
 
+use carrack_api::http::bodies::acl::expand_templates;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
@@ -110,7 +111,7 @@ async fn print(answer: &Value, client: &Client, output: &mut Output<'_>) -> Resu
     if output.format() == Format::Json {
         return output.json(answer);
     }
-    let role: AclRole = client.typed("/v1/acl/role", answer)?;
+    let role: AclRole = client.typed("/v1/acl/role", &expand_templates(answer))?;
     let spelling = ServiceNameFormat::for_user(client).await;
     output.labeled_values([
         LabeledValue::new("ID", Some(role.id)),
@@ -130,7 +131,7 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
     if output.format() == Format::Json {
         return output.json(&answer);
     }
-    let roles: Vec<AclRole> = client.typed("/v1/acl/roles", &answer)?;
+    let roles: Vec<AclRole> = client.typed("/v1/acl/roles", &expand_templates(&answer))?;
     let spelling = ServiceNameFormat::for_selection(&client.selection());
     let rows = roles.into_iter().map(|role| {
         let policies = or_dash(Some(link_names(role.policies.as_deref()).join(", ")));

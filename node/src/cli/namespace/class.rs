@@ -12,6 +12,7 @@ use crate::cli::{
         AclCommand, PolicyCommand,
         binding_rule::{MethodCommand, RuleCommand},
         role::RoleCommand,
+        token_secrets::TokenSecretsCommand,
     },
     agent::AgentCommand,
     bundle::BundleCommand,
@@ -50,7 +51,7 @@ use NamespaceClass::{DatacenterWide, Scoped, Shared};
 impl NamespaceClass {
     pub(crate) fn for_command(command: &Command) -> Self {
         match command {
-            Command::Dev(_) | Command::Server(_) => DatacenterWide,
+            Command::Dev(_) | Command::Server(_) | Command::Import(_) => DatacenterWide,
             Command::Agent(arguments) => match &arguments.command {
                 Some(AgentCommand::Cache) => Scoped,
                 Some(AgentCommand::List) => Shared,
@@ -149,10 +150,12 @@ impl NamespaceClass {
     const fn for_acl_command(command: &AclCommand) -> Self {
         match command {
             AclCommand::Bootstrap { .. }
+            | AclCommand::TokenSecrets(TokenSecretsCommand::Enable | TokenSecretsCommand::Disable)
             | AclCommand::AuthMethod(
                 MethodCommand::Create { .. } | MethodCommand::Update { .. } | MethodCommand::Delete { .. },
             ) => DatacenterWide,
             AclCommand::AuthMethod(MethodCommand::Read { .. } | MethodCommand::List)
+            | AclCommand::TokenSecrets(TokenSecretsCommand::Status)
             | AclCommand::BindingRule(RuleCommand::Test(_)) => Shared,
             AclCommand::Token(
                 acl::TokenCommand::Create(_)

@@ -252,6 +252,8 @@ pub(crate) fn commands() -> Vec<Command> {
         .chain(super::takeover::commands())
         .chain(super::join_secrets::commands())
         .chain(super::audit::commands())
+        .chain(super::annotations::commands())
+        .chain(super::import::commands())
         .collect()
 }
 
@@ -308,5 +310,7 @@ pub(crate) fn records() -> Vec<StateRecord> {
         .chain(super::takeover::records())
         .chain(super::join_secrets::records())
         .chain(super::audit::records())
+        .chain(super::annotations::records())
+        .chain(super::import::records())
         .collect()
 }

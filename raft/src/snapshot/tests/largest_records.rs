@@ -276,6 +276,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::AuthMethod(..)
         | StateRecord::Intention(..)
         | StateRecord::StagedChunk(..)
+        | StateRecord::Annotations(..)
         | StateRecord::SuccessionKey(..)
         | StateRecord::SourceOrder(..) => 2 * COMMAND_BYTES_MAX,
         StateRecord::Member(..)
@@ -291,8 +292,9 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::ExternalProvider(..)
         | StateRecord::RequestedRoot(..)
         | StateRecord::JwtKey(..)
-        | StateRecord::PartnerPolling(..)
-        | StateRecord::FederatedBundle(..) => 128 << 10,
+        | StateRecord::TokenSecretKey(..)
+        | StateRecord::PartnerPolling(..) => 128 << 10,
+        StateRecord::FederatedBundle(..) => 256 << 10,
         StateRecord::Head(..)
         | StateRecord::Cluster(..)
         | StateRecord::RemovedMember(..)
@@ -322,6 +324,8 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::UnloggedRoot(..)
         | StateRecord::JoinSecrets(..)
         | StateRecord::LoginSubject(..)
+        | StateRecord::Migration(..)
+        | StateRecord::Imported(..)
         | StateRecord::Standing(..)
         | StateRecord::PendingActivation(..)
         | StateRecord::PrimaryHalted(..)

@@ -2,13 +2,13 @@
 
 use carrack_authority::{
     State,
-    acl::{Policy, PolicyId, RoleId, Token},
+    acl::{PolicyId, RoleId, Token},
     spiffe::Name,
 };
 use serde::Serialize;
 
 use super::{
-    json::{PolicyEntry, TokenEntry, global_management},
+    json::{PolicyEntry, TokenEntry},
     roles::RoleEntry,
 };
 
@@ -34,7 +34,7 @@ pub(crate) struct ExpandedToken {
 }
 
 impl ExpandedToken {
-    pub(crate) fn new(token: &Token, state: &State, server: &Name) -> Self {
+    pub(crate) fn new(token: &Token, entry: TokenEntry, state: &State, server: &Name) -> Self {
         // A token's namespace is stored as one of its roles, but must not be listed as a role.
         let (namespaces, own): (Vec<_>, Vec<_>) =
             token.roles.iter().filter_map(|id| state.acl().role(*id)).partition(|role| role.of_namespace.is_some());
@@ -47,16 +47,13 @@ impl ExpandedToken {
         ids.extend(roles.iter().flat_map(|role| &role.policies));
         ids.sort_unstable();
         ids.dedup();
-        let policy = |id: &PolicyId| -> Option<&Policy> {
-            if *id == PolicyId::GLOBAL_MANAGEMENT {
-                Some(global_management())
-            } else {
-                state.acl().policy(*id).map(|it| &**it)
-            }
-        };
         Self {
-            token: TokenEntry::new(token, state),
-            expanded_policies: ids.iter().filter_map(policy).map(PolicyEntry::new).collect(),
+            token: entry,
+            expanded_policies: ids
+                .iter()
+                .filter_map(|id| state.policy(*id))
+                .map(|policy| PolicyEntry::new(policy, state))
+                .collect(),
             expanded_roles: roles.into_iter().map(|role| RoleEntry::new(role, state)).collect(),
             default_policies: default_policies.iter().map(PolicyId::to_string).collect(),
             default_roles: default_roles.iter().map(RoleId::to_string).collect(),

@@ -1,17 +1,16 @@
-//! Tokens and policies in Consul's JSON format. A token's secret appears only in the response to the request that
-//! created it.
+//! Tokens and policies in Consul's JSON format.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use carrack_authority::{
     State,
     acl::{
-        AccessorId, NodeIdentity, Policy, PolicyId, RoleId, ServiceIdentity, Token, namespace::split,
-        policy::GLOBAL_MANAGEMENT,
+        AccessorId, NodeIdentity, Policy, PolicyId, RoleId, ServiceIdentity, Token, annotations::AclObjectId,
+        namespace::split,
     },
     id::Revision,
-    spiffe::{DEFAULT_NAMESPACE, Name},
+    spiffe::Name,
     time::Timestamp,
 };
 use serde::{Serialize, Serializer};
@@ -19,24 +18,9 @@ use sha2::{Digest, Sha256};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-/// The rules that are shown for the `global-management` policy. They grant the same permissions as the built-in policy.
-const GLOBAL_MANAGEMENT_RULES: &str = "\
-acl = \"write\"
-agent_prefix \"\" { policy = \"write\" }
-event_prefix \"\" { policy = \"write\" }
-identity_prefix \"\" { policy = \"write\" intentions = \"write\" }
-key_prefix \"\" { policy = \"write\" }
-keyring = \"write\"
-mesh = \"write\"
-node_prefix \"\" { policy = \"write\" }
-operator = \"write\"
-peering = \"write\"
-query_prefix \"\" { policy = \"write\" }
-service_prefix \"\" { policy = \"write\" intentions = \"write\" }
-session_prefix \"\" { policy = \"write\" }
-";
+use super::written_form::{self, IdentityFields, TenancyFields};
 
-/// The secret of a new token, which appears in exactly one response.
+/// A token's secret in a response.
 pub(crate) struct NewSecret(Zeroizing<String>);
 
 impl NewSecret {
@@ -64,27 +48,19 @@ pub(crate) struct TokenEntry {
     policies: Vec<LinkEntry>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     roles: Vec<LinkEntry>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    service_identities: Vec<ServiceIdentityEntry>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    node_identities: Vec<NodeIdentityEntry>,
+    #[serde(flatten)]
+    identities: IdentityFields,
     local: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     auth_method: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     expiration_time: Option<String>,
     create_time: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    namespace: Option<String>,
+    #[serde(flatten)]
+    tenancy: TenancyFields,
     hash: String,
     create_index: u64,
     modify_index: u64,
-}
-
-/// Returns the `Namespace` field for a response, or `None` for the default namespace. Consul Community Edition has no
-/// such field, and its clients compare whole records.
-pub(crate) fn namespace_field(name: &str) -> Option<String> {
-    (name != DEFAULT_NAMESPACE).then(|| name.to_owned())
 }
 
 #[derive(Serialize)]
@@ -95,7 +71,7 @@ pub(crate) struct LinkEntry {
     name: String,
 }
 
-#[derive(Serialize)]
+#[derive(PartialEq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct ServiceIdentityEntry {
     service_name: String,
@@ -103,7 +79,7 @@ pub(crate) struct ServiceIdentityEntry {
     datacenters: Vec<String>,
 }
 
-#[derive(Serialize)]
+#[derive(PartialEq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct NodeIdentityEntry {
     node_name: String,
@@ -125,29 +101,34 @@ impl NodeIdentityEntry {
 impl TokenEntry {
     /// Converts a token to Consul's JSON format, without its secret.
     pub(crate) fn new(token: &Token, state: &State) -> Self {
+        let form = written_form::stored(state, &AclObjectId::Token(token.accessor));
         let mut entry = Self {
             accessor_id: token.accessor.to_string(),
             secret_id: None,
             description: token.description.clone(),
             policies: policy_links(&token.policies, state),
             roles: role_links(&token.roles, state),
-            service_identities: token.service_identities.iter().map(ServiceIdentityEntry::new).collect(),
-            node_identities: token.node_identities.iter().map(NodeIdentityEntry::new).collect(),
+            identities: IdentityFields::new(&token.service_identities, &token.node_identities),
             local: token.is_local,
             auth_method: token.auth_method.as_ref().map(Name::to_string),
             expiration_time: token.expires_at.map(|end| end.to_string()),
             create_time: token.created_at.to_string(),
-            namespace: namespace_field(state.namespace_of(token).as_str()),
+            tenancy: TenancyFields::new(state.namespace_of(token).as_str(), &form),
             hash: String::new(),
             create_index: token.created.0,
             modify_index: token.modified.0,
         };
-        let links = (&entry.description, &entry.policies, &entry.service_identities, &entry.node_identities);
+        let links = (
+            &entry.description,
+            &entry.policies,
+            &entry.identities.service_identities,
+            &entry.identities.node_identities,
+        );
         entry.hash = if entry.roles.is_empty() { content_hash(&links) } else { content_hash(&(links, &entry.roles)) };
+        entry.identities.restore_templates(&form.templates);
         entry
     }
 
-    /// Adds the secret, for the response to the request that created the token.
     pub(crate) fn with_secret(mut self, secret: &Uuid) -> Self {
         self.secret_id = Some(NewSecret::new(secret));
         self
@@ -171,8 +152,8 @@ pub(crate) struct PolicyEntry {
     id: String,
     name: String,
     description: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    namespace: Option<String>,
+    #[serde(flatten)]
+    tenancy: TenancyFields,
     #[serde(skip_serializing_if = "Option::is_none")]
     rules: Option<String>,
     /// The datacenters that the policy is limited to. If there are none, the field is `null` in lists and omitted
@@ -186,18 +167,21 @@ pub(crate) struct PolicyEntry {
 
 impl PolicyEntry {
     /// Converts a policy to Consul's JSON format, including its rules.
-    pub(crate) fn new(policy: &Policy) -> Self {
-        let entry = Self::for_list(policy);
+    pub(crate) fn new(policy: &Policy, state: &State) -> Self {
+        let entry = Self::for_list(policy, state);
         Self { rules: Some(policy.source.clone()), datacenters: entry.datacenters.filter(Option::is_some), ..entry }
     }
 
     /// Converts a policy to Consul's JSON format for a list response, which omits the rules.
-    pub(crate) fn for_list(policy: &Policy) -> Self {
+    pub(crate) fn for_list(policy: &Policy, state: &State) -> Self {
         Self {
             id: policy.id.to_string(),
             name: split(&policy.name).1.into(),
             description: policy.description.clone(),
-            namespace: namespace_field(policy.namespace()),
+            tenancy: TenancyFields::new(
+                policy.namespace(),
+                &written_form::stored(state, &AclObjectId::Policy(policy.id)),
+            ),
             rules: None,
             datacenters: Some(Some(to_strings(&policy.datacenters)).filter(|datacenters| !datacenters.is_empty())),
             hash: content_hash(&(&policy.name, &policy.description, &policy.source, to_strings(&policy.datacenters))),
@@ -205,21 +189,6 @@ impl PolicyEntry {
             modify_index: policy.modified.0,
         }
     }
-}
-
-/// Returns the built-in policy that allows everything. It has no record in the state.
-pub(crate) fn global_management() -> &'static Policy {
-    static POLICY: LazyLock<Policy> = LazyLock::new(|| Policy {
-        id: PolicyId::GLOBAL_MANAGEMENT,
-        name: GLOBAL_MANAGEMENT.into(),
-        description: "Builtin Policy that grants unlimited access".into(),
-        source: GLOBAL_MANAGEMENT_RULES.into(),
-        rules: [].into(),
-        datacenters: Vec::new(),
-        created: Revision(1),
-        modified: Revision(1),
-    });
-    &POLICY
 }
 
 /// Returns the links to existing policies. A link to a deleted policy is omitted, because it grants nothing and a
@@ -252,15 +221,11 @@ pub(crate) fn granted_names(token: &Token, state: &State) -> Vec<String> {
 
 /// Returns whether the policy exists.
 pub(crate) fn policy_exists(id: PolicyId, state: &State) -> bool {
-    id == PolicyId::GLOBAL_MANAGEMENT || state.acl().policy(id).is_some()
+    state.policy(id).is_some()
 }
 
 fn link(id: PolicyId, state: &State) -> LinkEntry {
-    let name = match state.acl().policy(id) {
-        Some(policy) => split(&policy.name).1.into(),
-        None if id == PolicyId::GLOBAL_MANAGEMENT => GLOBAL_MANAGEMENT.into(),
-        None => String::new(),
-    };
+    let name = state.policy(id).map(|policy| split(&policy.name).1.into()).unwrap_or_default();
     LinkEntry { id: id.to_string(), name }
 }
 
@@ -277,7 +242,7 @@ pub(crate) fn content_hash<T: Serialize>(content: &T) -> String {
 
 #[cfg(test)]
 mod tests {
-    use carrack_authority::acl::{ServiceIdentity, token::secret_digest};
+    use carrack_authority::acl::{ServiceIdentity, built_in::global_management, token::secret_digest};
     use expect_test::{Expect, expect};
 
     use super::*;
@@ -347,7 +312,7 @@ mod tests {
     #[test]
     fn policies_are_shown_with_rules_and_listed_without() {
         check(
-            &PolicyEntry::new(global_management()),
+            &PolicyEntry::new(global_management(), &State::default()),
             &expect![[r#"
                 {
                   "ID": "00000000-0000-0000-0000-000000000001",
@@ -360,7 +325,7 @@ mod tests {
                 }"#]],
         );
         check(
-            &PolicyEntry::for_list(global_management()),
+            &PolicyEntry::for_list(global_management(), &State::default()),
             &expect![[r#"
                 {
                   "ID": "00000000-0000-0000-0000-000000000001",
@@ -372,10 +337,5 @@ mod tests {
                   "ModifyIndex": 1
                 }"#]],
         );
-    }
-
-    #[test]
-    fn the_shown_rules_of_the_built_in_policy_are_rules() {
-        carrack_authority::acl::rules::parse_rules(GLOBAL_MANAGEMENT_RULES).unwrap();
     }
 }

@@ -5,8 +5,10 @@ use carrack_authority::{
     State,
     acl::{
         NodeIdentity, Policy, PolicyId, Role, RoleId, ServiceIdentity,
+        annotations::TemplatedPolicy,
+        built_in::global_management,
         namespace::{join, split},
-        policy::GLOBAL_MANAGEMENT,
+        policy::{GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY},
     },
     redacted::Redacted,
     spiffe::Name,
@@ -15,15 +17,12 @@ use carrack_base::json_fields::Fields;
 use serde_json::Value;
 use uuid::Uuid;
 
-use super::json::{global_management, policy_exists};
+use super::json::policy_exists;
 use crate::http::{
+    bodies::acl::{NODE_TEMPLATE, SERVICE_TEMPLATE},
     error::HttpError,
     request::{authorization::service, parameters::parse_uuid},
 };
-
-/// The templated policies that are equivalent to a service identity and to a node identity.
-const SERVICE_TEMPLATE: &str = "builtin/service";
-const NODE_TEMPLATE: &str = "builtin/node";
 
 /// A reference to a policy or a role, by id or name.
 #[derive(Debug)]
@@ -37,6 +36,8 @@ pub(crate) enum LinkRef {
 pub(crate) struct Identities {
     services: Vec<ServiceIdentityDraft>,
     nodes: Vec<NodeIdentity>,
+    /// The templated policies from which the last entries of both lists were derived.
+    pub(crate) templates: Vec<TemplatedPolicy>,
 }
 
 /// A service identity with the name as the client sent it. The name may include a namespace.
@@ -132,6 +133,10 @@ pub(crate) fn roles(
 
 /// Returns the policy with this name in `namespace`.
 pub(crate) fn policy_named<'a>(name: &str, state: &'a State, namespace: &Name) -> Option<&'a Policy> {
+    // Consul's Go client escapes the slash twice.
+    if namespace.is_default() && name.replace("%2F", "/") == GLOBAL_READ_ONLY {
+        return state.policy(PolicyId::GLOBAL_READ_ONLY);
+    }
     let (acl, name) = (state.acl(), stored_name(namespace, name)?);
     let built_in = (name == GLOBAL_MANAGEMENT).then(global_management);
     let exact = built_in.or_else(|| acl.policy_by_name(&name).map(|policy| &**policy));
@@ -250,7 +255,10 @@ fn add_template(found: &mut Identities, value: Value) -> Result<(), HttpError> {
     let lacks = || HttpError::BadRequest("a templated policy lacks the variable Name in TemplateVariables".into());
     match template.as_deref() {
         Some(SERVICE_TEMPLATE) => {
-            found.services.push(ServiceIdentityDraft::read(&name.ok_or_else(lacks)?, &datacenters)?);
+            let draft = ServiceIdentityDraft::read(&name.ok_or_else(lacks)?, &datacenters)?;
+            let name = self::name("service", split(&draft.text).1)?;
+            found.templates.push(TemplatedPolicy { is_node: false, name, datacenters: draft.datacenters.clone() });
+            found.services.push(draft);
         }
         Some(NODE_TEMPLATE) if datacenters.is_empty() => {
             let text = "the templated policy `builtin/node` requires Datacenters in carrack, because a node belongs to one \
@@ -259,11 +267,11 @@ fn add_template(found: &mut Identities, value: Value) -> Result<(), HttpError> {
         }
         Some(NODE_TEMPLATE) => {
             let node = self::name("node", &name.ok_or_else(lacks)?)?;
-            found.nodes.extend(
-                parse_datacenters(&datacenters)?
-                    .into_iter()
-                    .map(|datacenter| NodeIdentity { node: node.clone(), datacenter }),
-            );
+            let datacenters = parse_datacenters(&datacenters)?;
+            found
+                .nodes
+                .extend(datacenters.iter().cloned().map(|datacenter| NodeIdentity { node: node.clone(), datacenter }));
+            found.templates.push(TemplatedPolicy { is_node: true, name: node, datacenters });
         }
         Some(other) => {
             let other = Redacted::new(other);

@@ -6,8 +6,11 @@ use carrack_authority::{
     Command, Rejection, WatchKey,
     acl::{
         Policy, PolicyId,
+        annotations::{AclObject, WrittenForm},
+        built_in::global_management,
         namespace::{join, split},
         parse_namespaced_rules,
+        policy::GLOBAL_READ_ONLY,
     },
     id::Revision,
     redacted::Redacted,
@@ -18,9 +21,10 @@ use carrack_base::json_fields::Fields;
 use serde::Serialize;
 
 use super::{
-    json::{PolicyEntry, global_management},
+    json::PolicyEntry,
     links,
     links::{check_policy_name, parse_datacenters, policy_named},
+    written_form,
 };
 use crate::http::{
     error::HttpError,
@@ -40,11 +44,16 @@ pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
         Some(namespace) => {
             let (mut ids, _) = acl.namespace_contents(namespace.as_str());
             ids.sort_unstable();
-            ids.into_iter().filter_map(|id| acl.policy(id)).map(|policy| PolicyEntry::for_list(policy)).collect()
+            ids.into_iter()
+                .filter_map(|id| acl.policy(id))
+                .map(|policy| PolicyEntry::for_list(policy, view.state()))
+                .collect()
         }
         None => {
             let all = std::iter::once(global_management()).chain(acl.policies().map(|policy| &**policy));
-            all.filter(|policy| namespaces.includes(policy.namespace())).map(PolicyEntry::for_list).collect()
+            all.filter(|policy| namespaces.includes(policy.namespace()))
+                .map(|policy| PolicyEntry::for_list(policy, view.state()))
+                .collect()
         }
     };
     Ok(call
@@ -58,16 +67,28 @@ pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
 /// `GET /v1/acl/policy/<id>`
 pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let id = id(&call)?;
-    call.read(WatchKey::Policies, |view| find_policy(view, id, false).map(PolicyEntry::new)).await
+    call.read(WatchKey::Policies, |view| {
+        find_policy(view, id, false).map(|policy| PolicyEntry::new(policy, view.state()))
+    })
+    .await
 }
 
 /// `GET /v1/acl/policy/name/<name>`
 pub(crate) async fn read_by_name(call: RequestContext) -> Result<Response, HttpError> {
+    read_named(&call, call.text()).await
+}
+
+/// `GET /v1/acl/policy/name/builtin/global-read-only`
+pub(crate) async fn read_global_read_only(call: RequestContext) -> Result<Response, HttpError> {
+    read_named(&call, GLOBAL_READ_ONLY).await
+}
+
+async fn read_named(call: &RequestContext, name: &str) -> Result<Response, HttpError> {
     let namespace = call.namespace()?;
     let read = |view: &StateView| {
-        let policy = policy_named(call.text(), view.state(), &namespace);
+        let policy = policy_named(name, view.state(), &namespace);
         policy
-            .map(PolicyEntry::new)
+            .map(|policy| PolicyEntry::new(policy, view.state()))
             .ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no policy has this name")))
     };
     call.read(WatchKey::Policies, read).await
@@ -84,8 +105,7 @@ pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> 
     view.state().require_primary("a policy")?;
     check_policy_name(&draft.policy.name, None, view.state())?;
     let id = PolicyId(random_uuid(&call));
-    let warnings = draft.warnings.clone();
-    put(&call, Revision::default(), draft.into_policy(id, Revision::default()), warnings).await
+    put(&call, id, None, draft).await
 }
 
 /// `PUT /v1/acl/policy/<id>`
@@ -102,8 +122,7 @@ pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> 
     }
     view.state().require_primary("a policy")?;
     check_policy_name(&draft.policy.name, Some(former), view.state())?;
-    let warnings = draft.warnings.clone();
-    put(&call, former.modified, draft.into_policy(id, former.created), warnings).await
+    put(&call, id, Some(former), draft).await
 }
 
 /// `DELETE /v1/acl/policy/<id>`
@@ -123,18 +142,20 @@ pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> 
 
 async fn put(
     call: &RequestContext,
-    expected: Revision,
-    policy: Policy,
-    warnings: Vec<String>,
+    id: PolicyId,
+    former: Option<&Policy>,
+    draft: PolicyDraft,
 ) -> Result<Response, HttpError> {
-    let command = Command::PutPolicy { expected, policy: policy.clone() };
+    let (created, expected) = former.map(|former| (former.created, former.modified)).unwrap_or_default();
+    let (policy, warnings) = (Policy { id, created, ..draft.policy }, draft.warnings);
+    let object = AclObject::Policy(policy.clone()).annotated(draft.form);
     let is_name_taken = |rejection: &Rejection| match rejection {
         Rejection::AlreadyExists { .. } => true,
         // A new policy has a random id, so only its name can conflict with the built-in policy.
         Rejection::BuiltIn { .. } => expected == Revision::default(),
         _ => false,
     };
-    let proposed = call.propose(command).await.map_err(|error| match error {
+    let proposed = written_form::propose(call, expected, object).await.map_err(|error| match error {
         HttpError::Rejected(rejection) if is_name_taken(&rejection) => {
             let name = Redacted::new(split(&policy.name).1);
             let text = format!("Invalid Policy: A Policy with Name \"{name}\" already exists");
@@ -144,7 +165,8 @@ async fn put(
     })?;
     let modified = Revision(proposed.index);
     let created = if expected == Revision::default() { modified } else { policy.created };
-    let policy = PolicyEntry::new(&Policy { created, modified, ..policy });
+    let policy =
+        PolicyEntry::new(&Policy { created, modified, ..policy }, &call.api_state.context.replica.state().state);
     Ok(call.json(&PolicyWriteResponse { policy, warnings })?.into_response())
 }
 
@@ -163,26 +185,26 @@ fn id(call: &RequestContext) -> Result<PolicyId, HttpError> {
 
 /// Returns the policy if the caller may read ACLs in its namespace, or write them if `is_written` is set.
 fn find_policy(view: &StateView, id: PolicyId, is_written: bool) -> Result<&Policy, HttpError> {
-    let built_in = || (id == PolicyId::GLOBAL_MANAGEMENT).then(global_management);
-    let policy = view.state().acl().policy(id).map(|policy| &**policy).or_else(built_in);
-    let policy = policy.filter(|policy| view.has_acl_access(policy.namespace(), is_written));
+    let policy = view.state().policy(id).filter(|policy| view.has_acl_access(policy.namespace(), is_written));
     policy.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no policy has this ID")))
 }
 
 /// A policy as parsed from a request body.
 #[derive(Debug)]
-struct PolicyDraft {
+pub(crate) struct PolicyDraft {
     id: Option<PolicyId>,
     namespace: Name,
-    policy: Policy,
+    pub(crate) policy: Policy,
+    pub(crate) form: WrittenForm,
     /// Warnings about rules that have no effect.
-    warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl PolicyDraft {
     /// Parses a request body. The policy belongs to `namespace` unless the body names a namespace.
-    fn read(body: &[u8], namespace: impl FnOnce() -> Result<Name, HttpError>) -> Result<Self, HttpError> {
+    pub(crate) fn read(body: &[u8], namespace: impl FnOnce() -> Result<Name, HttpError>) -> Result<Self, HttpError> {
         let mut fields = Fields::from_body("the policy", body)?;
+        let form = written_form::read(&fields);
         let namespace = links::namespace(&mut fields)?.map_or_else(namespace, Ok)?;
         let id = fields.non_empty_text("ID")?;
         let id = id.map(|id| parse_uuid(&id).map(PolicyId).ok_or_else(|| not_uuid("policy's ID"))).transpose()?;
@@ -200,11 +222,7 @@ impl PolicyDraft {
         let (created, modified) = (Revision::default(), Revision::default());
         let (new, name) = (PolicyId(uuid::Uuid::nil()), join(&namespace, &name));
         let policy = Policy { id: new, name, description, source, rules: rules.into(), datacenters, created, modified };
-        Ok(Self { id, namespace, policy, warnings })
-    }
-
-    fn into_policy(self, id: PolicyId, created: Revision) -> Policy {
-        Policy { id, created, ..self.policy }
+        Ok(Self { id, namespace, policy, form, warnings })
     }
 }
 

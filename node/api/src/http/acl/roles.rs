@@ -5,6 +5,7 @@ use carrack_authority::{
     Command, Rejection, State, WatchKey,
     acl::{
         PolicyId, Role, RoleId,
+        annotations::{AclObject, AclObjectId, WrittenForm},
         namespace::{join, split},
     },
     id::Revision,
@@ -18,10 +19,11 @@ use serde::Serialize;
 
 use super::{
     json,
-    json::{NodeIdentityEntry, ServiceIdentityEntry, content_hash, namespace_field, policy_links},
+    json::{content_hash, policy_links},
     links,
     links::{Identities, LinkRef, check_role_name, identities, links, policies, role_named},
     policies::check_name,
+    written_form::{self, IdentityFields, TenancyFields},
 };
 use crate::http::{
     error::HttpError,
@@ -42,14 +44,12 @@ pub(crate) struct RoleEntry {
     id: String,
     name: String,
     description: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    namespace: Option<String>,
+    #[serde(flatten)]
+    tenancy: TenancyFields,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     policies: Vec<json::LinkEntry>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    service_identities: Vec<ServiceIdentityEntry>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    node_identities: Vec<NodeIdentityEntry>,
+    #[serde(flatten)]
+    identities: IdentityFields,
     hash: String,
     create_index: u64,
     modify_index: u64,
@@ -57,20 +57,26 @@ pub(crate) struct RoleEntry {
 
 impl RoleEntry {
     pub(crate) fn new(role: &Role, state: &State) -> Self {
+        let form = written_form::stored(state, &AclObjectId::Role(role.id));
         let mut entry = Self {
             id: role.id.to_string(),
             name: split(&role.name).1.into(),
             description: role.description.clone(),
-            namespace: namespace_field(role.namespace()),
+            tenancy: TenancyFields::new(role.namespace(), &form),
             policies: policy_links(&role.policies, state),
-            service_identities: role.service_identities.iter().map(ServiceIdentityEntry::new).collect(),
-            node_identities: role.node_identities.iter().map(NodeIdentityEntry::new).collect(),
+            identities: IdentityFields::new(&role.service_identities, &role.node_identities),
             hash: String::new(),
             create_index: role.created.0,
             modify_index: role.modified.0,
         };
         let texts = (&entry.name, &entry.description);
-        entry.hash = content_hash(&(texts, &entry.policies, &entry.service_identities, &entry.node_identities));
+        entry.hash = content_hash(&(
+            texts,
+            &entry.policies,
+            &entry.identities.service_identities,
+            &entry.identities.node_identities,
+        ));
+        entry.identities.restore_templates(&form.templates);
         entry
     }
 }
@@ -131,9 +137,10 @@ pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> 
     view.state().require_primary("a role")?;
     let id = RoleId(random_uuid(&call));
     let (created, modified) = (Revision::default(), Revision::default());
+    let form = draft.form.clone();
     let role = draft.into_role(view.state(), &namespace, &[], |draft| Role { id, created, modified, ..draft })?;
     check_role_name(&role.name, None, view.state())?;
-    put(&call, Revision::default(), role).await
+    put(&call, Revision::default(), role, form).await
 }
 
 /// `PUT /v1/acl/role/<id>`
@@ -150,10 +157,11 @@ pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> 
         return Err(HttpError::BadRequest(format!("Cannot change the Namespace of a role, which is `{namespace}`")));
     }
     let (created, modified) = (former.created, former.modified);
+    let form = draft.form.clone();
     let role =
         draft.into_role(view.state(), &namespace, &former.policies, |draft| Role { id, created, modified, ..draft })?;
     check_role_name(&role.name, Some(former), view.state())?;
-    put(&call, modified, role).await
+    put(&call, modified, role, form).await
 }
 
 /// `DELETE /v1/acl/role/<id>`
@@ -171,9 +179,9 @@ pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> 
     call.respond_true()
 }
 
-async fn put(call: &RequestContext, expected: Revision, role: Role) -> Result<Response, HttpError> {
-    let command = Command::PutRole { expected, role: Box::new(role.clone()) };
-    let proposed = call.propose(command).await.map_err(|error| match error {
+async fn put(call: &RequestContext, expected: Revision, role: Role, form: WrittenForm) -> Result<Response, HttpError> {
+    let object = AclObject::Role(role.clone()).annotated(form);
+    let proposed = written_form::propose(call, expected, object).await.map_err(|error| match error {
         HttpError::Rejected(Rejection::AlreadyExists { .. }) => {
             let name = Redacted::new(split(&role.name).1);
             HttpError::BadRequest(format!("Invalid Role: A Role with Name \"{name}\" already exists"))
@@ -198,20 +206,22 @@ fn find_role(view: &StateView, id: RoleId, is_written: bool) -> Result<&Role, Ht
 }
 
 /// A role as parsed from a request body.
-struct RoleDraft {
+pub(crate) struct RoleDraft {
     id: Option<RoleId>,
-    namespace: Option<Name>,
+    pub(crate) namespace: Option<Name>,
     name: String,
     description: String,
     policies: Vec<LinkRef>,
     identities: Identities,
+    pub(crate) form: WrittenForm,
 }
 
 impl RoleDraft {
-    fn read(body: &[u8]) -> Result<Self, HttpError> {
+    pub(crate) fn read(body: &[u8]) -> Result<Self, HttpError> {
         let mut fields = Fields::from_body("the role", body)?;
         let id = fields.non_empty_text("ID")?;
-        let draft = Self {
+        let mut draft = Self {
+            form: written_form::read(&fields),
             id: id.map(|id| parse_uuid(&id).map(RoleId).ok_or_else(|| not_uuid("role's ID"))).transpose()?,
             namespace: links::namespace(&mut fields)?,
             name: fields.text("Name")?.unwrap_or_default(),
@@ -219,6 +229,7 @@ impl RoleDraft {
             policies: links(&mut fields, "Policies", "policy")?,
             identities: identities(&mut fields, "role")?,
         };
+        draft.form.templates.clone_from(&draft.identities.templates);
         fields.refuse_unless_empty("Partition")?;
         fields.ignore(&["Hash", "CreateIndex", "ModifyIndex"]);
         fields.finish()?;
@@ -226,7 +237,7 @@ impl RoleDraft {
         Ok(draft)
     }
 
-    fn into_role(
+    pub(crate) fn into_role(
         self,
         state: &State,
         namespace: &Name,

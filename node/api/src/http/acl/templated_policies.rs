@@ -71,7 +71,7 @@ pub(crate) async fn preview(call: RequestContext) -> Result<Response, HttpError>
     let template = find_template(call.text())?;
     let name = name.ok_or_else(|| HttpError::BadRequest("the variable Name is missing".into()))?;
     let name = Name::parse("Name", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
-    call.view().await?;
+    let view = call.view().await?;
     let source = template.template.replace(NAME_PLACEHOLDER, name.as_str());
     let rules = parse_rules(&source).map_err(|error| HttpError::Internal(error.to_string()))?.rules;
     let digest = Sha256::digest(&source);
@@ -86,7 +86,7 @@ pub(crate) async fn preview(call: RequestContext) -> Result<Response, HttpError>
         created: Revision::default(),
         modified: Revision::default(),
     };
-    Ok(call.json(&PolicyEntry::new(&policy))?.into_response())
+    Ok(call.json(&PolicyEntry::new(&policy, view.state()))?.into_response())
 }
 
 /// Returns the template with this name. The `builtin/` prefix is optional: Consul clients do not escape the slash, so

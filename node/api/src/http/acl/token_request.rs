@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use carrack_authority::{
     State,
-    acl::{AccessorId, RoleId, Token, token::secret_digest},
+    acl::{AccessorId, RoleId, Token, annotations::WrittenForm, token::secret_digest},
     id::Revision,
     spiffe::Name,
     time::Timestamp,
@@ -13,7 +13,10 @@ use carrack_base::json_fields::Fields;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use uuid::Uuid;
 
-use super::links::{Identities, LinkRef, identities, links, namespace, policies, roles};
+use super::{
+    links::{Identities, LinkRef, identities, links, namespace, policies, roles},
+    written_form,
+};
 use crate::http::{error::HttpError, request::parameters::parse_uuid};
 
 /// The minimum TTL of an expiring token. It matches Consul's `ACLTokenMinExpirationTTL`.
@@ -49,13 +52,15 @@ pub(crate) struct TokenDraft {
     /// The auth method that the client sent back. Only a login can set it.
     auth_method: Option<String>,
     expiration: Expiration,
+    pub(crate) form: WrittenForm,
 }
 
 impl TokenDraft {
     /// Parses a request body.
     pub(crate) fn read(body: &[u8]) -> Result<Self, HttpError> {
         let mut fields = Fields::from_body("the token", body)?;
-        let draft = Self {
+        let mut draft = Self {
+            form: written_form::read(&fields),
             accessor: accessor(&mut fields)?,
             namespace: namespace(&mut fields)?,
             secret: uuid(&mut fields, "SecretID")?,
@@ -67,6 +72,7 @@ impl TokenDraft {
             auth_method: fields.non_empty_text("AuthMethod")?,
             expiration: expiration(&mut fields)?,
         };
+        draft.form.templates.clone_from(&draft.identities.templates);
         for name in UNSUPPORTED_FIELDS {
             fields.refuse_unless_empty(name)?;
         }

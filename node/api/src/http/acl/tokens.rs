@@ -1,12 +1,15 @@
-//! Handlers that create, read, update, clone and delete ACL tokens. A secret appears only in the response that creates
-//! it.
+//! Handlers that create, read, update, clone and delete ACL tokens.
 
 use std::sync::{Arc, LazyLock};
 
 use axum::{body::Bytes, response::Response};
 use carrack_authority::{
     Command, Rejection, WatchKey,
-    acl::{AccessorId, RoleId, Token, token::secret_digest},
+    acl::{
+        AccessorId, RoleId, Token,
+        annotations::{AclObject, AclObjectId, AnnotatedObject, Annotations, WrittenForm},
+        token::secret_digest,
+    },
     id::Revision,
     levels::PERMISSIONS,
     spiffe::DEFAULT_NAMESPACE,
@@ -21,6 +24,7 @@ use super::{
     expanded_token::ExpandedToken,
     json::{TokenEntry, policy_exists},
     token_request::TokenDraft,
+    token_secrets, written_form,
 };
 use crate::http::{
     error::HttpError,
@@ -96,22 +100,22 @@ impl AsRef<[u8]> for SharedTokenList {
 /// `GET /v1/acl/token/<accessor>`
 pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let accessor = accessor(&call)?;
-    if call.parameters.has("expanded") && call.parameters.text("expanded") != Some("false") {
-        let read = |view: &StateView| {
-            let token = find_token(view, accessor, call.now(), false)?;
-            Ok(ExpandedToken::new(token, view.state(), &call.api_state.context.identity.name))
-        };
-        return call.read(WatchKey::Policies, read).await;
-    }
-    let read = |view: &StateView| {
-        let token = find_token(view, accessor, call.now(), false)?;
-        Ok(if token.is_anonymous() {
-            TokenEntry::anonymous(view.state())
-        } else {
-            TokenEntry::new(token, view.state())
-        })
+    let is_expanded = call.parameters.has("expanded") && call.parameters.text("expanded") != Some("false");
+    let (view, index) = call.watched(if is_expanded { WatchKey::Policies } else { WatchKey::Token(accessor) }).await?;
+    let token = find_token(&view, accessor, call.now(), false)?;
+    let secret = token_secrets::disclose(&call, &view, token).await?;
+    let entry = match &secret {
+        Some(secret) => TokenEntry::new(token, view.state()).with_secret(secret),
+        None if token.is_anonymous() => TokenEntry::anonymous(view.state()),
+        None => TokenEntry::new(token, view.state()),
     };
-    call.read(WatchKey::Token(accessor), read).await
+    let response = if is_expanded {
+        call.json(&ExpandedToken::new(token, entry, view.state(), &call.api_state.context.identity.name))?
+    } else {
+        call.json(&entry)?
+    };
+    let response = if secret.is_some() { response.with_no_store() } else { response };
+    Ok(response.with_index(index).with_freshness(view.freshness).into_response())
 }
 
 /// `GET /v1/acl/token/self`
@@ -142,8 +146,9 @@ pub(crate) async fn create(call: RequestContext) -> Result<Response, HttpError> 
         (accessor.unwrap_or_else(|| random_uuid(&call)), secret.unwrap_or_else(|| random_uuid(&call)));
     let namespace = draft.namespace.clone().map_or_else(|| call.namespace(), Ok)?;
     view.caller.require(RequiredPermission::AclWrite(&namespace), view.state())?;
+    let form = draft.form.clone();
     let token = draft.into_new(view.state(), &namespace, accessor, &secret, call.now())?;
-    create_and_respond(&call, token, &secret).await
+    create_and_respond(&call, &view, token, form, &secret).await
 }
 
 /// `PUT /v1/acl/token/<accessor>/clone`
@@ -173,7 +178,8 @@ pub(crate) async fn clone(call: RequestContext) -> Result<Response, HttpError> {
         modified: Revision::default(),
         ..Token::clone(former)
     };
-    create_and_respond(&call, clone, &secret).await
+    let form = written_form::stored(view.state(), &AclObjectId::Token(former.accessor));
+    create_and_respond(&call, &view, clone, form, &secret).await
 }
 
 /// `PUT /v1/acl/token/<accessor>`
@@ -187,12 +193,12 @@ pub(crate) async fn update(call: RequestContext) -> Result<Response, HttpError> 
     if former.is_anonymous() {
         view.state().require(PERMISSIONS)?;
     }
-    let expected = former.modified;
+    let (expected, form) = (former.modified, draft.form.clone());
     let token = draft.into_updated(view.state(), former)?;
     check_description(former, &token.description)?;
-    let proposed = call.propose(Command::PutToken { expected, token: token.clone() }).await?;
+    let proposed = written_form::propose(&call, expected, AclObject::Token(token.clone()).annotated(form)).await?;
     let token = Token { modified: Revision(proposed.index), ..token };
-    Ok(call.json(&TokenEntry::new(&token, view.state()))?.into_response())
+    Ok(call.json(&TokenEntry::new(&token, &call.api_state.context.replica.state().state))?.into_response())
 }
 
 /// `DELETE /v1/acl/token/<accessor>`
@@ -212,20 +218,29 @@ pub(crate) async fn delete(call: RequestContext) -> Result<Response, HttpError> 
     call.respond_true()
 }
 
-/// Creates the token, and returns the only response that contains its secret.
-pub(crate) async fn create_and_respond(
+/// Creates the token, and returns it with its secret.
+async fn create_and_respond(
     call: &RequestContext,
+    view: &StateView,
     token: Token,
+    form: WrittenForm,
     secret: &Uuid,
 ) -> Result<Response, HttpError> {
-    let index = commit_new(call, &token).await?;
+    let context = &call.api_state.context;
+    let cipher = token_secrets::cipher(context, view.state())?;
+    let encrypted = token_secrets::encrypt(context, cipher.as_ref(), token.accessor, secret)?;
+    let index = commit_new(call, &token, Annotations { form, secret: encrypted }).await?;
     new_token_response(call, token, secret, index).await
 }
 
 /// Creates the token, and returns the index of its log entry.
-pub(crate) async fn commit_new(call: &RequestContext, token: &Token) -> Result<u64, HttpError> {
-    let command = Command::PutToken { expected: Revision::default(), token: token.clone() };
-    let proposed = call.propose(command).await.map_err(|error| match error {
+pub(crate) async fn commit_new(
+    call: &RequestContext,
+    token: &Token,
+    annotations: Annotations,
+) -> Result<u64, HttpError> {
+    let object = AnnotatedObject { object: AclObject::Token(token.clone()), annotations };
+    let proposed = written_form::propose(call, Revision::default(), object).await.map_err(|error| match error {
         HttpError::Rejected(Rejection::Conflict { .. }) => {
             HttpError::BadRequest("Invalid Token: AccessorID is already in use".into())
         }

@@ -34,11 +34,11 @@ use zeroize::Zeroizing;
 
 pub(crate) use self::{
     external_provider::{ProviderChoice, read_settings},
-    update::forwardable_body,
+    update::{CaConfigUpdate, forwardable_body},
 };
 use self::{
     external_provider::{configured_provider, public_settings},
-    update::{CaConfigUpdate, KeyKindChange},
+    update::KeyKindChange,
 };
 use super::rotation::{
     active_root, involves_external_provider, probe_cross_signing, provider_accepts_next_root, will_cross_sign,
@@ -134,21 +134,29 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
 
 /// `PUT /v1/connect/ca/configuration`
 pub(crate) async fn write(call: RequestContext) -> Result<Response, HttpError> {
+    write_update(&call, &CaConfigUpdate::read(&call.body)?, call.parameters.flag("plan")?).await
+}
+
+/// Applies a change of the CA configuration, or only checks it if `is_plan` is set.
+pub(crate) async fn write_update(
+    call: &RequestContext,
+    wanted: &CaConfigUpdate,
+    is_plan: bool,
+) -> Result<Response, HttpError> {
     let began = Instant::now();
-    let wanted = CaConfigUpdate::read(&call.body)?;
     let view = call.committed_view().await?;
-    check_index_is_of_primary(&wanted, view.state())?;
+    check_index_is_of_primary(wanted, view.state())?;
     view.state().require_primary("the CA configuration")?;
     let stored = view.state().ca_config();
     wanted.config.validate().map_err(|error| HttpError::BadRequest(error.to_string()))?;
     let chosen = match &wanted.outside {
         Some(settings) => {
-            let request = next_root(&call, view.state(), &wanted)?;
-            ProviderChoice::external(&call, view.state(), request, settings).await?
+            let request = next_root(call, view.state(), wanted)?;
+            ProviderChoice::external(call, view.state(), request, settings).await?
         }
         None => ProviderChoice::builtin(view.state()),
     };
-    let supplied = wanted.supplied.as_ref().map(|supplied| import(&call, view.state(), &wanted, supplied));
+    let supplied = wanted.supplied.as_ref().map(|supplied| import(call, view.state(), wanted, supplied));
     let supplied = supplied.transpose()?;
     let key = match &supplied {
         None => wanted.key(stored.config.key_kind)?,
@@ -160,11 +168,10 @@ pub(crate) async fn write(call: RequestContext) -> Result<Response, HttpError> {
         (None, key) if let Some(provider) = chosen.moves_to.clone() => {
             Some(RootSource::Generated { provider, key_kind: key.kind() })
         }
-        (None, KeyKindChange::Other(key_kind)) => Some(provider_generated_root(&call, view.state(), key_kind)?),
+        (None, KeyKindChange::Other(key_kind)) => Some(provider_generated_root(call, view.state(), key_kind)?),
         (Some(ImportedRoot::Active(_) | ImportedRoot::Prepared(_)) | None, _) => None,
     };
-    let mut rotation = root.map(|root| rotation_to(&call, view.state(), root, &wanted)).transpose()?.map(Box::new);
-    let is_plan = call.parameters.flag("plan")?;
+    let mut rotation = root.map(|root| rotation_to(call, view.state(), root, wanted)).transpose()?.map(Box::new);
     // New settings for the active provider are not stored yet, and its old ones may no longer work.
     let is_external = chosen.record.is_none()
         && rotation.as_ref().is_some_and(|rotation| involves_external_provider(view.state(), rotation));
@@ -172,7 +179,7 @@ pub(crate) async fn write(call: RequestContext) -> Result<Response, HttpError> {
         // Check first, so that a rejected rotation does not leave an unused provider record behind.
         view.state().check_may_rotate()?;
         rotation.is_cross_signed = rotation.is_cross_signed
-            && probe_cross_signing(&call, view.state(), wanted.without_cross_signing, WITHOUT_CROSS_SIGNING_FIELD)
+            && probe_cross_signing(call, view.state(), wanted.without_cross_signing, WITHOUT_CROSS_SIGNING_FIELD)
                 .await?;
     }
     let rotation_period = wanted.rotation_period.unwrap_or(view.state().rotation_period());
@@ -192,10 +199,10 @@ pub(crate) async fn write(call: RequestContext) -> Result<Response, HttpError> {
     }
     let is_same = config == stored.config && rotation_period == view.state().rotation_period();
     if is_same && rotation.is_none() {
-        store_written_config(&call, stored.modified, &wanted).await;
+        store_written_config(call, stored.modified, wanted).await;
         return match pending_config_rotation(view.state()) {
             // This repeats an earlier request whose client missed the response, so wait for the same rotation.
-            Some(id) => respond_after_activation(&call, id, began).await,
+            Some(id) => respond_after_activation(call, id, began).await,
             None => Ok(ResponseBuilder::empty().into_response()),
         };
     }
@@ -208,11 +215,11 @@ pub(crate) async fn write(call: RequestContext) -> Result<Response, HttpError> {
         "an operator is changing the CA configuration"
     );
     let proposed = call.propose(Command::SetCaConfig { expected, config, rotation_period, rotation }).await?;
-    store_written_config(&call, Revision(proposed.index), &wanted).await;
+    store_written_config(call, Revision(proposed.index), wanted).await;
     if !rotates {
         return Ok(ResponseBuilder::empty().into_response());
     }
-    respond_after_activation(&call, Revision(proposed.index), began).await
+    respond_after_activation(call, Revision(proposed.index), began).await
 }
 
 /// Stores the configuration as the client wrote it, for later reads. This is best effort, because the configuration is

@@ -8,10 +8,11 @@ use axum::{
 };
 use carrack_authority::{
     Command, State, WatchKey,
+    acl::annotations::{AclObject, AclObjectId, WrittenForm},
     id::Revision,
     levels::LOGINS,
     login::{AuthMethod, NAMESPACE_RULES_MAX, NamespaceRule},
-    spiffe::Name,
+    spiffe::{DEFAULT_NAMESPACE, Name},
     stable_text::ACL_NOT_FOUND,
 };
 use carrack_base::{config::duration, json_fields::Fields};
@@ -22,6 +23,7 @@ use serde_json::Value;
 
 use super::{kubernetes, kubernetes::SettingsDraft, quoted, unix::UNIX, verifier::Platform};
 use crate::http::{
+    acl::written_form::{self, TenancyFields},
     error::HttpError,
     request::context::{RequestContext, StateView},
 };
@@ -51,6 +53,8 @@ pub(crate) struct MethodEntry {
     /// The auth method's type-specific settings. Omitted in list responses.
     #[serde(skip_serializing_if = "Option::is_none")]
     config: Option<Value>,
+    #[serde(flatten)]
+    tenancy: TenancyFields,
     create_index: u64,
     modify_index: u64,
     /// Problems that affect logins but did not prevent the auth method from being saved.
@@ -66,14 +70,16 @@ struct NamespaceRuleEntry {
 }
 
 impl MethodEntry {
-    fn in_list(method: &AuthMethod) -> Self {
+    fn in_list(method: &AuthMethod, state: &State) -> Self {
+        let form = written_form::stored(state, &AclObjectId::AuthMethod(method.name.clone()));
         Self {
             name: method.name.to_string(),
             kind: method.kind.clone(),
             display_name: method.display_name.clone(),
             description: method.description.clone(),
             max_token_ttl: method.max_token_ttl.map(duration::format_like_go),
-            token_locality: method.is_global.then_some("global"),
+            token_locality: method.is_global.then_some("global").or(form.names_locality.then_some("local")),
+            tenancy: TenancyFields::new(DEFAULT_NAMESPACE, &form),
             namespace_rules: method.namespace_rules.iter().map(NamespaceRuleEntry::from_rule).collect(),
             config: None,
             create_index: method.created.0,
@@ -83,20 +89,25 @@ impl MethodEntry {
     }
 
     /// Includes the settings, but never the reviewer token. Settings that cannot be parsed are omitted.
-    pub(crate) fn without_secrets(method: &AuthMethod) -> Self {
+    pub(crate) fn without_secrets(method: &AuthMethod, state: &State) -> Self {
         let config = match &*method.kind {
             KUBERNETES => kubernetes::stored_settings(method).and_then(|settings| kubernetes::config(&settings, None)),
             _ => read_config(method),
         };
-        Self { config: config.ok(), ..Self::in_list(method) }
+        Self { config: config.ok(), ..Self::in_list(method, state) }
     }
 
-    fn with_config(call: &RequestContext, view: &StateView, method: &AuthMethod) -> Result<Self, HttpError> {
+    fn with_config(
+        call: &RequestContext,
+        view: &StateView,
+        method: &AuthMethod,
+        state: &State,
+    ) -> Result<Self, HttpError> {
         let config = match &*method.kind {
             KUBERNETES => kubernetes::config_for_caller(call, view, method),
             _ => read_config(method),
         };
-        Ok(Self { config: Some(config?), ..Self::in_list(method) })
+        Ok(Self { config: Some(config?), ..Self::in_list(method, state) })
     }
 }
 
@@ -140,8 +151,9 @@ pub(crate) fn read_config(method: &AuthMethod) -> Result<Value, HttpError> {
 
 /// `GET /v1/acl/auth-methods`
 pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
-    let list =
-        |view: &StateView| Ok(view.state().logins().methods().map(|it| MethodEntry::in_list(it)).collect::<Vec<_>>());
+    let list = |view: &StateView| {
+        Ok(view.state().logins().methods().map(|it| MethodEntry::in_list(it, view.state())).collect::<Vec<_>>())
+    };
     call.read(WatchKey::Policies, list).await
 }
 
@@ -152,7 +164,7 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
         let method = view.state().logins().method(&name);
         let method =
             method.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no auth method has this name")))?;
-        MethodEntry::with_config(&call, view, method)
+        MethodEntry::with_config(&call, view, method, view.state())
     };
     Ok(with_no_store(call.read(WatchKey::Policies, read).await?))
 }
@@ -193,10 +205,11 @@ fn with_no_store(mut response: Response) -> Response {
 async fn write(call: &RequestContext, draft: MethodDraft) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
     view.state().require(LOGINS)?;
+    let form = draft.form.clone();
     let (method, warning) = draft.into_method(&call.api_state.context, view.state()).await?;
     let expected = view.state().logins().method(&method.name).map(|former| former.modified).unwrap_or_default();
     let name = method.name.clone();
-    let proposed = call.propose(Command::PutAuthMethod { expected, method: Box::new(method) }).await?;
+    let proposed = written_form::propose(call, expected, AclObject::AuthMethod(method).annotated(form)).await?;
     let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
     let written = applied.state.logins().method(&name);
     let written = written.ok_or_else(|| {
@@ -209,7 +222,7 @@ async fn write(call: &RequestContext, draft: MethodDraft) -> Result<Response, Ht
     // This warning goes last, because it may end with a Kubernetes manifest to apply.
     warnings.extend(warning);
     let warning = (!warnings.is_empty()).then(|| warnings.join("\n"));
-    let entry = MethodEntry { warning, ..MethodEntry::with_config(call, &view, written)? };
+    let entry = MethodEntry { warning, ..MethodEntry::with_config(call, &view, written, &applied.state)? };
     Ok(with_no_store(call.json(&entry)?.into_response()))
 }
 
@@ -218,35 +231,46 @@ fn bad(text: String) -> HttpError {
 }
 
 /// An auth method as submitted by a client.
-pub(super) struct MethodDraft {
+pub(crate) struct MethodDraft {
     method: AuthMethod,
     /// The settings of a `kubernetes` auth method. They have not been stored in `method` yet.
     kubernetes: Option<SettingsDraft>,
+    pub(crate) form: WrittenForm,
 }
 
 impl MethodDraft {
-    pub(super) const fn name(&self) -> &Name {
+    pub(crate) const fn name(&self) -> &Name {
         &self.method.name
     }
 
     /// Builds and checks the auth method. Also returns a warning about a problem that does not prevent saving it.
-    pub(super) async fn into_method(
+    pub(crate) async fn into_method(
         self,
         context: &ServerContext,
         state: &State,
     ) -> Result<(AuthMethod, Option<String>), HttpError> {
-        let Self { mut method, kubernetes } = self;
-        let warning = match kubernetes {
-            Some(settings) => settings.apply_and_check(context, state, &mut method).await?,
-            None => crate::http::login::jwt_warnings::on_write(&method),
+        let method = self.build(context, state)?;
+        let warning = match &*method.kind {
+            KUBERNETES => kubernetes::check_reviewer(context, &method).await?,
+            _ => crate::http::login::jwt_warnings::on_write(&method),
         };
-        check_namespace_rules(&method)?;
         Ok((method, warning))
     }
 
+    /// Builds the auth method without contacting its platform.
+    pub(crate) fn build(self, context: &ServerContext, state: &State) -> Result<AuthMethod, HttpError> {
+        let Self { mut method, kubernetes, .. } = self;
+        if let Some(settings) = kubernetes {
+            settings.apply(context, state, &mut method)?;
+        }
+        check_namespace_rules(&method)?;
+        Ok(method)
+    }
+
     /// Parses an auth method from a request body. `of` is the auth method name in the URL path, if any.
-    pub(super) fn read(body: &[u8], of: Option<&Name>) -> Result<Self, HttpError> {
+    pub(crate) fn read(body: &[u8], of: Option<&Name>) -> Result<Self, HttpError> {
         let mut fields = Fields::from_body("the auth method", body)?;
+        let form = written_form::read(&fields);
         let (name, kind) = (fields.non_empty_text("Name")?, fields.non_empty_text("Type")?);
         let (display_name, description) = (fields.text("DisplayName")?, fields.text("Description")?);
         let (max_token_ttl, locality) = (fields.duration("MaxTokenTTL")?, fields.non_empty_text("TokenLocality")?);
@@ -286,7 +310,7 @@ impl MethodDraft {
             UNIX => Fields::from_value("the Config of an auth method of type unix", config)?.finish().map(|()| None)?,
             _ => JwtMethod::check(config).map(|()| None)?,
         };
-        Ok(Self { method, kubernetes })
+        Ok(Self { method, kubernetes, form })
     }
 }
 

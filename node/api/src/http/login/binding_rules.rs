@@ -3,20 +3,26 @@
 use axum::response::Response;
 use carrack_authority::{
     Command, State, WatchKey,
-    acl::namespace::split,
+    acl::{
+        annotations::{AclObject, AclObjectId, WrittenForm},
+        namespace::split,
+    },
     id::Revision,
     levels::LOGINS,
     login::{BindKind, BindingRule},
-    spiffe::Name,
+    spiffe::{DEFAULT_NAMESPACE, Name},
     stable_text::ACL_NOT_FOUND,
 };
 use carrack_base::json_fields::Fields;
 use carrack_integrations::auth::kubernetes::KUBERNETES;
 use serde::Serialize;
+use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::{quoted, unix, unix::UNIX, verifier::Platform};
 use crate::http::{
+    acl::written_form::{self, TenancyFields},
+    bodies::acl::{NODE_TEMPLATE, SERVICE_TEMPLATE},
     error::HttpError,
     request::{
         context::{RequestContext, StateView},
@@ -47,6 +53,10 @@ pub(crate) struct RuleEntry {
     selector: String,
     bind_type: &'static str,
     bind_name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bind_vars: Option<Value>,
+    #[serde(flatten)]
+    tenancy: TenancyFields,
     create_index: u64,
     modify_index: u64,
     /// A warning about effects of the rule that its author may not intend.
@@ -55,15 +65,23 @@ pub(crate) struct RuleEntry {
 }
 
 impl RuleEntry {
-    pub(crate) fn from_rule(rule: &BindingRule) -> Self {
+    pub(crate) fn from_rule(rule: &BindingRule, state: &State) -> Self {
+        let form = written_form::stored(state, &AclObjectId::BindingRule(rule.id));
+        let template = match rule.kind {
+            BindKind::Service if form.binds_template => Some(SERVICE_TEMPLATE),
+            BindKind::Node if form.binds_template => Some(NODE_TEMPLATE),
+            _ => None,
+        };
         let kind = KINDS.iter().find(|(_, kind)| *kind == rule.kind);
         Self {
             id: rule.id.to_string(),
             description: rule.description.clone(),
             auth_method: rule.method.to_string(),
             selector: rule.selector.clone(),
-            bind_type: kind.map(|(name, _)| *name).unwrap_or_default(),
-            bind_name: rule.name.clone(),
+            bind_type: template.map(|_| "templated-policy").or(kind.map(|(name, _)| *name)).unwrap_or_default(),
+            bind_name: template.unwrap_or(&rule.name).into(),
+            bind_vars: template.map(|_| json!({ "Name": rule.name })),
+            tenancy: TenancyFields::new(DEFAULT_NAMESPACE, &form),
             create_index: rule.created.0,
             modify_index: rule.modified.0,
             warning: None,
@@ -77,7 +95,7 @@ pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let list = |view: &StateView| {
         let rules = view.state().logins().rules();
         let rules = rules.filter(|rule| method.is_none_or(|method| rule.method.as_str() == method));
-        Ok(rules.map(|rule| RuleEntry::from_rule(rule)).collect::<Vec<_>>())
+        Ok(rules.map(|rule| RuleEntry::from_rule(rule, view.state())).collect::<Vec<_>>())
     };
     call.read(WatchKey::Policies, list).await
 }
@@ -85,7 +103,7 @@ pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
 /// `GET /v1/acl/binding-rule/<id>`
 pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let id = id(&call)?;
-    call.read(WatchKey::Policies, |view| Ok(RuleEntry::from_rule(find_rule(view.state(), id)?))).await
+    call.read(WatchKey::Policies, |view| Ok(RuleEntry::from_rule(find_rule(view.state(), id)?, view.state()))).await
 }
 
 /// `PUT /v1/acl/binding-rule`
@@ -132,6 +150,7 @@ async fn write(call: &RequestContext, expected: Revision, id: Uuid, draft: RuleD
         unix::ensure_built_in(call, view.state(), name).await?;
     }
     let view = call.committed_view().await?;
+    let form = draft.form.clone();
     let rule = draft.into_rule(view.state(), id)?;
     let method = view.state().logins().method(&rule.method);
     let asks = [&rule.selector, &rule.name].iter().any(|text| text.contains(NAMESPACE));
@@ -145,7 +164,7 @@ async fn write(call: &RequestContext, expected: Revision, id: Uuid, draft: RuleD
     let warnings: Vec<String> =
         every.into_iter().chain(deleted).chain(namespace_conflict_warning(&rule, view.state())).collect();
     let warning = (!warnings.is_empty()).then(|| warnings.join("; and "));
-    let proposed = call.propose(Command::PutBindingRule { expected, rule: Box::new(rule) }).await?;
+    let proposed = written_form::propose(call, expected, AclObject::BindingRule(rule).annotated(form)).await?;
     let applied = call.state_after(proposed.index).await.unwrap_or_else(|| call.api_state.context.replica.state());
     let written = applied.state.logins().rule(&id);
     let written = written.ok_or_else(|| {
@@ -153,7 +172,7 @@ async fn write(call: &RequestContext, expected: Revision, id: Uuid, draft: RuleD
             "the binding rule was deleted concurrently, or this server has not applied the write yet".into(),
         )
     })?;
-    Ok(call.json(&RuleEntry { warning, ..RuleEntry::from_rule(written) })?.into_response())
+    Ok(call.json(&RuleEntry { warning, ..RuleEntry::from_rule(written, &applied.state) })?.into_response())
 }
 
 /// Returns a warning if another rule of the same auth method binds into a different namespace, because a login that
@@ -186,18 +205,20 @@ fn bad(text: impl std::fmt::Display) -> HttpError {
 }
 
 /// A binding rule as submitted by a client.
-pub(super) struct RuleDraft {
+pub(crate) struct RuleDraft {
     id: Option<Uuid>,
     description: String,
     method: Option<Name>,
     selector: String,
     kind: BindKind,
     name: String,
+    pub(crate) form: WrittenForm,
 }
 
 impl RuleDraft {
-    pub(super) fn read(body: &[u8]) -> Result<Self, HttpError> {
+    pub(crate) fn read(body: &[u8]) -> Result<Self, HttpError> {
         let mut fields = Fields::from_body("the binding rule", body)?;
+        let form = written_form::read(&fields);
         let id = fields.non_empty_text("ID")?;
         let method = fields.non_empty_text("AuthMethod")?;
         let (kind, name) = (fields.non_empty_text("BindType")?, fields.non_empty_text("BindName")?);
@@ -213,8 +234,8 @@ impl RuleDraft {
         let name = name.ok_or_else(|| bad("no BindName is set"))?;
         // The built-in policy templates are equivalent to the bind types `service` and `node`.
         let (kind, name) = match (kind.as_deref(), name.as_str(), variable) {
-            (Some("templated-policy"), "builtin/service", Some(name)) => (BindKind::Service, name),
-            (Some("templated-policy"), "builtin/node", Some(name)) => (BindKind::Node, name),
+            (Some("templated-policy"), SERVICE_TEMPLATE, Some(name)) => (BindKind::Service, name),
+            (Some("templated-policy"), NODE_TEMPLATE, Some(name)) => (BindKind::Node, name),
             (Some("templated-policy"), ..) => {
                 let text = "the BindType `templated-policy` supports only the BindNames `builtin/service` and \
                      `builtin/node`, with Name set in BindVars";
@@ -235,11 +256,12 @@ impl RuleDraft {
             selector: selector.unwrap_or_default(),
             kind,
             name,
+            form,
         })
     }
 
     /// Builds the rule, after checking that its auth method provides every variable that the rule uses.
-    pub(super) fn into_rule(self, state: &State, id: Uuid) -> Result<BindingRule, HttpError> {
+    pub(crate) fn into_rule(self, state: &State, id: Uuid) -> Result<BindingRule, HttpError> {
         let name = self.method.ok_or_else(|| bad("no AuthMethod is set"))?;
         let method = state.logins().method(&name);
         let method =

@@ -152,15 +152,13 @@ impl SettingsDraft {
         Ok(Self { settings, token })
     }
 
-    /// Stores the settings in `method`, with the reviewer token encrypted to the servers' keys, and checks the token's
-    /// permissions with Kubernetes. Fails if Kubernetes rejects the token. Returns a warning if the token has only
-    /// limited permissions or Kubernetes is unreachable.
-    pub(crate) async fn apply_and_check(
+    /// Stores the settings in `method`, with the reviewer token encrypted to the servers' keys.
+    pub(crate) fn apply(
         self,
         context: &ServerContext,
         state: &State,
         method: &mut AuthMethod,
-    ) -> Result<Option<String>, HttpError> {
+    ) -> Result<(), HttpError> {
         let kubernetes = &context.kubernetes;
         let Self { mut settings, token } = self;
         if settings.host.is_none() && !kubernetes.pod().is_in_cluster() {
@@ -196,21 +194,28 @@ impl SettingsDraft {
             }
         };
         method.config = serde_json::to_string(&settings).map_err(|error| HttpError::Internal(error.to_string()))?;
-        let seconds = settings.timeout().min(CHECK_TIMEOUT).as_secs();
-        let checked = Settings { timeout_seconds: Some(seconds), ..settings };
-        match kubernetes.check_reviewer(&method.name, &checked).await {
-            Ok(missing) => Ok(missing),
-            Err(KubernetesError::ReviewerToken(why) | KubernetesError::TokenRejected(why)) => {
-                Err(bad(format!("the reviewer's token ({TOKEN}) cannot be used to call the Kubernetes API: {why}")))
-            }
-            Err(trouble @ (KubernetesError::Unavailable(_) | KubernetesError::Busy)) => {
-                let text = format!(
-                    "logins with this auth method do not work yet, because the request to the Kubernetes API server \
+        Ok(())
+    }
+}
+
+/// Checks the reviewer token's permissions with Kubernetes. Fails if Kubernetes rejects the token. Returns a warning if
+/// the token has only limited permissions or Kubernetes is unreachable.
+pub(crate) async fn check_reviewer(context: &ServerContext, method: &AuthMethod) -> Result<Option<String>, HttpError> {
+    let (kubernetes, settings) = (&context.kubernetes, stored_settings(method)?);
+    let seconds = settings.timeout().min(CHECK_TIMEOUT).as_secs();
+    let checked = Settings { timeout_seconds: Some(seconds), ..settings };
+    match kubernetes.check_reviewer(&method.name, &checked).await {
+        Ok(missing) => Ok(missing),
+        Err(KubernetesError::ReviewerToken(why) | KubernetesError::TokenRejected(why)) => {
+            Err(bad(format!("the reviewer's token ({TOKEN}) cannot be used to call the Kubernetes API: {why}")))
+        }
+        Err(trouble @ (KubernetesError::Unavailable(_) | KubernetesError::Busy)) => {
+            let text = format!(
+                "logins with this auth method do not work yet, because the request to the Kubernetes API server \
                      failed: {trouble}"
-                );
-                log::warn!(method = method.name.as_str(), "saving an auth method with a warning: {text}");
-                Ok(Some(text))
-            }
+            );
+            log::warn!(method = method.name.as_str(), "saving an auth method with a warning: {text}");
+            Ok(Some(text))
         }
     }
 }

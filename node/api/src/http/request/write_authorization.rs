@@ -45,6 +45,9 @@ pub(crate) fn authorize(
         Command::PutToken { expected, token }
             if right == RoutePermission::Public && *expected == Revision::default() && token.auth_method.is_some() => {}
         Command::PutLoginToken { .. } if right == RoutePermission::Public => {}
+        Command::PutAnnotated { expected, object } => {
+            return authorize(&object.object.clone().into_command(*expected), right, caller, state);
+        }
         Command::PutLoginToken { token, .. } => require_for_token(token)?,
         Command::PutToken { expected, token } => {
             require_for_token(token)?;
@@ -104,6 +107,8 @@ pub(crate) fn authorize(
         Command::StageRestore(_)
         | Command::CommitRestore { .. }
         | Command::SetRecoveryRecipients { .. }
+        | Command::SetTokenSecretKey { .. }
+        | Command::Import(_)
         | Command::Promote { .. } => {
             require(RequiredPermission::Management)?;
         }

@@ -16,15 +16,15 @@ use super::{
 use crate::http::error::HttpError;
 
 /// A requested change of the CA configuration.
-pub(super) struct CaConfigUpdate {
+pub(crate) struct CaConfigUpdate {
     /// All settings except the key type. Absent fields have their defaults.
     pub(super) config: CaConfig,
-    key_type: Option<String>,
-    key_bits: Option<u32>,
+    pub(crate) key_type: Option<String>,
+    pub(crate) key_bits: Option<u32>,
     /// The settings of the external provider that should hold the root. `None` selects the built-in provider.
-    pub(super) outside: Option<Settings>,
+    pub(crate) outside: Option<Settings>,
     /// An operator-supplied root: the request's `PrivateKey` and `RootCert` fields, if either is present.
-    pub(super) supplied: Option<(Zeroizing<String>, String)>,
+    pub(crate) supplied: Option<(Zeroizing<String>, String)>,
     /// `RotationPeriod`. `None` (absent) keeps the current period, and `Some(None)` (zero) disables automatic rotation.
     pub(super) rotation_period: Option<Option<Duration>>,
     /// `ForceWithoutCrossSigning`: allows a rotation in which the old root does not cross-sign the new one.
@@ -90,7 +90,7 @@ pub(crate) fn forwardable_body(body: &[u8]) -> Result<Bytes, HttpError> {
 }
 
 impl CaConfigUpdate {
-    pub(super) fn read(body: &[u8]) -> Result<Self, HttpError> {
+    pub(crate) fn read(body: &[u8]) -> Result<Self, HttpError> {
         let mut fields = Fields::from_body("the CA configuration", body)?;
         let provider = fields.non_empty_text("Provider")?;
         let config = fields.take("Config").unwrap_or(Value::Null);
@@ -153,7 +153,7 @@ impl CaConfigUpdate {
     }
 
     /// Returns the requested configuration with the given key type.
-    pub(super) fn config_with(&self, key_kind: KeyKind) -> CaConfig {
+    pub(crate) fn config_with(&self, key_kind: KeyKind) -> CaConfig {
         CaConfig { key_kind, ..self.config }
     }
 

@@ -162,6 +162,13 @@ pub(super) fn describe_dependency(depends: &RootDependency) -> String {
              when no issuer of it can be valid any more, or remove the datacenter with `carrack federation remove \
              {datacenter}`"
         ),
+        RootDependency::Consul { until: None } => {
+            "Consul may still issue certificates under this root; run `carrack import finish` once it has stopped"
+                .into()
+        }
+        RootDependency::Consul { until: Some(until) } => {
+            format!("certificates from Consul may be valid until {}", until.floor_to_second())
+        }
         RootDependency::NotRetired => "certificates are being issued, or will be issued, under this root".into(),
     }
 }

@@ -10,49 +10,56 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use carrack_tests::wait;
 use serde_json::Value;
 use tempfile::TempDir;
+
+use crate::wait;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Server processes, which are killed when the value is dropped.
-pub(super) struct ServerProcesses {
+pub struct ServerProcesses {
     children: Vec<(Child, PathBuf)>,
     directory: TempDir,
 }
 
 impl ServerProcesses {
-    pub(super) fn new() -> anyhow::Result<Self> {
+    pub fn new() -> anyhow::Result<Self> {
         Ok(Self { children: Vec::new(), directory: tempfile::tempdir()? })
     }
 
     /// Starts a server. `config` receives its data directory. The configuration file is the last argument.
-    pub(super) fn start(
+    pub fn start(
         &mut self,
         program: &Path,
         arguments: &[&str],
         config: impl FnOnce(&Path) -> Value,
     ) -> anyhow::Result<()> {
         let home = self.directory.path().join(self.children.len().to_string());
-        let (data, config_file, log_file) = (home.join("data"), home.join("config.json"), home.join("log"));
+        let (data, config_file) = (home.join("data"), home.join("config.json"));
         fs::create_dir_all(&data)?;
         fs::write(&config_file, config(&data).to_string())?;
+        self.spawn(program, &[arguments, &[&config_file.to_string_lossy()]].concat())
+    }
+
+    /// Starts a process that has no configuration file.
+    pub fn spawn(&mut self, program: &Path, arguments: &[&str]) -> anyhow::Result<()> {
+        let log_file = self.directory.path().join(format!("{}.log", self.children.len()));
         let log = File::create(&log_file)?;
         let mut command = Command::new(program);
         // The user's environment may point these programs at a real cluster.
         command.env_clear().envs(env::vars_os().filter(|(name, _)| name == "PATH" || name == "HOME"));
-        command.env("CHECKPOINT_DISABLE", "1").args(arguments).arg(config_file).stdout(log.try_clone()?).stderr(log);
+        command.env("CHECKPOINT_DISABLE", "1").args(arguments).stdout(log.try_clone()?).stderr(log);
         self.children.push((command.spawn().with_context(|| format!("cannot start {}", program.display()))?, log_file));
         Ok(())
     }
 
-    pub(super) fn ids(&self) -> Vec<u32> {
+    pub fn ids(&self) -> Vec<u32> {
         self.children.iter().map(|(child, _)| child.id()).collect()
     }
 
     /// Retries a setup step until it succeeds. Fails with a server's log if that server exits.
-    pub(super) fn retry<T>(&mut self, mut step: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    pub fn retry<T>(&mut self, mut step: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
         let began = wait::now();
         loop {
             for (child, log) in &mut self.children {

@@ -1,0 +1,122 @@
+//! The datacenter setting under which token secrets are stored encrypted, and the reads that return them.
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, State,
+    acl::{
+        AccessorId, Token,
+        annotations::AclObjectId,
+        secrets::{EncryptedSecret, TokenSecretKey},
+        token::secret_digest,
+    },
+    levels::ANNOTATIONS,
+};
+use carrack_base::{
+    json_fields::Fields,
+    keys::token_secrets::{KEY_BYTES, TokenCipher, TokenCipherError},
+};
+use carrack_daemon::{
+    audit::trail::{AuditAction, RequestTrail},
+    server::context::ServerContext,
+};
+use carrack_integrations::provider::SealRecipients;
+use carrack_raft::error_chain::format_chain;
+use serde_json::json;
+use uuid::Uuid;
+use zeroize::Zeroizing;
+
+use crate::http::{
+    error::HttpError,
+    request::{
+        context::{RequestContext, StateView, map_propose_error},
+        uuids::random_uuid,
+    },
+};
+
+/// `GET /v1/carrack/acl/token-secrets`
+pub(crate) async fn read_setting(call: RequestContext) -> Result<Response, HttpError> {
+    let is_readable = call.view().await?.state().acl().secret_key().is_some();
+    Ok(call.json(&json!({ "Readable": is_readable }))?.into_response())
+}
+
+/// `PUT /v1/carrack/acl/token-secrets`
+pub(crate) async fn write_setting(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the setting", &call.body)?;
+    let is_readable = fields.flag("Readable")?;
+    fields.finish()?;
+    let is_readable =
+        is_readable.ok_or_else(|| HttpError::BadRequest("Readable is required: set it to true or false".into()))?;
+    let view = call.committed_view().await?;
+    let current = view.state().acl().secret_key();
+    if is_readable != current.is_some() {
+        view.state().require(ANNOTATIONS)?;
+        let key = is_readable.then(|| generate_key(&call, view.state())).transpose()?;
+        let expected = current.map(|key| key.modified).unwrap_or_default();
+        call.propose(Command::SetTokenSecretKey { expected, key }).await?;
+    }
+    Ok(call.json(&json!({ "Readable": is_readable }))?.into_response())
+}
+
+fn generate_key(call: &RequestContext, state: &State) -> Result<Box<TokenSecretKey>, HttpError> {
+    let (context, mut key) = (&call.api_state.context, Zeroizing::new([0; KEY_BYTES]));
+    context.entropy.fill(&mut *key);
+    let recovery = state.cluster().and_then(|cluster| cluster.recovery.clone());
+    let sealed = context.builtin.seal_bytes(&*key, &SealRecipients { slots: state.sealing_slots(), recovery });
+    let sealed = sealed.map_err(|error| HttpError::Internal(format_chain(&error)))?;
+    Ok(Box::new(TokenSecretKey { id: random_uuid(call), sealed, modified: Default::default() }))
+}
+
+/// Unseals the data key. Returns `None` if the datacenter stores only digests.
+pub(crate) fn cipher(context: &ServerContext, state: &State) -> Result<Option<TokenCipher>, HttpError> {
+    let Some(key) = state.acl().secret_key() else { return Ok(None) };
+    let bytes = context.builtin.unseal_bytes(&key.sealed).map_err(|error| {
+        let cause = format_chain(&error);
+        HttpError::Unavailable(format!("cannot unseal the key for token secrets ({cause}); retry on another server"))
+    })?;
+    Ok(Some(TokenCipher::new(key.id, &bytes)?))
+}
+
+pub(crate) fn encrypt(
+    context: &ServerContext,
+    cipher: Option<&TokenCipher>,
+    accessor: AccessorId,
+    secret: &Uuid,
+) -> Result<Option<EncryptedSecret>, HttpError> {
+    let Some(cipher) = cipher else { return Ok(None) };
+    let mut nonce = [0; 12];
+    context.entropy.fill(&mut nonce);
+    Ok(Some(cipher.encrypt(accessor, secret, nonce)?))
+}
+
+/// Returns a token's secret if it is stored and the caller may write the token. The audit log records the disclosure.
+pub(crate) async fn disclose(
+    call: &RequestContext,
+    view: &StateView,
+    token: &Token,
+) -> Result<Option<Uuid>, HttpError> {
+    let (context, state) = (&call.api_state.context, view.state());
+    let stored =
+        state.acl().annotations(&AclObjectId::Token(token.accessor)).and_then(|annotations| annotations.secret);
+    let Some(stored) = stored.filter(|_| view.has_acl_access(state.namespace_of(token).as_str(), true)) else {
+        return Ok(None);
+    };
+    let secret = cipher(context, state)?.ok_or(TokenCipherError)?.decrypt(token.accessor, &stored)?;
+    // Replication can replace a token with another one that has the same accessor ID.
+    if secret_digest(&secret) != token.secret {
+        return Ok(None);
+    }
+    let trail = RequestTrail::new(call.trail.source.clone(), AuditAction::Always("token.read-secret"));
+    trail.set_target("token/{accessor}", Some(token.accessor.to_string()));
+    if let Some(caller) = &call.parameters.secret {
+        trail.set_secret(caller.as_uuid().as_ref());
+    }
+    trail.admit(context).await.map_err(map_propose_error)?;
+    trail.succeed(context).await;
+    Ok(Some(secret))
+}
+
+impl From<TokenCipherError> for HttpError {
+    fn from(error: TokenCipherError) -> Self {
+        Self::Internal(error.to_string())
+    }
+}

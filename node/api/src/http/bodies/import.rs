@@ -1,0 +1,60 @@
+//! The report of an import from Consul, or of its plan.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ImportReport {
+    /// Whether the changes were made. False for a plan.
+    pub applied: bool,
+    pub root: RootStatus,
+    /// The counts for each kind of object.
+    pub counts: BTreeMap<String, ImportCounts>,
+    /// The problems that stop the import.
+    pub conflicts: Vec<Finding>,
+    /// The objects that are skipped, and the access that Consul grants but carrack will not.
+    pub losses: Vec<Finding>,
+    /// The objects from an earlier import that are updated or deleted.
+    pub changes: Vec<Finding>,
+    pub warnings: Vec<String>,
+}
+
+/// The status of Consul's active root in carrack.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RootStatus {
+    /// carrack does not trust the root, so services cannot move one at a time.
+    #[default]
+    Missing,
+    /// The import will rotate to the root, or that rotation has not activated it yet.
+    Pending,
+    Active,
+    /// carrack has rotated to another root, but still trusts this one.
+    Retired,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ImportCounts {
+    pub create: u64,
+    pub update: u64,
+    pub delete: u64,
+    pub unchanged: u64,
+    pub skip: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Finding {
+    pub kind: String,
+    pub name: String,
+    pub reason: String,
+}
+
+impl Finding {
+    pub fn new(kind: &str, name: &str, reason: impl ToString) -> Self {
+        Self { kind: kind.into(), name: name.into(), reason: reason.to_string() }
+    }
+}

@@ -1,0 +1,194 @@
+//! `carrack import`: reads a Consul datacenter, and has a carrack server plan or apply its import.
+
+mod consul_api;
+mod report;
+
+use std::{
+    collections::BTreeMap,
+    error::Error,
+    fs::File,
+    io::{self, BufReader},
+    path::{Path, PathBuf},
+};
+
+use carrack_api::http::bodies::import::ImportReport;
+use carrack_authority::error_text::counted;
+use carrack_daemon::consul::{ConsulExport, EXPORT_BYTES_MAX, snapshot, text};
+use clap::{Args, Subcommand, ValueEnum};
+use reqwest::Method;
+use serde_json::json;
+
+use super::{
+    client::{Client, connection::ConnectionArgs},
+    error::CliError,
+    files::STANDARD_INPUT,
+    output::{Format, Output},
+};
+
+const IMPORT: &str = "/v1/carrack/import/consul";
+const PLAN: &str = "/v1/carrack/import/consul/plan";
+
+/// The subcommands of `carrack import`.
+#[derive(Subcommand)]
+pub enum ImportCommand {
+    /// Import Consul's namespaces, ACLs, intentions and root. Repeat it to pick up later changes. Requires a management
+    /// token
+    Consul(ConsulArgs),
+    /// Confirm that Consul has stopped in every datacenter. After a rotation, its root then leaves the trust bundle once
+    /// its certificates have expired
+    Finish,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum DefaultPolicy {
+    Allow,
+    Deny,
+}
+
+/// The arguments of `carrack import consul`.
+#[derive(Args)]
+#[command(group = clap::ArgGroup::new("source").args(["snapshot", "from"]).required(true).multiple(true))]
+pub struct ConsulArgs {
+    /// File from `consul snapshot save`, or - for standard input. With --from, it supplies only the root key
+    #[arg(long, value_name = "FILE")]
+    snapshot: Option<PathBuf>,
+    /// Address of the HTTP API of a running Consul
+    #[arg(long, value_name = "URL")]
+    from: Option<String>,
+    /// Secret of a Consul management token; @FILE reads it from a file [env: CONSUL_HTTP_TOKEN, CONSUL_HTTP_TOKEN_FILE]
+    #[arg(long, value_name = "SECRET", requires = "from")]
+    consul_token: Option<String>,
+    /// PEM file with the CA certificates of Consul's HTTPS API [env: CONSUL_CACERT, CONSUL_CAPATH]
+    #[arg(long, value_name = "FILE", requires = "from")]
+    consul_cacert: Option<PathBuf>,
+    /// Consul's acl.default_policy, or allow if its ACLs are disabled. Required unless --from is given
+    #[arg(long, value_name = "POLICY")]
+    default_policy: Option<DefaultPolicy>,
+    /// Consul's default_intention_policy, if that is set
+    #[arg(long, value_name = "POLICY")]
+    default_intention_policy: Option<DefaultPolicy>,
+    /// Dry run: show the counts, the conflicts, and everything that would be skipped
+    #[arg(long)]
+    plan: bool,
+    /// Only Consul's own environment variables, so that carrack's token is never sent to Consul.
+    #[arg(skip)]
+    consul_variables: BTreeMap<String, String>,
+}
+
+fn failure(what: impl Into<String>, source: impl Into<Box<dyn Error + Send + Sync>>, next: &'static str) -> CliError {
+    CliError::Import { what: what.into(), next: Some(next), source: Some(source.into()) }
+}
+
+fn refusal(what: impl ToString) -> CliError {
+    CliError::Import { what: what.to_string(), next: None, source: None }
+}
+
+impl ImportCommand {
+    pub(super) fn use_consul_variables(&mut self, environment: &BTreeMap<String, String>) {
+        if let Self::Consul(arguments) = self {
+            arguments.consul_variables.clone_from(environment);
+            arguments.consul_variables.retain(|name, _| name.starts_with("CONSUL_"));
+        }
+    }
+
+    pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        if let Self::Consul(arguments) = self {
+            return arguments.run(client, output).await;
+        }
+        let finished = client.write("/v1/carrack/import/finish", &json!({})).await?;
+        if output.format() == Format::Json {
+            return output.json(&finished);
+        }
+        let expiry = text(&finished, "CertificatesExpireAt");
+        output.line(&format!("The migration is finished. Consul's root stays trusted at least until {expiry}."))?;
+        output.line("Consul's snapshots give access to that root's key, so replace it with `carrack ca rotate`.")
+    }
+}
+
+impl ConsulArgs {
+    async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        let export = self.read().await?;
+        check_target(&export, client).await?;
+        let body = serde_json::to_vec(&export).map_err(refusal)?;
+        drop(export);
+        if body.len() > EXPORT_BYTES_MAX {
+            return Err(refusal(format!("Consul's objects exceed {EXPORT_BYTES_MAX} bytes; delete its unused tokens")));
+        }
+        let mut report: ImportReport =
+            client.typed(PLAN, &client.upload_json(Method::POST, PLAN, body.clone()).await?)?;
+        if !self.plan && report.conflicts.is_empty() {
+            let applied = client.upload_json(Method::PUT, IMPORT, body).await;
+            let applied = applied.map_err(|error| {
+                failure("the import did not complete", error, "run the same command again to resume it")
+            })?;
+            report = client.typed(IMPORT, &applied)?;
+        }
+        report::print(&report, output)?;
+        output.flush()?;
+        match report.conflicts.len() {
+            0 => Ok(()),
+            count => {
+                Err(refusal(format!("nothing was imported: resolve the {} above", counted(count as u64, "conflict"))))
+            }
+        }
+    }
+
+    async fn read(&self) -> Result<ConsulExport, CliError> {
+        let saved = self.snapshot.as_deref().map(read_snapshot).transpose()?.unwrap_or_default();
+        let [requests, connections] = [self.default_policy, self.default_intention_policy]
+            .map(|policy| policy.map(|policy| policy == DefaultPolicy::Allow));
+        let Some(address) = &self.from else {
+            let next = "pass --default-policy deny or --default-policy allow, as acl.default_policy in Consul's configuration says";
+            let allows_requests =
+                requests.ok_or_else(|| CliError::usage("a snapshot does not contain Consul's default policy", next))?;
+            return Ok(ConsulExport {
+                allows_requests,
+                allows_connections: connections.unwrap_or(allows_requests),
+                ..saved
+            });
+        };
+        let (token, cacert) = (self.consul_token.clone(), self.consul_cacert.clone());
+        let flags = ConnectionArgs { http_addr: Some(address.clone()), token, cacert, ..ConnectionArgs::default() };
+        let read = async { consul_api::read(&Client::new(flags.resolve(&self.consul_variables)?)?.unscoped()).await };
+        let next = "check --from, --consul-token and --consul-cacert, or use --snapshot alone";
+        let live = read.await.map_err(|error| failure("cannot read from Consul", error, next))?;
+        if requests.is_some_and(|it| it != live.allows_requests)
+            || connections.is_some_and(|it| it != live.allows_connections)
+        {
+            return Err(CliError::usage(
+                "Consul reports another default policy than the flags",
+                "omit the policy flags with --from",
+            ));
+        }
+        if self.snapshot.is_some() && saved.active_root() != live.active_root() {
+            return Err(refusal("the snapshot has another active root than the running Consul; save a new snapshot"));
+        }
+        Ok(ConsulExport { root_key: saved.root_key, ..live })
+    }
+}
+
+fn read_snapshot(path: &Path) -> Result<ConsulExport, CliError> {
+    let export = if path == Path::new(STANDARD_INPUT) {
+        snapshot::read(io::stdin().lock())
+    } else {
+        let file = File::open(path).map_err(|source| CliError::File { action: "read", path: path.into(), source })?;
+        snapshot::read(BufReader::new(file))
+    };
+    export.map_err(|error| {
+        failure(format!("cannot use {}", path.display()), error, "save a snapshot with `consul snapshot save FILE`")
+    })
+}
+
+/// Checks the destination before any secret is sent to it. The server checks again.
+async fn check_target(export: &ConsulExport, client: &Client) -> Result<(), CliError> {
+    // `CONSUL_HTTP_ADDR` and the default port can both lead to Consul itself.
+    if let Err(error) = client.read("/v1/carrack/acl/token-secrets", &[]).await {
+        let next =
+            "set CARRACK_HTTP_ADDR to a carrack server of this version, and CARRACK_TOKEN to its management token";
+        return Err(failure(format!("cannot import into {}", client.address()), error, next));
+    }
+    let (node, roots) = ("/v1/agent/self", "/v1/connect/ca/roots");
+    let datacenter = client.typed(node, &client.read(node, &[]).await?["Config"]["Datacenter"])?;
+    let trust_domain = client.typed(roots, &client.read(roots, &[]).await?["TrustDomain"])?;
+    export.check_target(&datacenter, &trust_domain).map_err(refusal)
+}
