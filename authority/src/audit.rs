@@ -148,6 +148,7 @@ impl Command {
             | Self::RequestIssuer(_)
             | Self::AnnounceServersOf { .. }
             | Self::AcknowledgeBundle { .. }
+            | Self::RecordPodBundle(_)
             | Self::AnnounceStanding { .. }
             | Self::AnnounceReader { .. }
             | Self::AnnounceRefreshHint { .. }

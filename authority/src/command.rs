@@ -24,7 +24,7 @@ use crate::{
     issuance::Issuance,
     issuer::{IssuerRequest, SignedIssuer},
     levels::readers::Reader,
-    login::{AuthMethod, BindingRule},
+    login::{AuthMethod, BindingRule, PodBundle},
     member::{Addresses, AdmitServer, JoinToken, ServerCertificate, ServerCertificateRequest},
     partners::BundleHost,
     restore::RestoreChunk,
@@ -587,4 +587,6 @@ pub enum Command {
     },
     /// Takes one step of an import from Consul.
     Import(ImportStep),
+    /// Records the roots in the ClusterTrustBundle of an auth method's signer.
+    RecordPodBundle(PodBundle),
 }

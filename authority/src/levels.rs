@@ -123,6 +123,8 @@ pub const ANNOTATIONS: FeatureLevel = THIRD;
 pub const READ_ONLY_POLICY: FeatureLevel = THIRD;
 /// The feature level from which a datacenter can import from Consul.
 pub const IMPORT: FeatureLevel = THIRD;
+/// The feature level from which an auth method can sign PodCertificateRequests.
+pub const POD_CERTIFICATES: FeatureLevel = THIRD;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -134,6 +136,8 @@ impl FeatureLevel {
 const LATER_VARIANTS: VariantLevels = &[
     ("Change", "PoliciesAndRoles", ROLES),
     ("Grant", "Server", PROXIES),
+    ("Grant", "ServiceAccount", POD_CERTIFICATES),
+    ("Keeper", "Pod", POD_CERTIFICATES),
     ("Party", "Account", PROXIES),
     ("Party", "AllOf", NAMESPACES),
     ("Party", "Everywhere", NAMESPACES),
@@ -256,6 +260,7 @@ impl Command {
             Self::PutLoginToken { .. } => AUDIT,
             Self::PutAnnotated { .. } | Self::SetTokenSecretKey { .. } => ANNOTATIONS,
             Self::Import(_) => IMPORT,
+            Self::RecordPodBundle(_) => POD_CERTIFICATES,
         }
     }
 }
@@ -330,6 +335,7 @@ impl StateRecord {
             Self::LoginSubject(..) => AUDIT,
             Self::Annotations(..) | Self::TokenSecretKey(_) => ANNOTATIONS,
             Self::Migration(_) | Self::Imported(..) => IMPORT,
+            Self::PodBundle(..) => POD_CERTIFICATES,
         }
     }
 }

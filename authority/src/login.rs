@@ -2,13 +2,17 @@
 //! permissions of the resulting tokens. Neither is replicated to other datacenters, because each datacenter has its own
 //! platform.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::{acl::Token, id::Revision, spiffe::Name};
+use crate::{
+    acl::Token,
+    id::{KeyId, Revision},
+    spiffe::Name,
+};
 
 /// The type of auth methods that verify a login with the Kubernetes API.
 pub const KUBERNETES: &str = "kubernetes";
@@ -105,6 +109,18 @@ impl BindingRule {
 pub struct Logins {
     pub(crate) methods: OrdMap<Name, Arc<AuthMethod>>,
     pub(crate) rules: OrdMap<Uuid, Arc<BindingRule>>,
+    /// For each auth method with a signer, the roots that its API server has stored in the ClusterTrustBundle.
+    pub(crate) pod_bundles: OrdMap<Name, BTreeSet<KeyId>>,
+}
+
+/// The leader's report on the ClusterTrustBundle of an auth method's signer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodBundle {
+    pub method: Name,
+    /// The revision of the auth method whose settings the leader used.
+    pub expected: Revision,
+    /// The roots that the API server has stored, or `None` if the auth method has no signer.
+    pub roots: Option<BTreeSet<KeyId>>,
 }
 
 impl Logins {

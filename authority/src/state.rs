@@ -27,6 +27,7 @@ mod members;
 mod namespaces;
 mod one_time_tokens;
 mod partners;
+mod pod_certificates;
 mod readers;
 mod reattach;
 mod records;
@@ -408,6 +409,7 @@ impl State {
             Command::AcknowledgeBundle { node, bundle, lagging } => {
                 self.acknowledge_bundle(change, proposer, *node, *bundle, lagging)
             }
+            Command::RecordPodBundle(bundle) => self.record_pod_bundle(change, bundle),
             Command::RecordClocks { ahead } => Ok(self.record_clocks(change, *ahead)),
             Command::SetTimeBack { clocks } => self.set_time_back(change, *clocks),
             Command::DeleteUnusedToken { secret } => self.delete_unused_token(change, secret),

@@ -6,6 +6,7 @@
 mod datacenter;
 mod migration;
 mod operator;
+mod pods;
 mod wan;
 
 use std::{collections::BTreeSet, time::Duration};
@@ -43,7 +44,8 @@ pub fn run(seed: Seed) -> Result<(), Violation> {
         (0..federation.random.random_range(0..STEPS)).try_for_each(|_| federation.step())?;
         federation.converge()?;
     }
-    migration::run(seed)
+    migration::run(seed)?;
+    pods::run(seed)
 }
 
 fn ensure(holds: bool, invariant: &str, text: impl FnOnce() -> String) -> Result<(), Violation> {

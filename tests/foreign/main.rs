@@ -12,6 +12,7 @@ mod host_life;
 mod identities;
 mod node_consul;
 mod packaging;
+mod pod_certificates;
 mod pods;
 mod programs;
 mod providers;

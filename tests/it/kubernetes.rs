@@ -116,7 +116,7 @@ fn a_pod_is_the_service_of_its_account_until_the_account_is_gone() {
     kubernetes.delete_account("shop", "web");
     assert_refused(&login(cluster.any(), &old), 403, "the service account web of the namespace shop has been deleted");
     kubernetes.make_account("shop", "web");
-    assert_refused(&login(cluster.any(), &old), 403, "was deleted and recreated after this token was issued");
+    assert_refused(&login(cluster.any(), &old), 403, "was deleted and recreated after this credential was issued");
     wait::until("the token of an account that is gone ends", || {
         let answer = own()?;
         wait::holds(answer.status == 403, || answer.body.clone())

@@ -12,14 +12,16 @@ use std::{
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
-use crate::{ports::free_address, program, wait};
+use crate::{http::Http, ports::free_address, program, tls::root_store, wait};
 
 /// The packages with the programs, where the machine has none.
 pub const SERVER: &str = "kubernetes-server=1.34.3";
 pub const CLIENT: &str = "kubernetes-client=1.34.3";
 pub const ETCD: &str = "etcd=3.4.16";
 /// What the administrator shows.
-const ADMINISTRATOR: &str = "of-the-administrator";
+pub const ADMINISTRATOR: &str = "of-the-administrator";
+/// The token of the kubelet on the node `n1`.
+pub const KUBELET: &str = "kubelet-n1";
 /// A busy machine takes its time to fill an empty etcd.
 const READY_WITHIN: Duration = Duration::from_secs(180);
 
@@ -35,13 +37,21 @@ pub struct RealApiServer {
 impl RealApiServer {
     /// Starts one, and waits until it is ready.
     pub fn start() -> anyhow::Result<Self> {
+        Self::start_with(&[])
+    }
+
+    /// Like [`Self::start`], with additional flags for the API server.
+    pub fn start_with(flags: &[&str]) -> anyhow::Result<Self> {
         let (kubectl, etcd) = (program::find("kubectl", CLIENT)?, program::find("etcd", ETCD)?);
         let directory = TempDir::new()?;
         let at = |name: &str| directory.path().join(name);
         let key = rcgen::KeyPair::generate()?;
         fs::write(at("accounts.key"), key.serialize_pem())?;
         fs::write(at("accounts.pub"), key.public_key_pem())?;
-        fs::write(at("tokens.csv"), format!("{ADMINISTRATOR},administrator,1,system:masters\n"))?;
+        fs::write(
+            at("tokens.csv"),
+            format!("{ADMINISTRATOR},administrator,1,system:masters\n{KUBELET},system:node:n1,2,system:nodes\n"),
+        )?;
         let (address, clients, peers) = (free_address(), free_address(), free_address());
         let (clients, peers) = (format!("http://{clients}"), format!("http://{peers}"));
         let etcd = Command::new(etcd)
@@ -55,7 +65,7 @@ impl RealApiServer {
             .spawn()
             .context("starting etcd")?;
         let mut started = Self { address, directory, kubectl, processes: vec![etcd] };
-        let server = started.server(&clients)?;
+        let server = started.server(&clients, flags)?;
         started.processes.push(server);
         wait::until_within("the API server to be ready", READY_WITHIN, || {
             started.kubectl(&["get", "--raw", "/readyz"])
@@ -63,15 +73,16 @@ impl RealApiServer {
         Ok(started)
     }
 
-    fn server(&self, etcd: &str) -> anyhow::Result<Child> {
+    fn server(&self, etcd: &str, flags: &[&str]) -> anyhow::Result<Child> {
         let at = |name: &str| self.directory.path().join(name).display().to_string();
         let (port, keys) = (self.address.port().to_string(), [at("accounts.key"), at("accounts.pub")]);
         Command::new(program::find("kube-apiserver", SERVER)?)
             .args(["--bind-address", "127.0.0.1", "--advertise-address", "127.0.0.1", "--secure-port", &port])
             .args(["--etcd-servers", etcd, "--cert-dir", &at("certificates"), "--token-auth-file", &at("tokens.csv")])
-            .args(["--service-account-issuer", "https://kubernetes.default.svc", "--authorization-mode", "RBAC"])
+            .args(["--service-account-issuer", "https://kubernetes.default.svc", "--authorization-mode", "Node,RBAC"])
             .args(["--service-account-signing-key-file", &keys[0], "--service-account-key-file", &keys[1]])
             .args(["--service-cluster-ip-range", "10.96.0.0/16"])
+            .args(flags)
             .stdout(Stdio::null())
             .stderr(fs::File::create(at("server.log"))?)
             .spawn()
@@ -81,6 +92,12 @@ impl RealApiServer {
     /// The file with its certificate and CA.
     pub fn ca(&self) -> PathBuf {
         self.directory.path().join("certificates/apiserver.crt")
+    }
+
+    /// Returns an HTTP client that authenticates with `token`.
+    pub fn client(&self, token: &str) -> anyhow::Result<Http> {
+        let client = Http::for_url(format!("https://{}", self.address), root_store(&fs::read_to_string(self.ca())?)?);
+        Ok(client.with_header("Authorization", &format!("Bearer {token}")))
     }
 
     /// What `kubectl` prints for the administrator; an error is what it says.

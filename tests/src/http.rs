@@ -54,9 +54,13 @@ impl Http {
     /// # Panics
     /// Panics if no client can be made.
     pub fn new(address: SocketAddr) -> Self {
+        Self::for_url(format!("http://{address}"), rustls::RootCertStore::empty())
+    }
+
+    pub(crate) fn for_url(base: String, roots: rustls::RootCertStore) -> Self {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let tls = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let tls = tls.expect("the provider has TLS 1.3").with_root_certificates(rustls::RootCertStore::empty());
+        let tls = tls.expect("the provider has TLS 1.3").with_root_certificates(roots);
         let client = reqwest::Client::builder()
             .tls_backend_preconfigured(tls.with_no_client_auth())
             .no_proxy()
@@ -64,7 +68,7 @@ impl Http {
             .timeout(TIMEOUT)
             .build();
         let client = client.expect("an HTTP client can be made");
-        Self { client, base: format!("http://{address}"), token: None, headers: Vec::new() }
+        Self { client, base, token: None, headers: Vec::new() }
     }
 
     /// The same client with a token.

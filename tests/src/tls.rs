@@ -18,7 +18,7 @@ use rustls::{
     },
     crypto::{CryptoProvider, verify_tls13_signature},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
-    server::ParsedCertificate,
+    server::{ParsedCertificate, WebPkiClientVerifier},
 };
 
 /// How HTTP/2 begins (RFC 9113 section 3.4), with empty settings.
@@ -43,6 +43,53 @@ impl Credential {
         let chain = CertificateDer::pem_slice_iter(chain.as_bytes());
         let chain = chain.collect::<Result<_, _>>().expect("the chain is PEM");
         Self { chain, key: PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("the key is PEM") }
+    }
+}
+
+pub(crate) fn root_store(pem: &str) -> anyhow::Result<RootCertStore> {
+    let mut store = RootCertStore::empty();
+    for root in CertificateDer::pem_slice_iter(pem.as_bytes()) {
+        store.add(root?)?;
+    }
+    Ok(store)
+}
+
+/// A client and a server that run full mutual TLS handshakes in memory.
+pub struct PeerPair(Arc<ClientConfig>, Arc<ServerConfig>);
+
+impl PeerPair {
+    /// Each peer is a credential and its PEM trust bundle.
+    pub fn new(client: (Credential, &str), server: (Credential, &str)) -> anyhow::Result<Self> {
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let client = ClientConfig::builder_with_provider(provider.clone())
+            .with_safe_default_protocol_versions()?
+            .dangerous()
+            .with_custom_certificate_verifier(verifier(provider.clone(), Some(root_store(client.1)?.into())))
+            .with_client_auth_cert(client.0.chain, client.0.key)?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(root_store(server.1)?.into(), provider.clone());
+        let mut server = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_client_cert_verifier(verifier.build()?)
+            .with_single_cert(server.0.chain, server.0.key)?;
+        server.send_tls13_tickets = 0;
+        Ok(Self(client.into(), server.into()))
+    }
+
+    /// Returns the number of bytes that both peers sent.
+    pub fn handshake(&self) -> anyhow::Result<usize> {
+        let mut sender = rustls::Connection::from(ClientConnection::new(self.0.clone(), "peer".try_into()?)?);
+        let (mut receiver, mut bytes) = (rustls::Connection::from(ServerConnection::new(self.1.clone())?), 0);
+        while sender.is_handshaking() || receiver.is_handshaking() {
+            let mut flight = Vec::new();
+            anyhow::ensure!(sender.write_tls(&mut flight)? > 0, "the handshake stalled");
+            let mut unread = &flight[..];
+            while !unread.is_empty() {
+                bytes += receiver.read_tls(&mut unread)?;
+                receiver.process_new_packets()?;
+            }
+            std::mem::swap(&mut sender, &mut receiver);
+        }
+        Ok(bytes)
     }
 }
 

@@ -54,6 +54,7 @@ impl Command {
             | Self::PutServiceIntentions { .. }
             | Self::DeleteServiceIntentions { .. }
             | Self::AcknowledgeBundle { .. }
+            | Self::RecordPodBundle(_)
             | Self::RevokeIssuer { .. }
             | Self::StartRotation(_)
             | Self::ControlRotation { .. }

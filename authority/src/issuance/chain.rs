@@ -83,6 +83,7 @@ fn holder(hash: &mut Sha256, holder: &Holder) {
         Keeper::Agent(node) => tagged(hash, 1, node.as_str().as_bytes()),
         Keeper::Login(accessor) => tagged(hash, 2, accessor.0.as_bytes()),
         Keeper::Server(node) => tagged(hash, 3, &node.0.to_be_bytes()),
+        Keeper::Pod(pod) => tagged(hash, 4, pod.as_bytes()),
     }
     bytes(hash, holder.slot.as_bytes());
 }
@@ -96,6 +97,10 @@ fn grant(hash: &mut Sha256, grant: &Grant) {
         }
         Grant::Agent(node) => tagged(hash, 3, node.as_str().as_bytes()),
         Grant::Server(node) => tagged(hash, 4, &node.0.to_be_bytes()),
+        Grant::ServiceAccount(account) => {
+            tagged(hash, 5, account.method.as_str().as_bytes());
+            bytes(hash, account.name.as_bytes());
+        }
     }
 }
 

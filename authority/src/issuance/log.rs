@@ -420,6 +420,10 @@ impl IssuanceLog {
         self.counts_of_grants.keys().map(|grant| &**grant)
     }
 
+    pub fn has_pod_certificates(&self) -> bool {
+        self.grants().any(|grant| matches!(grant, Grant::ServiceAccount(_)))
+    }
+
     /// Returns the number of unexpired leaves that one credential (grant) authorized.
     pub fn count_for_grant(&self, grant: &Arc<Grant>) -> u64 {
         self.counts_of_grants.get(grant).copied().unwrap_or_default()

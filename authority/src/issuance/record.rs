@@ -33,6 +33,14 @@ pub struct Review {
     pub digest: Digest,
 }
 
+/// A Kubernetes service account in the cluster of an auth method.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ServiceAccount {
+    pub method: Name,
+    /// `NAMESPACE/NAME`.
+    pub name: String,
+}
+
 /// The credential that authorized the issuance of a leaf.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Grant {
@@ -44,6 +52,8 @@ pub enum Grant {
     Agent(Name),
     /// A server that requests the certificate that Linkerd proxies expect from their identity service.
     Server(NodeId),
+    /// The service account in a PodCertificateRequest.
+    ServiceAccount(Arc<ServiceAccount>),
 }
 
 impl fmt::Display for Grant {
@@ -53,11 +63,12 @@ impl fmt::Display for Grant {
             Self::Review(review) => write!(f, "review {} {}", review.method, review.digest),
             Self::Agent(node) => write!(f, "agent {node}"),
             Self::Server(node) => write!(f, "server {node}"),
+            Self::ServiceAccount(account) => write!(f, "serviceaccount {} {}", account.method, account.name),
         }
     }
 }
 
-/// The agent, client or server that holds a leaf.
+/// The agent, client, server or pod that holds a leaf.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Keeper {
     /// An agent, identified by its node name.
@@ -66,6 +77,8 @@ pub enum Keeper {
     Login(AccessorId),
     /// A server that acts as an agent.
     Server(NodeId),
+    /// A Kubernetes pod, as `NAMESPACE/NAME`. The slot starts with its UID.
+    Pod(Arc<str>),
 }
 
 /// The location where a leaf is held. The receiving server derives it from the authenticated peer. A newer leaf with
@@ -83,6 +96,7 @@ impl fmt::Display for Holder {
             Keeper::Agent(node) => write!(f, "agent {node}")?,
             Keeper::Login(accessor) => write!(f, "login {accessor}")?,
             Keeper::Server(node) => write!(f, "server {node}")?,
+            Keeper::Pod(pod) => write!(f, "pod {pod}")?,
         }
         write!(f, " slot {}", self.slot)
     }
@@ -107,6 +121,13 @@ pub struct Issuance {
     pub holder: Arc<Holder>,
     /// The time after which the command is rejected, because the forwarding server has stopped waiting.
     pub deadline: Timestamp,
+}
+
+impl Issuance {
+    /// Returns the time at which the kubelet starts to renew a pod's certificate: after half of its lifetime.
+    pub fn pod_refresh_at(&self) -> Timestamp {
+        self.not_before.plus(self.not_after.since(self.not_before) / 2).floor_to_second()
+    }
 }
 
 /// A leaf that has been recorded in the issuance log.

@@ -70,6 +70,11 @@ impl LeafIssuer {
         self.ca.key_id()
     }
 
+    /// Returns how long before cluster time `now` a leaf that is signed now becomes valid, in whole seconds.
+    pub fn backdating(&self, clocks: Timestamp, now: Timestamp, ttl: Duration) -> Result<Duration, IssueError> {
+        Ok(now.floor_to_second().since(self.ca.bounds().for_leaf(clocks, now, ttl)?.not_before))
+    }
+
     /// Signs a leaf for one identity, which must belong to this trust domain and datacenter. The caller must not
     /// release the leaf until the issuance log has recorded it.
     pub fn sign(&self, profile: &LeafProfile<'_>) -> Result<SignedCertificate, IssueError> {

@@ -109,6 +109,8 @@ pub enum LocalPrerequisite {
     },
     /// Some servers have no issuer under the new root.
     Issuers { servers: Vec<Name> },
+    /// The ClusterTrustBundles of some auth methods do not have the new root.
+    PodBundles { methods: Vec<Name> },
 }
 
 /// A rotation prerequisite that another datacenter is missing.
@@ -116,7 +118,7 @@ pub enum LocalPrerequisite {
 pub enum RemotePrerequisite {
     /// The datacenter has not reported that the new root is in its trust bundle.
     Root,
-    /// Some of the datacenter's agents do not have the new root.
+    /// Some of the datacenter's agents or ClusterTrustBundles do not have the new root.
     Agents,
     /// Some of the datacenter's servers have no issuer under the new root.
     Issuers,
@@ -128,7 +130,7 @@ impl fmt::Display for RemotePrerequisite {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Root => "does not have the new root",
-            Self::Agents => "has agents that do not have the new root",
+            Self::Agents => "has not confirmed that its agents and ClusterTrustBundles have the new root",
             Self::Issuers => "has servers without an issuer under the new root",
             Self::Activation => "does not yet issue certificates under the new root",
         })
@@ -203,7 +205,7 @@ fn before_activation(
     let is_waived = rotation.is_forced;
     let mut here = missing_local_prerequisites(state, root, absent);
     if is_waived {
-        here.retain(|lacks| !matches!(lacks, LocalPrerequisite::Agents { .. }));
+        here.retain(|lacks| matches!(lacks, LocalPrerequisite::Issuers { .. }));
     }
     let mut waits: Vec<RotationBlocker> = here.into_iter().map(RotationBlocker::Local).collect();
     if !is_waived {
@@ -247,6 +249,10 @@ fn missing_local_prerequisites(state: &State, root: &Root, absent: &BTreeSet<Nod
             lagging: told().map(|told| told.lagging.count).sum(),
             named: told().flat_map(|told| told.lagging.named.iter().cloned()).take(NAMED_MAX).collect(),
         });
+    }
+    let methods = state.pod_bundles_without(root);
+    if !methods.is_empty() {
+        lacks.push(LocalPrerequisite::PodBundles { methods });
     }
     let without = there().filter(|member| !state.has_issuer(member.node, &root.made.id));
     let servers: Vec<Name> = without.map(|member| member.name.clone()).collect();

@@ -62,6 +62,7 @@ impl State {
             | Command::DeleteServiceIntentions { .. }
             | Command::RevokeLeaf { .. }
             | Command::AcknowledgeBundle { .. }
+            | Command::RecordPodBundle(_)
             | Command::RevokeIssuer { .. }
             | Command::StartRotation(_)
             | Command::PublishRotationRoot { .. }

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{ApplyContext, State, check};
+use super::{ApplyContext, State, check, pod_certificates::OBJECT_NAME_BYTES_MAX};
 use crate::{
     acl::AccessorId,
     id::{NodeId, Serial},
@@ -151,6 +151,7 @@ impl State {
         match &*issuance.grant {
             Grant::Token(accessor) => self.check_token_grant(*accessor, id),
             Grant::Review(review) => Err(refused(format!("the auth method `{}` does not exist", review.method))),
+            Grant::ServiceAccount(account) => self.check_pod_grant(account, issuance, id),
             Grant::Agent(node) => self.check_agent_grant(node, issuance, id),
             // Other trust domains authenticate this datacenter's bundle endpoint by the server's SPIFFE ID.
             Grant::Server(node)
@@ -196,7 +197,7 @@ impl State {
                     refused(format!("server {node} may not request a certificate for a Linkerd proxy's identity"))
                 })
             }
-            Grant::Server(_) | Grant::Token(_) | Grant::Agent(_) => {
+            Grant::Server(_) | Grant::Token(_) | Grant::Agent(_) | Grant::ServiceAccount(_) => {
                 Err(refused("a Linkerd proxy's identity can only be granted through a Kubernetes TokenReview".into()))
             }
         }
@@ -236,12 +237,16 @@ impl State {
     }
 }
 
-/// Enforces the per-token quota, so that one token cannot fill the table for all others. Agents have their own limits.
+/// Enforces the quota of a token or service account, so that it cannot fill the table. Agents have their own limits.
 fn check_token_quota(grant: &Grant, unexpired: u64) -> Result<(), Rejection> {
     match grant {
         Grant::Token(accessor) if unexpired >= ISSUANCES_PER_TOKEN_MAX => {
             let what =
                 format!("unexpired certificates of token {accessor} (a per-token quota; use one token per service)");
+            Err(Rejection::LimitReached { what, limit: ISSUANCES_PER_TOKEN_MAX })
+        }
+        Grant::ServiceAccount(account) if unexpired >= ISSUANCES_PER_TOKEN_MAX => {
+            let what = format!("unexpired certificates of the service account {}", account.name);
             Err(Rejection::LimitReached { what, limit: ISSUANCES_PER_TOKEN_MAX })
         }
         _ => Ok(()),
@@ -260,8 +265,9 @@ fn check_serial(serial: &Serial) -> Result<(), Rejection> {
 
 fn check_holder(proposer: NodeId, holder: &Holder) -> Result<(), Rejection> {
     check::text("holder slot", &holder.slot, SLOT_BYTES_MAX)?;
-    match holder.keeper {
-        Keeper::Server(node) => check::proposed_by_self(node, proposer),
+    match &holder.keeper {
+        Keeper::Server(node) => check::proposed_by_self(*node, proposer),
+        Keeper::Pod(pod) => check::text("pod", pod, OBJECT_NAME_BYTES_MAX),
         Keeper::Agent(_) | Keeper::Login(_) => Ok(()),
     }
 }
@@ -290,5 +296,13 @@ mod tests {
         assert!(refusal.contains("unexpired certificates of token") && refusal.contains("250000"), "{refusal}");
         let agent = Grant::Agent(Name::parse("agent", "web-1").expect("a name"));
         assert_eq!(check_token_quota(&agent, ISSUANCES_PER_TOKEN_MAX), Ok(()));
+    }
+
+    #[test]
+    fn a_service_account_has_a_quota() {
+        let method = Name::parse("auth method", "k8s").expect("a name");
+        let grant = Grant::ServiceAccount(crate::issuance::ServiceAccount { method, name: "shop/web".into() }.into());
+        assert_eq!(check_token_quota(&grant, ISSUANCES_PER_TOKEN_MAX - 1), Ok(()));
+        assert!(matches!(check_token_quota(&grant, ISSUANCES_PER_TOKEN_MAX), Err(Rejection::LimitReached { .. })));
     }
 }

@@ -65,6 +65,10 @@ impl State {
             self.require_primary("an auth method that creates global tokens (TokenLocality `global`)")?;
         }
         method.modified = change.revision();
+        // The new settings may name another cluster or signer.
+        if let Some(roots) = self.logins.pod_bundles.get_mut(&method.name) {
+            roots.clear();
+        }
         self.logins.methods.insert(method.name.clone(), Arc::new(method));
         change.touch(WatchKey::Policies);
         Ok(Outcome::Done)
@@ -75,6 +79,9 @@ impl State {
         let Some(method) = self.logins.methods.remove(name) else { return Ok(Outcome::Done) };
         change.touch(WatchKey::Policies);
         self.acl.annotations.remove(&AclObjectId::AuthMethod(name.clone()));
+        if self.logins.pod_bundles.remove(name).is_some() {
+            change.touch(WatchKey::Acknowledgements);
+        }
         let rules: Vec<Uuid> = self.logins.rules_for_method(name).map(|rule| rule.id).collect();
         for rule in rules {
             self.delete_binding_rule(change, &rule);

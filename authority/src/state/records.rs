@@ -207,6 +207,8 @@ pub enum StateRecord {
     Migration(Arc<Migration>),
     /// An object that was imported from Consul.
     Imported(ImportKey, ImportStatus),
+    /// The roots in the ClusterTrustBundle of an auth method's signer.
+    PodBundle(Name, BTreeSet<KeyId>),
 }
 
 /// An error for snapshot records that do not form a valid state.
@@ -335,6 +337,12 @@ impl State {
             Box::new(self.acl.secret_key.iter().cloned().map(StateRecord::TokenSecretKey)),
             Box::new(self.migration.iter().cloned().map(StateRecord::Migration)),
             Box::new(self.imported.iter().map(|(key, status)| StateRecord::Imported(key.clone(), *status))),
+            Box::new(
+                self.logins
+                    .pod_bundles
+                    .iter()
+                    .map(|(method, roots)| StateRecord::PodBundle(method.clone(), roots.clone())),
+            ),
         ];
         tables.into_iter().flatten()
     }

@@ -113,7 +113,8 @@ impl State {
         let id = root.made.id;
         let mut standing = RootStanding {
             root: id,
-            is_acknowledged: there.iter().all(|node| self.has_acknowledged(*node, root)),
+            is_acknowledged: there.iter().all(|node| self.has_acknowledged(*node, root))
+                && self.pod_bundles_without(root).is_empty(),
             has_issuers: there.iter().all(|node| self.has_issuer(*node, &id)),
             current: 0,
             unexpired: 0,

@@ -159,7 +159,12 @@ impl VerifiedCsr {
 
     /// Creates a verified CSR for a key that this process holds. Having the signer is the proof of possession.
     pub fn for_local_key(signer: &dyn Signer, identity: Identity) -> Self {
-        Self { public_key: signer.public_key().clone(), identity, dns_names: BTreeSet::new() }
+        Self::for_attested_key(signer.public_key().clone(), identity)
+    }
+
+    /// Creates a verified CSR for a key whose possession a trusted party, such as a Kubernetes API server, has verified.
+    pub const fn for_attested_key(public_key: PublicKey, identity: Identity) -> Self {
+        Self { public_key, identity, dns_names: BTreeSet::new() }
     }
 
     /// Returns the public key, for which the sender has proven possession.
@@ -268,6 +273,11 @@ impl VerifiedServerCsr {
     pub const fn public_key(&self) -> &PublicKey {
         &self.public_key
     }
+}
+
+/// Verifies the signature of a DER-encoded CSR that only transports a key, and returns that key.
+pub fn verify_stub(der: &[u8]) -> Result<PublicKey, CsrError> {
+    ParsedCsr::read(der, &CsrLimits::default())?.verify_signature()
 }
 
 /// The key usages of a leaf and of a server certificate.

@@ -6,6 +6,7 @@ mod audited_rpc;
 pub mod grpc;
 pub mod http;
 pub mod mesh_ca;
+pub mod pod_signer;
 mod rpcs;
 pub mod socket;
 pub mod wan;

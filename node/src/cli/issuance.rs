@@ -6,7 +6,7 @@ use carrack_api::http::bodies::ca::IssuanceEntry;
 use carrack_authority::{
     acl::AccessorId,
     id::{Digest, NodeId},
-    issuance::{EMPTY_HEAD, Grant, Holder, Issuance, Keeper, Review, link},
+    issuance::{EMPTY_HEAD, Grant, Holder, Issuance, Keeper, Review, ServiceAccount, link},
     spiffe::{Identity, Name},
     time::Timestamp,
     x509::dns_name::DnsNameError,
@@ -214,6 +214,10 @@ fn grant(text: &str) -> Option<Grant> {
             let review = Review { method: Name::parse("auth method", method).ok()?, digest: review.parse().ok()? };
             Some(Grant::Review(review.into()))
         }
+        ["serviceaccount", method, name] => {
+            let account = ServiceAccount { method: Name::parse("auth method", method).ok()?, name: (*name).into() };
+            Some(Grant::ServiceAccount(account.into()))
+        }
         ["agent", node] => Some(Grant::Agent(Name::parse("node", node).ok()?)),
         ["server", node] => Some(Grant::Server(NodeId(node.parse().ok()?))),
         _ => None,
@@ -224,6 +228,7 @@ fn holder(text: &str) -> Option<Holder> {
     let (keeper, slot) = text.split_once(" slot ")?;
     let keeper = match keeper.split_once(' ')? {
         ("agent", node) => Keeper::Agent(Name::parse("node", node).ok()?),
+        ("pod", pod) => Keeper::Pod(pod.into()),
         ("login", accessor) => Keeper::Login(accessor_id(accessor)?),
         ("server", node) => Keeper::Server(NodeId(node.parse().ok()?)),
         _ => return None,

@@ -246,4 +246,5 @@ pub(super) fn start_streams(
         tasks.spawn(audit.flush_periodically(replica.clone(), stopped.clone()));
     }
     tasks.spawn(refresh_metrics(context.clone(), stopped.clone()));
+    tasks.spawn(carrack_api::pod_signer::run(context.clone()));
 }

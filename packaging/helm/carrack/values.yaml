@@ -64,6 +64,8 @@ auth:
   defaultBindingRule: true
   # Existing namespaces that also get the ConfigMap carrack-server-ca, with which their pods verify the servers.
   publishServerCATo: []
+  # The signer for podCertificate volumes, such as carrack.example/mesh. See docs/guides/pod-certificates.md.
+  signerName: ""
 
 networkPolicy:
   enabled: true

@@ -11,6 +11,7 @@ mod import;
 mod intentions;
 mod join_secrets;
 mod later;
+mod pod_certificates;
 mod rotations;
 mod takeover;
 
@@ -526,7 +527,7 @@ fn outcomes() -> Vec<Outcome> {
 #[test]
 fn commands_of_each_level() {
     check_levels("commands", Kind::Commands, commands(), Command::level);
-    assert_eq!(names(&commands()).len(), 97, "a new command needs its golden bytes");
+    assert_eq!(names(&commands()).len(), 98, "a new command needs its golden bytes");
 }
 
 #[test]
@@ -538,7 +539,7 @@ fn an_entry_of_schema_1() {
 #[test]
 fn records_of_each_level() {
     check_levels("records", Kind::SnapshotRecords, records(), StateRecord::level);
-    assert_eq!(names(&records()).len(), 70, "a new kind of record needs its golden bytes");
+    assert_eq!(names(&records()).len(), 71, "a new kind of record needs its golden bytes");
 }
 
 #[test]

@@ -222,7 +222,7 @@ impl ApiClient for SimulatedApi {
         async move {
             let body = match asked {
                 KubeApiRequest::Read => Value::Null,
-                KubeApiRequest::Post(body) | KubeApiRequest::Apply(body) => {
+                KubeApiRequest::Post(body) | KubeApiRequest::Put(body) | KubeApiRequest::Apply(body) => {
                     serde_json::from_slice(&body).map_err(|error| error.to_string())?
                 }
             };

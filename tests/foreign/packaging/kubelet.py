@@ -21,6 +21,8 @@ class Kubernetes:
         api_server = f"""--bind-address {GATEWAY} --advertise-address {GATEWAY} --secure-port 443 --cert-dir certificates
             --etcd-servers http://127.0.0.1:2379 --token-auth-file tokens.csv --authorization-mode RBAC
             --service-account-issuer https://kubernetes.default.svc --service-account-key-file accounts.key
+            --feature-gates PodCertificateRequest=true,ClusterTrustBundle=true
+            --runtime-config certificates.k8s.io/v1alpha1=true,certificates.k8s.io/v1beta1=true
             --service-account-signing-key-file accounts.key --service-cluster-ip-range 10.96.0.0/16"""
         etcd = "--listen-client-urls http://127.0.0.1:2379 --advertise-client-urls http://127.0.0.1:2379"
         for variable, arguments in [("ETCD", etcd), ("KUBE_APISERVER", api_server)]:

@@ -73,7 +73,7 @@ values += ["--set=monitoring.dashboard=true"]
 print("form a datacenter")
 for namespace in ["carrack", "shop", "dc2"]:
     cluster.create_namespace(namespace)
-helm("install", "carrack", CHART, "-n", "carrack", *values)
+helm("install", "carrack", CHART, "-n", "carrack", *values, "--set=auth.signerName=carrack.example/mesh")
 secrets = cluster.read("carrack", "secret", "carrack-secrets")["data"]
 assert cluster.read("carrack", "configmap", "carrack-dashboard")["data"]["carrack.json"] == (PACKAGING / "monitoring/dashboard.json").read_text()
 servers = cluster.stateful_set_pods("carrack", "carrack-server")
@@ -91,6 +91,10 @@ assert code == 0
 run("openssl", "verify", "-CAfile", files / "roots.pem", "-untrusted", files / "chain.pem", files / "default.carrack.pem")
 assert request_certificate("shop", "default.shop")[0] == 0
 assert request_certificate("shop", "default.carrack")[0] == 1
+
+print("run the signer of pod certificates")
+wait_for("the trust bundle", lambda: cluster.read("carrack", "clustertrustbundle", "carrack.example:mesh:roots"))
+wait_for("a working signer", lambda: not any("pod_signer_failing" in json.dumps(pod.execute("status")) for pod in servers))
 
 print("lose the first server's volume, and restart another server")
 lose_disk(servers[0])

@@ -53,6 +53,9 @@ impl State {
                 ensure_unique("the key for token secrets", self.acl.secret_key.replace(key))
             }
             StateRecord::Migration(migration) => ensure_unique("the migration", self.migration.replace(migration)),
+            StateRecord::PodBundle(method, roots) => {
+                ensure_unique("a ClusterTrustBundle", self.logins.pod_bundles.insert(method, roots))
+            }
             StateRecord::Imported(key, status) => {
                 ensure_unique("an imported object", self.imported.insert(key, status))
             }

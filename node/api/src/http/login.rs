@@ -9,6 +9,7 @@ pub(crate) mod initial;
 pub(crate) mod jwt_warnings;
 mod kubernetes;
 pub(crate) mod namespace_references;
+pub(crate) mod pod;
 mod selector_fields;
 pub mod unix;
 pub(crate) mod vault;

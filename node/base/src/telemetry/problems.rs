@@ -161,6 +161,10 @@ problems! {
         "A background task of the server keeps failing.",
         "`carrack status` on that server names the task and its error. The task is retried, so the problem clears \
          once you fix the cause.";
+    PodSignerFailing = "pod_signer_failing", Warning, Datacenter, "2m":
+        "The leader cannot answer PodCertificateRequests or update a ClusterTrustBundle.",
+        "`carrack status` names the cause, such as a missing feature gate or permission. New pods wait until you fix \
+         it. See [pod certificates](../guides/pod-certificates.md).";
     BackupFailing = "backup_failing", Warning, Datacenter, "30s":
         "A scheduled backup has failed or is overdue.",
         "Make sure that `backup.directory` is writable and has free space on the server that `carrack status` names. \

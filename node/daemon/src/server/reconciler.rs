@@ -233,7 +233,7 @@ async fn wait_for_change(task: &dyn Task, replica: &Replica, seen: &AppliedState
 
 /// Proposes a planned command. A rejection is returned as an error, so it appears in `carrack status` and the next step
 /// plans again.
-pub(crate) async fn propose(replica: &Replica, command: Command) -> Result<Outcome, StepError> {
+pub async fn propose(replica: &Replica, command: Command) -> Result<Outcome, StepError> {
     let proposed = replica.propose(command, Instant::now() + PROPOSE_TIMEOUT).await?;
     Ok(proposed.outcome.into_result()?)
 }

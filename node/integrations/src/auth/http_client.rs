@@ -3,7 +3,10 @@
 
 use std::time::Duration;
 
-use futures::future::{BoxFuture, FutureExt};
+use futures::{
+    future::{BoxFuture, FutureExt},
+    stream::{self, BoxStream, StreamExt},
+};
 use reqwest::header::CONTENT_TYPE;
 
 use super::endpoint::{RemoteEndpoint, describe_request_error, read_body};
@@ -19,6 +22,8 @@ pub enum KubeApiRequest {
     Read,
     /// A POST request with this JSON body.
     Post(Vec<u8>),
+    /// A PUT request with this JSON body.
+    Put(Vec<u8>),
     /// A server-side apply of this JSON object.
     Apply(Vec<u8>),
 }
@@ -29,6 +34,9 @@ pub struct KubeApiResponse {
     pub body: Vec<u8>,
 }
 
+/// The chunks of a response body, in the order of their arrival.
+pub type BodyChunks = BoxStream<'static, Result<Vec<u8>, String>>;
+
 /// A client for one Kubernetes API server.
 pub trait ApiClient: Send + Sync {
     /// Sends a request to `path` with `token` as the bearer token. Fails with a reason if no response is received.
@@ -38,6 +46,15 @@ pub trait ApiClient: Send + Sync {
         asked: KubeApiRequest,
         token: &'a str,
     ) -> BoxFuture<'a, Result<KubeApiResponse, String>>;
+
+    /// Sends a GET request, and returns the status without waiting for the body. The caller must bound the body's size.
+    fn stream<'a>(&'a self, path: &'a str, token: &'a str) -> BoxFuture<'a, Result<(u16, BodyChunks), String>> {
+        async move {
+            let KubeApiResponse { status, body } = self.send(path, KubeApiRequest::Read, token).await?;
+            Ok((status, stream::iter([Ok(body)]).boxed()))
+        }
+        .boxed()
+    }
 }
 
 /// Creates clients for Kubernetes API servers.
@@ -76,6 +93,7 @@ impl ApiClient for HttpsClient {
             let request = match asked {
                 KubeApiRequest::Read => self.client.get(url),
                 KubeApiRequest::Post(body) => self.client.post(url).header(CONTENT_TYPE, "application/json").body(body),
+                KubeApiRequest::Put(body) => self.client.put(url).header(CONTENT_TYPE, "application/json").body(body),
                 // This content type makes the PATCH a server-side apply. The JSON body is valid YAML.
                 KubeApiRequest::Apply(body) => {
                     self.client.patch(url).header(CONTENT_TYPE, "application/apply-patch+yaml").body(body)
@@ -84,6 +102,20 @@ impl ApiClient for HttpsClient {
             let answer = request.bearer_auth(token).send().await.map_err(describe_request_error)?;
             let status = answer.status().as_u16();
             Ok(KubeApiResponse { status, body: read_body(answer, RESPONSE_BYTES_MAX).await? })
+        }
+        .boxed()
+    }
+
+    fn stream<'a>(&'a self, path: &'a str, token: &'a str) -> BoxFuture<'a, Result<(u16, BodyChunks), String>> {
+        async move {
+            let request = self.client.get(format!("{}{path}", self.url)).bearer_auth(token);
+            let response = request.send().await.map_err(describe_request_error)?;
+            let status = response.status().as_u16();
+            let chunks = stream::try_unfold(response, |mut response| async move {
+                let chunk = response.chunk().await.map_err(describe_request_error)?;
+                Ok(chunk.map(|chunk| (chunk.to_vec(), response)))
+            });
+            Ok((status, chunks.boxed()))
         }
         .boxed()
     }

@@ -10,6 +10,7 @@ mod permissions;
 mod pod;
 mod server;
 pub mod settings;
+pub mod signer;
 
 use std::{
     collections::BTreeMap,
@@ -223,15 +224,7 @@ impl Kubernetes {
         let reviewer = self.reviewer(method, settings).await?;
         let _turn = reviewer.server.acquire_permit(reviewer.deadline).await?;
         let (account, place) = reviewer.review(shown, &settings.audiences).await?;
-        let found = reviewer.account(&account).await?;
-        let found = found.ok_or_else(|| KubernetesError::TokenRejected(format!("{account} has been deleted")))?;
-        if found.metadata.uid != account.uid {
-            return Err(KubernetesError::TokenRejected(format!(
-                "{account} was deleted and recreated after this token was issued"
-            )));
-        }
-        let annotated = found.metadata.annotations.and_then(|mut annotations| annotations.remove(ANNOTATION));
-        Ok(ReviewedIdentity { account, place, annotated: annotated.filter(|name| !name.is_empty()) })
+        reviewer.identify(account, place).await
     }
 
     /// Returns whether the service account still exists with the same UID.
@@ -248,6 +241,19 @@ impl Kubernetes {
 }
 
 impl Reviewer {
+    /// Checks that the service account still exists, and reads its annotation.
+    async fn identify(&self, account: Account, place: BoundPod) -> Result<ReviewedIdentity, KubernetesError> {
+        let found = self.account(&account).await?;
+        let found = found.ok_or_else(|| KubernetesError::TokenRejected(format!("{account} has been deleted")))?;
+        if found.metadata.uid != account.uid {
+            return Err(KubernetesError::TokenRejected(format!(
+                "{account} was deleted and recreated after this credential was issued"
+            )));
+        }
+        let annotated = found.metadata.annotations.and_then(|mut annotations| annotations.remove(ANNOTATION));
+        Ok(ReviewedIdentity { account, place, annotated: annotated.filter(|name| !name.is_empty()) })
+    }
+
     async fn review(&self, shown: &str, audiences: &[String]) -> Result<(Account, BoundPod), KubernetesError> {
         let body = TokenReview::new(shown, audiences);
         let path = "/apis/authentication.k8s.io/v1/tokenreviews";

@@ -154,6 +154,9 @@ pub(crate) struct Root {
     unattended: Vec<UnmanagedLeaf>,
     #[serde(default)]
     unattended_leaves: u64,
+    #[serde(default)]
+    pod_certificates: u64,
+    last_pod_refresh_at: Option<String>,
 }
 
 /// A leaf certificate that was requested manually, and that no agent renews.
@@ -218,10 +221,15 @@ impl CaStatus {
         (left, sum(&mut self.roots.iter()))
     }
 
-    /// Returns whether no rotation is in progress and no automatically renewed certificate is under a retired root.
+    /// Returns whether no rotation is in progress and no agent has a certificate under a retired root.
     pub(crate) fn is_rotation_complete(&self) -> bool {
         let unattended = self.roots.iter().map(|root| root.unattended_leaves).fold(0, u64::saturating_add);
-        self.rotation.is_none() && self.drain_counts().0 <= unattended
+        self.rotation.is_none() && self.drain_counts().0 <= unattended.saturating_add(self.pod_certificates())
+    }
+
+    /// Returns the number of pod certificates under retired roots. The kubelet renews them only on its own schedule.
+    pub(crate) fn pod_certificates(&self) -> u64 {
+        self.roots.iter().map(|root| root.pod_certificates).fold(0, u64::saturating_add)
     }
 
     /// Returns lines that list the certificates under retired roots that are not renewed automatically, with advice for
@@ -255,10 +263,12 @@ impl CaStatus {
 
     /// Merges in the manually requested certificates from another datacenter's status.
     fn add_unattended(&mut self, other: Self) {
-        for root in other.roots.into_iter().filter(|root| root.unattended_leaves > 0) {
+        for root in other.roots {
             if let Some(own) = self.roots.iter_mut().find(|own| own.id == root.id) {
                 own.unattended_leaves += root.unattended_leaves;
                 own.unattended.extend(root.unattended);
+                own.pod_certificates += root.pod_certificates;
+                own.last_pod_refresh_at = own.last_pod_refresh_at.take().max(root.last_pod_refresh_at);
             }
         }
     }
@@ -286,7 +296,11 @@ fn unattended_lines(root: &Root) -> Vec<String> {
     let more = (more > 0).then(|| {
         format!("  and {more} more without automatic renewal: `carrack leaf list --root {}`", visible(&root.id))
     });
-    root.unattended.iter().map(line).chain(more).collect()
+    let pods = root.last_pod_refresh_at.as_ref().map(|time| {
+        let count = counted(root.pod_certificates, "pod certificate");
+        format!("  {count}; the kubelet refreshes the last at {}, or when you recreate its pod", visible(time))
+    });
+    root.unattended.iter().map(line).chain(more).chain(pods).collect()
 }
 
 /// Parses a CA status, and decides whether the suggested commands qualify service names with their namespace.
@@ -469,7 +483,7 @@ fn suggested_commands(rotation: &Rotation) -> Vec<String> {
     if rotation.phase == "waiting" && rotation.waits.len() > usize::from(waits_for_partners) {
         ways.push(
             "  to continue without waiting: `carrack ca rotate --force-activate`; otherwise the rotation continues \
-             when the servers and agents above are reachable again"
+             when everything above has the new root"
                 .to_owned(),
         );
         ways.extend(rotation.cut_off_if_forced.iter().map(|who| format!("    if forced: {}", visible(who))));

@@ -204,6 +204,11 @@ pub(crate) fn progress(status: &CaStatus, rate: f64) -> String {
         Some(rotation) => {
             format!("rotation {}: {}: {}", rotation.id, visible(&rotation.phase), visible(&rotation.waits.join("; ")))
         }
+        None if status.pod_certificates() > 0 && status.is_rotation_complete() => {
+            format!(
+                "the agents' certificates are under the active root; pods and other holders have yet to renew {left} of {all}"
+            )
+        }
         None if left > 0 && status.is_rotation_complete() => {
             format!(
                 "all automatically renewed certificates are under the active root; manual renewal is needed for \

@@ -170,6 +170,14 @@ groups:
         annotations:
           summary: "A background task of the server keeps failing."
           runbook_url: docs/operations/troubleshooting.md#task_failing
+      - alert: CarrackPodSignerFailing
+        expr: max without (instance, pod) (carrack_problems{code="pod_signer_failing"}) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The leader cannot answer PodCertificateRequests or update a ClusterTrustBundle."
+          runbook_url: docs/operations/troubleshooting.md#pod_signer_failing
       - alert: CarrackBackupFailing
         expr: max without (instance, pod) (carrack_problems{code="backup_failing"}) > 0
         for: 30s

@@ -13,7 +13,12 @@ data:
       "AuthMethods": [{
         "Name": "kubernetes",
         "Type": "kubernetes",
-        "Config": {"PublishServerCATo": {{ prepend .Values.auth.publishServerCATo .Release.Namespace | uniq | toJson }}}
+        "Config": {
+          {{- with .Values.auth.signerName }}
+          "SignerName": {{ toJson . }},
+          {{- end }}
+          "PublishServerCATo": {{ prepend .Values.auth.publishServerCATo .Release.Namespace | uniq | toJson }}
+        }
       }],
       "BindingRules": [
         {{- if .Values.auth.defaultBindingRule }}

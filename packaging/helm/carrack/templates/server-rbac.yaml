@@ -16,6 +16,12 @@ metadata:
 rules:
 - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
 - {apiGroups: [""], resources: [serviceaccounts], verbs: [get]}
+{{- with .Values.auth.signerName }}
+- {apiGroups: [certificates.k8s.io], resources: [podcertificaterequests], verbs: [get, list, watch]}
+- {apiGroups: [certificates.k8s.io], resources: [podcertificaterequests/status], verbs: [update]}
+- {apiGroups: [certificates.k8s.io], resources: [clustertrustbundles], resourceNames: ["{{ replace "/" ":" . }}:roots"], verbs: [create, patch]}
+- {apiGroups: [certificates.k8s.io], resources: [signers], resourceNames: [{{ quote . }}], verbs: [sign, attest]}
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

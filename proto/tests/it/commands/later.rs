@@ -254,6 +254,7 @@ pub(crate) fn commands() -> Vec<Command> {
         .chain(super::audit::commands())
         .chain(super::annotations::commands())
         .chain(super::import::commands())
+        .chain(super::pod_certificates::commands())
         .collect()
 }
 
@@ -312,5 +313,6 @@ pub(crate) fn records() -> Vec<StateRecord> {
         .chain(super::audit::records())
         .chain(super::annotations::records())
         .chain(super::import::records())
+        .chain(super::pod_certificates::records())
         .collect()
 }

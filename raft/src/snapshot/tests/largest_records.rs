@@ -326,6 +326,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::LoginSubject(..)
         | StateRecord::Migration(..)
         | StateRecord::Imported(..)
+        | StateRecord::PodBundle(..)
         | StateRecord::Standing(..)
         | StateRecord::PendingActivation(..)
         | StateRecord::PrimaryHalted(..)

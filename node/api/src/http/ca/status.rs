@@ -153,6 +153,9 @@ struct RootEntry {
     /// `unattended_leaves` is the total.
     unattended: Vec<UnattendedEntry>,
     unattended_leaves: u64,
+    /// For a retired root: this datacenter's pod certificates that are in use, and when the last is due for renewal.
+    pod_certificates: u64,
+    last_pod_refresh_at: Option<String>,
 }
 
 /// A certificate that no agent renews, usually because a client requested it directly.
@@ -334,7 +337,8 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, standings: &[(Name, St
     // Only the primary datacenter knows why a retired root cannot be pruned yet.
     let is_asked = root.phase == RootPhase::Retired && state.primary().is_none();
     let depends = if is_asked { state.root_dependencies(root, now) } else { Vec::new() };
-    let (unattended_leaves, unattended) = unattended_certificates(state, root);
+    let (pod_certificates, last_pod_refresh_at) = pod_certificates(state, root);
+    let (unattended_leaves, unattended) = unattended_certificates(state, root, pod_certificates);
     RootEntry {
         id: id.to_string(),
         phase: root.phase.as_str(),
@@ -354,14 +358,25 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, standings: &[(Name, St
         waits: depends.iter().map(descriptions::describe_dependency).collect(),
         unattended,
         unattended_leaves,
+        pod_certificates,
+        last_pod_refresh_at: last_pod_refresh_at.map(|time| time.to_string()),
     }
+}
+
+fn pod_certificates(state: &State, root: &Root) -> (u64, Option<Timestamp>) {
+    if root.phase != RootPhase::Retired || !state.issuances().has_pod_certificates() {
+        return (0, None);
+    }
+    let pods =
+        state.in_use_under(root.made.id).filter(|record| matches!(record.issuance.holder.keeper, Keeper::Pod(_)));
+    pods.fold((0, None), |(count, last), record| (count + 1, last.max(Some(record.issuance.pod_refresh_at()))))
 }
 
 /// Returns the count and a sample of the certificates under a retired root that no agent renews. Returns nothing while
 /// more than `UNATTENDED_SCAN_MAX` are in use, because agents are then still renewing theirs.
-fn unattended_certificates(state: &State, root: &Root) -> (u64, Vec<UnattendedEntry>) {
+fn unattended_certificates(state: &State, root: &Root, pods: u64) -> (u64, Vec<UnattendedEntry>) {
     let current = || state.own_standing(|_| false).for_root(&root.made.id).map_or(0, |standing| standing.current);
-    if root.phase != RootPhase::Retired || !(1..=UNATTENDED_SCAN_MAX).contains(&current()) {
+    if root.phase != RootPhase::Retired || !(1..=UNATTENDED_SCAN_MAX).contains(&current().saturating_sub(pods)) {
         return (0, Vec::new());
     }
     let replaced = replaced_socket_logins(state);

@@ -3,9 +3,12 @@
 use std::fmt::Write as _;
 
 use axum::response::Response;
-use carrack_authority::{login::AuthMethod, redacted::Redacted, stable_text::BINDING_RULE_TEST};
+use carrack_authority::{State, login::AuthMethod, redacted::Redacted, spiffe::Name, stable_text::BINDING_RULE_TEST};
 use carrack_base::{json_fields::Fields, log};
-use carrack_integrations::auth::binding_rules::{BindingGrant, grant};
+use carrack_integrations::auth::{
+    binding_rules::{BindingGrant, grant},
+    selector_cache::SelectorCache,
+};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use uuid::Uuid;
@@ -44,8 +47,17 @@ pub(crate) fn evaluate_rules(
     fields: &Value,
 ) -> Vec<RuleEvaluation> {
     let datacenter = &call.api_state.context.identity.datacenter;
-    let namespace = Platform::for_method(method)
-        .map(|platform| platform.namespace(method, fields, view.state(), &call.api_state.selectors));
+    evaluate_rules_in(view.state(), datacenter, &call.api_state.selectors, method, fields)
+}
+
+pub(super) fn evaluate_rules_in(
+    state: &State,
+    datacenter: &Name,
+    selectors: &SelectorCache,
+    method: &AuthMethod,
+    fields: &Value,
+) -> Vec<RuleEvaluation> {
+    let namespace = Platform::for_method(method).map(|platform| platform.namespace(method, fields, state, selectors));
     let namespace = match namespace {
         Ok(Ok(namespace)) => namespace,
         Ok(Err(why)) => return vec![RuleEvaluation { rule: Uuid::nil(), granted: None, why_not: Some(why) }],
@@ -53,16 +65,14 @@ pub(crate) fn evaluate_rules(
             return vec![RuleEvaluation { rule: Uuid::nil(), granted: None, why_not: Some(error.to_string()) }];
         }
     };
-    let rules = view.state().logins().rules_for_method(&method.name);
-    let tried = rules.map(|rule| {
-        match grant(rule, fields, view.state(), &call.api_state.selectors, [datacenter, &namespace]) {
-            Ok(Some(granted)) => RuleEvaluation { rule: rule.id, granted: Some(granted), why_not: None },
-            Ok(None) => RuleEvaluation { rule: rule.id, granted: None, why_not: Some(NO_MATCH.into()) },
-            Err(why) => {
-                log::warn!(rule = %rule.id, why, "cannot evaluate a binding rule for a login, so the rule grants \
+    let rules = state.logins().rules_for_method(&method.name);
+    let tried = rules.map(|rule| match grant(rule, fields, state, selectors, [datacenter, &namespace]) {
+        Ok(Some(granted)) => RuleEvaluation { rule: rule.id, granted: Some(granted), why_not: None },
+        Ok(None) => RuleEvaluation { rule: rule.id, granted: None, why_not: Some(NO_MATCH.into()) },
+        Err(why) => {
+            log::warn!(rule = %rule.id, why, "cannot evaluate a binding rule for a login, so the rule grants \
                     nothing");
-                RuleEvaluation { rule: rule.id, granted: None, why_not: Some(why) }
-            }
+            RuleEvaluation { rule: rule.id, granted: None, why_not: Some(why) }
         }
     });
     tried.collect()

@@ -7,6 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use carrack_authority::{
     State,
+    levels::POD_CERTIFICATES,
     login::AuthMethod,
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
@@ -19,6 +20,7 @@ use carrack_integrations::auth::{
         account::is_namespace,
         decode_ca_pem,
         settings::{Settings, TIMEOUT_MAX, base_url},
+        signer::check_signer_name,
     },
 };
 use serde_json::{Value, json};
@@ -90,7 +92,12 @@ impl SettingsDraft {
         let namespace_prefix = fields.non_empty_text("ConsulNamespacePrefix")?.unwrap_or_default();
         let namespace_overrides = overrides(fields.value("ConsulNamespaceOverrides"))?;
         let server_ca_namespaces = fields.texts("PublishServerCATo")?;
+        let signer = fields.non_empty_text("SignerName")?;
         fields.finish()?;
+        signer
+            .as_deref()
+            .map_or(Ok(()), check_signer_name)
+            .map_err(|why| bad(format!("SignerName is invalid: {why}")))?;
         let has_names = !namespace_prefix.is_empty() || !namespace_overrides.is_empty();
         if has_names && !maps_namespaces {
             return Err(bad("ConsulNamespacePrefix and ConsulNamespaceOverrides need MapNamespaces"));
@@ -147,6 +154,7 @@ impl SettingsDraft {
             namespace_prefix,
             namespace_overrides,
             server_ca_namespaces,
+            signer,
             timeout_seconds,
         };
         Ok(Self { settings, token })
@@ -166,6 +174,7 @@ impl SettingsDraft {
                  the carrack server runs in a pod";
             return Err(bad(text));
         }
+        check_signer(state, &method.name, &settings)?;
         let former = state.logins().method(&method.name).filter(|former| former.kind == KUBERNETES);
         let former = former.and_then(|former| Settings::from_stored(&former.config).ok());
         let recipients = state.reviewer_token_recipients();
@@ -196,6 +205,23 @@ impl SettingsDraft {
         method.config = serde_json::to_string(&settings).map_err(|error| HttpError::Internal(error.to_string()))?;
         Ok(())
     }
+}
+
+/// Refuses a second auth method for the same signer and API server, because each would deny the other's pods.
+fn check_signer(state: &State, name: &Name, settings: &Settings) -> Result<(), HttpError> {
+    let Some(signer) = &settings.signer else { return Ok(()) };
+    state.require(POD_CERTIFICATES)?;
+    let api_server = |settings: &Settings| settings.host.as_deref().map(base_url);
+    for other in state.logins().methods().filter(|other| other.kind == KUBERNETES && other.name != *name) {
+        let theirs = stored_settings(other)?;
+        if theirs.signer == settings.signer && api_server(&theirs) == api_server(settings) {
+            return Err(bad(format!(
+                "the auth method `{}` already signs for {signer} in this cluster; use another SignerName",
+                other.name
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Checks the reviewer token's permissions with Kubernetes. Fails if Kubernetes rejects the token. Returns a warning if

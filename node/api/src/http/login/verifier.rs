@@ -151,7 +151,7 @@ impl Platform {
 }
 
 impl VerifiedIdentity {
-    fn from_kubernetes(proven: ReviewedIdentity, settings: &Settings) -> Self {
+    pub(super) fn from_kubernetes(proven: ReviewedIdentity, settings: &Settings) -> Self {
         let ReviewedIdentity { account, place, annotated } = proven;
         let (name, note) = match annotated {
             Some(name) if settings.allows_annotation => (name, None),

@@ -24,7 +24,7 @@ use carrack_authority::{
     acl::Token,
     error_text::variant_words,
     id::{KeyId, NodeId, Revision},
-    issuance::{Grant, Issuance, Keeper, Review, SLOT_BYTES_MAX},
+    issuance::{Grant, Issuance, Keeper, Review, SLOT_BYTES_MAX, ServiceAccount},
     issuer::Issuer,
     key::{Der, Signer},
     leaf::LeafIssuer,
@@ -89,6 +89,8 @@ pub enum IssuanceCredential {
     Agent(Name),
     /// An Istio or Linkerd proxy that a Kubernetes token review has authenticated.
     TokenReview(Arc<Review>, Identity),
+    /// The service account in a PodCertificateRequest. The caller derives the identity from the binding rules.
+    ServiceAccount(Arc<ServiceAccount>),
     /// This server, which requests a certificate for one of its own listeners.
     Server,
 }
@@ -281,10 +283,10 @@ impl IssuanceService {
             if state.is_stale(token, now, self.token_staleness_max) {
                 return Err(IssueError::denied(TOKEN_IS_STALE));
             }
-            if let Err(rejection) = state.check_issuance_limits(&Arc::new(Grant::Token(token.accessor))) {
-                self.metrics.count_rejection(rejection.code());
-                return Err(IssueError::QuotaExceeded(rejection.to_string()));
-            }
+            self.check_limits(state, Grant::Token(token.accessor))?;
+        }
+        if let IssuanceCredential::ServiceAccount(account) = &request.granted {
+            self.check_limits(state, Grant::ServiceAccount(account.clone()))?;
         }
         let leaf_ttl = state.ca_config().config.leaf_ttl;
         let ttl = request.ttl.map_or(leaf_ttl, |ttl| ttl.min(leaf_ttl));
@@ -294,6 +296,13 @@ impl IssuanceService {
         let chain = active.chain(issuance.not_after);
         let named_at = Revision(state.index());
         Ok(RecordedLeaf { issuance, certificate, key, chain, sequence, index, named_at })
+    }
+
+    fn check_limits(&self, state: &State, grant: Grant) -> Result<(), IssueError> {
+        state.check_issuance_limits(&Arc::new(grant)).map_err(|rejection| {
+            self.metrics.count_rejection(rejection.code());
+            IssueError::QuotaExceeded(rejection.to_string())
+        })
     }
 
     /// Fails if this server does not participate in the cluster, if issuing is halted, or if the primary may have

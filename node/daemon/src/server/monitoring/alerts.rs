@@ -209,11 +209,18 @@ fn stall_reason(
         RotationBlocker::Local(LocalPrerequisite::Issuers { servers }) => {
             Some(format!("; there is no issuer under the new root on {}", list(servers)))
         }
+        RotationBlocker::Local(LocalPrerequisite::PodBundles { methods }) => {
+            Some(format!("; the ClusterTrustBundle of the auth method {} does not have the new root", list(methods)))
+        }
         RotationBlocker::Datacenter { name, lacks, .. } => Some(format!("; datacenter {name} {lacks}")),
         RotationBlocker::Paused | RotationBlocker::Decision | RotationBlocker::Partners { .. } => None,
     });
     let can_force = waits.iter().any(|it| {
-        matches!(it, RotationBlocker::Datacenter { .. } | RotationBlocker::Local(LocalPrerequisite::Agents { .. }))
+        matches!(
+            it,
+            RotationBlocker::Datacenter { .. }
+                | RotationBlocker::Local(LocalPrerequisite::Agents { .. } | LocalPrerequisite::PodBundles { .. })
+        )
     });
     let force = if can_force { " stop waiting with `carrack ca rotate --force-activate`," } else { "" };
     Some(format!(

@@ -6,6 +6,7 @@
 
 pub mod exchange;
 pub mod settings;
+pub mod workers;
 
 use std::{
     collections::BTreeMap,
@@ -26,6 +27,7 @@ use carrack_proto::server::{CompromisedRoot, DatacenterReport, ReportResponse, S
 use tonic::transport::Channel;
 
 use self::settings::{Scope, SettingValues};
+use self::workers::WorkerProblems;
 use super::alerts;
 use crate::{
     leader::rotate::ROTATE,
@@ -49,6 +51,7 @@ pub struct Reports {
     removal: Mutex<Option<String>>,
     /// The last time at which the rotation was paused or waiting for federated trust domains.
     pub(crate) rotation_held_at: Mutex<Timestamp>,
+    pub pod_signers: WorkerProblems,
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -134,6 +137,7 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
         datacenters: lock(&reports.datacenters).values().cloned().collect(),
         backup_problem: context.backups.schedule.problem(context.replica.cluster_time()),
         audit_problem: context.audit.as_ref().and_then(|audit| audit.problem()),
+        pod_signer_problem: reports.pod_signers.first(),
     }
 }
 
@@ -145,6 +149,11 @@ pub fn backup_problems(context: &ServerContext, state: &State) -> Vec<String> {
 /// Returns one problem for each server of this datacenter that cannot write its audit log.
 pub fn audit_problems(context: &ServerContext, state: &State) -> Vec<String> {
     server_problems(context, state, |report| report.audit_problem.clone())
+}
+
+/// Returns the leader's problem with pod certificates.
+pub fn pod_signer_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.pod_signer_problem.clone())
 }
 
 fn server_problems(
@@ -209,5 +218,6 @@ fn bounded_response(mut response: ReportResponse) -> ReportResponse {
     response.datacenters = response.datacenters.into_iter().take(DATACENTERS_MAX).map(bounded).collect();
     response.backup_problem = response.backup_problem.as_deref().map(shorten);
     response.audit_problem = response.audit_problem.as_deref().map(shorten);
+    response.pod_signer_problem = response.pod_signer_problem.as_deref().map(shorten);
     response
 }

@@ -31,8 +31,8 @@ impl Account {
 
     /// Validates a service account's namespace and name, because they are used in URL paths. The namespace must be a
     /// DNS label, and the name must consist of dot-separated DNS labels.
-    fn new(namespace: &str, name: &str, uid: &str) -> Option<Self> {
-        let are_names = is_namespace(namespace) && name.len() <= 253 && name.split('.').all(is_label);
+    pub(super) fn new(namespace: &str, name: &str, uid: &str) -> Option<Self> {
+        let are_names = is_namespace(namespace) && is_object_name(name);
         let is_uid = !uid.is_empty() && uid.len() <= 64 && uid.bytes().all(|byte| byte.is_ascii_graphic());
         let own = |text: &str| text.to_owned();
         (are_names && is_uid).then(|| Self { namespace: own(namespace), name: own(name), uid: own(uid) })
@@ -59,6 +59,11 @@ impl Account {
 fn is_label(text: &str) -> bool {
     let is_inside = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     !text.is_empty() && text.bytes().all(is_inside)
+}
+
+/// Returns whether `text` consists of dot-separated DNS labels, as the names of most Kubernetes objects do.
+pub(super) fn is_object_name(text: &str) -> bool {
+    text.len() <= 253 && text.split('.').all(is_label)
 }
 
 /// Returns whether `text` is a valid Kubernetes namespace name.

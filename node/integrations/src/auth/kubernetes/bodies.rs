@@ -79,6 +79,8 @@ pub(super) struct Metadata {
 pub(super) struct Status {
     #[serde(default)]
     pub(super) reason: String,
+    #[serde(default)]
+    pub(super) message: String,
     pub(super) details: Option<StatusDetails>,
 }
 

@@ -28,7 +28,7 @@ const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A Kubernetes API server and its connection pool.
 pub(super) struct ApiServer {
-    client: Box<dyn ApiClient>,
+    pub(super) client: Box<dyn ApiClient>,
     entropy: Arc<dyn Entropy>,
     asking: Semaphore,
     waiting: Semaphore,

@@ -48,6 +48,9 @@ pub struct Settings {
     /// The Kubernetes namespaces in which the server CA is published for pods.
     #[serde(rename = "PublishServerCATo", skip_serializing_if = "Vec::is_empty")]
     pub server_ca_namespaces: Vec<String>,
+    /// The signer whose PodCertificateRequests the leader answers.
+    #[serde(rename = "SignerName", skip_serializing_if = "Option::is_none")]
+    pub signer: Option<String>,
     /// The time that a login may wait for Kubernetes, in seconds.
     #[serde(rename = "Timeout", skip_serializing_if = "Option::is_none")]
     pub timeout_seconds: Option<u64>,

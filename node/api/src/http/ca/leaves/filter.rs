@@ -134,7 +134,7 @@ impl LeafFilter {
             && self.node.as_deref().is_none_or(|wanted| match &issuance.holder.keeper {
                 Keeper::Agent(node) => node.as_str() == wanted,
                 Keeper::Server(node) => Some(*node) == server,
-                Keeper::Login(_) => false,
+                Keeper::Login(_) | Keeper::Pod(_) => false,
             })
     }
 }

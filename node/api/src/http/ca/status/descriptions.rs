@@ -87,6 +87,10 @@ pub(super) fn describe_forced_impact(waits: &RotationBlocker, rotation: &Rotatio
                 list(named)
             ))
         }
+        RotationBlocker::Local(LocalPrerequisite::PodBundles { methods }) => Some(format!(
+            "the pods of the auth method {} get no certificates until its ClusterTrustBundle has the new root",
+            list(methods)
+        )),
         RotationBlocker::Partners { .. } if !rotation.is_cross_signed => Some(
             "partners (federated trust domains) that have not fetched the new root reject all new certificates, \
              because there is no cross-signed certificate"
@@ -133,6 +137,11 @@ pub(super) fn describe_local_wait(lacks: &LocalPrerequisite) -> String {
                 list(servers)
             )
         }
+        LocalPrerequisite::PodBundles { methods } => format!(
+            "Kubernetes has not stored the new root in the ClusterTrustBundle of the auth method {}; run `carrack \
+             status` to see why",
+            list(methods)
+        ),
         LocalPrerequisite::Issuers { servers } => {
             format!(
                 "there is no issuer certificate signed by the new root yet on {}; run `carrack status` to see why",

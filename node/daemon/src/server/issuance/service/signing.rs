@@ -7,7 +7,7 @@ use carrack_authority::{
     State,
     id::{Digest, NodeId, Serial},
     issuance::{Grant, Holder, Issuance},
-    key::{Der, KeyKind},
+    key::{Der, KeyKind, PublicKey},
     leaf::LeafProfile,
     spiffe::{Identity, SpiffeId},
     time::Timestamp,
@@ -21,6 +21,9 @@ use carrack_base::keys::secret::{KeyFactory, SecretKey};
 
 use super::{ActiveIssuer, ISSUE_TIMEOUT, IssuanceCredential, IssueError, IssueRequest, dns_names};
 
+/// The shortest lifetime that Kubernetes accepts for a pod's certificate.
+const POD_LIFETIME_MIN: Duration = Duration::from_secs(3600);
+
 /// The key and the identity to certify.
 #[derive(Clone)]
 pub enum LeafSubject {
@@ -28,6 +31,13 @@ pub enum LeafSubject {
     Csr(Vec<u8>),
     /// A key that this server generates, so it needs no proof of possession.
     NewKey { factory: Arc<dyn KeyFactory>, kind: KeyKind, id: SpiffeId },
+    /// A pod's key, whose possession Kubernetes has verified. `lifetime_max` includes the backdating.
+    PodKey { key: PublicKey, id: SpiffeId, lifetime_max: Duration },
+}
+
+/// Runs the same check as for the name in a CSR. A record with an invalid ID could not be decoded.
+fn checked_identity(id: &SpiffeId) -> Result<Identity, IssueError> {
+    id.to_string().parse().map(Identity::Spiffe).map_err(|error| IssueError::CsrRefused(CsrError::Spiffe(error)))
 }
 
 impl LeafSubject {
@@ -37,11 +47,13 @@ impl LeafSubject {
                 Ok((VerifiedCsr::verify(der, &CsrLimits::default()).map_err(IssueError::CsrRefused)?, None))
             }
             Self::NewKey { factory, kind, id } => {
-                // The same check as for the name in a CSR. A record with an invalid ID could not be decoded.
-                let id = id.to_string().parse().map_err(|error| IssueError::CsrRefused(CsrError::Spiffe(error)))?;
+                let identity = checked_identity(id)?;
                 let generated = factory.generate_with_signer(*kind);
                 let (key, signer) = generated.map_err(|error| IssueError::Unavailable(error.to_string()))?;
-                Ok((VerifiedCsr::for_local_key(&*signer, Identity::Spiffe(id)), Some(key)))
+                Ok((VerifiedCsr::for_local_key(&*signer, identity), Some(key)))
+            }
+            Self::PodKey { key, id, .. } => {
+                Ok((VerifiedCsr::for_attested_key(key.clone(), checked_identity(id)?), None))
             }
         }
     }
@@ -76,12 +88,27 @@ pub(super) fn sign_leaf(
     let (csr, key) = request.subject.verify_or_generate()?;
     let grant = check_grant(state, node, &request.granted, csr.identity())?;
     let clocks = state.clock().to_wall_time(now);
+    let ttl = match request.subject {
+        LeafSubject::PodKey { lifetime_max, .. } => {
+            let backdating = active.leaf_issuer.backdating(clocks, now, ttl);
+            ttl.min(
+                lifetime_max.saturating_sub(backdating.map_err(|error| IssueError::Unavailable(error.to_string()))?),
+            )
+        }
+        LeafSubject::Csr(_) | LeafSubject::NewKey { .. } => ttl,
+    };
     let profile = LeafProfile { csr: &csr, serial, now, clocks, ttl };
     let names = dns_names::select(state, &active.constraints, &csr, request.dns_names)?;
     let signed = active.leaf_issuer.sign_with(&profile, &names).map_err(|error| match error {
         authority::IssueError::Foreign(_) | authority::IssueError::ForeignTrustDomain { .. } => mistake(&error),
         error => IssueError::Unavailable(carrack_raft::error_chain::format_chain(&error)),
     })?;
+    let lifetime = signed.facts.not_after.since(signed.facts.not_before);
+    if matches!(request.subject, LeafSubject::PodKey { .. }) && lifetime < POD_LIFETIME_MIN {
+        return Err(IssueError::Unavailable(
+            "Kubernetes requires a lifetime of one hour, but the issuer expires sooner; see `carrack ca status`".into(),
+        ));
+    }
     let public_key = csr.public_key().digest();
     let slot = request.slot.filter(|slot| !slot.is_empty()).unwrap_or_else(|| default_slot(&public_key));
     let issuance = Issuance {
@@ -110,6 +137,7 @@ fn check_grant(
     let token = match granted {
         // The state machine checks the agent's name and key.
         IssuanceCredential::Agent(node) => return Ok(Grant::Agent(node.clone())),
+        IssuanceCredential::ServiceAccount(account) => return Ok(Grant::ServiceAccount(account.clone())),
         IssuanceCredential::Server => return Ok(Grant::Server(node)),
         IssuanceCredential::TokenReview(review, entitled) => {
             return match identity == entitled {

@@ -1,0 +1,82 @@
+//! Simulates a signer of pod certificates whose API server stores bundles late, during planned and forced rotations.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use carrack_authority::{
+    Command, State,
+    agent::LaggingAgents,
+    id::Revision,
+    issuance::{Grant, Keeper, ServiceAccount},
+    login::{AuthMethod, KUBERNETES, PodBundle},
+    plan::rotate::{RotationStep, rotate},
+    root::Ca,
+};
+use rand::RngExt;
+
+use super::{
+    START,
+    datacenter::{Datacenter, name},
+    ensure,
+    operator::Operator,
+};
+use crate::{random::Seed, world::shared::Violation};
+
+const STEPS: u32 = 80;
+
+pub(super) fn run(seed: Seed) -> Result<(), Violation> {
+    let random = &mut seed.stream("pods");
+    let primary = &mut Datacenter::new(random, START, "dc1", None)?;
+    let method = AuthMethod {
+        name: name("k8s"),
+        kind: KUBERNETES.into(),
+        display_name: String::new(),
+        description: String::new(),
+        max_token_ttl: None,
+        is_global: false,
+        namespace_rules: Vec::new(),
+        config: String::new(),
+        created: Revision::default(),
+        modified: Revision::default(),
+    };
+    primary.apply(START, Command::PutAuthMethod { expected: Revision::default(), method: method.into() })?;
+    let (expected, node, mut stored) = (primary.revision(), primary.node, BTreeSet::new());
+    let grant = Grant::ServiceAccount(ServiceAccount { method: name("k8s"), name: "shop/web".into() }.into());
+    for step in 0..STEPS {
+        let now = START.plus(Duration::from_secs(step.into()));
+        let roots = primary.state.roots(Ca::Mesh).clone();
+        match if step == 0 { 0 } else { random.random_range(0..8) } {
+            0 => {
+                stored = roots.bundle().iter().map(|root| root.made.id).collect();
+                let bundle = PodBundle { method: name("k8s"), expected, roots: Some(stored.clone()) };
+                primary.apply(now, Command::RecordPodBundle(bundle))?;
+            }
+            1 => primary.state = State::from_records(primary.state.to_records()).expect("the snapshot is valid"),
+            // This activates without consulting the plan, like a forced rotation.
+            2..=4 => Operator { primary, random, now }.rotate()?,
+            _ => {
+                let active = roots.active().expect("the primary has a root").made.id;
+                let issuer = primary.add_issuer(random, now, active)?;
+                let result =
+                    primary.record_leaf(random, now, issuer, (grant.clone(), Keeper::Pod("shop/web-1".into())));
+                ensure(result.is_ok() == stored.contains(&active), "pod_certificate_needs_bundle", || {
+                    format!("step {step}: {result:?}")
+                })?;
+            }
+        }
+        let pending = primary.state.rotation().filter(|rotation| rotation.activated_at.is_none());
+        let Some(next) = pending.and_then(|rotation| rotation.root) else { continue };
+        if !primary.state.has_issuer(node, &next) {
+            let bundle = primary.revision();
+            primary.apply(now, Command::AcknowledgeBundle { node, bundle, lagging: LaggingAgents::default() })?;
+            primary.add_issuer(random, now, next)?;
+        }
+        let plan = rotate(&primary.state, now, &BTreeSet::new(), None);
+        let activates = matches!(plan.step, Some(RotationStep::Activate { .. }));
+        // A secondary sends this report to the primary.
+        let reports_ready = primary.state.own_standing(|_| false).for_root(&next).is_some_and(|it| it.is_acknowledged);
+        ensure([activates, reports_ready] == [stored.contains(&next); 2], "rotation_waits_for_pod_bundle", || {
+            format!("step {step}: {plan:?}")
+        })?;
+    }
+    Ok(())
+}
