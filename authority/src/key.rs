@@ -27,13 +27,17 @@ pub enum KeyKind {
     Rsa3072,
     /// RSA with a 4096-bit modulus.
     Rsa4096,
+    /// The post-quantum ML-DSA (FIPS 204), encoded as in RFC 9881.
+    MlDsa44,
+    MlDsa65,
+    MlDsa87,
 }
 
 /// An unsupported combination of Consul's `PrivateKeyType` and `PrivateKeyBits`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "private key type `{key_type}` with {bits} bits is not supported; use one of ec 256, ec 384, ed25519 256, rsa \
-     2048, rsa 3072 or rsa 4096"
+     2048, rsa 3072, rsa 4096, ml-dsa 44, ml-dsa 65 or ml-dsa 87"
 )]
 pub struct UnknownKeyKind {
     pub key_type: String,
@@ -50,13 +54,34 @@ pub struct UnknownKeyName {
 
 impl KeyKind {
     /// All supported key types.
-    pub const ALL: [Self; 6] = [Self::EcP256, Self::EcP384, Self::Ed25519, Self::Rsa2048, Self::Rsa3072, Self::Rsa4096];
+    pub const ALL: [Self; 9] = [
+        Self::EcP256,
+        Self::EcP384,
+        Self::Ed25519,
+        Self::Rsa2048,
+        Self::Rsa3072,
+        Self::Rsa4096,
+        Self::MlDsa44,
+        Self::MlDsa65,
+        Self::MlDsa87,
+    ];
+    /// The key types that are not post-quantum.
+    pub const CLASSICAL: [Self; 6] =
+        [Self::EcP256, Self::EcP384, Self::Ed25519, Self::Rsa2048, Self::Rsa3072, Self::Rsa4096];
 
-    /// Converts Consul's `PrivateKeyType` and `PrivateKeyBits` to a key type.
+    pub const fn is_post_quantum(self) -> bool {
+        matches!(self, Self::MlDsa44 | Self::MlDsa65 | Self::MlDsa87)
+    }
+
+    /// Converts Consul's `PrivateKeyType` and `PrivateKeyBits` to a key type. The full name of an ML-DSA type needs no
+    /// size.
     pub fn from_consul(key_type: &str, bits: u32) -> Result<Self, UnknownKeyKind> {
         Self::ALL
             .into_iter()
-            .find(|kind| kind.consul_type() == key_type && kind.consul_bits() == bits)
+            .find(|kind| {
+                (kind.consul_type() == key_type && kind.consul_bits() == bits)
+                    || (kind.is_post_quantum() && kind.as_str() == key_type)
+            })
             .ok_or_else(|| UnknownKeyKind { key_type: key_type.into(), bits })
     }
 
@@ -66,6 +91,7 @@ impl KeyKind {
             Self::EcP256 | Self::EcP384 => "ec",
             Self::Ed25519 => "ed25519",
             Self::Rsa2048 | Self::Rsa3072 | Self::Rsa4096 => "rsa",
+            Self::MlDsa44 | Self::MlDsa65 | Self::MlDsa87 => "ml-dsa",
         }
     }
 
@@ -78,6 +104,9 @@ impl KeyKind {
             Self::Rsa2048 => "rsa-2048",
             Self::Rsa3072 => "rsa-3072",
             Self::Rsa4096 => "rsa-4096",
+            Self::MlDsa44 => "ml-dsa-44",
+            Self::MlDsa65 => "ml-dsa-65",
+            Self::MlDsa87 => "ml-dsa-87",
         }
     }
 
@@ -85,7 +114,7 @@ impl KeyKind {
         format!("{}-{}", self.consul_type(), self.consul_bits())
     }
 
-    /// Returns Consul's `PrivateKeyBits`.
+    /// Returns Consul's `PrivateKeyBits`. For ML-DSA, it is the number of the parameter set.
     pub const fn consul_bits(self) -> u32 {
         match self {
             Self::EcP256 | Self::Ed25519 => 256,
@@ -93,6 +122,9 @@ impl KeyKind {
             Self::Rsa2048 => 2048,
             Self::Rsa3072 => 3072,
             Self::Rsa4096 => 4096,
+            Self::MlDsa44 => 44,
+            Self::MlDsa65 => 65,
+            Self::MlDsa87 => 87,
         }
     }
 }
@@ -115,9 +147,9 @@ impl FromStr for KeyKind {
     }
 }
 
-/// Maximum size of a recorded certificate. An RSA 4096 certificate signed with RSA 4096 is under 2 KiB.
+/// Maximum size of a recorded certificate. An ML-DSA-87 CA certificate has about 7.5 KiB.
 pub const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
-/// Maximum size of a recorded CSR. A server's own CSR is under 2 KiB.
+/// Maximum size of a recorded CSR. The CSR for an ML-DSA-87 root or issuer has about 7.5 KiB.
 pub const REQUEST_BYTES_MAX: usize = 8 * 1024;
 
 /// A DER-encoded CSR, certificate or public key, which the state machine stores as opaque bytes.
@@ -217,7 +249,8 @@ mod tests {
             let error = KeyKind::from_consul(key_type, bits).unwrap_err().to_string();
             assert!(error.contains("use one of ec 256, ec 384, ed25519 256, rsa 2048"), "{error}");
         }
-        let accepted = "use one of ec-p256, ec-p384, ed25519, rsa-2048, rsa-3072, rsa-4096";
+        let accepted =
+            "use one of ec-p256, ec-p384, ed25519, rsa-2048, rsa-3072, rsa-4096, ml-dsa-44, ml-dsa-65, ml-dsa-87";
         for name in ["ec-p224", "ec-p521", "ec-224", "ec-521", "rsa-1024", "rsa-8192", "EC-P256", "p256", "rsa", ""] {
             let error = name.parse::<KeyKind>().unwrap_err().to_string();
             assert_eq!(error, format!("`{name}` is not a supported key type; {accepted}"));

@@ -125,6 +125,8 @@ pub const READ_ONLY_POLICY: FeatureLevel = THIRD;
 pub const IMPORT: FeatureLevel = THIRD;
 /// The feature level from which an auth method can sign PodCertificateRequests.
 pub const POD_CERTIFICATES: FeatureLevel = THIRD;
+/// The feature level from which roots and issuers can have ML-DSA keys, and federated bundles have room for them.
+pub const POST_QUANTUM: FeatureLevel = THIRD;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -138,6 +140,9 @@ const LATER_VARIANTS: VariantLevels = &[
     ("Grant", "Server", PROXIES),
     ("Grant", "ServiceAccount", POD_CERTIFICATES),
     ("Keeper", "Pod", POD_CERTIFICATES),
+    ("KeyKind", "MlDsa44", POST_QUANTUM),
+    ("KeyKind", "MlDsa65", POST_QUANTUM),
+    ("KeyKind", "MlDsa87", POST_QUANTUM),
     ("Party", "Account", PROXIES),
     ("Party", "AllOf", NAMESPACES),
     ("Party", "Everywhere", NAMESPACES),

@@ -28,10 +28,13 @@ pub const KEYS_PER_SERVER_MAX: usize = 4;
 pub const PUBLIC_KEY_BYTES_MAX: usize = 1024;
 /// Maximum number of federated trust domains.
 pub const BUNDLES_MAX: usize = 64;
-/// Maximum size of one federated bundle, enough for about twenty certificates.
-pub const BUNDLE_BYTES_MAX: usize = 32 * 1024;
+/// Maximum size of one federated bundle, enough for ten ML-DSA-87 roots.
+pub const BUNDLE_BYTES_MAX: usize = 192 * 1024;
 /// Maximum total size of all federated bundles. Every agent holds all of them.
-pub const ALL_BUNDLES_BYTES_MAX: usize = 256 * 1024;
+pub const ALL_BUNDLES_BYTES_MAX: usize = 1024 * 1024;
+/// The same two limits below feature level 3.
+pub const LEVEL_2_BUNDLE_BYTES_MAX: usize = 32 * 1024;
+pub const LEVEL_2_ALL_BUNDLES_BYTES_MAX: usize = 256 * 1024;
 /// Maximum length of a bundle endpoint URL.
 pub const URL_BYTES_MAX: usize = 1024;
 
@@ -85,9 +88,9 @@ impl JwtKey {
     }
 }
 
-/// Returns whether this key type can sign JWT-SVIDs. The SPIFFE specification does not allow Ed25519.
+/// Returns whether this key type can sign JWT-SVIDs. The SPIFFE specification does not allow Ed25519 or ML-DSA.
 pub fn can_sign_jwts(kind: KeyKind) -> bool {
-    kind != KeyKind::Ed25519
+    kind != KeyKind::Ed25519 && !kind.is_post_quantum()
 }
 
 /// The way in which a SPIFFE bundle endpoint is authenticated.

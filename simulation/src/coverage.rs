@@ -113,6 +113,8 @@ marks! {
     LocalTokenElsewhere = "a local token was refused elsewhere",
     /// A root was rotated.
     RootRotated = "a root was rotated",
+    /// A rotation activated an ML-DSA root.
+    RotatedToMlDsa = "a root was rotated to ML-DSA",
     /// A root was activated that the former one had not signed a bridge to.
     RotatedWithoutBridge = "a root was rotated without a bridge",
     /// The leader has done everything about a server in other hands.

@@ -14,5 +14,6 @@ pub mod verifiers;
 mod age_file;
 mod curves;
 mod key_exchange;
+mod ml_dsa;
 mod rsa_pool;
 mod search;

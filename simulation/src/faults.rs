@@ -300,11 +300,13 @@ pub enum RotationKeyType {
     P384,
     /// `ed25519`
     Ed25519,
+    /// `ml-dsa-65`
+    MlDsa65,
 }
 
 impl RotationKeyType {
-    /// Every one.
-    pub const ALL: [Self; 3] = [Self::P256, Self::P384, Self::Ed25519];
+    /// Every type, with the fast ones twice.
+    pub const WEIGHTED: [Self; 6] = [Self::P256, Self::P256, Self::P384, Self::MlDsa65, Self::Ed25519, Self::Ed25519];
 
     /// As clients write it.
     pub const fn as_str(self) -> &'static str {
@@ -312,6 +314,7 @@ impl RotationKeyType {
             Self::P256 => "ec-p256",
             Self::P384 => "ec-p384",
             Self::Ed25519 => "ed25519",
+            Self::MlDsa65 => "ml-dsa-65",
         }
     }
 
@@ -321,6 +324,7 @@ impl RotationKeyType {
             Self::P256 => ("ec", 256),
             Self::P384 => ("ec", 384),
             Self::Ed25519 => ("ed25519", 256),
+            Self::MlDsa65 => ("ml-dsa", 65),
         }
     }
 }

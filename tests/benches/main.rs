@@ -17,6 +17,7 @@ mod logins;
 mod memory;
 mod namespaces;
 mod peers;
+mod post_quantum;
 mod process;
 mod proxy;
 mod restart;
@@ -40,6 +41,8 @@ struct Arguments {
 enum What {
     /// Issuing rate, latency, CPU and memory of carrack and of the Vault, OpenBao and Consul programs on PATH
     Peers(peers::PeersArguments),
+    /// Issuing rate, handshake time and chain size with ML-DSA-65, next to P-256
+    PostQuantum(post_quantum::PostQuantumArguments),
     /// Latency during snapshots, memory, and the time to fail over and restart, with many certificates
     Restart(restart::RestartArguments),
     /// Issuing, reads, replication, restart and rotation in three datacenters, at several sizes
@@ -71,6 +74,7 @@ enum What {
 fn main() -> anyhow::Result<()> {
     match Arguments::parse().what {
         What::Peers(arguments) => peers::run(&arguments),
+        What::PostQuantum(arguments) => post_quantum::run(&arguments),
         What::Restart(arguments) => restart::run(&arguments),
         What::Scale(arguments) => scale::run(&arguments),
         What::Leaves(arguments) => leaves::run(&arguments),

@@ -14,6 +14,7 @@ mod node_consul;
 mod packaging;
 mod pod_certificates;
 mod pods;
+mod post_quantum;
 mod programs;
 mod providers;
 mod py_consul;

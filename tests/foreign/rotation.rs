@@ -34,8 +34,8 @@ fn openssl_gnutls_and_python_follow_the_bridge_between_each_pair_of_kinds_of_key
     let python = Python::with_clients().expect("the clients can be installed");
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     let (ca, mut for_python) = (MeshCa::default(), Vec::new());
-    let old = KeyKind::ALL.map(|kind| (kind, ca.mesh(kind)));
-    let new = KeyKind::ALL.map(|kind| (kind, ca.mesh(kind)));
+    let old = KeyKind::CLASSICAL.map(|kind| (kind, ca.mesh(kind)));
+    let new = KeyKind::CLASSICAL.map(|kind| (kind, ca.mesh(kind)));
     for (old_kind, old) in &old {
         for (new_kind, new) in &new {
             let directory = directory.path().join(format!("{old_kind}-{new_kind}"));

@@ -270,6 +270,7 @@ async fn agent(datacenter: &Datacenter, client: &Http, clock: &WrongClock) -> an
         http_connections: None,
         http_names: Vec::new(),
         staleness_max: None,
+        leaf_key_kind: Default::default(),
         servers: Vec::new(),
         join: Some(token),
     };

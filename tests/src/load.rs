@@ -127,11 +127,16 @@ impl Drop for Load {
 /// Panics if the cluster does not say its names.
 #[track_caller]
 pub fn csr(cluster: &Cluster, service: &str) -> String {
+    csr_with_key(cluster, service, KeyKind::EcP256)
+}
+
+/// Like [`csr`], for a key of the given type.
+pub fn csr_with_key(cluster: &Cluster, service: &str, kind: KeyKind) -> String {
     let status = wait::until("a status", || cluster.any().status(&cluster.token));
     let (domain, datacenter) = (&status["TrustDomain"], &status["Datacenter"]);
     let (domain, datacenter) = (domain.as_str().expect("a name"), datacenter.as_str().expect("a name"));
     let id: SpiffeId = format!("spiffe://{domain}/ns/default/dc/{datacenter}/svc/{service}").parse().expect("an id");
-    let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("a key can be made");
+    let key = AwsLcKeyFactory.generate(kind).expect("a key can be made");
     let signer = AwsLcKeyFactory.signer(&key).expect("a key can sign");
     let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id))).expect("a request can be signed");
     pem::encode(pem::CERTIFICATE_REQUEST, &csr)

@@ -7,13 +7,21 @@ use super::{ApplyContext, State, check};
 use crate::{
     id::{KeyId, NodeId},
     issuer::{ISSUERS_MAX, ISSUERS_PER_SERVER_MAX, Issuer, IssuerPhase, IssuerRequest, SignedIssuer},
-    key::{CERTIFICATE_BYTES_MAX, REQUEST_BYTES_MAX},
+    key::{CERTIFICATE_BYTES_MAX, KeyKind, REQUEST_BYTES_MAX},
     outcome::{Outcome, Rejection, WatchKey},
     root::{Root, RootPhase},
     time::Timestamp,
 };
 
 impl State {
+    /// Returns the key type for a new issuer under `root`. During a rotation, the configuration already has the next
+    /// root's type, but an issuer must neither add ML-DSA to a classical chain nor weaken an ML-DSA chain.
+    pub fn issuer_key_kind(&self, root: &KeyId) -> KeyKind {
+        let configured = self.config.config.key_kind;
+        let of_root = self.mesh.find(root).map(|root| root.made.key_kind);
+        of_root.filter(|kind| kind.is_post_quantum() || configured.is_post_quantum()).unwrap_or(configured)
+    }
+
     pub(super) fn request_issuer(
         &mut self,
         change: &mut ApplyContext,

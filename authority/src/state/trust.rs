@@ -13,14 +13,15 @@ use crate::{
     command::Command,
     federation::{Page, Table},
     id::{Digest, KeyId, NodeId, Revision},
-    levels::{COMPROMISED_JWT_KEYS, TRUST},
+    levels::{COMPROMISED_JWT_KEYS, POST_QUANTUM, TRUST},
     outcome::{Outcome, Rejection, WatchKey},
     root::Ca,
     spiffe::{Name, SPIFFE_ID_BYTES_MAX, TrustDomain},
     trust::{
         ALL_BUNDLES_BYTES_MAX, BUNDLE_BYTES_MAX, BUNDLES_MAX, BundleProfile, BundleVersion, FederatedBundle,
         JWT_KEY_GRACE_PERIOD, JWT_KEY_SIGNING_PERIOD, JWT_SVID_TTL_MAX, JwtKey, KEYS_PER_SERVER_MAX,
-        PUBLIC_KEY_BYTES_MAX, ReplicatedRecord, URL_BYTES_MAX, can_sign_jwts,
+        LEVEL_2_ALL_BUNDLES_BYTES_MAX, LEVEL_2_BUNDLE_BYTES_MAX, PUBLIC_KEY_BYTES_MAX, ReplicatedRecord, URL_BYTES_MAX,
+        can_sign_jwts,
     },
 };
 
@@ -229,10 +230,15 @@ impl State {
             change.check_not_recreated(&what(), bundle.key())?;
             check::has_capacity("bundles of other trust domains", self.federated_bundles.len(), BUNDLES_MAX)?;
         }
-        check_bundle(&bundle)?;
+        let (bytes_max, total_max) = self.bundle_limits();
+        check_bundle(&bundle, bytes_max)?;
+        // A secondary below feature level 3 would stop replicating at such a record.
+        if bundle.document.len() > LEVEL_2_BUNDLE_BYTES_MAX {
+            self.require_readers(POST_QUANTUM)?;
+        }
         let others = self.federated_bundles().filter(|other| other.trust_domain != bundle.trust_domain);
         let bytes = others.map(|other| other.document.len()).sum::<usize>() + bundle.document.len();
-        check::at_most("bytes in the bundles of other trust domains", bytes, ALL_BUNDLES_BYTES_MAX)?;
+        check::at_most("bytes in the bundles of other trust domains", bytes, total_max)?;
         if former.is_none_or(|former| former.document != bundle.document) {
             bundle.came_at = change.now;
         }
@@ -241,6 +247,15 @@ impl State {
         self.federated_bundles.insert(bundle.key(), Arc::new(bundle));
         change.touch(WatchKey::FederatedBundles);
         Ok(Outcome::Done)
+    }
+
+    /// Returns the size limits of one federated bundle and of all of them.
+    fn bundle_limits(&self) -> (usize, usize) {
+        if self.supports(POST_QUANTUM) {
+            (BUNDLE_BYTES_MAX, ALL_BUNDLES_BYTES_MAX)
+        } else {
+            (LEVEL_2_BUNDLE_BYTES_MAX, LEVEL_2_ALL_BUNDLES_BYTES_MAX)
+        }
     }
 
     pub(super) fn delete_federated_bundle(
@@ -268,7 +283,7 @@ impl State {
             2 * BUNDLES_MAX,
         )?;
         keys.iter().try_for_each(|key| check::der("a public key", &key.public_key.spki, PUBLIC_KEY_BYTES_MAX))?;
-        bundles.iter().try_for_each(check_bundle)
+        bundles.iter().try_for_each(|bundle| check_bundle(bundle, self.bundle_limits().0))
     }
 
     /// Applies replicated changes to JWT signing keys and federated bundles. `deleted` also contains the IDs of
@@ -311,8 +326,8 @@ impl State {
     }
 }
 
-fn check_bundle(bundle: &FederatedBundle) -> Result<(), Rejection> {
-    check::text("the bundle", &bundle.document, BUNDLE_BYTES_MAX)?;
+fn check_bundle(bundle: &FederatedBundle, bytes_max: usize) -> Result<(), Rejection> {
+    check::text("the bundle", &bundle.document, bytes_max)?;
     let Some(endpoint) = &bundle.endpoint else { return Ok(()) };
     check::text("the bundle endpoint URL", &endpoint.url, URL_BYTES_MAX)?;
     match &endpoint.profile {

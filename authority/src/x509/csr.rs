@@ -21,8 +21,8 @@ use crate::{
     spiffe::{Identity, SpiffeError, SpiffeId, TrustDomain},
 };
 
-/// Maximum size of a CSR. A 4096-bit RSA key, its signature and the longest SPIFFE ID need less than half of this.
-pub const CSR_BYTES_MAX: usize = 8 * 1024;
+/// Maximum size of a CSR. With an ML-DSA-87 key and the longest names of a service, it has about 16 KiB.
+pub const CSR_BYTES_MAX: usize = 24 * 1024;
 /// Maximum DER nesting depth in a CSR. A conforming CSR needs 9.
 pub const CSR_DEPTH_MAX: usize = 16;
 /// Maximum size of a PEM-encoded CSR. Base64 needs four characters for three bytes, plus line breaks and labels.
@@ -100,6 +100,8 @@ pub enum CsrError {
     /// A DNS name is invalid.
     #[error("the name in the CSR is refused: {0}")]
     Dns(#[from] DnsNameError),
+    #[error("the server CA does not certify ML-DSA keys")]
+    PostQuantumServerKey,
     /// The CSR requests a CA certificate.
     #[error("the CSR requests a CA certificate, which is not allowed")]
     CaRequested,
@@ -245,6 +247,9 @@ impl VerifiedServerCsr {
         let request = ParsedCsr::read(der, limits)?;
         request.check_requested_extensions(LEAF_KEY_USAGES, true)?;
         request.expect_no_ca()?;
+        if request.public_key.kind.is_post_quantum() {
+            return Err(CsrError::PostQuantumServerKey);
+        }
         let mut names = HostNames::default();
         for name in request.extensions.names.iter().flatten() {
             match name {

@@ -18,8 +18,8 @@ use crate::{
     time::Timestamp,
 };
 
-/// Maximum size of a certificate. One with a 4096-bit RSA key and many names needs less than half of this.
-pub const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
+/// Maximum size of a certificate. With ML-DSA-87 keys and the longest names of a service, a leaf has about 16 KiB.
+pub const CERTIFICATE_BYTES_MAX: usize = 24 * 1024;
 /// Maximum DER nesting depth in a certificate.
 pub const CERTIFICATE_DEPTH_MAX: usize = 16;
 /// Maximum length of a key identifier: the size of a SHA-512 digest.

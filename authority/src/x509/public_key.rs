@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The list of accepted key types, for error messages.
-pub const ACCEPTED_KEYS: &str = "EC P-256, EC P-384, Ed25519, and RSA with 2048, 3072 or 4096 bits";
+pub const ACCEPTED_KEYS: &str = "EC P-256, EC P-384, Ed25519, ML-DSA, and RSA with 2048, 3072 or 4096 bits";
 /// Maximum RSA public exponent, 2^32. Larger exponents only slow down verification, and libraries reject them.
 pub const RSA_EXPONENT_MAX: u64 = 1 << 32;
 
@@ -85,6 +85,8 @@ pub enum KeyNumbers<'a> {
     Ec { x: &'a [u8], y: &'a [u8] },
     /// The encoded point.
     Ed25519(&'a [u8]),
+    /// The encoded key (FIPS 204 section 7.2).
+    MlDsa(&'a [u8]),
     /// An RSA key. Both numbers have no leading zeros.
     Rsa { modulus: &'a [u8], exponent: &'a [u8] },
 }
@@ -99,6 +101,7 @@ impl PublicKey {
                 KeyNumbers::Ec { x, y }
             }
             KeyKind::Ed25519 => KeyNumbers::Ed25519(bits),
+            KeyKind::MlDsa44 | KeyKind::MlDsa65 | KeyKind::MlDsa87 => KeyNumbers::MlDsa(bits),
             KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => {
                 let (modulus, exponent) = rsa_numbers(bits).expect("the key was validated when it was constructed");
                 KeyNumbers::Rsa { modulus, exponent }
@@ -137,6 +140,12 @@ fn kind_of(algorithm: &[u8], bits: &[u8]) -> Result<KeyKind, PublicKeyError> {
         check_point(KeyKind::EcP384, bits, 97)
     } else if is(alg_id::ED25519) && bits.len() == 32 {
         Ok(KeyKind::Ed25519)
+    } else if is(alg_id::ML_DSA_44) && bits.len() == 1312 {
+        Ok(KeyKind::MlDsa44)
+    } else if is(alg_id::ML_DSA_65) && bits.len() == 1952 {
+        Ok(KeyKind::MlDsa65)
+    } else if is(alg_id::ML_DSA_87) && bits.len() == 2592 {
+        Ok(KeyKind::MlDsa87)
     } else if is(alg_id::RSA_ENCRYPTION) {
         check_rsa(bits)
     } else {

@@ -52,6 +52,9 @@ pub static ALL: &[&dyn SignatureVerificationAlgorithm] = &[
     algorithms::RSA_PSS_2048_8192_SHA256_LEGACY_KEY,
     algorithms::RSA_PSS_2048_8192_SHA384_LEGACY_KEY,
     algorithms::RSA_PSS_2048_8192_SHA512_LEGACY_KEY,
+    algorithms::ML_DSA_44,
+    algorithms::ML_DSA_65,
+    algorithms::ML_DSA_87,
 ];
 
 /// Converts a DER-encoded ECDSA signature to the JWS format (RFC 7518 section 3.4): `r` followed by `s`, each `bytes`
@@ -107,6 +110,9 @@ fn matches_key_kind(algorithm: &dyn SignatureVerificationAlgorithm, kind: KeyKin
         KeyKind::EcP384 => alg_id::ECDSA_P384,
         KeyKind::Ed25519 => alg_id::ED25519,
         KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => alg_id::RSA_ENCRYPTION,
+        KeyKind::MlDsa44 => alg_id::ML_DSA_44,
+        KeyKind::MlDsa65 => alg_id::ML_DSA_65,
+        KeyKind::MlDsa87 => alg_id::ML_DSA_87,
     };
     algorithm.public_key_alg_id() == key_algorithm
 }
@@ -115,6 +121,7 @@ const fn accepted_algorithms(kind: KeyKind) -> &'static str {
     match kind {
         KeyKind::EcP256 | KeyKind::EcP384 => "ECDSA with SHA-256, SHA-384 or SHA-512",
         KeyKind::Ed25519 => "Ed25519",
+        KeyKind::MlDsa44 | KeyKind::MlDsa65 | KeyKind::MlDsa87 => "pure ML-DSA with the parameter set of the key",
         KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => {
             "RSA PKCS#1 v1.5 or RSA-PSS with SHA-256, SHA-384 or SHA-512"
         }

@@ -155,5 +155,8 @@ fn algorithm_of(kind: KeyKind) -> &'static SignatureAlgorithm {
         KeyKind::EcP384 => &rcgen::PKCS_ECDSA_P384_SHA384,
         KeyKind::Ed25519 => &rcgen::PKCS_ED25519,
         KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => &rcgen::PKCS_RSA_SHA256,
+        KeyKind::MlDsa44 => &rcgen::PKCS_ML_DSA_44,
+        KeyKind::MlDsa65 => &rcgen::PKCS_ML_DSA_65,
+        KeyKind::MlDsa87 => &rcgen::PKCS_ML_DSA_87,
     }
 }

@@ -11,7 +11,8 @@ use aws_lc_rs::{
     rsa::KeySize,
     signature::{
         ECDSA_P256_SHA256_ASN1_SIGNING, ECDSA_P384_SHA384_ASN1_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _,
-        RSA_PKCS1_SHA256, RsaKeyPair,
+        ML_DSA_44_SIGNING, ML_DSA_65_SIGNING, ML_DSA_87_SIGNING, PqdsaKeyPair, PqdsaSigningAlgorithm, RSA_PKCS1_SHA256,
+        RsaKeyPair,
     },
 };
 use x509_parser::prelude::{FromDer as _, ParsedExtension, X509Certificate};
@@ -131,6 +132,7 @@ enum Pair {
     Ec(EcdsaKeyPair),
     Ed25519(Ed25519KeyPair),
     Rsa(RsaKeyPair),
+    MlDsa(PqdsaKeyPair),
 }
 
 /// A signer whose key lives in this test process.
@@ -159,6 +161,9 @@ impl TestSigner {
             KeyKind::Rsa2048 => rsa(KeySize::Rsa2048),
             KeyKind::Rsa3072 => rsa(KeySize::Rsa3072),
             KeyKind::Rsa4096 => rsa(KeySize::Rsa4096),
+            KeyKind::MlDsa44 => ml_dsa(&ML_DSA_44_SIGNING),
+            KeyKind::MlDsa65 => ml_dsa(&ML_DSA_65_SIGNING),
+            KeyKind::MlDsa87 => ml_dsa(&ML_DSA_87_SIGNING),
         };
         Self { public_key: PublicKey::from_spki(&spki).unwrap(), pair, fails: false }
     }
@@ -182,6 +187,12 @@ fn rsa(size: KeySize) -> (Pair, Vec<u8>) {
     (Pair::Rsa(pair), spki)
 }
 
+fn ml_dsa(algorithm: &'static PqdsaSigningAlgorithm) -> (Pair, Vec<u8>) {
+    let pair = PqdsaKeyPair::generate(algorithm).unwrap();
+    let spki = pair.public_key().as_der().unwrap().as_ref().to_vec();
+    (Pair::MlDsa(pair), spki)
+}
+
 impl Signer for TestSigner {
     fn public_key(&self) -> &PublicKey {
         &self.public_key
@@ -196,6 +207,11 @@ impl Signer for TestSigner {
         Ok(match &self.pair {
             Pair::Ec(pair) => pair.sign(&random, message).unwrap().as_ref().to_vec(),
             Pair::Ed25519(pair) => pair.sign(message).as_ref().to_vec(),
+            Pair::MlDsa(pair) => {
+                let mut signature = vec![0; pair.algorithm().signature_len()];
+                pair.sign(message, &mut signature).unwrap();
+                signature
+            }
             Pair::Rsa(pair) => {
                 let mut signature = vec![0; pair.public_modulus_len()];
                 pair.sign(&RSA_PKCS1_SHA256, &random, message, &mut signature).unwrap();
@@ -207,7 +223,7 @@ impl Signer for TestSigner {
 
 /// A key of each kind that all tests share.
 pub(crate) fn key(kind: KeyKind) -> Arc<TestSigner> {
-    static KEYS: [OnceLock<Arc<TestSigner>>; 6] = [const { OnceLock::new() }; 6];
+    static KEYS: [OnceLock<Arc<TestSigner>>; KeyKind::ALL.len()] = [const { OnceLock::new() }; _];
     let place = KeyKind::ALL.iter().position(|other| *other == kind).unwrap();
     KEYS[place].get_or_init(|| Arc::new(TestSigner::new(kind))).clone()
 }

@@ -3,11 +3,12 @@
 use carrack_authority::{
     Command, State, WatchKey,
     federation::{KnownServers, Table},
-    id::{NodeId, Revision},
+    id::{FeatureLevel, NodeId, Revision},
     key::{Der, KeyKind, PublicKey},
+    levels::readers::Reader,
     trust::{
-        BUNDLE_BYTES_MAX, FederatedBundle, JWT_KEY_GRACE_PERIOD, JWT_KEY_SIGNING_PERIOD, JWT_SVID_TTL_MAX, JwtKey,
-        KEYS_PER_SERVER_MAX,
+        ALL_BUNDLES_BYTES_MAX, BUNDLE_BYTES_MAX, FederatedBundle, JWT_KEY_GRACE_PERIOD, JWT_KEY_SIGNING_PERIOD,
+        JWT_SVID_TTL_MAX, JwtKey, KEYS_PER_SERVER_MAX, LEVEL_2_BUNDLE_BYTES_MAX,
     },
 };
 
@@ -168,10 +169,20 @@ fn bundles_of_other_trust_domains_hold_in_every_datacenter() {
     assert!(refused(&mut primary, put(0, bundle(&own, "{}"))).contains("the trust domain is the local one"));
     let long = "x".repeat(BUNDLE_BYTES_MAX + 1);
     assert!(refused(&mut primary, put(0, bundle("long.org", &long))).contains("bytes"));
-    for number in 0..8 {
+    let large = || put(0, bundle("large.org", &"x".repeat(LEVEL_2_BUNDLE_BYTES_MAX + 1)));
+    let mut older = issuing();
+    raise_to(&mut older, FeatureLevel(2));
+    assert!(refused(&mut older, large()).contains("32768"));
+    assert!(refused(&mut primary, large()).contains("dc2"));
+    let reader = Reader::Datacenter(name("dc2"), SECONDARY);
+    done(&mut primary, Command::AnnounceReader { reader, reads: FeatureLevel::SUPPORTED });
+    for number in 0..ALL_BUNDLES_BYTES_MAX / BUNDLE_BYTES_MAX {
         done(&mut primary, put(0, bundle(&format!("b{number}.org"), &"x".repeat(BUNDLE_BYTES_MAX - 1))));
     }
-    assert!(refused(&mut primary, put(0, bundle("one-more.org", &"x".repeat(64)))).contains("bytes in the bundles"));
+    assert!(
+        refused(&mut primary, put(0, bundle("one-more.org", &"x".repeat(BUNDLE_BYTES_MAX))))
+            .contains("bytes in the bundles")
+    );
 
     while follow(&primary, &mut dc2, Table::Policies) {}
     let documents = |state: &State| state.federated_bundles().map(|it| it.document.clone()).collect::<Vec<_>>();

@@ -2,17 +2,15 @@
 
 use std::path::PathBuf;
 
-use carrack_authority::{
-    id::KeyId,
-    key::KeyKind,
-    x509::public_key::{ACCEPTED_KEYS, PublicKeyError},
-};
+use carrack_authority::{id::KeyId, key::KeyKind, x509::public_key::PublicKeyError};
 
 use crate::pin::PinDefect;
 
 /// An error from using an HSM or one of its keys.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HsmError {
+    #[error("the PKCS#11 provider does not support {0} keys; choose an EC, Ed25519 or RSA key type")]
+    UnsupportedKeyType(KeyKind),
     /// The PKCS#11 module file is missing or unreadable.
     #[error(
         "the PKCS#11 module {} cannot be read: {reason}; install the HSM's software on this server, or correct the \
@@ -115,7 +113,7 @@ pub enum HsmError {
     /// The token supports no PKCS#11 mechanism for this key type.
     #[error(
         "the HSM token `{token}` cannot {work} {kind} keys: it has none of the mechanisms {mechanisms}; choose \
-         another key type ({ACCEPTED_KEYS}) or another token"
+         another EC, Ed25519 or RSA key type or another token"
     )]
     NoMechanism {
         token: String,

@@ -62,7 +62,7 @@ impl Hsm {
     pub fn generate(&self, label: &str, kind: KeyKind) -> Result<HsmKey, HsmError> {
         let public = self.login.with_session(|opened| {
             check_label_unused(opened, label)?;
-            let mechanism = template::mechanism(kind);
+            let mechanism = template::mechanism(kind).ok_or(HsmError::UnsupportedKeyType(kind))?;
             if !opened.mechanisms.contains(&mechanism.mechanism_type()) {
                 let mechanisms = mechanism.mechanism_type().to_string();
                 return Err(

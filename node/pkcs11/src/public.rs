@@ -90,6 +90,7 @@ pub(crate) fn search_attributes(key: &PublicKey) -> Vec<Attribute> {
     let bits = key.subject_public_key();
     match key.kind {
         KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => vec![Attribute::Modulus(modulus(bits).to_vec())],
+        KeyKind::MlDsa44 | KeyKind::MlDsa65 | KeyKind::MlDsa87 => Vec::new(),
         KeyKind::EcP256 | KeyKind::EcP384 | KeyKind::Ed25519 => {
             vec![Attribute::EcPoint(der::write(4, &[bits])), Attribute::EcPoint(bits.to_vec())]
         }
@@ -104,12 +105,13 @@ fn modulus(key: &[u8]) -> &[u8] {
 }
 
 /// Returns the PKCS#11 key type for this kind of key.
-pub(crate) const fn key_type(kind: KeyKind) -> KeyType {
-    match kind {
+pub(crate) const fn key_type(kind: KeyKind) -> Option<KeyType> {
+    Some(match kind {
         KeyKind::EcP256 | KeyKind::EcP384 => KeyType::EC,
         KeyKind::Ed25519 => KeyType::EC_EDWARDS,
         KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => KeyType::RSA,
-    }
+        KeyKind::MlDsa44 | KeyKind::MlDsa65 | KeyKind::MlDsa87 => return None,
+    })
 }
 
 #[cfg(test)]

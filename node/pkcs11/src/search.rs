@@ -131,7 +131,7 @@ fn linked_private(
     key: &PublicKey,
     link: Attribute,
 ) -> Result<Option<ObjectHandle>, SessionError> {
-    let kind = [Attribute::KeyType(public::key_type(key.kind))];
+    let Some(kind) = public::key_type(key.kind).map(|kind| [Attribute::KeyType(kind)]) else { return Ok(None) };
     for private in objects(&opened.session, &[Attribute::Class(ObjectClass::PRIVATE_KEY), link])? {
         if key_type(&opened.session, private)? == kind && is_pair(opened, private, key)? {
             return Ok(Some(private));

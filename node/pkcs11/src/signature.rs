@@ -46,6 +46,7 @@ pub(crate) fn mechanisms(kind: KeyKind) -> Vec<(Mechanism<'static>, MechanismInp
         KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => {
             vec![(Mechanism::Sha256RsaPkcs, MechanismInput::Message), (Mechanism::RsaPkcs, MechanismInput::DigestInfo)]
         }
+        KeyKind::MlDsa44 | KeyKind::MlDsa65 | KeyKind::MlDsa87 => Vec::new(),
     }
 }
 
@@ -75,6 +76,7 @@ pub(crate) fn to_x509_signature(kind: KeyKind, answer: Vec<u8>) -> Option<Vec<u8
         KeyKind::Rsa2048 => 256,
         KeyKind::Rsa3072 => 384,
         KeyKind::Rsa4096 => 512,
+        KeyKind::MlDsa44 | KeyKind::MlDsa65 | KeyKind::MlDsa87 => return None,
     };
     if answer.len() != bytes {
         return None;
@@ -103,6 +105,7 @@ pub(crate) fn is_valid(key: &PublicKey, message: &[u8], signature: &[u8]) -> boo
         KeyKind::EcP384 => &ECDSA_P384_SHA384_ASN1,
         KeyKind::Ed25519 => &ED25519,
         KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => &RSA_PKCS1_2048_8192_SHA256,
+        KeyKind::MlDsa44 | KeyKind::MlDsa65 | KeyKind::MlDsa87 => return false,
     };
     UnparsedPublicKey::new(algorithm, key.subject_public_key()).verify(message, signature).is_ok()
 }

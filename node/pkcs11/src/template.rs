@@ -9,13 +9,14 @@ const P384: [u8; 7] = [6, 5, 0x2b, 0x81, 4, 0, 0x22];
 /// The DER PrintableString with the curve name for Ed25519 from PKCS#11 3.0 section 2.3.10.
 const EDWARDS25519: &[u8] = b"\x13\x0cedwards25519";
 
-/// Returns the key generation mechanism for this key type.
-pub(crate) const fn mechanism(kind: KeyKind) -> Mechanism<'static> {
-    match kind {
+/// Returns the key generation mechanism for this key type, or `None` if this provider does not support it.
+pub(crate) const fn mechanism(kind: KeyKind) -> Option<Mechanism<'static>> {
+    Some(match kind {
         KeyKind::EcP256 | KeyKind::EcP384 => Mechanism::EccKeyPairGen,
         KeyKind::Ed25519 => Mechanism::EccEdwardsKeyPairGen,
         KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => Mechanism::RsaPkcsKeyPairGen,
-    }
+        KeyKind::MlDsa44 | KeyKind::MlDsa65 | KeyKind::MlDsa87 => return None,
+    })
 }
 
 /// Returns the attributes of the public key. CKA_PRIVATE keeps the token's default, because AWS CloudHSM accepts only
@@ -37,6 +38,7 @@ pub(crate) fn public(kind: KeyKind, label: &str, id: &[u8]) -> Vec<Attribute> {
             attributes.push(Attribute::ModulusBits(u64::from(kind.consul_bits()).into()));
             attributes.push(Attribute::PublicExponent(vec![1, 0, 1]));
         }
+        KeyKind::MlDsa44 | KeyKind::MlDsa65 | KeyKind::MlDsa87 => {}
     }
     attributes
 }

@@ -117,7 +117,7 @@ fn assert_signs(key: &HsmKey) {
 #[test]
 fn each_kind_of_key_is_made_found_again_and_signs() {
     alone(&["roots"], "", |_| {
-        for kind in KeyKind::ALL {
+        for kind in KeyKind::CLASSICAL {
             let label = format!("the {kind} key");
             assert!(open("roots").find(&label).unwrap().is_none());
             let made = open("roots").generate(&label, kind).unwrap();

@@ -168,8 +168,10 @@ impl AgentArgs {
         if let Some(token) = &mut join {
             token.addresses = join_addresses(&config.server_addresses, &token.addresses);
         }
-        let AgentConfig { data_dir, http, http_connections, http_names, staleness_max, .. } = config.clone();
-        let options = AgentOptions { data_dir, http, http_connections, http_names, staleness_max, servers, join };
+        let AgentConfig { data_dir, http, http_connections, http_names, staleness_max, leaf_key_kind, .. } =
+            config.clone();
+        let options =
+            AgentOptions { data_dir, http, http_connections, http_names, staleness_max, leaf_key_kind, servers, join };
         Ok((loaded, options))
     }
 }

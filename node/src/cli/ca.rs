@@ -69,7 +69,7 @@ pub enum CaCommand {
         /// as PrivateKey=@root.key. @FILE reads all settings from a Consul CA configuration file in HCL or JSON
         #[arg(value_name = "KEY=VALUE", value_parser = parse_change)]
         changes: Vec<(String, String)>,
-        /// Confirm a key type that some TLS clients reject (ed25519)
+        /// Confirm a key type that some TLS clients reject (ed25519 or ML-DSA)
         #[arg(long)]
         yes: bool,
         /// Dry run: show the effect of the changes and validate them with the CA provider
@@ -191,7 +191,7 @@ impl CaCommand {
                 if *plan {
                     plan_changes(&changes, client, output).await
                 } else {
-                    change_configuration(&changes, client, output).await
+                    change_configuration(&changes, *yes, client, output).await
                 }
             }
             Self::Csr(arguments) => ceremony::request(arguments, client, output).await,

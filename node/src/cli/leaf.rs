@@ -15,8 +15,11 @@ use carrack_api::http::bodies::ca::{RootsResponse, SignedCertificate};
 use carrack_authority::{
     issuance::SLOT_BYTES_MAX,
     key::KeyKind,
-    spiffe::{Name, SpiffeId, TrustDomain},
-    x509::pem::CERTIFICATE_REQUEST,
+    spiffe::{Identity, Name, SpiffeId, TrustDomain},
+    x509::{
+        RequestedName, build_csr,
+        pem::{self, CERTIFICATE_REQUEST},
+    },
 };
 use carrack_base::{
     keys::{
@@ -74,7 +77,7 @@ pub struct LeafGetArgs {
     /// Directory to write the files to
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub out: PathBuf,
-    /// Key type: ec-p256, ec-p384, ed25519, rsa-2048, rsa-3072 or rsa-4096
+    /// Key type: ec-p256, ec-p384, ed25519, rsa-2048, rsa-3072, rsa-4096, ml-dsa-44, ml-dsa-65 or ml-dsa-87
     #[arg(long, value_name = "KIND", default_value = "ec-p256")]
     pub key: KeyKind,
     /// Options of the signing request.
@@ -252,13 +255,11 @@ struct Csr {
 
 impl Csr {
     fn new(key: &SecretKey, identity: &SpiffeId) -> Result<Self, CliError> {
-        let failed = |source: rcgen::Error| CliError::Setup { what: "the CSR", source: source.into() };
-        let pair = rcgen::KeyPair::from_pem(&key.to_pem()).map_err(failed)?;
-        let mut params = rcgen::CertificateParams::default();
-        params.distinguished_name = rcgen::DistinguishedName::new();
-        params.subject_alt_names = vec![rcgen::SanType::URI(identity.to_string().try_into().map_err(failed)?)];
-        let pem = params.serialize_request(&pair).and_then(|csr| csr.pem()).map_err(failed)?;
-        Ok(Self { pem, public_key: rcgen::PublicKeyData::subject_public_key_info(&pair) })
+        let failed = |source| CliError::Setup { what: "the CSR", source };
+        let signer = AwsLcKeyFactory.signer(key).map_err(|error| failed(error.into()))?;
+        let der = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(identity.clone())));
+        let pem = pem::encode(CERTIFICATE_REQUEST, &der.map_err(|error| failed(error.into()))?);
+        Ok(Self { pem, public_key: signer.public_key().spki.as_bytes().to_vec() })
     }
 
     /// Checks that the response matches this CSR's key and identity. Returns the leaf followed by its chain, in PEM.
@@ -349,6 +350,12 @@ mod tests {
         for kind in KeyKind::ALL {
             let key = AwsLcKeyFactory.generate(kind).expect("a key");
             let csr = Csr::new(&key, &identity("web")).expect("a CSR");
+            let verified = carrack_authority::x509::VerifiedCsr::verify_pem(&csr.pem, &Default::default());
+            assert_eq!(verified.expect("a valid CSR").public_key().spki.as_bytes(), csr.public_key);
+            // rcgen cannot load an ML-DSA key.
+            if kind.is_post_quantum() {
+                continue;
+            }
             let pair = rcgen::KeyPair::from_pem(&key.to_pem()).expect("the same key");
             assert!(csr.check(&signed(&pair, &identity("web")), &identity("web")).is_ok(), "{kind}");
         }

@@ -260,6 +260,7 @@ fn the_ca_configuration_is_changed_as_a_whole() {
     let answers = vec![
         ("GET /v1/connect/ca/configuration", 200, configuration.to_string()),
         ("PUT /v1/connect/ca/configuration?cas=2", 200, String::new()),
+        ("PUT /v1/connect/ca/configuration?cas=2&allow-post-quantum=true", 200, String::new()),
         ("GET /v1/carrack/ca", 200, status.to_string()),
         ("PUT /v1/carrack/halt", 200, "true".into()),
     ];

@@ -113,6 +113,7 @@ pub struct AgentOptions {
     pub http_names: Vec<String>,
     /// How long the agent serves cached data after its last contact with a server. `None` means no limit.
     pub staleness_max: Option<Duration>,
+    pub leaf_key_kind: carrack_authority::key::KeyKind,
     /// Server addresses, as `host:port`, to use in addition to the ones that the agent has discovered.
     pub servers: Vec<String>,
     /// The token with which the agent joins on its first start.
@@ -223,6 +224,7 @@ impl Agent {
             link: link.clone(),
             key_maker: ports.key_maker.clone(),
             entropy: ports.entropy.clone(),
+            key_kind: options.leaf_key_kind,
             issuers: Mutex::default(),
             metrics: metrics.clone(),
             log_limiter: LogLimiter::default(),

@@ -12,6 +12,7 @@ mod intentions;
 mod join_secrets;
 mod later;
 mod pod_certificates;
+mod post_quantum;
 mod rotations;
 mod takeover;
 
@@ -549,7 +550,7 @@ fn outcomes_of_schema_1() {
 
 #[test]
 fn single_values_of_schema_1() {
-    check("key_kinds", Kind::Commands, &KeyKind::ALL);
+    check("key_kinds", Kind::Commands, &KeyKind::CLASSICAL);
     let all = [
         Resource::Acl,
         Resource::Agent,

@@ -23,6 +23,7 @@ use zeroize::Zeroizing;
 use super::{
     curves::{CurveSigner, SCALAR_BYTES_MAX, key_of_scalar, scalar_bytes},
     entropy::{ProcessIncarnation, SeededEntropy},
+    ml_dsa::{MlDsaSigner, key_from_seed},
     registry::{KeyRegistry, Secret, SecretOwner},
     rsa_pool,
 };
@@ -87,6 +88,12 @@ impl KeyFactory for SeededKeyFactory {
             KeyKind::EcP256 | KeyKind::EcP384 => Ok(self.make_on_curve(kind)),
             KeyKind::Ed25519 => self.make_ed25519().ok_or(KeyError::GenerationFailed { kind }),
             KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => self.choose_rsa(kind),
+            KeyKind::MlDsa65 => {
+                let seed = Zeroizing::new(self.entropy.bytes::<32>());
+                self.registry.note(&self.owner, kind, [Secret::new("seed", &*seed)]);
+                key_from_seed(&seed).ok_or(KeyError::GenerationFailed { kind })
+            }
+            KeyKind::MlDsa44 | KeyKind::MlDsa87 => Err(KeyError::GenerationFailed { kind }),
         }
     }
 
@@ -109,6 +116,9 @@ impl KeyFactory for SeededKeyFactory {
 
 fn new_signer(key: &SecretKey) -> Result<Arc<dyn Signer>, KeyError> {
     let real = SoftwareSigner::new(key)?;
+    if key.kind() == KeyKind::MlDsa65 {
+        return Ok(Arc::new(MlDsaSigner::new(key, real.public_key().clone())?));
+    }
     if !matches!(key.kind(), KeyKind::EcP256 | KeyKind::EcP384) {
         // Ed25519 (RFC 8032) and RSA PKCS#1 v1.5 have no random input; RSA's blinding leaves no trace in the signature.
         return Ok(Arc::new(real));

@@ -14,7 +14,12 @@ use p256::pkcs8::{
 /// The files of a kind; none for a kind that is not RSA.
 fn files(kind: KeyKind) -> &'static [&'static str] {
     match kind {
-        KeyKind::EcP256 | KeyKind::EcP384 | KeyKind::Ed25519 => &[],
+        KeyKind::EcP256
+        | KeyKind::EcP384
+        | KeyKind::Ed25519
+        | KeyKind::MlDsa44
+        | KeyKind::MlDsa65
+        | KeyKind::MlDsa87 => &[],
         KeyKind::Rsa2048 => &[include_str!("rsa_pool/rsa-2048-a.pem"), include_str!("rsa_pool/rsa-2048-b.pem")],
         KeyKind::Rsa3072 => &[include_str!("rsa_pool/rsa-3072.pem")],
         KeyKind::Rsa4096 => &[include_str!("rsa_pool/rsa-4096.pem")],

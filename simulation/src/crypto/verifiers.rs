@@ -65,7 +65,7 @@ pub(super) fn note_made(key: &PublicKey, message: &[u8], signature: &[u8]) {
     let (curve, algorithm) = match key.kind {
         KeyKind::EcP256 => (alg_id::ECDSA_P256, alg_id::ECDSA_SHA256),
         KeyKind::EcP384 => (alg_id::ECDSA_P384, alg_id::ECDSA_SHA384),
-        KeyKind::Ed25519 | KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => return,
+        _ => return,
     };
     note(digest_of(&[&curve, &algorithm, key.subject_public_key(), message, signature]));
 }

@@ -81,7 +81,7 @@ pub(super) fn add_rollback_race(plan: &mut Vec<PlannedFault>, scenario: &Scenari
         return;
     }
     let secondary = random.random_range(1..scenario.datacenters());
-    let key = *RotationKeyType::ALL.choose(random).expect("there are kinds");
+    let key = *RotationKeyType::WEIGHTED.choose(random).expect("there are kinds");
     let steps = [
         (0, 9, secondary, Fault::SignerFails(FaultTarget::Follower(0))),
         (1, 0, PRIMARY, Fault::Operator(OperatorAction::Rotate(key))),
@@ -102,7 +102,7 @@ pub(super) fn add_rollback_race(plan: &mut Vec<PlannedFault>, scenario: &Scenari
 
 /// Adds a rotation, and what befalls it.
 pub(super) fn add(plan: &mut Vec<PlannedFault>, at: Duration, scenario: &Scenario, random: &mut Stream) {
-    let key = *RotationKeyType::ALL.choose(random).expect("there are kinds");
+    let key = *RotationKeyType::WEIGHTED.choose(random).expect("there are kinds");
     let mut put = |at: Duration, lasts: Duration, datacenter: usize, fault: Fault| {
         plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
     };

@@ -102,6 +102,7 @@ fn check_signature(certificate: &X509Certificate<'_>, signer: &X509Certificate<'
             ("1.2.840.10045.4.3.2", false) => &signature::ECDSA_P256_SHA256_ASN1,
             ("1.2.840.10045.4.3.3", true) => &signature::ECDSA_P384_SHA384_ASN1,
             ("1.3.101.112", _) => &signature::ED25519,
+            ("2.16.840.1.101.3.4.3.18", _) => &signature::ML_DSA_65,
             ("1.2.840.113549.1.1.11", _) => &signature::RSA_PKCS1_2048_8192_SHA256,
             (other, _) => return Err(format!("the signature algorithm {other} does not fit the signer's key")),
         };

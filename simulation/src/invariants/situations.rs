@@ -135,6 +135,9 @@ impl CoverageObserver {
             (Command::FinishRotation { .. }, Outcome::Done) => {
                 self.rotation_leader = None;
                 scene.shared.mark(CoveragePoint::RootRotated);
+                if before.roots(Ca::Mesh).active().is_some_and(|root| root.made.key_kind.is_post_quantum()) {
+                    scene.shared.mark(CoveragePoint::RotatedToMlDsa);
+                }
                 if let Some(rotation) = before.rotation()
                     && provider(before, Some(rotation.former)) != provider(before, rotation.root)
                 {

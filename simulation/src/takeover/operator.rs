@@ -104,7 +104,10 @@ impl Operator<'_> {
             return self.apply(Command::StartRotation(Box::new(RotationRequest {
                 cause: RotationCause::Operator,
                 expected_active: active,
-                wanted: RootSource::Generated { provider: BUILTIN.into(), key_kind: KeyKind::EcP256 },
+                wanted: RootSource::Generated {
+                    provider: BUILTIN.into(),
+                    key_kind: [KeyKind::EcP256, KeyKind::MlDsa65][roots.bundle().len() % 2],
+                },
                 is_cross_signed: false,
                 pauses_before_activation: false,
                 ack_timeout: ACK_TIMEOUT,
@@ -114,7 +117,9 @@ impl Operator<'_> {
         let command = match running.root.and_then(|root| roots.find(&root)) {
             _ if running.activated_at.is_some() => Command::FinishRotation { rotation, expected },
             None => {
-                Command::PublishRotationRoot { rotation, expected, root: Box::new(new_root(self.random, self.now)) }
+                let mut root = Box::new(new_root(self.random, self.now));
+                root.key_kind = state.ca_config().config.key_kind;
+                Command::PublishRotationRoot { rotation, expected, root }
             }
             Some(root) => {
                 let (root, expected) = (root.made.id, root.modified);

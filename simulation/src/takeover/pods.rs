@@ -1,6 +1,7 @@
 //! Simulates a signer of pod certificates whose API server stores bundles late, during planned and forced rotations.
+//! The rotations alternate between classical and ML-DSA roots.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State,
@@ -9,7 +10,7 @@ use carrack_authority::{
     issuance::{Grant, Keeper, ServiceAccount},
     login::{AuthMethod, KUBERNETES, PodBundle},
     plan::rotate::{RotationStep, rotate},
-    root::Ca,
+    root::{Ca, Root},
 };
 use rand::RngExt;
 
@@ -63,6 +64,10 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
                 })?;
             }
         }
+        let is_consistent = |root: &Arc<Root>| {
+            primary.state.issuer_key_kind(&root.made.id).is_post_quantum() == root.made.key_kind.is_post_quantum()
+        };
+        ensure(roots.bundle().iter().all(is_consistent), "issuer_key_matches_root", || format!("step {step}"))?;
         let pending = primary.state.rotation().filter(|rotation| rotation.activated_at.is_none());
         let Some(next) = pending.and_then(|rotation| rotation.root) else { continue };
         if !primary.state.has_issuer(node, &next) {

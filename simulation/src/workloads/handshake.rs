@@ -135,6 +135,9 @@ impl rustls::sign::SigningKey for LeafKey {
             KeyKind::EcP256 => SignatureScheme::ECDSA_NISTP256_SHA256,
             KeyKind::EcP384 => SignatureScheme::ECDSA_NISTP384_SHA384,
             KeyKind::Ed25519 => SignatureScheme::ED25519,
+            KeyKind::MlDsa44 => SignatureScheme::ML_DSA_44,
+            KeyKind::MlDsa65 => SignatureScheme::ML_DSA_65,
+            KeyKind::MlDsa87 => SignatureScheme::ML_DSA_87,
             KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => return None,
         };
         offered.contains(&scheme).then(|| Box::new(HandshakeSigner { key: self.clone(), scheme }) as Box<_>)
@@ -145,6 +148,8 @@ impl rustls::sign::SigningKey for LeafKey {
             KeyKind::EcP256 | KeyKind::EcP384 => SignatureAlgorithm::ECDSA,
             KeyKind::Ed25519 => SignatureAlgorithm::ED25519,
             KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => SignatureAlgorithm::RSA,
+            // Only TLS 1.2 uses this value, and it has no ML-DSA.
+            KeyKind::MlDsa44 | KeyKind::MlDsa65 | KeyKind::MlDsa87 => SignatureAlgorithm::Unknown(0),
         }
     }
 }

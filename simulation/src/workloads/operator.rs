@@ -398,7 +398,7 @@ impl Operator {
 
     async fn begin_rotation(&mut self, datacenter: usize, body: Value, deadline: Instant) -> Result<(), String> {
         let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
-        let path = "/v1/carrack/ca/rotation";
+        let path = "/v1/carrack/ca/rotation?allow-post-quantum=true";
         let answer = self.until_answered(datacenter, deadline, "PUT", path, Some(body), is_decided).await?;
         if answer.is_success() { Ok(()) } else { Err(answer.text()) }
     }
@@ -410,7 +410,7 @@ impl Operator {
         key: RotationKeyType,
         deadline: Instant,
     ) -> Result<(), String> {
-        let path = &format!("/v1/connect/ca/configuration?dc={}", datacenter_name(PRIMARY));
+        let path = &format!("/v1/connect/ca/configuration?dc={}&allow-post-quantum=true", datacenter_name(PRIMARY));
         let mut configuration = self.until_done(datacenter, deadline, "GET", path, None).await?.json();
         let (kind, bits) = key.in_consuls_words();
         configuration["Config"]["PrivateKeyType"] = json!(kind);

@@ -265,6 +265,7 @@ impl AgentHost {
             http_connections: None,
             http_names: Vec::new(),
             staleness_max: None,
+            leaf_key_kind: Default::default(),
             servers: Vec::new(),
             join,
         };

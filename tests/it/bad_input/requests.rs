@@ -25,7 +25,7 @@ fn a_request_gets_one_service_of_this_datacenter_for_its_own_good_key_or_nothing
     for (what, csr, words) in bad.into_iter().flatten() {
         let answer = victim.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": pem(&csr) })));
         // Over HTTP, PEM is judged before what is in it.
-        let of_pem = if csr.len() > 9000 { "at most" } else { words };
+        let of_pem = if csr.len() > 27_000 { "at most" } else { words };
         assert_refused(what, &answer.expect("an answer comes"), 400, of_pem);
         let status = signer.sign(&victim.cluster.token, &csr).expect_err(what);
         assert_eq!(status.code(), Code::InvalidArgument, "{what}: {status}");
@@ -107,7 +107,7 @@ fn bad_keys(victim: &Victim, key: &CsrKey) -> Vec<Bad> {
     let of = |spki: &[u8]| key.request_with(spki, &names);
     let mut tampered = of(&key.spki());
     *tampered.last_mut().expect("a request has bytes") ^= 1;
-    let accepted = "accepted key types are EC P-256, EC P-384, Ed25519, and RSA";
+    let accepted = "accepted key types are EC P-256, EC P-384, Ed25519, ML-DSA, and RSA";
     vec![
         ("a changed signature", tampered, "not signed with its own key"),
         ("somebody else's key", of(&CsrKey::make().spki()), "not signed with its own key"),
@@ -133,7 +133,7 @@ fn bad_bytes(victim: &Victim, key: &CsrKey) -> Vec<Bad> {
         ("a cut request", good[..good.len() - 10].to_vec(), "ends inside"),
         ("a byte too many", [&good[..], &[0]].concat(), "1 unexpected bytes follow"),
         ("two requests", [&good[..], &good[..]].concat(), "follow"),
-        ("a request that is too long", key.request(&[San::Uri(&"a".repeat(12_000))]), "at most 8192"),
+        ("a request that is too long", key.request(&[San::Uri(&"a".repeat(30_000))]), "at most 24576"),
         ("elements in elements", nested(40), "nested more than 16 levels deep"),
         (
             "elements in elements, inside",

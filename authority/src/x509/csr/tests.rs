@@ -77,6 +77,15 @@ fn requests_of_openssl_are_read() {
 }
 
 #[test]
+fn an_ml_dsa_87_issuer_fits_the_state_but_is_not_a_server_key() {
+    let (signer, trust_domain) = (key(KeyKind::MlDsa87), "d".repeat(255).parse().unwrap());
+    let csr = build_csr(&*signer, &RequestedName::Issuer(&trust_domain)).unwrap();
+    assert!(csr.as_bytes().len() <= crate::key::REQUEST_BYTES_MAX);
+    let csr = build_csr(&*signer, &RequestedName::Server).unwrap();
+    assert_eq!(VerifiedServerCsr::verify(csr.as_bytes(), &CsrLimits::default()), Err(CsrError::PostQuantumServerKey));
+}
+
+#[test]
 fn the_largest_conforming_request_fits_the_limits() {
     let name = |text: &str| Name::parse("name", text).unwrap();
     let trust_domain: TrustDomain = "d".repeat(255).parse().unwrap();

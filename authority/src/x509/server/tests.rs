@@ -66,7 +66,7 @@ fn a_server_certificate_names_datacenter_and_node_id() {
 
 #[test]
 fn the_server_ca_works_with_each_kind_of_key() {
-    for kind in KeyKind::ALL {
+    for kind in KeyKind::CLASSICAL {
         assert!(make_root(&*key(kind)).facts.is_ca);
     }
 }

@@ -286,7 +286,7 @@ fn what_is_no_text_of_certificates_is_refused() {
         RootCert cannot be read: the PEM block on line 1 is incomplete or is not valid base64; copy the whole file again
         RootCert cannot be read: the PEM block on line 1 is a `CERTIFICATE REQUEST`, not a certificate; supply only certificates, and never a private key
         RootCert cannot be read: the input contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER
-        certificate 1 of RootCert is refused: the certificate is 20012 bytes long, but at most 16384 are allowed
+        certificate 1 of RootCert is refused: the certificate is 30012 bytes long, but at most 24576 are allowed
         RootCert cannot be read: the certificate data is 262145 bytes long, but at most 262144 are allowed; supply only the CA's own chain
     "#]].assert_eq(&lines([
         told(""),
@@ -294,7 +294,7 @@ fn what_is_no_text_of_certificates_is_refused() {
         told(&root[..root.len() / 2]),
         told(&root.replace("CERTIFICATE", "CERTIFICATE REQUEST")),
         told("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"),
-        told(&pem::encode(pem::CERTIFICATE, &Der::from(sequence(&[&[0x30, 0, 0x30, 0], &tlv(3, &[0; 20_000])])))),
+        told(&pem::encode(pem::CERTIFICATE, &Der::from(sequence(&[&[0x30, 0, 0x30, 0], &tlv(3, &[0; 30_000])])))),
         told(&"x".repeat(pem::PEM_BYTES_MAX + 1)),
     ]));
 }

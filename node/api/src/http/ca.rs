@@ -6,6 +6,7 @@ pub(crate) mod dns_names;
 pub(crate) mod issuance_log;
 pub(crate) mod jwt_svids;
 pub(crate) mod leaves;
+mod post_quantum;
 pub(crate) mod recovery_key;
 pub(crate) mod revoked_issuers;
 pub(crate) mod root_csr;

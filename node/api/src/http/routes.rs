@@ -140,6 +140,7 @@ pub static ROUTES: &[Route] = &[
     get("/v1/connect/ca/configuration", OperatorWrite, |call| Box::pin(configuration::read(call))).any_namespace(),
     put("/v1/connect/ca/configuration", OperatorWrite, |call| Box::pin(configuration::write(call)))
         .audited("ca-config.write")
+        .body_limit(body::CERTIFICATES_BODY_BYTES_MAX)
         .writes(Table::Ca)
         .forward_filter(configuration::forwardable_body),
     get("/v1/agent/connect/ca/roots", Public, |call| Box::pin(roots::read_as_agent(call))).any_namespace().node_local(),
@@ -383,6 +384,7 @@ pub static ROUTES: &[Route] = &[
         .any_namespace(),
     put("/v1/carrack/ca/root-certificate", OperatorWrite, |call| Box::pin(root_csr::import(call)))
         .audited("root.import")
+        .body_limit(body::CERTIFICATES_BODY_BYTES_MAX)
         .writes(Table::Ca),
     put("/v1/carrack/ca/taint", OperatorWrite, |call| Box::pin(rotation::taint(call)))
         .audited("root.taint")
@@ -467,7 +469,7 @@ pub static ROUTES: &[Route] = &[
     put("/v1/carrack/bundles/{trust_domain}", OperatorWrite, |call| Box::pin(trust_bundles::put(call)))
         .audited("bundle.write")
         .writes(Table::Policies)
-        .body_limit(body::POLICY_BODY_BYTES_MAX),
+        .body_limit(body::CERTIFICATES_BODY_BYTES_MAX),
     delete("/v1/carrack/bundles/{trust_domain}", OperatorWrite, |call| Box::pin(trust_bundles::delete(call)))
         .audited("bundle.delete")
         .writes(Table::Policies),

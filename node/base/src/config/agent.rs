@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::spiffe::Name;
+use carrack_authority::{key::KeyKind, spiffe::Name};
 
 pub use super::files::AgentFiles;
 use super::{
@@ -39,6 +39,7 @@ pub struct AgentConfig {
     pub metrics: Option<SocketAddr>,
     /// How long the agent serves cached data while no server is reachable. `None` means no limit.
     pub staleness_max: Option<Duration>,
+    pub leaf_key_kind: KeyKind,
     /// The Unix socket on which local workloads get their identity, or `None` if it is disabled.
     pub socket: Option<SocketSettings>,
     /// The certificates that the agent writes to files and renews.
@@ -68,7 +69,9 @@ impl AgentConfig {
         if metrics.flatten().zip(http).is_some_and(|(metrics, http)| listeners::addresses_conflict(metrics, http)) {
             reader.add_problem("listen.metrics", "it conflicts with listen.http", "give each listener its own port");
         }
+        let leaf_key_kind = reader.read("leaf_key_type", "use ec-p256, which every peer supports", parse_leaf_key_type);
         Some(Self {
+            leaf_key_kind: leaf_key_kind?,
             metrics: metrics?,
             data_dir: data_dir?,
             server_addresses: server_addresses?,
@@ -103,11 +106,21 @@ impl AgentConfig {
             .into_iter()
             .chain(servers)
             .chain(staleness)
+            .chain([("leaf_key_type", text(&self.leaf_key_kind))])
             .chain(files)
             .chain(listen)
             .chain(socket)
             .chain(others)
             .collect()
+    }
+}
+
+fn parse_leaf_key_type(text: &str) -> Result<KeyKind, String> {
+    match text.parse::<KeyKind>().map_err(|error| error.to_string())? {
+        KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => {
+            Err("RSA keys take too long to generate for every workload".into())
+        }
+        kind => Ok(kind),
     }
 }
 

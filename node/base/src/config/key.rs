@@ -136,6 +136,8 @@ keys! {
          default port 8503; may be repeated";
     "staleness_max", "staleness-max", "DURATION|unlimited", "unlimited":
         "How long the agent keeps serving cached data while no server is reachable";
+    "leaf_key_type", "leaf-key-type", "TYPE", "ec-p256":
+        "Key type of the workloads' certificates: ec-p256, ec-p384, ed25519, ml-dsa-44, ml-dsa-65 or ml-dsa-87";
     "listen.http", "listen-http", "IP:PORT", "127.0.0.1:8500":
         "Address of the HTTP API for local workloads; loopback only";
     "listen.http_connections", "http-connections", "NUMBER|auto", "auto":
@@ -258,10 +260,10 @@ keys! {
         "TTL of issuer (intermediate CA) certificates; used at bootstrap only";
     "ca.root_cert_ttl", "root-cert-ttl", "DURATION", "87600h":
         "TTL of root certificates; used at bootstrap only";
-    "ca.private_key_type", "private-key-type", "ec|ed25519|rsa", "ec":
+    "ca.private_key_type", "private-key-type", "ec|ed25519|rsa|ml-dsa", "ec":
         "Key type of roots and issuers; used at bootstrap only";
     "ca.private_key_bits", "private-key-bits", "BITS", "256":
-        "Key size of roots and issuers, in bits; used at bootstrap only";
+        "Key size of roots and issuers, in bits, or 44, 65 or 87 for ml-dsa; used at bootstrap only";
     "ca.csr_max_per_second", "csr-max-per-second", "NUMBER", "0":
         "Rate limit in CSRs per second, rounded up to a whole number; 0: derived from the CPU; used at bootstrap only";
     "ca.csr_max_concurrent", "csr-max-concurrent", "NUMBER", "0":

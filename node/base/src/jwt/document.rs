@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The maximum size of a bundle before its whitespace and ignored entries are removed.
-pub const SOURCE_BYTES_MAX: usize = 8 * BUNDLE_BYTES_MAX;
+pub const SOURCE_BYTES_MAX: usize = 4 * BUNDLE_BYTES_MAX;
 /// The maximum number of entries in a bundle, including unusable ones.
 const KEYS_MAX: usize = 256;
 
@@ -98,6 +98,7 @@ impl Bundle {
         let Some(usage) = entry["use"].as_str() else { return skip("the JWK has no `use` member".into()) };
         match entry["kty"].as_str() {
             Some("EC" | "RSA" | "OKP") => {}
+            Some("AKP") if usage == "x509-svid" => {}
             Some(other) => return skip(format!("the JWK has the unknown key type `{}`", printable(other))),
             // Older releases accepted hand-written entries with only `use` and `x5c`.
             None if usage == "x509-svid" && source != BundleSource::Endpoint => {}

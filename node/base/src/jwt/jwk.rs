@@ -20,10 +20,13 @@ pub const fn algorithm(kind: KeyKind) -> &'static str {
         KeyKind::EcP384 => "ES384",
         KeyKind::Ed25519 => "EdDSA",
         KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => "RS256",
+        KeyKind::MlDsa44 => "ML-DSA-44",
+        KeyKind::MlDsa65 => "ML-DSA-65",
+        KeyKind::MlDsa87 => "ML-DSA-87",
     }
 }
 
-/// Returns the JWK members that hold the key type and key material, without `kid`, `use` or `alg`.
+/// Returns the JWK members that hold the key type and key material, without `kid` or `use`.
 pub(crate) fn key_members(key: &PublicKey) -> Map<String, Value> {
     let text = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
     let value = match key.numbers() {
@@ -32,6 +35,7 @@ pub(crate) fn key_members(key: &PublicKey) -> Map<String, Value> {
             json!({ "kty": "EC", "crv": curve, "x": text(x), "y": text(y) })
         }
         KeyNumbers::Ed25519(x) => json!({ "kty": "OKP", "crv": "Ed25519", "x": text(x) }),
+        KeyNumbers::MlDsa(bytes) => json!({ "kty": "AKP", "alg": algorithm(key.kind), "pub": text(bytes) }),
         KeyNumbers::Rsa { modulus, exponent } => json!({ "kty": "RSA", "n": text(modulus), "e": text(exponent) }),
     };
     match value {

@@ -7,7 +7,7 @@ use aws_lc_rs::{
     rsa,
     signature::{
         ECDSA_P256_SHA256_ASN1_SIGNING, ECDSA_P384_SHA384_ASN1_SIGNING, EcdsaKeyPair, EcdsaSigningAlgorithm,
-        Ed25519KeyPair, KeyPair as _,
+        Ed25519KeyPair, KeyPair as _, ML_DSA_44_SIGNING, ML_DSA_65_SIGNING, ML_DSA_87_SIGNING, PqdsaKeyPair,
     },
 };
 use carrack_authority::key::{KeyKind, Signer};
@@ -45,9 +45,13 @@ impl KeyFactory for AwsLcKeyFactory {
             return Err(KeyError::TooLarge { bytes: pem.len(), bytes_max: KEY_PEM_BYTES_MAX });
         }
         let mut der = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| KeyError::NoPem)?;
-        let pair = KeyPair::from_any_der(&der);
+        let key = KeyPair::from_any_der(&der).and_then(|pair| {
+            // aws-lc exports only the seed of an ML-DSA key. RFC 9881 also allows keys without one.
+            let as_supplied = || SecretKey::from_checked_pkcs8(pair.kind(), Zeroizing::new(der.secret_der().to_vec()));
+            pair.to_secret_key().or_else(|| pair.kind().is_post_quantum().then(as_supplied))
+        });
         der.zeroize();
-        pair.and_then(|pair| pair.to_secret_key()).ok_or(KeyError::Unsupported)
+        key.ok_or(KeyError::Unsupported)
     }
 
     fn signer(&self, key: &SecretKey) -> Result<Arc<dyn Signer>, KeyError> {
@@ -62,6 +66,7 @@ pub(super) enum KeyPair {
     Ed25519(Ed25519KeyPair),
     /// RSA with a 2048-, 3072- or 4096-bit modulus.
     Rsa(KeyKind, rsa::KeyPair),
+    MlDsa(KeyKind, PqdsaKeyPair),
 }
 
 impl KeyPair {
@@ -73,6 +78,9 @@ impl KeyPair {
             KeyKind::Rsa2048 => Self::Rsa(kind, rsa::KeyPair::generate(rsa::KeySize::Rsa2048).ok()?),
             KeyKind::Rsa3072 => Self::Rsa(kind, rsa::KeyPair::generate(rsa::KeySize::Rsa3072).ok()?),
             KeyKind::Rsa4096 => Self::Rsa(kind, rsa::KeyPair::generate(rsa::KeySize::Rsa4096).ok()?),
+            KeyKind::MlDsa44 => Self::MlDsa(kind, PqdsaKeyPair::generate(&ML_DSA_44_SIGNING).ok()?),
+            KeyKind::MlDsa65 => Self::MlDsa(kind, PqdsaKeyPair::generate(&ML_DSA_65_SIGNING).ok()?),
+            KeyKind::MlDsa87 => Self::MlDsa(kind, PqdsaKeyPair::generate(&ML_DSA_87_SIGNING).ok()?),
         })
     }
 
@@ -83,6 +91,9 @@ impl KeyPair {
                 Some(Self::Ec(kind, EcdsaKeyPair::from_pkcs8(ec_algorithm(kind), pkcs8).ok()?))
             }
             KeyKind::Ed25519 => Some(Self::Ed25519(Ed25519KeyPair::from_pkcs8(pkcs8).ok()?)),
+            KeyKind::MlDsa44 => Some(Self::MlDsa(kind, PqdsaKeyPair::from_pkcs8(&ML_DSA_44_SIGNING, pkcs8).ok()?)),
+            KeyKind::MlDsa65 => Some(Self::MlDsa(kind, PqdsaKeyPair::from_pkcs8(&ML_DSA_65_SIGNING, pkcs8).ok()?)),
+            KeyKind::MlDsa87 => Some(Self::MlDsa(kind, PqdsaKeyPair::from_pkcs8(&ML_DSA_87_SIGNING, pkcs8).ok()?)),
             KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => {
                 Self::from_rsa(rsa::KeyPair::from_pkcs8(pkcs8).ok()?).filter(|pair| pair.kind() == kind)
             }
@@ -115,7 +126,7 @@ impl KeyPair {
 
     pub(super) fn kind(&self) -> KeyKind {
         match self {
-            Self::Ec(kind, _) | Self::Rsa(kind, _) => *kind,
+            Self::Ec(kind, _) | Self::Rsa(kind, _) | Self::MlDsa(kind, _) => *kind,
             Self::Ed25519(_) => KeyKind::Ed25519,
         }
     }
@@ -126,6 +137,7 @@ impl KeyPair {
             Self::Ec(_, pair) => pair.public_key().as_der().ok()?,
             Self::Ed25519(pair) => pair.public_key().as_der().ok()?,
             Self::Rsa(_, pair) => pair.public_key().as_der().ok()?,
+            Self::MlDsa(_, pair) => pair.public_key().as_der().ok()?,
         };
         Some(spki.as_ref().to_vec())
     }
@@ -135,6 +147,7 @@ impl KeyPair {
             Self::Ec(_, pair) => Zeroizing::new(pair.to_pkcs8v1().ok()?.as_ref().to_vec()),
             Self::Ed25519(pair) => zeroizing_copy(&AsDer::<Pkcs8V1Der<'_>>::as_der(pair).ok()?),
             Self::Rsa(_, pair) => zeroizing_copy(&AsDer::<Pkcs8V1Der<'_>>::as_der(pair).ok()?),
+            Self::MlDsa(_, pair) => zeroizing_copy(&pair.private_key().as_der().ok()?),
         };
         Some(SecretKey::from_checked_pkcs8(self.kind(), pkcs8))
     }

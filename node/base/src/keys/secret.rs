@@ -91,7 +91,7 @@ pub enum KeyError {
     /// The key is corrupt or has an unsupported type.
     #[error(
         "the private key is damaged or has an unsupported type; supported types are EC P-256 and P-384, Ed25519, \
-         and RSA 2048, 3072 and 4096"
+         ML-DSA, and RSA 2048, 3072 and 4096"
     )]
     Unsupported,
     /// The key's bytes do not decode as its declared key type.

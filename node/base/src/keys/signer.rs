@@ -11,7 +11,7 @@ use super::{
 };
 
 /// A signer whose key is in memory: ECDSA P-256 with SHA-256, P-384 with SHA-384, Ed25519, RSA PKCS#1 v1.5 with
-/// SHA-256.
+/// SHA-256, or ML-DSA.
 pub struct SoftwareSigner {
     pair: KeyPair,
     public_key: PublicKey,
@@ -47,6 +47,10 @@ impl Signer for SoftwareSigner {
         match &self.pair {
             KeyPair::Ec(_, pair) => pair.sign(&self.random, message).map(|signature| signature.as_ref().to_vec()).ok(),
             KeyPair::Ed25519(pair) => pair.try_sign(message).map(|signature| signature.as_ref().to_vec()).ok(),
+            KeyPair::MlDsa(_, pair) => {
+                let mut signature = vec![0; pair.algorithm().signature_len()];
+                pair.sign(message, &mut signature).map(|_| signature).ok()
+            }
             KeyPair::Rsa(_, pair) => {
                 let mut signature = vec![0; pair.public_modulus_len()];
                 pair.sign(&RSA_PKCS1_SHA256, &self.random, message, &mut signature).map(|()| signature).ok()

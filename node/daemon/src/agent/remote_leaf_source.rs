@@ -47,8 +47,6 @@ use crate::server::{
     issuance::service::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM},
 };
 
-/// The key type of leaves, regardless of the CA's key type. Consul's agents use it, and every proxy supports it.
-const LEAF_KEY_KIND: KeyKind = KeyKind::EcP256;
 /// Timeout for a server to sign and record a leaf.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time that a request waits for a server connection.
@@ -63,6 +61,8 @@ pub struct RemoteLeafSource {
     pub state_cache: Arc<StateCache>,
     pub link: Arc<ServerLink>,
     pub key_maker: Arc<dyn KeyFactory>,
+    /// The key type of leaves, regardless of the CA's key type.
+    pub key_kind: KeyKind,
     pub entropy: Arc<dyn Entropy>,
     pub issuers: Mutex<BTreeSet<Der>>,
     pub metrics: Arc<Metrics>,
@@ -81,7 +81,7 @@ impl RemoteLeafSource {
             return Err(IssueError::denied(lacks.message_for(token)));
         }
         let unavailable = |error: &dyn std::error::Error| IssueError::Unavailable(format_chain(error));
-        let (key, signer) = self.key_maker.generate_with_signer(LEAF_KEY_KIND).map_err(|error| unavailable(&error))?;
+        let (key, signer) = self.key_maker.generate_with_signer(self.key_kind).map_err(|error| unavailable(&error))?;
         let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id.clone())));
         let csr = csr.map_err(|error| unavailable(&error))?;
         // A new leaf supersedes the previous one in the same slot of the issuance log, so each token gets its own slot.

@@ -31,6 +31,9 @@ fn algorithm_of(kind: KeyKind) -> &'static str {
         KeyKind::EcP256 => "1.2.840.10045.4.3.2",
         KeyKind::EcP384 => "1.2.840.10045.4.3.3",
         KeyKind::Ed25519 => "1.3.101.112",
+        KeyKind::MlDsa44 => "2.16.840.1.101.3.4.3.17",
+        KeyKind::MlDsa65 => "2.16.840.1.101.3.4.3.18",
+        KeyKind::MlDsa87 => "2.16.840.1.101.3.4.3.19",
         KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => "1.2.840.113549.1.1.11",
     }
 }

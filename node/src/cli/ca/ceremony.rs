@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::config::{is_key, key_value, refuse_secret, resolve_value};
+use super::rotation::{print_warnings, with_confirmation};
 use crate::cli::{
     client::Client,
     error::CliError,
@@ -26,7 +27,8 @@ pub struct CsrArguments {
     /// `carrack ca config`
     #[arg(value_name = "KEY=VALUE", value_parser = key_value)]
     settings: Vec<(String, String)>,
-    /// Key type of the root: ec-p256, ec-p384, rsa-2048, rsa-4096 or ed25519; default: the type in the CA configuration
+    /// Key type of the root: ec-p256, ec-p384, rsa-2048, rsa-4096, ed25519, ml-dsa-44, ml-dsa-65 or ml-dsa-87;
+    /// default: the type in the CA configuration
     #[arg(long, value_name = "TYPE")]
     key_type: Option<String>,
     /// File to write the CSR to
@@ -49,6 +51,9 @@ pub struct ImportArguments {
     /// Dry run: validate the certificates without importing them
     #[arg(long)]
     plan: bool,
+    /// Confirm an ML-DSA root, which many TLS clients reject
+    #[arg(long)]
+    yes: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -175,13 +180,13 @@ pub(crate) async fn import(
     if arguments.plan {
         body["Plan"] = true.into();
     }
-    let answer = client.write(ROOT_CERTIFICATE, &body).await?;
+    let answer = client.write(&with_confirmation(ROOT_CERTIFICATE, arguments.yes), &body).await?;
     match output.format() {
         Format::Json => output.json(&answer),
         Format::Table if arguments.plan => output.line(&format!(
             "The certificates are valid. Importing them would start a rotation {} cross-signing. Nothing was changed.",
             if answer["Bridged"] == true { "with" } else { "without" }
-        )),
+        )).and_then(|()| print_warnings(&answer, output)),
         Format::Table => output.line(&format!(
             "Started rotation {} to the root that your company's CA signed. Monitor it with `carrack ca status \
              --watch`, or undo it with `carrack ca rollback`.",

@@ -232,13 +232,15 @@ pub(crate) async fn plan_changes(
             "The active root would not cross-sign the new root, so TLS peers without an agent would fail until they \
              fetch the new trust bundle. Nothing was changed."
         }
-    })
+    })?;
+    rotation::print_warnings(&answer, output)
 }
 
 /// Reads the configuration, applies the changes and writes it back. The API replaces the whole configuration, so the
 /// write uses check-and-set to detect concurrent updates.
 pub(crate) async fn change_configuration(
     changes: &[(String, Value)],
+    yes: bool,
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
@@ -249,7 +251,7 @@ pub(crate) async fn change_configuration(
     let mut before = client.read(CONFIGURATION, &of_primary).await?;
     for tries_left in (0..=CAS_RETRIES_MAX).rev() {
         let path = format!("{CONFIGURATION}?cas={}", before["ModifyIndex"].as_u64().unwrap_or_default());
-        match client.write(&path, &apply_changes(&before, changes)?).await {
+        match client.write(&rotation::with_confirmation(&path, yes), &apply_changes(&before, changes)?).await {
             Ok(_) => break,
             Err(error)
                 if tries_left > 0 && is_revision_mismatch(&error) && {

@@ -27,8 +27,8 @@ pub struct RotateArguments {
     /// Dry run: show the steps of the rotation and their effects
     #[arg(long, conflicts_with = "force_activate")]
     plan: bool,
-    /// Key type of the new root: ec-p256, ec-p384, rsa-2048, rsa-4096 or ed25519; default: the type in the CA
-    /// configuration
+    /// Key type of the new root: ec-p256, ec-p384, rsa-2048, rsa-4096, ed25519, ml-dsa-44, ml-dsa-65 or ml-dsa-87;
+    /// default: the type in the CA configuration
     #[arg(long, value_name = "TYPE")]
     pub(crate) key_type: Option<String>,
     /// Pause before this step until you run `carrack ca resume`
@@ -56,7 +56,7 @@ pub struct RotateArguments {
     /// verify servers
     #[arg(long, conflicts_with_all = ["plan", "force_activate", "key_type", "pause_before", "without_cross_signing", "ack_timeout", "watch"])]
     server_ca: bool,
-    /// Confirm a key type that some TLS clients reject (ed25519)
+    /// Confirm a key type that some TLS clients reject (ed25519 or ML-DSA)
     #[arg(long)]
     yes: bool,
     /// Show progress until the rotation has finished
@@ -120,7 +120,7 @@ pub(crate) async fn rotate(
             };
         }
     }
-    let answer = client.write(ROTATION, &Value::Object(body)).await?;
+    let answer = client.write(&with_confirmation(ROTATION, arguments.yes), &Value::Object(body)).await?;
     if let Some(watch) = watch {
         return watch.run(output).await;
     }
@@ -162,6 +162,19 @@ async fn rotate_server_ca(client: &Client, output: &mut Output<'_>) -> Result<()
             visible(answer["RootID"].as_str().unwrap_or_default())
         )),
     }
+}
+
+/// Adds the query parameter that confirms an ML-DSA root if the user passed `--yes`.
+pub(super) fn with_confirmation(path: &str, yes: bool) -> String {
+    let separator = if path.contains('?') { '&' } else { '?' };
+    if yes { format!("{path}{separator}allow-post-quantum=true") } else { path.into() }
+}
+
+/// Prints the warnings in the server's plan of a rotation.
+pub(super) fn print_warnings(plan: &Value, output: &mut Output<'_>) -> Result<(), CliError> {
+    let Some(warnings) = plan["Warnings"].as_array() else { return Ok(()) };
+    output.line("\nThis rotation needs confirmation with --yes:")?;
+    warnings.iter().filter_map(Value::as_str).try_for_each(|warning| output.line(&format!("  {}", visible(warning))))
 }
 
 /// Returns the error that asks the user to confirm an ed25519 root with `--yes`.

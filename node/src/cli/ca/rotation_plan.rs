@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{
     config::effective_config,
-    rotation::{ROTATION, RotateArguments},
+    rotation::{ROTATION, RotateArguments, print_warnings},
     rotation_status::{CaStatus, Root, fetch_from_primary},
 };
 use crate::cli::{
@@ -36,7 +36,7 @@ pub(crate) async fn show(
         let in_use: u64 = active.into_iter().flat_map(|root| &root.leaves).map(|left| left.current).sum();
         return output.json(&json!({
             "Status": answer, "KeyType": key, "Servers": servers, "LeavesToReissue": in_use, "LeavesPerSecond": per_second,
-            "PartnerWait": partner_wait, "NextRoot": next_root,
+            "PartnerWait": partner_wait, "NextRoot": next_root, "Warnings": preview["Warnings"],
         }));
     }
     let plan = Plan {
@@ -50,7 +50,8 @@ pub(crate) async fn show(
         next_root,
         is_company_signed,
     };
-    plan.lines().iter().try_for_each(|line| output.line(line))
+    plan.lines().iter().try_for_each(|line| output.line(line))?;
+    print_warnings(&preview, output)
 }
 
 /// Requests a preview of the rotation from the primary. Fails if the primary would reject the rotation.

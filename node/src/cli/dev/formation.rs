@@ -112,6 +112,7 @@ impl Dev {
             http_connections: None,
             http_names: Vec::new(),
             staleness_max: None,
+            leaf_key_kind: Default::default(),
             servers: Vec::new(),
             join,
         };

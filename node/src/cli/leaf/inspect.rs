@@ -168,7 +168,10 @@ fn key(certificate: &X509Certificate<'_>) -> String {
         _ if certificate.public_key().algorithm.algorithm == x509_parser::oid_registry::OID_SIG_ED25519 => {
             "Ed25519".into()
         }
-        _ => certificate.public_key().algorithm.algorithm.to_string(),
+        _ => carrack_authority::key::PublicKey::from_spki(certificate.public_key().raw).map_or_else(
+            |_| certificate.public_key().algorithm.algorithm.to_string(),
+            |key| key.kind.as_str().to_uppercase(),
+        ),
     }
 }
 

@@ -255,6 +255,7 @@ pub(crate) fn commands() -> Vec<Command> {
         .chain(super::annotations::commands())
         .chain(super::import::commands())
         .chain(super::pod_certificates::commands())
+        .chain(super::post_quantum::commands())
         .collect()
 }
 

@@ -40,6 +40,7 @@ use self::{
     external_provider::{configured_provider, public_settings},
     update::KeyKindChange,
 };
+use super::post_quantum;
 use super::rotation::{
     active_root, involves_external_provider, probe_cross_signing, provider_accepts_next_root, will_cross_sign,
 };
@@ -58,7 +59,7 @@ const VAULT: &str = "vault";
 /// The provider name for AWS Private CA.
 const AWS: &str = "aws-pca";
 /// The provider name for HSMs.
-const HSM: &str = "pkcs11";
+pub(super) const HSM: &str = "pkcs11";
 
 /// The field that allows a rotation without cross-signing.
 const WITHOUT_CROSS_SIGNING_FIELD: &str = "ForceWithoutCrossSigning";
@@ -118,6 +119,8 @@ struct CaConfigPlan {
     bridged: bool,
     /// A description of the next root.
     next_root: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 /// `GET /v1/connect/ca/configuration`
@@ -152,6 +155,7 @@ pub(crate) async fn write_update(
     let chosen = match &wanted.outside {
         Some(settings) => {
             let request = next_root(call, view.state(), wanted)?;
+            post_quantum::check_external_key(settings.kind(), request.key_kind)?;
             ProviderChoice::external(call, view.state(), request, settings).await?
         }
         None => ProviderChoice::builtin(view.state()),
@@ -172,6 +176,8 @@ pub(crate) async fn write_update(
         (Some(ImportedRoot::Active(_) | ImportedRoot::Prepared(_)) | None, _) => None,
     };
     let mut rotation = root.map(|root| rotation_to(call, view.state(), root, wanted)).transpose()?.map(Box::new);
+    let warnings =
+        rotation.as_ref().map_or(Ok(Vec::new()), |it| post_quantum::review(call, view.state(), &it.wanted, is_plan))?;
     // New settings for the active provider are not stored yet, and its old ones may no longer work.
     let is_external = chosen.record.is_none()
         && rotation.as_ref().is_some_and(|rotation| involves_external_provider(view.state(), rotation));
@@ -186,7 +192,9 @@ pub(crate) async fn write_update(
     if is_plan {
         let (rotates, bridged) =
             (rotation.is_some(), rotation.as_ref().is_some_and(|rotation| rotation.is_cross_signed));
-        return Ok(call.json(&CaConfigPlan { rotates, bridged, next_root: chosen.next_root })?.into_response());
+        return Ok(call
+            .json(&CaConfigPlan { rotates, bridged, next_root: chosen.next_root, warnings })?
+            .into_response());
     }
     if let Some((expected, provider)) = chosen.record {
         log::warn!(

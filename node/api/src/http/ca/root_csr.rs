@@ -21,6 +21,7 @@ use serde::Serialize;
 
 use super::{
     configuration::{ProviderChoice, check_supplied_root, read_settings},
+    post_quantum,
     rotation::{
         WITHOUT_CROSS_SIGNING_OPTION, active_root, probe_cross_signing, provider_accepts_next_root, will_cross_sign,
     },
@@ -123,6 +124,7 @@ pub(crate) async fn request(call: RequestContext) -> Result<Response, HttpError>
     let provider = match settings {
         None => providers.by_name(state, BUILTIN).map_err(unavailable)?,
         Some(settings) => {
+            post_quantum::check_external_key(settings.kind(), wanted.key_kind)?;
             let (record, settings) = ProviderChoice::prepare_record(&call, state, &wanted, &settings)?;
             let provider = providers.with_settings(&record.id, &settings);
             if let Some((expected, provider)) = record.new {
@@ -177,6 +179,8 @@ struct RootImportResponse {
 struct ImportPlan {
     /// Whether the active root would cross-sign the new one.
     bridged: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 /// `PUT /v1/carrack/ca/root-certificate`: imports the certificate for the pending CSR, and starts a rotation to that
@@ -213,9 +217,10 @@ pub(crate) async fn import(call: RequestContext) -> Result<Response, HttpError> 
     let wanted = RootSource::Supplied(Box::new(made));
     let is_cross_signed = may_bridge
         && provider_accepts_next_root(state, active, &wanted, providers, without_bridge, WITHOUT_CROSS_SIGNING_OPTION)?;
+    let warnings = post_quantum::review(&call, state, &wanted, is_plan)?;
     if is_plan {
         let bridged = is_cross_signed && probe_cross_signing(&call, state, false, WITHOUT_CROSS_SIGNING_OPTION).await?;
-        return Ok(call.json(&ImportPlan { bridged })?.into_response());
+        return Ok(call.json(&ImportPlan { bridged, warnings })?.into_response());
     }
     let request = RotationRequest {
         cause: RotationCause::Operator,

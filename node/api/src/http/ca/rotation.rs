@@ -23,7 +23,7 @@ use carrack_integrations::provider::{ProviderError, Providers, RootRequest, sign
 use carrack_raft::error_chain::format_chain;
 use serde::Serialize;
 
-use super::revoked_issuers::key_id;
+use super::{configuration::HSM, post_quantum, revoked_issuers::key_id};
 use crate::http::{
     error::HttpError,
     request::{context::RequestContext, parameters::Parameters},
@@ -48,6 +48,7 @@ pub(crate) async fn start(call: RequestContext) -> Result<Response, HttpError> {
     let (partner_wait, skips_wait) = (wanted.partner_wait(&call, view.state())?, wanted.skips_partner_wait);
     let allows_self_signed = wanted.allows_self_signed;
     let request = wanted.request(view.state(), &call.api_state.context.providers, call.now())?;
+    post_quantum::review(&call, view.state(), &request.wanted, false)?;
     if involves_external_provider(view.state(), &request) {
         ensure_no_rotation(view.state())?;
         view.state().check_may_rotate()?;
@@ -113,6 +114,8 @@ struct RotationPlanResponse {
     /// An external provider's description of the next root.
     next_root: Option<String>,
     former_root_company_signed: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 /// `GET /v1/carrack/ca/rotation`: a dry run. Returns the error that starting a rotation would return, or that would
@@ -125,6 +128,7 @@ pub(crate) async fn plan(call: RequestContext) -> Result<Response, HttpError> {
     let partner_wait = wanted.partner_wait(&call, view.state())?;
     let allows_self_signed = wanted.allows_self_signed;
     let request = wanted.request(view.state(), &call.api_state.context.providers, call.now())?;
+    let warnings = post_quantum::review(&call, view.state(), &request.wanted, true)?;
     let next_root = check_providers(&call, view.state(), &request, allows_self_signed).await?;
     let possible = RotationPlanResponse {
         former_root: request.expected_active.to_string(),
@@ -132,6 +136,7 @@ pub(crate) async fn plan(call: RequestContext) -> Result<Response, HttpError> {
         partner_wait,
         next_root: next_root.filter(|_| involves_external_provider(view.state(), &request)),
         former_root_company_signed: has_parent_ca(&active_root(view.state())?.made),
+        warnings,
     };
     Ok(call.json(&possible)?.with_freshness(view.freshness).into_response())
 }
@@ -321,6 +326,17 @@ pub(crate) fn provider_accepts_next_root(
     may_be_without: bool,
     flag: &str,
 ) -> Result<bool, HttpError> {
+    // An HSM signs any bytes, but the other external CAs parse the key that they certify.
+    let parser = state.external_provider(&active.made.provider).filter(|provider| provider.kind != HSM);
+    if let Some(provider) = parser.filter(|_| next.key_kind().is_post_quantum()) {
+        return may_be_without.then_some(false).ok_or_else(|| {
+            HttpError::BadRequest(format!(
+                "carrack's CA provider `{}` can neither hold nor cross-sign an ML-DSA root; first rotate to a classical \
+                 root of the built-in provider `consul` with `carrack ca config`",
+                provider.kind
+            ))
+        });
+    }
     if !providers.for_root(state, active).is_ok_and(|provider| provider.needs_cross_sign_csr()) {
         return Ok(true);
     }

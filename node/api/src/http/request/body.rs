@@ -14,6 +14,8 @@ use crate::http::error::HttpError;
 
 /// Default size limit for a request body.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
+/// Maximum size of a body with several CA certificates. In PEM, an ML-DSA-87 certificate has 10 KiB.
+pub const CERTIFICATES_BODY_BYTES_MAX: usize = 240 * 1024;
 /// Size limit for a request body that contains a policy. The rules alone can be 64 KiB, and JSON escaping adds to that.
 pub const POLICY_BODY_BYTES_MAX: usize = 96 * 1024;
 /// Size limit for a request body that contains a config entry. The body may be forwarded to another datacenter, and

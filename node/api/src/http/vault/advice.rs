@@ -52,7 +52,8 @@ fn csr_advice(refusal: &CsrError, id: &SpiffeId) -> String {
         | CsrError::Pem(_)
         | CsrError::Malformed(_)
         | CsrError::Signature(_)
-        | CsrError::Version => "generate a new CSR".into(),
+        | CsrError::Version
+        | CsrError::PostQuantumServerKey => "generate a new CSR".into(),
     }
 }
 

@@ -15,6 +15,9 @@ fn verification(kind: KeyKind) -> &'static dyn VerificationAlgorithm {
         KeyKind::EcP256 => &signature::ECDSA_P256_SHA256_ASN1,
         KeyKind::EcP384 => &signature::ECDSA_P384_SHA384_ASN1,
         KeyKind::Ed25519 => &signature::ED25519,
+        KeyKind::MlDsa44 => &signature::ML_DSA_44,
+        KeyKind::MlDsa65 => &signature::ML_DSA_65,
+        KeyKind::MlDsa87 => &signature::ML_DSA_87,
         KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => &signature::RSA_PKCS1_2048_8192_SHA256,
     }
 }

@@ -270,7 +270,7 @@ impl OwnIssuerTask {
             return Ok(());
         }
         let cluster = state.cluster().ok_or("the datacenter is not initialized yet")?;
-        let key = self.keys.new_issuer_key(state.ca_config().config.key_kind)?;
+        let key = self.keys.new_issuer_key(state.issuer_key_kind(&root))?;
         let signer = self.keys.signer(&key)?;
         let csr = build_csr(&*signer, &RequestedName::Issuer(&cluster.trust_domain))?;
         let public_key = signer.public_key();

@@ -5,6 +5,7 @@
 //! error.
 
 pub mod exchange;
+pub mod post_quantum;
 pub mod settings;
 pub mod workers;
 
@@ -191,6 +192,8 @@ pub fn datacenter_report(context: &ServerContext, state: &State) -> DatacenterRe
         report.compromised_roots =
             roots.map(|root| CompromisedRoot { id: root.id.0.to_vec().into(), problem: root.problem }).collect();
         report.stalled_rotation = alerts::stalled_rotation(context, state);
+    } else {
+        report.post_quantum = Some(post_quantum::readiness(context, state, post_quantum::REPORTED_RECORDS_MAX));
     }
     report
 }
@@ -208,6 +211,11 @@ fn bounded(mut report: DatacenterReport) -> DatacenterReport {
     report.compromised_roots.truncate(ROOTS_MAX);
     for root in &mut report.compromised_roots {
         root.problem = shorten(&root.problem);
+    }
+    if let Some(readiness) = &mut report.post_quantum {
+        readiness.outdated_agents = readiness.outdated_agents.as_deref().map(shorten);
+        readiness.consumers =
+            readiness.consumers.iter().take(post_quantum::CONSUMER_KINDS_MAX).map(|it| shorten(it)).collect();
     }
     report.stalled_rotation = report.stalled_rotation.as_deref().map(shorten);
     report

@@ -139,9 +139,9 @@ impl AwsProvider {
             KeyKind::Rsa2048 => Ok(KeyAlgorithm::Rsa2048),
             KeyKind::Rsa3072 => Ok(KeyAlgorithm::Rsa3072),
             KeyKind::Rsa4096 => Ok(KeyAlgorithm::Rsa4096),
-            KeyKind::Ed25519 => {
-                Err(self.refused("AWS Private CA does not support ed25519 keys; set another PrivateKeyType".into()))
-            }
+            KeyKind::Ed25519 | KeyKind::MlDsa44 | KeyKind::MlDsa65 | KeyKind::MlDsa87 => Err(self.refused(format!(
+                "the provider for AWS Private CA does not support {kind} keys; set another PrivateKeyType"
+            ))),
         }
     }
 

@@ -215,12 +215,12 @@ fn what_is_not_one_private_key_is_refused_with_the_reason_and_a_way_out() {
         line 4 of PrivateKey is outside the PEM block, or the block is not terminated correctly; provide only the PEM block
         PrivateKey is encrypted, and passphrases are not supported; decrypt it first, for example with `openssl pkey -in FILE` (carrack encrypts the key before storing it)
         PrivateKey is encrypted, and passphrases are not supported; decrypt it first, for example with `openssl pkey -in FILE` (carrack encrypts the key before storing it)
-        PrivateKey is invalid: the private key is damaged or has an unsupported type; supported types are EC P-256 and P-384, Ed25519, and RSA 2048, 3072 and 4096; provide the complete PEM of one key of a supported type
-        PrivateKey is invalid: the private key is damaged or has an unsupported type; supported types are EC P-256 and P-384, Ed25519, and RSA 2048, 3072 and 4096; provide the complete PEM of one key of a supported type
+        PrivateKey is invalid: the private key is damaged or has an unsupported type; supported types are EC P-256 and P-384, Ed25519, ML-DSA, and RSA 2048, 3072 and 4096; provide the complete PEM of one key of a supported type
+        PrivateKey is invalid: the private key is damaged or has an unsupported type; supported types are EC P-256 and P-384, Ed25519, ML-DSA, and RSA 2048, 3072 and 4096; provide the complete PEM of one key of a supported type
         PrivateKey does not contain a PEM block; provide the contents of the key file, which begin with `-----BEGIN PRIVATE KEY-----`, not its path
         PrivateKey is invalid: the private key PEM has 65537 bytes, and the limit is 65536; provide the complete PEM of one key of a supported type
         RootCert cannot be read: the input contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER
-        certificate 1 of RootCert is refused: the certificate's public key is refused: the public key algorithm 1.2.840.10045.2.1 with parameter 1.3.132.0.35 is not accepted; accepted key types are EC P-256, EC P-384, Ed25519, and RSA with 2048, 3072 or 4096 bits
+        certificate 1 of RootCert is refused: the certificate's public key is refused: the public key algorithm 1.2.840.10045.2.1 with parameter 1.3.132.0.35 is not accepted; accepted key types are EC P-256, EC P-384, Ed25519, ML-DSA, and RSA with 2048, 3072 or 4096 bits
     "#]].assert_eq(&told.map(|message| message + "\n").concat());
     let other_key = refusal(&key, &company.pem);
     assert!(

@@ -228,6 +228,11 @@ impl VaultProvider {
             KeyKind::Rsa2048 => ("rsa", 2048),
             KeyKind::Rsa3072 => ("rsa", 3072),
             KeyKind::Rsa4096 => ("rsa", 4096),
+            KeyKind::MlDsa44 | KeyKind::MlDsa65 | KeyKind::MlDsa87 => {
+                return Err(
+                    self.refused("the Vault provider does not support ML-DSA keys; set another PrivateKeyType".into())
+                );
+            }
         };
         let ttl = format!("{}s", request.ttl.as_secs());
         // Give each root a unique subject, because verifiers look up issuers by name.

@@ -184,5 +184,9 @@ impl CaConfigUpdate {
 }
 
 fn default_bits(key_type: &str) -> u32 {
-    if key_type == "rsa" { 2048 } else { 256 }
+    match key_type {
+        "rsa" => 2048,
+        "ml-dsa" => 65,
+        _ => 256,
+    }
 }

@@ -1,0 +1,109 @@
+//! Guards every request that changes the root from a classical key to ML-DSA, which many verifiers cannot read.
+
+use carrack_authority::{
+    State, key::KeyKind, levels::POST_QUANTUM, root::NewRoot, rotation::RootSource, x509::CertificateFacts,
+};
+use carrack_daemon::server::monitoring::reports::post_quantum::readiness;
+
+use super::rotation::active_root;
+use crate::http::{error::HttpError, request::context::RequestContext};
+
+/// The query parameter that confirms the change. Older servers ignore it, so a client can always send it.
+const CONFIRMATION: &str = "allow-post-quantum";
+/// The number of this datacenter's certificates that one request examines.
+const RECORDS_MAX: usize = 250_000;
+
+/// A summary of the table in docs/operations/post-quantum.md.
+const COMPATIBILITY: [&str; 3] = [
+    "TLS with an ML-DSA root fails in OpenSSL 3.0 (also under nginx, Python and Node.js), GnuTLS 3.7, Go 1.26, Java 25 \
+     and Linkerd. The cross-signed certificate does not help them.",
+    "It works in `carrack proxy`, OpenSSL 3.5 and Envoy 1.40, which needs a setting for ML-DSA leaf keys. See \
+     docs/operations/post-quantum.md.",
+    "The server CA, JWT-SVIDs and the sealing of the root key stay classical. Leaf keys change only with \
+     `leaf_key_type` or `--key`.",
+];
+
+/// Returns whether the root, or a CA above it, has an ML-DSA key.
+fn has_ml_dsa(root: &NewRoot) -> bool {
+    let mut parents = root.chain.iter().flat_map(|parent| CertificateFacts::read(parent.as_bytes()));
+    root.key_kind.is_post_quantum() || parents.any(|parent| parent.public_key.kind.is_post_quantum())
+}
+
+/// Fails for an ML-DSA key, which no external provider can hold.
+pub(super) fn check_external_key(provider: &str, kind: KeyKind) -> Result<(), HttpError> {
+    if !kind.is_post_quantum() {
+        return Ok(());
+    }
+    Err(HttpError::BadRequest(format!(
+        "carrack's CA provider `{provider}` does not support {kind} keys; choose a classical key type, because only \
+         the built-in provider `consul` can hold an ML-DSA root"
+    )))
+}
+
+/// Checks a rotation to `next`, and returns the warnings for its plan. Unless `is_plan` is set, a rotation with warnings
+/// needs the operator's confirmation.
+pub(super) fn review(
+    call: &RequestContext,
+    state: &State,
+    next: &RootSource,
+    is_plan: bool,
+) -> Result<Vec<String>, HttpError> {
+    let is_post_quantum = match next {
+        RootSource::Supplied(root) => has_ml_dsa(root),
+        RootSource::Generated { provider, key_kind } => {
+            state
+                .external_provider(provider)
+                .map_or(Ok(()), |provider| check_external_key(&provider.kind, *key_kind))?;
+            key_kind.is_post_quantum()
+        }
+    };
+    if !is_post_quantum || has_ml_dsa(&active_root(state)?.made) {
+        return Ok(Vec::new());
+    }
+    state.require_primary("the mesh CA's roots")?;
+    state.require(POST_QUANTUM)?;
+    state.require_readers(POST_QUANTUM)?;
+    let mut warnings = Vec::from(COMPATIBILITY.map(String::from));
+    warnings.extend(consumers(call, state)?);
+    if is_plan || call.parameters.flag(CONFIRMATION)? {
+        return Ok(warnings);
+    }
+    Err(HttpError::BadRequest(format!(
+        "nothing was changed: an ML-DSA root needs confirmation with `--yes` (in the API, `?{CONFIRMATION}=true`)\n{}",
+        warnings.join("\n")
+    )))
+}
+
+/// Lists the known consumers of all datacenters. Fails unless every secondary reports that its agents support ML-DSA.
+fn consumers(call: &RequestContext, state: &State) -> Result<Vec<String>, HttpError> {
+    let context = &call.api_state.context;
+    let mut consumers = Vec::new();
+    let partners = Vec::from_iter(state.federated_bundles().map(|bundle| bundle.trust_domain.to_string()));
+    if !partners.is_empty() || state.longest_refresh_hint().or(context.polled_refresh_hint).is_some() {
+        let names = if partners.is_empty() { "that poll the bundle endpoint".into() } else { partners.join(", ") };
+        consumers.push(format!(
+            "May break: the federated partners {names}. go-spiffe rejects the whole SPIFFE bundle as soon as the root \
+             is published."
+        ));
+    }
+    let own = (&context.identity.datacenter, Some(readiness(context, state, RECORDS_MAX)));
+    let others = state.datacenters().map(|other| {
+        (&other.name, context.reports().current(other, call.now()).and_then(|report| report.post_quantum))
+    });
+    for (name, report) in [own].into_iter().chain(others) {
+        let report = report.ok_or_else(|| {
+            HttpError::Conflict(format!(
+                "datacenter {name} has not reported within the last minute whether its agents support ML-DSA; check \
+                 `carrack federation show`, and retry"
+            ))
+        })?;
+        if let Some(agents) = report.outdated_agents {
+            return Err(HttpError::Conflict(format!(
+                "agents in datacenter {name} do not support ML-DSA: {agents}; upgrade them, or run `carrack agent \
+                 remove` there"
+            )));
+        }
+        consumers.extend(report.consumers.iter().map(|consumer| format!("May break in {name}: {consumer}.")));
+    }
+    Ok(consumers)
+}

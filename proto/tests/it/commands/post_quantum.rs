@@ -1,0 +1,12 @@
+//! Commands with the ML-DSA key types.
+
+use carrack_authority::{Command, ca_config::CaConfig, id::Revision, key::KeyKind};
+
+pub(crate) fn commands() -> [Command; 3] {
+    [KeyKind::MlDsa44, KeyKind::MlDsa65, KeyKind::MlDsa87].map(|key_kind| Command::SetCaConfig {
+        expected: Revision(1),
+        config: CaConfig { key_kind, ..super::config() },
+        rotation_period: None,
+        rotation: None,
+    })
+}
