@@ -25,6 +25,16 @@ fn the_same_seed_gives_the_same_trace_in_two_processes_and_another_seed_another(
 }
 
 #[test]
+fn an_additional_seed_counts_toward_coverage_and_missed_points_fail_the_command() {
+    let output = simulator(&["run", "--seeds", "0", "--also", "7", "--marks"]);
+    let [summary, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert!(summary.starts_with("1 seeds, 0 failed"), "{summary}");
+    assert!(summary.replace(' ', "").contains("┆1┆7│"), "no coverage point names seed 7: {summary}");
+    assert!(errors.contains("no seed hit"), "{errors}");
+    assert_eq!(output.status.code(), Some(1));
+}
+
+#[test]
 fn a_failing_seed_says_how_to_see_it_again_and_fails_the_command() {
     // With this latency, the first request times out and its host fails.
     let mut world: Value = serde_json::from_str(include_str!("../seeds/clock-behind-the-log.json")).unwrap();

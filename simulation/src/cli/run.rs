@@ -52,6 +52,9 @@ pub(super) struct RunArgs {
     /// The first seed of a consecutive range; random by default
     #[arg(long)]
     from: Option<u64>,
+    /// Comma-separated seeds to run in addition to the range
+    #[arg(long, value_name = "SEEDS", value_delimiter = ',', conflicts_with = "minutes")]
+    also: Vec<u64>,
     /// The number of seeds to run in parallel; by default, one per CPU core
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
@@ -59,7 +62,7 @@ pub(super) struct RunArgs {
     #[arg(long, default_value_t = 0)]
     twice: u64,
     /// Run the saved regression scenarios in `simulation/seeds/` instead of generated ones
-    #[arg(long, conflicts_with_all = ["seeds", "minutes", "from", "twice"])]
+    #[arg(long, conflicts_with_all = ["seeds", "minutes", "from", "also", "twice"])]
     regressions: bool,
     /// Has no effect: the command always continues after a failure
     #[arg(long, hide = true)]
@@ -90,12 +93,15 @@ impl RunArgs {
             None => format!("seeds from {first}"),
         };
         let limit = self.minutes.map(|minutes| format!(" for {minutes} minutes")).unwrap_or_default();
-        say(&format!("{seeds}{limit}, {jobs} at once"));
+        let more = if self.also.is_empty() { String::new() } else { format!(" and {} more", self.also.len()) };
+        say(&format!("{seeds}{more}{limit}, {jobs} at once"));
         let end = self.minutes.map(|minutes| Instant::now() + Duration::from_secs(minutes.saturating_mul(60)));
         let times = |seed: u64| if seed - first < self.twice { 2 } else { 1 };
         let worlds = (first..last).flat_map(|seed| std::iter::repeat_n(RunSpec::from_seed(seed), times(seed)));
+        let worlds = worlds.chain(self.also.iter().copied().map(RunSpec::from_seed));
         let worlds = worlds.take_while(|_| end.is_none_or(|end| Instant::now() < end));
-        let bar = bar(count.map(|count| count.saturating_add(self.twice.min(count))));
+        let bar =
+            bar(count.map(|count| count.saturating_add(self.twice.min(count)).saturating_add(self.also.len() as u64)));
         runtime.block_on(self.run_worlds(worlds, jobs, &bar))
     }
 

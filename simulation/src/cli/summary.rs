@@ -23,7 +23,8 @@ pub(super) struct Summary {
     simulated: Duration,
     events: u64,
     counts: Counts,
-    marks: BTreeMap<CoveragePoint, u64>,
+    /// The seeds that reached each coverage point.
+    marks: BTreeMap<CoveragePoint, Vec<u64>>,
     violations: BTreeMap<String, BTreeSet<u64>>,
 }
 
@@ -49,7 +50,7 @@ impl Summary {
         self.simulated += Duration::from_micros(report.simulated_micros);
         self.events += report.events;
         self.counts.add(&report.counts);
-        report.marks.iter().for_each(|mark| *self.marks.entry(*mark).or_default() += 1);
+        report.marks.iter().for_each(|mark| self.marks.entry(*mark).or_default().push(report.seed));
         for violation in &report.violations {
             self.violations.entry(violation.invariant.clone()).or_default().insert(report.seed);
         }
@@ -104,10 +105,12 @@ impl Summary {
                 self.counts.faults.iter().map(|(class, times)| [class.clone(), times.to_string()])
             )
         );
-        let marks = CoveragePoint::ALL
-            .iter()
-            .map(|mark| [mark.name().to_owned(), self.marks.get(mark).copied().unwrap_or(0).to_string()]);
-        println!("{}", table(["situation", "seeds"], marks));
+        let marks = CoveragePoint::ALL.iter().map(|mark| {
+            let seeds = self.marks.get(mark).map(Vec::as_slice).unwrap_or_default();
+            let lowest = seeds.iter().min().map(u64::to_string).unwrap_or_default();
+            [mark.name().to_owned(), seeds.len().to_string(), lowest]
+        });
+        println!("{}", table(["situation", "seeds", "lowest seed"], marks));
         if !self.violations.is_empty() {
             let rows = self.violations.iter().map(|(invariant, seeds)| {
                 [invariant.clone(), seeds.iter().map(u64::to_string).collect::<Vec<_>>().join(" ")]
