@@ -39,6 +39,13 @@ fn expect_refusal(cluster: &Cluster, line: &str, expected: &str) {
     });
 }
 
+fn wait_for_rotation(cluster: &Cluster) {
+    wait::until("the end of the rotation", || {
+        wait::holds(carrack(cluster, "ca status --format json").expect_json()["Rotation"].is_null(), String::new)
+    });
+    cluster.wait_until_all_issue();
+}
+
 /// Runs OpenSSL 3.5 in `directory`, with the file `input` as its standard input if that exists.
 fn openssl(directory: &Path, line: &str) -> String {
     let program = program::install("openssl=3.5.9").expect("OpenSSL can be installed").join("bin/openssl");
@@ -127,6 +134,27 @@ fn two_datacenters_rotate_to_ml_dsa_and_back_without_a_failed_handshake() {
 }
 
 #[test]
+fn a_return_to_a_classical_root_warns_if_chains_keep_an_ml_dsa_signature() {
+    let (directory, cluster) = (tempfile::tempdir().unwrap(), Cluster::form(1));
+    let rotate = |flags: &str| {
+        let plan = carrack(&cluster, &format!("ca rotate --plan {flags}")).expect_output();
+        let errors = carrack(&cluster, &format!("ca rotate {flags}")).errors;
+        wait_for_rotation(&cluster);
+        [plan, errors].map(|text| text.contains("cannot load them"))
+    };
+    let has_ml_dsa = || {
+        let leaf = LeafFiles::make(&cluster, "web", directory.path()).leaf;
+        openssl(directory.path(), &format!("storeutl -noout -text {leaf}")).contains("ML-DSA")
+    };
+    rotate("--key-type ml-dsa-65 --yes");
+    assert_eq!((rotate("--key-type ec-p256"), has_ml_dsa()), ([true; 2], true));
+    assert_eq!((rotate("--key-type ec-p256"), has_ml_dsa()), ([false; 2], false));
+    rotate("--key-type ml-dsa-65 --yes");
+    assert!(has_ml_dsa());
+    assert_eq!((rotate("--key-type ec-p256 --without-cross-signing"), has_ml_dsa()), ([false; 2], false));
+}
+
+#[test]
 fn an_outdated_agent_in_any_datacenter_stops_the_rotation() {
     let program = released::carrack();
     let (directory, wan) = (tempfile::tempdir().unwrap(), Wan::new(Duration::from_millis(1)));
@@ -155,10 +183,7 @@ fn a_full_bundle_of_imported_and_generated_ml_dsa_87_roots_fits_every_limit() {
         // A certificate keeps the old root in the bundle.
         LeafFiles::make_of_kind(&cluster, "web", "ml-dsa-44", tempfile::tempdir().unwrap().path());
         carrack(&cluster, command).expect_output();
-        wait::until(command, || {
-            wait::holds(carrack(&cluster, "ca status --format json").expect_json()["Rotation"].is_null(), String::new)
-        });
-        cluster.wait_until_all_issue();
+        wait_for_rotation(&cluster);
     };
     let extensions = "-addext basicConstraints=critical,CA:TRUE -addext keyUsage=critical,keyCertSign,cRLSign";
     let create_ca = |name: &str, format: &str| {

@@ -121,6 +121,9 @@ pub(crate) async fn rotate(
         }
     }
     let answer = client.write(&with_confirmation(ROTATION, arguments.yes), &Value::Object(body)).await?;
+    for warning in answer["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+        output.note(warning);
+    }
     if let Some(watch) = watch {
         return watch.run(output).await;
     }
@@ -173,7 +176,7 @@ pub(super) fn with_confirmation(path: &str, yes: bool) -> String {
 /// Prints the warnings in the server's plan of a rotation.
 pub(super) fn print_warnings(plan: &Value, output: &mut Output<'_>) -> Result<(), CliError> {
     let Some(warnings) = plan["Warnings"].as_array() else { return Ok(()) };
-    output.line("\nThis rotation needs confirmation with --yes:")?;
+    output.line("\nWarnings:")?;
     warnings.iter().filter_map(Value::as_str).try_for_each(|warning| output.line(&format!("  {}", visible(warning))))
 }
 

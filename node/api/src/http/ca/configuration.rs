@@ -176,8 +176,9 @@ pub(crate) async fn write_update(
         (Some(ImportedRoot::Active(_) | ImportedRoot::Prepared(_)) | None, _) => None,
     };
     let mut rotation = root.map(|root| rotation_to(call, view.state(), root, wanted)).transpose()?.map(Box::new);
-    let warnings =
-        rotation.as_ref().map_or(Ok(Vec::new()), |it| post_quantum::review(call, view.state(), &it.wanted, is_plan))?;
+    let warnings = rotation.as_ref().map_or(Ok(Vec::new()), |it| {
+        post_quantum::review(call, view.state(), &it.wanted, it.is_cross_signed, is_plan)
+    })?;
     // New settings for the active provider are not stored yet, and its old ones may no longer work.
     let is_external = chosen.record.is_none()
         && rotation.as_ref().is_some_and(|rotation| involves_external_provider(view.state(), rotation));

@@ -23,6 +23,16 @@ const COMPATIBILITY: [&str; 3] = [
      `leaf_key_type` or `--key`.",
 ];
 
+/// Returns the warning for a cross-signed rotation from an ML-DSA root to a classical one. It needs no confirmation,
+/// because every program that works under the ML-DSA root keeps working.
+fn cross_signing_warning(active: &NewRoot, next: &RootSource, is_cross_signed: bool) -> Option<String> {
+    (is_cross_signed && has_ml_dsa(active) && !next.key_kind().is_post_quantum()).then(|| {
+        "New chains contain a cross-signed certificate with an ML-DSA signature, so programs with OpenSSL 3.0 cannot \
+         load them. To avoid that, rotate without cross-signing, or rotate a second time."
+            .into()
+    })
+}
+
 /// Returns whether the root, or a CA above it, has an ML-DSA key.
 fn has_ml_dsa(root: &NewRoot) -> bool {
     let mut parents = root.chain.iter().flat_map(|parent| CertificateFacts::read(parent.as_bytes()));
@@ -40,12 +50,13 @@ pub(super) fn check_external_key(provider: &str, kind: KeyKind) -> Result<(), Ht
     )))
 }
 
-/// Checks a rotation to `next`, and returns the warnings for its plan. Unless `is_plan` is set, a rotation with warnings
+/// Checks a rotation to `next`, and returns its warnings. Unless `is_plan` is set, a rotation that introduces ML-DSA
 /// needs the operator's confirmation.
 pub(super) fn review(
     call: &RequestContext,
     state: &State,
     next: &RootSource,
+    is_cross_signed: bool,
     is_plan: bool,
 ) -> Result<Vec<String>, HttpError> {
     let is_post_quantum = match next {
@@ -57,14 +68,16 @@ pub(super) fn review(
             key_kind.is_post_quantum()
         }
     };
-    if !is_post_quantum || has_ml_dsa(&active_root(state)?.made) {
-        return Ok(Vec::new());
+    let active = &active_root(state)?.made;
+    if !is_post_quantum || has_ml_dsa(active) {
+        return Ok(Vec::from_iter(cross_signing_warning(active, next, is_cross_signed)));
     }
     state.require_primary("the mesh CA's roots")?;
     state.require(POST_QUANTUM)?;
     state.require_readers(POST_QUANTUM)?;
     let mut warnings = Vec::from(COMPATIBILITY.map(String::from));
     warnings.extend(consumers(call, state)?);
+    warnings.extend(is_plan.then(|| "This rotation needs confirmation with `--yes`.".into()));
     if is_plan || call.parameters.flag(CONFIRMATION)? {
         return Ok(warnings);
     }

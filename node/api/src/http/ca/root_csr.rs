@@ -217,7 +217,7 @@ pub(crate) async fn import(call: RequestContext) -> Result<Response, HttpError> 
     let wanted = RootSource::Supplied(Box::new(made));
     let is_cross_signed = may_bridge
         && provider_accepts_next_root(state, active, &wanted, providers, without_bridge, WITHOUT_CROSS_SIGNING_OPTION)?;
-    let warnings = post_quantum::review(&call, state, &wanted, is_plan)?;
+    let warnings = post_quantum::review(&call, state, &wanted, is_cross_signed, is_plan)?;
     if is_plan {
         let bridged = is_cross_signed && probe_cross_signing(&call, state, false, WITHOUT_CROSS_SIGNING_OPTION).await?;
         return Ok(call.json(&ImportPlan { bridged, warnings })?.into_response());

@@ -39,6 +39,8 @@ struct RotationStartResponse {
     /// How long the new root is published before it is activated.
     #[serde(rename = "PartnerWait", skip_serializing_if = "Option::is_none")]
     partner_wait: Option<String>,
+    #[serde(rename = "Warnings", skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 /// `PUT /v1/carrack/ca/rotation`: starts a rotation and returns its id. `GET /v1/carrack/ca` reports its progress.
@@ -48,7 +50,7 @@ pub(crate) async fn start(call: RequestContext) -> Result<Response, HttpError> {
     let (partner_wait, skips_wait) = (wanted.partner_wait(&call, view.state())?, wanted.skips_partner_wait);
     let allows_self_signed = wanted.allows_self_signed;
     let request = wanted.request(view.state(), &call.api_state.context.providers, call.now())?;
-    post_quantum::review(&call, view.state(), &request.wanted, false)?;
+    let warnings = post_quantum::review(&call, view.state(), &request.wanted, request.is_cross_signed, false)?;
     if involves_external_provider(view.state(), &request) {
         ensure_no_rotation(view.state())?;
         view.state().check_may_rotate()?;
@@ -65,7 +67,7 @@ pub(crate) async fn start(call: RequestContext) -> Result<Response, HttpError> {
         skip_partner_wait(&call, Revision(proposed.index)).await?;
     }
     Ok(call
-        .json(&RotationStartResponse { id: proposed.index, partner_wait })?
+        .json(&RotationStartResponse { id: proposed.index, partner_wait, warnings })?
         .with_index(proposed.index)
         .into_response())
 }
@@ -128,7 +130,7 @@ pub(crate) async fn plan(call: RequestContext) -> Result<Response, HttpError> {
     let partner_wait = wanted.partner_wait(&call, view.state())?;
     let allows_self_signed = wanted.allows_self_signed;
     let request = wanted.request(view.state(), &call.api_state.context.providers, call.now())?;
-    let warnings = post_quantum::review(&call, view.state(), &request.wanted, true)?;
+    let warnings = post_quantum::review(&call, view.state(), &request.wanted, request.is_cross_signed, true)?;
     let next_root = check_providers(&call, view.state(), &request, allows_self_signed).await?;
     let possible = RotationPlanResponse {
         former_root: request.expected_active.to_string(),
