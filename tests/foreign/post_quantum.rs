@@ -155,6 +155,16 @@ fn a_return_to_a_classical_root_warns_if_chains_keep_an_ml_dsa_signature() {
 }
 
 #[test]
+fn leaf_get_warns_when_it_replaces_an_ml_dsa_key_with_a_classical_one() {
+    let (directory, cluster) = (tempfile::tempdir().unwrap(), Cluster::form(1));
+    let warnings = [" --key ml-dsa-65", " --key ml-dsa-65", "", ""].map(|flag| {
+        let ended = carrack(&cluster, &format!("leaf get web --out {}{flag}", directory.path().display()));
+        ended.errors.contains("`--key ml-dsa-65`")
+    });
+    assert_eq!(warnings, [false, false, true, false]);
+}
+
+#[test]
 fn an_outdated_agent_in_any_datacenter_stops_the_rotation() {
     let program = released::carrack();
     let (directory, wan) = (tempfile::tempdir().unwrap(), Wan::new(Duration::from_millis(1)));

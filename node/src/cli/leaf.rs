@@ -17,7 +17,7 @@ use carrack_authority::{
     key::KeyKind,
     spiffe::{Identity, Name, SpiffeId, TrustDomain},
     x509::{
-        RequestedName, build_csr,
+        CertificateFacts, RequestedName, build_csr,
         pem::{self, CERTIFICATE_REQUEST},
     },
 };
@@ -134,8 +134,22 @@ impl LeafGetArgs {
         drop(self.ensure_unmanaged()?);
         let identity = self.identity(client).await?;
         let (key, signed, served) = self.sign(&identity, client).await?;
+        let downgraded = self.existing_key_kind().filter(|kind| kind.is_post_quantum() && !self.key.is_post_quantum());
         let written = self.write(&key, &served, &signed)?;
+        if let Some(kind) = downgraded {
+            output.note(&format!(
+                "the new {} key replaced a post-quantum key; to keep that type, repeat this command with `--key {kind}`",
+                self.key
+            ));
+        }
         print(&signed, &written, output)
+    }
+
+    /// Returns the key type of the service's certificate in the output directory, if there is a readable one.
+    fn existing_key_kind(&self) -> Option<KeyKind> {
+        let path = Some(self.out.join(leaf_file(self.service.unresolved()))).filter(|path| path.is_file())?;
+        let chain = pem::decode_certificates(&files::text(&path).ok()?).ok()?;
+        Some(CertificateFacts::read(chain.first()?.as_bytes()).ok()?.public_key.kind)
     }
 
     /// Generates a key and requests a certificate for it. Returns the key, the server's response, and the leaf with its
