@@ -103,7 +103,7 @@ fn services_move_one_at_a_time_without_a_failed_handshake() {
     load.expect_no_failure();
     assert_ne!(active_root(&cluster.any().client()), consul_root);
     assert!(cluster.carrack(&["ca", "status"]).expect_output().contains("carrack import finish"));
-    cluster.carrack(&["import", "finish"]).expect_output();
+    assert!(cluster.carrack(&["import", "finish"]).expect_output().contains("stays trusted"));
     assert!(cluster.carrack(&["ca", "roots", "--pem"]).expect_output().contains(&consul_root));
 }
 
@@ -179,6 +179,7 @@ fn both_systems_decide_alike_after_every_import() {
     assert!(live["Root"] == "missing" && live["Losses"].to_string().contains("--snapshot"), "{live}");
     assert!(secrets.iter().all(|secret| decisions(cluster.any().http, secret).is_some()));
     assert_same_decisions(&consul, &cluster, &secrets);
+    assert!(cluster.carrack(&["import", "finish"]).expect_output().contains("not in the trust bundle"));
     let again = consul.import_snapshot(&cluster, &[]).expect_json();
     assert_eq!((&again["Changes"], &again["Counts"]["token"]["Create"]), (&json!([]), &json!(0)));
     assert_eq!(active_root(&cluster.any().client()), active_root(&consul.client));

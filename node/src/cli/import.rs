@@ -99,6 +99,11 @@ impl ImportCommand {
         if output.format() == Format::Json {
             return output.json(&finished);
         }
+        if finished["RootTrusted"] == false {
+            return output.line(
+                "The migration is finished. Consul's root is not in the trust bundle, so its certificates are rejected.",
+            );
+        }
         let expiry = text(&finished, "CertificatesExpireAt");
         output.line(&format!("The migration is finished. Consul's root stays trusted at least until {expiry}."))?;
         output.line("Consul's snapshots give access to that root's key, so replace it with `carrack ca rotate`.")

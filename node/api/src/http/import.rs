@@ -85,7 +85,9 @@ pub(crate) async fn finish(call: RequestContext) -> Result<Response, HttpError> 
     let migration = view.state().migration().ok_or_else(missing)?;
     call.propose(Command::Import(ImportStep::Finish)).await?;
     let expiry = migration.finished_at.unwrap_or_else(|| call.now()).plus(migration.leaf_ttl);
-    Ok(call.json(&json!({ "CertificatesExpireAt": expiry.floor_to_second().to_string() }))?.into_response())
+    let is_trusted = migration.roots.iter().any(|key| view.state().root_with_key(key).is_some());
+    let body = json!({ "CertificatesExpireAt": expiry.floor_to_second().to_string(), "RootTrusted": is_trusted });
+    Ok(call.json(&body)?.into_response())
 }
 
 async fn prepare(call: &RequestContext) -> Result<ImportPlan, HttpError> {
