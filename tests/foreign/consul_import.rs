@@ -201,6 +201,19 @@ fn both_systems_decide_alike_after_every_import() {
 }
 
 #[test]
+fn every_import_returns_the_ca_configuration_as_it_was_written_in_consul() {
+    let consul = Consul::start(json!({}));
+    let cluster = consul.form_carrack(1);
+    for ttl in ["2h", "3h", "180m"] {
+        let config = json!({ "LeafCertTTL": ttl, "IntermediateCertTTL": "8760h" });
+        consul.put("connect/ca/configuration", json!({ "Provider": "consul", "Config": config }));
+        consul.import_snapshot(&cluster, &[]).expect_output();
+        let stored = cluster.any().client().with_token(&cluster.token).read("/v1/connect/ca/configuration");
+        assert_eq!(stored.unwrap()["Config"], config);
+    }
+}
+
+#[test]
 fn a_root_in_vault_is_taken_over_without_a_snapshot() {
     let vault = VaultServer::start(&program::find("vault", "vault=1.21.4").unwrap());
     vault.allow("ca", r#"path "*" { capabilities = ["create", "read", "update", "list", "sudo"] }"#);

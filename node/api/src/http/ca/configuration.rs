@@ -233,7 +233,7 @@ pub(crate) async fn write_update(
 
 /// Stores the configuration as the client wrote it, for later reads. This is best effort, because the configuration is
 /// effective without it.
-async fn store_written_config(call: &RequestContext, expected: Revision, wanted: &CaConfigUpdate) {
+pub(crate) async fn store_written_config(call: &RequestContext, expected: Revision, wanted: &CaConfigUpdate) {
     let applied = call.api_state.context.replica.state();
     if !applied.state.supports(WRITTEN_CONFIG) || applied.state.written_ca_config() == Some(&wanted.keys) {
         return;

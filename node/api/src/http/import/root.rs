@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 use crate::http::{
     bodies::import::{Finding, ImportReport, RootStatus},
     ca::{
-        configuration::{CaConfigUpdate, write_update},
+        configuration::{CaConfigUpdate, store_written_config, write_update},
         rotation::active_root,
     },
     error::HttpError,
@@ -41,6 +41,8 @@ pub(super) struct RootPlan {
     takeover: Option<CaConfigUpdate>,
     /// The changed TTLs and limits, if no rotation is needed.
     settings: Option<CaConfig>,
+    /// Consul's configuration as it was written, if no rotation is needed. Terraform compares it with its state.
+    written: Option<CaConfigUpdate>,
 }
 
 impl RootPlan {
@@ -102,17 +104,21 @@ impl RootPlan {
                 "the TTLs and rate limits are replaced by Consul's",
             ));
         }
-        if is_trusted {
+        let provider = text(&export.ca_config, "Provider");
+        let read_all = || read_config(provider, settings(export, |name| !is_any(name, &IGNORED_SETTINGS)));
+        if let Some(root) = state.root_with_key(&key) {
+            // With an external provider, carrack may have other credentials than Consul.
+            let is_built_in = provider == "consul" && state.external_provider(&root.made.provider).is_none();
+            self.written = (is_built_in && root.phase == RootPhase::Active).then(read_all).transpose()?;
             return Ok(());
         }
-        let provider = text(&export.ca_config, "Provider");
         if !["consul", "vault"].contains(&provider) {
             report
                 .losses
                 .push(skip(&format!("select the same `{provider}` CA with `carrack ca config`, and import again")));
             return Ok(());
         }
-        let mut update = read_config(provider, settings(export, |name| !is_any(name, &IGNORED_SETTINGS)))?;
+        let mut update = read_all()?;
         // The root determines the key type.
         (update.key_type, update.key_bits) = (None, None);
         if let Some(vault) = &update.outside {
@@ -165,6 +171,9 @@ impl RootPlan {
                 .await?;
         }
         let view = call.committed_view().await?;
+        if let Some(written) = &self.written {
+            store_written_config(call, view.state().ca_config().modified, written).await;
+        }
         // Once the provider has supplied a root, only the trust bundle shows whether it is Consul's.
         self.takeover.take_if(|_| view.state().rotation().is_none_or(|rotation| rotation.root.is_some()));
         Ok(self.status(view.state()))
