@@ -214,6 +214,20 @@ fn every_import_returns_the_ca_configuration_as_it_was_written_in_consul() {
 }
 
 #[test]
+fn an_uppercase_access_level_stops_the_import_because_consul_grants_less_for_it() {
+    let consul = Consul::start(json!({}));
+    let cluster = consul.form_carrack(1);
+    let [lowercase, uppercase] = [("lower", "write"), ("upper", "WRITE")].map(|(name, level)| {
+        let rules = format!(r#"service "web" {{ policy = "{level}" }} service "Read" {{ policy = "read" }}"#);
+        consul.put("acl/policy", json!({ "Name": name, "Rules": rules }));
+        let secret = consul.token(json!({ "Policies": [{ "Name": name }] }));
+        assert_eq!(consul.import_snapshot(&cluster, &[]).errors.contains("conflict"), name == "upper");
+        decisions(consul.address, &secret)
+    });
+    assert_ne!(lowercase, uppercase);
+}
+
+#[test]
 fn a_root_in_vault_is_taken_over_without_a_snapshot() {
     let vault = VaultServer::start(&program::find("vault", "vault=1.21.4").unwrap());
     vault.allow("ca", r#"path "*" { capabilities = ["create", "read", "update", "list", "sudo"] }"#);

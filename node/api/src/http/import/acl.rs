@@ -29,6 +29,15 @@ fn is_built_in(policy: &Value) -> bool {
     id(policy, "ID").is_ok_and(|id| [PolicyId::GLOBAL_MANAGEMENT, PolicyId::GLOBAL_READ_ONLY].contains(&PolicyId(id)))
 }
 
+/// Returns whether HCL or JSON rules have a value such as `"Write"`. Consul accepts it for a service, but implies
+/// `intentions = "read"` only from the lowercase spelling.
+fn has_uppercase_grant(source: &str) -> bool {
+    source.split('"').zip(source.split('"').skip(1)).any(|(before, value)| {
+        before.trim_end().ends_with(['=', ':'])
+            && ["read", "write"].iter().any(|level| value != *level && value.eq_ignore_ascii_case(level))
+    })
+}
+
 impl Planner<'_> {
     /// Imports the objects in `default` first, because other namespaces link them as their ACL defaults.
     pub(super) fn policies_roles_and_namespaces(&mut self) {
@@ -67,6 +76,11 @@ impl Planner<'_> {
         });
         if is_ignored_by_consul {
             let reason = "it has `namespace` or `audit` rules, which this Consul ignores but carrack would apply; remove them in Consul";
+            return Err(Refusal::Conflict(reason.into()));
+        }
+        if policy.rules.iter().any(|rule| rule.resource == Resource::Service) && has_uppercase_grant(&policy.source) {
+            let reason = "it spells `read` or `write` with uppercase letters, which can grant less in Consul than in \
+                 carrack; use lowercase in Consul";
             return Err(Refusal::Conflict(reason.into()));
         }
         warnings.iter().for_each(|warning| self.warn(format!("policy {}: {warning}", policy.name)));
