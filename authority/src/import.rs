@@ -39,7 +39,7 @@ pub enum ImportKey {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImportStatus {
-    /// Each import makes the object equal to Consul's.
+    /// Each import overwrites the object with Consul's version.
     Tracked,
     /// The object is a token that was deleted in carrack. No import creates it again.
     Revoked,

@@ -72,7 +72,7 @@ pub struct Annotations {
 }
 
 /// The client's choices between equivalent ways to write an object. Reads reproduce them, because Terraform compares
-/// what it reads with what it wrote.
+/// each response with its configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WrittenForm {
     /// `Namespace` was `default`, not omitted.

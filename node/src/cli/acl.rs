@@ -162,7 +162,7 @@ pub enum PolicyCommand {
         /// Datacenter in which the policy applies; can be repeated, or be a comma-separated list; replaces the current list
         #[arg(long = "datacenter", visible_alias = "valid-datacenter", value_name = "NAME", value_delimiter = ',')]
         datacenters: Vec<String>,
-        /// Make the policy apply in every datacenter
+        /// Apply the policy in every datacenter
         #[arg(long, conflicts_with = "datacenters")]
         all_datacenters: bool,
     },

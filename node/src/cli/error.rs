@@ -97,7 +97,7 @@ pub enum CliError {
     #[error("{what}")]
     Import {
         what: String,
-        /// Advice on what to do next.
+        /// The suggested next step.
         next: Option<&'static str>,
         #[source]
         source: Option<Box<dyn Error + Send + Sync>>,

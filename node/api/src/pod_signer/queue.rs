@@ -1,4 +1,4 @@
-//! Queues the pending PodCertificateRequests of a signer, and retries each until it is answered or deleted.
+//! Queues the pending PodCertificateRequests of a signer, and retries each until it is issued, denied or deleted.
 
 use std::collections::BTreeMap;
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ImportReport {
-    /// Whether the changes were made. False for a plan.
+    /// Whether the changes were applied. False for a plan.
     pub applied: bool,
     pub root: RootStatus,
     /// The counts for each kind of object.

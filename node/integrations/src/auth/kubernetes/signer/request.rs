@@ -43,7 +43,7 @@ struct Spec {
     unverified_user_annotations: Option<BTreeMap<String, String>>,
 }
 
-/// A PodCertificateRequest that has no answer yet.
+/// A PodCertificateRequest that is still pending.
 pub struct PodRequest {
     pub account: Account,
     pub pod: BoundPod,
@@ -52,7 +52,7 @@ pub struct PodRequest {
     object: Value,
 }
 
-/// The answer to a request. The kubelet does not retry after a denial.
+/// The result to write to a request's status. The kubelet does not retry after a denial.
 pub enum Decision {
     Issued { issuance: Box<Issuance>, chain: String },
     Denied(Denial),

@@ -45,7 +45,7 @@ impl fmt::Display for RequestKey {
 }
 
 pub enum WatchEvent {
-    /// A request needs an answer. It can be reported more than once.
+    /// A request has not been issued or denied yet. It can be reported more than once.
     Pending(RequestKey),
     /// The signer has its permissions, and the watch is running.
     Established,
