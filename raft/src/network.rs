@@ -4,6 +4,7 @@
 mod channels;
 mod client;
 mod leader_contact;
+mod messages;
 mod server;
 mod transfers;
 mod wire;
@@ -92,7 +93,7 @@ pub(crate) fn encode_commands(commands: &[&Command]) -> Result<Bytes, stored::En
 /// The encoding of a Raft message. Variants are ordered from oldest to newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum WireEncoding {
-    /// openraft's types, serialized in an envelope. Every release can read this encoding.
+    /// The message's serde form in an envelope. Every release can read this encoding.
     Envelopes,
     /// Protobuf, available from feature level [`levels::PROTOBUF_MESSAGES`].
     Protobuf,

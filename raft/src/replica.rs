@@ -401,7 +401,7 @@ impl Replica {
 
     /// Shuts down cleanly: flushes the log and updates the high-water file. Pending proposals fail with an error.
     pub async fn shutdown(&self) {
-        if let Err(error) = self.core.raft.shutdown().await {
+        if let Err(error) = self.core.raft.try_shutdown().await {
             tracing::warn!(%error, "openraft did not shut down cleanly");
         }
         let mut tasks = std::mem::take(&mut *self.core.tasks.lock().unwrap_or_else(PoisonError::into_inner));

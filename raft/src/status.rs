@@ -100,7 +100,7 @@ impl MembershipView {
         Self {
             id: MembershipId(*stored.log_id()),
             voters: membership.voter_ids().map(NodeId).collect(),
-            learners: membership.learner_ids().map(NodeId).collect(),
+            learners: membership.non_write_voter_ids().map(NodeId).collect(),
             addresses: membership.nodes().map(|(id, node)| (NodeId(*id), node.addr.clone())).collect(),
             is_joint: membership.get_joint_config().len() > 1,
         }

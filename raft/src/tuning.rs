@@ -79,7 +79,7 @@ impl Tuning {
         let config = Config {
             cluster_name: "carrack".to_owned(),
             // `send_heartbeats` determines the actual heartbeat interval. openraft uses this value as the timeout of a
-            // heartbeat, and a fifth of it as the resolution of the election timer.
+            // heartbeat.
             heartbeat_interval: millis(self.heartbeat_timeout()),
             enable_heartbeat: false,
             election_timeout_min: millis(self.election_min),
@@ -87,12 +87,9 @@ impl Tuning {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.entries_per_snapshot),
             // Disable openraft's purging. `LogCompactor` purges the log, and also takes entry sizes into account.
             max_in_snapshot_log_to_keep: u64::MAX,
-            // A follower that lags by more entries than this receives a snapshot. Otherwise it catches up from the log.
-            replication_lag_threshold: self.entries_per_snapshot + self.entries_kept,
             max_payload_entries: 64,
             enable_pre_vote: Some(true),
-            // A restarted leader must win a new election, because its applied state may lag and its leader clock is not
-            // running.
+            // A restarted leader would otherwise campaign at once, without a pre-vote, and could depose its successor.
             enable_leader_restore: Some(false),
             removed_leader_step_down: StepDownPolicy::After(millis(self.heartbeat)),
             // A leader without a quorum alternately suppresses and sends heartbeats for this long. During the pause, a

@@ -73,16 +73,21 @@ impl openraft::testing::log::StoreBuilder<TypeConfig, LogStore, StateMachine> fo
     }
 }
 
+/// The suite is one large future, which overflows the 2 MiB stack of a test thread in an unoptimized build.
+fn run_storage_suite(on_sled: bool) {
+    use openraft::type_config::TypeConfigExt;
+    let suite = move || TypeConfig::run(openraft::testing::log::Suite::test_all(builder(on_sled))).unwrap();
+    std::thread::Builder::new().stack_size(16 << 20).spawn(suite).unwrap().join().unwrap();
+}
+
 #[test]
 fn openraft_s_storage_suite_passes_on_sled() {
-    use openraft::type_config::TypeConfigExt;
-    TypeConfig::run(openraft::testing::log::Suite::test_all(builder(true))).unwrap();
+    run_storage_suite(true);
 }
 
 #[test]
 fn openraft_s_storage_suite_passes_in_memory() {
-    use openraft::type_config::TypeConfigExt;
-    TypeConfig::run(openraft::testing::log::Suite::test_all(builder(false))).unwrap();
+    run_storage_suite(false);
 }
 
 #[tokio::test]

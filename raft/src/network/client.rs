@@ -18,9 +18,11 @@ use openraft::{
     BasicNode, OptionalSend,
     base::{BoxFuture, BoxStream},
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
-    network::{RPCOption, RaftNetworkFactory, v2::RaftNetworkV2},
+    network::{
+        Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption, RaftNetworkFactory,
+    },
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
@@ -33,6 +35,7 @@ use super::{
     INCARNATION_KEY, WireEncoding,
     channels::{Client, PeerChannels},
     decode,
+    messages::VoteMessage,
     transfers::{TransferProgress, Transfers},
     wire::Wire,
 };
@@ -153,22 +156,19 @@ fn current_encoding(published: &StatePublisher) -> WireEncoding {
     WireEncoding::for_level(published.current().state.feature_level())
 }
 
-impl RaftNetworkV2<TypeConfig> for Peer {
-    type SnapshotData = SnapshotData;
-
-    async fn append_entries(
-        &mut self,
-        request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
-        call(&option, self.client.append(self.message(&request)?)).await
+impl NetBackoff<TypeConfig> for Peer {
+    /// Selects the backoff of openraft's configuration.
+    fn backoff(&self) -> Option<Backoff> {
+        None
     }
+}
 
+impl NetStreamAppend<TypeConfig> for Peer {
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -181,8 +181,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             let published = self.published.clone();
             let messages = requests.map(move |request| current_encoding(&published).encode(&request));
             let messages = messages.take_while(is_ok).filter_map(ok);
-            // Opening a replication stream includes the handshake. openraft applies its own, shorter timeout to a
-            // heartbeat.
+            // Opening a stream includes the handshake. openraft never cancels an open stream, so only the channel's
+            // keepalive ends a stream to a peer that has stopped responding.
             let answers = timeout(self.connect_timeout, self.client.stream_append(messages)).await;
             let answers = answers.map_err(unreachable)?.map_err(unreachable)?;
             let shown = responder_incarnation(&answers);
@@ -196,18 +196,20 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                     starts.record_acknowledgement(node, shown.start, last.index);
                 }
                 check_not_left_behind(&answer, purging.load(Ordering::Relaxed)).map_err(unreachable)?;
-                Ok(answer)
+                Ok(answer.map_err(Into::into))
             });
             Ok(Box::pin(answers) as _)
         })
     }
+}
 
+impl NetVote<TypeConfig> for Peer {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        call(&option, self.control.vote(self.message(&request)?)).await
+        call(&option, self.control.vote(self.message(&VoteMessage::from(request))?)).await
     }
 
     async fn pre_vote(
@@ -215,8 +217,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        call(&option, self.control.pre_vote(self.message(&request)?)).await
+        call(&option, self.control.pre_vote(self.message(&VoteMessage::from(request))?)).await
     }
+}
+
+impl NetSnapshot<TypeConfig> for Peer {
+    type SnapshotData = SnapshotData;
 
     async fn full_snapshot(
         &mut self,
@@ -256,7 +262,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             other => StreamingError::Unreachable(Unreachable::new(&other)),
         })
     }
+}
 
+impl NetTransferLeader<TypeConfig> for Peer {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,

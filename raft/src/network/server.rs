@@ -27,7 +27,7 @@ use carrack_proto::{
     stored::{self, Kind, Schema},
 };
 use futures::{Stream, StreamExt, future::join_all};
-use openraft::raft::{AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, VoteRequest};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status, Streaming};
@@ -35,7 +35,12 @@ use uuid::Uuid;
 
 use super::{
     CLUSTER_KEY, FORWARD_COMMANDS_MAX, ForwardResult, INCARNATION_KEY, KNOWN_INCARNATION_KEY, MESSAGE_BYTES_MAX,
-    NODE_KEY, STORE_KEY, WireEncoding, channels::metadata_value, decode, transfers::TransferProgress, wire::Wire,
+    NODE_KEY, STORE_KEY, WireEncoding,
+    channels::metadata_value,
+    decode,
+    messages::{AppendResponse, VoteMessage},
+    transfers::TransferProgress,
+    wire::Wire,
 };
 use crate::{
     incarnations::{IncarnationCheckError, IncarnationClaim, known_from_text, known_to_text},
@@ -243,7 +248,7 @@ impl Raft for RpcService {
         let append = check_sender(peer, &vote, append)?;
         self.core.check_history(peer, &append).await?;
         self.core.heard.record(peer);
-        let answer = self.core.raft.append_entries(append).await.map_err(internal)?;
+        let answer = AppendResponse::from(self.core.raft.append_entries(append).await.map_err(internal)?);
         Ok(Response::new(spoken.encode(&answer).map_err(internal)?))
     }
 
@@ -287,6 +292,8 @@ impl Raft for RpcService {
             let mut answers = std::pin::pin!(answers);
             while let Some(answer) = answers.next().await {
                 let spoken = if answers_new_form.load(Ordering::Relaxed) { WireEncoding::Protobuf } else { WireEncoding::Envelopes };
+                // The released message has no conflict hint, so the leader finds the matching entry by binary search.
+                let answer = answer.map(|answer| -> StreamAppendResult<TypeConfig> { answer.map_err(Into::into) });
                 yield answer.map_err(internal).and_then(|answer| spoken.encode(&answer).map_err(internal));
             }
             let refused = refused.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -301,18 +308,19 @@ impl Raft for RpcService {
 
     async fn vote(&self, request: Request<Message>) -> GrpcResult<Message> {
         let peer = self.peer(&request).await?;
-        let (spoken, vote) = self.core.read::<VoteRequest<TypeConfig>>(request.into_inner())?;
-        let candidate = vote.vote;
+        let (spoken, vote) = self.core.read::<VoteMessage>(request.into_inner())?;
+        let vote = check_sender(peer, &vote.vote, vote)?;
         let _no_campaign_in_between = self.core.vote_lock.lock().await;
-        let answer = self.core.raft.vote(check_sender(peer, &candidate, vote)?).await.map_err(internal)?;
+        let current = self.core.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(internal)?;
+        let answer = self.core.raft.vote(vote.into_request(current)).await.map_err(internal)?;
         Ok(Response::new(spoken.encode(&answer).map_err(internal)?))
     }
 
     async fn pre_vote(&self, request: Request<Message>) -> GrpcResult<Message> {
         let peer = self.peer(&request).await?;
-        let (spoken, vote) = self.core.read::<VoteRequest<TypeConfig>>(request.into_inner())?;
-        let candidate = vote.vote;
-        let answer = self.core.raft.pre_vote(check_sender(peer, &candidate, vote)?).await.map_err(internal)?;
+        let (spoken, VoteMessage { vote, last_log_id, .. }) = self.core.read(request.into_inner())?;
+        let request = check_sender(peer, &vote, VoteRequest::new(vote, last_log_id))?;
+        let answer = self.core.raft.pre_vote(request).await.map_err(internal)?;
         Ok(Response::new(spoken.encode(&answer).map_err(internal)?))
     }
 

@@ -7,11 +7,12 @@ use carrack_proto::{
     stored::{Kind, v1},
 };
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteResponse,
 };
 use tonic::Status;
 
+use super::messages::{AppendResponse, VoteMessage};
 use crate::type_config::{
     Commands, Entry, LeaderId, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, Vote,
     membership_from_stored, membership_to_stored,
@@ -111,7 +112,7 @@ impl Wire for AppendEntriesRequest<TypeConfig> {
     }
 }
 
-impl Wire for AppendEntriesResponse<TypeConfig> {
+impl Wire for AppendResponse {
     fn to_form(&self) -> Form {
         let result = match self {
             Self::Success => append_response::Result::All(wire::Nothing {}),
@@ -155,19 +156,19 @@ impl Wire for StreamAppendResult<TypeConfig> {
     }
 }
 
-impl Wire for VoteRequest<TypeConfig> {
+impl Wire for VoteMessage {
     fn to_form(&self) -> Form {
         Form::Vote(wire::VoteRequest {
             vote: Some(vote_to_wire(&self.vote)),
             last: self.last_log_id.as_ref().map(id_to_wire),
-            is_transfer: self.leadership_transfer,
+            is_transfer: self.is_transfer,
         })
     }
 
     fn from_form(form: Form) -> Option<Self> {
         let Form::Vote(request) = form else { return None };
         let (vote, last_log_id) = (vote_from_wire(request.vote?), request.last.map(id_from_wire));
-        Some(Self { vote, last_log_id, leadership_transfer: request.is_transfer })
+        Some(Self { vote, last_log_id, is_transfer: request.is_transfer })
     }
 }
 

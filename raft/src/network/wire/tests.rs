@@ -60,16 +60,13 @@ fn appended_entries() {
             "0400000000000000050000000000000001010300000000000000020000000000000006000000000000000300000000000000030000000000000002000000000000000700000000000000000000000300000000000000020000000000000008000000000000000100000002000000000000006162030000000000000002000000000000000900000000000000020000000200000000000000020000000000000001000000000000000200000000000000020000000000000002000000000000000300000000000000040000000000000001000000000000000300000000000000613a3102000000000000000300000000000000613a3203000000000000000300000000000000613a3304000000000000000300000000000000613a3400"
         ],
     );
-    check::<AppendEntriesResponse<TypeConfig>>(&AppendEntriesResponse::Success, expect!["00000000"]);
-    check::<AppendEntriesResponse<TypeConfig>>(
-        &AppendEntriesResponse::PartialSuccess(Some(id(7))),
+    check::<AppendResponse>(&AppendResponse::Success, expect!["00000000"]);
+    check::<AppendResponse>(
+        &AppendResponse::PartialSuccess(Some(id(7))),
         expect!["0100000001030000000000000002000000000000000700000000000000"],
     );
-    check::<AppendEntriesResponse<TypeConfig>>(&AppendEntriesResponse::Conflict, expect!["02000000"]);
-    check::<AppendEntriesResponse<TypeConfig>>(
-        &AppendEntriesResponse::HigherVote(vote()),
-        expect!["030000000400000000000000050000000000000001"],
-    );
+    check::<AppendResponse>(&AppendResponse::Conflict, expect!["02000000"]);
+    check::<AppendResponse>(&AppendResponse::HigherVote(vote()), expect!["030000000400000000000000050000000000000001"]);
     check::<StreamAppendResult<TypeConfig>>(&Ok(None), expect!["0000000000"]);
     check::<StreamAppendResult<TypeConfig>>(
         &Ok(Some(id(7))),
@@ -87,8 +84,8 @@ fn appended_entries() {
 
 #[test]
 fn votes_and_transfers() {
-    let request = VoteRequest { vote: vote(), last_log_id: Some(id(7)), leadership_transfer: true };
-    check::<VoteRequest<TypeConfig>>(
+    let request = VoteMessage { vote: vote(), last_log_id: Some(id(7)), is_transfer: true };
+    check::<VoteMessage>(
         &request,
         expect!["04000000000000000500000000000000010103000000000000000200000000000000070000000000000001"],
     );
