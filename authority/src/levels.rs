@@ -5,8 +5,7 @@
 // Everything new that is stored or sent needs a level here:
 // - Released types never change. Add a new command, record or nested variant at the END of its enum, because bincode
 //   encodes variants by index. A new field needs a new type.
-// - Define the level as a constant below `FIRST`. Set `FeatureLevel::SUPPORTED` to that constant in the commit that
-//   completes the level. If another feature is completed first, swap the two numbers.
+// - Levels 1 to 3 are released and frozen. Give each new feature a constant that equals `FOURTH`.
 // - The behavior of `State::apply` is part of a level too, because every server, including older releases, must reach
 //   the same result. Gate any new behavior of an existing command, and any new record written next to an existing one,
 //   on `self.supports(LEVEL)` permanently.
@@ -78,7 +77,7 @@ pub const FLOWS: FeatureLevel = SECOND;
 /// secondaries report, and numbers its next activation above them.
 pub const FORGOTTEN_ACTIVATIONS: FeatureLevel = SECOND;
 
-/// Feature level 3: the changes to data formats and state machine behavior after commit 1419eaf.
+/// Feature level 3: the data formats and state machine behavior as of commit d40470c9.
 const THIRD: FeatureLevel = FeatureLevel(3);
 /// The feature level from which deleting a namespace also deletes the binding rules that name it and its observed
 /// traffic.
@@ -128,9 +127,12 @@ pub const POD_CERTIFICATES: FeatureLevel = THIRD;
 /// The feature level from which roots and issuers can have ML-DSA keys, and federated bundles have room for them.
 pub const POST_QUANTUM: FeatureLevel = THIRD;
 
+/// Feature level 4: the changes to data formats and state machine behavior after commit d40470c9.
+const FOURTH: FeatureLevel = FeatureLevel(4);
+
 impl FeatureLevel {
     /// The highest level that this build supports.
-    pub const SUPPORTED: Self = THIRD;
+    pub const SUPPORTED: Self = FOURTH;
 }
 
 /// The variants that were added after [`FIRST`] to enums nested in commands and records. The levels of the commands and

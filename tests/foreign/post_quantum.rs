@@ -166,13 +166,13 @@ fn leaf_get_warns_when_it_replaces_an_ml_dsa_key_with_a_classical_one() {
 
 #[test]
 fn an_outdated_agent_in_any_datacenter_stops_the_rotation() {
-    let program = released::carrack();
+    let program = released::LEVEL_2.carrack();
     let (directory, wan) = (tempfile::tempdir().unwrap(), Wan::new(Duration::from_millis(1)));
     let primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     for (cluster, name) in [(&secondary, "old-in-dc2"), (&primary, "old-in-dc1")] {
         let mut agent = Agent::new(name, directory.path());
-        agent.program = Some(program.into());
+        agent.program = Some(program.clone());
         agent.start(Some(&cluster.agent_token(name)));
         agent.wait_until_ready();
         for flag in ["--plan", "--yes"] {

@@ -1,4 +1,4 @@
-//! Five servers of the released build, an agent beside them, are upgraded one by one under load.
+//! Upgrades from the released builds, and datacenters that run two releases at once.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use carrack_tests::{
     cluster::Cluster,
     command::Ended,
     load::Load,
-    released,
+    released::{self, Release},
     server::{Server, Start},
     wait,
 };
@@ -27,8 +27,48 @@ const ANSWERS: [&str; 6] = [
 ];
 
 #[test]
-fn servers_are_upgraded_one_by_one_under_load_and_can_go_back_until_the_level_is_raised() {
-    let released = released::carrack();
+fn level_3_servers_are_upgraded_under_load_and_can_be_downgraded_until_the_level_is_raised() {
+    upgrade_under_load(released::LEVEL_3);
+}
+
+#[test]
+fn level_2_servers_are_upgraded_under_load_and_can_be_downgraded_until_the_level_is_raised() {
+    upgrade_under_load(released::LEVEL_2);
+}
+
+#[test]
+fn leadership_and_snapshots_pass_between_releases_in_both_directions() {
+    let released = &*released::LEVEL_3.carrack();
+    let mut cluster = Cluster::form_of(released, 3);
+    for (server, program) in cluster.servers.iter_mut().zip([Some(released), None, None]) {
+        server.flags.extend(["--raft-snapshot-threshold", "100", "--raft-trailing-logs", "10"].map(str::to_owned));
+        install(server, program);
+    }
+    for (leader, lagging_program) in [("b", Some(released)), ("a", None), ("b", Some(released))] {
+        cluster.carrack(&["members", "transfer-leader", leader]).expect_output();
+        let transfers =
+            |cluster: &mut Cluster| cluster.server(leader).log().matches("snapshot transfer completed").count();
+        let before = transfers(&mut cluster);
+        // The leader purges its log in the background, so one round may leave the follower able to catch up from it.
+        wait::until(&format!("{leader} to send a snapshot"), || {
+            cluster.server("c").kill();
+            cluster.carrack(&["members", "transfer-leader", leader]).output_or_reason()?;
+            for _ in 0..150 {
+                write(&cluster, "/v1/acl/token", || json!({}));
+            }
+            let lagging = cluster.server("c");
+            lagging.program = lagging_program.map(Path::to_owned);
+            lagging.start(Start::Again);
+            lagging.wait_until_ready();
+            expect_equal(&cluster);
+            wait::holds(transfers(&mut cluster) > before, || "c caught up from the log".into())
+        });
+    }
+}
+
+/// Upgrades five servers one at a time, while an agent and clients use them.
+fn upgrade_under_load(release: Release) {
+    let released = &*release.carrack();
     let mut cluster = Cluster::form_of(released, 5);
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     let mut agent = Agent::new("host", directory.path());
@@ -45,7 +85,7 @@ fn servers_are_upgraded_one_by_one_under_load_and_can_go_back_until_the_level_is
     for name in &names[..4] {
         install(cluster.server(name), None);
         story.go_on(&cluster, &agent);
-        expect_refused(&finish(&cluster), &last);
+        expect_refused(&finish(&cluster), &last, release);
     }
     for program in [Some(released), None] {
         install(cluster.server(&there_and_back), program);
@@ -66,7 +106,7 @@ fn servers_are_upgraded_one_by_one_under_load_and_can_go_back_until_the_level_is
     kill_leader(&mut cluster);
     story.go_on(&cluster, &agent);
 
-    expect_audited(&cluster, story.written);
+    expect_audited(&cluster, story.written, release);
 
     let received = story.load.stop();
     for server in &cluster.servers {
@@ -117,7 +157,7 @@ impl Story {
 }
 
 /// Checks that the audit log names the actor of a write before and after the feature level was raised.
-fn expect_audited(cluster: &Cluster, last: usize) {
+fn expect_audited(cluster: &Cluster, last: usize, release: Release) {
     let list = |flags: &[&str]| -> Vec<Value> {
         let lines = cluster.carrack(&[&["audit", "list", "--format", "json"], flags].concat()).expect_output();
         lines.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
@@ -125,7 +165,9 @@ fn expect_audited(cluster: &Cluster, last: usize) {
     let change = |number: usize| list(&["--target", &format!("intention/s{number} => web")]).remove(0);
     assert_eq!(change(last)["Actor"]["Type"], "token");
     let (earlier, requests) = (change(last - 2), list(&["--actor", "token", "--action", "intention"]));
-    assert_eq!([&earlier["Actor"]["Type"], &earlier["Changes"][0]["New"]["Action"]], ["unknown", "allow"]);
+    // Log entries carry their actor from feature level 3.
+    let actor = if release.level < 3 { "unknown" } else { "token" };
+    assert_eq!([&earlier["Actor"]["Type"], &earlier["Changes"][0]["New"]["Action"]], [actor, "allow"]);
     assert!(requests.iter().any(|request| request["Index"] == earlier["Index"]), "{earlier} {requests:?}");
     cluster.carrack(&["audit", "verify"]).expect_output();
 }
@@ -195,8 +237,8 @@ fn finish(cluster: &Cluster) -> Ended {
 }
 
 #[track_caller]
-fn expect_refused(finish: &Ended, older: &str) {
+fn expect_refused(finish: &Ended, older: &str, Release { level, .. }: Release) {
     assert_eq!(finish.code, Some(1), "{finish:?}");
-    assert!(finish.errors.contains("cannot raise the feature level from 2 to"), "{finish:?}");
-    assert!(finish.errors.contains(&format!(" {older} (2)")), "{finish:?}");
+    assert!(finish.errors.contains(&format!("cannot raise the feature level from {level} to")), "{finish:?}");
+    assert!(finish.errors.contains(&format!(" {older} ({level})")), "{finish:?}");
 }

@@ -45,6 +45,7 @@ mod partner_rotation;
 mod proxies;
 mod proxy_failures;
 mod recovery_key;
+mod released_data;
 mod restart;
 mod revoked_root;
 mod rotation;

@@ -20,7 +20,7 @@ const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const LEADER_LOST: [&str; 4] = [
     "No cluster leader",
     "the leader did not respond in time",
-    // The same error from the released binary, which the upgrade test runs.
+    // The same error from the level 2 release, which the upgrade test runs.
     "the leader did not answer in time",
     "was not recorded within",
 ];

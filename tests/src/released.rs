@@ -1,10 +1,9 @@
-//! The released build that users upgrade from, made from its commit.
+//! The releases that users upgrade from, each built from its commit.
 
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    sync::OnceLock,
 };
 
 use anyhow::{Context, ensure};
@@ -12,27 +11,38 @@ use toml::Table;
 
 use crate::binary;
 
-/// The newest release, which has feature level 2. The stored data directories in the tests cover older releases.
-const COMMIT: &str = "1419eaff52aac59af04587128376cd037aa784ee";
+/// The release with feature level 2. A stored data directory covers level 1.
+pub const LEVEL_2: Release = Release { level: 2, commit: "1419eaff52aac59af04587128376cd037aa784ee" };
+/// The newest release, 0.3.0.
+pub const LEVEL_3: Release = Release { level: 3, commit: "d40470c9cd64dcc0d327c3ca31d242bde26d41b0" };
 
-/// The `carrack` binary of the released commit.
-///
-/// # Panics
-/// Panics if it cannot be built: no upgrade can be tested without it.
-pub fn carrack() -> &'static Path {
-    static BUILT: OnceLock<PathBuf> = OnceLock::new();
-    BUILT.get_or_init(|| build().unwrap_or_else(|error| panic!("building carrack of {COMMIT}: {error:#}")))
+/// A released commit.
+#[derive(Clone, Copy, Debug)]
+pub struct Release {
+    /// The highest feature level that it supports.
+    pub level: u32,
+    commit: &'static str,
 }
 
-fn build() -> anyhow::Result<PathBuf> {
-    let directory = binary::target_directory().join("foreign").join(COMMIT);
+impl Release {
+    /// Returns the path of the release's `carrack` binary, and builds it if necessary.
+    ///
+    /// # Panics
+    /// Panics if it cannot be built: no upgrade can be tested without it.
+    pub fn carrack(self) -> PathBuf {
+        build(self.commit).unwrap_or_else(|error| panic!("building carrack of {}: {error:#}", self.commit))
+    }
+}
+
+fn build(commit: &str) -> anyhow::Result<PathBuf> {
+    let directory = binary::target_directory().join("foreign").join(commit);
     fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
     let lock = File::create(directory.join("lock"))?;
     lock.lock().context("waiting for another run that builds it")?;
     let (sources, target) = (directory.join("sources"), directory.join("target"));
     let built = target.join("debug/carrack");
     if !sources.exists() {
-        check_out(&directory, &sources)?;
+        check_out(commit, &directory, &sources)?;
     }
     if !built.exists() {
         reuse_dependencies(&binary::target_directory().join("debug"), &target.join("debug"))?;
@@ -49,11 +59,11 @@ fn build() -> anyhow::Result<PathBuf> {
 }
 
 /// The sources of the commit, as `git archive` gives them.
-fn check_out(directory: &Path, sources: &Path) -> anyhow::Result<()> {
+fn check_out(commit: &str, directory: &Path, sources: &Path) -> anyhow::Result<()> {
     let partial = directory.join("partial");
     fs::create_dir_all(&partial)?;
     let mut git = Command::new("git");
-    git.args(["archive", COMMIT]).current_dir(binary::workspace()).stdout(Stdio::piped());
+    git.args(["archive", commit]).current_dir(binary::workspace()).stdout(Stdio::piped());
     let mut git = git.spawn().context("starting git")?;
     let archive = git.stdout.take().context("git has no output")?;
     let unpacked =

@@ -3,8 +3,8 @@
 
 use std::{path::Path, process::Command, sync::Arc};
 
-use carrack_authority::{command::Entry, id::NodeId, state::State};
-use carrack_proto::stored::{self, Kind, state_digest};
+use carrack_authority::{id::NodeId, state::State};
+use carrack_proto::stored::{self, state_digest};
 use openraft::{EntryPayload, RaftLogReader};
 
 use crate::{
@@ -24,6 +24,10 @@ const SECONDARY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/fo
 /// after it creates and deletes `team-b`. Each namespace got a policy, a role, a token, an intention, a binding rule
 /// and a leaf.
 const FORMAT_2: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-2.tar.gz");
+
+/// A server of commit d40470c9, stopped cleanly. Its snapshot ends at entry 99. The snapshot and the log after it each
+/// hold a login, a restore, a rotation, a banned root key, annotations and an intention with a federated source.
+const FORMAT_3: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-3.tar.gz");
 
 fn unpacked(archive: &str) -> tempfile::TempDir {
     let place = tempfile::tempdir().unwrap();
@@ -48,7 +52,7 @@ async fn replay(data: &Path) -> (State, u64) {
     for entry in log.try_get_log_entries(from..).await.unwrap() {
         last = entry.log_id.index;
         if let EntryPayload::Normal(commands) = entry.payload {
-            state.apply(last, &stored::decode::<Entry>(Kind::Commands, &commands.0).unwrap());
+            state.apply(last, &stored::decode_entry(&commands.0).unwrap().0);
         }
     }
     (state, last)
@@ -77,6 +81,22 @@ async fn a_directory_of_format_2_opens_whole() {
     let bound: Vec<&str> = state.logins().rules().map(|rule| rule.name.as_str()).collect();
     assert_eq!(bound, ["team-a/web", "team-b/web"], "replaying level 2 must not apply the cleanup of level 3");
     assert_eq!((state.acl().policies().count(), state.jwt_keys().count()), (101, 1));
+}
+
+/// The digest covers every record, so a change to what `apply` does at level 3 fails this test.
+#[tokio::test]
+async fn a_directory_of_format_3_opens_whole() {
+    let directory = unpacked(FORMAT_3);
+    let (state, last) = replay(&directory.path().join("data")).await;
+    assert_eq!((state.feature_level().0, last), (3, 143));
+    assert_eq!(
+        state.issuances().head().to_string(),
+        "f985842a8a4f08e46574f0df0eadcf2fdbd125197c58e6a9e148092510bb8052"
+    );
+    assert_eq!(
+        state_digest(&state).unwrap().to_string(),
+        "563729c07f4e3d1e2cc32105084de2eb9c19255d396001293c6878b4278e4291"
+    );
 }
 
 #[tokio::test]

@@ -8,8 +8,7 @@ use carrack_tests::{
     server::{Server, Start},
     wait,
 };
-use flate2::read::GzDecoder;
-use serde_json::{Value, json};
+use serde_json::json;
 use tempfile::TempDir;
 
 use super::{
@@ -220,32 +219,4 @@ fn after_a_leak_of_the_recovery_key_an_old_backup_cannot_take_over() {
     reattach(&mut secondary, "dc2", &primary);
     wait_for_token(&secondary, &put(&primary, "/v1/acl/token", &json!({})), true);
     assert!(!roots(&primary).contains(&old_root));
-}
-
-/// The fixture contains a backup from feature level 3, with its recovery key and management token. Never regenerate it.
-#[test]
-fn a_backup_from_feature_level_3_is_recovered_completely() {
-    let operator = Operator::new();
-    let fixture = fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/stored/backup-3.tar.gz")).expect("the fixture");
-    tar::Archive::new(GzDecoder::new(&fixture[..])).unpack(operator.directory()).expect("an archive");
-    let read = |name| fs::read_to_string(operator.path(name)).expect("the fixture has this file");
-    let mut server = Server::new("new", operator.directory());
-    server.recover_command(&operator.path("dc1.snap"), &operator.path("recovery.key")).run().expect_output();
-    server.start(Start::Again);
-    server.wait_until_ready();
-
-    let client = server.client().with_token(read("token").trim());
-    let expected: Value = serde_json::from_str(&read("responses.json")).expect("JSON");
-    for (path, records) in expected.as_object().expect("the lists, by route") {
-        let found = client.read(path).expect("a list");
-        let [found, records] = [&found, records].map(|list| list.as_array().expect("a list"));
-        assert!(!records.is_empty() && found.len() == records.len(), "{path}: {found:?}");
-        for (found, record) in found.iter().zip(records) {
-            // A later release may add fields.
-            record.as_object().expect("a record").iter().for_each(|(name, value)| assert_eq!(found[name], *value));
-        }
-    }
-    let bundle = client.send("GET", "/v1/connect/ca/roots?pem=true", None).expect("the roots").body;
-    assert_eq!(bundle.trim(), read("roots.pem").trim());
-    new_leaf(&client, "web");
 }
