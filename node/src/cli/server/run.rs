@@ -142,6 +142,8 @@ pub(in crate::cli) fn agent(
         let ports = AgentPorts::for_host();
         systemd::start_watchdog();
         let agent = Agent::start(options, ports.clone()).await?;
+        // The agent already serves its API, so a SIGTERM must now stop it cleanly.
+        let ends = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
         if let Some(address) = loaded.config.metrics {
             agent.serve_metrics(address, &ports).await?;
         }
@@ -150,7 +152,6 @@ pub(in crate::cli) fn agent(
         if let Some(socket) = loaded.config.socket.clone() {
             agent.serve_socket(socket, &ports)?;
         }
-        let ends = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
         let (identity, http) = (agent.identity(), loaded.config.http);
         let text = format!(
             "agent of {} in datacenter {}, trust domain {}\nHTTP API on http://{http}\n{}",
