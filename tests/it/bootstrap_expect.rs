@@ -177,7 +177,12 @@ fn a_replaced_disabled_or_compromised_secret_admits_no_server() {
     expect_problem(&site.servers[0], TOKEN, "newer join secret");
 
     site.write("secret", "the third secret has at least 32 characters");
-    site.servers[0].carrack(TOKEN, &["ca", "revoke", "--server", "c"]).expect_output();
+    // The command fails if the removal takes longer than 15 s. It is idempotent.
+    let revoked = wait::until("the removal of the server", || {
+        let ended = site.servers[0].carrack(TOKEN, &["ca", "revoke", "--server", "c"]);
+        wait::holds(!ended.errors.contains("is not removed yet"), || ended.errors.clone()).map(|()| ended)
+    });
+    revoked.expect_output();
     expect_problem(&site.servers[0], TOKEN, "a compromised server could read it");
     site.lose_disk(2);
     site.start_all();

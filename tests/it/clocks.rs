@@ -166,6 +166,8 @@ async fn a_cluster_that_slept_past_its_root_says_so_and_a_rotation_repairs_it() 
     datacenter.leader().await?;
     let server = datacenter.places[0].running();
     let token = token(server, 11, Duration::from_secs(600)).await?;
+    // The server restarts with the old cluster time and activates its issuer. A background task deactivates it later.
+    until("the expired issuer is deactivated", || server.context().issuance_service.issuer().is_none()).await?;
     let refused = issue(server, &token).await.err().map(|error| error.to_string());
     assert!(
         refused.as_ref().is_some_and(|text| text.contains("which has expired: replace it with `carrack ca rotate`")),
@@ -209,6 +211,8 @@ async fn a_cluster_that_slept_past_every_server_certificate_comes_up_renews_them
     assert!(accepted > 0, "an expired certificate that is accepted by its recorded key raises an alarm");
     let token = token(datacenter.places[0].running(), 9, Duration::from_secs(600)).await?;
     for place in &datacenter.places {
+        // The wait for the renewals may have taken longer than `TOLERANCE`.
+        let now = SystemClock.now().plus(Duration::from_secs(40 * 86_400));
         assert_dated(&issue(place.running(), &token).await?, now);
     }
     Ok(())

@@ -143,6 +143,8 @@ fn a_secondary_lives_through_an_outage_of_the_primary_and_catches_up() {
     primary.servers.iter_mut().for_each(Server::resume);
     let accessor = doomed["AccessorID"].as_str().expect("an accessor");
     primary.wait_until_all_issue();
+    // The pause causes an election. A new certificate shows that the primary commits writes again.
+    primary.time_until_issuing("resumed");
     let client = primary.any().client().with_token(&primary.token);
     let deleted = wait::until("the deletion", || client.send("DELETE", &format!("/v1/acl/token/{accessor}"), None));
     assert_eq!(deleted.status, 200, "{}", deleted.body);
@@ -204,6 +206,8 @@ fn an_issuer_is_signed_although_the_primarys_leader_is_killed_meanwhile() {
         secondary.wait_until_all_issue();
         primary.server(&leader).start(Start::Again);
         primary.server(&leader).wait_until_ready();
+        // The next reads are stale, and a restarted server can be ready before it has caught up.
+        primary.wait_until_caught_up();
     }
     let federation = wait::until("the datacenters", || federation(primary.any(), &primary.token));
     let dc2 = &federation["Datacenters"][0];

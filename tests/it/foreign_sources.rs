@@ -44,7 +44,10 @@ impl Federation {
         agent.flags = vec!["--listen-socket".into(), socket.display().to_string()];
         agent.start(Some(&ours.agent_token("n1")));
         agent.wait_until_ready();
-        let channel = runtime().block_on(socket::connect(&socket)).expect("the agent listens");
+        // The agent binds its socket after it starts its HTTP listener.
+        let channel = wait::until("the agent's socket", || {
+            runtime().block_on(socket::connect(&socket)).map_err(|error| format!("{error:?}"))
+        });
         Self { ours, partner, agent, channel, directory }
     }
 

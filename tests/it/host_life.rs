@@ -77,7 +77,7 @@ fn a_second_host_with_the_name_of_another_is_named_as_the_cause() {
         wait::holds(answer.status == 503 && answer.body.contains(named), || answer.body.clone())
     });
     let is_error = |line: &str| line.contains("ERROR") && line.contains(named);
-    assert!(first.log().lines().any(is_error), "{}", first.log());
+    wait::until("the error to be logged", || wait::holds(first.log().lines().any(is_error), || first.log()));
     let server = cluster.any().log();
     assert!(server.contains("an agent has joined under the name of a running agent"), "{}", cluster.any().log_tail());
 }

@@ -112,6 +112,11 @@ async fn issuers_that_end_without_the_primary_are_told_of_refused_clearly_and_re
     until("it issues again", || issues(&secondary)).await?;
     let leaf = send(&client, "GET", "/v1/agent/connect/ca/leaf/other").await?;
     assert_eq!(leaf.status, 200, "{}", leaf.body);
+    let context = secondary.places[0].running().context();
+    until("the issuer request is no longer reported as failed", || {
+        context.secondary.borrow().as_ref().is_some_and(|known| known.unsigned.is_empty())
+    })
+    .await?;
     let status = send(&client, "GET", "/v1/carrack/status").await?.json();
     assert_eq!(status["Secondary"]["UnsignedIssuers"], Value::Array(Vec::new()), "{status}");
     Ok(())

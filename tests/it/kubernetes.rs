@@ -155,7 +155,8 @@ fn each_refusal_says_which_token_is_meant_or_what_kubernetes_does() {
         assert_refused(&put(&reviewer, &config), status, words);
     }
 
-    let settings = json!({ "Timeout": "2s", "BoundAudiences": ["carrack"] });
+    // The timeout must cover four attempts on a busy machine. The pauses between them take up to a second.
+    let settings = json!({ "Timeout": "5s", "BoundAudiences": ["carrack"] });
     let made = put(&reviewer, &settings);
     assert_eq!((made.status, &made.json()["Warning"]), (200, &Value::Null), "{}", made.body);
     let rule = json!({ "AuthMethod": "k8s", "BindType": "service", "BindName": "${serviceaccount.name}" });

@@ -64,6 +64,10 @@ fn no_secret_is_anywhere_but_in_its_key_file_and_the_answer_that_made_it() {
         add_keys(&server.data_directory(), &mut needles);
         server.start(Start::Again);
     }
+    // A restarted server lists its issuer before a leader is elected.
+    for server in &mut cluster.servers {
+        server.wait_until_ready();
+    }
     cluster.wait_until_all_issue();
     assert_the_configuration_has_no_key(&cluster);
     for server in &cluster.servers {

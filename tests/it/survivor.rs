@@ -3,8 +3,22 @@
 
 use std::fs;
 
-use carrack_tests::{cluster::Cluster, ports::free_address, server::Start, wait};
+use carrack_tests::{
+    cluster::Cluster,
+    ports::free_address,
+    server::{Server, Start},
+    wait,
+};
 use serde_json::Value;
+
+/// Waits until a server serves its Raft and gRPC ports. `/livez` succeeds before these ports are bound.
+#[track_caller]
+fn wait_until_listening(server: &Server) {
+    wait::until(&format!("{} to listen", server.name), || {
+        let ready = server.client().send("GET", "/readyz", None)?;
+        wait::holds(!ready.body.contains("this server is starting"), || ready.body.clone())
+    });
+}
 
 #[test]
 fn the_last_data_directory_goes_on_alone_once_and_new_servers_join_it() {
@@ -20,7 +34,7 @@ fn the_last_data_directory_goes_on_alone_once_and_new_servers_join_it() {
 
     // Somebody was mistaken: one of the others is there after all.
     cluster.server("b").start(Start::Again);
-    wait::until("b to listen", || cluster.server("b").client().send("GET", "/livez", None).map(drop));
+    wait_until_listening(cluster.server("b"));
     cluster.server("c").start(Start::Again);
     assert!(!cluster.server("c").wait_for_end().success());
     let log = cluster.server("c").log();
@@ -61,7 +75,7 @@ fn a_server_does_not_go_on_alone_while_another_one_answers_at_a_new_address() {
     let moved = cluster.server("a");
     (moved.raft, moved.grpc) = (free_address(), free_address());
     moved.start(Start::Again);
-    wait::until("a to listen", || moved.client().send("GET", "/livez", None).map(drop));
+    wait_until_listening(moved);
     let address = moved.grpc.to_string();
     let last = cluster.server("b");
     fs::write(last.data_directory().join("go-on-alone"), "").expect("a file can be written");

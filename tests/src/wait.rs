@@ -6,8 +6,15 @@ use std::time::{Duration, Instant};
 /// How long a condition may take that a healthy cluster meets in about a second, on a machine that does other things
 /// too. It is twice the minute for which a rotation waits for agents that a restarted server does not know.
 pub const PATIENCE: Duration = Duration::from_secs(120);
-/// Between two looks.
-const PAUSE: Duration = Duration::from_millis(20);
+/// The limits of the pause between two attempts.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// Returns the pause before the next attempt, after waiting for `elapsed`. It grows with the wait, because polling an
+/// unoptimized server every 20 ms takes a third of a core away from the other tests.
+fn pause_after(elapsed: Duration) -> Duration {
+    (elapsed / 4).clamp(PAUSE_MIN, PAUSE_MAX)
+}
 
 /// Waits until `look` finds something.
 ///
@@ -31,7 +38,7 @@ pub fn until_within<T>(what: &str, patience: Duration, mut look: impl FnMut() ->
             Err(reason) if start.elapsed() >= patience => {
                 panic!("waited {patience:?} for {what}; at last: {reason}")
             }
-            Err(_) => std::thread::sleep(PAUSE),
+            Err(_) => std::thread::sleep(pause_after(start.elapsed())),
         }
     }
 }

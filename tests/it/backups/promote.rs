@@ -101,7 +101,12 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
     reattach(&mut old, "dc1", &promoted);
     wait_for_token(&old, &created, true);
     new_leaf(&client(&old), "new");
-    assert_eq!(roots(&old)[0], roots(&promoted)[0]);
+    // A secondary replicates the new root first, and activates it once its servers have issuers under it.
+    let active = roots(&promoted).remove(0);
+    wait::until("dc1 to activate the new root", || {
+        let found = roots(&old);
+        wait::holds(found[0] == active, || format!("{found:?}"))
+    });
 }
 
 #[test]

@@ -146,7 +146,12 @@ fn a_recovered_secondary_follows_its_primary_again() {
     recover(&mut secondary, &operator, &backup, "new");
     wait_for_token(&secondary, &local, true);
     wait_for_token(&secondary, &put(&primary, "/v1/acl/token", &json!({})), true);
-    assert_eq!(roots(&secondary)[0], roots(&primary)[0]);
+    // Roots replicate independently of tokens, and a secondary activates a root only once it has issuers under it.
+    let active = roots(&primary).remove(0);
+    wait::until("the secondary to activate the new root", || {
+        let found = roots(&secondary);
+        wait::holds(found[0] == active, || format!("{found:?}"))
+    });
     new_leaf(&client(&secondary), "web");
 }
 

@@ -58,7 +58,9 @@ fn an_upstream_under_a_revoked_issuer_is_disconnected() {
     assert_reset(&mut open);
     api.wait_for_log(&format!("the issuing CA with key ID {issuer} is revoked"));
     greet(to_stolen).expect_err("the issuer is revoked");
-    host.cluster.wait_until_all_issue();
+    // The status still lists the revoked issuer, so only a certificate shows that the next issuer is active.
+    let client = host.cluster.any().client().with_token(&host.cluster.token);
+    wait::until("a certificate from the next issuer", || client.read("/v1/agent/connect/ca/leaf/web"));
     host.credential("web").serve_at(new, "new");
     greet(to_new).expect("the next issuer is valid");
 }
