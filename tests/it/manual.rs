@@ -41,13 +41,11 @@ impl Terminal {
         let programs = directory.path().join("programs");
         fs::create_dir(&programs).expect("a directory can be made");
         std::os::unix::fs::symlink(binary::carrack(), programs.join("carrack")).expect("a link can be made");
-        // `cargo run --release -- ...` is the binary under test; `dev` gets free ports, and fewer servers in an
-        // unoptimized build.
+        // `cargo run --features quick-start -- ...` runs the binary under test, and `dev` gets free ports.
         let offset = free_offset(&dev_ports());
-        let servers = if binary::is_prebuilt() { "" } else { "--servers 1" };
         let cargo = format!(
-            "set -e\n[ \"$1 $2 $3\" = 'run --release --' ]\nshift 3\n\
-             [ \"$1\" != dev ] || set -- \"$@\" {servers} --port-offset {offset}\nexec carrack \"$@\""
+            "set -e\n[ \"$1 $2 $3 $4\" = 'run --features quick-start --' ]\nshift 4\n\
+             [ \"$1\" != dev ] || set -- \"$@\" --port-offset {offset}\nexec carrack \"$@\""
         );
         script::write(&programs.join("cargo"), &cargo);
         Self { directory }

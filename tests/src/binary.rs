@@ -6,7 +6,7 @@ use std::{
     sync::OnceLock,
 };
 
-/// Names the binary for the black-box tests. CI sets it to the release build.
+/// Names the binary for the black-box tests. `.ci/full` sets it to the release build.
 const TEST_BINARY: &str = "CARRACK_TEST_BINARY";
 /// Names the binary for the benchmarks, to compare two builds on one machine.
 const BENCH_BINARY: &str = "CARRACK_BENCH_BINARY";
@@ -19,11 +19,6 @@ const BENCH_BINARY: &str = "CARRACK_BENCH_BINARY";
 pub fn carrack() -> &'static Path {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     BUILT.get_or_init(build)
-}
-
-/// Whether the tests run a binary that was built beforehand, which is assumed to be optimized.
-pub fn is_prebuilt() -> bool {
-    std::env::var_os(TEST_BINARY).is_some()
 }
 
 /// The directory that cargo builds into.

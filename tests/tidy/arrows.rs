@@ -30,7 +30,8 @@ const KEY_HOLDERS: [&str; 2] = ["carrack-aws-pca", "carrack-pkcs11"];
 /// What replaces the C library's clock: the simulator alone links it.
 const STILL_CLOCK: &str = "carrack-still-clock";
 
-/// Unifies the features of dependencies in test builds. It may only be a dev-dependency.
+/// Unifies the features of dependencies in test builds. It is a dev-dependency, except behind the binary's
+/// `quick-start` feature.
 const WORKSPACE_HACK: &str = "carrack-workspace-hack";
 
 /// What `authority` may use: nothing with a clock, randomness, IO or an async runtime, and no parser but that of
@@ -101,7 +102,7 @@ fn violation(arrow: &Arrow) -> Option<String> {
     let is_ours = to == "carrack" || to.starts_with("carrack-");
     let is_allowed = match to {
         STILL_CLOCK => arrow.from == "carrack-simulation",
-        WORKSPACE_HACK => arrow.to.ends_with(" (dev)"),
+        WORKSPACE_HACK => arrow.to.ends_with(" (dev)") || arrow.from == "carrack",
         _ if KEY_HOLDERS.contains(&to) => arrow.from == "carrack-integrations",
         _ => layer_of(to).is_some_and(|to| to < from),
     };

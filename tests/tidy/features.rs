@@ -1,5 +1,5 @@
-//! Checks the features of dependencies. All test builds must use one set, or cargo builds a crate and its dependents
-//! twice. The release binary must have no feature that is meant for tests.
+//! Checks the features of dependencies. The README's quick start and all test builds must use one set, or cargo builds
+//! a crate and its dependents twice. The release binary must have no feature that is meant for tests.
 
 use std::{collections::BTreeSet, process::Command};
 
@@ -22,14 +22,18 @@ const TESTED_ALONE: [&str; 13] = [
     "carrack-authority",
 ];
 
-/// Dependencies that the tests of one package build with other features than the tests of the workspace.
+/// Dependencies that the quick start or the tests of one package build with other features than the tests of the workspace.
 pub(crate) fn built_twice() -> Vec<String> {
     let workspace = features(&["--workspace", "--edges", "normal,build,dev"]);
     let alone = TESTED_ALONE.iter().flat_map(|package| {
         other_sets(package, &features(&["--package", package, "--edges", "normal,build,dev"]), &workspace)
     });
     let with_all = features(&["--workspace", "--all-features", "--edges", "normal,build,dev"]);
-    alone.chain(other_sets("without --all-features, the workspace", &workspace, &with_all)).collect()
+    let quick_start = features(&["--package", "carrack", "--features", "quick-start", "--edges", "normal,build"]);
+    alone
+        .chain(other_sets("the quick start", &quick_start, &workspace))
+        .chain(other_sets("without --all-features, the workspace", &workspace, &with_all))
+        .collect()
 }
 
 /// The dependencies of the release binary, as `name version|features`.
