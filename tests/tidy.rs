@@ -12,13 +12,14 @@ mod tidy {
     pub(crate) mod readers;
     pub(crate) mod scan;
     pub(crate) mod stored;
+    pub(crate) mod tiers;
 }
 
 // Shared as a file, because linking the simulator would replace this process's clock.
 #[path = "../simulation/src/cli/mutants/catalog.rs"]
 mod mutants;
 
-use tidy::{advisories, arrows, attributes, features, files, links, names, readers, stored};
+use tidy::{advisories, arrows, attributes, features, files, links, names, readers, stored, tiers};
 
 #[track_caller]
 fn expect_none(violations: &[String]) {
@@ -103,9 +104,24 @@ fn no_banned_names() {
 }
 
 #[test]
-fn no_ignored_tests_no_unfinished_code_and_no_unexplained_exceptions() {
+fn no_unfinished_code_and_no_unexplained_exceptions() {
     let sources = files::rust_sources();
     expect_none(&sources.iter().flat_map(|(path, text)| attributes::violations(path, text)).collect::<Vec<_>>());
+}
+
+#[test]
+fn every_test_is_in_a_tier() {
+    let read = |path| std::fs::read_to_string(files::root().join(path)).expect("the file exists");
+    let (run, full) = (read(".ci/run"), read(".ci/full"));
+    let (packages, sources) = (tiers::packages(), files::rust_sources());
+    let violations = [
+        tiers::missing_commands(&run, &full),
+        tiers::unlisted_stages(&full, &read(".github/workflows/full.yml")),
+        sources.iter().flat_map(|(path, text)| tiers::wrongly_ignored(path, text)).collect(),
+        tiers::untested_features(&tiers::declared_features(&packages), &(run + &full), &read(".cargo/config.toml")),
+        tiers::undeclared_files(&tiers::target_roots(&packages), &sources),
+    ];
+    expect_none(&violations.concat());
 }
 
 #[test]

@@ -234,9 +234,19 @@ fn check_indexes_grow(lost: &Datacenter, recovered: &Datacenter) -> Result<(), V
 mod tests {
     use super::*;
 
+    fn check_seeds(seeds: std::ops::RangeInclusive<u64>) {
+        let failed = Vec::from_iter(seeds.filter_map(|seed| Some((seed, run(Seed(seed)).err()?))));
+        assert!(failed.is_empty(), "{failed:#?}");
+    }
+
     #[test]
     fn the_invariants_hold_for_the_first_seeds() {
-        let failed = Vec::from_iter((1..=300).filter_map(|seed| Some((seed, run(Seed(seed)).err()?))));
-        assert!(failed.is_empty(), "{failed:#?}");
+        check_seeds(1..=50);
+    }
+
+    #[test]
+    #[ignore = "run by .ci/full slow"]
+    fn the_invariants_hold_for_more_seeds() {
+        check_seeds(51..=300);
     }
 }

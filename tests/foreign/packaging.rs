@@ -22,11 +22,13 @@ fn run(script: &str, namespaces: &[&str], programs: &[(&str, &str)]) {
 }
 
 #[test]
+#[ignore = "run by .ci/full packaging"]
 fn the_debian_package_and_the_tarball_install_and_issue_a_certificate() {
     run("test_packages.py", &[], &[]);
 }
 
 #[test]
+#[ignore = "run by .ci/full packaging"]
 fn the_helm_charts_pods_form_a_datacenter_and_survive_lost_volumes() {
     let programs = [
         ("helm", "kubernetes-helm=4.2.0"),
@@ -38,6 +40,7 @@ fn the_helm_charts_pods_form_a_datacenter_and_survive_lost_volumes() {
 }
 
 #[test]
+#[ignore = "run by .ci/full packaging"]
 fn the_compose_files_services_form_two_datacenters() {
     run("test_compose.py", &["--net"], &[("docker-compose", "docker-compose=5.5.1")]);
 }

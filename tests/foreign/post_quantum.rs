@@ -165,6 +165,7 @@ fn leaf_get_warns_when_it_replaces_an_ml_dsa_key_with_a_classical_one() {
 }
 
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn an_outdated_agent_in_any_datacenter_stops_the_rotation() {
     let program = released::LEVEL_2.carrack();
     let (directory, wan) = (tempfile::tempdir().unwrap(), Wan::new(Duration::from_millis(1)));

@@ -21,6 +21,7 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const PIN: &str = "471100";
 
 #[test]
+#[ignore = "run by .ci/full providers"]
 fn the_root_moves_between_all_providers_and_no_handshake_fails() {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     let (hsm, module) = (Hsm::new(directory.path()), softhsm());
@@ -198,6 +199,7 @@ fn openbao() -> PathBuf {
 
 /// A ceremony: the request leaves the servers, the company's CA signs it, the certificate comes back.
 #[test]
+#[ignore = "run by .ci/full providers"]
 fn a_company_signs_a_root_whose_key_is_in_no_file() {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     let path = |name: &str| directory.path().join(name).display().to_string();

@@ -27,16 +27,19 @@ const ANSWERS: [&str; 6] = [
 ];
 
 #[test]
+#[ignore = "run by .ci/full upgrade"]
 fn level_3_servers_are_upgraded_under_load_and_can_be_downgraded_until_the_level_is_raised() {
     upgrade_under_load(released::LEVEL_3);
 }
 
 #[test]
+#[ignore = "run by .ci/full upgrade"]
 fn level_2_servers_are_upgraded_under_load_and_can_be_downgraded_until_the_level_is_raised() {
     upgrade_under_load(released::LEVEL_2);
 }
 
 #[test]
+#[ignore = "run by .ci/full upgrade"]
 fn leadership_and_snapshots_pass_between_releases_in_both_directions() {
     let released = &*released::LEVEL_3.carrack();
     let mut cluster = Cluster::form_of(released, 3);

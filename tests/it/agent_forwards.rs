@@ -45,10 +45,27 @@ fn an_agent_has_its_servers_answer_what_it_does_not_know() {
     let bootstrap = send(&agent.client(), "PUT", "/v1/acl/bootstrap", None, 403);
     assert!(bootstrap.to_string().contains("on the machine of a server"), "{bootstrap}");
 
-    // The command line too, and it waits longer than a plain request of the servers' port may take.
     let address = format!("http://{}", agent.http);
     let status = Carrack::new(["status", "--http-addr", &address]).env("CARRACK_TOKEN", &cluster.token).run();
     assert!(status.expect_output().contains("dc1"));
+
+    cluster.server("a").kill();
+    wait::until("the agent to say that it reaches no server", || {
+        let answer = client.send("GET", "/v1/acl/policies", None)?;
+        let is_told = answer.status == 503 && answer.header("x-carrack-error-reason") == Some("no_server_reachable");
+        wait::holds(is_told, || format!("{} {}", answer.status, answer.body))
+    });
+}
+
+/// The gRPC port times out an ordinary request after 60 s.
+#[test]
+#[ignore = "run by .ci/full slow"]
+fn a_forwarded_blocking_query_may_wait_longer_than_the_request_timeout() {
+    let cluster = Cluster::form(1);
+    let directory = TempDir::new().expect("a temporary directory");
+    let agent = agent(&cluster, "n1", &directory);
+    let client = agent.client().with_token(&cluster.token);
+    wait::until("the agent to reach its server", || client.read("/v1/acl/policies"));
     let read = client.send("GET", "/v1/acl/policies", None).expect("an answer comes");
     let index = read.header("x-consul-index").expect("it has an index").to_owned();
     let asked = Instant::now();
@@ -57,13 +74,6 @@ fn an_agent_has_its_servers_answer_what_it_does_not_know() {
     assert_eq!(status, 200, "{waited}");
     assert!(waited.to_lowercase().contains(&format!("x-consul-index: {index}\r\n")), "{waited}");
     assert!(asked.elapsed().as_secs() >= 62, "nothing has changed");
-
-    cluster.server("a").kill();
-    wait::until("the agent to say that it reaches no server", || {
-        let answer = client.send("GET", "/v1/acl/policies", None)?;
-        let is_told = answer.status == 503 && answer.header("x-carrack-error-reason") == Some("no_server_reachable");
-        wait::holds(is_told, || format!("{} {}", answer.status, answer.body))
-    });
 }
 
 #[test]

@@ -4,15 +4,24 @@ use std::time::Duration;
 
 use carrack_tests::{cluster::Cluster, issuance::IssuanceLog, load::Load, server::Start, wait};
 
-const KILLS: usize = 20;
 const CLIENTS: usize = 8;
 
 #[test]
+fn a_leader_that_is_killed_three_times_under_load_loses_no_certificate_and_doubles_none() {
+    kill_leaders_under_load(3);
+}
+
+#[test]
+#[ignore = "run by .ci/full slow"]
 fn a_leader_that_is_killed_twenty_times_under_load_loses_no_certificate_and_doubles_none() {
+    kill_leaders_under_load(20);
+}
+
+fn kill_leaders_under_load(kills: usize) {
     let mut cluster = Cluster::form(3);
     let load = Load::start(&cluster, CLIENTS);
     load.wait_for_one_after(wait::now());
-    let mut gaps: Vec<Duration> = (0..KILLS).map(|_| kill_and_restart_the_leader(&mut cluster, &load)).collect();
+    let mut gaps: Vec<Duration> = (0..kills).map(|_| kill_and_restart_the_leader(&mut cluster, &load)).collect();
     let received = load.stop();
     let logs = cluster.issuance_logs();
     for (log, server) in logs.iter().zip(&cluster.servers) {
@@ -42,6 +51,6 @@ fn kill_and_restart_the_leader(cluster: &mut Cluster, load: &Load) -> Duration {
 #[expect(clippy::print_stdout, reason = "what was measured belongs to the test's output")]
 fn tell(received: &usize, log: &IssuanceLog, gaps: &[Duration]) {
     let (median, longest) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
-    println!("{received} certificates received, {} recorded, {KILLS} leaders killed", log.length);
+    println!("{received} certificates received, {} recorded, {} leaders killed", log.length, gaps.len());
     println!("from a kill to the next certificate: median {median:.1?}, longest {longest:.1?}");
 }

@@ -33,6 +33,17 @@ impl Canary {
 /// CVE-2022-38149 (Consul Template): an error repeated the secret that it was about.
 #[test]
 fn no_message_repeats_a_secret_that_was_given_in_the_place_of_something_else() {
+    misplace_secrets(1);
+}
+
+#[test]
+#[ignore = "run by .ci/full slow"]
+fn no_message_repeats_any_kind_of_misplaced_secret() {
+    misplace_secrets(usize::MAX);
+}
+
+/// Passes up to `kinds_per_argument` kinds of secret to each argument. Successive arguments start with different kinds.
+fn misplace_secrets(kinds_per_argument: usize) {
     let cluster = Cluster::form_with(1, &["--log-level", LOGGED]);
     let server = cluster.any();
     let leaf = server.client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web");
@@ -51,7 +62,7 @@ fn no_message_repeats_a_secret_that_was_given_in_the_place_of_something_else() {
     let mut asked = 0;
     for (path, arguments) in inputs(&Cli::command()) {
         for argument in &arguments {
-            for secret in &secrets {
+            for secret in secrets.iter().cycle().skip(asked).take(kinds_per_argument.min(secrets.len())) {
                 if path == ["server"] && argument.get_id() == "join" && secret.text == join {
                     // There it is in its place, and a server would join and run on.
                     continue;

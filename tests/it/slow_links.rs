@@ -31,6 +31,7 @@ fn servers_join_issue_and_fail_over_with_a_round_trip_of_200_ms() {
 }
 
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn status_reports_latency_without_a_leader_and_its_advice_works() {
     let links = Wan::new(Duration::ZERO);
     let mut cluster = Cluster::form_over(2, &links);

@@ -1,9 +1,8 @@
-//! No test is skipped, nothing is left for later, and each exception from a lint carries its reason and ends with its
-//! cause.
+//! Nothing is left for later, and each exception from a lint carries its reason and ends with its cause.
 
 use super::scan::{Token, tokens};
 
-/// Skipped tests, unfinished code, debug assertions, `allow` and `expect` without a reason in a source text.
+/// Unfinished code, debug assertions, `allow` and `expect` without a reason in a source text.
 pub(crate) fn violations(path: &str, source: &str) -> Vec<String> {
     let tokens = tokens(source);
     let mut violations = Vec::new();
@@ -29,9 +28,6 @@ fn complaint(tokens: &[Token<'_>]) -> Option<&'static str> {
 fn attribute_complaint(tokens: &[Token<'_>]) -> Option<&'static str> {
     let attribute = attribute(tokens);
     let opens = |word: &str| attribute.windows(2).any(|pair| pair == [word, "("]);
-    if attribute.contains(&"ignore") {
-        return Some("no test is ignored: repair it or delete it");
-    }
     if opens("allow") {
         return Some("use `#[expect(lint, reason = \"...\")]` instead of `allow`: it ends with its cause");
     }
@@ -69,9 +65,6 @@ mod tests {
     #[test]
     fn each_kind_of_violation_is_seen() {
         for source in [
-            "#[ignore] #[test] fn a() {}",
-            "#[ignore = \"slow\"] fn a() {}",
-            "#[cfg_attr(feature = \"a\", ignore)] fn a() {}",
             "fn a() { todo!() }",
             "fn a() { unimplemented!(\"b\") }",
             "fn a() { debug_assert_eq!(b, c) }",
@@ -88,7 +81,7 @@ mod tests {
     fn explained_exceptions_and_mentions_pass() {
         for source in [
             "#[expect(clippy::print_stdout, reason = \"the output of the command\")] fn a() {}",
-            "// #[ignore] and todo!()",
+            "// todo!()",
             "const A: &str = \"#[allow(a)]\";",
             "fn a() { b.expect(\"why it cannot happen\") }",
             "#[derive(Debug)] struct A { list: [u8; 3] }",

@@ -12,10 +12,11 @@ const LINES_MAX: usize = 600;
 const HEAD_LINES_MAX: usize = 6;
 
 /// What may stand at the top of the repository.
-const ENTRIES: [&str; 20] = [
+const ENTRIES: [&str; 21] = [
     ".cargo",
     ".ci",
     ".clippy.toml",
+    ".github",
     ".gitignore",
     "Cargo.lock",
     "Cargo.toml",

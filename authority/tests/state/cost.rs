@@ -58,6 +58,7 @@ fn a_renewal_copies_few_of_the_records_that_a_snapshot_holds() {
 }
 
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn the_check_before_signing_refuses_the_same_request_as_the_state_machine() {
     let (mut state, template) = (issuing(), issuance(0, "web", START));
     raise(&mut state);

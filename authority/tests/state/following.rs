@@ -284,33 +284,48 @@ fn perform(op: Op, primary: &mut State, secondary: &mut State, local: &mut BTree
     }
 }
 
+fn check_catching_up(ops: Vec<Op>) -> Result<(), TestCaseError> {
+    let mut primary = issuing();
+    admit_dc2(&mut primary);
+    let (mut secondary, mut local) = (secondary(), BTreeSet::new());
+    for op in ops {
+        perform(op, &mut primary, &mut secondary, &mut local);
+    }
+    follow_all(&primary, &mut secondary);
+    expect_equal(&primary, &secondary);
+    for accessor in &local {
+        let is_here = secondary.acl().token(*accessor, START).is_some_and(|token| token.is_local);
+        prop_assert!(is_here, "the local token {accessor} is gone");
+    }
+    let records: Vec<StateRecord> = secondary.to_records().collect();
+    let again = State::from_records(records.clone()).unwrap();
+    prop_assert_eq!(records, again.to_records().collect::<Vec<_>>());
+    // Once no local one stands before them, all are here, although the primary says nothing more.
+    while !local.is_empty() {
+        delete_local(&mut secondary, &mut local, 0);
+    }
+    expect_equal(&primary, &secondary);
+    prop_assert_eq!(secondary.shadowed_tokens().count(), 0);
+    Ok(())
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+    #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
     fn whatever_happens_a_secondary_that_catches_up_has_what_the_primary_has(
         ops in proptest::collection::vec(op(), 0..60)
     ) {
-        let mut primary = issuing();
-        admit_dc2(&mut primary);
-        let (mut secondary, mut local) = (secondary(), BTreeSet::new());
-        for op in ops {
-            perform(op, &mut primary, &mut secondary, &mut local);
-        }
-        follow_all(&primary, &mut secondary);
-        expect_equal(&primary, &secondary);
-        for accessor in &local {
-            let is_here = secondary.acl().token(*accessor, START).is_some_and(|token| token.is_local);
-            prop_assert!(is_here, "the local token {accessor} is gone");
-        }
-        let records: Vec<StateRecord> = secondary.to_records().collect();
-        let again = State::from_records(records.clone()).unwrap();
-        prop_assert_eq!(records, again.to_records().collect::<Vec<_>>());
-        // Once no local one stands before them, all are here, although the primary says nothing more.
-        while !local.is_empty() {
-            delete_local(&mut secondary, &mut local, 0);
-        }
-        expect_equal(&primary, &secondary);
-        prop_assert_eq!(secondary.shadowed_tokens().count(), 0);
+        check_catching_up(ops)?;
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(256))]
+
+    #[test]
+    #[ignore = "run by .ci/full slow"]
+    fn a_secondary_catches_up_after_more_random_histories(ops in proptest::collection::vec(op(), 0..60)) {
+        check_catching_up(ops)?;
     }
 }

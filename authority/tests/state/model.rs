@@ -326,6 +326,7 @@ fn begun(how_far: u64) -> State {
 }
 
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn the_model_meets_every_outcome() {
     let mut marks: BTreeMap<&str, u32> = BTreeMap::new();
     for seed in 0..60 {

@@ -13,7 +13,6 @@ use super::{
 
 const ANONYMOUS: &str = "00000000-0000-0000-0000-000000000002";
 const GLOBAL_MANAGEMENT: &str = "00000000-0000-0000-0000-000000000001";
-const SEEDS: u64 = 4;
 const CALLS: usize = 1500;
 
 const RULES: [&str; 5] = [
@@ -156,13 +155,23 @@ fn random_call(random: &mut StdRng, route: &Route, ids: &KnownIds) -> (String, V
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_namespace_administrator_changes_nothing_outside_its_namespace() {
+    check_isolation(0..2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by .ci/full slow"]
+async fn a_namespace_administrator_is_isolated_with_more_seeds() {
+    check_isolation(2..4).await;
+}
+
+async fn check_isolation(seeds: std::ops::Range<u64>) {
     let writes: Vec<&Route> = ROUTES.iter().filter(|route| route.method != "GET").collect();
     let replicated: Vec<&Route> = writes
         .iter()
         .copied()
         .filter(|route| route.table.is_some() && !route.path.starts_with("/v1/carrack/"))
         .collect();
-    for seed in 0..SEEDS {
+    for seed in seeds {
         let (datacenter, mut random) = (Datacenter::begin().await, StdRng::seed_from_u64(seed));
         let administrator = team(&datacenter, "team-a").await;
         let (mut ids, mut secrets) = populate(&datacenter).await;

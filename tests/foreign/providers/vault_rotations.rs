@@ -13,11 +13,13 @@ use super::{PATIENCE, openbao, vault};
 const KEY_TYPES: [&str; 10] = ["rsa", "rsa", "ec", "ec", "ed25519", "ed25519", "rsa", "ed25519", "ec", "rsa"];
 
 #[test]
+#[ignore = "run by .ci/full providers"]
 fn rotations_in_vault() {
     run_scenarios(&vault());
 }
 
 #[test]
+#[ignore = "run by .ci/full providers"]
 fn rotations_in_openbao() {
     run_scenarios(&openbao());
 }

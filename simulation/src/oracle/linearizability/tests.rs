@@ -277,6 +277,7 @@ fn a_read_of_a_replaced_value_never_passes() {
 }
 
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn the_failure_of_a_long_history_is_found_before_the_limit() {
     for seed in [11, 23, 47, 59] {
         for has_compare_and_set in [false, true] {
