@@ -42,6 +42,8 @@ pub(super) struct LogTimeMonotonic {
 
 impl Invariant for LogTimeMonotonic {
     fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
+        // A single server can start with a wrong clock, become the leader and commit within one step.
+        self.stepped(scene);
         let (before, after) = (applied.before.now(), applied.after.now());
         let stamp = applied.before.clock().to_cluster_time(applied.commands.stamp);
         let clock: &SimulationClock = &scene.shared.clock;
