@@ -18,7 +18,7 @@ fn report(arguments: &[&str]) -> Value {
 fn the_same_seed_gives_the_same_trace_in_two_processes_and_another_seed_another() {
     // Seeds of small worlds, because the test build is not optimized.
     let [one, again, other] = std::thread::scope(|scope| {
-        ["7", "7", "10"].map(|seed| scope.spawn(move || report(&[seed]))).map(|run| run.join().unwrap())
+        ["7", "7", "260"].map(|seed| scope.spawn(move || report(&[seed]))).map(|run| run.join().unwrap())
     });
     assert_eq!(one["violations"], serde_json::json!([]));
     assert!(one["events"].as_u64() > Some(100), "{one}");

@@ -112,6 +112,7 @@ fn every_metric_in_the_dashboard_and_the_rules_is_in_the_generated_reference() {
 }
 
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn prometheus_fires_the_right_alert_for_each_failure() {
     let (directory, wan) = (tempfile::tempdir().expect("a directory"), Wan::new(Duration::ZERO));
     let mut primary = Cluster::form_primary(3, &wan);

@@ -4,6 +4,7 @@
 use carrack_tests::{cluster::Cluster, foreign::Python, openssl::expect_openssl};
 
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn ansible_writes_policies_roles_tokens_and_logins_twice_and_the_second_time_changes_nothing() {
     let python = Python::with_clients().expect("the clients can be installed");
     let cluster = Cluster::form(1);

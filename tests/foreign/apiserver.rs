@@ -24,6 +24,7 @@ subjects:
 ";
 
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn a_pod_logs_in_by_a_real_api_server_until_its_account_is_deleted() {
     let kubernetes = RealApiServer::start().expect("an API server starts");
     let kubectl = |arguments: &[&str]| kubernetes.kubectl(arguments).expect("kubectl ends well");

@@ -68,6 +68,7 @@ impl Story {
 }
 
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn below_the_reserve_nothing_new_is_taken_and_snapshots_and_deletions_go_on() {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     let mut story = Story::begin(directory.path(), &["--raft-snapshot-threshold", "100"]);

@@ -130,6 +130,7 @@ impl Host {
 }
 
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn the_workloads_of_a_host_notice_nothing_of_what_befalls_its_agent_and_its_servers() {
     let cluster = Cluster::form(3);
     let directory = TempDir::new().expect("a temporary directory");

@@ -122,6 +122,7 @@ fn advised_rbac(cluster: &mut Cluster) -> String {
 }
 
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn a_thousand_pods_get_certificates_through_a_leader_kill_and_a_rotation() {
     let kubernetes = RealApiServer::start_with(&[
         "--feature-gates=PodCertificateRequest=true,ClusterTrustBundle=true,ClusterTrustBundleProjection=true",

@@ -66,6 +66,7 @@ struct Story {
 }
 
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn five_rotations_under_500_workloads_with_the_leader_killed_in_each_phase_fail_no_handshake() {
     let python = Python::with_clients().expect("the clients can be installed");
     let directory = tempfile::tempdir().expect("a temporary directory can be made");

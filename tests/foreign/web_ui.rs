@@ -6,6 +6,7 @@ use carrack_tests::{agent::Agent, cluster::Cluster, foreign::Node, load::csr, wa
 use serde_json::json;
 
 #[test]
+#[ignore = "run by .ci/full slow"]
 fn an_operator_works_with_every_view_in_chromium() {
     let node = Node::with_clients().expect("the clients can be installed");
     let (directory, wan) = (tempfile::tempdir().expect("a directory"), Wan::new(Duration::ZERO));
