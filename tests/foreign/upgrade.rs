@@ -42,30 +42,29 @@ fn level_2_servers_are_upgraded_under_load_and_can_be_downgraded_until_the_level
 #[ignore = "run by .ci/full upgrade"]
 fn leadership_and_snapshots_pass_between_releases_in_both_directions() {
     let released = &*released::LEVEL_3.carrack();
-    let mut cluster = Cluster::form_of(released, 3);
-    for (server, program) in cluster.servers.iter_mut().zip([Some(released), None, None]) {
+    let mut cluster = Cluster::form_of(released, 2);
+    for (server, program) in cluster.servers.iter_mut().zip([Some(released), None]) {
         server.flags.extend(["--raft-snapshot-threshold", "100", "--raft-trailing-logs", "10"].map(str::to_owned));
         install(server, program);
     }
-    for (leader, lagging_program) in [("b", Some(released)), ("a", None), ("b", Some(released))] {
+    // Both servers purge the start of their logs meanwhile, so a new server needs a snapshot.
+    for _ in 0..300 {
+        write(&cluster, "/v1/acl/token", || json!({}));
+    }
+    for (leader, newcomer, program) in [("b", "c", Some(released)), ("a", "d", None), ("b", "e", Some(released))] {
         cluster.carrack(&["members", "transfer-leader", leader]).expect_output();
+        assert_eq!(cluster.leader(), leader);
         let transfers =
             |cluster: &mut Cluster| cluster.server(leader).log().matches("snapshot transfer completed").count();
         let before = transfers(&mut cluster);
-        // The leader purges its log in the background, so one round may leave the follower able to catch up from it.
+        // A new server runs the program that is set for the first one.
+        cluster.servers[0].program = program.map(Path::to_owned);
+        cluster.add(newcomer);
         wait::until(&format!("{leader} to send a snapshot"), || {
-            cluster.server("c").kill();
-            cluster.carrack(&["members", "transfer-leader", leader]).output_or_reason()?;
-            for _ in 0..150 {
-                write(&cluster, "/v1/acl/token", || json!({}));
-            }
-            let lagging = cluster.server("c");
-            lagging.program = lagging_program.map(Path::to_owned);
-            lagging.start(Start::Again);
-            lagging.wait_until_ready();
-            expect_equal(&cluster);
-            wait::holds(transfers(&mut cluster) > before, || "c caught up from the log".into())
+            wait::holds(transfers(&mut cluster) > before, || cluster.server(leader).log_tail())
         });
+        cluster.wait_until_all_issue();
+        expect_equal(&cluster);
     }
 }
 
