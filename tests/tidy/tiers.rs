@@ -123,7 +123,7 @@ pub(crate) fn undeclared_files(roots: &[String], sources: &[(String, String)]) -
         let Some(all) = unreached.remove(path.as_str()) else { continue };
         let stem = path.trim_end_matches(".rs");
         let parent = stem.rsplit_once('/').map_or("", |(parent, _)| parent);
-        // `tests/tidy.rs` is a root that declares its modules inside an inline module of its own name.
+        // `tests/tidy.rs` is a root that declares its modules inside an inline module with the same name.
         let is_root = roots.contains(&path) || stem.ends_with("/mod");
         let directories = if is_root { vec![parent, stem] } else { vec![stem] };
         for declaration in all.windows(3).filter(|it| it[0].text == "mod" && it[2].text == ";") {
