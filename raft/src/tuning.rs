@@ -89,7 +89,7 @@ impl Tuning {
             max_in_snapshot_log_to_keep: u64::MAX,
             max_payload_entries: 64,
             enable_pre_vote: Some(true),
-            // A restarted leader would otherwise campaign at once, without a pre-vote, and could depose its successor.
+            // A restarted leader would otherwise campaign immediately, without a pre-vote, and depose its successor.
             enable_leader_restore: Some(false),
             removed_leader_step_down: StepDownPolicy::After(millis(self.heartbeat)),
             // A leader without a quorum alternately suppresses and sends heartbeats for this long. During the pause, a

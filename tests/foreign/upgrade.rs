@@ -1,4 +1,4 @@
-//! Upgrades from the released builds, and datacenters that run two releases at once.
+//! Upgrades from the released builds, and datacenters whose servers run different releases.
 
 use std::path::Path;
 

@@ -157,7 +157,7 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     assert!(leads_to(&back, former));
     let bundle = roots(&client, ROOTS);
     assert!(bundle.iter().any(|(_, root)| leads_to(&second, root)));
-    // The leader finishes the rollback in a separate step, after it has activated the former root.
+    // The leader finishes the rollback in a separate step, after it has activated the previous root.
     let log = wait::until("the rollback to finish", || {
         let log = cluster.any().client().with_token(&cluster.token).read(&format!("{STATUS}?consistent"))?;
         wait::holds(log["Rotation"].is_null(), || log.to_string()).map(|()| log)

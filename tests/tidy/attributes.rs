@@ -1,4 +1,4 @@
-//! Nothing is left for later, and each exception from a lint carries its reason and ends with its cause.
+//! Rejects unfinished code, debug assertions, and lint exceptions that are not an `expect` with a reason.
 
 use super::scan::{Token, tokens};
 

@@ -295,12 +295,12 @@ fn check_catching_up(ops: Vec<Op>) -> Result<(), TestCaseError> {
     expect_equal(&primary, &secondary);
     for accessor in &local {
         let is_here = secondary.acl().token(*accessor, START).is_some_and(|token| token.is_local);
-        prop_assert!(is_here, "the local token {accessor} is gone");
+        prop_assert!(is_here, "the local token {accessor} was deleted");
     }
     let records: Vec<StateRecord> = secondary.to_records().collect();
     let again = State::from_records(records.clone()).unwrap();
     prop_assert_eq!(records, again.to_records().collect::<Vec<_>>());
-    // Once no local one stands before them, all are here, although the primary says nothing more.
+    // Deleting the local tokens reveals the global tokens that they shadowed, without further replication.
     while !local.is_empty() {
         delete_local(&mut secondary, &mut local, 0);
     }

@@ -25,8 +25,8 @@ const SECONDARY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/fo
 /// and a leaf.
 const FORMAT_2: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-2.tar.gz");
 
-/// A server of commit d40470c9, stopped cleanly. Its snapshot ends at entry 99. The snapshot and the log after it each
-/// hold a login, a restore, a rotation, a banned root key, annotations and an intention with a federated source.
+/// A server of commit d40470c9, stopped cleanly. Its snapshot covers entries up to 99. The snapshot and the later log
+/// each hold a login, a restore, a rotation, a banned root key, annotations and an intention with a federated source.
 const FORMAT_3: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-3.tar.gz");
 
 fn unpacked(archive: &str) -> tempfile::TempDir {
@@ -83,7 +83,7 @@ async fn a_directory_of_format_2_opens_whole() {
     assert_eq!((state.acl().policies().count(), state.jwt_keys().count()), (101, 1));
 }
 
-/// The digest covers every record, so a change to what `apply` does at level 3 fails this test.
+/// The digest covers every record, so a change to the behavior of `apply` at level 3 fails this test.
 #[tokio::test]
 async fn a_directory_of_format_3_opens_whole() {
     let directory = unpacked(FORMAT_3);
