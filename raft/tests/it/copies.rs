@@ -51,6 +51,14 @@ async fn known_to_all(cluster: &Cluster, node: u64) {
     }
 }
 
+/// Stops a server and copies its directory. It first waits until the server knows that a peer has recorded its
+/// incarnation. Otherwise the next start reuses that incarnation, and the copy is not stale.
+async fn stop_and_copy(cluster: &mut Cluster, node: u64, to: &Path) {
+    until("the announcement of the incarnation", || starts(cluster, node).is_told).await;
+    cluster.stop(node).await;
+    copy(&cluster.directory(node), to);
+}
+
 async fn refused_by_all(cluster: &Cluster, node: u64) {
     let refusal = || cluster.replica(node).exclusion_reason().is_some();
     until("the refusal on the copy itself", refusal).await;
@@ -64,8 +72,7 @@ async fn refused_by_all(cluster: &Cluster, node: u64) {
 async fn an_old_copy_takes_no_part_however_often_it_is_started() {
     let mut cluster = Cluster::formed(3, quick()).await;
     let kept = tempfile::tempdir().unwrap();
-    cluster.stop(2).await;
-    copy(&cluster.directory(2), kept.path());
+    stop_and_copy(&mut cluster, 2, kept.path()).await;
     cluster.start(2).await;
     known_to_all(&cluster, 2).await;
     cluster.stop(3).await;
@@ -104,8 +111,7 @@ async fn a_log_that_is_shorter_than_what_was_acknowledged_is_refused_by_the_lead
     let copied = leader % 3 + 1;
     let third = copied % 3 + 1;
     let kept = tempfile::tempdir().unwrap();
-    cluster.stop(copied).await;
-    copy(&cluster.directory(copied), kept.path());
+    stop_and_copy(&mut cluster, copied, kept.path()).await;
     cluster.start(copied).await;
     known_to_all(&cluster, copied).await;
     // Without the third server, each commit needs an acknowledgement from `copied`. The second acknowledgement shows
@@ -195,8 +201,7 @@ async fn copies_of_different_moments_agree_when_every_server_is_told_that_all_we
     let mut cluster = Cluster::formed(3, quick()).await;
     let kept = tempfile::tempdir().unwrap();
     for node in 1..=3 {
-        cluster.stop(node).await;
-        copy(&cluster.directory(node), &kept.path().join(node.to_string()));
+        stop_and_copy(&mut cluster, node, &kept.path().join(node.to_string())).await;
         cluster.start(node).await;
         known_to_all(&cluster, node).await;
     }
