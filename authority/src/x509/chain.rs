@@ -1,5 +1,4 @@
-//! Verifies a peer's certificate chain against trust anchors, and checks CA certificates and chains before they are
-//! stored or served.
+//! Verifies a peer's certificate chain against trust anchors, and checks CA certificates before they are stored.
 //!
 //! rustls-webpki builds and verifies paths. Unlike OpenSSL, GnuTLS and Go, it ignores an anchor's path length and
 //! validity period, and a leaf's key usage. This module adds those checks to each path that it finds.
@@ -266,45 +265,6 @@ pub fn check_cross_cert(
         _ => return Ok(facts),
     };
     Err(unsuitable(&facts, reason))
-}
-
-/// Checks a chain under a self-signed root before it is served. It must consist of the leaf, its issuer under this
-/// root, and optionally the root's cross-signed certificate. Each certificate must be signed by the next one's key.
-pub fn check_served_chain(chain: &[Der], root: &CertificateFacts) -> Result<(), ChainError> {
-    expect_at_most("certificates in a served chain", chain.len(), 3)?;
-    let read = |der: &Der, key: &PublicKey| CertificateFacts::read_signed_by(der.as_bytes(), key);
-    let [leaf, issuer, bridge @ ..] = chain else {
-        return Err(unsuitable(root, "a served chain must contain at least a leaf and its issuer"));
-    };
-    let issuer = read(issuer, &root.public_key)?;
-    if issuer.issuer != root.subject || !issuer.is_ca || issuer.path_length != Some(ISSUER_PATH_LENGTH) {
-        return Err(unsuitable(
-            &issuer,
-            "the second certificate in the chain must be a CA with path length 0 that was issued by the root",
-        ));
-    }
-    let leaf = read(leaf, &issuer.public_key)?;
-    if leaf.is_ca || leaf.issuer != issuer.subject || !is_nested(&leaf, &issuer) {
-        return Err(unsuitable(
-            &leaf,
-            "the first certificate in the chain must be a leaf that was issued by the second, with a validity \
-             period within the second's",
-        ));
-    }
-    let Some(bridge) = bridge.first() else { return Ok(()) };
-    let bridge = CertificateFacts::read(bridge.as_bytes())?;
-    let is_bridge = bridge.subject == root.subject
-        && bridge.public_key == root.public_key
-        && bridge.path_length == Some(CROSS_CERT_PATH_LENGTH)
-        && !bridge.is_self_issued();
-    match bridge.not_after >= leaf.not_after {
-        true if is_bridge => Ok(()),
-        true => Err(unsuitable(
-            &bridge,
-            "the third certificate in the chain is not a cross-signed certificate for the root",
-        )),
-        false => Err(unsuitable(&bridge, "the cross-signed certificate expires before the leaf")),
-    }
 }
 
 fn expect_at_most(what: &'static str, count: usize, count_max: usize) -> Result<(), ChainError> {

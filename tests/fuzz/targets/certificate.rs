@@ -8,7 +8,7 @@ use carrack_authority::{
     key::Der,
     x509::{
         CertificateFacts, Usage,
-        chain::{check_issuer, check_served_chain},
+        chain::check_issuer,
         der, name_text, pem,
         supplied::{SuppliedRootRequirements, check_supplied},
         verify_chain,
@@ -38,7 +38,6 @@ fuzz_target!(|input: &[u8]| {
         assert!(supplied.root.facts.is_ca && supplied.root.facts == *first);
     }
     accepted(check_issuer(chain[0].as_bytes(), &first.public_key, root, &trust_domain, NOW));
-    accepted(check_served_chain(&chain[..chain.len() - 1], root));
 
     let encoded: Vec<_> = chain.iter().map(Der::as_bytes).collect();
     if let [leaf, intermediates @ .., anchor] = &encoded[..]
