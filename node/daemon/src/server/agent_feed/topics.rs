@@ -23,7 +23,10 @@ use carrack_proto::{
     convert::agent::{TokenPermissions, intentions_to_wire, permissions_to_wire, revoked_to_wire},
 };
 use carrack_raft::{Replica, StateChange};
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{MissedTickBehavior, interval},
+};
 use uuid::Uuid;
 
 use self::subscription::Notifier;
@@ -107,6 +110,8 @@ impl Topics {
             let mut changes = self.replica.changes();
             // Streams that subscribed before this task started may have missed changes.
             self.refresh_matching(|_| true).await;
+            let mut staleness_checks = interval(TOKEN_STALENESS_CHECK_INTERVAL);
+            staleness_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 tokio::select! {
                     changed = changes.next() => match changed {
@@ -115,7 +120,7 @@ impl Topics {
                         None => return,
                     },
                     // In a secondary datacenter, tokens become stale while the primary is unreachable.
-                    () = sleep(TOKEN_STALENESS_CHECK_INTERVAL), if self.token_staleness_max.is_some() => {
+                    _ = staleness_checks.tick(), if self.token_staleness_max.is_some() => {
                         self.refresh_matching(|topic| matches!(topic, Topic::Token(_))).await;
                     }
                 }
