@@ -2,6 +2,7 @@
 //! command involves no parsing.
 
 mod bootstrap;
+mod entry;
 mod kinds;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -9,11 +10,15 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-pub use self::bootstrap::Bootstrap;
+pub use self::{
+    bootstrap::Bootstrap,
+    entry::{Entry, Proposal},
+};
 use crate::{
     acl::{AccessorId, Policy, PolicyId, Role, RoleId, Token, annotations::AnnotatedObject, secrets::TokenSecretKey},
     agent::{AgentToken, LaggingAgents},
     ca_config::CaConfig,
+    exposure::Dismissal,
     external_ca::{ExternalProvider, RequestedRoot},
     federation::{
         AdmitDatacenter, Datacenter, DatacenterInfo, FederationToken, KnownServers, RemoteIssuer, ReplicationUpdate,
@@ -24,10 +29,11 @@ use crate::{
     issuance::Issuance,
     issuer::{IssuerRequest, SignedIssuer},
     levels::readers::Reader,
-    login::{AuthMethod, BindingRule, PodBundle},
+    login::{AuthMethod, BindingRule, LoginGrant, NewLogin, PodBundle},
     member::{Addresses, AdmitServer, JoinToken, ServerCertificate, ServerCertificateRequest},
     partners::BundleHost,
     restore::RestoreChunk,
+    revocation::Revocation,
     root::{Ca, CrossCert, NewRoot, SealedKey},
     rotation::{RotationControl, RotationRequest, Standing},
     spiffe::{Name, TrustDomain, service_name},
@@ -37,23 +43,6 @@ use crate::{
     trust::{FederatedBundle, JwtKey},
     x509::dns_name::DnsName,
 };
-
-/// One Raft log entry: a batch of proposals that are applied in order, each with its own outcome.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
-    /// The leader's time when it accepted the entry.
-    pub stamp: Timestamp,
-    /// The proposals. An entry without proposals only advances cluster time.
-    pub proposals: Vec<Proposal>,
-}
-
-/// A command and the server that proposed it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Proposal {
-    /// The proposing server. For a forwarded command, the receiver sets this to the authenticated TLS peer.
-    pub proposer: NodeId,
-    pub command: Command,
-}
 
 /// A requested change to the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -442,7 +431,7 @@ pub enum Command {
         /// The binding rule. The state machine sets its revisions.
         rule: Box<BindingRule>,
     },
-    /// Deletes a binding rule. Tokens that the rule granted remain unchanged until they expire.
+    /// Deletes a binding rule. Tokens keep what the rule granted until they expire or are extended.
     DeleteBindingRule {
         id: Uuid,
     },
@@ -589,4 +578,21 @@ pub enum Command {
     Import(ImportStep),
     /// Records the roots in the ClusterTrustBundle of an auth method's signer.
     RecordPodBundle(PodBundle),
+    /// Revokes leaves. A secondary revokes its own leaves with this command, and forwards the revocations later.
+    RevokeLeaves(Vec<Revocation>),
+    /// Revokes the keys of the removed datacenters with this name. `includes_member` first removes the current one.
+    RevokeDatacenter {
+        name: Name,
+        includes_member: bool,
+        reason: String,
+    },
+    /// Dismisses the warnings about a root or a removed datacenter.
+    Dismiss(Dismissal),
+    /// Creates the token of a login, and stores the attributes with which the binding rules are evaluated again.
+    RecordLogin(Box<NewLogin>),
+    /// Extends login tokens with the grants that the binding rules gave them at the revision `evaluated`.
+    ExtendLogins {
+        evaluated: Revision,
+        admitted: Vec<(AccessorId, BTreeSet<LoginGrant>)>,
+    },
 }

@@ -18,6 +18,7 @@ pub use self::{
 use crate::{
     acl::{AccessorId, Policy, PolicyId, Role, Token},
     ca_config::CaConfig,
+    exposure::Withdrawals,
     id::{Digest, KeyId, NodeId, Revision},
     intention::{Intention, IntentionKey},
     key::Der,
@@ -298,6 +299,8 @@ pub enum Change {
         /// The keys of the deleted records, including those of services that no longer have DNS names.
         deleted: Vec<PolicyId>,
     },
+    /// Replaces [`Self::RevokedIssuers`] from feature level 4.
+    Withdrawals(Box<Withdrawals>),
 }
 
 /// A replication update that a secondary's leader received from the primary.

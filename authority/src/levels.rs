@@ -129,6 +129,15 @@ pub const POST_QUANTUM: FeatureLevel = THIRD;
 
 /// Feature level 4: the changes to data formats and state machine behavior after commit d40470c9.
 const FOURTH: FeatureLevel = FeatureLevel(4);
+/// The feature level from which cross-signatures and removed datacenters are recorded, so that a revocation covers every
+/// root through which the revoked key is trusted.
+pub const EXPOSURE: FeatureLevel = FOURTH;
+/// The feature level from which a secondary can revoke its own leaves, and one command can revoke many leaves.
+pub const LEAF_REVOCATIONS: FeatureLevel = FOURTH;
+/// The feature level from which the binding rules are evaluated again before a login token is extended.
+pub const LOGIN_ATTRIBUTES: FeatureLevel = FOURTH;
+/// The feature level from which a restarted server asks the other servers which agents have the latest trust bundle.
+pub const AGENT_BUNDLE_QUERIES: FeatureLevel = FOURTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -139,8 +148,11 @@ impl FeatureLevel {
 /// records themselves are in the `match` expressions below.
 const LATER_VARIANTS: VariantLevels = &[
     ("Change", "PoliciesAndRoles", ROLES),
+    ("Change", "Withdrawals", EXPOSURE),
     ("Grant", "Server", PROXIES),
     ("Grant", "ServiceAccount", POD_CERTIFICATES),
+    ("HandbackPart", "CrossSignatures", EXPOSURE),
+    ("HandbackPart", "RemovedDatacenter", EXPOSURE),
     ("Keeper", "Pod", POD_CERTIFICATES),
     ("KeyKind", "MlDsa44", POST_QUANTUM),
     ("KeyKind", "MlDsa65", POST_QUANTUM),
@@ -154,9 +166,11 @@ const LATER_VARIANTS: VariantLevels = &[
     ("RotationCause", "FollowsProvider", EXTERNAL_ROOTS),
     ("RotationCause", "LostKey", TAKEOVER),
     ("RotationCause", "NotYetValid", CLOCKS),
+    ("RotationCause", "SignedRevokedRoot", EXPOSURE),
     ("RotationControl", "SkipPartnerWait", PARTNER_WAIT),
     ("Scope", "In", NAMESPACES),
     ("SpiffePath", "Account", PROXIES),
+    ("WatchKey", "DueLogins", LOGIN_ATTRIBUTES),
     ("WatchKey", "FeatureLevel", UPGRADE_REVISIONS),
     ("WatchKey", "FederatedBundles", TRUST),
     ("WatchKey", "Flows", FLOWS),
@@ -268,6 +282,9 @@ impl Command {
             Self::PutAnnotated { .. } | Self::SetTokenSecretKey { .. } => ANNOTATIONS,
             Self::Import(_) => IMPORT,
             Self::RecordPodBundle(_) => POD_CERTIFICATES,
+            Self::RevokeLeaves(_) => LEAF_REVOCATIONS,
+            Self::RevokeDatacenter { .. } | Self::Dismiss(_) => EXPOSURE,
+            Self::RecordLogin(_) | Self::ExtendLogins { .. } => LOGIN_ATTRIBUTES,
         }
     }
 }
@@ -343,6 +360,13 @@ impl StateRecord {
             Self::Annotations(..) | Self::TokenSecretKey(_) => ANNOTATIONS,
             Self::Migration(_) | Self::Imported(..) => IMPORT,
             Self::PodBundle(..) => POD_CERTIFICATES,
+            Self::CrossSignature(_)
+            | Self::RootWarning(..)
+            | Self::RemovedDatacenter(_)
+            | Self::RevokedServer(_)
+            | Self::ReplicatedIssuer(..) => EXPOSURE,
+            Self::UnforwardedRevocation(_) => LEAF_REVOCATIONS,
+            Self::Login(..) | Self::DueLogin(_) => LOGIN_ATTRIBUTES,
         }
     }
 }

@@ -10,6 +10,7 @@ pub mod clock;
 pub mod command;
 pub mod compromise;
 pub mod error_text;
+pub mod exposure;
 pub mod external_ca;
 pub mod federation;
 pub mod formation;

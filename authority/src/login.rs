@@ -9,13 +9,15 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
-    acl::Token,
+    acl::{PolicyId, RoleId, Token},
     id::{KeyId, Revision},
-    spiffe::Name,
+    spiffe::{Name, service_name},
 };
 
 /// The type of auth methods that verify a login with the Kubernetes API.
 pub const KUBERNETES: &str = "kubernetes";
+/// The type of auth methods that use Unix peer credentials. It is also the name of the built-in method of this type.
+pub const UNIX: &str = "unix";
 /// Maximum number of auth methods in a datacenter.
 pub const METHODS_MAX: usize = 256;
 /// Maximum number of binding rules in a datacenter. Each login evaluates all rules of its auth method.
@@ -29,6 +31,8 @@ pub const SELECTOR_BYTES_MAX: usize = 8 * 1024;
 pub const BIND_NAME_BYTES_MAX: usize = 512;
 /// Maximum length of the verified identity that is stored with a login token.
 pub const SUBJECT_BYTES_MAX: usize = 256;
+/// Maximum size of the verified attributes that are stored with a login token.
+pub const ATTRIBUTES_BYTES_MAX: usize = 16 * 1024;
 /// Maximum number of login tokens per auth method, so that one method cannot fill the token table.
 pub const LOGINS_PER_METHOD_MAX: usize = 50_000;
 
@@ -102,6 +106,35 @@ impl BindingRule {
     pub fn namespace(&self) -> Option<&str> {
         self.name.split_once('/').map(|(namespace, _)| namespace)
     }
+}
+
+/// An identity, role or policy that a binding rule has granted.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum LoginGrant {
+    Service(#[serde(deserialize_with = "service_name")] Name),
+    Node(Name),
+    Role(RoleId),
+    Policy(PolicyId),
+}
+
+/// A verified login, with its token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewLogin {
+    pub token: Token,
+    /// The verified identity, for the audit log.
+    pub subject: String,
+    pub login: Login,
+}
+
+/// The facts about a login that are needed to evaluate the binding rules again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Login {
+    /// The verified attributes as a JSON object, in the form that selectors and bind names use.
+    pub attributes: String,
+    /// The grants that the token has from binding rules. An operator may have given it others.
+    pub grants: BTreeSet<LoginGrant>,
+    /// The revision at which the binding rules last gave these grants.
+    pub evaluated: Revision,
 }
 
 /// The auth methods and binding rules of a datacenter. Cloning is cheap: the maps are persistent.

@@ -104,6 +104,8 @@ pub enum WatchKey {
     /// Records the revision at which the datacenter was raised to this feature level. It is absent if the datacenter
     /// started at that level, and is recorded only from level 3.
     FeatureLevel(FeatureLevel),
+    /// The login tokens whose extension waits for the leader to evaluate the binding rules.
+    DueLogins,
 }
 
 impl WatchKey {

@@ -16,6 +16,8 @@ use crate::{
 /// Maximum number of leaves that are revoked at a time. A compromised issuer should be revoked as a whole, not leaf by
 /// leaf.
 pub const REVOCATIONS_MAX: usize = 100_000;
+/// Maximum number of leaves that one command revokes. The batch fits in a request between datacenters.
+pub const REVOCATIONS_PER_BATCH_MAX: usize = 512;
 /// Maximum number of issuers that are revoked at a time. A compromised server has only a few issuers, and a root should
 /// be replaced instead of revoking all its issuers.
 pub const REVOKED_ISSUERS_MAX: usize = 256;
@@ -52,6 +54,12 @@ pub struct Revocation {
 }
 
 impl Revocation {
+    /// Creates a revocation to propose. The state machine sets its time and revisions.
+    pub fn new(serial: Serial, until: Timestamp, reason: &str) -> Self {
+        let (created, modified) = Default::default();
+        Self { serial, until, reason: reason.to_owned(), revoked_at: Timestamp::EPOCH, created, modified }
+    }
+
     pub fn key(&self) -> RevocationKey {
         RevocationKey::new(&self.serial)
     }

@@ -62,6 +62,8 @@ pub enum RotationCause {
     FollowsProvider,
     /// The active root's key was lost with the primary's servers.
     LostKey,
+    /// Verifiers accept a revoked root because the active root cross-signed it.
+    SignedRevokedRoot,
 }
 
 impl RotationCause {
@@ -78,6 +80,7 @@ impl RotationCause {
             Self::NotYetValid => "the active root is not valid yet",
             Self::FollowsProvider => "the CA provider has a new root",
             Self::LostKey => "the key of the active root is lost",
+            Self::SignedRevokedRoot => "the active root cross-signed a revoked root",
         }
     }
 }

@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use crate::{
     acl::AccessorId,
+    exposure::{CrossSignature, RemovedDatacenter},
     federation::{CaTable, DatacenterInfo, EmergencyControls, KnownServers, Page, RemoteIssuer},
     id::{Digest, KeyId, NodeId, Revision},
     member::Member,
@@ -89,6 +90,10 @@ pub enum HandbackPart {
     },
     /// The last part, with the secondary's current addresses, server CA and servers.
     Done(Box<DatacenterInfo>, KnownServers),
+    /// The cross-signatures that the secondary knows. This part is sent first.
+    CrossSignatures(Vec<CrossSignature>),
+    /// A datacenter that the lost primary had removed or revoked.
+    RemovedDatacenter(Box<RemovedDatacenter>),
 }
 
 /// The inputs for recovering a datacenter from a backup.

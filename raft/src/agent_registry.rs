@@ -10,7 +10,7 @@ use crate::replica::Replica;
 /// The registry of the agents that are connected to this server.
 pub trait AgentRegistry: Send + Sync {
     /// Receives the list of agents connected to another server. Returns those that are also connected to this server
-    /// from a different process.
+    /// from a different process, and answers the query about the agents' trust bundles.
     fn find_cloned_agents(&self, told: AgentsHere) -> AgentsHere;
 }
 

@@ -4,6 +4,7 @@
 mod addresses;
 mod federation;
 mod requests;
+mod revocation;
 mod sds;
 mod tcp;
 

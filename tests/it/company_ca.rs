@@ -6,11 +6,14 @@ use std::fs;
 use carrack_tests::{
     cluster::Cluster,
     csr::{self, CsrKey, San},
+    leaf::LeafFiles,
     openssl::expect_openssl,
     wait,
 };
 use serde_json::json;
 use tempfile::TempDir;
+
+use crate::withdrawal::wait_for_problems;
 
 const CA: &str = "basicConstraints=critical,CA:TRUE\nkeyUsage=critical,digitalSignature,keyCertSign,cRLSign\nsubjectKeyIdentifier=hash\n";
 /// AD CS adds a template name (BMPString `SubCA`), a CA version, and LDAP URLs.
@@ -172,4 +175,22 @@ fn a_revoked_key_is_refused_in_a_new_certificate_and_in_the_plan() {
     for flags in [&["--plan"][..], &[]] {
         assert_refused(&cluster, &[&supply, flags].concat(), "can never be used again");
     }
+}
+
+#[test]
+fn a_compromise_response_announces_and_reports_that_it_replaces_the_company_root() {
+    let (cluster, company) = (Cluster::form(2), Company::new());
+    cluster.carrack(&["ca", "csr", "--out", &company.path("mesh.csr")]).expect_output();
+    company.sign("", "");
+    cluster.carrack(&["ca", "import", &company.path("chain.p7b")]).expect_output();
+    company.wait_until_trusted(&cluster);
+    cluster
+        .carrack(&["leaf", "revoke", "--spiffe-id", &LeafFiles::make(&cluster, "db", company.0.path()).identity])
+        .expect_output();
+    let notes = cluster.carrack(&["ca", "revoke", "--server", "b"]).errors;
+    assert!(notes.contains("replaces it with a self-signed root"), "{notes}");
+    wait_for_problems(&cluster, &["company_root_replaced"]);
+    let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("the roots");
+    cluster.carrack(&["ca", "dismiss", "--root", roots["ActiveRootID"].as_str().expect("an ID")]).expect_output();
+    wait_for_problems(&cluster, &[]);
 }

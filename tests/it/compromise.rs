@@ -131,7 +131,7 @@ fn the_retired_roots_of_a_compromised_server_leave_the_bundle_too() {
     assert!(leads_to(&wait_for_leaf_under(&client, "web", &third), &third));
 }
 
-/// What its own operator has to do first is said, and nothing is rotated before.
+/// The secondary's leader removes the server and replaces its server CA, although no client addresses that datacenter.
 #[test]
 fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name() {
     let wan = Wan::new(std::time::Duration::from_millis(5));
@@ -139,33 +139,23 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name()
     let secondary = Cluster::form_secondary(2, "dc2", &primary);
     let client = secondary.any().client().with_token(&secondary.token);
     let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("one root") };
-    let revoke = |flags: &[&str]| {
-        let arguments = [&["ca", "revoke", "--server", "dc2/b"][..], flags].concat();
-        primary.any().command(&primary.token, &arguments).run()
-    };
+    let server_ca = || status(secondary.any(), &secondary.token).map(|it| it["ServerRoots"].to_string());
+    let former_server_ca =
+        status(secondary.any(), &secondary.token).expect("a status")["ServerRoots"][0]["ID"].to_string();
     // A name is looked up only in the given datacenter: only the secondary has a `b`.
     let by_name = serde_json::json!({ "Datacenter": "dc1", "NodeName": "b" });
     let refused = primary.any().client().with_token(&primary.token).send("PUT", SERVER_REVOCATION, Some(&by_name));
     assert_eq!(refused.as_ref().map(|answer| answer.status).ok(), Some(404), "{refused:?}");
-    let first = revoke(&[]).expect_output();
-    assert!(
-        first.contains("1 issuer of server 2 in datacenter dc2") && first.contains("carrack members remove 2"),
-        "{first}"
-    );
-    assert!(first.contains("`carrack ca revoke --server 2` in datacenter dc2"), "{first}");
-    assert!(first.contains("carrack ca revoke --root") && first.contains("Envoy in TCP mode"), "{first}");
-    wait::until("the secondary to have heard of it", || {
-        let revoked = client.read("/v1/carrack/issuer-revocations")?;
-        wait::holds(revoked.as_array().is_some_and(|all| all.len() == 1), || revoked.to_string())
+    let by_name = serde_json::json!({ "Datacenter": "dc2", "NodeName": "b" });
+    let first = primary.any().client().with_token(&primary.token).send("PUT", SERVER_REVOCATION, Some(&by_name));
+    let first = first.expect("a response").json();
+    assert_eq!((&first["NodeID"], first["Issuers"].as_array().map(Vec::len)), (&2.into(), Some(1)), "{first}");
+    wait::until("the secondary to replace its server CA", || {
+        let roots = server_ca()?;
+        wait::holds(!roots.contains(&former_server_ca), || roots.clone())
     });
-    wait::until("the primary to refuse it another issuer", || {
-        let is_refused = secondary.servers.iter().any(|it| it.log().contains("an operator has revoked the server"));
-        wait::holds(is_refused, || "no server of the secondary has logged that".into())
-    });
-    let again = revoke(&["--format", "json"]).expect_json();
-    assert_eq!((&again["IsMember"], &again["Rotation"]), (&true.into(), &Value::Null), "{again}");
-
-    remove_second(&secondary);
+    let members = carrack(&secondary, &["members", "list", "--format", "json"]);
+    assert_eq!(members.as_array().map(Vec::len), Some(1), "{members}");
     wait_until_led_away(&primary);
     let last = primary.carrack(&["ca", "revoke", "--server", "dc2/2", "--format", "json"]).expect_json();
     assert_eq!((&last["IsMember"], &last["Rotation"]), (&false.into(), &Value::Null), "{last}");

@@ -64,3 +64,4 @@ mod trust;
 mod user_text;
 mod vault_issuer;
 mod web_ui;
+mod withdrawal;

@@ -4,10 +4,13 @@ use std::fs;
 
 use carrack_tests::{cluster::Cluster, leaf::LeafFiles, openssl::openssl, wait};
 
-use crate::rotation::{carrack, rotate, wait_until_over};
+use crate::{
+    rotation::{carrack, rotate, wait_until_over},
+    withdrawal::{problems, wait_for_problems},
+};
 
 #[test]
-fn revoking_a_root_names_its_cross_signer_while_that_is_trusted() {
+fn a_revoked_root_is_rejected_once_its_cross_signer_is_removed_too() {
     for is_rolled_back in [false, true] {
         let (cluster, directory) = (Cluster::form(1), tempfile::tempdir().unwrap());
         // The certificate keeps the active root in the bundle after a rotation.
@@ -24,28 +27,34 @@ fn revoking_a_root_names_its_cross_signer_while_that_is_trusted() {
             openssl(&["verify", "-CAfile", &leaf.roots, "-untrusted", &leaf.chain, &leaf.leaf]).0 == Some(0)
         };
 
-        let (first, _) = issue("api");
+        let (first, good) = issue("api");
         rotate();
         let (second, stolen) = issue("web");
-        if is_rolled_back {
-            cluster.carrack(&["ca", "rollback"]).expect_output();
-            wait::until("the rollback to finish", || {
+        if !is_rolled_back {
+            rotate();
+            assert_eq!(revoke(&second.to_uppercase()).errors, "");
+            assert!(!is_accepted(&stolen) && problems(&cluster).is_empty());
+            continue;
+        }
+        cluster.carrack(&["ca", "rollback"]).expect_output();
+        let wait_for_rotation = |what: &str, field: &str| {
+            wait::until(what, || {
                 let status = carrack(&cluster, &["ca", "status", "--format", "json"]);
-                let is_finished = status["Rotation"].is_null() && status["LastRotation"]["RootID"] == first;
-                wait::holds(is_finished, || status.to_string())
+                wait::holds(status["Rotation"].is_null() && status["LastRotation"][field] == first, || {
+                    status.to_string()
+                })
             });
-        } else {
-            rotate();
-        }
-        let warning = revoke(&second.to_uppercase()).errors;
-        assert!(warning.contains(&format!("`carrack ca revoke --root {first}`")), "{warning}");
-        assert_eq!(warning.contains("`carrack ca rotate`"), is_rolled_back, "{warning}");
-        assert!(is_accepted(&stolen), "the warning is unnecessary");
+        };
+        wait_for_rotation("the rollback to finish", "RootID");
+        let warning = revoke(&second).errors;
+        assert!(warning.contains(&format!("root {first} is in the trust bundle")), "{warning}");
+        wait_for_rotation("the leader to replace the cross-signer", "FormerRootID");
+        // `--force` does not cut off the certificates under a root that was active.
+        assert!(is_accepted(&good) && is_accepted(&stolen));
+        assert_eq!(problems(&cluster), ["root_compromised"]);
 
-        if is_rolled_back {
-            rotate();
-        }
-        assert_eq!(revoke(&first).errors, "");
-        assert!(!is_accepted(&stolen));
+        let (_, renewed) = issue("api");
+        wait_for_problems(&cluster, &[]);
+        assert!(is_accepted(&renewed) && !is_accepted(&stolen));
     }
 }

@@ -52,15 +52,14 @@ fn every_server_reports_a_compromised_root_until_it_leaves_the_bundle() {
     let revoked = primary.carrack(&["ca", "revoke", "--server", "dc2/b", "--format", "json"]).expect_json();
     assert_eq!(revoked["NodeID"], 2);
     let servers = || primary.servers.iter().chain(&secondary.servers[..1]);
-    for server in primary.servers.iter().chain(&secondary.servers) {
+    for server in servers() {
         wait_for_problem(server, token, &format!("the compromised root {root}"), true);
-        wait_for_problem(server, token, "`carrack members remove 2` in datacenter dc2", true);
+        wait_for_problem(server, token, "with `carrack ca resume`; then remove the root", true);
         wait_for_problem(server, token, "paused although a server is compromised", true);
         wait_for_metric(server, "carrack_active_root_compromised 1");
         wait_for_metric(server, "carrack_rotation_stalled 1");
     }
 
-    wait::until("the removal", || secondary.servers[0].carrack(token, &["members", "remove", "2"]).output_or_reason());
     primary.carrack(&["ca", "resume"]).expect_output();
     let revoke = format!("Remove it with `carrack ca revoke --root {root} --force`");
     for server in servers() {

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     id::{Digest, Revision},
+    login::Login,
     spiffe::Name,
     time::Timestamp,
 };
@@ -26,6 +27,10 @@ pub struct Acl {
     pub(crate) tokens: OrdMap<AccessorId, Arc<Token>>,
     /// The verified identity behind each token that a login in this datacenter created.
     pub(crate) login_subjects: OrdMap<AccessorId, Arc<str>>,
+    /// The attributes of those logins. Tokens from below feature level 4 and imported tokens have none.
+    pub(crate) recorded_logins: OrdMap<AccessorId, Arc<Login>>,
+    /// The login tokens whose extension waits for the leader to evaluate the binding rules.
+    pub(crate) due_logins: OrdSet<AccessorId>,
     by_secret: OrdMap<Digest, AccessorId>,
     by_end: OrdSet<(Timestamp, AccessorId)>,
     /// Tokens that were created by a login, indexed by auth method.
@@ -62,6 +67,8 @@ impl Acl {
 
     pub(crate) fn delete_token(&mut self, accessor: AccessorId) -> Option<Arc<Token>> {
         self.login_subjects.remove(&accessor);
+        self.recorded_logins.remove(&accessor);
+        self.due_logins.remove(&accessor);
         self.annotations.remove(&AclObjectId::Token(accessor));
         self.remove_token_record(accessor)
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Command;
-use crate::{issuance::Issuance, x509::dns_name::DnsName};
+use crate::{acl::Token, issuance::Issuance, x509::dns_name::DnsName};
 
 impl Command {
     /// Returns the leaf that this command records, with its DNS names.
@@ -12,6 +12,15 @@ impl Command {
         match self {
             Self::RecordIssuance(issuance) => Some((issuance, NONE)),
             Self::RecordNamedIssuance { issuance, names } => Some((issuance, names)),
+            _ => None,
+        }
+    }
+
+    /// Returns the ACL token that this command writes.
+    pub fn token(&self) -> Option<&Token> {
+        match self {
+            Self::PutToken { token, .. } | Self::PutLoginToken { token, .. } => Some(token),
+            Self::RecordLogin(login) => Some(&login.token),
             _ => None,
         }
     }
@@ -100,6 +109,10 @@ impl Command {
             | Self::ActivateJoinSecret { .. }
             | Self::DisableJoinSecret
             | Self::AdmitServerWithSecret(_)
+            | Self::RevokeLeaves(_)
+            | Self::RevokeDatacenter { .. }
+            | Self::Dismiss(_)
+            | Self::RecordLogin(_)
             | Self::NoteFlows(_) => true,
             Self::Bootstrap(_)
             | Self::RecordServerCertificate { .. }
@@ -117,6 +130,7 @@ impl Command {
             | Self::CloseCompromise { .. }
             | Self::FollowActivation { .. }
             | Self::RecordClocks { .. }
+            | Self::ExtendLogins { .. }
             | Self::ReplicateFromPrimary(_) => false,
         }
     }
@@ -135,6 +149,8 @@ impl Command {
                 | Self::RecordRemoteIssuer(_)
                 | Self::AdmitAgent { .. }
                 | Self::RevokeLeaf { .. }
+                | Self::RevokeLeaves(_)
+                | Self::Dismiss(_)
                 | Self::RevokeIssuer { .. }
                 | Self::ControlRotation { .. }
                 | Self::TaintRoot { .. }

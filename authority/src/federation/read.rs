@@ -13,7 +13,7 @@ use crate::{
     intention::{Intention, IntentionKey},
     outcome::WatchKey,
     parameters::Parameters,
-    revocation::{Revocation, RevocationKey, RevokedIssuer},
+    revocation::{Revocation, RevocationKey},
     root::{Ca, Root},
     service_names::{ServiceNames, ServiceNamesKey},
     spiffe::Name,
@@ -81,7 +81,7 @@ pub fn next_update(state: &State, table: Table, from: &Cursor) -> Option<TableUp
         Table::Intentions => record_table_update::<Intention>(state, from),
         Table::Revocations => record_table_update::<Revocation>(state, from),
         Table::RevokedIssuers => whole_table_update(state, table, from, || {
-            Change::RevokedIssuers(state.revoked_issuers().all().map(|it| RevokedIssuer::clone(it)).collect())
+            Change::Withdrawals(Box::new(state.withdrawals())).readable_at(state.feature_level())
         }),
     }
 }

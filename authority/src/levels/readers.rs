@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{FIRST, KEY_IDENTIFIERS, PERMISSIONS, READERS, ROLES, SERVICE_NAMES, TRUST, nested};
+use super::{EXPOSURE, FIRST, KEY_IDENTIFIERS, PERMISSIONS, READERS, ROLES, SERVICE_NAMES, TRUST, nested};
 use crate::{
     Command, State,
     acl::{PolicyId, Token},
@@ -77,7 +77,8 @@ impl Change {
                 deleted.extend(gone.filter(|_| page.is_none()));
                 Self::Intentions { page, put, deleted }
             }
-            // These variants contain only level 1 types, except for `PoliciesAndRoles`, whose level is checked above.
+            Self::Withdrawals(all) if level < EXPOSURE => Self::RevokedIssuers(all.issuers),
+            // These variants contain only level 1 types, except for the last two, whose levels are checked above.
             whole @ (Self::Nothing
             | Self::Ca(_)
             | Self::CaAndSwitches(..)
@@ -85,7 +86,8 @@ impl Change {
             | Self::DatacentersAndServers(_)
             | Self::Revocations { .. }
             | Self::RevokedIssuers(_)
-            | Self::PoliciesAndRoles { .. }) => whole,
+            | Self::PoliciesAndRoles { .. }
+            | Self::Withdrawals(_)) => whole,
         }
     }
 }

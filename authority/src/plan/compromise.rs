@@ -1,11 +1,14 @@
-//! Plans the response to a compromised server one step at a time, until none of the keys that it held are trusted.
+//! Plans the response to a compromised server or datacenter one step at a time, until none of the keys that it held are trusted.
 
 use crate::{
     State,
     compromise::CompromisedServer,
+    exposure::RemovedDatacenter,
     id::{KeyId, NodeId, Revision},
     issuer::IssuerPhase,
-    root::{Ca, RootPhase},
+    levels::EXPOSURE,
+    revocation::REVOKED_ISSUERS_MAX,
+    root::{Ca, Root, RootPhase},
     rotation::RotationCause,
     spiffe::Name,
 };
@@ -39,7 +42,9 @@ pub enum CompromiseStep {
 pub enum CompromiseBlocker {
     /// The server's removal has been requested but is not complete.
     Removal,
-    /// The operator of this other datacenter must remove the server.
+    /// The server cannot be removed, because it is the only server of its datacenter.
+    LastServer,
+    /// This other datacenter has not removed the server yet.
     RemovalElsewhere(Name),
     /// The rotation away from the compromised root is still running.
     OwnRotation(Revision),
@@ -56,11 +61,14 @@ pub enum CompromiseBlocker {
 /// Plans the next step in the response to the compromised `server`.
 pub fn respond(state: &State, server: &CompromisedServer) -> CompromiseStep {
     let is_own = state.cluster().is_some_and(|cluster| cluster.datacenter == server.datacenter);
-    if let Some(issuer) = live_issuers(state, server, is_own).into_iter().find(|id| !is_revoked(state, id)) {
+    if let Some(issuer) = issuers_to_revoke(state, server, is_own).into_iter().find(|id| !is_revoked(state, id)) {
         return CompromiseStep::RevokeIssuer(issuer);
     }
     match (is_own, state.member(server.node)) {
         (true, Some(member)) if member.is_leaving => return CompromiseStep::Wait(CompromiseBlocker::Removal),
+        (true, Some(_)) if state.members().all(|other| other.node == server.node || other.is_leaving) => {
+            return CompromiseStep::Wait(CompromiseBlocker::LastServer);
+        }
         (true, Some(_)) => return CompromiseStep::Remove(server.node),
         (true, None) => {}
         (false, _) if state.has_reported_server(&server.datacenter, server.node) => {
@@ -77,8 +85,21 @@ pub fn respond(state: &State, server: &CompromisedServer) -> CompromiseStep {
     if let Some(key) = state.requested_root_known_to(server.node).filter(|_| is_own) {
         return CompromiseStep::DiscardRequest(key);
     }
+    if state.primary().is_some() {
+        return CompromiseStep::Close;
+    }
+    replace_roots(state, &|root| state.is_exposed(root, &server.datacenter, server.node))
+}
+
+/// Plans the next step in the response to a revoked datacenter.
+pub fn respond_to_datacenter(state: &State, revoked: &RemovedDatacenter) -> CompromiseStep {
+    replace_roots(state, &|root| revoked.roots.contains(&root.made.id))
+}
+
+/// Plans the next step towards replacing the roots under which an attacker can sign.
+fn replace_roots(state: &State, is_exposed: &dyn Fn(&Root) -> bool) -> CompromiseStep {
     let mut exposed = state.roots(Ca::Mesh).bundle();
-    exposed.retain(|root| state.is_exposed(root, &server.datacenter, server.node));
+    exposed.retain(|root| is_exposed(root));
     let (retired, others): (Vec<_>, Vec<_>) = exposed.into_iter().partition(|root| root.phase == RootPhase::Retired);
     if let Some(root) = retired.iter().find(|root| !state.tainted(&root.made.id).is_some_and(|it| it.is_compromised)) {
         return CompromiseStep::Taint(root.made.id);
@@ -119,8 +140,14 @@ fn is_revoked(state: &State, issuer: &KeyId) -> bool {
     state.revoked_issuers().find(issuer).is_some()
 }
 
-/// Returns the server's issuers that may still be accepted for signing.
-fn live_issuers(state: &State, server: &CompromisedServer, is_own: bool) -> Vec<KeyId> {
+/// Returns the server's issuers that the leader must revoke.
+fn issuers_to_revoke(state: &State, server: &CompromisedServer, is_own: bool) -> Vec<KeyId> {
+    if state.supports(EXPOSURE) {
+        // A full table must not block the replacement of the roots, which also makes these issuers invalid.
+        let may_revoke = state.primary().is_none() && state.revoked_issuers().count() < REVOKED_ISSUERS_MAX;
+        let all = state.trusted_issuers().into_iter().filter(|_| may_revoke);
+        return all.filter(|it| it.datacenter == server.datacenter && it.node == server.node).map(|it| it.id).collect();
+    }
     if is_own {
         let own = state.issuers().filter(|issuer| issuer.node == server.node && issuer.phase == IssuerPhase::Live);
         return own.map(|issuer| issuer.id).collect();

@@ -50,6 +50,7 @@ fn is_urgent(state: &State, cause: RotationCause, active: &Root) -> bool {
     let id = active.made.id;
     matches!(cause, RotationCause::Compromise | RotationCause::RollBack | RotationCause::NotYetValid)
         || state.tainted(&id).is_some()
+        || state.revoked_root_behind(&id).is_some()
         || state.revoked_issuers().all().any(|revoked| revoked.root == id)
         // The response to a compromised server cannot start its own rotation until this one has finished.
         || state.compromised_servers().next().is_some()

@@ -9,16 +9,16 @@ use crate::{
     State,
     id::{KeyId, NodeId, Revision},
     key::KeyKind,
-    levels::CLOCKS,
+    levels::{CLOCKS, EXPOSURE},
     root::{Ca, Root, RootPhase},
     rotation::{
         ACK_TIMEOUT, EXPIRY_PERCENT, ReportedStanding, RootSource, Rotation, RotationCause, RotationRequest,
-        UNREACHABLE_AFTER,
+        TaintedRoot, UNREACHABLE_AFTER,
     },
     spiffe::Name,
     state::RootDependency,
     time::Timestamp,
-    x509::supplied::{can_cross_sign, has_parent_ca},
+    x509::supplied::{can_cross_sign, has_parent_ca, is_generated},
 };
 
 /// One step of a root rotation.
@@ -319,8 +319,19 @@ fn root_schedule_blocker(active: &Root) -> Option<ScheduleBlocker> {
     (!can_cross_sign(&active.made)).then_some(ScheduleBlocker::CannotCrossSign)
 }
 
-/// Returns the rotation that should start automatically, either on schedule or because the active root is not valid
-/// yet.
+/// Returns whether the leader replaces the active root because it cross-signed a revoked root. Only an operator
+/// replaces a root that an operator has supplied, because verifiers outside the mesh may trust only that root.
+pub fn replaces_cross_signer(state: &State, active: &Root) -> bool {
+    state.supports(EXPOSURE)
+        && state.revoked_root_behind(&active.made.id).is_some()
+        // A compromised root is replaced without cross-signing, by the compromise response.
+        && !state.is_root_compromised(active)
+        && is_generated(&active.made)
+        && !active.made.is_key_lost()
+}
+
+/// Returns the rotation that should start automatically: on schedule, because the active root is not valid yet, or
+/// because it cross-signed a revoked root.
 pub fn due_rotation(state: &State, now: Timestamp) -> Option<RotationRequest> {
     let active = state.roots(Ca::Mesh).active()?;
     // Use the servers' clocks, because they match what verifiers see.
@@ -338,7 +349,8 @@ pub fn due_rotation(state: &State, now: Timestamp) -> Option<RotationRequest> {
             Some(ScheduleBlocker::UnderExternalCa) => false,
         };
     let scheduled = || state.rotation_period().and_then(|period| due_cause(active, period, now));
-    let cause = if begins_later { Some(RotationCause::NotYetValid) } else { scheduled() };
+    let after_revocation = replaces_cross_signer(state, active).then_some(RotationCause::SignedRevokedRoot);
+    let cause = if begins_later { Some(RotationCause::NotYetValid) } else { after_revocation.or_else(scheduled) };
     let cause = cause.filter(|_| is_free)?;
     let wanted =
         RootSource::Generated { provider: active.made.provider.clone(), key_kind: state.ca_config().config.key_kind };
@@ -417,15 +429,25 @@ pub fn prune(state: &State, now: Timestamp) -> (Vec<PrunableRoot>, Option<Timest
     (prunes, look_again)
 }
 
-/// Returns the compromised retired roots that have no leaves in use, and whether any others still do. The returned
-/// roots leave the trust bundle even though their superseded leaves have not expired.
+/// Returns the retired roots to taint, each with a revoked root that verifiers accept through it.
+pub fn untainted_cross_signers(state: &State) -> Vec<(KeyId, KeyId)> {
+    let mut retired = state.roots(Ca::Mesh).bundle();
+    retired.retain(|root| root.phase == RootPhase::Retired && state.tainted(&root.made.id).is_none());
+    retired.retain(|root| state.primary().is_none() && state.check_not_needed_by_handback(root).is_ok());
+    retired.iter().filter_map(|root| Some((root.made.id, state.revoked_root_behind(&root.made.id)?))).collect()
+}
+
+/// Returns the drained roots among the tainted ones that are compromised or lead to a revoked root, and whether any
+/// others still have leaves in use. The returned roots leave the trust bundle although their superseded leaves have not
+/// expired.
 pub fn drained_compromised_roots(state: &State) -> (Vec<KeyId>, bool) {
     if state.primary().is_some() {
         return (Vec::new(), false);
     }
     let bundle = state.roots(Ca::Mesh).bundle();
     let retired = bundle.iter().filter(|root| root.phase == RootPhase::Retired);
-    let compromised = retired.filter(|root| state.tainted(&root.made.id).is_some_and(|it| it.is_compromised));
+    let is_exposed = |it: &TaintedRoot| it.is_compromised || state.revoked_root_behind(&it.root).is_some();
+    let compromised = retired.filter(|root| state.tainted(&root.made.id).is_some_and(is_exposed));
     let (drained, left): (Vec<_>, Vec<_>) = compromised.partition(|root| state.is_drained(root));
     (drained.iter().map(|root| root.made.id).collect(), !left.is_empty())
 }

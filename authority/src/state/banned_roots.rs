@@ -47,6 +47,10 @@ impl State {
                  use a new key";
             return Err(check::invalid(format!("the root {}", root.id), reason));
         }
+        if self.has_signed_revoked_root(&root_key_id(root)) {
+            let reason = "its key has cross-signed a revoked root, which verifiers would accept again; use a new key";
+            return Err(check::invalid(format!("the root {}", root.id), reason));
+        }
         Ok(())
     }
 }

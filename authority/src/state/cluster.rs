@@ -15,7 +15,7 @@ use crate::{
     federation::{Cursor, Datacenter, ReplicationProgress, Table},
     id::{FeatureLevel, Revision},
     key::{CERTIFICATE_BYTES_MAX, REQUEST_BYTES_MAX},
-    levels::{CLOCKS, RECOVERY_RECIPIENTS, UPGRADE_REVISIONS},
+    levels::{CLOCKS, EXPOSURE, RECOVERY_RECIPIENTS, UPGRADE_REVISIONS},
     member::{FIRST_NODE_MAX, RECIPIENT_BYTES_MAX},
     outcome::{Outcome, Rejection, WatchKey},
     root::{Ca, RECIPIENT_SEPARATOR, RECOVERY_RECIPIENTS_MAX, Root, RootPhase, recovery_recipients},
@@ -97,6 +97,9 @@ impl State {
             change.touch(WatchKey::FeatureLevel(reached));
         }
         self.ban_tainted_roots();
+        if found < EXPOSURE && level >= EXPOSURE {
+            self.start_recording_exposure(change, found);
+        }
         // Reset the replication cursors to force a full resync. The primary omitted the records that this datacenter
         // could not read at its old feature level.
         let anew = |(table, progress): (&Table, &ReplicationProgress)| {

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use super::{ApplyContext, State, check};
 use crate::{
     compromise::{COMPROMISED_MAX, CompromisedServer},
+    exposure::{REVOKED_SERVERS_MAX, RevokedServer},
     id::{KeyId, NodeId, Revision},
     join_secret::Retirement,
+    levels::EXPOSURE,
     outcome::{Outcome, Rejection, WatchKey},
     plan::compromise::{CompromiseStep, respond},
     revocation::REASON_BYTES_MAX,
@@ -21,14 +23,16 @@ impl State {
         self.compromised.values()
     }
 
-    /// Returns whether an attacker who controls this server can sign under this mesh CA root, with either one of the
-    /// server's issuers or the root key.
+    /// Returns whether an attacker who controls this server can sign directly under this mesh CA root, with either one
+    /// of the server's issuers or the root key. The root is then tainted as compromised, and
+    /// [`Self::revoked_root_behind`] finds the roots that lead to it.
     pub fn is_exposed(&self, root: &Root, datacenter: &Name, node: NodeId) -> bool {
         let id = root.made.id;
         if !self.is_own_datacenter(datacenter) {
             return self.remote_issuers().any(|it| it.datacenter == *datacenter && it.node == node && it.root == id);
         }
-        self.issuers().any(|it| it.node == node && it.root == id) || self.had_root_key(node, root)
+        let had_key = self.primary.is_none() && self.had_root_key(node, root);
+        had_key || self.issuers().any(|it| it.node == node && it.root == id)
     }
 
     /// Returns whether this server ever had access to the root key, or to the credentials of the provider that holds
@@ -68,9 +72,10 @@ impl State {
         Ok(())
     }
 
-    /// Returns whether any server that is recorded as compromised can sign under this root.
-    pub(super) fn is_root_compromised(&self, root: &Root) -> bool {
+    /// Returns whether a compromised server or a revoked datacenter can sign under this root.
+    pub fn is_root_compromised(&self, root: &Root) -> bool {
         self.compromised.values().any(|server| self.is_exposed(root, &server.datacenter, server.node))
+            || self.revoked_datacenter_under(&root.made.id).is_some()
     }
 
     pub(super) fn is_own_datacenter(&self, datacenter: &Name) -> bool {
@@ -86,11 +91,34 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.require_primary("the list of compromised servers")?;
         check::text("the reason", reason, REASON_BYTES_MAX)?;
-        let key = (datacenter.clone(), node);
-        if self.compromised.contains_key(&key) {
+        if self.compromised.contains_key(&(datacenter.clone(), node)) {
             return Ok(Outcome::Done);
         }
         check::has_capacity("compromised servers", self.compromised.len(), COMPROMISED_MAX)?;
+        self.put_compromised(change, datacenter, node, reason);
+        self.distrust_jwt_keys(change, datacenter, node);
+        let former = self.former_issuers().filter(|issuer| issuer.datacenter == *datacenter && issuer.node == node);
+        for root in Vec::from_iter(former.filter(|issuer| issuer.not_after >= change.ended_by).map(|it| it.root)) {
+            self.mark_root_revoked(change, &root);
+        }
+        self.report_incomplete_histories(change, Timestamp(u64::MAX));
+        let secondary = self.datacenters.get(datacenter).filter(|_| self.supports(EXPOSURE));
+        if let Some(server) = secondary.map(|secondary| RevokedServer { cluster: secondary.cluster, node }) {
+            let all = Arc::make_mut(&mut self.revoked_servers);
+            all.retain(|other| *other != server);
+            all.insert(0, server);
+            all.truncate(REVOKED_SERVERS_MAX);
+            change.touch(WatchKey::RevokedIssuers);
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Starts the response to a compromised server, unless it has already started.
+    pub(super) fn put_compromised(&mut self, change: &mut ApplyContext, datacenter: &Name, node: NodeId, reason: &str) {
+        let key = (datacenter.clone(), node);
+        if self.compromised.contains_key(&key) {
+            return;
+        }
         let own_name = || {
             let member = self.members.get(&node).map(|member| member.name.clone());
             member.or_else(|| self.removed.get(&node).map(|removed| removed.name.clone()))
@@ -104,12 +132,10 @@ impl State {
             created: change.revision(),
         };
         self.compromised.insert(key, Arc::new(server));
-        self.distrust_jwt_keys(change, datacenter, node);
         if self.is_own_datacenter(datacenter) {
             self.retire_join_secret(change, Retirement::Compromised);
         }
         change.touch(WatchKey::Rotation);
-        Ok(Outcome::Done)
     }
 
     pub(super) fn close_compromise(

@@ -3,7 +3,7 @@
 use imbl::{OrdMap, ordmap::DiffItem};
 
 use super::{State, StateRecord};
-use crate::root::Ca;
+use crate::{exposure::CrossSignature, root::Ca};
 
 /// A record before and after a command. A missing side means that the record was created or deleted.
 pub type RecordChange = (Option<StateRecord>, Option<StateRecord>);
@@ -57,6 +57,21 @@ impl State {
         found.value(both.map(|it| it.migration.clone()), StateRecord::Migration);
         found.table(both.map(|it| &it.members), StateRecord::Member);
         found.table(both.map(|it| &it.datacenters), StateRecord::Datacenter);
+        for removed in after.removed_datacenters.iter() {
+            let former =
+                self.removed_datacenters.iter().find(|it| (&it.name, it.created) == (&removed.name, removed.created));
+            found.value([former, Some(removed)].map(|it| it.cloned().map(Box::new)), StateRecord::RemovedDatacenter);
+        }
+        for warning in self.root_warnings.symmetric_difference(&after.root_warnings) {
+            let versions = both.map(|it| it.root_warnings.get(warning).copied());
+            found.value(versions, |(root, warning)| StateRecord::RootWarning(root, warning));
+        }
+        let is_revoked = |it: &&CrossSignature| it.is_revoked;
+        for signature in after.cross_signatures().filter(is_revoked) {
+            if self.cross_signatures.get(&(signature.root, signature.signed_by)).filter(is_revoked).is_none() {
+                found.0.push((None, Some(StateRecord::CrossSignature(signature.clone()))));
+            }
+        }
         found.table(both.map(|it| &it.agents), StateRecord::Agent);
         found.table(both.map(|it| &it.revoked_issuers.0), StateRecord::RevokedIssuer);
         found.table(both.map(|it| &it.issuers), StateRecord::Issuer);

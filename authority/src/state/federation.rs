@@ -238,6 +238,7 @@ impl State {
             modified: change.revision(),
         };
         self.datacenters.insert(facts.name.clone(), Arc::new(datacenter));
+        self.forget_removal(change, facts.cluster);
         change.touch(WatchKey::Datacenters);
         change.touch(WatchKey::FederationTokens);
         Ok(Outcome::Done)

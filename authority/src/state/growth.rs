@@ -18,6 +18,7 @@ impl State {
             | Command::StageRestore(_)
             | Command::Import(_)
             | Command::PutLoginToken { .. }
+            | Command::RecordLogin(_)
             | Command::CreateAgentToken(_)
             | Command::AdmitAgent { .. } => true,
             Command::PutToken { expected, .. }
@@ -61,6 +62,10 @@ impl State {
             | Command::DeleteIntention { .. }
             | Command::DeleteServiceIntentions { .. }
             | Command::RevokeLeaf { .. }
+            | Command::RevokeLeaves(_)
+            | Command::RevokeDatacenter { .. }
+            | Command::Dismiss(_)
+            | Command::ExtendLogins { .. }
             | Command::AcknowledgeBundle { .. }
             | Command::RecordPodBundle(_)
             | Command::RevokeIssuer { .. }

@@ -8,11 +8,12 @@ use uuid::Uuid;
 use super::{ApplyContext, State, check, federation::check_facts, roots::check_root_form};
 use crate::{
     acl::AccessorId,
+    exposure::{CROSS_SIGNATURES_MAX, RootWarning},
     federation::{CaTable, DatacenterInfo, EmergencyControls, Page, REMOTE_ISSUERS_MAX, RemoteIssuer, Table},
     id::{Digest, KeyId, Revision},
     key::CERTIFICATE_BYTES_MAX,
     outcome::{Outcome, Rejection, WatchKey},
-    revocation::{REASON_BYTES_MAX, Revocation},
+    revocation::{REASON_BYTES_MAX, REVOCATIONS_PER_BATCH_MAX, Revocation},
     root::{Ca, NewRoot, ROOTS_MAX, Root, RootPhase},
     rotation::FORGOTTEN_ACTIVATIONS_MAX,
     spiffe::Name,
@@ -21,7 +22,6 @@ use crate::{
 
 // These counts keep each part below 200 KiB, within the size limit of a request between datacenters.
 const ISSUERS_PER_PART: usize = 8;
-const REVOCATIONS_PER_PART: usize = 512;
 const TOKENS_PER_PART: usize = 2048;
 
 impl State {
@@ -36,7 +36,7 @@ impl State {
 
     /// Rejects revoking or tainting a retired root that a handback may need. The lost primary may have activated that
     /// root and revoked the active one, and no root would then be left to switch to.
-    pub(super) fn check_not_needed_by_handback(&self, root: &Root) -> Result<(), Rejection> {
+    pub(crate) fn check_not_needed_by_handback(&self, root: &Root) -> Result<(), Rejection> {
         let is_inherited = self.roots_of_lost_servers().any(|root| root.phase == RootPhase::Active);
         let Some(name) = self.awaited_handbacks().next().filter(|_| is_inherited) else { return Ok(()) };
         let reason = format!(
@@ -59,7 +59,9 @@ impl State {
         let controls =
             EmergencyControls { is_halted: self.is_primary_halted, tainted: self.tainted_roots().cloned().collect() };
         let table = Box::new(self.received_ca_table(cluster.trust_domain.clone()));
-        let mut parts = vec![HandbackPart::Ca { position: position.ca, table, controls }];
+        let signatures = Some(self.shared_cross_signatures()).filter(|all| !all.is_empty());
+        let mut parts = Vec::from_iter(signatures.map(HandbackPart::CrossSignatures));
+        parts.push(HandbackPart::Ca { position: position.ca, table, controls });
 
         let issuers = self.issuers().map(|issuer| RemoteIssuer {
             id: issuer.id,
@@ -73,8 +75,9 @@ impl State {
         });
         parts.extend(Vec::from_iter(issuers).chunks(ISSUERS_PER_PART).map(|it| HandbackPart::Issuers(it.into())));
         parts.push(HandbackPart::RevokedIssuers(self.revoked_issuers.all().map(|it| (**it).clone()).collect()));
+        parts.extend(self.shared_removals().into_iter().map(|it| HandbackPart::RemovedDatacenter(it.into())));
         let revocations = Vec::from_iter(self.revocations.all().map(|it| Revocation::clone(it)));
-        parts.extend(revocations.chunks(REVOCATIONS_PER_PART).map(|it| HandbackPart::Revocations(it.into())));
+        parts.extend(revocations.chunks(REVOCATIONS_PER_BATCH_MAX).map(|it| HandbackPart::Revocations(it.into())));
 
         let global = self.acl.tokens().filter(|token| !token.is_local).chain(self.hidden_tokens.values());
         let mut tokens = Vec::from_iter(global.map(|token| (token.accessor, token.secret)));
@@ -109,6 +112,13 @@ impl State {
         }
         match part {
             HandbackPart::Ca { position, table, controls } => return self.merge_ca(change, *position, table, controls),
+            HandbackPart::CrossSignatures(all) => {
+                check::at_most("cross-signatures", all.len(), CROSS_SIGNATURES_MAX)?;
+                all.iter().for_each(|signature| self.merge_cross_signature(signature));
+                change.touch(WatchKey::Roots(Ca::Mesh));
+                change.touch(WatchKey::RevokedIssuers);
+            }
+            HandbackPart::RemovedDatacenter(removed) => self.merge_removal(change, cluster, removed)?,
             HandbackPart::Issuers(issuers) => self.merge_issuers(change, name, issuers)?,
             HandbackPart::RevokedIssuers(all) => {
                 self.check_replicated_revoked_issuers(all)?;
@@ -231,6 +241,8 @@ impl State {
             for id in &missing {
                 if !state.is_active(id) {
                     state.ban_root_key(id);
+                    // A secondary below feature level 4 cannot report whether the root was revoked or only pruned.
+                    state.warn_signers_of(id, RootWarning::UnknownCrossSignatures);
                     state.drop_root(change, id);
                 }
             }
@@ -245,6 +257,7 @@ impl State {
             // A banned root or a full trust bundle must not block the revocations in the later parts.
             if self.check_not_banned(&made).is_ok() && self.mesh.roots.len() < ROOTS_MAX {
                 self.add_retired_root(change, &made)?;
+                self.record_cross_signature(root);
             }
         }
         let Some(active) = self.mesh.active().cloned() else { return Ok(()) };

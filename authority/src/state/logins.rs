@@ -1,5 +1,5 @@
-//! Applies commands that write auth methods and binding rules, and manages the lifetime of login tokens. A login token
-//! is deleted with its auth method, and can be extended when a certificate is issued with it.
+//! Applies commands that write auth methods and binding rules, and checks login tokens. A login token is deleted
+//! with its auth method.
 
 use std::sync::Arc;
 
@@ -8,9 +8,7 @@ use uuid::Uuid;
 use super::{ApplyContext, State, check};
 use crate::{
     acl::{Token, annotations::AclObjectId, policy::DESCRIPTION_BYTES_MAX},
-    federation::Table,
     id::Revision,
-    issuance::Grant,
     levels::LOGINS,
     login::{
         AuthMethod, BIND_NAME_BYTES_MAX, BindingRule, CONFIG_BYTES_MAX, LOGINS_PER_METHOD_MAX, Logins, METHODS_MAX,
@@ -120,13 +118,17 @@ impl State {
             return Err(check::not_found(format!("auth method `{}`", rule.method)));
         }
         rule.modified = change.revision();
+        if let Some(former) = former {
+            self.delete_unrecorded_socket_logins(change, &former.method);
+        }
         self.logins.rules.insert(rule.id, Arc::new(rule));
         change.touch(WatchKey::Policies);
         Ok(Outcome::Done)
     }
 
     pub(super) fn delete_binding_rule(&mut self, change: &mut ApplyContext, id: &Uuid) -> Outcome {
-        if self.logins.rules.remove(id).is_some() {
+        if let Some(rule) = self.logins.rules.remove(id) {
+            self.delete_unrecorded_socket_logins(change, &rule.method);
             self.acl.annotations.remove(&AclObjectId::BindingRule(*id));
             change.touch(WatchKey::Policies);
         }
@@ -149,31 +151,5 @@ impl State {
             check::has_capacity(&what, self.acl.login_token_count(name), LOGINS_PER_METHOD_MAX)?;
         }
         Ok(())
-    }
-
-    /// Extends a login token when a certificate is issued with it, unless its auth method sets a maximum token TTL. The
-    /// token then expires one `LeafCertTTL` after its last certificate. Clients that log in only once, as Consul's do,
-    /// can therefore keep renewing.
-    pub(super) fn extend_login_token(&mut self, change: &mut ApplyContext, grant: &Grant) {
-        let Grant::Token(accessor) = grant else { return };
-        let Some(token) = self.acl.token(*accessor, self.now).cloned() else { return };
-        let Some(name) = token.auth_method.as_ref().filter(|_| self.supports(LOGINS)) else { return };
-        if self.logins.method(name).is_none_or(|method| method.max_token_ttl.is_some() || !method.owns_token(&token)) {
-            return;
-        }
-        let life = self.config.config.leaf_ttl;
-        // Avoid rewriting the token for every certificate in a burst. Renewals happen at half of the TTL, so this
-        // threshold still catches them.
-        if token.expires_at.is_some_and(|end| end.since(change.now) > life * 3 / 4) {
-            return;
-        }
-        let token =
-            Token { expires_at: Some(change.now.plus(life)), modified: change.revision(), ..Token::clone(&token) };
-        change.touch(WatchKey::Tokens);
-        change.touch(WatchKey::Token(token.accessor));
-        if !token.is_local {
-            self.record_for_replication(change, Table::Tokens, token.accessor.0);
-        }
-        self.acl.put_token(Arc::new(token));
     }
 }

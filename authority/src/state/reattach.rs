@@ -76,6 +76,7 @@ impl State {
         self.federation_tokens.clear();
         self.remote_issuers.clear();
         self.compromised.clear();
+        self.revoked_servers = Default::default();
         change.touch(WatchKey::Rotation);
         Ok(())
     }

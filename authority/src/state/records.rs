@@ -22,16 +22,18 @@ use crate::{
     ca_config::{StoredCaConfig, WrittenCaConfig},
     clock::ClusterClock,
     compromise::CompromisedServer,
+    exposure::{CrossSignature, RemovedDatacenter, RevokedServer, RootWarning},
     external_ca::{ExternalProvider, RequestedRoot},
     federation::{Datacenter, FederationToken, KnownServers, RemoteIssuer, ReplicationProgress, Table},
-    id::{Digest, FeatureLevel, KeyId, NodeId, Revision},
+    id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial},
     import::{ImportKey, ImportStatus, Migration},
     intention::{Intention, Party},
     issuance::{BadIssuance, IssuanceRecord},
     issuer::{Issuer, IssuerRequest},
     join_secret::JoinSecrets,
+    key::Der,
     levels::readers::Reader,
-    login::{AuthMethod, BindingRule},
+    login::{AuthMethod, BindingRule, Login},
     member::{JoinToken, Member, RemovedMember},
     outcome::WatchKey,
     partners::PartnerPolling,
@@ -209,6 +211,18 @@ pub enum StateRecord {
     Imported(ImportKey, ImportStatus),
     /// The roots in the ClusterTrustBundle of an auth method's signer.
     PodBundle(Name, BTreeSet<KeyId>),
+    CrossSignature(CrossSignature),
+    RootWarning(KeyId, RootWarning),
+    RemovedDatacenter(Box<RemovedDatacenter>),
+    RevokedServer(RevokedServer),
+    /// An issuer certificate that this secondary has replicated from the primary.
+    ReplicatedIssuer(KeyId, Der),
+    /// A revocation that this secondary has not forwarded yet. This record follows the revocation's record.
+    UnforwardedRevocation(Serial),
+    /// The attributes and grants of the login that created a token. This record follows the token's record.
+    Login(AccessorId, Arc<Login>),
+    /// A login token that waits for its extension. This record follows the login's record.
+    DueLogin(AccessorId),
 }
 
 /// An error for snapshot records that do not form a valid state.
@@ -343,6 +357,14 @@ impl State {
                     .iter()
                     .map(|(method, roots)| StateRecord::PodBundle(method.clone(), roots.clone())),
             ),
+            Box::new(self.cross_signatures().cloned().map(StateRecord::CrossSignature)),
+            Box::new(self.root_warnings.iter().map(|(root, warning)| StateRecord::RootWarning(*root, *warning))),
+            Box::new(self.removed_datacenters.iter().map(|it| StateRecord::RemovedDatacenter(it.clone().into()))),
+            Box::new(self.revoked_servers.iter().copied().map(StateRecord::RevokedServer)),
+            Box::new(self.replicated_issuers.iter().map(|(id, der)| StateRecord::ReplicatedIssuer(*id, der.clone()))),
+            Box::new(self.unforwarded_revocations.iter().copied().map(StateRecord::UnforwardedRevocation)),
+            Box::new(self.acl.recorded_logins.iter().map(|(of, login)| StateRecord::Login(*of, login.clone()))),
+            Box::new(self.acl.due_logins.iter().copied().map(StateRecord::DueLogin)),
         ];
         tables.into_iter().flatten()
     }

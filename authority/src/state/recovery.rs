@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     Entry,
+    exposure::RootWarning,
     federation::Table,
     id::{Digest, Revision},
     key::Der,
@@ -82,6 +83,8 @@ impl State {
         self.discard_transient_records();
         for root in later_roots {
             self.require_primary("the mesh CA's roots")?;
+            // The caller knows this root, but not its cross-signed certificate.
+            self.mesh.bundle().iter().for_each(|earlier| self.warn(earlier.made.id, RootWarning::IncompleteHistory));
             self.add_retired_root(change, &root.without_key())?;
         }
         if self.primary.is_none() {

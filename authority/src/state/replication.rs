@@ -85,6 +85,7 @@ impl State {
             }
             federation::Change::Revocations { put, .. } => self.replicate_revocations(change, put),
             federation::Change::RevokedIssuers(all) => self.replicate_revoked_issuers(change, all),
+            federation::Change::Withdrawals(all) => self.replicate_withdrawals(change, all),
         }
         // Only a complete update counts as being in sync. After a partial one, the remainder may still delete a token.
         let heard_at = if *is_all { change.now } else { progress.heard_at };
@@ -151,6 +152,7 @@ impl State {
             (federation::Change::RevokedIssuers(all), Table::RevokedIssuers) => {
                 self.check_replicated_revoked_issuers(all)
             }
+            (federation::Change::Withdrawals(all), Table::RevokedIssuers) => self.check_withdrawals(all),
             _ => Err(check::invalid(
                 format!("the replicated change for table `{table}`"),
                 "the change belongs to another table",

@@ -11,7 +11,7 @@ use crate::{
     id::{KeyId, NodeId, Revision},
     issuance::IssuanceRecord,
     issuer::IssuerPhase,
-    levels::{FORGOTTEN_ACTIVATIONS, ROTATIONS},
+    levels::{EXPOSURE, FORGOTTEN_ACTIVATIONS, ROTATIONS},
     outcome::{Outcome, Rejection, WatchKey},
     partners::BundleHost,
     revocation::REASON_BYTES_MAX,
@@ -286,6 +286,10 @@ impl State {
 
     /// Removes a root from the trust bundle, together with all records that belong only to that root.
     pub(super) fn drop_root(&mut self, change: &mut ApplyContext, id: &KeyId) {
+        let was_trusted = self.trusted_roots();
+        if let Some(root) = self.mesh.find(id).filter(|_| self.supports(EXPOSURE)).cloned() {
+            self.record_departure(change, &root);
+        }
         // A root whose rotation is rolled back before activation leaves the trust bundle without being tainted, so ban
         // its key here.
         if self.mesh.find(id).is_some_and(|root| self.is_root_compromised(root)) {
@@ -299,7 +303,7 @@ impl State {
         self.untaint(change, id);
         self.remove_issuers_under(change, id);
         self.remove_remote_issuers_under(change, id);
-        self.remove_revoked_issuers_under(change, id);
+        self.remove_needless_revoked_issuers(change, id, &was_trusted);
         self.remove_unused_providers(change);
     }
 
@@ -343,7 +347,8 @@ impl State {
     }
 
     /// Removes a retired root from the trust bundle before its leaves expire, which makes them invalid. Leaves that are
-    /// still in use block this unless `is_forced` is set.
+    /// still in use block this unless `is_forced` is set, which also removes the retired roots that lead to this one.
+    /// The leader drains the others.
     pub(super) fn revoke_root(
         &mut self,
         change: &mut ApplyContext,
@@ -353,21 +358,36 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.require_primary("the mesh CA's roots")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
-        let root = self.require_root(Ca::Mesh, id)?;
+        // A root that has been pruned may still be trusted through its signer.
+        let is_pruned = self.supports(EXPOSURE) && self.mesh.find(id).is_none() && self.trusted_roots().contains(id);
+        if !is_pruned {
+            self.check_may_revoke(&*self.require_root(Ca::Mesh, id)?, is_forced)?;
+        }
+        let is_signer = |root: &&Arc<Root>| {
+            let is_removable = self.supports(EXPOSURE) && self.check_may_revoke(root, true).is_ok();
+            is_forced && is_removable && root.made.id != *id && self.trusted_through(&root.made.id).contains(id)
+        };
+        let signers = Vec::from_iter(self.mesh.roots.values().filter(is_signer).map(|root| root.made.id));
+        for id in std::iter::once(id).chain(&signers) {
+            self.ban_root_key(id);
+            self.mark_root_revoked(change, id);
+            self.report_incomplete_histories(change, self.mesh.find(id).map_or(change.now, |it| it.made.not_before));
+            self.drop_root(change, id);
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn check_may_revoke(&self, root: &Root, is_forced: bool) -> Result<(), Rejection> {
         if root.phase != RootPhase::Retired {
             let reason = match root.phase {
                 RootPhase::Active => "the root still issues certificates; run `carrack ca rotate` first",
                 _ => "a rotation to this root is in progress; `carrack ca status` shows how to roll the rotation back",
             };
-            return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason: reason.into() });
+            let (root, phase) = (root.made.id, root.phase.as_str().into());
+            return Err(Rejection::WrongPhase { root, phase, reason: reason.into() });
         }
-        self.check_not_needed_by_handback(&root)?;
-        if !is_forced {
-            self.check_drained(&root)?;
-        }
-        self.ban_root_key(id);
-        self.drop_root(change, id);
-        Ok(Outcome::Done)
+        self.check_not_needed_by_handback(root)?;
+        if is_forced { Ok(()) } else { self.check_drained(root) }
     }
 
     /// Returns whether every datacenter reports that no leaf under a retired root is in use.

@@ -1,5 +1,5 @@
-//! Applies leaf certificate revocations. They are written in the primary and replicated to all datacenters. Each
-//! datacenter drops expired revocations according to its own cluster time.
+//! Applies leaf certificate revocations. The primary replicates them to all datacenters. A secondary commits the
+//! revocations of its own leaves first, and forwards them. Each datacenter drops expired revocations according to its own cluster time.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::{
     id::{Revision, Serial},
     issuance::BACKDATING,
     outcome::{Outcome, Rejection, WatchKey},
-    revocation::{REASON_BYTES_MAX, REVOCATIONS_MAX, Revocation, Revocations},
+    revocation::{REASON_BYTES_MAX, REVOCATIONS_MAX, REVOCATIONS_PER_BATCH_MAX, Revocation, Revocations},
     time::Timestamp,
 };
 
@@ -45,6 +45,51 @@ impl State {
         if found.is_none() {
             check::has_capacity("revoked certificates", self.revocations.count(), REVOCATIONS_MAX)?;
         }
+        self.put_revocation(change, serial, until, reason);
+        Ok(Outcome::Done)
+    }
+
+    /// Revokes leaves. It skips those that have expired or are already revoked, so a batch can be sent again.
+    pub(super) fn revoke_leaves(
+        &mut self,
+        change: &mut ApplyContext,
+        all: &[Revocation],
+    ) -> Result<Outcome, Rejection> {
+        check::at_most("revocations in one command", all.len(), REVOCATIONS_PER_BATCH_MAX)?;
+        all.iter().try_for_each(|it| check::text("the revocation reason", &it.reason, REASON_BYTES_MAX))?;
+        let new = all.iter().filter(|it| self.revocations.find_by_serial(&it.serial).is_none()).count();
+        if new > 0 {
+            check::has_capacity("revoked certificates", self.revocations.count() + new - 1, REVOCATIONS_MAX)?;
+        }
+        for Revocation { serial, until, reason, .. } in all {
+            let until = change.now.plus(LEAF_TTL_MAX + BACKDATING).min(*until);
+            if until < change.ended_by || self.revocations.find_by_serial(serial).is_some_and(|it| it.until >= until) {
+                continue;
+            }
+            self.put_revocation(change, serial, until, reason);
+            if self.primary.is_some() {
+                Arc::make_mut(&mut self.unforwarded_revocations).insert(*serial);
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Returns the revocations that this secondary has committed and that the primary has not replicated back yet.
+    pub fn unforwarded_revocations(&self) -> impl Iterator<Item = &Arc<Revocation>> {
+        self.unforwarded_revocations.iter().filter_map(|serial| self.revocations.find_by_serial(serial))
+    }
+
+    pub fn is_unforwarded(&self, serial: &Serial) -> bool {
+        self.unforwarded_revocations.contains(serial)
+    }
+
+    /// Removes a revocation from the unforwarded ones, and returns whether it was one of them.
+    fn stop_forwarding(&mut self, serial: &Serial) -> bool {
+        self.is_unforwarded(serial) && Arc::make_mut(&mut self.unforwarded_revocations).remove(serial)
+    }
+
+    fn put_revocation(&mut self, change: &mut ApplyContext, serial: &Serial, until: Timestamp, reason: &str) {
+        let found = self.revocations.find_by_serial(serial).cloned();
         let (revision, now) = (change.revision(), change.now);
         let revocation = Revocation {
             serial: *serial,
@@ -55,11 +100,12 @@ impl State {
             created: found.as_ref().map_or(revision, |found| found.created),
             modified: revision,
         };
-        self.record_for_replication(change, Table::Revocations, revocation.key().0);
+        if self.primary.is_none() {
+            self.record_for_replication(change, Table::Revocations, revocation.key().0);
+        }
         self.issuances.note_revoked(serial);
         self.revocations.put(Arc::new(revocation));
         change.touch(WatchKey::Revocations);
-        Ok(Outcome::Done)
     }
 
     /// Drops expired revocations. This is not replicated, because each datacenter expires them according to its own
@@ -67,6 +113,7 @@ impl State {
     pub(super) fn expire_revocations(&mut self, change: &mut ApplyContext) {
         for serial in self.revocations.expire(change.ended_by) {
             self.issuances.note_revocation_ended(&serial);
+            self.stop_forwarding(&serial);
             change.touch(WatchKey::Revocations);
         }
     }
@@ -87,6 +134,12 @@ impl State {
                 continue;
             }
             let found = self.revocations.find_by_key(heard.key()).cloned();
+            if self.is_unforwarded(&heard.serial) && found.as_ref().is_some_and(|own| own.until > heard.until) {
+                continue;
+            }
+            if self.stop_forwarding(&heard.serial) {
+                change.touch(WatchKey::Revocations);
+            }
             let (created, modified) = found
                 .as_ref()
                 .map_or((change.revision(), Revision::default()), |found| (found.created, found.modified));

@@ -2,30 +2,22 @@
 //! stops signing, and its leaves are rejected wherever the full certificate is presented. Each datacenter drops expired
 //! revocations according to its own cluster time.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use super::{ApplyContext, State, check};
 use crate::{
     error_text::counted,
-    id::KeyId,
+    exposure::IssuerSummary,
+    id::{KeyId, NodeId},
     join_secret::Retirement,
-    levels::COMPROMISE,
+    levels::{COMPROMISE, EXPOSURE},
     outcome::{Outcome, Rejection, WatchKey},
     revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX, RevokedIssuer, RevokedIssuers},
     spiffe::Name,
-    time::Timestamp,
 };
 
 /// Maximum number of example identities in an error message.
 const EXAMPLE_IDENTITIES_MAX: usize = 3;
-
-/// The root, expiry and owning datacenter of an issuer (a server's intermediate CA certificate).
-struct KnownIssuer {
-    root: KeyId,
-    not_after: Timestamp,
-    /// The datacenter that owns the issuer, or `None` for this datacenter.
-    of: Option<Name>,
-}
 
 impl State {
     pub const fn revoked_issuers(&self) -> &RevokedIssuers {
@@ -44,22 +36,24 @@ impl State {
         if self.revoked_issuers.find(issuer).is_some() {
             return Ok(Outcome::Done);
         }
-        let found = self.known_issuer(issuer).ok_or_else(|| check::not_found(format!("issuer {issuer}")))?;
+        let found = self.trusted_issuers().into_iter().find(|found| found.id == *issuer);
+        let found = found.ok_or_else(|| check::not_found(format!("issuer {issuer}")))?;
         if !is_forced {
-            self.check_issuer_unused(issuer, found.of.as_ref())?;
+            self.check_issuer_unused(issuer, self.remote_issuers.get(issuer).map(|remote| &remote.datacenter))?;
         }
         check::has_capacity("revoked issuers", self.revoked_issuers.count(), REVOKED_ISSUERS_MAX)?;
-        let (issuer, root, until, reason) = (*issuer, found.root, found.not_after, reason.to_owned());
-        self.put_revoked(change, RevokedIssuer { issuer, root, until, reason, revoked_at: change.now });
+        self.put_revoked_issuer(change, &found, reason);
         Ok(Outcome::Done)
     }
 
-    fn known_issuer(&self, id: &KeyId) -> Option<KnownIssuer> {
-        let own = self.issuers.get(id).map(|it| KnownIssuer { root: it.root, not_after: it.not_after, of: None });
-        own.or_else(|| {
-            let remote = self.remote_issuers.get(id)?;
-            Some(KnownIssuer { root: remote.root, not_after: remote.not_after, of: Some(remote.datacenter.clone()) })
-        })
+    /// Returns whether an issuer of this datacenter's server `node` is revoked.
+    pub fn has_revoked_issuer(&self, node: NodeId) -> bool {
+        self.issuers().any(|issuer| issuer.node == node && self.revoked_issuers.find(&issuer.id).is_some())
+    }
+
+    pub(super) fn put_revoked_issuer(&mut self, change: &mut ApplyContext, issuer: &IssuerSummary, reason: &str) {
+        let (root, until, reason) = (issuer.root, issuer.not_after, reason.to_owned());
+        self.put_revoked(change, RevokedIssuer { issuer: issuer.id, root, until, reason, revoked_at: change.now });
     }
 
     /// Fails if the local issuance log shows certificates in use under the issuer, or if the issuer belongs to another
@@ -88,11 +82,14 @@ impl State {
     }
 
     fn put_revoked(&mut self, change: &mut ApplyContext, revoked: RevokedIssuer) {
-        // The revocation of its issuers is the only report of a compromised server that a secondary receives.
+        // Below feature level 4, this is the only report of a compromised server that a secondary receives.
         if self.primary.is_some() && self.issuers.contains_key(&revoked.issuer) {
             self.retire_join_secret(change, Retirement::Compromised);
         }
         self.retire_issuer(change, &revoked.issuer);
+        if self.primary.is_none() && self.mesh.find(&revoked.root).is_none() {
+            self.mark_root_revoked(change, &revoked.root);
+        }
         self.revoked_issuers.put(Arc::new(revoked));
         change.touch(WatchKey::RevokedIssuers);
     }
@@ -106,10 +103,21 @@ impl State {
         }
     }
 
-    /// Removes the issuer revocations under a root that has left the trust bundle. Nothing under that root is trusted
-    /// anymore.
-    pub(super) fn remove_revoked_issuers_under(&mut self, change: &mut ApplyContext, root: &KeyId) {
-        if self.revoked_issuers.remove_where(|revoked| revoked.root == *root) {
+    /// Removes the revocations of the issuers that no longer verify, after the root `dropped` has left the trust bundle.
+    pub(super) fn remove_needless_revoked_issuers(
+        &mut self,
+        change: &mut ApplyContext,
+        dropped: &KeyId,
+        was_trusted: &BTreeSet<KeyId>,
+    ) {
+        let (trusted, is_primary) = (self.trusted_roots(), self.primary.is_none());
+        let knows_signatures = self.supports(EXPOSURE);
+        // A secondary can receive a revocation before its root, and must keep that one.
+        let is_needless = |revoked: &RevokedIssuer| match knows_signatures {
+            true => !trusted.contains(&revoked.root) && (is_primary || was_trusted.contains(&revoked.root)),
+            false => revoked.root == *dropped,
+        };
+        if self.revoked_issuers.remove_where(is_needless) {
             change.touch(WatchKey::RevokedIssuers);
         }
     }
@@ -132,9 +140,12 @@ impl State {
         }
         // Roots are replicated in a separate table, so a revocation can arrive after its root was removed. Nothing else
         // would clean it up.
-        let is_orphan = |it: &RevokedIssuer| {
-            self.mesh.find(&it.root).is_none() && all.iter().all(|heard| heard.issuer != it.issuer)
+        let trusted = match self.supports(EXPOSURE) {
+            true => self.trusted_roots(),
+            false => self.mesh.roots.keys().copied().collect(),
         };
+        let is_orphan =
+            |it: &RevokedIssuer| !trusted.contains(&it.root) && all.iter().all(|heard| heard.issuer != it.issuer);
         if self.supports(COMPROMISE) && self.revoked_issuers.remove_where(is_orphan) {
             change.touch(WatchKey::RevokedIssuers);
         }

@@ -194,6 +194,9 @@ impl State {
 
     pub(super) fn put_root(&mut self, change: &mut ApplyContext, ca: Ca, mut root: Root) {
         root.modified = change.revision();
+        if ca == Ca::Mesh {
+            self.record_cross_signature(&root);
+        }
         self.roots_mut(ca).roots.insert(root.made.id, Arc::new(root));
         change.touch(WatchKey::Roots(ca));
     }

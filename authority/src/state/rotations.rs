@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use super::{ApplyContext, State, check};
 use crate::{
+    exposure::RootWarning,
     id::{KeyId, Revision},
     key::CERTIFICATE_BYTES_MAX,
-    levels::{CLOCKS, EXTERNAL_ROOTS, PERMISSIONS, ROTATIONS},
+    levels::{CLOCKS, EXPOSURE, EXTERNAL_ROOTS, PERMISSIONS, ROTATIONS},
     outcome::{Outcome, Rejection, WatchKey},
     root::{Ca, CrossCert, NewRoot, PROVIDER_BYTES_MAX, Root, RootPhase},
     rotation::{
@@ -16,6 +17,7 @@ use crate::{
         RotationRequest, TaintedRoot,
     },
     time::Timestamp,
+    x509::public_key::names_itself_as_issuer,
 };
 
 impl State {
@@ -213,6 +215,15 @@ impl State {
         if let Some(rotation) = rotation {
             self.put_rotation(change, Rotation { activated_at: Some(change.now), ..Rotation::clone(&rotation) });
             if rotation.cause == RotationCause::Compromise {
+                let has_parent = |id| {
+                    let made = self.mesh.find(id).map(|root| &root.made);
+                    made.is_some_and(|made| {
+                        !made.chain.is_empty() || !names_itself_as_issuer(made.certificate.as_bytes())
+                    })
+                };
+                if has_parent(&rotation.former) && !has_parent(root) {
+                    self.warn(*root, RootWarning::ReplacedCompanyRoot);
+                }
                 let (root, reason) = (rotation.former, rotation.cause.as_str().to_owned());
                 self.put_tainted(change, TaintedRoot { root, reason, tainted_at: change.now, is_compromised: true });
             }
@@ -404,6 +415,9 @@ impl State {
         let Some(former) = self.mesh.find(&rotation.former).cloned() else {
             return refused(format!("the previous root {} has already been pruned", rotation.former));
         };
+        if let Some(revoked) = self.revoked_root_behind(&rotation.former).filter(|_| self.supports(EXPOSURE)) {
+            return refused(format!("the previous root {} cross-signed the revoked root {revoked}", rotation.former));
+        }
         if former.made.is_key_lost() {
             return refused(format!("the key of the previous root {} is lost", rotation.former));
         }

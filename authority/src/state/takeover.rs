@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use super::{ApplyContext, Histories, State, check, roots::check_sealed_key};
 use crate::{
+    exposure::RootWarning,
     federation::Table,
     id::KeyId,
     levels::UNLOGGED_ROOTS,
@@ -69,6 +70,12 @@ impl State {
         self.acl.bootstrapped = change.revision();
         self.followed.clear();
         self.hidden_tokens.clear();
+        // The other secondaries receive this datacenter's revocations in the full sync that follows.
+        (self.unforwarded_revocations, self.replicated_issuers) = Default::default();
+        // Only the former primary knew the issuers under the roots that have been pruned.
+        for pruned in self.trusted_roots().iter().filter(|id| self.mesh.find(id).is_none()).collect::<Vec<_>>() {
+            self.warn_signers_of(pruned, RootWarning::IncompleteHistory);
+        }
         self.remove_datacenter(change, &former.name)?;
         if std::mem::take(&mut self.is_primary_halted) {
             self.set_halt(change, true)?;

@@ -130,7 +130,7 @@ impl State {
         change.touch(WatchKey::JwtKeys);
     }
 
-    fn remove_jwt_keys(&mut self, change: &mut ApplyContext, is_gone: impl Fn(&JwtKey) -> bool) {
+    pub(super) fn remove_jwt_keys(&mut self, change: &mut ApplyContext, is_gone: impl Fn(&JwtKey) -> bool) {
         let gone: Vec<Uuid> = self.jwt_keys().filter(|key| is_gone(key)).map(|key| key.key()).collect();
         for key in gone {
             self.jwt_keys.remove(&key);

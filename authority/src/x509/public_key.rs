@@ -66,16 +66,26 @@ fn key_id(bits: &[u8]) -> KeyId {
 /// Returns the [`PublicKey::id`] of the key in a certificate. `State::apply` calls this, and every release has to
 /// return the same result. It therefore only locates the key and must never validate it.
 pub(crate) fn certified_key_id(certificate: &[u8]) -> Option<KeyId> {
+    let [_, _, spki] = locate_names_and_key(certificate)?;
+    split_spki(spki).ok().map(|(_, bits)| key_id(bits))
+}
+
+/// Returns whether a certificate's issuer equals its subject. Like [`certified_key_id`], it is safe in `State::apply`.
+pub(crate) fn names_itself_as_issuer(certificate: &[u8]) -> bool {
+    locate_names_and_key(certificate).is_none_or(|[issuer, subject, _]| issuer == subject)
+}
+
+/// Returns a certificate's issuer, subject and SubjectPublicKeyInfo.
+fn locate_names_and_key(certificate: &[u8]) -> Option<[&[u8]; 3]> {
     let mut fields = Reader::single(certificate, tag::SEQUENCE, "certificate").ok()?.inside();
     let mut fields = fields.expect(tag::SEQUENCE, "TBSCertificate").ok()?.inside();
-    // Skip the version, serial number, signature algorithm, issuer, validity and subject.
-    for skipped in
-        [tag::context_constructed(0), tag::INTEGER, tag::SEQUENCE, tag::SEQUENCE, tag::SEQUENCE, tag::SEQUENCE]
-    {
+    // Skip the version, serial number and signature algorithm.
+    for skipped in [tag::context_constructed(0), tag::INTEGER, tag::SEQUENCE] {
         fields.expect(skipped, "field").ok()?;
     }
-    let (_, bits) = split_spki(fields.expect(tag::SEQUENCE, "public key").ok()?.whole).ok()?;
-    Some(key_id(bits))
+    let mut next = || fields.expect(tag::SEQUENCE, "field").ok().map(|field| field.whole);
+    let (issuer, _validity, subject, spki) = (next()?, next()?, next()?, next()?);
+    Some([issuer, subject, spki])
 }
 
 /// The components of a public key, as big-endian integers.

@@ -124,6 +124,12 @@ pub fn has_parent_ca(root: &NewRoot) -> bool {
         || CertificateFacts::read(root.certificate.as_bytes()).is_ok_and(|facts| !facts.is_self_issued())
 }
 
+/// Returns whether a root is self-signed and has the subject that carrack gives the roots that it generates.
+pub fn is_generated(root: &NewRoot) -> bool {
+    let facts = CertificateFacts::read(root.certificate.as_bytes());
+    !has_parent_ca(root) && facts.is_ok_and(|facts| super::name_text(&facts.subject).contains("CN=carrack root "))
+}
+
 /// Returns whether a root's path length allows it to cross-sign its successor. A root imported with
 /// `ForceWithoutCrossSigning` may be unable to.
 pub fn can_cross_sign(root: &NewRoot) -> bool {

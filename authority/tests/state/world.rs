@@ -290,7 +290,7 @@ pub(crate) fn raise(state: &mut State) {
 
 pub(crate) fn raise_to(state: &mut State, level: FeatureLevel) {
     let announced = Command::AnnounceServer { node: NodeId(1), addresses: addresses("a"), supports: level };
-    for command in [announced, Command::RaiseFeatureLevel { expected: FeatureLevel(1), level }] {
+    for command in [announced, Command::RaiseFeatureLevel { expected: state.feature_level(), level }] {
         assert_eq!(propose(state, START, command), Outcome::Done);
     }
 }

@@ -18,6 +18,7 @@ use crate::http::{
         json::{PolicyEntry, TokenEntry},
         roles::RoleEntry,
     },
+    ca::exposure::RemovedDatacenterEntry,
     intention::json::IntentionEntry,
     login::{auth_methods::MethodEntry, binding_rules::RuleEntry},
     namespaces::NamespaceEntry,
@@ -130,6 +131,10 @@ fn certificate_authority(record: &StateRecord, state: &State) -> Option<Object> 
         StateRecord::RevokedIssuer(it) => {
             (format!("issuer/{}/revocation", it.issuer), json!({ "Reason": it.reason, "Until": it.until.to_string() }))
         }
+        StateRecord::CrossSignature(it) => {
+            (format!("root/{}/signer/{}", it.root, it.signed_by), json!({ "Revoked": it.is_revoked }))
+        }
+        StateRecord::RootWarning(root, warning) => (format!("root/{root}/warning/{warning:?}"), json!({})),
         StateRecord::Revocation(it) => (
             format!("certificate/{}/revocation", it.serial),
             json!({ "Reason": it.reason, "Until": it.until.to_string() }),
@@ -175,6 +180,9 @@ fn membership(record: &StateRecord, _: &State) -> Option<Object> {
                 "ServerRootsSHA256": texts(it.server_roots.iter().map(|root| root.digest())),
             });
             (format!("datacenter/{}", it.name), value)
+        }
+        StateRecord::RemovedDatacenter(it) => {
+            (format!("removed-datacenter/{}", it.name), json!(RemovedDatacenterEntry::new(it)))
         }
         StateRecord::CompromisedServer(it) => {
             let value = json!({ "Server": it.name.as_ref().map(ToString::to_string), "Reason": it.reason });

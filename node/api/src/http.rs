@@ -26,6 +26,7 @@ mod vault;
 use std::sync::Arc;
 
 pub use self::{
+    login::extension::ExtendLoginsTask,
     login::{initial::InitialAuth, unix},
     state::{ApiState, Listener},
 };

@@ -6,6 +6,7 @@
 mod forwarded_requests;
 pub(crate) mod quotas;
 mod reports;
+mod revocations;
 mod tables;
 
 use std::{sync::Arc, time::Duration};
@@ -37,7 +38,8 @@ use carrack_proto::{
         },
     },
     wan::{
-        AnnounceRequest, AnnounceResponse, FollowRequest, FollowResponse, PublishJwtKeyRequest, PublishJwtKeyResponse,
+        AnnounceRequest, AnnounceResponse, FindLeavesRequest, FindLeavesResponse, FollowRequest, FollowResponse,
+        ForwardRevocationsRequest, ForwardRevocationsResponse, PublishJwtKeyRequest, PublishJwtKeyResponse,
         SignIssuerRequest, SignIssuerResponse, StandRequest, StandResponse, wan_server,
     },
 };
@@ -131,6 +133,8 @@ impl wan_server::Wan for WanService {
         announce(AnnounceRequest) -> AnnounceResponse;
         stand(StandRequest) -> StandResponse;
         publish_jwt_key(PublishJwtKeyRequest) -> PublishJwtKeyResponse;
+        forward_revocations(ForwardRevocationsRequest) -> ForwardRevocationsResponse;
+        find_leaves(FindLeavesRequest) -> FindLeavesResponse;
     }
 }
 

@@ -144,9 +144,9 @@ pub enum CaCommand {
         #[arg(value_name = "PERIOD")]
         period: String,
     },
-    /// Revoke an issuer, a retired root or a compromised server in every datacenter. Affected certificates are
+    /// Revoke an issuer, a retired root, or a compromised server or datacenter everywhere. Affected certificates are
     /// rejected, and agents renew them
-    #[command(group = ArgGroup::new("what").required(true).args(["issuer", "server", "root"]))]
+    #[command(group = ArgGroup::new("what").required(true).args(["issuer", "server", "root", "datacenter"]))]
     Revoke {
         /// ID of the issuer to revoke, as shown by `carrack status`
         #[arg(long, value_name = "ID")]
@@ -155,9 +155,14 @@ pub enum CaCommand {
         /// cross-signing. For a server in another datacenter, use DATACENTER/NAME or DATACENTER/ID
         #[arg(long, value_name = "SERVER")]
         server: Option<String>,
-        /// ID of the retired root to revoke, as shown by `carrack ca status`
+        /// ID of the retired root to revoke, as shown by `carrack ca status`. The roots that cross-signed it are
+        /// replaced too
         #[arg(long, value_name = "ID")]
         root: Option<String>,
+        /// Name of a compromised secondary datacenter, which may already be removed. Revokes its issuers, removes it,
+        /// and rotates the root without cross-signing
+        #[arg(long, value_name = "NAME")]
+        datacenter: Option<String>,
         /// Human-readable reason
         #[arg(long, value_name = "TEXT", default_value = "")]
         reason: String,
@@ -167,6 +172,16 @@ pub enum CaCommand {
     },
     /// List revoked issuers
     Revoked,
+    /// Stop `carrack status` from reporting a removed datacenter, or a warning about a root. Nothing is revoked
+    #[command(group = ArgGroup::new("what").required(true).args(["root", "datacenter"]))]
+    Dismiss {
+        /// ID of the root, as shown by `carrack status`
+        #[arg(long, value_name = "ID")]
+        root: Option<String>,
+        /// Name of a removed datacenter whose keys are destroyed
+        #[arg(long, value_name = "NAME")]
+        datacenter: Option<String>,
+    },
     /// After a recovery or a promotion, confirm that the lost servers cannot return. `carrack status` stops reporting
     /// them, and the leader stops dialing their addresses
     DismissLostServers,
@@ -221,6 +236,16 @@ impl CaCommand {
             Self::Schedule { period } => rotation::schedule(period, client, output).await,
             Self::Revoke { server: Some(server), reason, .. } => {
                 revoke::revoke_server(server, reason, client, output).await
+            }
+            Self::Revoke { datacenter: Some(name), reason, .. } => {
+                revoke::revoke_datacenter(name, reason, client, output).await
+            }
+            Self::Dismiss { root, datacenter } => {
+                client.write("/v1/carrack/ca/dismissal", &json!({ "RootID": root, "Datacenter": datacenter })).await?;
+                if output.format() == Format::Json {
+                    return output.json(&json!({ "Dismissed": true }));
+                }
+                output.line("Dismissed: `carrack status` does not report it. Nothing was revoked.")
             }
             Self::Revoke { root: Some(root), reason, force, .. } => {
                 revoke::revoke_root(root, reason, *force, client, output).await
@@ -308,7 +333,7 @@ async fn revoke(
                 confirmation.scope()
             ))?;
             confirmation.print(output)?;
-            let advice = rotation::revoked_issuer_advice(client).await;
+            let advice = rotation::required_actions(client).await;
             if advice.is_empty() {
                 // Older servers send no advice, so print a generic version.
                 return output.line(

@@ -336,10 +336,10 @@ async fn remove(name: &str, client: &Client, output: &mut Output<'_>) -> Result<
         return output.json(&json!({ "Removed": name }));
     }
     output.line(&format!("Datacenter {name} is removed. Connections from its servers are now rejected."))?;
-    output.line(
-        "Removing a datacenter does not revoke its issuer certificates, which stay valid until they expire. If \
-         the removed datacenter may be compromised, rotate the root.",
-    )
+    output.line(&format!(
+        "Its issuers stay trusted until they expire, and `carrack status` reports that. If its keys may be compromised, \
+         run `carrack ca revoke --datacenter {name}`. If they are destroyed, run `carrack ca dismiss --datacenter {name}`."
+    ))
 }
 
 #[cfg(test)]

@@ -366,6 +366,7 @@ impl ServerBuilder {
             },
             troubles: TaskErrors::default(),
             others: Arc::new(WanForwarder { replica: opened.replica.clone(), channels: channels.clone() }),
+            wan: channels.clone(),
             search,
             secondary,
             told,

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use carrack_api::http::ExtendLoginsTask;
 use carrack_authority::federation::Datacenter;
 use carrack_base::{config::Recovery, tls::clock::TlsClock};
 use carrack_daemon::{
@@ -43,6 +44,7 @@ use carrack_daemon::{
             reattach::ReattachTask,
         },
         federation::{
+            leaf_revocations::ForwardRevocationsTask,
             refresh_hint::RefreshHintTask,
             secondary::replicate_from_primary,
             wan::{PrimaryWanClient, ReplicaLog, WanChannels},
@@ -166,6 +168,12 @@ impl ServerBuilder {
                 replica: replica.clone(),
                 builtin: builtin.clone(),
                 presence: context.presence.clone(),
+            }),
+            Arc::new(ForwardRevocationsTask { channels: context.wan.clone() }),
+            Arc::new(ExtendLoginsTask {
+                replica: replica.clone(),
+                datacenter: identity.datacenter.clone(),
+                selectors: Default::default(),
             }),
             Arc::new(MergeIntentionsTask { replica: replica.clone() }),
             Arc::new(NamespacesTask { replica: replica.clone() }),

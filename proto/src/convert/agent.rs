@@ -26,6 +26,7 @@ use super::wan::{
     intentions::{intention_from_wire, intention_to_wire},
     malformed_field, name_from_wire, public_key_from_wire, revoked_issuer_from_wire, revoked_issuer_to_wire,
     rule_from_wire, rule_to_wire, service_from_wire, uuid_from_wire, uuid_to_wire,
+    withdrawals::{issuer_certificate_from_wire, issuer_certificate_to_wire},
 };
 use crate::{agent, wan};
 
@@ -57,6 +58,8 @@ pub struct BundleUpdate {
     pub default_policy: DefaultPolicy,
     /// The issuers whose leaves must be rejected.
     pub revoked_issuers: RevokedIssuers,
+    /// The IDs and certificates of the issuers of all datacenters. Empty unless an issuer is revoked.
+    pub issuers: Vec<(KeyId, Der)>,
     /// The issuers that are being phased out. Each maps to the time that an agent has to renew that issuer's leaves,
     /// counted from when it receives the trust bundle.
     pub leaving: BTreeMap<KeyId, Duration>,
@@ -110,6 +113,11 @@ pub fn bundle_to_wire(bundle: &BundleUpdate) -> agent::Bundle {
             .all()
             .map(|revoked| revoked_issuer_to_wire(revoked).encode_to_vec().into())
             .collect(),
+        issuers: bundle
+            .issuers
+            .iter()
+            .map(|issuer| issuer_certificate_to_wire(issuer).encode_to_vec().into())
+            .collect(),
         leaving: bundle.leaving.iter().map(leaving_to_wire).collect(),
         deleted_namespaces: bundle.deleted_namespaces.iter().map(Name::to_string).collect(),
         renamed: bundle.renamed.iter().map(renamed_to_wire).collect(),
@@ -122,6 +130,11 @@ pub fn bundle_to_wire(bundle: &BundleUpdate) -> agent::Bundle {
 /// Parses a list of namespace names.
 pub fn namespaces_from_wire(names: &[String]) -> Result<BTreeSet<Name>, MalformedMessage> {
     names.iter().map(|name| Name::parse_namespace(name).map_err(|error| malformed_field("namespace", error))).collect()
+}
+
+fn decode_issuer(bytes: &Bytes) -> Result<(KeyId, Der), MalformedMessage> {
+    let issuer = wan::IssuerCertificate::decode(bytes.clone()).map_err(|error| malformed_field("issuer", error))?;
+    issuer_certificate_from_wire(&issuer)
 }
 
 fn federated_to_wire((trust_domain, document): (&TrustDomain, &String)) -> agent::FederatedBundle {
@@ -169,6 +182,7 @@ pub fn bundle_from_wire(bundle: agent::Bundle) -> Result<BundleUpdate, Malformed
         renamed: bundle.renamed.iter().map(renamed_from_wire).collect::<Result<_, _>>()?,
         servers: bundle.servers,
         revoked_issuers: bundle.revoked_issuers.iter().map(decode_revoked_issuer).collect::<Result<_, _>>()?,
+        issuers: bundle.issuers.iter().map(decode_issuer).collect::<Result<_, _>>()?,
         jwt_keys: bundle.jwt_keys.iter().map(|spki| public_key_from_wire(spki)).collect::<Result<_, _>>()?,
         federated_bundles: bundle.federated_bundles.into_iter().map(federated_from_wire).collect::<Result<_, _>>()?,
         sequence: bundle.sequence,

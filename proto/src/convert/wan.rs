@@ -6,6 +6,7 @@ pub(super) mod intentions;
 mod names;
 pub mod rotation;
 mod trust;
+pub(super) mod withdrawals;
 
 use std::time::Duration;
 
@@ -32,6 +33,7 @@ use self::{
     names::{service_names_from_wire, service_names_to_wire},
     rotation::{tainted_from_wire, tainted_to_wire},
     trust::{bundle_from_wire, bundle_to_wire, jwt_key_from_wire, jwt_key_to_wire},
+    withdrawals::{withdrawals_from_wire, withdrawals_to_wire},
 };
 use crate::wan;
 
@@ -153,8 +155,9 @@ pub fn follow_response_to_wire(
         })),
         Change::RevokedIssuers(all) => {
             let all = all.iter().map(revoked_issuer_to_wire).collect();
-            Some(wan::follow_response::Change::RevokedIssuers(wan::RevokedIssuersChange { all }))
+            Some(wan::follow_response::Change::RevokedIssuers(wan::RevokedIssuersChange { all, withdrawals: None }))
         }
+        Change::Withdrawals(all) => Some(wan::follow_response::Change::RevokedIssuers(withdrawals_to_wire(all))),
         Change::Intentions { page, put, deleted } => {
             Some(wan::follow_response::Change::Intentions(wan::IntentionsChange {
                 page: page.as_ref().map(page_to_wire),
@@ -206,9 +209,7 @@ pub fn follow_response_from_wire(
             page: change.page.as_ref().map(page_from_wire).transpose()?,
             put: change.put.into_iter().map(revocation_from_wire).collect::<Result<_, _>>()?,
         },
-        Some(wan::follow_response::Change::RevokedIssuers(change)) => {
-            Change::RevokedIssuers(change.all.into_iter().map(revoked_issuer_from_wire).collect::<Result<_, _>>()?)
-        }
+        Some(wan::follow_response::Change::RevokedIssuers(change)) => withdrawals_from_wire(change)?,
         Some(wan::follow_response::Change::Intentions(change)) => Change::Intentions {
             page: change.page.as_ref().map(page_from_wire).transpose()?,
             put: change.put.into_iter().map(intention_from_wire).collect::<Result<_, _>>()?,
@@ -351,7 +352,8 @@ pub fn servers_from_wire(servers: &wan::Servers) -> KnownServers {
     KnownServers { present: servers.present.iter().copied().map(NodeId).collect(), next: NodeId(servers.next) }
 }
 
-fn revocation_to_wire(revocation: &Revocation) -> wan::Revocation {
+/// Converts a leaf's revocation to its protobuf form.
+pub fn revocation_to_wire(revocation: &Revocation) -> wan::Revocation {
     wan::Revocation {
         serial: Bytes::copy_from_slice(&revocation.serial.0),
         until_ms: revocation.until.0,
@@ -360,11 +362,15 @@ fn revocation_to_wire(revocation: &Revocation) -> wan::Revocation {
     }
 }
 
-fn revocation_from_wire(revocation: wan::Revocation) -> Result<Revocation, MalformedMessage> {
-    let serial = <[u8; 20]>::try_from(&*revocation.serial)
-        .map_err(|error| malformed_field("serial number of a revocation", error))?;
+/// Parses a 20-byte serial number.
+pub fn serial_from_wire(bytes: &[u8]) -> Result<Serial, MalformedMessage> {
+    <[u8; 20]>::try_from(bytes).map(Serial).map_err(|error| malformed_field("serial number of a revocation", error))
+}
+
+/// Parses a leaf's revocation from its protobuf form.
+pub fn revocation_from_wire(revocation: wan::Revocation) -> Result<Revocation, MalformedMessage> {
     Ok(Revocation {
-        serial: Serial(serial),
+        serial: serial_from_wire(&revocation.serial)?,
         until: Timestamp(revocation.until_ms),
         reason: revocation.reason,
         revoked_at: Timestamp(revocation.revoked_at_ms),

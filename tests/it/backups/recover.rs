@@ -225,3 +225,38 @@ fn after_a_leak_of_the_recovery_key_an_old_backup_cannot_take_over() {
     wait_for_token(&secondary, &put(&primary, "/v1/acl/token", &json!({})), true);
     assert!(!roots(&primary).contains(&old_root));
 }
+
+#[test]
+fn a_revoked_datacenter_stays_revoked_after_a_recovery_and_a_removed_one_is_reported_after_a_promotion() {
+    let operator = Operator::new();
+    let mut primary = operator.form(1);
+    let [mut survivor, revoked, removed] = ["dc2", "dc3", "dc4"].map(|name| Cluster::form_secondary(1, name, &primary));
+    drop((revoked, removed));
+    let backup = operator.save(&primary, "old.snap");
+    // The halt keeps the root active, so that both datacenters stay trusted.
+    primary.carrack(&["ca", "halt"]).expect_output();
+    let revoke_and_confirm = |primary: &Cluster| {
+        wait::until("the survivor's confirmation", || {
+            let result = run_json(primary, &["ca", "revoke", "--datacenter", "dc3"]);
+            wait::holds(!result["UnconfirmedDatacenters"].to_string().contains("dc2"), || result.to_string())
+        });
+    };
+    primary.carrack(&["federation", "remove", "dc4"]).expect_output();
+    revoke_and_confirm(&primary);
+
+    recover(&mut primary, &operator, &backup, "new");
+    point_to(&mut survivor, &primary);
+    wait_for_problems(&primary, |problems| problems.contains("the revoked datacenter dc3 can sign under it"));
+    let members = run_json(&primary, &["federation", "list"]).to_string();
+    assert!(!members.contains("dc3") && members.contains("dc4"), "{members}");
+
+    primary.carrack(&["federation", "remove", "dc4"]).expect_output();
+    revoke_and_confirm(&primary);
+    primary.kill_all();
+    wait::until("the promotion", || survivor.carrack(&["federation", "promote"]).output_or_reason());
+    wait_for_problems(&survivor, |problems| problems.contains("the removed datacenter `dc4` can sign"));
+    assert_eq!(
+        run_json(&survivor, &["ca", "revoke", "--datacenter", "dc4"])["Issuers"].as_array().map(Vec::len),
+        Some(1)
+    );
+}

@@ -193,6 +193,29 @@ impl State {
                     Some(former).filter(|former| **former != PartnerPolling::default()),
                 )
             }
+            StateRecord::CrossSignature(it) => {
+                let all = Arc::make_mut(&mut self.cross_signatures);
+                ensure_unique("a cross-signature", all.insert((it.root, it.signed_by), it))
+            }
+            StateRecord::RootWarning(root, warning) => {
+                ensure_unique("a warning", Arc::make_mut(&mut self.root_warnings).replace((root, warning)))
+            }
+            StateRecord::RemovedDatacenter(removed) => push(&mut self.removed_datacenters, *removed),
+            StateRecord::RevokedServer(server) => push(&mut self.revoked_servers, server),
+            StateRecord::ReplicatedIssuer(id, certificate) => push(&mut self.replicated_issuers, (id, certificate)),
+            StateRecord::UnforwardedRevocation(serial) => ensure_unique(
+                "an unforwarded revocation",
+                Arc::make_mut(&mut self.unforwarded_revocations).replace(serial),
+            ),
+            StateRecord::Login(accessor, _) | StateRecord::DueLogin(accessor)
+                if !self.acl.tokens.contains_key(&accessor) =>
+            {
+                Err(contradiction("a login", "its token does not exist"))
+            }
+            StateRecord::Login(accessor, login) => {
+                ensure_unique("a login", self.acl.recorded_logins.insert(accessor, login))
+            }
+            StateRecord::DueLogin(accessor) => ensure_unique("a due login", self.acl.due_logins.insert(accessor)),
             StateRecord::PrimaryHalted(is_halted) => {
                 self.is_primary_halted = is_halted;
                 Ok(())
@@ -354,4 +377,10 @@ impl State {
         history.set_forgotten(revision);
         Ok(())
     }
+}
+
+/// Appends a record to a table that keeps the order of its records.
+fn push<T: Clone>(table: &mut Arc<Vec<T>>, record: T) -> Result<(), InvalidSnapshot> {
+    Arc::make_mut(table).push(record);
+    Ok(())
 }

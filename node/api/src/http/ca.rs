@@ -3,8 +3,10 @@
 pub(crate) mod compromise;
 pub(crate) mod configuration;
 pub(crate) mod dns_names;
+pub(crate) mod exposure;
 pub(crate) mod issuance_log;
 pub(crate) mod jwt_svids;
+pub(crate) mod leaf_revocations;
 pub(crate) mod leaves;
 mod post_quantum;
 pub(crate) mod recovery_key;

@@ -5,6 +5,7 @@ pub(crate) mod agent;
 pub(crate) mod auth_methods;
 pub(crate) mod binding_rules;
 pub(crate) mod dry_run;
+pub(crate) mod extension;
 pub(crate) mod initial;
 pub(crate) mod jwt_warnings;
 mod kubernetes;
@@ -23,8 +24,8 @@ use carrack_authority::{
     Command, State,
     acl::{AccessorId, Token, policy::DESCRIPTION_BYTES_MAX, token::secret_digest},
     id::Revision,
-    levels::AUDIT,
-    login::AuthMethod,
+    levels::{AUDIT, LOGIN_ATTRIBUTES},
+    login::{ATTRIBUTES_BYTES_MAX, AuthMethod, Login, NewLogin},
     redacted::Redacted,
     spiffe::Name,
 };
@@ -214,7 +215,16 @@ async fn create_token(
         modified: Revision::default(),
         ..permissions
     };
+    // A token with a maximum TTL is never extended, so its attributes are not needed again.
+    let is_recorded = view.state().supports(LOGIN_ATTRIBUTES) && method.max_token_ttl.is_none();
+    let attributes = Some(proof.fields.to_string()).filter(|text| is_recorded && text.len() <= ATTRIBUTES_BYTES_MAX);
     let index = match view.state().supports(AUDIT) {
+        true if let Some(attributes) = attributes => {
+            let mut grants = extension::grants(&tried);
+            grants.retain(|grant| extension::has_grant(&token, grant));
+            let login = Login { attributes, grants, evaluated: Revision(view.state().index()) };
+            call.propose(Command::RecordLogin(Box::new(NewLogin { token: token.clone(), subject, login }))).await?.index
+        }
         true => call.propose(Command::PutLoginToken { token: token.clone(), subject }).await?.index,
         false => commit_new(call, &token, Default::default()).await?,
     };

@@ -12,13 +12,14 @@ pub use super::request::context::{NamespaceUse, Route};
 use super::{
     acl::{bootstrap, permission_checks, policies, replication, roles, templated_policies, token_secrets, tokens},
     ca::{
-        compromise, configuration, dns_names, issuance_log, jwt_svids, leaves, recovery_key, revoked_issuers, root_csr,
-        root_export, roots, rotation, server_ca, sign, status as ca_status, trust_bundles,
+        compromise, configuration, dns_names, exposure, issuance_log, jwt_svids, leaf_revocations, leaves,
+        recovery_key, revoked_issuers, root_csr, root_export, roots, rotation, server_ca, sign, status as ca_status,
+        trust_bundles,
     },
     embedded_agent, import,
     intention::{authorize, config_entries, reads, traffic, writes},
     login,
-    login::{auth_methods, binding_rules, dry_run},
+    login::{auth_methods, binding_rules, dry_run, extension},
     namespaces,
     operator::{
         activity, agents, audit, backup, clock, federation, health, members, one_time_tokens, raft, status, takeover,
@@ -255,6 +256,7 @@ pub static ROUTES: &[Route] = &[
         .audited("binding-rule.delete"),
     post("/v1/carrack/acl/binding-test", AclRead, |call| Box::pin(dry_run::test(call)))
         .audited_if_denied("binding-rule.test"),
+    get("/v1/carrack/acl/unchecked-logins/{name}", AclRead, |call| Box::pin(extension::unchecked(call))),
     // Consul API: intentions. The request names the services, and the handler checks the permission on them.
     get("/v1/connect/intentions", AnyToken, |call| Box::pin(reads::list(call))).scoped().lists(INTENTIONS),
     post("/v1/connect/intentions", AnyToken, |call| Box::pin(writes::create(call)))
@@ -395,6 +397,12 @@ pub static ROUTES: &[Route] = &[
     put("/v1/carrack/ca/server-revocation", OperatorWrite, |call| Box::pin(compromise::revoke_server(call)))
         .audited("compromise.report")
         .writes(Table::Ca),
+    put("/v1/carrack/ca/datacenter-revocation", OperatorWrite, |call| Box::pin(exposure::revoke_datacenter(call)))
+        .audited("datacenter.revoke")
+        .writes(Table::RevokedIssuers),
+    put("/v1/carrack/ca/dismissal", OperatorWrite, |call| Box::pin(exposure::dismiss(call)))
+        .audited("warning.dismiss")
+        .primary_fallback(),
     put("/v1/carrack/ca/server-ca-rotation", OperatorWrite, |call| Box::pin(server_ca::rotate(call)))
         .audited("root.rotate-server-ca"),
     put("/v1/carrack/ca/schedule", OperatorWrite, |call| Box::pin(rotation::schedule(call)))
@@ -443,7 +451,10 @@ pub static ROUTES: &[Route] = &[
     get("/v1/carrack/leaves", OperatorRead, |call| Box::pin(leaves::list(call))).scoped(),
     get("/v1/carrack/revocations", OperatorRead, |call| Box::pin(leaves::revocations(call))).any_namespace(),
     get("/v1/carrack/revocation", AnyToken, |call| Box::pin(leaves::revocation_status(call))).any_namespace(),
-    put("/v1/carrack/revocation", OperatorWrite, |call| Box::pin(leaves::revoke(call)))
+    put("/v1/carrack/revocation", OperatorWrite, |call| Box::pin(leaf_revocations::revoke(call)))
+        .audited("certificate.revoke")
+        .writes(Table::Revocations),
+    put("/v1/carrack/revocations", OperatorWrite, |call| Box::pin(leaf_revocations::revoke_all(call)))
         .audited("certificate.revoke")
         .writes(Table::Revocations),
     get("/v1/carrack/issuer-revocations", OperatorRead, |call| Box::pin(revoked_issuers::revocations(call)))

@@ -33,6 +33,8 @@ const STANDINGS_PER_SECOND: u32 = 4;
 /// Rate limit for status reports from one secondary datacenter. Its leader sends at most four per second, and a former
 /// leader may still be sending.
 const REPORTS_PER_SECOND: u32 = 8;
+/// Rate limit for batches of forwarded revocations. Each batch becomes a Raft log entry here.
+const REVOCATION_BATCHES_PER_SECOND: u32 = 16;
 
 /// The rate and concurrency limits of one calling datacenter.
 pub struct DatacenterQuota {
@@ -43,6 +45,7 @@ pub struct DatacenterQuota {
     announcing: CsrRateLimiter,
     standing: CsrRateLimiter,
     reporting: CsrRateLimiter,
+    revoking: CsrRateLimiter,
 }
 
 impl Default for DatacenterQuota {
@@ -55,6 +58,7 @@ impl Default for DatacenterQuota {
             announcing: CsrRateLimiter::default(),
             standing: CsrRateLimiter::default(),
             reporting: CsrRateLimiter::default(),
+            revoking: CsrRateLimiter::default(),
         }
     }
 }
@@ -93,6 +97,12 @@ impl DatacenterQuota {
     /// Applies the rate limit for status reports.
     pub(crate) fn admit_report(&self) -> Result<(), Status> {
         self.reporting.try_acquire(REPORTS_PER_SECOND, 1, Instant::now()).map_err(|_| too_many("reports"))
+    }
+
+    /// Applies the rate limit for forwarded revocations.
+    pub(crate) fn admit_revocations(&self) -> Result<(), Status> {
+        let admitted = self.revoking.try_acquire(REVOCATION_BATCHES_PER_SECOND, 1, Instant::now());
+        admitted.map_err(|_| too_many("forwarded revocations"))
     }
 
     /// Applies the rate limit for rotation progress reports.

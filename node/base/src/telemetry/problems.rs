@@ -174,12 +174,22 @@ problems! {
         "Make the `audit` directory writable, free disk space, or restart the program that reads the copy. See [when \
          a write fails](audit.md#when-a-write-fails).";
     RootCompromised = "root_compromised", Critical, Datacenter, "0s":
-        "A tainted or compromised root is still in the trust bundle.",
+        "A tainted or compromised root is still in the trust bundle, or a root in it has cross-signed a revoked root.",
         "Run the commands that `carrack status` prints: rotate the root if it is active, and then revoke it. See [a \
          server is compromised](recovery.md#a-server-is-compromised).";
     RevokedIssuerTrusted = "revoked_issuer_trusted", Critical, Datacenter, "0s":
         "An issuer is revoked, but verifiers that do not check revocations still accept it through its root.",
         "Rotate the root, and then revoke it. See [an issuer's key is stolen](recovery.md#an-issuers-key-is-stolen).";
+    RemovedDatacenterTrusted = "removed_datacenter_trusted", Warning, Datacenter, "0s":
+        "A removed datacenter can still sign certificates under a trusted root.",
+        "[Revoke the datacenter](recovery.md#a-datacenter-is-compromised), or run `carrack ca dismiss --datacenter \
+         NAME` if its keys are destroyed.";
+    CrossSignaturesUnknown = "cross_signatures_unknown", Warning, Datacenter, "0s":
+        "A root in the trust bundle may have cross-signed a revoked root, and the records of that time are incomplete.",
+        "Revoke that root too, or dismiss the warning. See [revoking a root](rotation.md#revoking-a-root).";
+    CompanyRootReplaced = "company_root_replaced", Warning, Datacenter, "0s":
+        "A compromise response has replaced a company-signed root with a self-signed root.",
+        "Rotate to a new company-signed root, or run `carrack ca dismiss --root ID` to keep the self-signed one.";
     RotationStalled = "rotation_stalled", Warning, Datacenter, "30s":
         "A root rotation has a failing step, has made no progress for 5 minutes, or is paused during a compromise.",
         "`carrack ca status` on the leader shows what it waits for. Fix the cause, force the activation, or [roll the \

@@ -1,12 +1,13 @@
-//! Carries out the response to a server that an operator has reported as compromised. It runs in the primary
-//! datacenter, and retries blocked steps until the response is complete.
+//! Carries out the response to a server or datacenter that an operator has reported as compromised, and retries blocked
+//! steps until it is complete. A secondary removes its own server and replaces its server CA. The primary does the rest.
 
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
     compromise::CompromisedServer,
-    plan::compromise::{CompromiseStep, respond},
+    exposure::RemovalDecision,
+    plan::compromise::{CompromiseStep, respond, respond_to_datacenter},
     root::Ca,
     rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
 };
@@ -52,9 +53,16 @@ impl Task for CompromiseTask {
             let state = &observed.state;
             let mut failures = ItemFailures::default();
             for server in state.compromised_servers() {
-                let result = self.advance(state, server).await;
+                let result = self.advance(state, respond(state, server), Some(server), &server.reason).await;
                 let item = format!("server {} of {}", server.node, server.datacenter);
                 if failures.check(item, result) == Some(Step::Acted) {
+                    return Ok(Step::Acted);
+                }
+            }
+            for removed in state.removed_datacenters() {
+                let RemovalDecision::Revoked(reason) = &removed.decision else { continue };
+                let result = self.advance(state, respond_to_datacenter(state, &removed), None, reason).await;
+                if failures.check(format_args!("datacenter {}", removed.name), result) == Some(Step::Acted) {
                     return Ok(Step::Acted);
                 }
             }
@@ -65,42 +73,42 @@ impl Task for CompromiseTask {
 }
 
 impl CompromiseTask {
-    async fn advance(&self, state: &State, server: &CompromisedServer) -> Result<Step, StepError> {
-        let Some(command) = self.command(state, server)? else { return Ok(Step::Idle(CHECK_INTERVAL)) };
-        propose(&self.replica, command).await?;
-        Ok(Step::Acted)
-    }
-
-    /// Returns the next command in the response to a compromised server, or `None` if the response must wait.
-    fn command(&self, state: &State, server: &CompromisedServer) -> Result<Option<Command>, StepError> {
-        let CompromisedServer { datacenter, node, reason, .. } = server;
-        Ok(Some(match respond(state, server) {
-            CompromiseStep::RevokeIssuer(issuer) => {
-                Command::RevokeIssuer { issuer, reason: reason.clone(), is_forced: true }
-            }
-            CompromiseStep::Remove(node) => Command::RequestRemoval { node },
-            CompromiseStep::ReplaceServerRoot => replacement(&self.builtin, state, self.replica.cluster_time())?,
-            CompromiseStep::DiscardRequest(key) => {
-                log::warn!(%key, %node, "discarding the pending CSR for a new root, because a compromised server could \
+    /// Performs one step of a response. `server` is `None` if a whole datacenter is revoked.
+    async fn advance(
+        &self,
+        state: &State,
+        step: CompromiseStep,
+        server: Option<&CompromisedServer>,
+        reason: &str,
+    ) -> Result<Step, StepError> {
+        let reason = reason.to_owned();
+        let command = match (step, server) {
+            (CompromiseStep::RevokeIssuer(issuer), _) => Command::RevokeIssuer { issuer, reason, is_forced: true },
+            (CompromiseStep::Remove(node), _) => Command::RequestRemoval { node },
+            (CompromiseStep::ReplaceServerRoot, _) => replacement(&self.builtin, state, self.replica.cluster_time())?,
+            (CompromiseStep::DiscardRequest(key), _) => {
+                log::warn!(%key, "discarding the pending CSR for a new root, because a compromised server could \
                     decrypt its private key");
                 Command::DeleteRequestedRoot { key }
             }
-            CompromiseStep::Taint(root) => {
+            (CompromiseStep::Taint(root), _) => {
                 Command::TaintRoot { root, reason: RotationCause::Compromise.as_str().to_owned() }
             }
-            CompromiseStep::EvictRetiredRoot(root) => {
+            (CompromiseStep::EvictRetiredRoot(root), _) => {
                 log::warn!(%root, "revoking an unused retired root to make room in the trust bundle for a new root \
-                    whose key the compromised server never had");
-                Command::RevokeRoot { root, reason: reason.clone(), is_forced: false }
+                    that is not compromised");
+                Command::RevokeRoot { root, reason, is_forced: false }
             }
-            CompromiseStep::Rotate => compromise_rotation(state)?,
-            CompromiseStep::Close => {
-                log::warn!(%datacenter, %node, "all roots that the compromised server can issue certificates under are \
-                    now retired; each is removed from the trust bundle once no certificate in use depends on it");
+            (CompromiseStep::Rotate, _) => compromise_rotation(state)?,
+            (CompromiseStep::Close, Some(CompromisedServer { datacenter, node, .. })) => {
+                log::warn!(%datacenter, %node, "the compromised server is removed, and this datacenter's response is \
+                    complete; `carrack status` reports each root that must still leave the trust bundle");
                 Command::CloseCompromise { datacenter: datacenter.clone(), node: *node }
             }
-            CompromiseStep::Wait(_) => return Ok(None),
-        }))
+            (CompromiseStep::Close, None) | (CompromiseStep::Wait(_), _) => return Ok(Step::Idle(CHECK_INTERVAL)),
+        };
+        propose(&self.replica, command).await?;
+        Ok(Step::Acted)
     }
 }
 

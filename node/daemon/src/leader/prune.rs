@@ -1,4 +1,5 @@
-//! Removes a retired root, and its sealed key, from the trust bundle once nothing in any datacenter depends on it.
+//! Removes a retired root, and its sealed key, from the trust bundle once nothing in any datacenter depends on it. A
+//! root through which verifiers accept a revoked root is tainted first, and removed as soon as it is drained.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,7 +8,7 @@ use carrack_authority::{
     id::KeyId,
     plan::{
         renew::RECHECK_INTERVAL,
-        rotate::{PrunableRoot, drained_compromised_roots, prune},
+        rotate::{PrunableRoot, drained_compromised_roots, prune, untainted_cross_signers},
     },
     root::Ca,
     rotation::RotationCause,
@@ -70,13 +71,23 @@ impl Task for PruneTask {
                     log::info!(%root, "removed the retired root from the trust bundle, because nothing depends on it any longer");
                 }
             }
+            for (root, revoked) in untainted_cross_signers(&observed.state) {
+                if prunes.iter().any(|pruned| pruned.root == root) {
+                    continue;
+                }
+                let reason = format!("verifiers accept the revoked root {revoked} through this root");
+                let result = propose(&self.replica, Command::TaintRoot { root, reason }).await;
+                if failures.check(format_args!("root {root}"), result).is_some() {
+                    log::warn!(%root, %revoked, "tainted a root that has cross-signed a revoked root");
+                }
+            }
             let (drained, is_draining) = drained_compromised_roots(&observed.state);
             for root in &drained {
                 let (root, reason) = (*root, RotationCause::Compromise.as_str().to_owned());
                 let result = propose(&self.replica, Command::RevokeRoot { root, reason, is_forced: false }).await;
                 if failures.check(format_args!("root {root}"), result).is_some() {
-                    log::warn!(%root, "removed the compromised root from the trust bundle, because no leaf in use depends on it \
-                         any longer");
+                    log::warn!(%root, "removed a compromised root, or one that leads to a revoked root, from the trust bundle, \
+                        because no leaf in use depends on it any longer");
                 }
             }
             if is_draining {

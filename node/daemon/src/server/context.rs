@@ -34,7 +34,7 @@ use super::{
         connections::ConnectedAgents, overdue_agents::OverdueAgents, shared_messages::SharedMessages, topics::Topics,
     },
     cluster::{absent_servers::ServerPresence, discovery::PeerDiscovery, peer_health::PeerHealth},
-    federation::{bundle_fetch_status::BundleFetchStatus, forwarding::DatacenterForwarder},
+    federation::{bundle_fetch_status::BundleFetchStatus, forwarding::DatacenterForwarder, wan::WanChannels},
     issuance::{
         halt_timer::HaltTimer,
         linkerd_identity::LinkerdListener,
@@ -90,6 +90,8 @@ pub struct ServerContext {
     pub troubles: TaskErrors,
     /// The client that forwards API requests to other datacenters.
     pub others: Arc<dyn DatacenterForwarder>,
+    /// The connections to other datacenters, for requests under this server's own identity.
+    pub wan: Arc<WanChannels>,
     /// Address discovery: queries other servers for addresses and announces this server's own.
     pub search: Arc<PeerDiscovery>,
     /// The status of replication from the primary. `Some` only while this server is the leader of a secondary.

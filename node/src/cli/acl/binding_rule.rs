@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use carrack_api::http::bodies::acl::expand_templates;
+use carrack_authority::error_text::counted;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -204,11 +205,31 @@ fn is_rule_listed(rule: &Value, client: &Client) -> bool {
 }
 
 /// Fails if the rule does not exist or binds a name outside the selected namespace.
-async fn check_rule(route: &str, client: &Client) -> Result<(), CliError> {
-    if is_rule_listed(&client.read(route, &[]).await?, client) {
-        Ok(())
+async fn check_rule(route: &str, client: &Client) -> Result<Value, CliError> {
+    let rule = client.read(route, &[]).await?;
+    if is_rule_listed(&rule, client) {
+        Ok(rule)
     } else {
         Err(outside_namespace("the name that this rule binds", client))
+    }
+}
+
+/// Names the tokens that keep what a changed rule granted them. The change has succeeded, so a failure is only noted.
+async fn note_unchecked_logins(rule: &Value, client: &Client, output: &mut Output<'_>) {
+    let method = encode_path_segment(rule["AuthMethod"].as_str().unwrap_or_default());
+    let found = match client.read(&format!("/v1/carrack/acl/unchecked-logins/{method}"), &[]).await {
+        Ok(found) => found,
+        Err(error) => return output.note(&format!("cannot list the tokens that keep this rule's grants: {error}")),
+    };
+    let Some(count) = found["Count"].as_u64().filter(|count| *count > 0) else { return };
+    output.note(&format!(
+        "the binding rules are not evaluated again for {} of this auth method, because the logins' attributes are not \
+         recorded. Each renewal extends them. Delete those that must lose access with `carrack acl token delete`:",
+        counted(count, "token")
+    ));
+    for token in found["Tokens"].as_array().into_iter().flatten() {
+        let field = |name: &str| token[name].as_str().unwrap_or_default();
+        output.note(&format!("{} {}", field("AccessorID"), field("Description")));
     }
 }
 
@@ -229,7 +250,9 @@ impl RuleCommand {
                 if client.listed_namespace().is_some() {
                     check_rule(&route, client).await?;
                 }
-                print_rule(&update_record(client, &route, changes).await?, client, output)
+                let rule = update_record(client, &route, changes).await?;
+                note_unchecked_logins(&rule, client, output).await;
+                print_rule(&rule, client, output)
             }
             Self::Test(asked) => test(asked, client, output).await,
             Self::List => {
@@ -250,8 +273,9 @@ impl RuleCommand {
             Self::Delete { id } => {
                 let route = rule_route(id);
                 // Check that the rule exists, because the delete route succeeds even if it does not.
-                check_rule(&route, client).await?;
+                let rule = check_rule(&route, client).await?;
                 client.delete(&route).await?;
+                note_unchecked_logins(&rule, client, output).await;
                 print_deleted("binding rule", id, output)
             }
         }

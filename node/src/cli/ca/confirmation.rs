@@ -89,6 +89,8 @@ impl Confirmation {
     pub(crate) fn scope(&self) -> &'static str {
         match &self.datacenters {
             Ok(datacenters) if datacenters.unconfirmed.is_empty() => "in every datacenter",
+            // A secondary commits the revocation of its own leaf, and waits for any other to be replicated.
+            Err(_) if matches!(self.change, Change::LeafRevocation) => "in this datacenter",
             _ => "in the primary datacenter",
         }
     }

@@ -1,4 +1,4 @@
-//! `carrack ca taint`, `carrack ca revoke --root` and `carrack ca revoke --server`.
+//! `carrack ca taint`, and `carrack ca revoke` for a root, a server or a datacenter.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep};
 use super::confirmation::{Change, Confirmation};
 use crate::cli::{
     ca::{
-        rotation::revoked_issuer_advice,
-        rotation_status::{Root, fetch, fetch_from_primary},
+        rotation::required_actions,
+        rotation_status::{fetch, fetch_from_primary},
     },
     client::Client,
     error::CliError,
@@ -22,6 +22,7 @@ use crate::cli::{
 const TAINT: &str = "/v1/carrack/ca/taint";
 const ROOT_REVOCATION: &str = "/v1/carrack/ca/root-revocation";
 const SERVER_REVOCATION: &str = "/v1/carrack/ca/server-revocation";
+const DATACENTER_REVOCATION: &str = "/v1/carrack/ca/datacenter-revocation";
 const MEMBERS: &str = "/v1/carrack/members";
 const SERVER_CA_ROTATION: &str = "/v1/carrack/ca/server-ca-rotation";
 /// Time after which a rotation is reported as blocked. If all servers and agents are reachable, a rotation activates
@@ -53,17 +54,17 @@ pub(super) async fn revoke_root(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    // The revocation deletes the record of the cross-signed certificate. A failure to read it must not stop the revocation.
-    let before = fetch_from_primary(client).await;
     client.write(ROOT_REVOCATION, &json!({ "RootID": root, "Reason": reason, "Force": force })).await?;
-    match before {
-        Ok((status, _)) => status.cross_signer_of(root).iter().for_each(|it| output.note(&cross_signer_warning(it))),
-        Err(error) => output.note(&format!(
-            "cannot check whether a root in the trust bundle cross-signed the revoked root ({error}); if one did, \
-             revoke it too"
-        )),
-    }
     let confirmation = Confirmation::wait(Change::RootRevocation, client).await;
+    match fetch_from_primary(client).await {
+        Ok((status, _)) if status.trust_problems.is_some() => {
+            status.action_lines().iter().for_each(|it| output.note(it))
+        }
+        _ => output.note(
+            "the primary did not report whether a root in the trust bundle cross-signed the revoked root. Verifiers \
+             accept the revoked root until you also revoke every older root that `carrack ca status` lists",
+        ),
+    }
     if output.format() == Format::Json {
         return output.json(&confirmation.added_to(json!({ "Revoked": root })));
     }
@@ -71,13 +72,48 @@ pub(super) async fn revoke_root(
     confirmation.print(output)
 }
 
-fn cross_signer_warning(signer: &Root) -> String {
-    let rotate = if signer.phase == "retired" { "" } else { "`carrack ca rotate` and then " };
-    format!(
-        "verifiers still accept certificates under the revoked root, because root {0} cross-signed it and is in the \
-         trust bundle. To have them rejected, run {rotate}`carrack ca revoke --root {0}`",
-        signer.id
-    )
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct RevokedDatacenter {
+    issuers: Vec<String>,
+    roots: Vec<String>,
+    waits: Vec<String>,
+    warnings: Vec<String>,
+}
+
+/// Runs `carrack ca revoke --datacenter`, which revokes a secondary's issuers, removes it, and replaces their roots.
+pub(super) async fn revoke_datacenter(
+    name: &str,
+    reason: &str,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    let announced = fetch(client).await?.0.compromise_warning;
+    announced.iter().for_each(|warning| output.note(warning));
+    let answer = client.write(DATACENTER_REVOCATION, &json!({ "Datacenter": name, "Reason": reason })).await?;
+    let revoked: RevokedDatacenter = client.typed(DATACENTER_REVOCATION, &answer)?;
+    revoked.warnings.iter().filter(|it| Some(*it) != announced.as_ref()).for_each(|warning| output.note(warning));
+    let confirmation = Confirmation::wait(Change::IssuerRevocation, client).await;
+    if output.format() == Format::Json {
+        return output.json(&confirmation.added_to(answer));
+    }
+    let issuers = counted(revoked.issuers.len() as u64, "issuer");
+    output.line(&format!(
+        "Revoked {}: {issuers} of the removed datacenter {}.",
+        confirmation.scope(),
+        visible(name)
+    ))?;
+    confirmation.print(output)?;
+    if revoked.roots.is_empty() {
+        return output.line("No recorded issuer of the datacenter is under a trusted root. Check `carrack status`.");
+    }
+    output.line(&format!(
+        "Verifiers may accept the datacenter's certificates until the leader has removed these roots from the trust \
+         bundle: {}. An active root is replaced without cross-signing, so TLS peers without an agent must fetch the \
+         trust bundle. The response is complete when `carrack status` reports no problem.",
+        visible(&revoked.roots.join(", "))
+    ))?;
+    revoked.waits.iter().try_for_each(|wait| output.line(&format!("  {}", visible(wait))))
 }
 
 /// The response to revoking a compromised server.
@@ -104,6 +140,7 @@ pub(super) async fn revoke_server(
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     let (status, _) = fetch(client).await?;
+    status.compromise_warning.iter().for_each(|warning| output.note(warning));
     let (datacenter, text) = server.split_once('/').unwrap_or((&status.datacenter, server));
     let is_own = datacenter == status.datacenter;
     let reported = status.compromised_servers.iter().find(|it| {
@@ -164,8 +201,9 @@ pub(super) async fn revoke_server(
             "Failed to rotate the server CA, which still uses a root key that the compromised server had: {error}"
         ))?,
         None if !is_own => output.line(&format!(
-            "The compromised server also had access to the key of its datacenter's server CA. To rotate that CA, \
-             run `carrack ca revoke --server {node}` in datacenter {}.",
+            "The compromised server also had the key of its datacenter's server CA. From feature level 4, the leader \
+             there removes the server and rotates that CA. Below that, run `carrack ca revoke --server {node}` in \
+             datacenter {}.",
             visible(datacenter)
         ))?,
         None => {}
@@ -200,7 +238,7 @@ pub(super) async fn revoke_server(
              `carrack members remove {node}`, then run this command again to rotate the root."
         )),
     }?;
-    revoked_issuer_advice(client).await.iter().try_for_each(|line| output.line(line))?;
+    required_actions(client).await.iter().try_for_each(|line| output.line(line))?;
     is_left?;
     server_root.transpose().map(drop)
 }

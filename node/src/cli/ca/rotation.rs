@@ -251,10 +251,10 @@ pub(crate) async fn resume(skip_partner_wait: bool, client: &Client, output: &mu
 }
 
 /// Returns the steps that the operator must still take after revoking an issuer.
-pub(crate) async fn revoked_issuer_advice(client: &Client) -> Vec<String> {
+pub(crate) async fn required_actions(client: &Client) -> Vec<String> {
     // The revocation has succeeded, so a failure to read the status must not fail the command.
     match fetch(client).await {
-        Ok((status, _)) => status.revoked_issuer_lines(),
+        Ok((status, _)) => status.action_lines(),
         Err(error) => {
             vec![format!("Run `carrack ca status` for the remaining steps. Failed to read the CA status: {error}")]
         }

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use carrack_authority::error_text::counted;
-use carrack_authority::id::KeyId;
 use carrack_authority::spiffe::{SpiffeId, SpiffePath};
 use serde::Deserialize;
 use serde_json::Value;
@@ -44,6 +43,9 @@ pub(crate) struct CaStatus {
     /// `server_roots`.
     #[serde(default)]
     pub(crate) compromised_servers: Vec<CompromisedServerStatus>,
+    /// `None` from a release that does not report roots that have cross-signed a revoked root.
+    pub(crate) trust_problems: Option<Vec<String>>,
+    pub(crate) compromise_warning: Option<String>,
     /// The roots of the server CA.
     #[serde(default)]
     server_roots: Vec<ServerRoot>,
@@ -238,19 +240,13 @@ impl CaStatus {
         self.roots.iter().flat_map(unattended_lines).collect()
     }
 
-    /// Returns the root that cross-signed the root `id`, if both are in the trust bundle.
-    pub(crate) fn cross_signer_of(&self, id: &str) -> Option<&Root> {
-        let find = |id: &str| {
-            let id = id.parse::<KeyId>().ok()?;
-            self.roots.iter().find(|root| root.id.parse::<KeyId>().is_ok_and(|other| other == id))
-        };
-        find(find(id)?.bridge.as_ref()?["SignedByRootID"].as_str()?)
-    }
-
-    /// Returns one line for each root that has a revoked issuer, with the steps that remove the root.
-    pub(crate) fn revoked_issuer_lines(&self) -> Vec<String> {
+    /// Returns one line for each way in which a revoked or compromised key is still trusted, with the remaining steps.
+    pub(crate) fn action_lines(&self) -> Vec<String> {
         let advice = self.roots.iter().filter_map(|root| root.revoked_issuer_advice.as_ref());
-        advice.map(|advice| format!("Action required: {}", visible(advice))).collect()
+        advice
+            .chain(self.trust_problems.iter().flatten())
+            .map(|advice| format!("Action required: {}", visible(advice)))
+            .collect()
     }
 
     /// Returns the other datacenters that still use certificates under a retired root.
@@ -431,7 +427,7 @@ fn lines(status: &CaStatus) -> Vec<String> {
     for root in &status.roots {
         lines.extend(root_lines(root));
     }
-    lines.extend(status.revoked_issuer_lines().iter().map(|line| format!("\n{line}")));
+    lines.extend(status.action_lines().iter().map(|line| format!("\n{line}")));
     lines.extend(status.compromised_servers.iter().flat_map(CompromisedServerStatus::lines));
     lines.extend(status.server_roots.iter().map(ServerRoot::line));
     for other in status.datacenters.iter().filter(|it| it.lagging_agents > 0 || it.absent_servers > 0) {

@@ -245,7 +245,7 @@ pub(crate) fn remaining_leaf_lines(status: &CaStatus) -> Vec<String> {
             visible(&root.id)
         )
     });
-    let advice = if status.is_rotation_complete() { status.revoked_issuer_lines() } else { Vec::new() };
+    let advice = if status.is_rotation_complete() { status.action_lines() } else { Vec::new() };
     left.chain(status.unattended_lines()).chain(advice).collect()
 }
 

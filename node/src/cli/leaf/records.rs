@@ -1,11 +1,12 @@
 //! `carrack leaf list|revoke|revoked`: lists the certificates that a datacenter has issued, revokes them, and lists
 //! revocations.
 
-use carrack_api::http::bodies::ca::IssuanceEntry;
-use carrack_authority::spiffe::SpiffeId;
+use carrack_api::http::bodies::ca::{IssuanceEntry, LeafRevocations, RevokedLeaf};
+use carrack_authority::{revocation::REVOCATIONS_MAX, spiffe::SpiffeId};
+use carrack_daemon::server::federation::leaf_revocations::REVOKED_AT_ONCE_MAX;
 use clap::{ArgGroup, Args};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use uuid::Uuid;
 
 use crate::cli::{
@@ -21,9 +22,7 @@ use crate::cli::{
 const LEAVES: &str = "/v1/carrack/leaves";
 const REVOCATION: &str = "/v1/carrack/revocation";
 const REVOCATIONS: &str = "/v1/carrack/revocations";
-/// Maximum number of certificates that one command revokes. This is a tenth of the revocations that the servers can
-/// store.
-const REVOKED_AT_ONCE_MAX: usize = 10_000;
+const REVOCATIONS_PER_PAGE: usize = 1000;
 
 /// The filters of `carrack leaf list`.
 #[derive(Clone, Debug, Args)]
@@ -55,10 +54,10 @@ pub struct LeafRevokeArgs {
     /// Serial number of the certificate, as a flag instead of the positional argument
     #[arg(long = "serial", value_name = "SERIAL")]
     pub serial_number: Option<String>,
-    /// Revoke all unexpired certificates with this SPIFFE ID that the server's datacenter has issued
+    /// Revoke all unexpired certificates with this SPIFFE ID, in every datacenter
     #[arg(long, value_name = "ID", conflicts_with = "until")]
     pub spiffe_id: Option<SpiffeId>,
-    /// Revoke all unexpired certificates that the server's datacenter has issued for the token with this accessor ID
+    /// Revoke all unexpired certificates that were issued for the token with this accessor ID, in every datacenter
     #[arg(long, value_name = "ACCESSOR", conflicts_with = "until", value_parser = accessor)]
     pub accessor: Option<String>,
     /// Human-readable reason
@@ -163,7 +162,7 @@ pub(crate) async fn revoke(
             if !is_identity_in_selected_namespace(&id, client) {
                 return Err(outside_namespace(&id, client));
             }
-            revoke_all(|record| record.identity == id, arguments, client, output).await
+            revoke_all(json!({ "SpiffeID": id }), |record| record.identity == id, arguments, client, output).await
         }
         (None, None, accessor) => {
             let grant = format!("token {}", accessor.as_deref().unwrap_or_default());
@@ -173,7 +172,7 @@ pub(crate) async fn revoke(
             if let Some(namespace) = client.listed_namespace() {
                 output.note(&format!("this command revokes only certificates in the namespace `{namespace}`"));
             }
-            revoke_all(fits, arguments, client, output).await
+            revoke_all(json!({ "AccessorID": accessor }), fits, arguments, client, output).await
         }
     }
 }
@@ -234,47 +233,74 @@ async fn write_revocation(serial: &str, until: Option<&str>, reason: &str, clien
     client.write(REVOCATION, &body).await.map(drop)
 }
 
-/// Revokes all unexpired certificates whose issuance log records satisfy the predicate `fits`. If a revocation fails,
-/// the earlier successful ones are still printed.
+/// Revokes one by one the certificates in this datacenter's issuance log that satisfy `fits`. This works below feature
+/// level 4. After an error, the result has the certificates that were revoked before it.
+async fn revoke_each(
+    fits: impl Fn(&IssuanceEntry) -> bool,
+    reason: &str,
+    client: &Client,
+    result: &mut LeafRevocations,
+) -> Result<(), CliError> {
+    let found = issuance::find(fits, REVOKED_AT_ONCE_MAX, client).await?;
+    result.is_cut = found.len() == REVOKED_AT_ONCE_MAX;
+    for IssuanceEntry { serial, identity, not_after, .. } in found {
+        write_revocation(&serial, Some(&not_after), reason, client).await?;
+        result.revoked.push(RevokedLeaf { serial_number: serial, identity, not_after });
+    }
+    Ok(())
+}
+
+/// Revokes the unexpired certificates of the identity or token in `body`. `fits` selects the same certificates, for
+/// servers that cannot do that.
 async fn revoke_all(
+    mut body: Value,
     fits: impl Fn(&IssuanceEntry) -> bool,
     arguments: &LeafRevokeArgs,
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    let found = issuance::find(fits, REVOKED_AT_ONCE_MAX, client).await?;
-    if found.is_empty() {
+    body["Reason"] = json!(arguments.reason);
+    body["Namespace"] = json!(client.listed_namespace().map(|namespace| namespace.to_string()));
+    let (mut result, mut outcome) = (LeafRevocations::default(), Ok(()));
+    match client.write(REVOCATIONS, &body).await {
+        Ok(answer) => result = client.typed(REVOCATIONS, &answer)?,
+        Err(CliError::Refused { status: status @ (404 | 405 | 409), text, .. }) => {
+            let text = if status == 409 { &text } else { "a server runs an older release" };
+            output.note(&format!(
+                "searching only this datacenter ({text}); run this command in the other datacenters too"
+            ));
+            outcome = revoke_each(fits, &arguments.reason, client, &mut result).await;
+        }
+        Err(error) => return Err(error),
+    }
+    for other in &result.unreached_datacenters {
+        output.note(&format!(
+            "datacenter {} was not searched, so its certificates are NOT revoked: {}",
+            other.name, other.reason
+        ));
+    }
+    if result.revoked.is_empty() {
+        outcome?;
         let within = client.listed_namespace().map(|name| format!(" for the namespace `{name}`")).unwrap_or_default();
         return Err(CliError::usage(
             format!(
-                "this datacenter's issuance log has no unexpired leaf certificate with that identity or token{within}"
+                "the searched issuance logs have no unexpired leaf certificate with that identity or token{within}"
             ),
-            "check with `carrack leaf list`, or run the command in the datacenter that issued the certificate",
+            "check with `carrack leaf list`",
         ));
     }
-    let (mut revoked, mut outcome) = (Vec::new(), Ok(()));
-    for record in &found {
-        outcome = write_revocation(&record.serial, Some(&record.not_after), &arguments.reason, client).await;
-        if outcome.is_err() {
-            break;
-        }
-        revoked.push(record);
-    }
-    let change = Change::LeafRevocation;
-    let confirmation =
-        if revoked.is_empty() { Confirmation::local(change) } else { Confirmation::wait(change, client).await };
+    let confirmation = Confirmation::wait(Change::LeafRevocation, client).await;
     if output.format() == Format::Json {
-        let entry = |record: &&IssuanceEntry| json!({ "SerialNumber": record.serial, "Identity": record.identity, "NotAfter": record.not_after });
-        output.json(&confirmation.added_to(json!({ "Revoked": revoked.iter().map(entry).collect::<Vec<_>>() })))?;
+        output.json(&confirmation.added_to(json!(result)))?;
         return outcome;
     }
-    let row = |record: &&IssuanceEntry| [record.serial.clone(), record.identity.clone(), record.not_after.clone()];
-    output.table(["Revoked", "Identity", "Valid until"], revoked.iter().map(row))?;
+    let row = |leaf: RevokedLeaf| [leaf.serial_number, leaf.identity, leaf.not_after];
+    output.table(["Revoked", "Identity", "Valid until"], result.revoked.into_iter().map(row))?;
     confirmation.print(output)?;
-    if found.len() == REVOKED_AT_ONCE_MAX && outcome.is_ok() {
+    if result.is_cut && outcome.is_ok() {
         let text = format!(
             "revoked {REVOKED_AT_ONCE_MAX} certificates, which is the limit for one command, and more may match; \
-             to revoke more than the limit, revoke their issuers with `carrack ca revoke --issuer`"
+             run it again, or revoke their issuers with `carrack ca revoke --issuer`"
         );
         return Err(CliError::Pending { text });
     }
@@ -288,7 +314,20 @@ async fn revoke_all(
 
 /// Prints the revoked certificates.
 pub(crate) async fn revoked(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.read(REVOCATIONS, &[]).await?;
+    let mut all: Vec<Value> = client.typed(REVOCATIONS, &client.read(REVOCATIONS, &[]).await?)?;
+    while all.len().is_multiple_of(REVOCATIONS_PER_PAGE)
+        && all.len() < REVOCATIONS_MAX
+        && let Some(last) = all.last().and_then(|last| last["SerialNumber"].as_str())
+    {
+        let page: Vec<Value> =
+            client.typed(REVOCATIONS, &client.read(REVOCATIONS, &[("after", last.into())]).await?)?;
+        // An older server ignores the cursor.
+        if page.first().is_none_or(|first| all.first() == Some(first)) {
+            break;
+        }
+        all.extend(page);
+    }
+    let answer = Value::from(all);
     if output.format() == Format::Json {
         return output.json(&answer);
     }

@@ -134,6 +134,7 @@ impl NamespaceClass {
             | CaCommand::RecoveryKey { .. }
             | CaCommand::Csr(_)
             | CaCommand::Import(_)
+            | CaCommand::Dismiss { .. }
             | CaCommand::DismissLostServers
             | CaCommand::Halt
             | CaCommand::Unhalt

@@ -28,6 +28,7 @@ const DATACENTER_WIDE: &[&str] = &[
     "acl token-secrets disable",
     "snapshot recover: FILE --recovery-key FILE",
     "federation promote",
+    "ca dismiss: --datacenter dc2",
     "ca dismiss-lost-servers",
     "ca recovery-key: age1invalid",
     "clock set-back",

@@ -200,7 +200,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "A tainted or compromised root is still in the trust bundle."
+          summary: "A tainted or compromised root is still in the trust bundle, or a root in it has cross-signed a revoked root."
           runbook_url: docs/operations/troubleshooting.md#root_compromised
       - alert: CarrackRevokedIssuerTrusted
         expr: max without (instance, pod) (carrack_problems{code="revoked_issuer_trusted"}) > 0
@@ -210,6 +210,30 @@ groups:
         annotations:
           summary: "An issuer is revoked, but verifiers that do not check revocations still accept it through its root."
           runbook_url: docs/operations/troubleshooting.md#revoked_issuer_trusted
+      - alert: CarrackRemovedDatacenterTrusted
+        expr: max without (instance, pod) (carrack_problems{code="removed_datacenter_trusted"}) > 0
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "A removed datacenter can still sign certificates under a trusted root."
+          runbook_url: docs/operations/troubleshooting.md#removed_datacenter_trusted
+      - alert: CarrackCrossSignaturesUnknown
+        expr: max without (instance, pod) (carrack_problems{code="cross_signatures_unknown"}) > 0
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "A root in the trust bundle may have cross-signed a revoked root, and the records of that time are incomplete."
+          runbook_url: docs/operations/troubleshooting.md#cross_signatures_unknown
+      - alert: CarrackCompanyRootReplaced
+        expr: max without (instance, pod) (carrack_problems{code="company_root_replaced"}) > 0
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "A compromise response has replaced a company-signed root with a self-signed root."
+          runbook_url: docs/operations/troubleshooting.md#company_root_replaced
       - alert: CarrackRotationStalled
         expr: max without (instance, pod) (carrack_problems{code="rotation_stalled"}) > 0
         for: 30s

@@ -58,7 +58,8 @@ pub fn expiring_records_digest(state: &State, table: Table, reads: FeatureLevel,
     match table {
         Table::Tokens => add_tokens(&mut sum, state, reads, &|end| end.is_some_and(|end| end > after)),
         Table::Revocations => {
-            let revocations = state.revocations().all().filter(|revocation| revocation.until > after);
+            let revocations =
+                state.revocations().all().filter(|it| it.until > after && !state.is_unforwarded(&it.serial));
             revocations.for_each(|revocation| sum.add(&revocation_to_wire(revocation).encode_to_vec()));
         }
         Table::Ca | Table::Datacenters | Table::Policies | Table::Intentions | Table::RevokedIssuers => return None,

@@ -256,6 +256,7 @@ pub(crate) fn commands() -> Vec<Command> {
         .chain(super::import::commands())
         .chain(super::pod_certificates::commands())
         .chain(super::post_quantum::commands())
+        .chain(super::withdrawals::commands())
         .collect()
 }
 
@@ -315,5 +316,6 @@ pub(crate) fn records() -> Vec<StateRecord> {
         .chain(super::annotations::records())
         .chain(super::import::records())
         .chain(super::pod_certificates::records())
+        .chain(super::withdrawals::records())
         .collect()
 }

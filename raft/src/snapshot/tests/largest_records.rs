@@ -13,6 +13,7 @@ use carrack_authority::{
         rules::{Access, RULES_MAX, Resource, Rule, Scope},
         token::{ServiceIdentity, TOKEN_LINKS_MAX},
     },
+    exposure::{CrossSignature, IssuerSummary, RemovalDecision, RemovedDatacenter},
     federation::{
         self, Cursor, DATACENTERS_MAX, Datacenter, REMOTE_ISSUERS_MAX, RemoteIssuer, ReplicationUpdate,
         SERVER_ROOTS_BYTES_MAX, Table, TableUpdate, WAN_ADDRESSES_MAX,
@@ -295,6 +296,9 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::TokenSecretKey(..)
         | StateRecord::PartnerPolling(..) => 128 << 10,
         StateRecord::FederatedBundle(..) => 256 << 10,
+        // The first has the issuers of all datacenters under one root. The second has one datacenter's under all roots.
+        StateRecord::CrossSignature(..) | StateRecord::RemovedDatacenter(..) => 4 << 20,
+        StateRecord::ReplicatedIssuer(..) | StateRecord::Login(..) => 2 * COMMAND_BYTES_MAX,
         StateRecord::Head(..)
         | StateRecord::Cluster(..)
         | StateRecord::RemovedMember(..)
@@ -327,6 +331,10 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::Migration(..)
         | StateRecord::Imported(..)
         | StateRecord::PodBundle(..)
+        | StateRecord::RootWarning(..)
+        | StateRecord::RevokedServer(..)
+        | StateRecord::UnforwardedRevocation(..)
+        | StateRecord::DueLogin(..)
         | StateRecord::Standing(..)
         | StateRecord::PendingActivation(..)
         | StateRecord::PrimaryHalted(..)
@@ -368,6 +376,26 @@ async fn the_largest_roots_and_issuers_come_back() {
     let roots = 1..u32::try_from(ROOTS_MAX).unwrap() + 1;
     let roots = roots.flat_map(|number| [root(Ca::Mesh, number), root(Ca::Server, number)]);
     comes_back_everywhere(roots.chain((1..EACH).map(issuer)).collect()).await;
+}
+
+#[tokio::test]
+async fn the_largest_cross_signature_and_removed_datacenter_are_restored() {
+    let (root, not_after, name) = (key(0), Timestamp(1), longest_name(0));
+    let issuer = |id| IssuerSummary { id: key(id), root, datacenter: name.clone(), node: NodeId(1), not_after };
+    let issuers = Vec::from_iter((0..).take((DATACENTERS_MAX + 1) * REMOTE_ISSUERS_MAX).map(issuer));
+    let signature = CrossSignature {
+        root,
+        signed_by: key(1),
+        signer_key: key(1),
+        not_after,
+        is_revoked: true,
+        issuers: issuers.clone(),
+    };
+    let (roots, decision) = ([root].into(), RemovalDecision::Revoked("r".repeat(REASON_BYTES_MAX)));
+    let removed =
+        RemovedDatacenter { name, cluster: None, created: Revision(1), issuers, roots, until: not_after, decision };
+    comes_back_everywhere(vec![StateRecord::CrossSignature(signature), StateRecord::RemovedDatacenter(removed.into())])
+        .await;
 }
 
 #[tokio::test]

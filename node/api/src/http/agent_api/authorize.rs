@@ -85,7 +85,7 @@ impl AgentApiState {
                 bundle.told.deleted_namespaces.iter().any(|deleted| deleted.as_str() == name)
             }),
             roots: &roots,
-            issuers: &[],
+            issuers: &question.issuers(|| bundle.told.issuers.iter().map(|(id, certificate)| (*id, certificate))),
             now: self.state_cache.now(),
         };
         let about = question.client.source().into_iter().flat_map(|source| told.intentions.matching(&source));

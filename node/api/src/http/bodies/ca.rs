@@ -116,3 +116,32 @@ pub struct IssuanceEntry {
     /// The head of the hash chain after this record.
     pub hash: String,
 }
+
+/// The response of `PUT /v1/carrack/revocations`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct LeafRevocations {
+    /// The matching leaves, including those that were already revoked.
+    pub revoked: Vec<RevokedLeaf>,
+    /// The datacenters whose issuance logs were not searched.
+    pub unreached_datacenters: Vec<UnreachedDatacenter>,
+    /// Whether the request reached its limit, so that more leaves may match.
+    pub is_cut: bool,
+    #[serde(skip)]
+    pub newly_revoked: usize,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct RevokedLeaf {
+    pub serial_number: String,
+    pub identity: String,
+    pub not_after: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct UnreachedDatacenter {
+    pub name: String,
+    pub reason: String,
+}

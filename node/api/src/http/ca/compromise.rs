@@ -15,10 +15,11 @@ use carrack_authority::{
     x509::CertificateFacts,
 };
 use carrack_base::{json_fields::Fields, log};
-use carrack_daemon::leader::compromise::compromise_rotation;
+use carrack_daemon::{leader::compromise::compromise_rotation, server::monitoring::alerts::remote_removal_advice};
 use carrack_raft::error_chain::format_chain;
 use serde::Serialize;
 
+use super::exposure::company_root_warning;
 use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// The response to a server revocation.
@@ -37,6 +38,8 @@ struct ServerRevocationResponse {
     /// The remaining steps of handling the compromised server, and what blocks them. The leader performs the steps
     /// automatically.
     waits: Vec<String>,
+    /// The consequences of the response that need the operator's attention.
+    warnings: Vec<String>,
 }
 
 /// `PUT /v1/carrack/ca/server-revocation`: revokes a compromised server of any datacenter. Runs in the primary, and is
@@ -77,7 +80,8 @@ pub(crate) async fn revoke_server(call: RequestContext) -> Result<Response, Http
         let (datacenter, reason) = (its_datacenter.clone(), reason.clone());
         call.propose(Command::ReportCompromise { datacenter, node, reason }).await?;
     }
-    let issuers: Vec<KeyId> = server.issuers(state).into_iter().filter(is_left).collect();
+    let issuers = state.trusted_issuers().into_iter().filter(|it| it.datacenter == its_datacenter && it.node == node);
+    let issuers: Vec<KeyId> = issuers.map(|issuer| issuer.id).filter(is_left).collect();
     log::warn!(datacenter = datacenter.as_deref(), %node, issuers = issuers.len(), accessor = view.caller.accessor().map(log::display), "an operator is revoking a server");
     for issuer in &issuers {
         let (issuer, reason, is_forced) = (*issuer, reason.clone(), true);
@@ -105,7 +109,9 @@ pub(crate) async fn revoke_server(call: RequestContext) -> Result<Response, Http
     let now = call.api_state.context.replica.state();
     let recorded = now.state.compromised_servers().find(|it| it.node == node && it.datacenter == its_datacenter);
     let waits = recorded.and_then(|recorded| describe_compromise_wait(&now.state, recorded)).into_iter().collect();
-    Ok(call.json(&ServerRevocationResponse { node: node.0, issuers, is_member, rotation, waits })?.into_response())
+    let warnings = company_root_warning(state).filter(|_| is_exposed).into_iter().collect();
+    let response = ServerRevocationResponse { node: node.0, issuers, is_member, rotation, waits, warnings };
+    Ok(call.json(&response)?.into_response())
 }
 
 /// Returns the id of the server with this name in this datacenter. If no member has the name, returns the most recently
@@ -135,7 +141,11 @@ fn find_remote_server(call: &RequestContext, state: &State, datacenter: &Datacen
 
 fn find_datacenter<'a>(state: &'a State, name: &str) -> Result<&'a Datacenter, HttpError> {
     state.datacenters().find(|other| other.name.as_str() == name).map(|other| &**other).ok_or_else(|| {
-        HttpError::NotFound(format!("there is no datacenter `{}`: see `carrack federation list`", Redacted::new(name)))
+        let is_removed = state.removed_datacenters().iter().any(|removed| removed.name.as_str() == name);
+        HttpError::NotFound(match is_removed {
+            true => format!("datacenter `{name}` has been removed: run `carrack ca revoke --datacenter {name}`"),
+            false => format!("there is no datacenter `{}`: see `carrack federation list`", Redacted::new(name)),
+        })
     })
 }
 
@@ -160,12 +170,16 @@ fn rotation_started_since(before: &State, now: &State) -> Option<u64> {
 
 /// Describes what the handling of a compromised server is still waiting for. Returns `None` if all steps are complete.
 pub(crate) fn describe_compromise_wait(state: &State, server: &CompromisedServer) -> Option<String> {
-    let waits = match respond(state, server) {
+    describe_step(respond(state, server), Some(server.node))
+}
+
+/// Describes the next step in the response to the compromised `server`, or to a revoked datacenter.
+pub(super) fn describe_step(step: Next, server: Option<NodeId>) -> Option<String> {
+    let waits = match step {
         Next::Wait(waits) => waits,
         Next::Close => return None,
-        _ => return Some("the leader is performing the next step of the response to the compromised server".into()),
+        _ => return Some("the leader is performing the next step of the response to the compromise".into()),
     };
-    let node = server.node;
     Some(match waits {
         CompromiseBlocker::Removal => {
             "the compromised server has not been removed from the cluster yet: run `carrack status` on the leader \
@@ -173,13 +187,16 @@ pub(crate) fn describe_compromise_wait(state: &State, server: &CompromisedServer
                 .into()
         }
         CompromiseBlocker::RemovalElsewhere(datacenter) => {
-            format!(
-                "the compromised server is still a member of {datacenter}: run `carrack members remove {node}` in \
-                 that datacenter"
-            )
+            let advice = server.map(|node| remote_removal_advice(&datacenter, node)).unwrap_or_default();
+            format!("the compromised server is still a member of {datacenter}. {advice}")
+        }
+        CompromiseBlocker::LastServer => {
+            "the compromised server cannot be removed, because it is the only server of this datacenter: join another \
+             server, or run `carrack ca revoke --datacenter` in the primary if this is a secondary"
+                .into()
         }
         CompromiseBlocker::OwnRotation(id) => {
-            format!("rotation {id} is switching to a new root whose private key the compromised server never had")
+            format!("rotation {id} is switching to a new root under which the compromised keys cannot sign")
         }
         CompromiseBlocker::Rotation(id) => format!(
             "rotation {id} is in progress, and must end before the rotation to a safe root can start: run `carrack \
@@ -239,17 +256,6 @@ impl RevocationTarget {
         match self {
             Self::Own(node) => state.member(*node).is_some(),
             Self::Other(datacenter, node) => state.has_reported_server(datacenter, *node),
-        }
-    }
-
-    /// Returns the ids of all of the server's issuers, including retired ones.
-    fn issuers(&self, state: &State) -> Vec<KeyId> {
-        match self {
-            Self::Own(node) => state.issuers().filter(|it| it.node == *node).map(|it| it.id).collect(),
-            Self::Other(datacenter, node) => {
-                let theirs = state.remote_issuers().filter(|it| it.datacenter == *datacenter && it.node == *node);
-                theirs.map(|it| it.id).collect()
-            }
         }
     }
 }

@@ -1,16 +1,17 @@
-//! Handlers that list this datacenter's unexpired leaves from its issuance log, and that list and revoke leaves for all
+//! Handlers that list this datacenter's unexpired leaves from its issuance log, and the revoked leaves of all
 //! datacenters.
 
 mod filter;
 
 use axum::response::Response;
 use carrack_authority::{
-    Command, State, WatchKey, id::Serial, issuance::IssuanceRecord, revocation::Revocation, time::Timestamp,
+    State, WatchKey,
+    id::Serial,
+    issuance::IssuanceRecord,
+    revocation::{Revocation, RevocationKey},
 };
-use carrack_base::json_fields::Fields;
 use serde::Serialize;
 use serde_json::json;
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
 use self::filter::LeafFilter;
 use crate::http::{error::HttpError, request::context::RequestContext};
@@ -91,10 +92,11 @@ struct RevocationEntry {
     revoked_at: String,
 }
 
-/// `GET /v1/carrack/revocations`
+/// `GET /v1/carrack/revocations?after=<serial>`
 pub(crate) async fn revocations(call: RequestContext) -> Result<Response, HttpError> {
+    let after = call.parameters.text("after").map(serial).transpose()?.map(|serial| RevocationKey::new(&serial));
     call.read(WatchKey::Revocations, |view| {
-        let shown = view.state().revocations().all().take(LEAVES_PER_RESPONSE_MAX);
+        let shown = view.state().revocations().after(after).take(LEAVES_PER_RESPONSE_MAX);
         Ok(shown.map(|revoked| revocation(revoked)).collect::<Vec<_>>())
     })
     .await
@@ -120,46 +122,6 @@ pub(crate) async fn revocation_status(call: RequestContext) -> Result<Response, 
         Ok(json!({ "SerialNumber": serial.to_string(), "Revoked": is_revoked }))
     })
     .await
-}
-
-/// `PUT /v1/carrack/revocation`: revokes a leaf in all datacenters. Runs in the primary. Only the issuing datacenter
-/// knows when the leaf expires, so the request must give `NotAfter` for a leaf from a secondary.
-pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> {
-    let mut fields = Fields::from_body("the revocation", &call.body)?;
-    let number = fields.non_empty_text("SerialNumber")?;
-    let until = fields.non_empty_text("NotAfter")?;
-    let reason = fields.text("Reason")?.unwrap_or_default();
-    fields.finish()?;
-    let number = number.ok_or_else(|| HttpError::BadRequest("SerialNumber is missing".into()))?;
-    let serial = serial(&number)?;
-    let until = until.map(|text| {
-        let date = OffsetDateTime::parse(&text, &Rfc3339);
-        date.map(Timestamp::from_date_time).map_err(|_| {
-            HttpError::BadRequest("NotAfter must be an RFC 3339 time, such as 2027-01-31T12:00:00Z".into())
-        })
-    });
-    let view = call.committed_view().await?;
-    let recorded = view.state().issuances().find(&serial).map(|record| record.issuance.not_after);
-    let until = match (until.transpose()?, recorded) {
-        (Some(until), recorded) => recorded.map_or(until, |recorded| recorded.max(until)),
-        (None, Some(recorded)) if view.state().primary().is_none() => recorded,
-        (None, Some(recorded)) => {
-            return Err(HttpError::BadRequest(format!(
-                "NotAfter is missing: revocations are written in the primary datacenter, which does not know this \
-                 leaf's expiry time; set NotAfter to {recorded}"
-            )));
-        }
-        (None, None) => {
-            return Err(HttpError::BadRequest(
-                "NotAfter is missing, and no unexpired leaf with this serial is in this datacenter's issuance log: \
-                 if another datacenter issued it and is unreachable, give the leaf's expiry time (`carrack leaf \
-                 revoke --until`)"
-                    .into(),
-            ));
-        }
-    };
-    call.propose(Command::RevokeLeaf { serial, until, reason }).await?;
-    call.respond_true()
 }
 
 /// Parses a serial number: pairs of hexadecimal digits, with or without colons.

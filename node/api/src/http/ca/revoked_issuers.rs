@@ -5,6 +5,7 @@ use axum::response::Response;
 use carrack_authority::{
     Command, State, WatchKey,
     id::KeyId,
+    levels::EXPOSURE,
     revocation::RevokedIssuer,
     root::{Root, RootPhase},
 };
@@ -62,7 +63,7 @@ pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> 
     call.respond_true()
 }
 
-/// Explains the outage that a revoked issuer under `root` causes, and the steps that end it. Returns `None` if there is
+/// Explains the consequences of a revoked issuer under `root`, and the steps that end them. Returns `None` if there is
 /// no such issuer.
 pub(crate) fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String> {
     let id = root.made.id;
@@ -89,10 +90,11 @@ pub(crate) fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String
         RootPhase::Retired => format!("The root is retired, so run {revoke}"),
     };
     let place = state.primary().map(|primary| format!(" in the primary datacenter {primary}")).unwrap_or_default();
+    let envoy = if state.supports(EXPOSURE) { "" } else { ", as does Envoy in TCP mode" };
     Some(format!(
-        "an issuer under root {id} is revoked. While that root is in the trust bundle, Envoy in TCP mode and \
-         `authorize` requests without ClientCert deny every client, because neither passes the client's \
-         certificate chain to carrack. {steps}{place}"
+        "an issuer under root {id} is revoked. While that root is in the trust bundle, verifiers that do not ask \
+         carrack still accept the issuer's certificates, and `authorize` denies every request without \
+         ClientCert{envoy}. {steps}{place}"
     ))
 }
 

@@ -19,10 +19,17 @@ use carrack_authority::{
     spiffe::Name,
     time::{Timestamp, format_go_duration},
 };
-use carrack_daemon::{leader::rotate::ROTATE, server::issuance::service::halt_unknown_reason};
+use carrack_daemon::{
+    leader::rotate::ROTATE,
+    server::{issuance::service::halt_unknown_reason, monitoring::alerts},
+};
 use serde::Serialize;
 
-use super::{compromise::describe_compromise_wait, revoked_issuers::revoked_issuer_advice};
+use super::{
+    compromise::describe_compromise_wait,
+    exposure::{self, RemovedDatacenterEntry, company_root_warning, trusted_removed_datacenters},
+    revoked_issuers::revoked_issuer_advice,
+};
 use crate::http::{error::HttpError, login::unix::UNIX, operator::raft, request::context::RequestContext};
 
 /// A retired root is scanned for certificates that no agent renews only if it has at most this many certificates in
@@ -60,6 +67,12 @@ struct CaStatus {
     datacenters: Vec<DatacenterEntry>,
     /// Compromised servers. A server stays listed until none of the keys that it held is trusted any more.
     compromised_servers: Vec<CompromisedEntry>,
+    /// The removed datacenters that can still sign certificates that verify against the trust bundle.
+    removed_datacenters: Vec<RemovedDatacenterEntry>,
+    /// The ways in which compromised or revoked keys are still trusted, each with the commands that end it.
+    trust_problems: Vec<String>,
+    /// Set if a compromise response would replace a company-signed root with a self-signed one.
+    compromise_warning: Option<String>,
     /// The roots of this datacenter's server CA.
     server_roots: Vec<ServerRootEntry>,
     log_time: String,
@@ -212,6 +225,8 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     }
     status.schedule_held =
         status.schedule_held.or_else(|| call.api_state.context.providers.schedule_blocker(view.state()));
+    let roots = alerts::compromised_roots(&call.api_state.context, view.state());
+    status.trust_problems.splice(..0, roots.into_iter().map(|root| root.problem));
     status.leader = raft::remote_leader_name(&call, view.state());
     status.halt_unknown = halt_unknown_reason(view.state(), call.now(), call.api_state.context.halt_staleness_max);
     Ok(call.json(&status)?.with_index(view.state().index()).with_freshness(view.freshness).into_response())
@@ -247,6 +262,9 @@ fn status(
         roots: state.roots(Ca::Mesh).bundle().iter().map(|root| root_entry(state, root, now, &standings)).collect(),
         datacenters: datacenters(state, &standings, now),
         compromised_servers: state.compromised_servers().map(|server| compromised_entry(state, server)).collect(),
+        removed_datacenters: trusted_removed_datacenters(state).map(|it| RemovedDatacenterEntry::new(&it)).collect(),
+        trust_problems: exposure::problems(state).into_iter().map(|problem| problem.message).collect(),
+        compromise_warning: company_root_warning(state),
         server_roots: state.roots(Ca::Server).bundle().iter().map(|root| server_root(state, root)).collect(),
         log_time: now.to_string(),
     })
@@ -316,7 +334,8 @@ fn entry(rotation: &Rotation, phase: String) -> RotationEntry {
         waits: Vec::new(),
         rolls_back: rotation.cause == RotationCause::RollBack,
         irreversible: rotation.cause == RotationCause::Compromise
-            || (rotation.cause == RotationCause::LostKey && rotation.activated_at.is_some()),
+            || (matches!(rotation.cause, RotationCause::LostKey | RotationCause::SignedRevokedRoot)
+                && rotation.activated_at.is_some()),
         cut_off_if_forced: Vec::new(),
         partner_wait_until: None,
     }

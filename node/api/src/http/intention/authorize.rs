@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::{body::Bytes, response::Response};
 use carrack_authority::{
     State,
-    id::Serial,
+    id::{KeyId, Serial},
     intention::{
         AuthorizationContext, AuthorizationResult, ClientId, Connection, Party, PresentedCertificate, Request,
         authorize as decide,
@@ -120,13 +120,9 @@ impl AuthorizeRequest {
 
     /// Returns the known issuers that match the client certificate's authority key identifier. Returns nothing if the
     /// client presented its own CA chain.
-    fn issuers(&self, state: &State) -> Vec<Der> {
+    pub(crate) fn issuers<'a, I: Iterator<Item = (KeyId, &'a Der)>>(&self, all: impl Fn() -> I) -> Vec<Der> {
         let Some(shown) = self.certificate.as_ref().filter(|shown| shown.above.is_empty()) else { return Vec::new() };
         let named = shown.facts.authority_key_id;
-        let all = || {
-            let own = state.issuers().map(|issuer| (issuer.id, &issuer.certificate));
-            own.chain(state.remote_issuers().map(|issuer| (issuer.id, &issuer.certificate)))
-        };
         let found: Vec<Der> = all().filter(|(id, _)| Some(*id) == named).map(|(_, der)| der.clone()).collect();
         if !found.is_empty() {
             return found;
@@ -219,7 +215,7 @@ pub(crate) async fn handle(call: RequestContext) -> Result<Response, HttpError> 
         revoked_issuers,
         deleted_namespace: question.deleted_namespace(|name| state.is_namespace_deleted(name)),
         roots: &roots,
-        issuers: &if is_any_revoked { question.issuers(state) } else { Vec::new() },
+        issuers: &if is_any_revoked { question.issuers(|| state.issuer_certificates()) } else { Vec::new() },
         now: call.now(),
     };
     let rows: Vec<_> = match question.client.source() {

@@ -5,6 +5,7 @@
 use std::sync::{Arc, LazyLock};
 
 use axum::{body::Bytes, http::Method};
+pub use carrack_authority::login::UNIX;
 use carrack_authority::{Command, State, id::Revision, login::AuthMethod, spiffe::Name};
 use carrack_daemon::audit::trail::{AuditAction, RequestTrail};
 use serde_json::{Map, Value, json};
@@ -23,9 +24,6 @@ use super::{
     create_token, find_method, login, parse_method_name, token_description,
     verifier::VerifiedIdentity,
 };
-
-/// The auth method type that uses Unix peer credentials. It is also the name of the built-in method of this type.
-pub const UNIX: &str = "unix";
 
 /// The variables that selectors and bind names can use for a socket client.
 pub(crate) const UNIX_VARIABLES: [&str; 6] =

@@ -27,7 +27,7 @@ use carrack_raft::rejoin_instructions;
 
 use super::{federation, health, integration_problems, raft, replica_status::ReplicaSummary, takeover};
 use crate::http::{
-    ca::revoked_issuers::revoked_issuer_advice,
+    ca::{exposure, revoked_issuers::revoked_issuer_advice},
     login::{jwt_warnings, namespace_references},
     request::context::RequestContext,
 };
@@ -55,6 +55,7 @@ pub(super) fn list(call: &RequestContext, state: &State) -> Vec<Problem> {
     }
     let compromised = alerts::compromised_roots(context, state).into_iter().map(|root| root.problem);
     problems.extend(Code::RootCompromised.each(compromised));
+    problems.extend(exposure::problems(state));
     problems.extend(Code::RotationStalled.each(alerts::stalled_rotation(context, state)));
     problems.extend(takeover::problems(state));
     problems.extend(Code::BackupFailing.each(reports::backup_problems(context, state)));

@@ -464,6 +464,7 @@ const fn is_allowed_when_superseded(command: &Command) -> bool {
     matches!(
         command,
         Command::RemoveDatacenter { .. }
+            | Command::RevokeDatacenter { .. }
             | Command::ReportCompromise { .. }
             | Command::RevokeIssuer { .. }
             | Command::BootstrapAcl { .. }

@@ -44,11 +44,12 @@ pub(crate) fn authorize(
         Command::BootstrapAcl { .. } if right == RoutePermission::Public => {}
         Command::PutToken { expected, token }
             if right == RoutePermission::Public && *expected == Revision::default() && token.auth_method.is_some() => {}
-        Command::PutLoginToken { .. } if right == RoutePermission::Public => {}
+        Command::PutLoginToken { .. } | Command::RecordLogin(_) if right == RoutePermission::Public => {}
         Command::PutAnnotated { expected, object } => {
             return authorize(&object.object.clone().into_command(*expected), right, caller, state);
         }
         Command::PutLoginToken { token, .. } => require_for_token(token)?,
+        Command::RecordLogin(new) => require_for_token(&new.token)?,
         Command::PutToken { expected, token } => {
             require_for_token(token)?;
             // If the expected revision is zero, the state machine refuses to replace an existing token.

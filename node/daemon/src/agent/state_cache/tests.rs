@@ -202,6 +202,7 @@ fn told() -> BundleUpdate {
         leaving: Default::default(),
         default_policy: carrack_authority::intention::DefaultPolicy::Acl(carrack_authority::intention::Action::Deny),
         revoked_issuers: carrack_authority::revocation::RevokedIssuers::default(),
+        issuers: Vec::new(),
         deleted_namespaces: Default::default(),
         renamed: Default::default(),
         jwt_keys: Vec::new(),

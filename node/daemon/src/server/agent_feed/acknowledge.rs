@@ -1,19 +1,21 @@
 //! Records in the Raft log which trust bundle this server's agents are using, once per bundle revision.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
-    id::Revision,
+    id::{Digest, Revision},
+    levels::AGENT_BUNDLE_QUERIES,
     plan::acknowledge::{AcknowledgeStep, AgentsView, ObservedAgent, acknowledge},
     root::Ca,
 };
 use carrack_base::log;
+use carrack_proto::raft::AgentsHere;
 use carrack_raft::error_chain::format_chain;
 use futures::future::{FutureExt, select_all};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::connections::disconnect_grace;
+use super::connections::{ANNOUNCED_MAX, disconnect_grace};
 use crate::server::{
     context::ServerContext,
     reconciler::{PROPOSE_TIMEOUT, StepError},
@@ -23,6 +25,8 @@ use crate::server::{
 const DEBOUNCE: Duration = Duration::from_millis(20);
 /// Delay before retrying a failed acknowledgement.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Interval at which a restarted server asks the other servers about the agents that have not reconnected to it.
+const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum interval between checks while nothing changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The parts of the replicated state that determine whether this server must acknowledge a trust bundle.
@@ -42,6 +46,10 @@ struct AckTimers {
     reported: Option<Instant>,
     /// Until this time, agents that were connected before this server restarted may still be live.
     unknown_until: Instant,
+    /// Until then, the agents that have reported the newest bundle to any server.
+    holders: BTreeSet<Digest>,
+    /// The earliest time for the next query about the other agents.
+    query_at: Instant,
 }
 
 /// Acknowledges trust bundles until the server stops. `is_first` is true on this server's very first start.
@@ -49,7 +57,8 @@ pub async fn acknowledge_bundles(context: Arc<ServerContext>, is_first: bool) {
     let mut stopped = context.stopped.clone();
     let now = Instant::now();
     let unknown_until = if is_first { now } else { now + disconnect_grace() };
-    let mut memory = AckTimers { newest: (Revision::default(), now), reported: None, unknown_until };
+    let (newest, holders) = ((Revision::default(), now), BTreeSet::new());
+    let mut memory = AckTimers { newest, reported: None, unknown_until, holders, query_at: now };
     let work = async {
         loop {
             if let Err(error) = acknowledge_or_wait(&context, &mut memory).await {
@@ -72,8 +81,11 @@ async fn acknowledge_or_wait(context: &ServerContext, memory: &mut AckTimers) ->
     let state = replica.state().state.clone();
     let newest = state.bundle_revision();
     if memory.newest.0 != newest {
-        memory.newest = (newest, Instant::now());
+        (memory.newest, memory.holders) = ((newest, Instant::now()), BTreeSet::new());
     }
+    let is_owed = state.acknowledgement(node).is_none_or(|acknowledged| acknowledged.bundle < newest);
+    let is_waiting = is_owed && Instant::now() < memory.unknown_until;
+    let is_held = is_waiting && is_held_by_every_agent(context, &state, memory).await;
     let (agents, left) = context.agents.live(|key| state.agent_by_key(key).is_some());
     let agents = agents.into_iter().map(|agent| {
         let (has, known_for) = (agent.has_bundle, agent.since.elapsed());
@@ -85,11 +97,19 @@ async fn acknowledge_or_wait(context: &ServerContext, memory: &mut AckTimers) ->
         agents,
         newest_for: memory.newest.1.elapsed(),
         reported: memory.reported.map(|at| at.elapsed()),
-        unknown_for: memory.unknown_until.saturating_duration_since(Instant::now()),
+        unknown_for: if is_held {
+            Duration::ZERO
+        } else {
+            memory.unknown_until.saturating_duration_since(Instant::now())
+        },
     };
     match acknowledge(&state, node, &seen) {
         AcknowledgeStep::Wait(next) => {
-            let wait = next.into_iter().chain(left).fold(CHECK_INTERVAL, Duration::min);
+            let wait = next
+                .into_iter()
+                .chain(left)
+                .chain(is_waiting.then_some(QUERY_INTERVAL))
+                .fold(CHECK_INTERVAL, Duration::min);
             wait_for_change(context, &state, wait).await;
             Ok(())
         }
@@ -110,6 +130,27 @@ async fn acknowledge_or_wait(context: &ServerContext, memory: &mut AckTimers) ->
             Ok(())
         }
     }
+}
+
+/// Returns whether every registered agent has reported the newest trust bundle to this server or to another one.
+async fn is_held_by_every_agent(context: &ServerContext, state: &State, memory: &mut AckTimers) -> bool {
+    let bundle = memory.newest.0;
+    let is_unknown = |key: &Digest| !memory.holders.contains(key) && !context.agents.has_bundle(key, bundle);
+    let unknown = Vec::from_iter(state.agents().map(|agent| agent.public_key).filter(is_unknown));
+    if !state.supports(AGENT_BUNDLE_QUERIES) || Instant::now() < memory.query_at {
+        return unknown.is_empty();
+    }
+    for keys in unknown.chunks(ANNOUNCED_MAX) {
+        let bundle_holders = keys.iter().map(|key| key.0.to_vec().into()).collect();
+        let query = AgentsHere { agents: Vec::new(), bundle_holders, bundle: bundle.0 };
+        let holders = context.replica.broadcast_agents(&query).await.into_iter().flat_map(|it| it.bundle_holders);
+        memory.holders.extend(holders.filter_map(|key| key.as_ref().try_into().ok().map(Digest)));
+        if !keys.iter().all(|key| memory.holders.contains(key)) {
+            memory.query_at = Instant::now() + QUERY_INTERVAL;
+            return false;
+        }
+    }
+    true
 }
 
 async fn wait_for_change(context: &ServerContext, state: &State, wait: Duration) {

@@ -11,6 +11,7 @@ use std::{
     },
 };
 
+use bytes::Bytes;
 use carrack_authority::{
     id::{Digest, Revision},
     parameters::Parameters,
@@ -34,7 +35,7 @@ const CLONE_EVIDENCE_TTL: Duration = Duration::from_secs(45);
 /// Maximum time that a new stream waits for the other servers to report whether its agent is also connected to them.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Maximum number of agents in one message, and of tracked clones.
-const ANNOUNCED_MAX: usize = 1000;
+pub(super) const ANNOUNCED_MAX: usize = 1000;
 
 /// Returns how long an agent still counts as live after its stream has ended.
 pub(crate) fn disconnect_grace() -> Duration {
@@ -169,6 +170,11 @@ impl ConnectedAgents {
         (agents.values().filter(|agent| !agent.is_elsewhere).cloned().collect(), left)
     }
 
+    /// Returns whether an agent has reported to this server that it uses the trust bundle at `revision`, or a later one.
+    pub(super) fn has_bundle(&self, public_key: &Digest, revision: Revision) -> bool {
+        self.lock().get(public_key).is_some_and(|agent| agent.has_bundle >= revision)
+    }
+
     /// Waits until an agent connects, disconnects, or adopts another trust bundle. Returns immediately if that has
     /// happened since the previous call.
     pub(crate) async fn changed(&self) {
@@ -295,7 +301,7 @@ impl ConnectedAgents {
                 .map(|twins| twins.other_than(holder.address.ip()));
             Some(announcement(&key, holder, is_current, other))
         };
-        Some(AgentsHere { agents: told.into_iter().filter_map(tell).collect() })
+        Some(AgentsHere { agents: told.into_iter().filter_map(tell).collect(), ..AgentsHere::default() })
     }
 
     /// Processes the other servers' responses to an announcement.
@@ -382,7 +388,10 @@ impl AgentRegistry for ConnectedAgents {
                 self.record_clone(key, address, other, CloneEvidence::Reported);
             }
         }
-        AgentsHere { agents: both }
+        let has_bundle =
+            |key: &Bytes| key.as_ref().try_into().is_ok_and(|key| self.has_bundle(&Digest(key), Revision(told.bundle)));
+        let bundle_holders = told.bundle_holders.into_iter().take(ANNOUNCED_MAX).filter(has_bundle).collect();
+        AgentsHere { agents: both, bundle_holders, bundle: told.bundle }
     }
 }
 

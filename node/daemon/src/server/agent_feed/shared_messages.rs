@@ -111,6 +111,7 @@ pub fn bundle(state: &State, default_policy: DefaultPolicy) -> Option<BundleUpda
         server_roots: state.server_trust_anchors(),
         servers: state.members().filter(stays).map(|member| member.addresses.grpc.clone()).collect(),
         revoked_issuers: state.revoked_issuers().clone(),
+        issuers: state.shared_issuer_certificates(),
         leaving: early_renewal_windows(state),
         deleted_namespaces: state.deleted_namespaces().filter_map(|name| Name::parse_namespace(name).ok()).collect(),
         renamed: state

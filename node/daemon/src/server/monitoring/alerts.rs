@@ -7,17 +7,17 @@ use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{
     State,
-    compromise::CompromisedServer,
     federation::Datacenter,
     id::{KeyId, NodeId},
     plan::{
-        compromise::{self, CompromiseStep, respond},
-        rotate::{LocalPrerequisite, RotationBlocker, RotationPlan, rotate},
+        compromise::{CompromiseBlocker, CompromiseStep, respond, respond_to_datacenter},
+        rotate::{LocalPrerequisite, RotationBlocker, RotationPlan, replaces_cross_signer, rotate},
     },
     root::{Ca, Root, RootPhase},
     rotation::{Rotation, RotationCause},
     spiffe::Name,
     time::Timestamp,
+    x509::supplied::is_generated,
 };
 
 use super::reports::lock;
@@ -27,7 +27,7 @@ use crate::{leader::rotate::ROTATE, server::context::ServerContext};
 /// minutes.
 const STALLED_AFTER: Duration = Duration::from_secs(300);
 
-/// A compromised or tainted root that is still in the trust bundle.
+/// A root in the trust bundle that is compromised or tainted, or leads to a revoked root.
 #[derive(Clone, Debug)]
 pub struct RootAlert {
     pub id: KeyId,
@@ -65,22 +65,30 @@ fn root_problem(state: &State, root: &Root) -> Option<String> {
     let id = root.made.id;
     let server = state.compromised_servers().find(|server| state.is_exposed(root, &server.datacenter, server.node));
     let is_being_replaced = state.rotation().is_some_and(|it| it.cause == RotationCause::Compromise && it.former == id);
-    let tainted = state.tainted(&id);
+    let (tainted, datacenter) = (state.tainted(&id), state.revoked_datacenter_under(&id));
     let what = match (server, tainted) {
         (Some(server), _) => {
             let name = server.name.as_ref().map_or_else(|| server.node.to_string(), Name::to_string);
             format!("compromised root {id} (server {}/{name} could sign under it)", server.datacenter)
         }
+        _ if let Some(revoked) = datacenter => {
+            format!("compromised root {id} (the revoked datacenter {} can sign under it)", revoked.name)
+        }
         _ if is_being_replaced || tainted.is_some_and(|it| it.is_compromised) => format!("compromised root {id}"),
+        _ if let Some(revoked) = state.revoked_root_behind(&id) => {
+            return Some(cross_signer_problem(state, root, revoked));
+        }
         (None, Some(_)) => format!("tainted root {id}"),
         (None, None) => return None,
     };
+    let step = server.map(|server| respond(state, server));
+    let step = step.or_else(|| datacenter.map(|revoked| respond_to_datacenter(state, revoked)));
     let revoke = format!("`carrack ca revoke --root {id} --force`");
     Some(match (root.phase, state.rotation()) {
         (RootPhase::Active, _) => format!(
             "the {what} is still active, so new certificates are issued under it. {}; then remove the root with \
              {revoke}",
-            replacement_step(state, server.map(|server| &**server))
+            replacement_step(state, server.map(|server| server.node), step)
         ),
         (RootPhase::Prepared, Some(rotation)) => format!(
             "the {what} is in the trust bundle, and rotation {0} would activate it. Cancel that rotation with \
@@ -95,24 +103,59 @@ fn root_problem(state: &State, root: &Root) -> Option<String> {
     })
 }
 
-/// Returns the operator's next step towards replacing the active root.
-fn replacement_step(state: &State, server: Option<&CompromisedServer>) -> String {
+/// Describes a root that is not compromised itself, but makes verifiers accept the root `revoked`.
+fn cross_signer_problem(state: &State, root: &Root, revoked: KeyId) -> String {
+    let id = root.made.id;
+    let revoke = format!("`carrack ca revoke --root {id} --force`");
+    let next = match root.phase {
+        RootPhase::Retired => format!(
+            "The leader removes it once its certificates are renewed (`carrack ca status` lists them). To remove it \
+             now, run {revoke}"
+        ),
+        _ if state.rotation().is_some() || state.is_halted() || state.primary().is_some() => {
+            format!("{}; the leader then removes the root", replacement_step(state, None, None))
+        }
+        _ if replaces_cross_signer(state, root) => "The leader rotates the root, and then removes it".into(),
+        _ if is_generated(&root.made) => "Run `carrack ca rotate`; the leader then removes the root".into(),
+        _ => {
+            "carrack never replaces a root that an operator has supplied for this reason. Rotate to a root with a new \
+              key, for example with `carrack ca csr` and `carrack ca import`; the leader then removes this one"
+                .into()
+        }
+    };
+    format!(
+        "verifiers accept certificates under the revoked or compromised root {revoked} through a cross-signed \
+         certificate, as long as the {} root {id} is in the trust bundle. {next}",
+        root.phase.as_str()
+    )
+}
+
+/// Returns the operator's next step towards replacing the active root. `step` is the leader's next step in the response
+/// to the compromised `server`, or to a revoked datacenter.
+fn replacement_step(state: &State, server: Option<NodeId>, step: Option<CompromiseStep>) -> String {
     if state.primary().is_some() {
         return "Run `carrack ca status` in this datacenter to see why the datacenter has not switched to the new root"
             .into();
     }
-    match server.map(|server| (server.node, respond(state, server))) {
-        Some((node, CompromiseStep::Wait(compromise::CompromiseBlocker::RemovalElsewhere(datacenter)))) => {
-            return format!("Start the rotation by running `carrack members remove {node}` in datacenter {datacenter}");
+    match (server, step) {
+        (Some(node), Some(CompromiseStep::Wait(CompromiseBlocker::RemovalElsewhere(datacenter)))) => {
+            return format!(
+                "The rotation starts when the server is removed. {}",
+                remote_removal_advice(&datacenter, node)
+            );
         }
-        Some((node, CompromiseStep::Wait(compromise::CompromiseBlocker::Removal))) => {
+        (Some(node), Some(CompromiseStep::Wait(CompromiseBlocker::Removal))) => {
             return format!("The rotation starts when the server is removed: run `carrack members remove {node}`");
         }
-        Some((_, CompromiseStep::Wait(compromise::CompromiseBlocker::Clocks))) => {
+        (_, Some(CompromiseStep::Wait(CompromiseBlocker::LastServer))) => {
+            return "The rotation starts when the server is removed, but it is the only one: join another server"
+                .into();
+        }
+        (_, Some(CompromiseStep::Wait(CompromiseBlocker::Clocks))) => {
             return "The rotation is blocked because cluster time has jumped: check it with `carrack clock status`"
                 .into();
         }
-        Some((_, CompromiseStep::Wait(compromise::CompromiseBlocker::BundleFull))) => {
+        (_, Some(CompromiseStep::Wait(CompromiseBlocker::BundleFull))) => {
             let bundle = state.roots(Ca::Mesh).bundle();
             if let Some(oldest) = bundle.iter().find(|root| root.phase == RootPhase::Retired) {
                 let id = oldest.made.id;
@@ -137,6 +180,15 @@ fn replacement_step(state: &State, server: Option<&CompromisedServer>) -> String
                 .into()
         }
     }
+}
+
+/// Returns the operator's options while another datacenter has not removed its compromised server.
+pub fn remote_removal_advice(datacenter: &Name, node: NodeId) -> String {
+    format!(
+        "From feature level 4, {datacenter} removes the server as soon as it receives the revocation; below that, run \
+         `carrack ca revoke --server {node}` there. If {datacenter} is unreachable, has no other server or cannot be \
+         trusted, run `carrack ca revoke --datacenter {datacenter}`"
+    )
 }
 
 /// Plans the rotation's next step. Also returns the last time at which the rotation was waiting intentionally, because

@@ -125,7 +125,7 @@ pub(super) fn describe_local_wait(lacks: &LocalPrerequisite) -> String {
         // connected before it restarted.
         LocalPrerequisite::Agents { servers, lagging: 0, .. } => format!(
             "waiting for {} to report that all connected agents have the new root; a server that has just \
-             restarted waits one minute for its previous agents to reconnect",
+             restarted waits until every registered agent has it, for at most one minute",
             list(servers)
         ),
         LocalPrerequisite::Agents { servers, lagging, named } => {

@@ -60,8 +60,16 @@ pub(crate) async fn wait(call: RequestContext) -> Result<Response, HttpError> {
         _ => return Err(HttpError::BadRequest("the path must end with halt, roots, issuers or leaves".into())),
     };
     let view = call.committed_view().await?;
-    view.state().require_primary("the confirmation of a change")?;
     let deadline = Instant::now() + WAIT_MAX;
+    // The primary can only confirm the revocations that it has received.
+    while subject == Subject::Leaves && call.local_view()?.state().unforwarded_revocations().next().is_some() {
+        if Instant::now() >= deadline {
+            let text = "the primary has not received this datacenter's revocations; the leader keeps sending them";
+            return Err(HttpError::Conflict(text.into()));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    view.state().require_primary("the confirmation of a change")?;
     loop {
         let confirmation = check(&call, view.state(), subject);
         if confirmation.unconfirmed.is_empty() || Instant::now() >= deadline {

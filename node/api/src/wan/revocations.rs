@@ -1,0 +1,72 @@
+//! The calls of the `Wan` service that carry leaf revocations between the primary and a secondary.
+
+use std::time::Duration;
+
+use carrack_authority::{
+    Command,
+    levels::LEAF_REVOCATIONS,
+    revocation::{REVOCATIONS_MAX, Revocation},
+};
+use carrack_base::log;
+use carrack_daemon::server::federation::leaf_revocations::{REVOKED_AT_ONCE_MAX, find_leaves};
+use carrack_federation::Log;
+use carrack_proto::{
+    convert::wan::revocation_from_wire,
+    wan::{FindLeavesRequest, FindLeavesResponse, ForwardRevocationsRequest, ForwardRevocationsResponse},
+};
+use tonic::{Request, Response, Status};
+
+use super::{WanService, malformed, peer};
+
+/// How long a search waits for the leader to confirm that this server's state is current.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl WanService {
+    pub(super) async fn forward_revocations(
+        &self,
+        request: Request<ForwardRevocationsRequest>,
+    ) -> Result<Response<ForwardRevocationsResponse>, Status> {
+        let peer = peer(&request)?;
+        self.parts.shares.for_datacenter(&peer.datacenter).admit_revocations()?;
+        let all = request.into_inner().revocations.into_iter().map(revocation_from_wire);
+        let all = all.collect::<Result<Vec<_>, _>>().map_err(malformed)?;
+        let state = self.parts.log.state();
+        let is_primary = state.require_primary("a forwarded revocation");
+        is_primary.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
+        if all.iter().any(|revocation| state.issuances().find(&revocation.serial).is_some()) {
+            return Err(Status::permission_denied("a secondary cannot revoke a certificate that the primary issued"));
+        }
+        // A compromised secondary must not be able to fill the table.
+        if state.revocations().count() + all.len() > REVOCATIONS_MAX - REVOKED_AT_ONCE_MAX {
+            return Err(Status::failed_precondition(
+                "the remaining revocations are reserved for the primary's operators",
+            ));
+        }
+        log::warn!(datacenter = %peer.datacenter, server = %peer.node, count = all.len(), "a secondary has forwarded \
+            its revocations");
+        if state.supports(LEAF_REVOCATIONS) {
+            self.record(Command::RevokeLeaves(all)).await?;
+        } else {
+            for Revocation { serial, until, reason, .. } in all.into_iter().filter(|it| it.until > state.now()) {
+                self.record(Command::RevokeLeaf { serial, until, reason }).await?;
+            }
+        }
+        Ok(Response::new(ForwardRevocationsResponse {}))
+    }
+
+    pub(super) async fn find_leaves(
+        &self,
+        request: Request<FindLeavesRequest>,
+    ) -> Result<Response<FindLeavesResponse>, Status> {
+        let peer = peer(&request)?;
+        let share = self.parts.shares.for_datacenter(&peer.datacenter);
+        let _permit = share.try_acquire_forwarded_request()?;
+        // A lagging server would omit the latest certificates.
+        let state = self.parts.log.confirmed_state(READ_TIMEOUT).await;
+        let state = state.map_err(|error| Status::unavailable(error.to_string()))?;
+        if state.primary() != Some(&peer.datacenter) {
+            return Err(Status::permission_denied("only the primary may search this datacenter's issuance log"));
+        }
+        find_leaves(request.into_inner(), &state, self.parts.log.cluster_time()).map(Response::new).map_err(malformed)
+    }
+}

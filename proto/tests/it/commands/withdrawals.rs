@@ -1,0 +1,88 @@
+//! The commands and records that keep revocations in effect.
+
+use carrack_authority::{
+    Command, WatchKey,
+    acl::{AccessorId, PolicyId, RoleId},
+    exposure::{
+        CrossSignature, Dismissal, IssuerSummary, RemovalDecision, RemovedDatacenter, RevokedServer, RootWarning,
+    },
+    id::{KeyId, NodeId, Revision, Serial},
+    login::{Login, LoginGrant, NewLogin},
+    revocation::Revocation,
+    state::StateRecord,
+    takeover::HandbackPart,
+    time::Timestamp,
+};
+use uuid::Uuid;
+
+use super::{der, name, token};
+
+const ROOT: KeyId = KeyId([1; 20]);
+const ACCESSOR: AccessorId = AccessorId(Uuid::from_u128(2));
+
+fn issuer() -> IssuerSummary {
+    IssuerSummary { id: KeyId([3; 20]), root: ROOT, datacenter: name("dc2"), node: NodeId(4), not_after: Timestamp(5) }
+}
+
+fn signature() -> CrossSignature {
+    let (signed_by, signer_key, not_after) = (KeyId([6; 20]), KeyId([7; 20]), Timestamp(8));
+    CrossSignature { root: ROOT, signed_by, signer_key, not_after, is_revoked: true, issuers: vec![issuer()] }
+}
+
+fn login() -> Login {
+    let (role, policy) = (RoleId(Uuid::from_u128(9)), PolicyId(Uuid::from_u128(10)));
+    let grants = [
+        LoginGrant::Service(name("web")),
+        LoginGrant::Node(name("n")),
+        LoginGrant::Role(role),
+        LoginGrant::Policy(policy),
+    ];
+    Login { attributes: "{}".into(), grants: grants.into(), evaluated: Revision(11) }
+}
+
+fn removed(decision: RemovalDecision) -> RemovedDatacenter {
+    RemovedDatacenter {
+        name: name("dc2"),
+        cluster: Some(Uuid::from_u128(16)),
+        created: Revision(17),
+        issuers: vec![issuer()],
+        roots: [ROOT].into(),
+        until: Timestamp(18),
+        decision,
+    }
+}
+
+pub(crate) fn commands() -> Vec<Command> {
+    let hand_back = |part: HandbackPart| Command::MergeHandback {
+        datacenter: name("dc2"),
+        cluster: Uuid::from_u128(15),
+        part: part.into(),
+    };
+    vec![
+        Command::RevokeLeaves(vec![Revocation::new(Serial([12; 20]), Timestamp(13), "stolen")]),
+        Command::RevokeDatacenter { name: name("dc2"), includes_member: true, reason: "stolen".into() },
+        Command::Dismiss(Dismissal::Root(ROOT)),
+        Command::Dismiss(Dismissal::Datacenter(name("dc2"))),
+        Command::RecordLogin(Box::new(NewLogin { token: token(), subject: "uid 0".into(), login: login() })),
+        Command::ExtendLogins { evaluated: Revision(14), admitted: vec![(ACCESSOR, login().grants)] },
+        hand_back(HandbackPart::CrossSignatures(vec![signature()])),
+        hand_back(HandbackPart::RemovedDatacenter(removed(RemovalDecision::Pending).into())),
+    ]
+}
+
+pub(crate) fn records() -> Vec<StateRecord> {
+    let warnings =
+        [RootWarning::IncompleteHistory, RootWarning::UnknownCrossSignatures, RootWarning::ReplacedCompanyRoot];
+    let decisions = [RemovalDecision::Pending, RemovalDecision::Dismissed, RemovalDecision::Revoked("stolen".into())];
+    let others = [
+        StateRecord::CrossSignature(signature()),
+        StateRecord::RevokedServer(RevokedServer { cluster: Uuid::from_u128(19), node: NodeId(20) }),
+        StateRecord::ReplicatedIssuer(KeyId([21; 20]), der("issuer")),
+        StateRecord::UnforwardedRevocation(Serial([22; 20])),
+        StateRecord::Login(ACCESSOR, login().into()),
+        StateRecord::DueLogin(ACCESSOR),
+        StateRecord::Modified(WatchKey::DueLogins, Revision(23)),
+    ];
+    let warnings = warnings.into_iter().map(|warning| StateRecord::RootWarning(ROOT, warning));
+    warnings.chain(decisions.map(|it| StateRecord::RemovedDatacenter(removed(it).into()))).chain(others).collect()
+}
