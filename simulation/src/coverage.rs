@@ -119,6 +119,10 @@ marks! {
     RotatedWithoutBridge = "a root was rotated without a bridge",
     /// The leader has done everything about a server in other hands.
     ServerRevoked = "a server was revoked",
+    /// A verifier rejected a leaf that the attacker forged with a revoked key.
+    ForgedLeafRejected = "a leaf that was forged with a revoked key was rejected",
+    /// The leader's status reported no remaining trust after a key was revoked, and the agents' bundles were checked.
+    HealthyAfterRevocation = "the status was healthy again after a revocation",
     /// A root of another CA provider than the former one's was activated.
     ProviderChanged = "the CA provider was changed",
     /// A secondary followed an activation.

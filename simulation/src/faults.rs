@@ -288,6 +288,21 @@ pub enum OperatorAction {
     RotateServerCa,
     /// Revokes a server that was removed from the primary.
     RevokeServer,
+    /// Follows the manual's procedure for a compromise.
+    RespondTo(Compromised),
+}
+
+/// The subject of a compromise procedure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Compromised {
+    /// A retired root that another retired root has cross-signed.
+    Root,
+    /// A root that the active root has cross-signed, after a rollback.
+    RolledBackRoot,
+    /// An issuer under a cross-signed root.
+    Issuer,
+    /// A server of a secondary.
+    SecondaryServer,
 }
 
 /// The key type of the new root in a rotation. RSA is excluded because the RSA key pool has at most two keys of each
@@ -373,6 +388,7 @@ impl Fault {
             Self::Operator(OperatorAction::SetTimeBack) => "time set back",
             Self::Operator(OperatorAction::RotateServerCa) => "rotation of the server CA",
             Self::Operator(OperatorAction::RevokeServer) => "revocation of a server",
+            Self::Operator(OperatorAction::RespondTo(_)) => "compromise procedure",
             Self::Agent(_, fault) => fault.class(),
         }
     }

@@ -15,6 +15,7 @@ pub mod every_live_leaf_verifies;
 mod every_voter_can_unseal;
 mod exactly_one_active_root;
 mod halt_halts;
+mod healthy_status_means_no_path;
 mod index_order;
 mod jwt_key_is_published;
 mod keys_stay_home;
@@ -39,6 +40,7 @@ pub mod received;
 mod rejected_changes_nothing;
 mod renewals_part;
 mod revoked_root_stays_revoked;
+mod revoked_stays_rejected;
 mod rotation_resumes;
 mod same_index_same_state;
 mod secondary_is_honest;
@@ -203,6 +205,8 @@ impl Invariants {
             Box::new(jwt_key_is_published::JwtKeyIsPublished::default()),
             Box::new(secrets_hashed::SecretsHashed::default()),
             Box::new(renewals_part::RenewalsPart::default()),
+            Box::new(revoked_stays_rejected::RevokedStaysRejected::default()),
+            Box::new(healthy_status_means_no_path::HealthyStatusMeansNoPath),
         ];
         let datacenters =
             (0..shared.scenario.datacenters()).map(|number| DatacenterInvariants::new(&shared, number)).collect();

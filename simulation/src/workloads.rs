@@ -30,9 +30,11 @@ use tokio::time::sleep;
 #[cfg(test)]
 pub(crate) use self::handshake::LeafKey;
 pub(crate) use self::{
-    agent::beside_agent, book::WorkloadRecord, convergence::what_differs, large_records::ENVELOPE_BYTES,
+    agent::beside_agent, attacker::stolen::StolenMaterial, book::WorkloadRecord, convergence::what_differs,
+    large_records::ENVELOPE_BYTES,
 };
 pub use self::{
+    attacker::stolen::Credential,
     book::Leaf,
     progress::{check_at_rest, check_live, check_stands_alone, is_formed, standing},
 };

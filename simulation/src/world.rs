@@ -31,7 +31,7 @@ use self::{
     clock::{HostClock, SimulationClock},
     roles::RoleTracker,
     server::{Phase, Server},
-    shared::{DriverRequest, RunContext, Stage},
+    shared::{DriverRequest, OperatorJob, RunContext, Stage},
 };
 use crate::{
     crypto::{outside::SimulatedExternalProvider, registry::KeyRegistry, verifiers},
@@ -114,6 +114,7 @@ impl SimulationRun {
         let agents = agents(&scenario, &clock);
         let shared = Arc::new(RunContext::new(scenario, clock, servers, agents, keep));
         let keys = KeyRegistry::default();
+        shared.book().stolen = workloads::StolenMaterial::new(keys.clone());
         let outside = Arc::new(SimulatedExternalProvider::new(seed, keys.clone(), shared.clone()));
         for server in shared.servers.values() {
             let (server, shared, keys) = (server.clone(), shared.clone(), keys.clone());
@@ -159,6 +160,7 @@ impl SimulationRun {
         }
         self.shared.book().check_history(&self.shared);
         self.invariants.finish();
+        self.revoke_a_datacenter();
         let seed = Seed(self.shared.scenario.seed);
         if let Err(violation) = crate::takeover::run(seed).and_then(|()| crate::formation::run(seed)) {
             self.shared.violate(&violation.invariant, violation.text);
@@ -206,6 +208,17 @@ impl SimulationRun {
                 DONE_WITHIN * self.slowness(),
                 workloads::check_at_rest,
             );
+        }
+    }
+
+    /// In some runs, the operator finally revokes a secondary. The federation does not recover from that, so it comes
+    /// after all other checks.
+    fn revoke_a_datacenter(&mut self) {
+        let last = self.shared.scenario.datacenters() - 1;
+        if last != PRIMARY && self.shared.holds() && self.random.random_ratio(1, 3) {
+            self.shared.ask_operator(OperatorJob::RevokeDatacenter(last));
+            let is_done = |shared: &RunContext| (shared.open_jobs() == 0).then_some(()).ok_or("the job is open".into());
+            self.until("the operator revokes a datacenter", DONE_WITHIN * self.slowness(), is_done);
         }
     }
 

@@ -108,6 +108,7 @@ impl KeyFactory for SeededKeyFactory {
             return Ok(signer.clone());
         }
         let signer = new_signer(key)?;
+        self.registry.keep_signer(signer.clone());
         signers.truncate(SIGNERS_MAX - 1);
         signers.push_front((Zeroizing::new(key.expose_pkcs8().to_vec()), signer.clone()));
         Ok(signer)

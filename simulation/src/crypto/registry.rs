@@ -2,10 +2,12 @@
 //! search packets, files and log lines for leaked keys.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
+
+use carrack_authority::{id::KeyId, key::Signer};
 
 pub use super::search::SecretEncoding;
 use super::search::{SearchTarget, SecretIndex};
@@ -106,6 +108,7 @@ struct RegistryState {
     index: SecretIndex,
     labels: Vec<(SecretOwner, Arc<str>)>,
     known: BTreeSet<Vec<u8>>,
+    signers: BTreeMap<KeyId, Arc<dyn Signer>>,
 }
 
 impl KeyRegistry {
@@ -119,6 +122,16 @@ impl KeyRegistry {
                 notes.index.insert(secret.searched);
             }
         }
+    }
+
+    /// Keeps a signer, so that the simulated attacker can steal its key.
+    pub fn keep_signer(&self, signer: Arc<dyn Signer>) {
+        self.lock().signers.insert(signer.public_key().id, signer);
+    }
+
+    /// Returns a signer for a key that some host has used.
+    pub fn signer(&self, key: &KeyId) -> Option<Arc<dyn Signer>> {
+        self.lock().signers.get(key).cloned()
     }
 
     /// How many secrets there are.

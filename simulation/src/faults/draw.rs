@@ -79,6 +79,7 @@ pub fn plan(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
     plan.extend(clocks::plan_of_all(scenario, &mut seed.stream("every clock wrong")));
     plan.extend(rotations::plan_server_ca_rotations(scenario, &mut seed.stream("rotations of server CAs")));
     plan.extend(rotations::after_theft(scenario, &mut seed.stream("stolen servers")));
+    plan.extend(rotations::plan_compromise(scenario, &mut seed.stream("compromise procedures")));
     rotations::take_back_twice(&mut plan, &mut seed.stream("roll backs said twice"));
     partial::hold_a_vote(&mut plan, scenario, &mut seed.stream("held votes"));
     rotations::add_rollback_race(&mut plan, scenario, &mut seed.stream("rollback races"));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::{RngExt, seq::IndexedRandom};
 
 use super::{
-    Fault, FaultTarget, LeaderStep, OperatorAction, PlannedFault, RotationKeyType,
+    Compromised, Fault, FaultTarget, LeaderStep, OperatorAction, PlannedFault, RotationKeyType,
     draw::{gap, seconds},
 };
 use crate::{random::Stream, scenario::Scenario, world::PRIMARY};
@@ -50,6 +50,21 @@ pub(super) fn after_theft(scenario: &Scenario, random: &mut Stream) -> Option<Pl
     let (at, fault) =
         (scenario.chaos.mul_f64(random.random_range(0.1..0.8)), Fault::Operator(OperatorAction::RevokeServer));
     random.random_ratio(1, 8).then_some(PlannedFault {
+        number: 0,
+        at,
+        lasts: Duration::ZERO,
+        datacenter: PRIMARY,
+        fault,
+    })
+}
+
+/// Plans a compromise procedure in one run of four.
+pub(super) fn plan_compromise(scenario: &Scenario, random: &mut Stream) -> Option<PlannedFault> {
+    let all = [Compromised::Root, Compromised::RolledBackRoot, Compromised::Issuer, Compromised::SecondaryServer];
+    let possible = if scenario.datacenters() > 1 { &all[..] } else { &all[..3] };
+    let fault = Fault::Operator(OperatorAction::RespondTo(*possible.choose(random)?));
+    let at = scenario.chaos.mul_f64(random.random_range(0.05..0.6));
+    random.random_ratio(1, 4).then_some(PlannedFault {
         number: 0,
         at,
         lasts: Duration::ZERO,

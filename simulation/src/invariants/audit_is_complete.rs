@@ -42,7 +42,7 @@ impl Invariant for AuditIsComplete {
         for (position, (proposal, outcome)) in applied.commands.proposals.iter().zip(&*applied.outcomes).enumerate() {
             // Only commands that certainly change an object, because a server's own no-op has no record.
             let is_change = match &proposal.command {
-                Command::PutToken { token, .. } | Command::PutLoginToken { token, .. } => {
+                command if let Some(token) = command.token() => {
                     applied.before.acl().token(token.accessor, applied.before.now()).is_none()
                 }
                 Command::PutPolicy { policy, .. } => applied.before.acl().policy(policy.id).is_none(),

@@ -183,6 +183,9 @@ const fn is_about_decisions(command: &Command) -> bool {
             | Command::PutServiceIntentions { .. }
             | Command::DeleteServiceIntentions { .. }
             | Command::RevokeLeaf { .. }
+            | Command::RevokeLeaves(_)
+            | Command::RevokeDatacenter { .. }
+            | Command::RecordLogin(_)
             | Command::RevokeIssuer { .. }
             | Command::RevokeRoot { .. }
             | Command::PutToken { .. }

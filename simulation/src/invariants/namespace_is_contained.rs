@@ -1,7 +1,7 @@
 //! Invariant: a namespace administrator cannot modify any token outside that namespace, including the built-in
 //! anonymous token.
 
-use carrack_authority::{Command, Outcome};
+use carrack_authority::Outcome;
 
 use super::{Invariant, InvariantContext, observations::AppliedEntry};
 
@@ -16,9 +16,7 @@ pub(super) struct NamespaceIsContained;
 impl Invariant for NamespaceIsContained {
     fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
-            let (Command::PutToken { token, .. } | Command::PutLoginToken { token, .. }, Outcome::Done) =
-                (&proposal.command, outcome)
-            else {
+            let (Some(token), Outcome::Done) = (proposal.command.token(), outcome) else {
                 continue;
             };
             let Some(author) = token.description.strip_prefix(WRITTEN_BY) else { continue };
@@ -34,7 +32,7 @@ impl Invariant for NamespaceIsContained {
 
 #[cfg(test)]
 mod tests {
-    use carrack_authority::{acl::Token, id::Revision};
+    use carrack_authority::{Command, acl::Token, id::Revision};
 
     use super::*;
     use crate::invariants::testing::{InvariantFixture, applied};

@@ -73,12 +73,10 @@ impl Invariant for NoIssueAfterDelete {
         let tokens = self.tokens.entry(scene.datacenter).or_default();
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             match (&proposal.command, outcome) {
-                (
-                    Command::PutToken { token, .. }
-                    | Command::PutLoginToken { token, .. }
-                    | Command::BootstrapAcl { token, .. },
-                    Outcome::Done,
-                ) => {
+                (command, Outcome::Done) if let Some(token) = command.token() => {
+                    tokens.own.insert(token.accessor, token.clone());
+                }
+                (Command::BootstrapAcl { token, .. }, Outcome::Done) => {
                     tokens.own.insert(token.accessor, token.clone());
                 }
                 (Command::DeleteToken { accessor }, Outcome::Done) => {

@@ -8,6 +8,7 @@ use std::sync::{
 };
 
 use bytes::Bytes;
+use carrack_api::http::bodies::status::StatusResponse;
 use carrack_authority::{
     State,
     acl::AccessorId,
@@ -23,7 +24,8 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     trace::{EventDetail, Kind as Event},
-    world::{kubernetes::TokenGroundTruth, shared::RunContext},
+    workloads::Credential,
+    world::{PRIMARY, kubernetes::TokenGroundTruth, shared::RunContext},
 };
 
 /// The bytes of a digest of an entry that are kept: two different entries have the same by chance in no run.
@@ -83,6 +85,15 @@ pub struct Login {
     pub truth: Option<TokenGroundTruth>,
     /// When it was asked for.
     pub asked_at: u64,
+}
+
+/// A verifier's decision on a stolen credential.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The verifier accepted the credential.
+    Accepted,
+    /// The verifier rejected the credential because of a revocation.
+    Revoked,
 }
 
 /// An action that a client performed, or a result that it received.
@@ -205,6 +216,22 @@ pub enum ClientEvent {
         /// In this datacenter.
         datacenter: usize,
     },
+    /// A verifier decided on a credential that the attacker presented.
+    StolenCredentialChecked {
+        /// The name of the verifier.
+        verifier: String,
+        /// The credential.
+        credential: Credential,
+        /// The decision.
+        verdict: Verdict,
+    },
+    /// The attacker read the status of the primary's leader.
+    StatusRead {
+        /// The index that the leader had applied before the request.
+        index: u64,
+        /// The response.
+        status: Box<StatusResponse>,
+    },
 }
 
 impl ClientEvent {
@@ -220,6 +247,7 @@ impl ClientEvent {
             | Self::LoggedIn { datacenter, .. }
             | Self::HaltAcknowledged { datacenter, .. }
             | Self::ResumeAsked { datacenter } => Some(*datacenter),
+            Self::StolenCredentialChecked { .. } | Self::StatusRead { .. } => Some(PRIMARY),
             Self::Answered { .. } | Self::LeafAsked { .. } | Self::SecretLearnt { .. } | Self::JwtSigned { .. } => None,
         }
     }

@@ -65,6 +65,7 @@ fn is_exempt(state: &State, wait: Duration) -> bool {
     matches!(rotation.cause, RotationCause::Compromise | RotationCause::RollBack | RotationCause::NotYetValid)
         || rotation.is_forced
         || state.compromised_servers().next().is_some()
+        || state.revoked_root_behind(&active.made.id).is_some()
         || state.revoked_issuers().all().any(|revoked| revoked.root == active.made.id)
         || active.made.not_after < state.now().plus(wait * 2)
 }

@@ -10,6 +10,7 @@ use carrack_authority::{
 };
 
 use super::{Invariant, InvariantContext, observations::AppliedEntry};
+use crate::world::PRIMARY;
 
 /// The invariant's name.
 const NAME: &str = "prune_after_dependants";
@@ -23,6 +24,10 @@ pub(super) struct PruneAfterDependants {
 impl Invariant for PruneAfterDependants {
     fn decided(&mut self, scene: &InvariantContext<'_>, applied: &AppliedEntry) {
         self.newest.insert(scene.datacenter, applied.after.clone());
+        // Pruning ignores removed datacenters, and a run removes one only at its end.
+        if self.newest.get(&PRIMARY).is_some_and(|primary| !primary.removed_datacenters().is_empty()) {
+            return;
+        }
         let now = scene.shared.clock.now();
         for root in pruned(applied) {
             let mut others = self.newest.iter().filter(|(at, _)| **at != scene.datacenter);

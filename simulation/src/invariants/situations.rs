@@ -117,6 +117,9 @@ impl CoverageObserver {
     fn look_at(&mut self, scene: &InvariantContext<'_>, command: &Command, outcome: &Outcome, applied: &AppliedEntry) {
         let before = &applied.before;
         match (command, outcome) {
+            (Command::RevokeRoot { .. }, Outcome::Done) => {
+                scene.shared.book().generations.note_revocation(before, &applied.after);
+            }
             (Command::RecordServerCertificate { node, .. }, Outcome::Done) => {
                 let Some(former) = before.member(*node).and_then(|member| member.certificate.as_ref()) else { return };
                 scene.shared.mark(CoveragePoint::ServerCertificateRenewed);

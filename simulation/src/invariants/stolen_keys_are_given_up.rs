@@ -13,7 +13,7 @@ use carrack_authority::{
 };
 
 use super::{Invariant, InvariantContext, observations::AppliedEntry};
-use crate::coverage::CoveragePoint;
+use crate::{coverage::CoveragePoint, world::datacenter_name};
 
 /// The invariant's name.
 const NAME: &str = "stolen_keys_are_given_up";
@@ -33,7 +33,9 @@ impl Invariant for StolenKeysAreGivenUp {
                 {
                     self.taken_along.insert(*node, relied_on(&applied.before));
                 }
-                (Command::CloseCompromise { node, .. }, Outcome::Done) => {
+                (Command::CloseCompromise { datacenter, node }, Outcome::Done)
+                    if datacenter.as_str() == datacenter_name(scene.datacenter) =>
+                {
                     let Some(keys) = self.taken_along.get(node) else { continue };
                     scene.shared.mark(CoveragePoint::ServerRevoked);
                     if let Some(key) = relied_on(&applied.after).intersection(keys).next() {
@@ -54,6 +56,8 @@ fn relied_on(state: &State) -> BTreeSet<KeyId> {
     mesh.retain(|root| {
         root.phase != RootPhase::Retired || !state.tainted(&root.made.id).is_some_and(|it| it.is_compromised)
     });
+    // The servers of a secondary have no mesh root keys.
+    mesh.retain(|_| state.primary().is_none());
     let roots = mesh.iter().map(|root| root.made.id).chain(state.roots(Ca::Server).active().map(|root| root.made.id));
     roots.chain(state.requested_root().filter(|it| it.sealed_key.is_some()).map(|it| it.key)).collect()
 }

@@ -16,7 +16,7 @@ use rand::RngExt;
 use tokio::time::sleep;
 
 pub(crate) use self::rest::has_come_back;
-use super::{LOOK, is_formed, questions};
+use super::{LOOK, attacker::replay, is_formed, questions};
 use crate::{
     client::{ApiRequest, ApiResponse, Client, RequestFailure},
     invariants::observations::{ClientEvent, Observation},
@@ -46,6 +46,7 @@ pub(crate) async fn beside_agent(shared: &Arc<RunContext>, agent: &Arc<AgentHost
     tokio::task::spawn_local(questions::query_agent(beside("questions")));
     tokio::task::spawn_local(tokens::run(beside("tokens")));
     tokio::task::spawn_local(rest::run(beside("rest")));
+    tokio::task::spawn_local(replay::present_to_agent(beside("stolen credentials")));
     if shared.scenario.has_programs() {
         tokio::task::spawn_local(programs::run(beside("programs")));
         tokio::task::spawn_local(proxies::run(beside("proxies")));

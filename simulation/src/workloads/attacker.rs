@@ -5,7 +5,9 @@
 mod blind;
 mod bodies;
 mod joins;
+pub(super) mod replay;
 mod server_ports;
+pub(super) mod stolen;
 
 use std::{sync::Arc, time::Duration};
 
@@ -40,6 +42,10 @@ pub(super) async fn run(shared: Arc<RunContext>) -> turmoil::Result {
     while !is_formed(&shared) {
         sleep(LOOK).await;
     }
+    for datacenter in 0..shared.scenario.datacenters() {
+        tokio::task::spawn_local(replay::present_to_servers(shared.clone(), datacenter));
+    }
+    tokio::task::spawn_local(replay::watch_status(shared.clone()));
     let worker = Worker::new(&shared, PRIMARY, ATTACKER, "attacks");
     let keys = SeededKeyFactory::new(shared.seed, &ProcessIncarnation::new(ATTACKER, 1), KeyRegistry::default());
     let mut attacker = Attacker { worker, keys, stolen_root: None };
@@ -47,7 +53,8 @@ pub(super) async fn run(shared: Arc<RunContext>) -> turmoil::Result {
     loop {
         sleep(pause.mul_f64(attacker.worker.random.random_range(0.5..1.5))).await;
         if shared.stage() != Stage::Living {
-            return Ok(());
+            // The tasks that replay stolen credentials would stop with this host.
+            return std::future::pending().await;
         }
         attacker.attack().await;
     }

@@ -14,7 +14,7 @@ use carrack_authority::{
 use carrack_daemon::server::enroll::join_token::JoinTokenText;
 use serde_json::Value;
 
-use super::{generations::RootLineage, handshake::LeafKey, prober::Bundle};
+use super::{StolenMaterial, generations::RootLineage, handshake::LeafKey, prober::Bundle};
 use crate::{
     oracle::{
         client::ClientOracle,
@@ -90,6 +90,8 @@ pub(crate) struct WorkloadRecord {
     pub(crate) bundles: BTreeMap<String, Bundle>,
     /// Which root came after which.
     pub(crate) generations: RootLineage,
+    /// The attacker's certificates and stolen keys.
+    pub(crate) stolen: StolenMaterial,
     /// Why the operator's last attempt to write and read failed, by datacenter.
     pub(crate) life_errors: BTreeMap<usize, String>,
     /// Revoked or tainted roots that have left the bundle, and that the outside provider has not offered again yet.

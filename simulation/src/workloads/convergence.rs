@@ -8,6 +8,7 @@ use carrack_authority::{
     federation::{Datacenter, Table},
     id::{FeatureLevel, KeyId, Revision},
     intention::Intention,
+    levels::EXPOSURE,
     levels::{
         ROLES, SERVICE_NAMES,
         readers::{is_readable, is_token_readable},
@@ -140,14 +141,18 @@ pub(crate) fn what_differs(primary: &State, secondary: &State, table: Table, rea
         Table::Revocations => {
             let now = primary.now().max(secondary.now());
             let revoked = |state: &State| -> BTreeMap<_, _> {
-                let revoked = state.revocations().all().filter(|revoked| revoked.until >= now);
+                let revoked =
+                    state.revocations().all().filter(|it| it.until >= now && !secondary.is_unforwarded(&it.serial));
                 revoked.map(|it| (it.serial, Revocation { created, modified, ..Revocation::clone(it) })).collect()
             };
             other_key(&revoked(primary), &revoked(secondary)).map(|serial| format!("the revocation of {serial}"))
         }
         Table::RevokedIssuers => {
-            // One goes with its root, of which the secondary hears in another table.
-            let has = |state: &State, root: &KeyId| state.roots(Ca::Mesh).find(root).is_some();
+            // A revocation is deleted when its root is no longer trusted, and roots are replicated in another table.
+            let has = |state: &State, root: &KeyId| match state.supports(EXPOSURE) {
+                true => state.trusted_roots().contains(root),
+                false => state.roots(Ca::Mesh).find(root).is_some(),
+            };
             let is_leaving = |root: &KeyId| has(secondary, root) && !has(primary, root);
             let now = primary.now().max(secondary.now());
             let revoked = |state: &State| -> BTreeMap<_, _> {

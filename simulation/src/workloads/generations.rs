@@ -59,6 +59,17 @@ impl RootLineage {
         self.without_bridge.contains(root) && published.is_none_or(|published| revision < *published)
     }
 
+    /// Returns whether a root had entered a datacenter's trust bundle by this revision. It may have left it since.
+    pub(crate) fn was_published(&self, datacenter: usize, revision: Revision, root: &KeyId) -> bool {
+        self.published.get(&(datacenter, *root)).is_some_and(|published| *published <= revision)
+    }
+
+    /// Records that an operator's revocation has removed roots from the primary's trust bundle.
+    pub(crate) fn note_revocation(&mut self, before: &State, after: &State) {
+        let former = before.roots(Ca::Mesh).bundle().into_iter().map(|root| root.made.id);
+        self.given_up.extend(former.filter(|root| after.roots(Ca::Mesh).find(root).is_none()));
+    }
+
     /// Whether the primary has taken a root out of the bundle as a compromised one.
     pub(crate) fn is_given_up(&self, root: &KeyId) -> bool {
         self.given_up.contains(root)

@@ -3,6 +3,8 @@
 //! datacenter can serve reads and writes.
 
 mod life;
+mod revocation;
+mod rotation;
 mod theft;
 
 use std::{sync::Arc, time::Duration};
@@ -12,7 +14,6 @@ use carrack_daemon::server::enroll::{
     agent_token::AgentTokenText, federation_token::FederationTokenText, join_token::JoinTokenText,
     one_time_token::TOKEN_TTL_DEFAULT,
 };
-use carrack_integrations::provider::builtin::BUILTIN;
 use futures::future::join_all;
 use rand::RngExt;
 use serde_json::{Value, json};
@@ -22,8 +23,7 @@ use super::{ANSWER_WITHIN, LOOK, OPERATOR, any_server, issue::PendingLeafRequest
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
     coverage::CoveragePoint,
-    crypto::outside::OUTSIDE,
-    faults::{FaultTarget, OperatorAction, RotationKeyType},
+    faults::{FaultTarget, OperatorAction},
     invariants::observations::{ClientEvent, Observation},
     random::Stream,
     trace::{EventDetail, Kind},
@@ -237,10 +237,12 @@ impl Operator {
                 self.until_answered(at, deadline, "PUT", path, Some(json!({})), is_good).await.map(drop)
             }
             OperatorJob::Do(_, OperatorAction::RevokeServer) => self.revoke_server().await,
+            OperatorJob::Do(_, OperatorAction::RespondTo(compromised)) => self.respond_to(compromised).await,
             OperatorJob::Do(at, OperatorAction::RollBack) => self.roll_back(at, deadline).await,
             OperatorJob::Do(at, OperatorAction::ForceRotation) => self.force_rotation(at, deadline).await,
             OperatorJob::Undo(at, OperatorAction::SetTimeBack) => self.set_time_back(at, deadline).await,
             OperatorJob::Do(_, OperatorAction::SetTimeBack) | OperatorJob::Undo(..) => Ok(()),
+            OperatorJob::RevokeDatacenter(secondary) => self.revoke_datacenter(secondary).await,
             OperatorJob::Rejoin(host) => {
                 let server = self.shared.servers[&host].clone();
                 let done = self.rejoin(&server, deadline).await;
@@ -363,87 +365,6 @@ impl Operator {
             self.shared.mark(CoveragePoint::Halted);
         }
         Ok(())
-    }
-
-    /// Begins a rotation, unless one is under way or nothing may be issued now: those are answers, too.
-    async fn rotate(&mut self, datacenter: usize, key: RotationKeyType, deadline: Instant) -> Result<(), String> {
-        if self.random.random_ratio(1, 3) {
-            return self.rotate_by_configuration(datacenter, key, deadline).await;
-        }
-        self.begin_rotation(datacenter, json!({"KeyType": key.as_str()}), deadline).await
-    }
-
-    async fn rotate_without_bridge(
-        &mut self,
-        datacenter: usize,
-        key: RotationKeyType,
-        deadline: Instant,
-    ) -> Result<(), String> {
-        let body = json!({"KeyType": key.as_str(), "ForceWithoutCrossSigning": true});
-        self.begin_rotation(datacenter, body, deadline).await
-    }
-
-    async fn rotate_to_other_provider(
-        &mut self,
-        datacenter: usize,
-        key: RotationKeyType,
-        deadline: Instant,
-    ) -> Result<(), String> {
-        let status = self.until_done(datacenter, deadline, "GET", "/v1/carrack/ca", None).await?.json();
-        let roots = status["Roots"].as_array().ok_or("there are no roots")?;
-        let active = roots.iter().find(|root| root["Phase"] == "active").ok_or("no root is active")?;
-        let provider = if active["Provider"] == OUTSIDE { BUILTIN } else { OUTSIDE };
-        self.begin_rotation(datacenter, json!({"KeyType": key.as_str(), "Provider": provider}), deadline).await
-    }
-
-    async fn begin_rotation(&mut self, datacenter: usize, body: Value, deadline: Instant) -> Result<(), String> {
-        let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
-        let path = "/v1/carrack/ca/rotation?allow-post-quantum=true";
-        let answer = self.until_answered(datacenter, deadline, "PUT", path, Some(body), is_decided).await?;
-        if answer.is_success() { Ok(()) } else { Err(answer.text()) }
-    }
-
-    /// The same by Consul's way: another kind of key is another root. Where it is of that kind already, nothing begins.
-    async fn rotate_by_configuration(
-        &mut self,
-        datacenter: usize,
-        key: RotationKeyType,
-        deadline: Instant,
-    ) -> Result<(), String> {
-        let path = &format!("/v1/connect/ca/configuration?dc={}&allow-post-quantum=true", datacenter_name(PRIMARY));
-        let mut configuration = self.until_done(datacenter, deadline, "GET", path, None).await?.json();
-        let (kind, bits) = key.in_consuls_words();
-        configuration["Config"]["PrivateKeyType"] = json!(kind);
-        configuration["Config"]["PrivateKeyBits"] = json!(bits);
-        let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
-        let answer = self.until_answered(datacenter, deadline, "PUT", path, Some(configuration), is_decided).await?;
-        if answer.is_success() { Ok(()) } else { Err(answer.text()) }
-    }
-
-    async fn roll_back(&mut self, datacenter: usize, deadline: Instant) -> Result<(), String> {
-        let status = self.until_done(datacenter, deadline, "GET", "/v1/carrack/ca", None).await?.json();
-        let known = [&status["Rotation"]["ID"], &status["LastRotation"]["ID"]];
-        let id = known.into_iter().find(|id| !id.is_null()).ok_or("there was no rotation")?.clone();
-        let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
-        let (path, body) = ("/v1/carrack/ca/rollback", Some(json!({ "ID": id, "GiveUp": true })));
-        let answer = self.until_answered(datacenter, deadline, "PUT", path, body.clone(), is_decided).await?;
-        // Another operator has seen the same, and says the same.
-        if answer.is_success() && self.random.random_ratio(1, 2) {
-            self.until_answered(datacenter, deadline, "PUT", path, body, is_decided).await?;
-        }
-        if answer.is_success() { Ok(()) } else { Err(answer.text()) }
-    }
-
-    async fn force_rotation(&mut self, datacenter: usize, deadline: Instant) -> Result<(), String> {
-        let status = self.until_done(datacenter, deadline, "GET", "/v1/carrack/ca", None).await?.json();
-        let id = status["Rotation"]["ID"].as_u64().ok_or("no rotation is in progress")?;
-        if status["Rotation"]["CutOffIfForced"].as_array().is_some_and(|verifiers| !verifiers.is_empty()) {
-            return Err("forcing the rotation would cut off verifiers".into());
-        }
-        let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
-        let (path, body) = (format!("/v1/carrack/ca/rotation/{id}"), json!({"Action": "force"}));
-        let answer = self.until_answered(datacenter, deadline, "PUT", &path, Some(body), is_decided).await?;
-        if answer.is_success() { Ok(()) } else { Err(answer.text()) }
     }
 
     /// Where nothing is issued until then he must; where leaves are dated by the clocks he may.

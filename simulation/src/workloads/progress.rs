@@ -86,6 +86,9 @@ fn check_datacenter_rests(shared: &RunContext, datacenter: usize) -> Result<(), 
     let are_rotated = running.iter().all(|context| is_rotated(&context.replica.state().state));
     require(running.len() == expected.len(), "a server is not running")?;
     require(are_rotated, "a rotation or the response to a compromise is unfinished")?;
+    let has_forwarded =
+        |context: &Arc<ServerContext>| context.replica.state().state.unforwarded_revocations().count() == 0;
+    require(running.iter().all(has_forwarded), "a revocation has not been forwarded to the primary")?;
     check_one_leader(shared, datacenter)?;
     // The leader deletes the tokens of pods whose service accounts are gone.
     let has_orphan = |context: &Arc<ServerContext>| {

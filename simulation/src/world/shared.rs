@@ -85,6 +85,8 @@ pub enum OperatorJob {
     Undo(usize, OperatorAction),
     /// A server that lost its data is to join again under a new id.
     Rejoin(String),
+    /// Revokes the secondary with this number, at the end of a run.
+    RevokeDatacenter(usize),
 }
 
 /// The counters of a simulation run.

@@ -53,11 +53,8 @@ fn removed(decision: RemovalDecision) -> RemovedDatacenter {
 }
 
 pub(crate) fn commands() -> Vec<Command> {
-    let hand_back = |part: HandbackPart| Command::MergeHandback {
-        datacenter: name("dc2"),
-        cluster: Uuid::from_u128(15),
-        part: part.into(),
-    };
+    let hand_back =
+        |part: HandbackPart| Command::MergeHandback { datacenter: name("dc2"), cluster: Uuid::from_u128(15), part };
     vec![
         Command::RevokeLeaves(vec![Revocation::new(Serial([12; 20]), Timestamp(13), "stolen")]),
         Command::RevokeDatacenter { name: name("dc2"), includes_member: true, reason: "stolen".into() },

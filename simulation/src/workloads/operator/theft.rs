@@ -33,7 +33,7 @@ impl Operator {
     }
 
     /// The operator does one job at a time, so a step may be waiting for a later job, such as the end of a halt.
-    fn optional_step_deadline(&self) -> Instant {
+    pub(super) fn optional_step_deadline(&self) -> Instant {
         Instant::now() + OPTIONAL_STEP_TIMEOUT * self.shared.scenario.slowness()
     }
 
@@ -46,7 +46,7 @@ impl Operator {
     }
 
     /// Waits until no rotation and no response to a compromise is in progress.
-    async fn settled_ca_status(&mut self, deadline: Instant) -> Result<Value, String> {
+    pub(super) async fn settled_ca_status(&mut self, deadline: Instant) -> Result<Value, String> {
         let is_settled = |answer: &ApiResponse| {
             answer.is_success()
                 && answer.json()["Rotation"].is_null()
@@ -57,21 +57,21 @@ impl Operator {
 
     /// Revokes the server that was removed last, after removing one if necessary.
     async fn revoke_removed_server(&mut self, deadline: Instant) -> Result<(), String> {
-        if self.removed_last()?.is_none() {
+        if self.removed_last(PRIMARY)?.is_none() {
             if self.shared.members(PRIMARY).len() < 4 {
                 self.add_server(PRIMARY, deadline).await?;
             }
             self.remove_server(PRIMARY, FaultTarget::Any(1), deadline).await?;
         }
-        let node = self.removed_last()?.ok_or("no server knows of a removal")?;
+        let node = self.removed_last(PRIMARY)?.ok_or("no server knows of a removal")?;
         let (path, body) = ("/v1/carrack/ca/server-revocation", json!({"NodeID": node.0, "Reason": "stolen"}));
         let is_decided = |answer: &ApiResponse| answer.is_success() || IS_REFUSED.contains(&answer.status);
         let answer = self.until_answered(PRIMARY, deadline, "PUT", path, Some(body), is_decided).await?;
         if answer.is_success() { Ok(()) } else { Err(answer.text()) }
     }
 
-    fn removed_last(&self) -> Result<Option<NodeId>, String> {
-        let states = self.shared.servers_of(PRIMARY).filter_map(|server| Some(server.context()?.replica.state()));
+    pub(super) fn removed_last(&self, datacenter: usize) -> Result<Option<NodeId>, String> {
+        let states = self.shared.servers_of(datacenter).filter_map(|server| Some(server.context()?.replica.state()));
         let newest = states.max_by_key(|applied| applied.state.index()).ok_or("no server runs")?;
         if !newest.state.supports(COMPROMISE) {
             return Err("the leader would not go on by itself at this feature level".into());
