@@ -14,7 +14,8 @@ use crate::{
     time::Timestamp,
 };
 
-/// Maximum number of recorded cross-signatures. Each rotation adds one, which expires with the earlier of its two roots.
+/// Maximum number of recorded cross-signatures. Each rotation adds one, which expires with the earlier of its two
+/// roots.
 pub const CROSS_SIGNATURES_MAX: usize = 1024;
 /// Maximum number of removed datacenters that are recorded until their issuers expire.
 pub const REMOVED_DATACENTERS_MAX: usize = 256;

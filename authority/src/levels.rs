@@ -129,8 +129,8 @@ pub const POST_QUANTUM: FeatureLevel = THIRD;
 
 /// Feature level 4: the changes to data formats and state machine behavior after commit d40470c9.
 const FOURTH: FeatureLevel = FeatureLevel(4);
-/// The feature level from which cross-signatures and removed datacenters are recorded, so that a revocation covers every
-/// root through which the revoked key is trusted.
+/// The feature level from which cross-signatures and removed datacenters are recorded, so that a revocation covers
+/// every root through which the revoked key is trusted.
 pub const EXPOSURE: FeatureLevel = FOURTH;
 /// The feature level from which a secondary can revoke its own leaves, and one command can revoke many leaves.
 pub const LEAF_REVOCATIONS: FeatureLevel = FOURTH;

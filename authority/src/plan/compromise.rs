@@ -1,4 +1,5 @@
-//! Plans the response to a compromised server or datacenter one step at a time, until none of the keys that it held are trusted.
+//! Plans the response to a compromised server or datacenter one step at a time, until none of the keys that it held are
+//! trusted.
 
 use crate::{
     State,

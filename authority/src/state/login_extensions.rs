@@ -24,8 +24,8 @@ impl State {
         Ok(outcome)
     }
 
-    /// Returns the logins whose extension waits for the leader, each with its auth method. The method is `None` if it no
-    /// longer extends that token.
+    /// Returns the logins whose extension waits for the leader, each with its auth method. The method is `None` if it
+    /// no longer extends that token.
     pub fn due_logins(&self) -> impl Iterator<Item = (AccessorId, Option<&AuthMethod>, &Login)> {
         self.acl.due_logins.iter().filter_map(|accessor| {
             let method = self.acl.token(*accessor, self.now).and_then(|token| self.extending_method(token));

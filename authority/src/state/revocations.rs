@@ -1,5 +1,6 @@
 //! Applies leaf certificate revocations. The primary replicates them to all datacenters. A secondary commits the
-//! revocations of its own leaves first, and forwards them. Each datacenter drops expired revocations according to its own cluster time.
+//! revocations of its own leaves first, and forwards them. Each datacenter drops expired revocations according to its
+//! own cluster time.
 
 use std::sync::Arc;
 

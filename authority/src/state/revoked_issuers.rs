@@ -103,7 +103,8 @@ impl State {
         }
     }
 
-    /// Removes the revocations of the issuers that no longer verify, after the root `dropped` has left the trust bundle.
+    /// Removes the revocations of the issuers that no longer verify, after the root `dropped` has left the trust
+    /// bundle.
     pub(super) fn remove_needless_revoked_issuers(
         &mut self,
         change: &mut ApplyContext,

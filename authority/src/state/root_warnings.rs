@@ -60,8 +60,8 @@ impl State {
         change.touch(WatchKey::RevokedIssuers);
     }
 
-    /// Infers from the records of feature levels 1 to 3 whether a root may have cross-signed a root that is gone. `level` is
-    /// the feature level at which the latest records were written.
+    /// Infers from the records of feature levels 1 to 3 whether a root may have cross-signed a root that has left the
+    /// trust bundle. `level` is the feature level at which the latest records were written.
     fn history_warning(&self, root: &Root, level: FeatureLevel) -> Option<RootWarning> {
         let id = root.made.id;
         let is_successor = |other: &Arc<Root>| {

@@ -1,5 +1,6 @@
 //! Builds and applies the replicated table of revoked issuers, roots and servers. While an issuer is revoked, the table
-//! also has the issuer certificates, with which a verifier identifies the issuer of a leaf that arrives without a chain.
+//! also has the issuer certificates, with which a verifier identifies the issuer of a leaf that arrives without a
+//! chain.
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -80,7 +81,7 @@ impl State {
         all.cross_signatures.iter().for_each(|signature| self.merge_cross_signature(signature));
         self.replicate_revoked_issuers(change, &all.issuers);
         self.replicate_removals(change, &all.datacenters);
-        // The primary sends none once its last revocation is gone, but this datacenter may still need that revocation.
+        // The primary sends none after deleting its last revocation, which this datacenter may still need.
         let is_outdated = all.issuer_certificates.is_empty() && self.revoked_issuers.count() > 0;
         if *self.replicated_issuers != all.issuer_certificates && !is_outdated {
             self.replicated_issuers = Arc::new(all.issuer_certificates.clone());

@@ -1,5 +1,5 @@
-//! Follows each compromise procedure of the manual after two rotations. OpenSSL, Envoy in both modes and `carrack proxy`
-//! must then reject the stolen certificate and accept a good one.
+//! Follows each compromise procedure of the manual after two rotations. OpenSSL, Envoy in both modes and `carrack
+//! proxy` must then reject the stolen certificate and accept a good one.
 
 use std::{net::SocketAddr, process::Command};
 

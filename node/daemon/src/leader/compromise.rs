@@ -1,5 +1,6 @@
 //! Carries out the response to a server or datacenter that an operator has reported as compromised, and retries blocked
-//! steps until it is complete. A secondary removes its own server and replaces its server CA. The primary does the rest.
+//! steps until it is complete. A secondary removes its own server and replaces its server CA. The primary does the
+//! rest.
 
 use std::{sync::Arc, time::Duration};
 

@@ -170,7 +170,8 @@ impl ConnectedAgents {
         (agents.values().filter(|agent| !agent.is_elsewhere).cloned().collect(), left)
     }
 
-    /// Returns whether an agent has reported to this server that it uses the trust bundle at `revision`, or a later one.
+    /// Returns whether an agent has reported to this server that it uses the trust bundle at `revision`, or a later
+    /// one.
     pub(super) fn has_bundle(&self, public_key: &Digest, revision: Revision) -> bool {
         self.lock().get(public_key).is_some_and(|agent| agent.has_bundle >= revision)
     }

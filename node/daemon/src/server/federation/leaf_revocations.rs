@@ -104,8 +104,8 @@ pub struct FoundLeaf {
 }
 
 impl LeafSelector {
-    /// Searches this datacenter's issuance log, and returns the oldest leaf first. A truncated result omits revoked leaves
-    /// first, so that a repeated request makes progress.
+    /// Searches this datacenter's issuance log, and returns the oldest leaf first. A truncated result omits revoked
+    /// leaves first, so that a repeated request makes progress.
     pub fn search(&self, state: &State, now: Timestamp) -> Vec<FoundLeaf> {
         let log = state.issuances();
         let identity;
