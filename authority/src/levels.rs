@@ -136,7 +136,7 @@ pub const EXPOSURE: FeatureLevel = FOURTH;
 pub const LEAF_REVOCATIONS: FeatureLevel = FOURTH;
 /// The feature level from which the binding rules are evaluated again before a login token is extended.
 pub const LOGIN_ATTRIBUTES: FeatureLevel = FOURTH;
-/// The feature level from which a restarted server asks the other servers which agents have the latest trust bundle.
+/// The feature level from which a restarted server queries its peers for the agents that have the latest trust bundle.
 pub const AGENT_BUNDLE_QUERIES: FeatureLevel = FOURTH;
 
 impl FeatureLevel {

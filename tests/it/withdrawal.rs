@@ -38,7 +38,7 @@ fn client(cluster: &Cluster, token: &str) -> Http {
     cluster.any().client().with_token(token)
 }
 
-/// Asks `authorize` with the leaf alone, as Envoy does in TCP mode.
+/// Calls `authorize` with the leaf alone, as Envoy does in TCP mode.
 #[track_caller]
 fn wait_for_decision(cluster: &Cluster, leaf: &Value, expected: bool) {
     let pem = leaf["CertPEM"].as_str().expect("a chain").split_inclusive("-----END CERTIFICATE-----").next();

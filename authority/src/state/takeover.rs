@@ -72,7 +72,7 @@ impl State {
         self.hidden_tokens.clear();
         // The other secondaries receive this datacenter's revocations in the full sync that follows.
         (self.unforwarded_revocations, self.replicated_issuers) = Default::default();
-        // Only the former primary knew the issuers under the roots that have been pruned.
+        // Only the previous primary knew the issuers under the roots that have been pruned.
         for pruned in self.trusted_roots().iter().filter(|id| self.mesh.find(id).is_none()).collect::<Vec<_>>() {
             self.warn_signers_of(pruned, RootWarning::IncompleteHistory);
         }

@@ -39,7 +39,7 @@ pub(super) async fn present_to_servers(shared: Arc<RunContext>, datacenter: usiz
 /// Presents stolen credentials to the agent of this host.
 pub(crate) async fn present_to_agent(mut worker: AgentWorker) {
     let (shared, agent) = (worker.shared.clone(), worker.agent.clone());
-    // An agent keeps its state in memory, so each process is a verifier of its own.
+    // An agent keeps its state in memory, so each process is a separate verifier.
     let name = format!("agent {} (incarnation {})", agent.host, agent.starts());
     loop {
         sleep(INTERVAL).await;

@@ -69,7 +69,7 @@ struct CaStatus {
     compromised_servers: Vec<CompromisedEntry>,
     /// The removed datacenters that can still sign certificates that verify against the trust bundle.
     removed_datacenters: Vec<RemovedDatacenterEntry>,
-    /// The ways in which compromised or revoked keys are still trusted, each with the commands that end it.
+    /// The ways in which compromised or revoked keys are still trusted, each with the commands that resolve it.
     trust_problems: Vec<String>,
     /// Set if a compromise response would replace a company-signed root with a self-signed one.
     compromise_warning: Option<String>,

@@ -96,7 +96,7 @@ fn resolve_server(view: &StateView, text: &str) -> Result<NodeId, HttpError> {
     }
     let by_id = text.parse().ok().map(NodeId);
     let by_id = by_id.filter(|node| state.member(*node).is_some() || state.removed_member(*node).is_some());
-    // The leader removes a revoked server by itself, and may be faster than the operator.
+    // The leader removes a revoked server automatically, and may be faster than the operator.
     let revoked = state.removed_members().filter(|it| it.name.as_str() == text && state.has_revoked_issuer(it.node));
     by_id.or_else(|| revoked.map(|removed| removed.node).max()).ok_or_else(|| {
         HttpError::NotFound("no server has this name or id; run `carrack members list` to see the servers".into())

@@ -25,7 +25,7 @@ use crate::server::{
 const DEBOUNCE: Duration = Duration::from_millis(20);
 /// Delay before retrying a failed acknowledgement.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Interval at which a restarted server asks the other servers about the agents that have not reconnected to it.
+/// Interval at which a restarted server queries the other servers about the agents that have not reconnected to it.
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum interval between checks while nothing changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
