@@ -142,3 +142,21 @@ fn a_secondary_s_method_has_no_part_in_logins_of_the_primary_s_method_of_its_nam
     assert!(secondary.logins().method(&name("platform")).is_none());
     assert!(secondary.acl().token(login.accessor, START).is_some());
 }
+
+#[test]
+fn a_token_without_recorded_attributes_is_listed_unless_an_agent_can_log_in_again() {
+    for kind in ["jwt", "unix"] {
+        let (state, login) = logged_in(None);
+        let with_kind = |record| match record {
+            StateRecord::AuthMethod(it) => {
+                StateRecord::AuthMethod(AuthMethod { kind: kind.into(), ..AuthMethod::clone(&it) }.into())
+            }
+            other => other,
+        };
+        let mut state = State::from_records(state.to_records().map(with_kind)).unwrap();
+        assert_eq!(propose(&mut state, START, Command::DeleteBindingRule { id: RULE }), Outcome::Done);
+        let is_kept = kind == "jwt";
+        assert_eq!(state.acl().token(login.accessor, START).is_some(), is_kept, "{kind}");
+        assert_eq!(state.unchecked_logins(&name("platform")).len(), usize::from(is_kept), "{kind}");
+    }
+}

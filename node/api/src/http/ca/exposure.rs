@@ -175,7 +175,8 @@ pub(crate) async fn revoke_datacenter(call: RequestContext) -> Result<Response, 
         )
     }));
     let is_reused = is_member && includes_member && state.removed_datacenters().iter().any(|it| it.name == name);
-    warnings.extend(is_reused.then(|| format!("the current member `{name}` is revoked, together with the removed one")));
+    warnings
+        .extend(is_reused.then(|| format!("the current member `{name}` is revoked, together with the removed one")));
     log::warn!(datacenter = %name, accessor = view.caller.accessor().map(log::display), "an operator is revoking a datacenter");
     let index = call.propose(Command::RevokeDatacenter { name: name.clone(), includes_member, reason }).await?.index;
     let after = call.state_after(index).await.unwrap_or_else(|| call.api_state.context.replica.state());

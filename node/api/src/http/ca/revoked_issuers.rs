@@ -63,7 +63,7 @@ pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> 
     call.respond_true()
 }
 
-/// Explains the consequences of a revoked issuer under `root`, and the steps that resolve them. Returns `None` if there is
+/// Explains the consequences of a revoked issuer under `root`, and the remaining steps. Returns `None` if there is
 /// no such issuer.
 pub(crate) fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String> {
     let id = root.made.id;
