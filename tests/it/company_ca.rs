@@ -189,6 +189,11 @@ fn a_compromise_response_announces_and_reports_that_it_replaces_the_company_root
         .expect_output();
     let notes = cluster.carrack(&["ca", "revoke", "--server", "b"]).errors;
     assert!(notes.contains("replaces it with a self-signed root"), "{notes}");
+    // The revoked server keeps running, and soon knows no leader.
+    wait::until("b to lose its leader", || {
+        let status = cluster.servers[1].status(&cluster.token)?;
+        wait::holds(status["Leader"].is_null(), || status.to_string())
+    });
     wait_for_problems(&cluster, &["company_root_replaced"]);
     let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("the roots");
     cluster.carrack(&["ca", "dismiss", "--root", roots["ActiveRootID"].as_str().expect("an ID")]).expect_output();

@@ -254,6 +254,11 @@ impl Cluster {
             let mut leaders = Vec::new();
             for server in self.servers.iter().filter(|server| server.is_running()) {
                 let status = server.status(&self.token)?;
+                let mut problems = status["ProblemDetails"].as_array().into_iter().flatten();
+                // A removed server keeps running, but never learns of another leader.
+                if problems.any(|problem| problem["Code"] == "server_removed") {
+                    continue;
+                }
                 let leader = status["Leader"]["NodeName"].as_str();
                 leaders.push(leader.ok_or_else(|| format!("{} knows no leader", server.name))?.to_owned());
             }
