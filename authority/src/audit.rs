@@ -4,7 +4,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Command, State, acl::AccessorId, federation::Change, id::RequestId, spiffe::Name};
+use crate::{
+    Command, State,
+    acl::AccessorId,
+    federation::Change,
+    id::{RequestId, Revision},
+    levels::{AUDIT, AUDIT_ACTORS},
+    spiffe::Name,
+};
 
 /// The request that caused a command. It travels in the Raft entry, so that every server can write the audit record.
 /// It never affects how the command is applied.
@@ -29,6 +36,7 @@ pub enum Actor {
     Anonymous,
     /// A client whose credential is not valid, or was not checked.
     Unknown,
+    /// A token in a Raft entry below feature level 4.
     Token {
         accessor: AccessorId,
         description: String,
@@ -40,6 +48,34 @@ pub enum Actor {
     Server(Name),
     Agent(Name),
     Datacenter(Name),
+    ResolvedToken(TokenActor),
+}
+
+/// A token, with the facts about it that its creator cannot choose.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct TokenActor {
+    pub accessor: AccessorId,
+    pub description: String,
+    /// The login that created the token.
+    pub login: Option<LoginIdentity>,
+    pub namespace: Name,
+    /// Distinguishes the token from a deleted one with the same accessor ID.
+    pub created: Revision,
+    /// See [`State::is_operator`].
+    pub is_operator: bool,
+}
+
+impl Origin {
+    /// Returns the origin as a Raft entry can carry it in `state`, or `None` if entries cannot carry one yet.
+    pub fn for_entry(&self, state: &State) -> Option<Self> {
+        let actor = match self.actor.clone() {
+            Actor::ResolvedToken(TokenActor { accessor, description, login, .. }) if !state.supports(AUDIT_ACTORS) => {
+                Actor::Token { accessor, description, login }
+            }
+            actor => actor,
+        };
+        state.supports(AUDIT).then(|| Self { actor, ..self.clone() })
+    }
 }
 
 /// The identity that an auth method has verified.

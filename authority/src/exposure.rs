@@ -96,7 +96,7 @@ pub enum Dismissal {
     Datacenter(Name),
 }
 
-/// A revoked server of a secondary, which that datacenter's leader must remove.
+/// A revoked server. Its datacenter's leader must remove it, and no server forwards requests to or from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokedServer {
     /// The cluster ID of the server's datacenter.

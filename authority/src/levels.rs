@@ -138,6 +138,14 @@ pub const LEAF_REVOCATIONS: FeatureLevel = FOURTH;
 pub const LOGIN_ATTRIBUTES: FeatureLevel = FOURTH;
 /// The feature level from which a restarted server queries its peers for the agents that have the latest trust bundle.
 pub const AGENT_BUNDLE_QUERIES: FeatureLevel = FOURTH;
+/// The feature level from which the primary forwards a token's digest instead of its secret, and every datacenter knows
+/// the revoked servers of the others.
+pub const TOKEN_DIGESTS: FeatureLevel = FOURTH;
+/// The feature level from which an audit record has the namespace and creation index of its token, and the records of
+/// operators are archived.
+pub const AUDIT_ACTORS: FeatureLevel = FOURTH;
+/// The feature level from which each namespace has a share of the tables, and its defaults never grant management.
+pub const NAMESPACE_LIMITS: FeatureLevel = FOURTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -147,6 +155,7 @@ impl FeatureLevel {
 /// The variants that were added after [`FIRST`] to enums nested in commands and records. The levels of the commands and
 /// records themselves are in the `match` expressions below.
 const LATER_VARIANTS: VariantLevels = &[
+    ("Actor", "ResolvedToken", AUDIT_ACTORS),
     ("Change", "PoliciesAndRoles", ROLES),
     ("Change", "Withdrawals", EXPOSURE),
     ("Grant", "Server", PROXIES),

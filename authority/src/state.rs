@@ -47,6 +47,7 @@ mod root_warnings;
 mod roots;
 mod rotations;
 mod service_names;
+mod shares;
 mod takeover;
 mod traffic;
 mod trust;

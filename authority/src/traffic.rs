@@ -1,13 +1,14 @@
 //! Observed service-to-service traffic: counts of the connections and requests that agents and proxies have allowed or
 //! denied, for each source-destination pair.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    spiffe::{Name, SpiffeId, SpiffePath, TrustDomain, service_name},
+    acl::namespace::share,
+    spiffe::{DEFAULT_NAMESPACE, Name, SpiffeId, SpiffePath, TrustDomain, service_name},
     time::Timestamp,
 };
 
@@ -103,7 +104,7 @@ impl Flows {
         former
     }
 
-    /// Adds an observation to its pair's totals, and evicts the oldest pairs if the table is over its limit.
+    /// Adds an observation to its pair's totals.
     pub(crate) fn add(&mut self, seen: &TrafficObservation, now: Timestamp) {
         let mut flow = match self.by_pair.get(&pair(seen)) {
             Some(former) => Flow { last_at: now.max(former.last_at), ..Flow::clone(former) },
@@ -116,7 +117,35 @@ impl Flows {
         flow.seen.allowed = allowed.saturating_add(seen.allowed);
         flow.seen.denied = denied.saturating_add(seen.denied);
         self.put(flow);
+    }
+
+    /// Evicts the oldest pairs until the table is within its limit.
+    pub(crate) fn evict_excess(&mut self) {
         while self.by_pair.len() > FLOWS_MAX && self.evict_oldest(None) {}
+    }
+
+    /// If the table is over its limit, evicts the oldest pairs of the namespaces that are above their share.
+    pub(crate) fn evict_above_shares(&mut self) {
+        let excess = self.by_pair.len().saturating_sub(FLOWS_MAX);
+        if excess == 0 {
+            return;
+        }
+        let mut counts = BTreeMap::<&str, usize>::new();
+        self.by_time.iter().for_each(|(_, (destination, _))| *counts.entry(destination.namespace()).or_default() += 1);
+        counts.remove(DEFAULT_NAMESPACE);
+        let is_above_share = |(_, (destination, _)): &&(Timestamp, Pair)| {
+            let count = counts.get_mut(destination.namespace()).filter(|count| **count > share(FLOWS_MAX));
+            count.map(|count| *count -= 1).is_some()
+        };
+        let evicted = Vec::from_iter(self.by_time.iter().filter(is_above_share).take(excess).cloned());
+        self.remove_all(&evicted);
+    }
+
+    fn remove_all(&mut self, entries: &[(Timestamp, Pair)]) {
+        for entry in entries {
+            self.by_pair.remove(&entry.1);
+            self.by_time.remove(entry);
+        }
     }
 
     /// Removes the flows that were last seen before `before`. Returns whether there were any.
@@ -132,10 +161,7 @@ impl Flows {
     pub(crate) fn remove_namespace(&mut self, namespace: &str, ours: &TrustDomain) -> bool {
         let found = self.all().filter(|flow| flow.seen.namespaces(ours).any(|name| name == namespace));
         let found: Vec<(Timestamp, Pair)> = found.map(|flow| (flow.last_at, pair(&flow.seen))).collect();
-        for entry in &found {
-            self.by_pair.remove(&entry.1);
-            self.by_time.remove(entry);
-        }
+        self.remove_all(&found);
         !found.is_empty()
     }
 

@@ -24,13 +24,13 @@ fn parse(lines: &str) -> Vec<Value> {
     lines.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect()
 }
 
-fn list(cluster: &Cluster, flags: &[&str]) -> Vec<Value> {
+pub(crate) fn list(cluster: &Cluster, flags: &[&str]) -> Vec<Value> {
     parse(&cluster.carrack(&[&["audit", "list", "--format", "json"], flags].concat()).expect_output())
 }
 
 /// Waits for a search to have exactly one result.
 #[track_caller]
-fn one(cluster: &Cluster, flags: &[&str]) -> Value {
+pub(crate) fn one(cluster: &Cluster, flags: &[&str]) -> Value {
     wait::until(&flags.join(" "), || {
         let mut records = list(cluster, flags);
         wait::holds(records.len() == 1, || format!("{records:#?}")).map(|()| records.remove(0))
@@ -38,13 +38,13 @@ fn one(cluster: &Cluster, flags: &[&str]) -> Value {
 }
 
 #[track_caller]
-fn put(client: &Http, path: &str, body: &Value) -> Answer {
+pub(crate) fn put(client: &Http, path: &str, body: &Value) -> Answer {
     let answer = client.send("PUT", path, Some(body)).expect("the server responds");
     assert_eq!(answer.status, 200, "{path}: {}", answer.body);
     answer
 }
 
-fn request_id(answer: &Answer) -> &str {
+pub(crate) fn request_id(answer: &Answer) -> &str {
     answer.header("x-carrack-request-id").expect("every response has a request ID")
 }
 
@@ -75,6 +75,7 @@ fn a_change_names_its_actor_and_values_on_every_server_and_outlives_the_one_that
     let record = one(&cluster, &["--request-id", request_id(&answer)]);
     let actor = json!({
         "Type": "token", "AccessorID": alice["AccessorID"], "Description": alice["Description"], "AuthMethod": "sso", "Identity": "alice",
+        "Namespace": "default", "CreateIndex": alice["CreateIndex"],
     });
     assert_eq!((&record["Actor"], &record["HandledBy"]), (&actor, &json!(follower)));
     let values = [

@@ -21,7 +21,7 @@ const ALLOWED: [(&str, usize, &str); 8] = [
     ("node/base/src/keys/store/file.rs", 2, "carrack's own key files, and a directory sync"),
     ("node/base/src/data_directory/storage.rs", 2, "carrack's own lock file"),
     ("node/base/src/data_directory/audit_files.rs", 2, "a bounded part of carrack's own file, and a directory sync"),
-    ("node/src/cli/audit/sources.rs", 1, "streams an audit log of any size in bounded lines"),
+    ("node/src/cli/audit/file_lines.rs", 1, "streams an audit log of any size in bounded lines"),
     ("node/src/cli/import.rs", 2, "streams a Consul snapshot, whose reader has its own limits"),
     ("node/base/src/leaf_files/directory.rs", 3, "directory locks and syncs"),
     ("node/src/cli/files.rs", 2, "passes standard input to the reader, and syncs a directory"),

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Policy, Role, RoleId};
@@ -21,6 +22,34 @@ pub const META_PAIRS_MAX: usize = 64;
 pub const META_KEY_BYTES_MAX: usize = 128;
 /// Maximum length of a `Meta` value.
 pub const META_VALUE_BYTES_MAX: usize = 512;
+
+/// Returns how many records one namespace other than `default` may have in a table with this limit.
+pub const fn share(limit: usize) -> usize {
+    limit / 4
+}
+
+/// Returns how many records of a table with this limit are reserved for operators.
+pub const fn reserve(limit: usize) -> usize {
+    limit / 10
+}
+
+/// The number of records in each namespace other than `default`. Cloning is cheap.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct NamespaceCounts(OrdMap<String, usize>);
+
+impl NamespaceCounts {
+    pub(crate) fn get(&self, namespace: &str) -> usize {
+        self.0.get(namespace).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn add(&mut self, namespace: &str, change: isize) {
+        match self.get(namespace).saturating_add_signed(change) {
+            _ if namespace == DEFAULT_NAMESPACE => None,
+            0 => self.0.remove(namespace),
+            count => self.0.insert(namespace.into(), count),
+        };
+    }
+}
 
 /// The namespace-specific fields of a role that represents a namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,7 +3,6 @@
 use std::{ops::Bound, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};
-use uuid::Uuid;
 
 use super::{
     AccessorId, Policy, PolicyId, Role, RoleId, Token,
@@ -36,7 +35,7 @@ pub struct Acl {
     /// Tokens that were created by a login, indexed by auth method.
     logins: OrdMap<Name, OrdSet<AccessorId>>,
     /// Tokens indexed by each of their roles. A namespace counts as a role.
-    by_role: OrdSet<(RoleId, AccessorId)>,
+    by_role: OrdMap<RoleId, OrdSet<AccessorId>>,
     pub(crate) policies: OrdMap<PolicyId, Arc<Policy>>,
     by_name: OrdMap<String, PolicyId>,
     pub(crate) roles: OrdMap<RoleId, Arc<Role>>,
@@ -60,7 +59,7 @@ impl Acl {
             self.logins.entry(method.clone()).or_default().insert(token.accessor);
         }
         for role in &token.roles {
-            self.by_role.insert((*role, token.accessor));
+            self.by_role.entry(*role).or_default().insert(token.accessor);
         }
         self.tokens.insert(token.accessor, token);
     }
@@ -88,7 +87,12 @@ impl Acl {
             }
         }
         for role in &token.roles {
-            self.by_role.remove(&(*role, accessor));
+            if let Some(tokens) = self.by_role.get_mut(role) {
+                tokens.remove(&accessor);
+                if tokens.is_empty() {
+                    self.by_role.remove(role);
+                }
+            }
         }
         Some(token)
     }
@@ -185,8 +189,11 @@ impl Acl {
     /// Returns the tokens that have `role`, ordered by accessor ID. For a role that represents a namespace, these are
     /// the tokens in that namespace.
     pub fn tokens_with_role(&self, role: RoleId) -> impl Iterator<Item = &Arc<Token>> {
-        let of_role = self.by_role.range((role, AccessorId(Uuid::nil()))..=(role, AccessorId(Uuid::max())));
-        of_role.filter_map(|(_, accessor)| self.tokens.get(accessor))
+        self.by_role.get(&role).into_iter().flatten().filter_map(|accessor| self.tokens.get(accessor))
+    }
+
+    pub fn token_count_with_role(&self, role: RoleId) -> usize {
+        self.by_role.get(&role).map_or(0, OrdSet::len)
     }
 
     /// Returns the tokens whose accessor IDs sort after `accessor`, in order.

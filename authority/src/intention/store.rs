@@ -10,7 +10,7 @@ use imbl::{OrdMap, OrdSet};
 use uuid::Uuid;
 
 use super::{Intention, IntentionKey, Party, Source};
-use crate::spiffe::Name;
+use crate::{acl::namespace::NamespaceCounts, spiffe::Name};
 
 /// All intentions of a datacenter. Cloning is cheap: the maps are persistent.
 #[derive(Clone, Debug, Default)]
@@ -22,6 +22,7 @@ pub struct Intentions {
     destinations_of: OrdMap<Party, OrdSet<Party>>,
     pub(crate) by_key: OrdMap<IntentionKey, Arc<Intention>>,
     by_legacy_id: OrdMap<Uuid, IntentionKey>,
+    counts: NamespaceCounts,
 }
 
 /// The intentions of one destination.
@@ -41,6 +42,7 @@ impl Intentions {
         }
         self.destinations_of.entry(source.clone()).or_default().insert(destination.clone());
         self.by_key.insert(key, intention.clone());
+        self.counts.add(destination.namespace(), 1);
         let small = destination.to_lowercase();
         if small != destination {
             self.capitals.entry(small).or_default().insert(destination.clone());
@@ -53,6 +55,7 @@ impl Intentions {
     pub(crate) fn delete(&mut self, key: IntentionKey) -> Option<Arc<Intention>> {
         let intention = self.by_key.remove(&key)?;
         let (destination, source) = (&intention.destination, &intention.source);
+        self.counts.add(destination.namespace(), -1);
         if let Some(found) = self.by_destination.get_mut(destination)
             && found.by_source.remove(source).is_some()
         {
@@ -216,6 +219,11 @@ impl Intentions {
     pub fn after(&self, key: Option<IntentionKey>) -> impl Iterator<Item = &Arc<Intention>> {
         let start = key.map_or(Bound::Unbounded, Bound::Excluded);
         self.by_key.range((start, Bound::Unbounded)).map(|(_, intention)| intention)
+    }
+
+    /// Returns the number of intentions whose destination is in a namespace other than `default`.
+    pub(crate) fn count_in_namespace(&self, namespace: &str) -> usize {
+        self.counts.get(namespace)
     }
 
     pub fn count(&self) -> usize {

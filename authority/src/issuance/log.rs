@@ -12,6 +12,7 @@ use super::{
     record::{Grant, Holder, Issuance, IssuanceRecord},
 };
 use crate::{
+    acl::namespace::NamespaceCounts,
     id::{Digest, KeyId, Serial},
     spiffe::Identity,
     time::Timestamp,
@@ -80,6 +81,7 @@ pub struct IssuanceLog {
     by_grant: PageIndex<Arc<Grant>>,
     /// The number of unexpired records per grant (the credential that authorized the leaf).
     counts_of_grants: OrdMap<Arc<Grant>, u64>,
+    counts_of_namespaces: NamespaceCounts,
     by_issuer: PageIndex<KeyId>,
     /// The pages of records in order of expiry, as pairs of a page's earliest expiry time and its page number.
     by_end: OrdSet<(Timestamp, u64)>,
@@ -109,6 +111,7 @@ impl IssuanceLog {
             by_identity: PageIndex::default(),
             by_grant: PageIndex::default(),
             counts_of_grants: OrdMap::new(),
+            counts_of_namespaces: NamespaceCounts::default(),
             by_issuer: PageIndex::default(),
             by_end: OrdSet::new(),
             current: Fingerprints::default(),
@@ -251,6 +254,12 @@ impl IssuanceLog {
         issuance.identity = self.by_identity.insert(&issuance.identity, page, with_shared_names);
         issuance.grant = self.by_grant.insert(&issuance.grant, page, |grant, _| grant);
         *self.counts_of_grants.entry(issuance.grant.clone()).or_default() += 1;
+        issuance.namespace().into_iter().for_each(|namespace| self.counts_of_namespaces.add(namespace, 1));
+    }
+
+    /// Returns the number of unexpired leaves of the services in a namespace other than `default`.
+    pub(crate) fn count_in_namespace(&self, namespace: &str) -> usize {
+        self.counts_of_namespaces.get(namespace)
     }
 
     /// Removes the records that expired before `now`, without changing the chain head. Returns whether any were
@@ -277,6 +286,7 @@ impl IssuanceLog {
     fn forget(&mut self, sequence: u64) {
         let Some(IssuanceRecord { issuance, superseded_by, .. }) = self.records.remove(sequence) else { return };
         self.names.remove(&sequence);
+        issuance.namespace().into_iter().for_each(|namespace| self.counts_of_namespaces.add(namespace, -1));
         self.by_serial.remove(prefix(&issuance.serial), sequence);
         let page = page_of(sequence);
         let left = self.records.page(page);

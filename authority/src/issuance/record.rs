@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     acl::AccessorId,
     id::{Digest, KeyId, NodeId, Serial},
-    spiffe::{Identity, Name},
+    spiffe::{DEFAULT_NAMESPACE, Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
 };
 
@@ -144,4 +144,14 @@ pub struct IssuanceRecord {
     pub hash: Digest,
     /// The sequence number of the leaf that superseded this one.
     pub superseded_by: Option<u64>,
+}
+
+impl Issuance {
+    /// Returns the namespace of the leaf's service, unless that is `default` or the leaf is not for a service.
+    pub(crate) fn namespace(&self) -> Option<&str> {
+        let Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) = &*self.identity else {
+            return None;
+        };
+        Some(service.namespace()).filter(|namespace| *namespace != DEFAULT_NAMESPACE)
+    }
 }

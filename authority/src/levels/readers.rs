@@ -5,12 +5,14 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{EXPOSURE, FIRST, KEY_IDENTIFIERS, PERMISSIONS, READERS, ROLES, SERVICE_NAMES, TRUST, nested};
+use super::{
+    EXPOSURE, FIRST, KEY_IDENTIFIERS, PERMISSIONS, READERS, ROLES, SERVICE_NAMES, TOKEN_DIGESTS, TRUST, nested,
+};
 use crate::{
     Command, State,
     acl::{PolicyId, Token},
     agent::LAGGING_NAMED_MAX,
-    federation::Change,
+    federation::{Change, Datacenter},
     id::{Digest, FeatureLevel, KeyId, Serial},
     outcome::Rejection,
     spiffe::Name,
@@ -122,8 +124,17 @@ impl State {
     /// Returns the command that records the feature level of another datacenter or an agent. Returns `None` if the
     /// recorded level is up to date, or if this datacenter's own level is too low.
     pub fn reader_level_update(&self, reader: Reader, reads: FeatureLevel) -> Option<Command> {
-        let may_be_written = self.supports(READERS);
-        (may_be_written && self.level_of(&reader) != reads).then_some(Command::AnnounceReader { reader, reads })
+        let recorded = self.level_of(&reader);
+        // A datacenter cannot lower its level. A compromised one could claim that, to receive token secrets again.
+        let is_downgrade = matches!(reader, Reader::Datacenter(..)) && recorded >= TOKEN_DIGESTS && reads < recorded;
+        let may_be_written = self.supports(READERS) && !is_downgrade;
+        (may_be_written && recorded != reads).then_some(Command::AnnounceReader { reader, reads })
+    }
+
+    /// Returns whether this is the primary, and must send `datacenter` a token's digest instead of its secret.
+    pub fn forwards_digests_to(&self, datacenter: &Datacenter) -> bool {
+        let reader = Reader::Datacenter(datacenter.name.clone(), datacenter.cluster);
+        self.primary().is_none() && self.level_of(&reader) >= TOKEN_DIGESTS
     }
 
     /// Rejects a root whose certificate some server, datacenter or agent cannot parse. The error names those peers.

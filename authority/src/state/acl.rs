@@ -16,9 +16,10 @@ use crate::{
     },
     federation::Table,
     id::Revision,
-    levels::{PERMISSIONS, READ_ONLY_POLICY, ROLES},
+    levels::{NAMESPACE_LIMITS, PERMISSIONS, READ_ONLY_POLICY, ROLES},
     login::SUBJECT_BYTES_MAX,
     outcome::{Outcome, Rejection, WatchKey},
+    spiffe::Name,
     time::Timestamp,
 };
 
@@ -228,9 +229,22 @@ impl State {
 
     /// Resolves a token's permissions in this datacenter.
     pub fn authorizer(&self, token: &Token) -> Authorizer {
+        self.authorizer_in(token, self.cluster.as_ref().map(|cluster| cluster.datacenter.as_str()).unwrap_or_default())
+    }
+
+    /// Returns whether a token can change the whole datacenter, with `operator:write` or with `acl:write` in `default`.
+    /// The writes of all other tokens are called delegated.
+    pub fn is_operator(&self, token: &Token) -> bool {
+        let authorizer = self.authorizer(token);
+        authorizer.operator_write() || authorizer.acl_write(&Name::default_namespace())
+    }
+
+    /// Resolves the permissions that a global token has in `datacenter`.
+    pub fn authorizer_in(&self, token: &Token, datacenter: &str) -> Authorizer {
         let (namespaces, roles): (Vec<_>, Vec<_>) =
             self.roles_of(token).into_iter().partition(|role| role.of_namespace.is_some());
-        let own = self.build_authorizer(&token.policies, &roles, &token.service_identities, &token.node_identities);
+        let own = token.policies.iter().chain(roles.iter().flat_map(|role| &role.policies));
+        let own = self.build_authorizer(datacenter, own, &roles, &token.service_identities, &token.node_identities);
         let Some((record, of_namespace)) =
             namespaces.first().and_then(|role| Some((role, role.of_namespace.as_ref()?)))
         else {
@@ -240,23 +254,25 @@ impl State {
             return Authorizer::default();
         }
         let roles: Vec<_> = of_namespace.roles.iter().filter_map(|id| self.acl.role(*id)).collect();
-        own.with_defaults(self.build_authorizer(&record.policies, &roles, &[], &[]))
+        let defaults = record.policies.iter().chain(roles.iter().flat_map(|role| &role.policies));
+        let defaults = defaults.filter(|id| **id != PolicyId::GLOBAL_MANAGEMENT || !self.supports(NAMESPACE_LIMITS));
+        own.with_defaults(self.build_authorizer(datacenter, defaults, &roles, &[], &[]))
     }
 
-    fn build_authorizer(
+    /// `policies` includes those of `roles`.
+    fn build_authorizer<'a>(
         &self,
-        policies: &[PolicyId],
+        datacenter: &str,
+        policies: impl Iterator<Item = &'a PolicyId> + Clone,
         roles: &[&Arc<Role>],
         services: &[ServiceIdentity],
         nodes: &[NodeIdentity],
     ) -> Authorizer {
-        let policies = || policies.iter().chain(roles.iter().flat_map(|role| &role.policies));
-        let is_management = policies().any(|id| *id == PolicyId::GLOBAL_MANAGEMENT);
+        let is_management = policies.clone().any(|id| *id == PolicyId::GLOBAL_MANAGEMENT);
         if is_management && !self.supports(PERMISSIONS) {
             return Authorizer::management();
         }
-        let datacenter = self.cluster.as_ref().map(|cluster| cluster.datacenter.as_str()).unwrap_or_default();
-        let policies = policies().filter(|id| **id != PolicyId::GLOBAL_MANAGEMENT).filter_map(|id| self.policy(*id));
+        let policies = policies.filter(|id| **id != PolicyId::GLOBAL_MANAGEMENT).filter_map(|id| self.policy(*id));
         let policies = policies.filter(|policy| {
             policy.datacenters.is_empty() || policy.datacenters.iter().any(|other| other.as_str() == datacenter)
         });

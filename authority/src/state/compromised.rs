@@ -1,6 +1,8 @@
 //! Tracks compromised servers until the response to the compromise is complete.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
+
+use uuid::Uuid;
 
 use super::{ApplyContext, State, check};
 use crate::{
@@ -78,6 +80,19 @@ impl State {
             || self.revoked_datacenter_under(&root.made.id).is_some()
     }
 
+    /// Returns the servers of this or another datacenter that an operator has revoked. Below feature level 4, a
+    /// secondary knows only its own.
+    pub fn revoked_servers_of(&self, datacenter: &Name) -> BTreeSet<NodeId> {
+        let cluster = self.cluster_of(datacenter);
+        let revoked = self.revoked_servers.iter().filter(|it| Some(it.cluster) == cluster).map(|it| it.node);
+        revoked.chain(self.compromised.values().filter(|it| it.datacenter == *datacenter).map(|it| it.node)).collect()
+    }
+
+    fn cluster_of(&self, datacenter: &Name) -> Option<Uuid> {
+        let own = self.cluster.as_ref().filter(|own| own.datacenter == *datacenter).map(|own| own.id);
+        own.or_else(|| self.datacenters.get(datacenter).map(|other| other.cluster))
+    }
+
     pub(super) fn is_own_datacenter(&self, datacenter: &Name) -> bool {
         self.cluster.as_ref().is_some_and(|cluster| cluster.datacenter == *datacenter)
     }
@@ -102,8 +117,8 @@ impl State {
             self.mark_root_revoked(change, &root);
         }
         self.report_incomplete_histories(change, Timestamp(u64::MAX));
-        let secondary = self.datacenters.get(datacenter).filter(|_| self.supports(EXPOSURE));
-        if let Some(server) = secondary.map(|secondary| RevokedServer { cluster: secondary.cluster, node }) {
+        let cluster = self.cluster_of(datacenter).filter(|_| self.supports(EXPOSURE));
+        if let Some(server) = cluster.map(|cluster| RevokedServer { cluster, node }) {
             let all = Arc::make_mut(&mut self.revoked_servers);
             all.retain(|other| *other != server);
             all.insert(0, server);

@@ -8,6 +8,7 @@ use crate::{
     exposure::{Dismissal, RemovalDecision},
     id::NodeId,
     join_secret::Retirement,
+    levels::NAMESPACE_LIMITS,
     outcome::{Outcome, Rejection},
     x509::dns_name::DnsName,
 };
@@ -33,6 +34,10 @@ impl State {
             return Err(Rejection::NotBootstrapped);
         }
         self.check_level(command)?;
+        if self.supports(NAMESPACE_LIMITS) {
+            self.check_share(command)?;
+            self.check_default_roles(command)?;
+        }
         match command {
             Command::Bootstrap(_) | Command::BootstrapSecondary { .. } => Err(Rejection::AlreadyBootstrapped),
             Command::RaiseFeatureLevel { expected, level } => self.raise_feature_level(change, *expected, *level),

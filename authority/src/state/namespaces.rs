@@ -7,13 +7,14 @@ use super::{ApplyContext, State, check};
 use crate::{
     acl::{
         AccessorId, Policy, PolicyId, Role, RoleId, ServiceIdentity, Token,
+        annotations::AclObject,
         namespace::{self, Deletion, META_KEY_BYTES_MAX, META_PAIRS_MAX, META_VALUE_BYTES_MAX, Namespace, record_name},
         rules::{Access, NamePattern, Resource, Rule, Scope},
         token::TOKEN_LINKS_MAX,
     },
     command::Command,
     intention::{IntentionKey, Party},
-    levels::{NAMESPACE_CLEANUP, NAMESPACES},
+    levels::{NAMESPACE_CLEANUP, NAMESPACE_LIMITS, NAMESPACES},
     outcome::{Rejection, WatchKey},
     spiffe::{DEFAULT_NAMESPACE, Name},
     stable_text::NAMESPACE_PREFIX,
@@ -163,6 +164,10 @@ impl State {
                 "a namespace's ACL defaults can only be policies and roles, not service or node identities",
             ));
         }
+        // The defaults of a deleted namespace grant nothing, so they must not block its deletion.
+        if of_namespace.deletion.is_some() && self.supports(NAMESPACE_LIMITS) {
+            return Ok(());
+        }
         let roles = of_namespace.roles.iter().map(|id| (id, self.acl().role(*id)));
         for (id, found) in roles {
             match found {
@@ -173,16 +178,43 @@ impl State {
                         format!("the namespace's default role {id} must be in the `default` namespace"),
                     ));
                 }
-                Some(found) if found.policies.contains(&PolicyId::GLOBAL_MANAGEMENT) => {
+                // From that level, `check_default_roles` refuses such a link, and a restore may keep it.
+                Some(found) if is_management(found) && !self.supports(NAMESPACE_LIMITS) => {
                     return Err(management_default_rejection(what));
                 }
                 Some(_) => {}
             }
         }
-        if role.policies.contains(&PolicyId::GLOBAL_MANAGEMENT) {
+        if is_management(role) {
             return Err(management_default_rejection(what));
         }
         self.check_links_within(DEFAULT_NAMESPACE, &role.policies, &[])
+    }
+
+    /// Rejects a command after which a default role of a namespace has `global-management`, whichever of the two the
+    /// command changes. An older release may have stored such a link. It can stay, because it grants no management.
+    pub fn check_default_roles(&self, command: &Command) -> Result<(), Rejection> {
+        let role = match command {
+            Command::PutRole { role, .. } => &**role,
+            Command::PutAnnotated { object, .. } if let AclObject::Role(role) = &object.object => role,
+            _ => return Ok(()),
+        };
+        let former = self.acl().role(role.id);
+        let has_default = |record: &Role, id: &RoleId| {
+            record.is_live_namespace() && record.of_namespace.as_ref().is_some_and(|it| it.roles.contains(id))
+        };
+        let is_new_management_default = |id: &RoleId| {
+            self.acl().role(*id).is_some_and(|it| is_management(it)) && former.is_none_or(|it| !has_default(it, id))
+        };
+        let affected = match &role.of_namespace {
+            Some(own) => (role.is_live_namespace() && own.roles.iter().any(is_new_management_default)).then_some(role),
+            None if is_management(role) && former.is_none_or(|former| !is_management(former)) => {
+                self.namespaces().map(|record| &**record).find(|record| has_default(record, &role.id))
+            }
+            None => None,
+        };
+        let what = |record: &Role| format!("a default role of the namespace `{}`", record.namespace());
+        affected.map_or(Ok(()), |record| Err(management_default_rejection(what(record))))
     }
 
     /// Fills in the deletion state of a namespace record before it is written. The proposer can only start a deletion
@@ -366,6 +398,10 @@ pub(super) fn check_bounds(of_namespace: &Namespace) -> Result<(), Rejection> {
         check::text("a key in a namespace's Meta", key, META_KEY_BYTES_MAX)?;
         check::text("a value in a namespace's Meta", value, META_VALUE_BYTES_MAX)
     })
+}
+
+fn is_management(role: &Role) -> bool {
+    role.policies.contains(&PolicyId::GLOBAL_MANAGEMENT)
 }
 
 fn management_default_rejection(what: String) -> Rejection {

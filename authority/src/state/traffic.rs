@@ -2,6 +2,7 @@
 
 use super::{ApplyContext, State, check};
 use crate::{
+    levels::NAMESPACE_LIMITS,
     outcome::{Outcome, Rejection, WatchKey},
     traffic::{DECIDER_BYTES_MAX, FLOW_RETENTION, FLOWS_PER_REPORT_MAX, Flows, TrafficObservation},
 };
@@ -27,8 +28,13 @@ impl State {
         })?;
         for seen in seen {
             self.flows.add(seen, change.now);
+            if !self.supports(NAMESPACE_LIMITS) {
+                self.flows.evict_excess();
+            }
             change.touch(WatchKey::Flows);
         }
+        self.flows.evict_above_shares();
+        self.flows.evict_excess();
         Ok(Outcome::Done)
     }
 

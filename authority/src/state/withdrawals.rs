@@ -87,6 +87,10 @@ impl State {
             self.replicated_issuers = Arc::new(all.issuer_certificates.clone());
             change.touch(WatchKey::RevokedIssuers);
         }
+        if *self.revoked_servers != all.servers {
+            self.revoked_servers = Arc::new(all.servers.clone());
+            change.touch(WatchKey::RevokedIssuers);
+        }
         let Some(own) = self.cluster.clone() else { return };
         for server in all.servers.iter().filter(|server| server.cluster == own.id) {
             if self.members.contains_key(&server.node) || had_server_root(self, server.node) {

@@ -35,6 +35,7 @@ mod roles;
 mod roll_backs;
 mod rotations;
 mod service_names;
+mod shares;
 mod snapshots;
 mod stories;
 mod thousand_rotations;

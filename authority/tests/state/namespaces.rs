@@ -22,12 +22,12 @@ use crate::{
     world::*,
 };
 
-fn put(state: &mut State, role: &Role) -> Outcome {
+pub(crate) fn put(state: &mut State, role: &Role) -> Outcome {
     let expected = state.acl().role(role.id).map_or(Revision(0), |found| found.modified);
     propose(state, START, Command::PutRole { expected, role: Box::new(role.clone()) })
 }
 
-fn namespace(number: u128, name: &str) -> Role {
+pub(crate) fn namespace(number: u128, name: &str) -> Role {
     let of_namespace = Some(Namespace::default());
     Role { name: record_name(name), service_identities: Vec::new(), of_namespace, ..role(number) }
 }

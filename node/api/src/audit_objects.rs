@@ -116,7 +116,9 @@ fn certificate_authority(record: &StateRecord, state: &State) -> Option<Object> 
             (format!("succession-key/{}", it.id), json!({ "SealedTo": recipients(it.sealed_key.as_ref()) }))
         }
         StateRecord::ExternalProvider(it) => {
-            (format!("provider/{}", it.id), json!({ "Type": it.kind, "SettingsWrittenAt": it.written_at.to_string() }))
+            let value =
+                json!({ "Type": it.kind, "Location": it.place, "SettingsWrittenAt": it.written_at.to_string() });
+            (format!("provider/{}", it.id), value)
         }
         StateRecord::Issuer(it) => {
             let server = state.member(it.node).map_or_else(|| it.node.to_string(), |member| member.name.to_string());

@@ -28,6 +28,7 @@ use std::sync::Arc;
 pub use self::{
     login::extension::ExtendLoginsTask,
     login::{initial::InitialAuth, unix},
+    operator::agents::AGENTS_LISTED_MAX,
     state::{ApiState, Listener},
 };
 

@@ -73,6 +73,11 @@ impl Expression {
         self.root.evaluate(fields, &Value::String(String::new()), &|_| false)
     }
 
+    /// Returns whether a selector matches regardless of the fields for which `is_known` is false.
+    pub fn matches_known(&self, fields: &Value, is_known: &dyn Fn(&Selector, &Comparison) -> bool) -> bool {
+        self.root.evaluate_known(fields, is_known) == Some(true)
+    }
+
     /// Evaluates a filter on a row of a list response. An absent field is empty and is not equal to any value. Rows
     /// omit empty lists, so `is_list` must report which field names are lists.
     pub fn matches_row(&self, row: &Value, is_list: &dyn Fn(&str) -> bool) -> bool {
@@ -86,6 +91,26 @@ impl Expression {
 }
 
 impl Node {
+    /// Evaluates in three-valued logic: `None` if the result depends on an unknown field.
+    fn evaluate_known(&self, fields: &Value, is_known: &dyn Fn(&Selector, &Comparison) -> bool) -> Option<bool> {
+        let combine = |operands: &[Self], decisive: bool| {
+            let results = Vec::from_iter(operands.iter().map(|operand| operand.evaluate_known(fields, is_known)));
+            if results.contains(&Some(decisive)) {
+                Some(decisive)
+            } else {
+                (!results.contains(&None)).then_some(!decisive)
+            }
+        };
+        match self {
+            Self::And(operands) => combine(operands, false),
+            Self::Or(operands) => combine(operands, true),
+            Self::Not(inner) => inner.evaluate_known(fields, is_known).map(|result| !result),
+            Self::Test { selector, test, .. } => {
+                is_known(selector, test).then(|| self.evaluate(fields, &Value::String(String::new()), &|_| false))
+            }
+        }
+    }
+
     fn evaluate(&self, record: &Value, absent: &Value, is_list: &dyn Fn(&str) -> bool) -> bool {
         match self {
             Self::And(operands) => operands.iter().all(|operand| operand.evaluate(record, absent, is_list)),

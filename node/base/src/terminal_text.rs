@@ -121,17 +121,34 @@ pub fn toml_string(text: &str) -> String {
     format!("\"{}\"", classify(text).map(escape).collect::<String>())
 }
 
-/// Quotes `text` as one shell word, for commands that users copy and paste.
+/// Quotes `text` as one shell word, for commands that users copy and paste. The word is printable, because a terminal
+/// acts on a pasted control character even inside quotes.
 pub fn shell_quote(text: &str) -> String {
     let is_plain = |character: char| character.is_alphanumeric() || "/._-+:@%,=".contains(character);
-    match !text.is_empty() && text.chars().all(is_plain) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+    if is_printable(text) {
+        // zsh expands a word that starts with `=`. fish treats a backslash in single quotes as an escape.
+        return match !text.is_empty() && !text.starts_with('=') && text.chars().all(is_plain) {
+            true => text.to_owned(),
+            false => format!("'{}'", text.replace('\\', "\0").replace('\'', r"'\''").replace('\0', r"'\\'")),
+        };
     }
+    // Octal escapes do not depend on the locale. A shell without `$'...'` reads the word as harmless quoted text.
+    let escape = |byte: u8| match byte {
+        b' '..=b'~' if !br"'\!".contains(&byte) => char::from(byte).to_string(),
+        _ => format!("\\{byte:03o}"),
+    };
+    format!("$'{}'", text.bytes().map(escape).collect::<String>())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::{
+        io::Write,
+        process::{Command, Stdio},
+    };
+
+    use proptest::prelude::*;
+
     use super::*;
 
     const UNSAFE: &str = "\0\u{7}\u{8}\u{b}\u{c}\u{1b}\u{7f}\u{85}\u{9b}\u{ad}\u{61c}\u{200b}\u{200c}\u{200d}\u{200e}\u{200f}\u{2028}\
@@ -173,5 +190,29 @@ mod tests {
         let line = format!("key = {}", toml_string(&text));
         assert!(is_printable(&line), "{line}");
         assert_eq!(line.parse::<toml::Table>().unwrap()["key"].as_str(), Some(text.as_str()));
+    }
+
+    /// Types `line` into an interactive bash, which has line editing and history expansion, and returns the output.
+    fn paste_into_bash(line: &str) -> Vec<u8> {
+        // `setsid` keeps bash away from the terminal of the test run.
+        let mut bash = Command::new("setsid");
+        bash.args(["bash", "--norc", "-i"]).envs([("LC_ALL", "C.UTF-8"), ("HISTFILE", ""), ("INPUTRC", "/dev/null")]);
+        let mut bash = bash.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        writeln!(bash.stdin.take().unwrap(), "{line}").unwrap();
+        bash.wait_with_output().unwrap().stdout
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(40))]
+
+        #[test]
+        fn a_shell_receives_exactly_the_quoted_words(
+            words in prop::collection::vec(r"[ -~]{0,12}|[\x01-\x7f]{0,8}|[!'\\$a\x15\x1b\u{202e}\u{3164}\u{e9}]{0,8}|[^\x00]{0,4}", 1..50)
+        ) {
+            let quoted = Vec::from_iter(words.iter().map(|word| shell_quote(word))).join(" ");
+            prop_assert!(is_printable(&quoted), "{quoted:?}");
+            let expected: String = words.iter().flat_map(|word| [word, "\0"]).collect();
+            prop_assert_eq!(String::from_utf8(paste_into_bash(&format!(r"printf '%s\0' {quoted}"))), Ok(expected));
+        }
     }
 }

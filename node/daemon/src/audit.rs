@@ -8,6 +8,7 @@ mod copies;
 pub mod query;
 pub mod record;
 mod refusals;
+mod retention;
 mod segments;
 #[cfg(test)]
 mod tests;
@@ -25,8 +26,13 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{State, spiffe::Name, time::Timestamp};
-use carrack_base::{config::AuditSettings, data_directory::AuditFiles, log, telemetry::metrics::Metrics};
+use carrack_authority::{State, time::Timestamp};
+use carrack_base::{
+    config::AuditSettings,
+    data_directory::{AuditFiles, NodeIdentity},
+    log,
+    telemetry::metrics::Metrics,
+};
 use carrack_raft::{
     Replica,
     ports::{AuditSink, CommittedChange, Files, Workers},
@@ -43,6 +49,7 @@ use self::{
     query::{Page, Query},
     record::Record,
     refusals::Refusals,
+    retention::Deleted,
     writer::{Job, Writer},
 };
 use crate::server::monitoring::reports::lock;
@@ -78,6 +85,7 @@ struct Health {
     is_stalled: AtomicBool,
     /// The number of dropped records that no `audit.gap` record has reported yet.
     dropped: AtomicU64,
+    deleted: Mutex<Deleted>,
 }
 
 /// A handle to one server's audit log.
@@ -88,14 +96,14 @@ pub struct AuditLog {
     refusals: Mutex<Refusals>,
     reads: Semaphore,
     blocks_on_failure: bool,
+    min_age: Duration,
 }
 
 impl AuditLog {
     /// Starts the worker. Returns `None` if the audit log is disabled.
     pub fn start(
         settings: &AuditSettings,
-        datacenter: Name,
-        server: Name,
+        identity: &NodeIdentity,
         ports: AuditPorts,
     ) -> io::Result<Option<Arc<Self>>> {
         if settings.is_disabled {
@@ -103,7 +111,7 @@ impl AuditLog {
         }
         let ((jobs, queue), health) = (mpsc::channel(QUEUE_MAX), Arc::<Health>::default());
         let (workers, copies) = (ports.workers.clone(), Arc::new(Copies::start(settings, &*ports.workers)?));
-        let writer = Writer::new(settings.size_max, (datacenter, server), ports, health.clone(), copies.clone());
+        let writer = Writer::new(settings.size_max, identity.clone(), ports, health.clone(), copies.clone());
         workers.run("audit-log", Box::pin(writer.run(queue)))?;
         let (refusals, reads) = (Mutex::default(), Semaphore::new(READS_MAX));
         Ok(Some(Arc::new(Self {
@@ -113,6 +121,7 @@ impl AuditLog {
             refusals,
             reads,
             blocks_on_failure: settings.blocks_on_failure,
+            min_age: settings.min_age,
         })))
     }
 
@@ -126,6 +135,16 @@ impl AuditLog {
             "the audit log cannot be written: {error}. The server {effect} until the `audit` directory in its data \
              directory is writable and has free space"
         ))
+    }
+
+    /// Returns the problem to report while a deleted record is younger than `audit.min_age`.
+    pub fn retention_problem(&self, now: Timestamp) -> Option<String> {
+        lock(&self.health.deleted).problem(self.min_age, now)
+    }
+
+    /// Records that this server continues without the other voters.
+    pub async fn record_quorum_recovery(&self, now: Timestamp) {
+        self.submit(Job::Recovered("an operator restarted this server as the only voter", now)).await;
     }
 
     /// Returns one page of a log, including everything that has been recorded so far.
@@ -192,7 +211,7 @@ impl AuditLog {
 
 impl AuditSink for AuditLog {
     fn opened(&self, snapshot: u64, state: &State, log_end: u64) {
-        if self.jobs.try_send(Job::Opened { snapshot, time: state.now(), log_end }).is_err() {
+        if self.jobs.try_send(Job::Opened { snapshot, state: Box::new(state.clone()), log_end }).is_err() {
             log::error!("the audit log's worker has stopped");
         }
     }
@@ -202,7 +221,7 @@ impl AuditSink for AuditLog {
     }
 
     fn installed(&self, skipped: RangeInclusive<u64>, state: &State) -> BoxFuture<'_, ()> {
-        Box::pin(self.submit(Job::Installed(skipped, state.now())))
+        Box::pin(self.submit(Job::Installed(skipped, Box::new(state.clone()))))
     }
 
     fn checkpoint(&self, index: u64) -> BoxFuture<'_, ()> {

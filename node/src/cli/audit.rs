@@ -1,5 +1,6 @@
 //! `carrack audit`: searches and verifies the audit logs of a datacenter's servers, or audit log files.
 
+mod file_lines;
 mod list;
 mod sources;
 
@@ -12,6 +13,7 @@ use carrack_daemon::audit::{
 };
 use clap::{Args, Subcommand};
 
+use self::sources::{FileWithoutRecords, Sources};
 use super::{
     client::Client,
     error::CliError,
@@ -34,7 +36,7 @@ struct Selection {
     /// Read only this server's logs
     #[arg(long, value_name = "NAME")]
     server: Option<String>,
-    /// Read only this log: changes, logins or denials
+    /// Read only this log: changes (with its archive), logins, denials or archive
     #[arg(long, value_name = "LOG")]
     log: Option<LogName>,
     /// Read a data directory, an audit directory or a file of records instead of contacting a server; may be repeated
@@ -44,7 +46,7 @@ struct Selection {
 
 impl Selection {
     fn includes(&self, server: &str, log: LogName) -> bool {
-        self.server.as_ref().is_none_or(|only| only == server) && self.log.is_none_or(|only| only == log)
+        self.server.as_ref().is_none_or(|only| only == server) && self.log.is_none_or(|only| only.includes(log))
     }
 }
 
@@ -80,7 +82,10 @@ impl VerifyArgs {
         let is_excluded = |line: &str| {
             Record::parse_verified(line).is_some_and(|(it, _)| !self.selection.includes(&it.server, it.log))
         };
-        for mut source in sources::open(&self.selection, &Filter::default(), client).await? {
+        let Sources { logs, members, unread } = sources::open(&self.selection, &Filter::default(), client).await?;
+        members.into_iter().for_each(|(datacenter, node_ids)| verifier.set_members(datacenter, node_ids));
+        unread.into_iter().for_each(|note| verifier.note(note));
+        for mut source in logs {
             verifier.start_log();
             loop {
                 match source.next_line().await {
@@ -91,6 +96,9 @@ impl VerifyArgs {
                         break verifier.report(format!("{source} was not verified: {}", sources::reason(error)?));
                     }
                 }
+            }
+            for FileWithoutRecords { message, is_blank } in source.take_files_without_records() {
+                if is_blank { verifier.note(message) } else { verifier.report(message) }
             }
         }
         let mut report = verifier.finish();
@@ -126,6 +134,7 @@ fn print(report: &Report, output: &mut Output<'_>) -> Result<(), CliError> {
     });
     output.table(["Server", "Log", "Records", "Head"], rows)?;
     output.line("")?;
+    report.notes.iter().try_for_each(|note| output.message(&format!("note: {note}")))?;
     if report.problems.is_empty() {
         return output.line("The hash chains are intact.");
     }

@@ -83,10 +83,16 @@ pub(super) async fn expand(command: &mut Command, client: &Client, output: &mut 
     for (kind, argument) in id_arguments(command) {
         let Some(argument) = argument.filter(|text| is_prefix(text)) else { continue };
         let prefix = digits(argument);
+        let mut is_complete = true;
+        let mut search = async |route, query, pointer| {
+            let (rows, all_responded) = in_every_datacenter(route, query, pointer, client, output).await?;
+            is_complete = all_responded;
+            Ok::<_, CliError>(rows)
+        };
         let (rows, field) = match kind {
             // The token may have been deleted, but its certificates still name it.
             Kind::Token if is_about_leaves => {
-                (in_every_datacenter(LEAVES, ("accessor-prefix", &prefix), "/Leaves", client, output).await?, "Grant")
+                (search(LEAVES, ("accessor-prefix", &*prefix), "/Leaves").await?, "Grant")
             }
             Kind::Token => (vec![client.list("/v1/acl/tokens").await?], "AccessorID"),
             Kind::Policy => (vec![client.list("/v1/acl/policies").await?], "ID"),
@@ -94,13 +100,8 @@ pub(super) async fn expand(command: &mut Command, client: &Client, output: &mut 
             Kind::BindingRule => (vec![client.unscoped().read("/v1/acl/binding-rules", &[]).await?], "ID"),
             Kind::JwtKey => (vec![client.read("/v1/carrack/jwt-keys", &[]).await?], "ID"),
             Kind::Root => (vec![client.unscoped().read("/v1/carrack/ca", &[]).await?["Roots"].take()], "ID"),
-            Kind::Issuer => {
-                (in_every_datacenter("/v1/carrack/status", ("stale", ""), "/Ca/Issuers", client, output).await?, "Id")
-            }
-            Kind::Serial => (
-                in_every_datacenter(LEAVES, ("serial-prefix", &prefix), "/Leaves", client, output).await?,
-                "SerialNumber",
-            ),
+            Kind::Issuer => (search("status", ("stale", ""), "/Ca/Issuers").await?, "Id"),
+            Kind::Serial => (search(LEAVES, ("serial-prefix", &*prefix), "/Leaves").await?, "SerialNumber"),
         };
         let rows = || rows.iter().filter_map(Value::as_array).flatten();
         // The name of a policy or role may look like an ID.
@@ -115,6 +116,11 @@ pub(super) async fn expand(command: &mut Command, client: &Client, output: &mut 
         }
         match found.pop_first() {
             Some(id) => *argument = id.to_owned(),
+            // Revoking the prefix itself would succeed, and leave the certificate valid.
+            None if kind == Kind::Serial && !is_complete => {
+                let what = "no serial number in the datacenters that responded has this prefix";
+                return Err(CliError::usage(what, "pass the complete serial number, padded with zeros to 40 digits"));
+            }
             None if kind == Kind::Serial => output.note("no serial number has this prefix; treating it as complete"),
             None => {}
         }
@@ -122,24 +128,27 @@ pub(super) async fn expand(command: &mut Command, client: &Client, output: &mut 
     Ok(())
 }
 
-const LEAVES: &str = "/v1/carrack/leaves";
+const LEAVES: &str = "leaves";
 
-/// Returns the part of a response at `pointer`, from each datacenter that responds.
+/// Returns the part of a response at `pointer` from each datacenter that responds, and whether all have responded.
+/// `route` is relative to `/v1/carrack`. No secondary receives the user's token.
 async fn in_every_datacenter(
     route: &str,
     (name, value): (&str, &str),
     pointer: &str,
     client: &Client,
     output: &mut Output<'_>,
-) -> Result<Vec<Value>, CliError> {
+) -> Result<(Vec<Value>, bool), CliError> {
     let (client, query) = (client.unscoped(), (name, value.to_owned()));
-    let mut responses = vec![client.read(route, std::slice::from_ref(&query)).await?];
+    let mut responses = vec![client.read(&format!("/v1/carrack/{route}"), std::slice::from_ref(&query)).await?];
     let federation = client.read("/v1/carrack/federation", &[]).await?;
-    for other in federation["Datacenters"].as_array().into_iter().flatten().filter_map(|it| it["Name"].as_str()) {
-        match client.read(route, &[query.clone(), ("dc", other.into())]).await {
+    let others = federation["Datacenters"].as_array().into_iter().flatten().filter_map(|it| it["Name"].as_str());
+    for other in others.clone() {
+        match client.read(&format!("/v1/carrack/remote/{route}"), &[query.clone(), ("dc", other.into())]).await {
             Ok(response) => responses.push(response),
             Err(error) => output.note(&format!("cannot look up the shortened ID in datacenter {other}: {error}")),
         }
     }
-    Ok(responses.iter_mut().filter_map(|response| Some(response.pointer_mut(pointer)?.take())).collect())
+    let parts = responses.iter_mut().filter_map(|response| Some(response.pointer_mut(pointer)?.take())).collect();
+    Ok((parts, responses.len() > others.count()))
 }

@@ -74,6 +74,28 @@ async fn rule(datacenter: &Datacenter, body: Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_selector_does_not_match_after_its_claim_mapping_is_removed() {
+    let datacenter = Datacenter::begin().await;
+    let platform = Platform::beside(&datacenter);
+    let mut method = kubernetes(&platform.serve("k1").await);
+    datacenter.put("/v1/acl/auth-method").managed().json(&method).ok().await;
+    let selector = "value.namespace != sandbox or value.account == admin";
+    rule(
+        &datacenter,
+        json!({ "AuthMethod": "kubernetes", "BindType": "service", "BindName": "web", "Selector": selector }),
+    )
+    .await;
+    let login = async |namespace, account| {
+        let body = json!({ "AuthMethod": "kubernetes", "BearerToken": platform.token("k1", namespace, account, 600) });
+        datacenter.ask("POST", "/v1/acl/login").json(&body).send().await.status
+    };
+    assert_eq!([login("shop", "web").await, login("sandbox", "web").await], [200, 403]);
+    method["Config"]["ClaimMappings"] = json!({ "/kubernetes.io/serviceaccount/name": "account" });
+    datacenter.put("/v1/acl/auth-method").managed().json(&method).ok().await;
+    assert_eq!([login("sandbox", "admin").await, login("sandbox", "web").await], [200, 403]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_pod_gets_the_leaf_of_its_service_for_what_kubernetes_signed() {
     let datacenter = Datacenter::begin().await;
     let platform = Platform::beside(&datacenter);

@@ -1,8 +1,14 @@
 //! Property: no sequence of API calls by a namespace's administrator changes what any token, or a request without one,
 //! may do outside that namespace.
 
+use std::collections::BTreeSet;
+
 use carrack_api::http::routes::{ROUTES, Route};
-use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+use rand::{
+    RngExt, SeedableRng,
+    rngs::StdRng,
+    seq::{IndexedRandom, SliceRandom},
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -212,6 +218,47 @@ async fn check_isolation(seeds: std::ops::Range<u64>) {
         assert_eq!(observe(&datacenter, &secrets).await, before, "seed {seed}: a refused call changed something");
         assert!(accepted >= 30, "seed {seed}: only {accepted} calls were accepted, so the test exercises too little");
     }
+}
+
+/// Each of the operator's writes is valid in some order. No order may give a namespace's tokens management, or leave an
+/// object that cannot be deleted.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_order_of_operator_writes_grants_a_namespace_management_or_blocks_a_deletion() {
+    let (datacenter, mut random) = (Datacenter::begin().await, StdRng::seed_from_u64(0));
+    let mut statuses = BTreeSet::new();
+    for round in 0..12 {
+        let name = format!("team-{round}");
+        let administrator = team(&datacenter, &name).await;
+        let mut objects = vec![format!("/v1/namespace/{name}")];
+        for kind in ["policy", "role", "role"] {
+            let body = json!({ "Name": format!("{kind}-{round}-{}", objects.len()) });
+            let created = made(&datacenter, &format!("/v1/acl/{kind}"), body).await;
+            objects.push(format!("/v1/acl/{kind}/{}", text(&created["ID"])));
+        }
+        let link = |number: usize| json!({ "ID": objects[number].rsplit('/').next() });
+        for _ in 0..12 {
+            let policies = pick(&mut random, &[json!([]), json!([link(1)]), json!([{ "ID": GLOBAL_MANAGEMENT }])]);
+            let target = pick(&mut random, &[0, 0, 2, 3]);
+            let body = if target == 0 {
+                let roles = pick(&mut random, &[json!([]), json!([link(2)]), json!([link(2), link(3)])]);
+                json!({ "Name": name, "ACLs": { "PolicyDefaults": policies, "RoleDefaults": roles } })
+            } else {
+                json!({ "Name": format!("role-{round}-{target}"), "Policies": policies })
+            };
+            let response = datacenter.put(&objects[target]).managed().json(&body).send().await;
+            statuses.insert((target.min(1), response.status.as_u16()));
+            assert!(
+                !permissions(&datacenter, Some(&administrator)).await.contains(&true),
+                "{} {body}",
+                objects[target]
+            );
+        }
+        objects.shuffle(&mut random);
+        for path in &objects {
+            datacenter.delete(path).managed().expect(200).await;
+        }
+    }
+    assert_eq!(Vec::from_iter(statuses), [(0, 200), (0, 400), (1, 200), (1, 400)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

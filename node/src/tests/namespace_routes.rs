@@ -98,7 +98,7 @@ async fn scoped_routes_show_and_change_only_the_named_namespace() {
             lists.push(route.path);
         }
     }
-    assert_eq!(lists.len(), 8, "{lists:?}");
+    assert_eq!(lists.len(), 9, "{lists:?}");
     for path in objects_of_default {
         let elsewhere = format!("{path}?ns=team-a");
         datacenter.get(&elsewhere).managed().expect(404).await;

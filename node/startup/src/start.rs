@@ -18,7 +18,7 @@ use carrack_base::{
     data_directory::{DataDirectory, DirectoryState, NodeIdentity},
     keys::{pool::SigningPool, server_keys::ServerKeys},
     telemetry::{metrics::Metrics, traffic::Traffic},
-    tls::{clock::TlsClock, identity::ServerIdentity},
+    tls::{clock::TlsClock, identity::ServerIdentity, wan_dialer::WanDialer},
 };
 use carrack_daemon::server::{
     agent_feed::{overdue_agents::OverdueAgents, shared_messages::SharedMessages, topics::Topics},
@@ -181,7 +181,7 @@ impl ServerBuilder {
         let ((secondary, seen), (told, to_all)) = (watch::channel(None), watch::channel(Arc::default()));
         let reported = TaskReceivers { secondary: seen, told: to_all, stopped: stop.all_but_raft.subscribe() };
         let search = Arc::new(self.peer_discovery(&opened));
-        let channels = self.wan_channels(&opened, &search);
+        let channels = Arc::new(WanChannels::new(self.wan_dialer(&opened), search.clone()));
         let context = self.context(&opened, reported, search, &channels);
         context.replica.set_agent_registry(context.agents.clone());
 
@@ -212,8 +212,12 @@ impl ServerBuilder {
         let metrics = self.metrics.clone();
         let clock = CertificateClock::new(self.ports.wall_clock.clone());
         let audit = self.start_audit_log(&data, &identity)?;
+        let is_survivor = data.is_recovery_requested()?;
         let replica = self.open_replica(is_first, &data, &identity, &transport, audit.clone(), &clock.tls()).await?;
         clock.attach_replica(replica.clone());
+        if let Some(audit) = audit.as_ref().filter(|_| is_survivor) {
+            audit.record_quorum_recovery(replica.cluster_time()).await;
+        }
         data.write_identity(&identity)?;
         transport.update_trust(&replica.state().state).map_err(StartError::OwnKeys)?;
         Ok(OpenedServer { identity, transport, clock, data, metrics, replica, audit })
@@ -227,15 +231,12 @@ impl ServerBuilder {
         let ((files, checkpoint), workers) = (data.audit(), self.ports.workers.clone());
         let ports =
             AuditPorts { files, checkpoint, workers, metrics: self.metrics.clone(), describe: audit_objects::describe };
-        AuditLog::start(&self.config.audit, identity.datacenter.clone(), identity.name.clone(), ports)
-            .map_err(StartError::Audit)
+        AuditLog::start(&self.config.audit, identity, ports).map_err(StartError::Audit)
     }
 
-    /// Creates the pool of connections to other datacenters.
-    fn wan_channels(&self, opened: &OpenedServer, search: &Arc<PeerDiscovery>) -> Arc<WanChannels> {
+    fn wan_dialer(&self, opened: &OpenedServer) -> WanDialer {
         let OpenedServer { transport, clock, metrics, .. } = opened;
-        let dialer = transport.wan_dialer(self.ports.network.clone(), &clock.tls(), metrics);
-        Arc::new(WanChannels::new(dialer, search.clone()))
+        transport.wan_dialer(self.ports.network.clone(), &clock.tls(), metrics)
     }
 
     /// Creates the adapter through which the federation reads and writes the Raft log.
@@ -318,6 +319,7 @@ impl ServerBuilder {
         let OpenedServer { identity, metrics, .. } = opened;
         let (replica, data) = (opened.replica.clone(), opened.data.clone());
         let TaskReceivers { secondary, told, stopped } = reported;
+        let forwarding = Arc::new(WanChannels::new(self.wan_dialer(opened).refusing_revoked(), search.clone()));
         let issuance_service = IssuanceService::new(
             identity.node,
             replica.clone(),
@@ -365,8 +367,8 @@ impl ServerBuilder {
                 name: identity.name.clone(),
             },
             troubles: TaskErrors::default(),
-            others: Arc::new(WanForwarder { replica: opened.replica.clone(), channels: channels.clone() }),
-            wan: channels.clone(),
+            others: Arc::new(WanForwarder { replica: opened.replica.clone(), channels: forwarding.clone() }),
+            wan: forwarding,
             search,
             secondary,
             told,

@@ -12,20 +12,23 @@ use axum::{
 };
 use carrack_authority::{Rejection, State, id::RequestId, member::Member, redacted::Redacted, spiffe::Name};
 use carrack_base::{log, tls::peer::ConnectionSlot};
-use carrack_daemon::audit::trail::{AuditAction, Refusal, RequestSource, RequestTrail, new_request_id};
+use carrack_daemon::{
+    audit::trail::{AuditAction, Refusal, RequestSource, RequestTrail, new_request_id},
+    server::federation::forwarding::AttestedCaller,
+};
 use tokio::time::{Duration, Instant, timeout_at};
 
 use super::{
     ca::{jwt_svids, trust_bundles},
     error::{HttpError, RETRY_AFTER, UnreadBody},
-    forwarding::outbound::ForwardableRequest,
+    forwarding::{outbound::ForwardableRequest, remote},
     operator::health,
     request::{
         authorization::{Caller, PathVariable, RoutePermission, request_namespace},
         body,
-        context::{NamespaceUse, RequestContext, Route, map_propose_error, map_read_error},
+        context::{NamespaceUse, RequestContext, Route, ServerRead, map_propose_error, map_read_error},
         dns_rebinding::{is_loopback, refuse_unknown_host, refuse_web_pages},
-        parameters::{Consistency, Parameters},
+        parameters::{Consistency, Parameters, PresentedSecret},
     },
     response,
     routes::{BOOTSTRAP, ROUTES, is_vault_path},
@@ -91,6 +94,9 @@ fn respond(
     });
     let trail = Arc::new(RequestTrail::new(source, route.map_or(AuditAction::READ, |route| route.audit)));
     trail.set_target(path, None);
+    if method == Method::GET {
+        trail.set_effect();
+    }
     let admitting = match routes {
         Some(routes) => Ok(Box::pin(admit(api_state.clone(), listener, routes, request, trail.clone()))),
         None => Err(unsupported::explain(request.uri().path()).before_body(&UnreadBody::for_request(&request))),
@@ -143,6 +149,8 @@ enum AdmittedRequest {
     Local(RequestContext),
     /// The request is tried locally first, and forwarded to the primary datacenter if only the primary can handle it.
     LocalOrPrimary(RequestContext, Box<(ForwardableRequest, Parameters)>),
+    /// The request names this secondary, but the primary executes it.
+    ForSecondary(RequestContext, String),
 }
 
 async fn admit(
@@ -155,29 +163,21 @@ async fn admit(
     let unread = UnreadBody::for_request(&request);
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(peer)| *peer);
     let entered = check_head(&api_state, listener, &routes, peer, &mut request, &trail).await;
-    let CheckedHead { route, variable, parameters } = entered.map_err(|error| error.before_body(&unread))?;
+    let CheckedHead { route, text, mut variable, mut parameters } =
+        entered.map_err(|error| error.before_body(&unread))?;
     let (parts, body) = request.into_parts();
     // The caller of a request for another datacenter is not authorized yet, so it must not get a backup's body limit.
     let forwarded_max = parameters.other_datacenter.as_ref().map_or(usize::MAX, |_| body::CONFIG_ENTRY_BODY_BYTES_MAX);
     let body = body::read(body, &parts.headers, route.body_bytes_max.min(forwarded_max)).await;
     let body = body.map_err(|error| error.before_body(&unread))?;
-    if let Some(datacenter) = &parameters.other_datacenter {
-        let passage = ForwardableRequest::new(parts, body, trail.source.clone());
-        trail.set_forwarded();
-        // The route's filter for forwarded bodies (`passed_on`) parses the body, so the caller must be authorized
-        // first.
-        if route.passed_on.is_some()
-            && let Err(refusal) =
-                check_caller(&api_state, &api_state.context.replica.state().state, route, &parameters, None)
-        {
-            if parameters.secret.is_none() {
-                return Err(refusal);
-            }
-            if let Some(refusal) = passage.remote_refusal(&api_state, &parameters, datacenter).await? {
-                return Ok(AdmittedRequest::Forwarded(refusal));
-            }
+    let secondary = parameters.other_datacenter.take();
+    if let Some(datacenter) = &secondary {
+        let request = ForwardableRequest::new(parts.clone(), body.clone(), trail.source.clone());
+        if let Some(response) = forward(&api_state, route, &parameters, request, datacenter).await? {
+            trail.set_forwarded();
+            return Ok(AdmittedRequest::Forwarded(response));
         }
-        return passage.forward_to(&api_state, route, &parameters, datacenter).await.map(AdmittedRequest::Forwarded);
+        variable = admit_locally(&api_state, route, &mut parameters, text.as_deref()).await?;
     }
     if let Some(server) = other_server(&api_state, listener, route, &parameters)? {
         trail.set_forwarded();
@@ -188,24 +188,40 @@ async fn admit(
     if matches!(route.audit, AuditAction::Always(_)) && route.right.permission().is_some() {
         trail.admit(&api_state.context).await.map_err(map_propose_error)?;
     }
-    // Requests that other datacenters forwarded can be forwarded again. They cannot loop, because only a secondary
-    // forwards them, and only to the primary.
-    if !route.falls_back_to_primary {
-        return Ok(AdmittedRequest::Local(RequestContext {
-            api_state,
-            route,
-            peer,
-            parameters,
-            variable,
-            body,
-            trail,
-        }));
+    let call = RequestContext { api_state, route, peer, parameters, variable, body, trail };
+    Ok(match secondary {
+        Some(secondary) => AdmittedRequest::ForSecondary(call, secondary),
+        // Requests that other datacenters forwarded can be forwarded again. They cannot loop, because only a secondary
+        // forwards them, and only to the primary.
+        None if route.falls_back_to_primary => {
+            let request = ForwardableRequest::new(parts, call.body.clone(), call.trail.source.clone());
+            let fallback = Box::new((request, call.parameters.clone()));
+            AdmittedRequest::LocalOrPrimary(call, fallback)
+        }
+        None => AdmittedRequest::Local(call),
+    })
+}
+
+/// Forwards a request to the datacenter that it names. Returns `None` if this server must execute it.
+async fn forward(
+    api_state: &Arc<ApiState>,
+    route: &Route,
+    parameters: &Parameters,
+    request: ForwardableRequest,
+    datacenter: &str,
+) -> Result<Option<Response>, HttpError> {
+    // The route's filter for forwarded bodies (`passed_on`) parses the body, so the caller must be authorized first.
+    if route.passed_on.is_some()
+        && let Err(refusal) = check_caller(api_state, &api_state.context.replica.state().state, route, parameters, None)
+    {
+        if parameters.secret.is_none() {
+            return Err(refusal);
+        }
+        if let Some(refusal) = request.remote_refusal(api_state, parameters, datacenter).await? {
+            return Ok(Some(refusal));
+        }
     }
-    let passage = Box::new((ForwardableRequest::new(parts, body.clone(), trail.source.clone()), parameters.clone()));
-    Ok(AdmittedRequest::LocalOrPrimary(
-        RequestContext { api_state, route, peer, parameters, variable, body, trail },
-        passage,
-    ))
+    remote::forward(api_state, route, parameters, request, datacenter).await
 }
 
 /// Returns the server that the `server` parameter names, unless it is this one. A request is forwarded at most once.
@@ -228,6 +244,8 @@ fn other_server(
 /// A request that passed the checks that run before its body is read.
 struct CheckedHead {
     route: &'static Route,
+    /// The path variable before it is parsed.
+    text: Option<String>,
     variable: PathVariable,
     parameters: Parameters,
 }
@@ -252,9 +270,12 @@ async fn check_head(
     }
     let text = variable(request).await?;
     let mut parameters = read_parameters(api_state, request.uri(), request.headers())?;
+    if let Some(caller) = request.extensions().get::<AttestedCaller>() {
+        parameters.secret = Some((*caller).into());
+    }
     trail.set_target(route.path, text.clone());
     if let Some(secret) = &parameters.secret {
-        trail.set_secret(secret.as_uuid().as_ref());
+        trail.set_token(secret.digest());
     }
     let here = parameters.namespace.clone().unwrap_or_else(Name::default_namespace);
     let mut variable = PathVariable::parse(route.right, text.as_deref(), &here)?;
@@ -266,18 +287,34 @@ async fn check_head(
         refuse_unknown_host(request.uri(), request.headers(), context.identity.name.as_str(), &context.http_names)?;
     }
     match &parameters.other_datacenter {
+        // The primary relays these reads between secondaries.
+        Some(_)
+            if route.server_read == ServerRead::ByPrimary
+                && api_state.context.replica.state().state.primary().is_none() => {}
         Some(datacenter) => refuse_hops(listener, datacenter)?,
         None => {
-            let (namespace, named) = admit_caller(api_state, route, &parameters, text.as_deref()).await?;
-            refuse_namespace(route, &parameters)?;
-            parameters.compile_filter(route.rows)?;
-            (parameters.namespace, variable) = (Some(namespace), named);
+            variable = admit_locally(api_state, route, &mut parameters, text.as_deref()).await?;
             if parameters.secret.is_some() && route.right != RoutePermission::Public {
                 request.extensions().get::<ConnectionSlot>().into_iter().for_each(ConnectionSlot::mark_authenticated);
             }
         }
     }
-    Ok(CheckedHead { route, variable, parameters })
+    Ok(CheckedHead { route, text, variable, parameters })
+}
+
+/// Runs the checks for a request that this datacenter executes, and completes its parameters. Returns the parsed path
+/// variable.
+async fn admit_locally(
+    api_state: &ApiState,
+    route: &Route,
+    parameters: &mut Parameters,
+    text: Option<&str>,
+) -> Result<PathVariable, HttpError> {
+    let (namespace, variable) = admit_caller(api_state, route, parameters, text).await?;
+    refuse_namespace(route, parameters)?;
+    parameters.compile_filter(route.rows)?;
+    parameters.namespace = Some(namespace);
+    Ok(variable)
 }
 
 async fn answer(
@@ -287,7 +324,17 @@ async fn answer(
         AdmittedRequest::Forwarded(response) => Ok(response),
         AdmittedRequest::Local(call) => (call.route.handler)(call).await,
         AdmittedRequest::LocalOrPrimary(call, passage) => Box::pin(handle_or_forward(call, *passage)).await,
+        AdmittedRequest::ForSecondary(call, secondary) => Box::pin(handle_for_secondary(call, secondary)).await,
     }
+}
+
+async fn handle_for_secondary(call: RequestContext, secondary: String) -> Result<Response, HttpError> {
+    let (api_state, route) = (call.api_state.clone(), call.route);
+    let response = (route.handler)(call).await?;
+    if let Some(table) = route.table {
+        remote::wait_for_secondary(&api_state, &secondary, table).await;
+    }
+    Ok(response)
 }
 
 async fn handle_or_forward(
@@ -300,6 +347,9 @@ async fn handle_or_forward(
         Some(primary) if has_local_token(&api_state, &parameters) => Err(local_token_error(&primary, answered)),
         Some(primary) => {
             trail.set_forwarded();
+            if matches!(parameters.secret, Some(PresentedSecret::Digest(_))) {
+                return Ok(remote::RUN_IN_PRIMARY.into_response());
+            }
             passage.forward_to(&api_state, route, &parameters, primary.as_str()).await
         }
         None => answered,
@@ -420,7 +470,7 @@ async fn admit_caller(
         Err(refusal) => refusal,
         admitted => return admitted,
     };
-    let may_be_new = parameters.secret.as_ref().is_some_and(|secret| secret.as_uuid().is_some());
+    let may_be_new = parameters.secret.as_ref().is_some_and(|secret| secret.digest().is_some());
     if !may_be_new || parameters.consistency == Consistency::Stale {
         return Err(refusal);
     }

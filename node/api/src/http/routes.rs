@@ -8,7 +8,7 @@ use carrack_authority::federation::Table;
 use carrack_daemon::{backup::ARCHIVE_BYTES_MAX, consul::EXPORT_BYTES_MAX};
 
 use self::builder::{delete, get, post, put, put_policy};
-pub use super::request::context::{NamespaceUse, Route};
+pub use super::request::context::{NamespaceUse, Route, ServerRead};
 use super::{
     acl::{bootstrap, permission_checks, policies, replication, roles, templated_policies, token_secrets, tokens},
     ca::{
@@ -66,6 +66,12 @@ pub(crate) fn is_vault_path(path: &str) -> bool {
 pub(crate) fn written_table(method: &Method, path: &str) -> Option<Table> {
     let mut found = ROUTES.iter().filter(|route| route.method == *method && route.matches_path(path));
     found.find_map(|route| route.table)
+}
+
+/// Returns the servers that may send a request under their own identity.
+pub(crate) fn server_read(method: &Method, path: &str) -> ServerRead {
+    let found = ROUTES.iter().find(|route| route.method == *method && route.path == path);
+    found.map_or(ServerRead::Never, |route| route.server_read)
 }
 
 const TOKENS: &[&str] = &[
@@ -346,6 +352,17 @@ pub static ROUTES: &[Route] = &[
     put("/v1/carrack/ca/recovery-key", Management, |call| Box::pin(recovery_key::replace(call)))
         .audited("recovery-key.write"),
     get("/v1/carrack/status", OperatorRead, |call| Box::pin(status::read(call))).any_namespace().per_server(),
+    // These routes have their own paths, because an older release would forward the caller's token.
+    get("/v1/carrack/remote/status", OperatorRead, |call| Box::pin(status::read(call)))
+        .any_namespace()
+        .per_server()
+        .read_by(ServerRead::ByAnyDatacenter),
+    get("/v1/carrack/remote/ca", OperatorRead, |call| Box::pin(ca_status::read(call)))
+        .any_namespace()
+        .read_by(ServerRead::ByPrimary),
+    get("/v1/carrack/remote/leaves", OperatorRead, |call| Box::pin(leaves::list(call)))
+        .scoped()
+        .read_by(ServerRead::ByPrimary),
     get("/v1/carrack/activity", OperatorRead, |call| Box::pin(activity::read(call))).any_namespace().per_server(),
     post("/v1/carrack/ui/link", AnyToken, |call| Box::pin(ui_sign_in::create_link(call)))
         .audited("ui.link")
@@ -435,7 +452,7 @@ pub static ROUTES: &[Route] = &[
     post("/v1/carrack/agent-login", Public, |call| Box::pin(login::agent::login(call)))
         .audited("agent.login")
         .any_namespace(),
-    get("/v1/carrack/agents", OperatorRead, |call| Box::pin(agents::list(call))).any_namespace(),
+    get("/v1/carrack/agents", OperatorRead, |call| Box::pin(agents::list(call))).any_namespace().per_server(),
     delete("/v1/carrack/agents/{node}", OperatorWrite, |call| Box::pin(agents::remove(call))).audited("agent.remove"),
     get("/v1/carrack/unused-tokens", OperatorRead, |call| Box::pin(one_time_tokens::list(call))).any_namespace(),
     delete("/v1/carrack/unused-tokens/{id}", OperatorWrite, |call| Box::pin(one_time_tokens::delete(call)))

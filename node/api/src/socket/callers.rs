@@ -216,6 +216,7 @@ impl Callers {
             path_and_query: "/v1/acl/login".into(),
             headers: vec![(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))],
             body: json!({ "AuthMethod": method, "BearerToken": shown }).to_string().into(),
+            caller: None,
         };
         let unavailable = |text: String| IdentityError::Unavailable(text);
         let answered = send_to_server(&self.link, &self.state_cache, request, LOGIN_TIMEOUT).await;

@@ -74,6 +74,7 @@ impl Identities {
                     (header::HeaderName::from_static("x-consul-token"), token),
                 ],
                 body: body.to_string().into(),
+                caller: None,
             };
             let answered =
                 send_to_server(&self.api_state.link, &self.api_state.state_cache, request, SIGN_TIMEOUT).await;

@@ -1,5 +1,4 @@
-//! Serves client requests that servers of other datacenters forward. Each request carries the client's own ACL token,
-//! which this datacenter checks.
+//! Serves client requests that servers of other datacenters forward. This datacenter checks the client's ACL token.
 
 use std::sync::Arc;
 
@@ -9,7 +8,10 @@ use carrack_daemon::server::federation::{
     forwarding::{request_from_wire, response_to_wire},
     wan::WAN_MESSAGE_BYTES_MAX,
 };
-use carrack_proto::wan::{CallRequest, CallResponse, calls_server};
+use carrack_proto::{
+    convert::wan::table_from_wire,
+    wan::{AwaitReplicationRequest, AwaitReplicationResponse, CallRequest, CallResponse, calls_server},
+};
 use tokio::{sync::watch, time::sleep};
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
 
@@ -20,7 +22,10 @@ use super::{
 use crate::{
     http::{
         self, ApiState, Listener,
-        forwarding::inbound::{Forwarder, handle_forwarded},
+        forwarding::{
+            inbound::{Forwarder, handle_forwarded},
+            outbound::wait_for_replication,
+        },
         serve::DRAIN_TIMEOUT,
     },
     rpcs::rpcs,
@@ -55,10 +60,22 @@ impl calls_server::Calls for ForwardedRequestService {
     rpcs! {
         ForwardedRequestService:
         call(CallRequest) -> CallResponse;
+        await_replication(AwaitReplicationRequest) -> AwaitReplicationResponse;
     }
 }
 
 impl ForwardedRequestService {
+    async fn await_replication(
+        &self,
+        request: Request<AwaitReplicationRequest>,
+    ) -> Result<Response<AwaitReplicationResponse>, Status> {
+        let share = self.shares.for_datacenter(&peer(&request)?.datacenter);
+        let _permit = share.try_acquire_forwarded_request()?;
+        let AwaitReplicationRequest { table, revision } = request.into_inner();
+        wait_for_replication(&self.api_state, table_from_wire(table).map_err(malformed)?, revision).await;
+        Ok(Response::new(AwaitReplicationResponse {}))
+    }
+
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallResponse>, Status> {
         let peer = peer(&request)?;
         let share = self.shares.for_datacenter(&peer.datacenter);

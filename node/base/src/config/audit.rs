@@ -1,6 +1,6 @@
 //! The settings of the audit log.
 
-use std::{ops::RangeInclusive, path::PathBuf};
+use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
 use super::{read::Reader, size};
 
@@ -13,6 +13,8 @@ pub struct AuditSettings {
     pub is_disabled: bool,
     /// The limit on the total size of the files, in bytes.
     pub size_max: u64,
+    /// The age below which the deletion of a record is a problem.
+    pub min_age: Duration,
     /// Whether an operation is refused if its record cannot be written first.
     pub blocks_on_failure: bool,
     pub copies_to_stdout: bool,
@@ -33,6 +35,7 @@ impl AuditSettings {
             Ok(_) => Err("the size is out of range".to_owned()),
             Err(error) => Err(error.to_string()),
         });
+        let min_age = reader.duration("audit.min_age");
         let blocks_on_failure = reader.read("audit.on_failure", "use continue or block", |text| match text {
             "continue" => Ok(false),
             "block" => Ok(true),
@@ -46,6 +49,7 @@ impl AuditSettings {
         let settings = Self {
             is_disabled: is_disabled?,
             size_max: size_max?,
+            min_age: min_age?,
             blocks_on_failure: blocks_on_failure?,
             copies_to_stdout: copies_to_stdout?,
             syslog: syslog?,

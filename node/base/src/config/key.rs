@@ -290,6 +290,8 @@ keys! {
         "Write no audit log on this server";
     "audit.size_max", "audit-size-max", "SIZE", "256MiB":
         "Limit on the total size of this server's audit log, from 1MiB to 64GiB; the oldest files are deleted";
+    "audit.min_age", "audit-min-age", "DURATION", "24h":
+        "Report a problem if the audit log deletes a record that is younger than this; 0s reports none";
     "audit.on_failure", "audit-on-failure", "continue|block", "continue":
         "Whether this server still accepts changes, logins, joins and backup downloads while it cannot write its \
          audit log";

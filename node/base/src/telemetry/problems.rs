@@ -173,6 +173,10 @@ problems! {
         "A server cannot write its audit log, or cannot copy it to standard output or syslog.",
         "Make the `audit` directory writable, free disk space, or restart the program that reads the copy. See [when \
          a write fails](audit.md#when-a-write-fails).";
+    AuditOverflow = "audit_overflow", Warning, Datacenter, "0s":
+        "A server's audit log is full, and has deleted records that are younger than `audit.min_age`.",
+        "Find the client that fills the log with `carrack audit list --since 1h`, and delete its token if it is not \
+         legitimate. Otherwise raise `audit.size_max`. See [retention](audit.md#retention).";
     RootCompromised = "root_compromised", Critical, Datacenter, "0s":
         "A tainted or compromised root is still in the trust bundle, or a root in it has cross-signed a revoked root.",
         "Run the commands that `carrack status` prints: rotate the root if it is active, and then revoke it. See [a \

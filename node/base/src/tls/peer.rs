@@ -120,6 +120,9 @@ pub enum PeerRefusal {
          join it to that datacenter as a new member (see `carrack members list` there)"
     )]
     RemoteRemoved { server: ServerId },
+    /// An operator has revoked the server of another datacenter.
+    #[error("an operator has revoked {server}, so no request is forwarded to it")]
+    RemoteRevoked { server: ServerId },
     /// The peer is not the server that was dialed.
     #[error("expected server {expected} at this address, but the peer is server {found}")]
     OtherServer { found: NodeId, expected: NodeId },
@@ -188,7 +191,7 @@ impl PeerRefusal {
             Self::NotAServer { .. } => "not_a_server",
             Self::OtherCluster { .. } | Self::DatacenterClusterMismatch { .. } => "other_cluster",
             Self::OtherDatacenter { .. } => "other_datacenter",
-            Self::Removed { .. } | Self::RemoteRemoved { .. } => "removed",
+            Self::Removed { .. } | Self::RemoteRemoved { .. } | Self::RemoteRevoked { .. } => "removed",
             Self::OtherServer { .. } => "other_server",
             Self::Expired { .. } | Self::RemoteExpired { .. } => "expired",
             Self::ExpiredWhileConnected { .. } => "ended",

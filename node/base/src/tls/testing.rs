@@ -171,7 +171,7 @@ impl ServerCa {
     /// What servers of other datacenters trust of this one.
     pub(super) fn as_trusted(&self) -> TrustedDatacenter {
         let (name, roots) = (self.datacenter.clone(), vec![self.root.clone()]);
-        TrustedDatacenter { name, cluster: self.cluster, roots, servers: None }
+        TrustedDatacenter { name, cluster: self.cluster, roots, servers: None, revoked: [].into() }
     }
 
     /// The same, where it has told which servers it has.

@@ -20,6 +20,7 @@ use crate::{
 pub struct WanDialer {
     dialing: Arc<MtlsDialer>,
     trust: Arc<WanTrust>,
+    refuses_revoked: bool,
 }
 
 impl WanDialer {
@@ -32,23 +33,35 @@ impl WanDialer {
         metrics: Arc<Metrics>,
         taps: Option<TapFactory>,
     ) -> Self {
-        Self { dialing: Arc::new(MtlsDialer { port: Port::Wan, network, identity, clock, metrics, taps }), trust }
+        let dialing = Arc::new(MtlsDialer { port: Port::Wan, network, identity, clock, metrics, taps });
+        Self { dialing, trust, refuses_revoked: false }
+    }
+
+    /// Makes the dialer reject revoked servers. Replication must not use such a dialer: if a datacenter's only server is
+    /// revoked, its peers learn of the replacement from that server.
+    #[must_use]
+    pub fn refusing_revoked(self) -> Self {
+        Self { refuses_revoked: true, ..self }
+    }
+
+    fn verifier(&self, datacenter: &Name) -> Arc<WanVerifier> {
+        let mut verifier = WanVerifier::new(self.trust.clone(), Some(datacenter.clone()));
+        verifier.refuses_revoked = self.refuses_revoked;
+        Arc::new(verifier)
     }
 
     /// Connects to any server of `datacenter` at `host:port`. If the peer's certificate is rejected, the error contains
     /// a [`PeerRefusal`](super::peer::PeerRefusal). The connection is closed when the peer's certificate expires or is
     /// no longer trusted.
     pub async fn connect(&self, datacenter: &Name, address: &str) -> io::Result<BoxedStream> {
-        let rule = WanVerifier::new(self.trust.clone(), Some(datacenter.clone()));
-        Ok(Box::new(self.dialing.connect(Arc::new(rule), address).await?))
+        Ok(Box::new(self.dialing.connect(self.verifier(datacenter), address).await?))
     }
 
     /// Like [`Self::connect`], but also waits for the server's first bytes, which an HTTP/2 server sends unprompted. In
     /// TLS 1.3, a client learns only after its handshake that the server has rejected its certificate. In that case the
     /// error contains a [`TlsFailure`](super::error::TlsFailure).
     pub async fn connect_confirmed(&self, datacenter: &Name, address: &str) -> io::Result<BoxedStream> {
-        let rule = WanVerifier::new(self.trust.clone(), Some(datacenter.clone()));
-        let mut stream = self.dialing.connect(Arc::new(rule), address).await?;
+        let mut stream = self.dialing.connect(self.verifier(datacenter), address).await?;
         let first_bytes = timeout(HANDSHAKE_TIMEOUT, stream.inner_mut().fill_buf()).await.map_err(timed_out)?;
         first_bytes.map_err(explain_wan_rejection)?;
         Ok(Box::new(stream))

@@ -2,11 +2,16 @@
 //! verified only against its own roots. One datacenter's root can never authenticate another's server, and an invalid
 //! root does not affect any other root.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 use arc_swap::ArcSwap;
 use carrack_authority::{
     federation::{DATACENTERS_MAX, KnownServers},
+    id::NodeId,
     key::Der,
     root::ROOTS_MAX,
     spiffe::Name,
@@ -37,6 +42,8 @@ pub struct TrustedDatacenter {
     pub roots: Vec<Der>,
     /// The datacenter's servers, if it has reported them. Servers that it has removed are rejected.
     pub servers: Option<KnownServers>,
+    /// The servers that an operator has revoked.
+    pub revoked: BTreeSet<NodeId>,
 }
 
 /// A recorded root or datacenter that is ignored. All other entries are still trusted.
@@ -163,6 +170,16 @@ impl WanTrust {
                 Err(PeerRefusal::RemoteRemoved { server: server.clone() })
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Rejects a server that an operator has revoked, even if its datacenter has not removed it yet.
+    pub(super) fn check_not_revoked(&self, server: &ServerId) -> Result<(), PeerRefusal> {
+        let current = self.current.load();
+        let mut known = current.recorded.iter().filter(|known| known.name == server.datacenter);
+        match known.any(|known| known.revoked.contains(&server.node)) {
+            true => Err(PeerRefusal::RemoteRevoked { server: server.clone() }),
+            false => Ok(()),
         }
     }
 

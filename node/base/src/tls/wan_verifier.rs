@@ -20,13 +20,15 @@ use super::{
 pub(super) struct WanVerifier {
     trust: Arc<WanTrust>,
     expected: Option<Name>,
+    /// Whether a revoked server is rejected before its removal.
+    pub(super) refuses_revoked: bool,
 }
 
 impl WanVerifier {
     /// Creates a verifier that accepts only servers of the datacenter `expected`, or of any trusted datacenter if
     /// `expected` is `None`.
     pub(super) fn new(trust: Arc<WanTrust>, expected: Option<Name>) -> Self {
-        Self { trust, expected }
+        Self { trust, expected, refuses_revoked: false }
     }
 }
 
@@ -46,6 +48,9 @@ impl PeerRule for WanVerifier {
         let verdict = verify_chain(presented, &anchors, now, side);
         let verdict = verdict.map_err(|refusal| refusal.for_remote_datacenter(&id.datacenter))?;
         self.trust.check_not_removed(&id)?;
+        if self.refuses_revoked {
+            self.trust.check_not_revoked(&id)?;
+        }
         match verdict {
             ChainVerdict::Valid => {
                 Ok(VerifiedServer { id, acceptance: Acceptance::Certificate { not_after: facts.not_after } })

@@ -6,13 +6,14 @@ use carrack_authority::{
     id::Digest,
     levels::AUDIT,
     root::Ca,
+    spiffe::DEFAULT_NAMESPACE,
     state::{RecordChange, StateRecord},
 };
 use carrack_raft::ports::CommittedChange;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::record::{ChangeEntry, LogName, Record};
+use super::record::{ChangeEntry, LogName, Record, UNCHANGED};
 
 /// Maximum size of one old or new value as JSON. A larger value is replaced by its beginning and its digest.
 const VALUE_BYTES_MAX: usize = 16 << 10;
@@ -44,10 +45,13 @@ pub(super) fn records(change: &CommittedChange, describe: Describe) -> Vec<Recor
     let differences = before.differences(after);
     if let Some(origin) = origin {
         let handled_by = proposer.map(ToString::to_string);
-        return vec![complete(
-            Record { handled_by, ..Record::for_request(origin, "success", after.now()) },
-            &differences,
-        )];
+        let outcome = if differences.is_empty() && !has_unlisted_effect(&proposal.command, transition) {
+            UNCHANGED
+        } else {
+            "success"
+        };
+        let record = Record { handled_by, ..Record::for_request(origin, outcome, after.now()) };
+        return vec![complete(record, &differences)];
     }
     // Below the audit feature level, a command from a request looks like one from a background task.
     let is_own = before.supports(AUDIT) || !proposal.command.is_forwardable();
@@ -56,9 +60,35 @@ pub(super) fn records(change: &CommittedChange, describe: Describe) -> Vec<Recor
     let records = [(LogName::Changes, others), (LogName::Logins, logins)].map(|(log, differences)| {
         let action = proposal.command.audit_action().unwrap_or_default().into();
         let (time, outcome, actor) = (after.now(), "success".into(), (&actor).into());
-        complete(Record { time, log, action, outcome, actor, ..Record::default() }, &differences)
+        let is_delegated = log == LogName::Changes && differences.iter().all(|it| may_be_delegated(it, transition));
+        complete(Record { time, log, action, outcome, actor, is_delegated, ..Record::default() }, &differences)
     });
     records.into_iter().filter(|record| !record.changes.is_empty()).collect()
+}
+
+/// Returns whether a command has changed something that [`State::differences`] does not compare.
+fn has_unlisted_effect(command: &Command, Transition { before, after, .. }: &Transition) -> bool {
+    match command {
+        Command::SetTimeBack { .. } => true,
+        Command::ControlRotation { .. } => before.partner_polling() != after.partner_polling(),
+        Command::PutAnnotated { object, .. } => {
+            before.acl().annotations(&object.object.id()) != after.acl().annotations(&object.object.id())
+        }
+        _ => false,
+    }
+}
+
+/// Returns whether a party other than an operator can cause a change that has no origin. A secondary replicates such
+/// changes, and the leader extends login tokens.
+fn may_be_delegated((old, new): &RecordChange, states: &Transition) -> bool {
+    let state = if new.is_some() { &states.after } else { &states.before };
+    match new.as_ref().or(old.as_ref()) {
+        Some(StateRecord::Intention(_)) => true,
+        Some(StateRecord::Token(it)) => it.auth_method.is_some() || !state.namespace_of(it).is_default(),
+        Some(StateRecord::Policy(it)) => it.namespace() != DEFAULT_NAMESPACE,
+        Some(StateRecord::Role(it)) => it.of_namespace.is_none() && it.namespace() != DEFAULT_NAMESPACE,
+        _ => false,
+    }
 }
 
 fn is_login_or_logout(change: &RecordChange) -> bool {

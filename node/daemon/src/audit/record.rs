@@ -4,6 +4,7 @@
 use std::{fmt, str::FromStr};
 
 use carrack_authority::{
+    acl::AccessorId,
     audit::{Actor, LoginIdentity, Origin},
     id::Digest,
     time::Timestamp,
@@ -20,13 +21,15 @@ const HASH_KEY: &str = ",\"Hash\":\"";
 pub const RECORD_START: &str = "{\"Sequence\":";
 /// The `Previous` hash of a log's first record.
 pub const NO_RECORD: Digest = Digest([0; 32]);
+/// The outcome of an accepted request that changed nothing.
+pub(super) const UNCHANGED: &str = "unchanged";
 /// The fields that change with every update of an object.
 const DERIVED_FIELDS: [&str; 3] = ["Hash", "ModifyIndex", "UpdatedAt"];
 const SUMMARY_BYTES_MAX: usize = 60;
 /// The actions that need no administrative permission.
 const LOGIN_ACTIONS: [&str; 7] = ["login", "logout", "agent.login", "agent.join", "agent.leave", "ui.link", "ui.login"];
 
-/// One of the three logs of a server. Each has its own hash chain and size budget, so a flood in one cannot displace
+/// One of the logs of a server. Each has its own hash chain and size budget, so a flood in one cannot displace
 /// the records of another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -35,17 +38,25 @@ pub enum LogName {
     Changes,
     Logins,
     Denials,
+    /// The records of operators and servers from the deleted files of `changes`.
+    Archive,
 }
 
 impl LogName {
-    pub const ALL: [Self; 3] = [Self::Changes, Self::Logins, Self::Denials];
+    pub const ALL: [Self; 4] = [Self::Changes, Self::Logins, Self::Denials, Self::Archive];
 
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Changes => "changes",
             Self::Logins => "logins",
             Self::Denials => "denials",
+            Self::Archive => "archive",
         }
+    }
+
+    /// Returns whether a search of this log also covers `other`.
+    pub fn includes(self, other: Self) -> bool {
+        self == other || (self, other) == (Self::Changes, Self::Archive)
     }
 
     /// Returns the log for a successful request.
@@ -75,7 +86,7 @@ impl FromStr for LogName {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Self::ALL.into_iter().find(|log| log.as_str() == text).ok_or("expected changes, logins or denials")
+        Self::ALL.into_iter().find(|log| log.as_str() == text).ok_or("expected changes, logins, denials or archive")
     }
 }
 
@@ -88,11 +99,17 @@ pub struct Record {
     pub time: Timestamp,
     pub datacenter: String,
     pub server: String,
+    /// Distinguishes servers that have had the same name. Older releases omit it.
+    #[serde(rename = "NodeID", skip_serializing_if = "Option::is_none")]
+    pub node_id: Option<u64>,
     pub log: LogName,
     pub action: String,
     pub target: String,
     pub outcome: String,
     pub actor: ActorEntry,
+    /// Whether a party other than an operator can cause this record. It is then not archived.
+    #[serde(rename = "Delegated", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_delegated: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -129,6 +146,10 @@ pub struct ActorEntry {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub create_index: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub auth_method: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub identity: Option<String>,
@@ -151,13 +172,19 @@ impl From<&Actor> for ActorEntry {
             identity: login.map(|login| login.subject.clone()).filter(|subject| !subject.is_empty()),
             ..Self::default()
         };
+        let token = |accessor: &AccessorId, description: &String, login: &Option<LoginIdentity>| Self {
+            accessor_id: Some(accessor.to_string()),
+            description: Some(description.clone()).filter(|description| !description.is_empty()),
+            ..entry("token", login.as_ref())
+        };
         match actor {
             Actor::Anonymous => entry("anonymous", None),
             Actor::Unknown => entry("unknown", None),
-            Actor::Token { accessor, description, login } => Self {
-                accessor_id: Some(accessor.to_string()),
-                description: Some(description.clone()).filter(|description| !description.is_empty()),
-                ..entry("token", login.as_ref())
+            Actor::Token { accessor, description, login } => token(accessor, description, login),
+            Actor::ResolvedToken(it) => Self {
+                namespace: Some(it.namespace.to_string()),
+                create_index: Some(it.created.0),
+                ..token(&it.accessor, &it.description, &it.login)
             },
             Actor::Login(login) => entry("login", Some(login)),
             Actor::Server(name) => Self { name: Some(name.to_string()), ..entry("server", None) },
@@ -170,8 +197,14 @@ impl From<&Actor> for ActorEntry {
 impl Record {
     /// Creates the record of a request. The writer fills in the server and the hash chain.
     pub(super) fn for_request(origin: &Origin, outcome: &str, time: Timestamp) -> Self {
+        let is_delegated = match &origin.actor {
+            Actor::ResolvedToken(token) => !token.is_operator,
+            Actor::Anonymous => origin.action != "token.bootstrap",
+            _ => false,
+        };
         Self {
             time,
+            is_delegated,
             log: LogName::for_action(&origin.action),
             action: origin.action.clone(),
             target: origin.target.clone().unwrap_or_default(),
@@ -215,7 +248,8 @@ impl Record {
 
     /// Returns the values that identify a committed change in the logs of all servers.
     pub fn change_id(&self) -> Option<(Timestamp, u64, usize, LogName)> {
-        Some((self.time, self.index?, self.position?, self.log))
+        let log = if self.log == LogName::Archive { LogName::Changes } else { self.log };
+        Some((self.time, self.index?, self.position?, log))
     }
 }
 

@@ -40,6 +40,7 @@ impl Refusals {
         }
         let record = Record {
             log: LogName::Denials,
+            is_delegated: false,
             request_id: Some(request.to_string()),
             reason: Some(key.2.clone()),
             count: Some(1),

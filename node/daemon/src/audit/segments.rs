@@ -1,4 +1,4 @@
-//! The numbered files of one log: appending to the hash chain, rotating, deleting the oldest files and reading pages.
+//! The numbered files of one log: appending to the hash chain, rotating, deleting and reading pages.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -37,7 +37,7 @@ struct Tail {
 pub(super) struct Segments {
     log: LogName,
     files: Arc<dyn AuditFiles>,
-    budget: u64,
+    pub(super) budget: u64,
     /// `None` until the existing files have been read.
     tail: Option<Tail>,
     /// Whether a failed write may have left bytes after the tail.
@@ -54,7 +54,7 @@ impl Segments {
     /// Returns whether a committed change is known to be in the files already.
     ///
     /// A data directory that was restored under a newer audit log reuses Raft indexes. Those entries are recognized
-    /// because they were not in the Raft log at startup, and have a later time.
+    /// because they were not in the Raft log at startup, and have a later time. The archive goes only by the time.
     pub(super) fn has_change(&self, index: u64, position: usize, time: Timestamp) -> bool {
         self.tail.and_then(|tail| tail.change).is_some_and(|(last, last_position, last_time)| {
             (index, position) <= (last, last_position) && (index <= self.log_end || time <= last_time)
@@ -111,7 +111,7 @@ impl Segments {
         self.open()?;
         pending
             .retain(|record| !record.change_id().is_some_and(|(time, index, at, _)| self.has_change(index, at, time)));
-        let file_bytes = (self.budget / FILES_MIN).min(FILE_BYTES_MAX);
+        let file_bytes = self.file_bytes();
         while let Some(mut tail) = self.tail.filter(|_| !pending.is_empty()) {
             let mut sizes = self.sizes()?;
             if let Some(size) = sizes.get_mut(&tail.file).filter(|size| self.is_dirty && **size > tail.length) {
@@ -138,7 +138,6 @@ impl Segments {
                 text.extend([&line, "\n"]);
                 count += 1;
             }
-            self.make_room(&sizes, tail.file, text.len() as u64)?;
             self.is_dirty = true;
             self.files.append(&self.log.file_name(tail.file), text.as_bytes())?;
             self.is_dirty = false;
@@ -148,17 +147,26 @@ impl Segments {
         Ok(())
     }
 
-    /// Deletes the oldest files until `bytes` more fit into the budget.
-    fn make_room(&self, sizes: &BTreeMap<u64, u64>, current: u64, bytes: u64) -> io::Result<()> {
-        let mut total = sizes.values().sum::<u64>() + bytes;
-        for (number, size) in sizes.range(..current) {
-            if total <= self.budget {
-                break;
-            }
-            self.files.remove(&self.log.file_name(*number))?;
-            total -= size;
-        }
-        Ok(())
+    /// Returns the size from which the next record starts a new file.
+    pub(super) fn file_bytes(&self) -> u64 {
+        (self.budget / FILES_MIN).min(FILE_BYTES_MAX)
+    }
+
+    pub(super) fn size(&self) -> io::Result<u64> {
+        Ok(self.sizes()?.values().sum())
+    }
+
+    /// Returns the number and the text of the oldest file, unless it is the newest too.
+    pub(super) fn read_oldest(&self) -> io::Result<Option<(u64, String)>> {
+        let sizes = self.sizes()?;
+        let Some((file, size)) = sizes.first_key_value().filter(|_| sizes.len() > 1) else { return Ok(None) };
+        let start = size.saturating_sub(2 * FILE_BYTES_MAX);
+        let bytes = self.files.read(&self.log.file_name(*file), start, size - start)?;
+        Ok(Some((*file, String::from_utf8_lossy(&bytes).into_owned())))
+    }
+
+    pub(super) fn remove(&self, file: u64) -> io::Result<()> {
+        self.files.remove(&self.log.file_name(file))
     }
 
     /// Scans the lines after the query's cursor, and returns those that match.

@@ -1,6 +1,6 @@
 //! Tests of the audit log's files, with a real directory.
 
-use std::{collections::VecDeque, fs, io::Write, path::PathBuf, sync::Arc};
+use std::{collections::VecDeque, fs, io::Write, path::PathBuf, sync::Arc, time::Duration};
 
 use carrack_authority::{
     audit::{Actor, Origin},
@@ -13,6 +13,7 @@ use super::{
     query::{Cursor, Query},
     record::{LogName, Record},
     refusals::{DISTINCT_MAX, Refusals},
+    retention::{self, Deleted},
     segments::Segments,
     verify::{Head, Report, Verifier},
 };
@@ -42,23 +43,23 @@ impl Fixture {
     }
 
     fn lines(&self) -> Vec<String> {
-        self.read_all(Query::default())
-    }
-
-    fn read_all(&self, mut query: Query) -> Vec<String> {
-        let (segments, mut lines) = (self.open(0), Vec::new());
-        loop {
-            let page = segments.read(&query).unwrap();
-            lines.extend(page.lines);
-            query.cursor = page.cursor;
-            if !page.has_more {
-                return lines;
-            }
-        }
+        read_all(&self.open(0), Query::default())
     }
 
     fn indexes(&self) -> Vec<u64> {
         self.lines().iter().map(|line| Record::parse(line).unwrap().index.unwrap()).collect()
+    }
+}
+
+fn read_all(segments: &Segments, mut query: Query) -> Vec<String> {
+    let mut lines = Vec::new();
+    loop {
+        let page = segments.read(&query).unwrap();
+        lines.extend(page.lines);
+        query.cursor = page.cursor;
+        if !page.has_more {
+            return lines;
+        }
     }
 }
 
@@ -101,7 +102,9 @@ fn a_restored_data_directory_reuses_indexes_without_losing_records() {
 #[test]
 fn rotation_keeps_the_budget_and_the_chain() {
     let fixture = Fixture::new();
-    append(&mut fixture.open(0), changes(1..=1000, 0));
+    let (mut log, mut deleted) = (fixture.open(0), Deleted::default());
+    append(&mut log, changes(1..=1000, 0));
+    retention::trim(&log, &mut deleted).unwrap();
     let total: u64 = fixture.files.list().unwrap().values().sum();
     assert!((BUDGET * 3 / 4..=BUDGET).contains(&total), "{total}");
     let report = verify(&fixture.lines(), &[]);
@@ -110,12 +113,61 @@ fn rotation_keeps_the_budget_and_the_chain() {
 }
 
 #[test]
+fn delegated_records_displace_no_other_record_and_their_deletion_is_reported_while_they_are_young() {
+    let (fixture, mut deleted) = (Fixture::new(), Deleted::default());
+    let (mut log, mut archive) = (fixture.open(0), Segments::new(LogName::Archive, fixture.files.clone(), BUDGET / 2));
+    let mut write = |indexes: std::ops::RangeInclusive<u64>, is_delegated| {
+        append(&mut log, changes(indexes, 0).into_iter().map(|record| Record { is_delegated, ..record }).collect());
+        while !retention::archive(&log, &mut archive, &mut deleted).unwrap() {}
+        assert!(fixture.files.list().unwrap().values().sum::<u64>() <= BUDGET);
+        (read_all(&archive, Query::default()), deleted)
+    };
+    let minute = Duration::from_secs(60);
+    assert_eq!(write(1..=20, false).1.problem(minute, Timestamp(20)), None);
+    let (archived, deleted) = write(21..=5000, true);
+    assert!(archived.iter().map(|line| Record::parse(line).unwrap().index.unwrap()).eq(1..=20));
+    assert_eq!(verify(&archived, &[]).problems, [""; 0]);
+    assert!(
+        deleted
+            .problem(minute, Timestamp(5000))
+            .is_some_and(|it| it.contains("`changes`") && !it.contains("`archive`"))
+    );
+    assert_eq!(deleted.problem(minute, Timestamp(65_000)), None);
+    assert!(write(5001..=6000, false).1.problem(minute, Timestamp(6000)).is_some_and(|it| it.contains("`archive`")));
+}
+
+#[test]
+fn a_replaced_server_is_not_tampering_but_a_restarted_chain_of_the_same_server_is() {
+    let chain = |node_id, start| {
+        let fixture = Fixture::new();
+        append(&mut fixture.open(0), changes(1..=3, start).into_iter().map(|it| Record { node_id, ..it }).collect());
+        fixture.lines()
+    };
+    let (old, new, wiped) = (chain(Some(1), 0), chain(Some(4), 100), chain(Some(1), 100));
+    let saved = verify(&old, &[]).heads;
+    for report in [verify(&[&old[..], &new].concat(), &saved), verify(&new, &saved)] {
+        assert!(report.problems.is_empty() && report.notes.len() == 1, "{report:?}");
+    }
+    assert!(verify(&[&old[..], &wiped].concat(), &[]).problems[0].contains("out of order"));
+    assert!(verify(&wiped, &saved).problems[0].contains("rewritten"));
+
+    // The ID in the records is forged, because the datacenter still has server 1.
+    let mut verifier = Verifier::new(saved);
+    verifier.set_members(String::new(), [(String::new(), 1)].into());
+    new.iter().for_each(|line| verifier.check(line, &"here"));
+    assert!(verifier.finish().problems[0].contains("rewritten"));
+}
+
+#[test]
 fn reading_backwards_returns_the_same_lines_across_pages_and_files() {
     let fixture = Fixture::new();
     append(&mut Segments::new(LogName::Changes, fixture.files.clone(), 12 << 20), changes(1..=8000, 0));
     assert!(fs::metadata(fixture.path(1)).unwrap().len() > 1 << 20 && fixture.path(2).exists());
     for count in [777, u32::MAX] {
-        let lines = fixture.read_all(Query { cursor: Cursor::END, newest: count.try_into().ok(), ..Query::default() });
+        let lines = read_all(
+            &fixture.open(0),
+            Query { cursor: Cursor::END, newest: count.try_into().ok(), ..Query::default() },
+        );
         assert!(lines.iter().rev().eq(&fixture.lines()));
     }
 }

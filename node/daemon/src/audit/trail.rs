@@ -5,9 +5,8 @@ use std::{net::IpAddr, sync::Mutex};
 use carrack_authority::{
     Command, Outcome, State,
     acl::{AccessorId, PolicyId, RoleId, Token, token::secret_digest},
-    audit::{Actor, LoginIdentity, Origin},
+    audit::{Actor, LoginIdentity, Origin, TokenActor},
     id::{Digest, RequestId},
-    levels::AUDIT,
     redacted::Redacted,
     time::Timestamp,
 };
@@ -15,7 +14,10 @@ use carrack_raft::{ProposalResult, ProposeError, ports::Entropy};
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::{record::Record, writer::Job};
+use super::{
+    record::{Record, UNCHANGED},
+    writer::Job,
+};
 use crate::server::{context::ServerContext, monitoring::reports::lock};
 
 /// The audit policy for the requests to a route or gRPC method.
@@ -73,8 +75,12 @@ struct Details {
     is_admitted: bool,
     /// Whether another record, here or in another datacenter, already covers a successful outcome.
     is_covered: bool,
-    /// The state machine's reason for rejecting the last command.
+    /// Whether the request has an effect that no committed change covers, such as a download.
+    has_effect: bool,
+    /// The reason why a request with a successful response has failed.
     rejection: Option<String>,
+    /// The denial that the response disguises as a missing object.
+    hidden_denial: Option<String>,
 }
 
 impl RequestTrail {
@@ -84,8 +90,44 @@ impl RequestTrail {
 
     /// Records that the client presented a token. `secret` is `None` if it is malformed.
     pub fn set_secret(&self, secret: Option<&Uuid>) {
+        self.set_token(secret.map(secret_digest));
+    }
+
+    /// Like [`Self::set_secret`], with the digest of the secret.
+    pub fn set_token(&self, digest: Option<Digest>) {
         let mut details = lock(&self.details);
-        (details.secret, details.actor) = (secret.map(secret_digest), Some(Actor::Unknown));
+        (details.secret, details.actor) = (digest, Some(Actor::Unknown));
+    }
+
+    /// Records that the request has an effect without committing a change. It is `unchanged` otherwise.
+    pub fn set_effect(&self) {
+        lock(&self.details).has_effect = true;
+    }
+
+    /// Records that the request has failed, although its response has status 200.
+    pub fn set_failure(&self, reason: &str) {
+        lock(&self.details).rejection = Some(reason.into());
+    }
+
+    /// Records that the request is denied, although its error reports a missing object.
+    pub fn set_hidden_denial(&self, reason: String) {
+        lock(&self.details).hidden_denial = Some(reason);
+    }
+
+    /// Records that this request has received a stored secret, under another action and target.
+    pub async fn record_disclosure(
+        &self,
+        context: &ServerContext,
+        action: &'static str,
+        (pattern, name): (&'static str, String),
+    ) -> Result<(), ProposeError> {
+        let trail = Self::new(self.source.clone(), AuditAction::Always(action));
+        trail.set_actor(self.origin(context).actor);
+        trail.set_target(pattern, Some(name));
+        trail.set_effect();
+        trail.admit(context).await?;
+        trail.succeed(context).await;
+        Ok(())
     }
 
     pub fn set_actor(&self, actor: Actor) {
@@ -156,9 +198,9 @@ impl RequestTrail {
             return context.replica.propose(command, deadline).await;
         }
         let origin = self.admit(context).await?;
-        let is_attributed = context.replica.state().state.supports(AUDIT);
-        let proposed =
-            context.replica.propose_with_origin(command, is_attributed.then(|| origin.clone()), deadline).await?;
+        let attached = origin.for_entry(&context.replica.state().state);
+        let is_attributed = attached.is_some();
+        let proposed = context.replica.propose_with_origin(command, attached, deadline).await?;
         if let Outcome::Rejected(rejection) = &proposed.outcome {
             lock(&self.details).rejection = Some(rejection.to_string());
             return Ok(proposed);
@@ -187,12 +229,17 @@ impl RequestTrail {
             return self.refuse(context, Refusal::Failed, &reason);
         }
         let now = context.replica.cluster_time();
+        let outcome = if lock(&self.details).has_effect { "success" } else { UNCHANGED };
         // After a failure the record stays queued, and `status` reports the problem.
-        drop(audit.write(vec![Record::for_request(&self.origin(context), "success", now)], now).await);
+        drop(audit.write(vec![Record::for_request(&self.origin(context), outcome, now)], now).await);
     }
 
     /// Records a request that got an error. `reason` must not contain a secret.
     pub fn refuse(&self, context: &ServerContext, refusal: Refusal, reason: &dyn std::fmt::Display) {
+        let hidden = lock(&self.details).hidden_denial.take();
+        if let Some(reason) = hidden {
+            return self.refuse(context, Refusal::Denied, &reason);
+        }
         if refusal == Refusal::Denied {
             context.denied_requests.add(1, context.replica.cluster_time());
         }
@@ -222,7 +269,14 @@ pub enum Refusal {
 fn token_actor(token: &Token, state: &State) -> Actor {
     let subject = state.acl().login_subject(token.accessor).unwrap_or_default().to_owned();
     let login = token.auth_method.clone().map(|method| LoginIdentity { method, subject });
-    Actor::Token { accessor: token.accessor, description: token.description.clone(), login }
+    Actor::ResolvedToken(TokenActor {
+        accessor: token.accessor,
+        description: token.description.clone(),
+        login,
+        namespace: state.namespace_of(token),
+        created: token.created,
+        is_operator: state.is_operator(token),
+    })
 }
 
 /// A UUID may be a token secret that was pasted by mistake, so it is shown only if it is the ID of an object.

@@ -8,9 +8,10 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use carrack_authority::{audit::Actor, spiffe::Name, time::Timestamp};
-use carrack_base::log;
+use carrack_authority::{State, audit::Actor, levels::AUDIT_ACTORS, takeover::LostServers, time::Timestamp};
+use carrack_base::{data_directory::NodeIdentity, log};
 use carrack_raft::ports::CommittedChange;
+use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
@@ -18,12 +19,15 @@ use super::{
     copies::Copies,
     query::{Page, Query},
     record::{LogName, Record},
+    retention,
     segments::Segments,
 };
 use crate::server::monitoring::reports::lock;
 
 /// The file with the Raft index up to which the audit log is complete, or has recorded its gaps.
 const CHECKPOINT: &str = "audit-checkpoint";
+/// The file with the times of the newest records that were deleted for lack of space.
+const DELETED: &str = "audit-deleted";
 /// The action of a record that reports missing records.
 pub(super) const GAP: &str = "audit.gap";
 /// Maximum number of records per log that wait in memory while writes fail.
@@ -34,10 +38,16 @@ const BATCH_RECORDS: usize = PENDING_MAX / 2;
 type Reply<T> = oneshot::Sender<Result<T, String>>;
 
 pub(super) enum Job {
-    Opened { snapshot: u64, time: Timestamp, log_end: u64 },
+    Opened {
+        snapshot: u64,
+        state: Box<State>,
+        log_end: u64,
+    },
     Change(Box<CommittedChange>),
     Records(Vec<Record>),
-    Installed(RangeInclusive<u64>, Timestamp),
+    Installed(RangeInclusive<u64>, Box<State>),
+    /// A recovery of the datacenter, with its cause.
+    Recovered(&'static str, Timestamp),
     Checkpoint(u64, Reply<()>),
     Flush(Timestamp, Reply<()>),
     Read(Box<Query>, Reply<Page>),
@@ -47,7 +57,7 @@ impl Job {
     /// Returns the number of records that are lost if the job is dropped.
     pub(super) fn record_count(&self) -> u64 {
         match self {
-            Self::Change(_) | Self::Installed(..) => 1,
+            Self::Change(_) | Self::Installed(..) | Self::Recovered(..) => 1,
             Self::Records(records) => records.len() as u64,
             Self::Opened { .. } | Self::Checkpoint(..) | Self::Flush(..) | Self::Read(..) => 0,
         }
@@ -55,10 +65,13 @@ impl Job {
 }
 
 pub(super) struct Writer {
-    datacenter: Name,
-    server: Name,
+    identity: NodeIdentity,
     /// The files and the unwritten records of each log, in the order of [`LogName::ALL`].
-    logs: [(Segments, VecDeque<Record>); 3],
+    logs: [(Segments, VecDeque<Record>); 4],
+    /// Whether the datacenter has reached the feature level of the archive.
+    has_archive: bool,
+    /// Whether a log may exceed its budget.
+    needs_trimming: bool,
     /// The checkpoint to store once all waiting records are durable.
     checkpoint: Option<u64>,
     /// The latest cluster time that a job has carried.
@@ -72,19 +85,17 @@ pub(super) struct Writer {
 impl Writer {
     pub(super) fn new(
         size_max: u64,
-        (datacenter, server): (Name, Name),
+        identity: NodeIdentity,
         ports: AuditPorts,
         health: Arc<Health>,
         copies: Arc<Copies>,
     ) -> Self {
-        let logs = LogName::ALL.map(|log| {
-            let budget = size_max / if log == LogName::Changes { 2 } else { 4 };
-            (Segments::new(log, ports.files.clone(), budget), VecDeque::new())
-        });
+        let open = |log| Segments::new(log, ports.files.clone(), retention::budget(log, size_max));
         Self {
-            datacenter,
-            server,
-            logs,
+            identity,
+            logs: LogName::ALL.map(|log| (open(log), VecDeque::new())),
+            has_archive: false,
+            needs_trimming: false,
             checkpoint: None,
             now: Timestamp::EPOCH,
             is_failing: false,
@@ -105,18 +116,24 @@ impl Writer {
                 drop(self.flush());
             }
             let is_waiting = self.logs.iter().any(|(_, pending)| !pending.is_empty());
-            self.health
-                .has_backlog
-                .store(is_waiting || self.is_failing || self.checkpoint.is_some(), Ordering::Relaxed);
+            let has_backlog = is_waiting || self.is_failing || self.needs_trimming || self.checkpoint.is_some();
+            self.health.has_backlog.store(has_backlog, Ordering::Relaxed);
         }
     }
 
     /// A reply is discarded if its caller has stopped waiting.
     fn handle(&mut self, job: Job) {
         match job {
-            Job::Opened { snapshot, time, log_end } => {
-                self.logs.iter_mut().for_each(|(segments, _)| segments.log_end = log_end);
-                let complete = self.stored_checkpoint();
+            Job::Opened { snapshot, state, log_end } => {
+                self.logs[..LogName::Archive as usize].iter_mut().for_each(|(segments, _)| segments.log_end = log_end);
+                *lock(&self.health.deleted) = self.stored(DELETED);
+                self.has_archive = state.supports(AUDIT_ACTORS);
+                let (complete, time): (u64, _) = (self.stored(CHECKPOINT), state.now());
+                let recovery = state.takeover().filter(|it| matches!(it.lost, LostServers::Own(_)));
+                if let Some(recovery) = recovery.filter(|it| complete < it.revision.0) {
+                    let cause = "an operator recovered this datacenter from a backup, and all later changes are lost";
+                    self.handle(Job::Recovered(cause, recovery.at));
+                }
                 if complete < snapshot {
                     self.skip(
                         complete + 1..=snapshot,
@@ -128,7 +145,14 @@ impl Writer {
             }
             Job::Change(change) => self.add_change(&change),
             Job::Records(records) => records.into_iter().for_each(|record| self.add(record)),
-            Job::Installed(skipped, time) => self.skip(skipped, time, "this server received them in a snapshot"),
+            Job::Installed(skipped, state) => {
+                self.has_archive = state.supports(AUDIT_ACTORS);
+                self.skip(skipped, state.now(), "this server received them in a snapshot");
+            }
+            Job::Recovered(cause, time) => {
+                let record = self.gap(format!("cluster/{}", self.identity.datacenter), cause.into(), time);
+                self.add(Record { action: "cluster.recover".into(), outcome: "success".into(), ..record });
+            }
             Job::Checkpoint(index, reply) => {
                 self.checkpoint = self.checkpoint.max(Some(index));
                 drop(reply.send(self.flush()));
@@ -145,17 +169,18 @@ impl Writer {
         }
     }
 
-    /// An unreadable checkpoint counts as zero, so that a possible gap is recorded.
-    fn stored_checkpoint(&self) -> u64 {
-        let bytes = self.ports.checkpoint.read(CHECKPOINT).unwrap_or_else(|error| {
-            log::warn!(%error, "cannot read the audit log's checkpoint");
+    /// Reads one of the worker's JSON files. An unreadable checkpoint counts as zero, so that a possible gap is recorded.
+    fn stored<T: DeserializeOwned + Default>(&self, file: &str) -> T {
+        let bytes = self.ports.checkpoint.read(file).unwrap_or_else(|error| {
+            log::warn!(file, %error, "cannot read a file of the audit log");
             None
         });
-        bytes.and_then(|bytes| str::from_utf8(&bytes).ok()?.trim().parse().ok()).unwrap_or(0)
+        bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
     }
 
     fn add_change(&mut self, change: &CommittedChange) {
         let (after, position) = (&change.transition.after, change.transition.position);
+        self.has_archive = after.supports(AUDIT_ACTORS);
         let log = change.origin.as_ref().map(|origin| LogName::for_action(&origin.action));
         // A restart replays many logins, which need not be described again.
         if !log.is_some_and(|log| self.logs[log as usize].0.has_change(after.index(), position, after.now())) {
@@ -176,12 +201,14 @@ impl Writer {
     }
 
     fn push(&mut self, record: Record) {
-        let (datacenter, server) = (self.datacenter.to_string(), self.server.to_string());
-        self.logs[record.log as usize].1.push_back(Record { datacenter, server, ..record });
+        let NodeIdentity { datacenter, name, node, .. } = &self.identity;
+        let (datacenter, server, node_id) = (datacenter.to_string(), name.to_string(), Some(node.0));
+        self.logs[record.log as usize].1.push_back(Record { datacenter, server, node_id, ..record });
     }
 
     fn gap(&self, target: String, reason: String, time: Timestamp) -> Record {
-        let (action, outcome, actor) = (GAP.into(), "unknown".into(), (&Actor::Server(self.server.clone())).into());
+        let (action, outcome, actor) =
+            (GAP.into(), "unknown".into(), (&Actor::Server(self.identity.name.clone())).into());
         Record { time, action, target, outcome, actor, reason: Some(reason), ..Record::default() }
     }
 
@@ -216,6 +243,9 @@ impl Writer {
             self.push(Record { count: Some(dropped), ..self.gap("audit-log".into(), reason, self.now) });
             self.write_pending()?;
         }
+        if self.needs_trimming {
+            self.trim()?;
+        }
         if let Some(index) = self.checkpoint {
             self.ports.checkpoint.replace(CHECKPOINT, format!("{index}\n").as_bytes())?;
             self.checkpoint = None;
@@ -223,8 +253,29 @@ impl Writer {
         Ok(())
     }
 
+    /// Deletes or archives the oldest files of each log that exceeds its budget.
+    fn trim(&mut self) -> io::Result<()> {
+        let [(changes, _), (logins, _), (denials, _), (archive, _)] = &mut self.logs;
+        let before = *lock(&self.health.deleted);
+        let mut deleted = before;
+        let fits =
+            [logins, denials].into_iter().try_for_each(|log| retention::trim(log, &mut deleted)).and_then(|()| {
+                match self.has_archive {
+                    true => retention::archive(changes, archive, &mut deleted),
+                    false => retention::trim(changes, &mut deleted).map(|()| true),
+                }
+            });
+        if deleted != before {
+            *lock(&self.health.deleted) = deleted;
+            self.ports.checkpoint.replace(DELETED, &serde_json::to_vec(&deleted)?)?;
+        }
+        self.needs_trimming = !fits?;
+        Ok(())
+    }
+
     /// Tries every log, and returns the first error.
     fn write_pending(&mut self) -> io::Result<()> {
+        self.needs_trimming |= self.logs.iter().any(|(_, pending)| !pending.is_empty());
         let results = self.logs.each_mut().map(|(segments, pending)| {
             segments.append(pending, |record, line| {
                 self.ports.metrics.count_audit_record(record.log.as_str());

@@ -90,7 +90,8 @@ pub struct ServerContext {
     pub troubles: TaskErrors,
     /// The client that forwards API requests to other datacenters.
     pub others: Arc<dyn DatacenterForwarder>,
-    /// The connections to other datacenters, for requests under this server's own identity.
+    /// The connections to other datacenters, for requests under this server's own identity. None leads to a
+    /// revoked server.
     pub wan: Arc<WanChannels>,
     /// Address discovery: queries other servers for addresses and announces this server's own.
     pub search: Arc<PeerDiscovery>,

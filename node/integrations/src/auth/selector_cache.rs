@@ -34,7 +34,8 @@ impl SelectorCache {
         Ok(selector.is_empty() || self.get(selector, state)?.matches(fields))
     }
 
-    fn get(&self, selector: &str, state: &State) -> Compiled {
+    /// Returns a stored selector in compiled form.
+    pub fn get(&self, selector: &str, state: &State) -> Compiled {
         // The lock is held while compiling, so concurrent logins do not each compile the same selector.
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(compiled) = entries.compiled.get(selector) {

@@ -2,18 +2,18 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use carrack_authority::{id::RequestId, time::Timestamp};
+use carrack_authority::{id::RequestId, spiffe::DEFAULT_NAMESPACE, time::Timestamp};
 use carrack_base::{config::duration, system::SystemClock};
 use carrack_daemon::audit::{
     query::Filter,
-    record::{Record, parse_time},
+    record::{LogName, Record, parse_time},
 };
 use carrack_raft::ports::WallClock;
 use clap::Args;
 
 use super::{
     Selection,
-    sources::{self, Source},
+    sources::{self, Source, Sources},
 };
 use crate::cli::{
     client::Client,
@@ -86,7 +86,9 @@ impl ListArgs {
         if filter.since.zip(filter.until).is_some_and(|(since, until)| since > until) {
             return Err(CliError::usage("--since is later than --until", "swap the two values"));
         }
-        let sources = sources::open(&self.selection, &filter, client).await?.into_iter();
+        let Sources { logs, unread, .. } = sources::open(&self.selection, &filter, client).await?;
+        unread.iter().for_each(|note| output.note(note));
+        let sources = logs.into_iter();
         let mut inputs =
             Vec::from_iter(sources.map(|source| Input { source, next: None, is_failing: false, has_damage: false }));
         let (mut seen, mut is_empty) = (BTreeSet::new(), true);
@@ -114,6 +116,8 @@ impl ListArgs {
             if !self.follow {
                 break;
             }
+            // The archive gains only records that have been printed from `changes`.
+            inputs.retain(|input| !input.source.is_archive() || self.selection.log == Some(LogName::Archive));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         if is_empty {
@@ -127,6 +131,7 @@ impl ListArgs {
     async fn advance(&self, input: &mut Input<'_>, filter: &Filter, output: &mut Output<'_>) -> Result<(), CliError> {
         while input.next.is_none() {
             let line = input.source.next_line().await;
+            input.source.take_files_without_records().iter().for_each(|file| output.note(&file.message));
             let was_failing = std::mem::replace(&mut input.is_failing, line.is_err());
             let line = match line {
                 Ok(Some(line)) => line,
@@ -172,7 +177,7 @@ fn print(record: &Record, line: &str, is_first: bool, output: &mut Output<'_>) -
     let is_wide = output.is_wide();
     let row = |[time, action, outcome, actor, address, target]: [&str; 6]| {
         if is_wide {
-            return visible(&format!("{time:20}  {action:23}  {outcome:9}  {actor:36}  {address:15}  {target}"));
+            return visible(&format!("{time:20}  {action:23}  {outcome:9}  {actor:44}  {address:15}  {target}"));
         }
         let line = format!("{time:20}  {action:20}  {outcome:9}  {:16}  {target}", truncate(actor, 16));
         truncate(&visible(&line), WIDTH_MAX.into())
@@ -187,6 +192,11 @@ fn print(record: &Record, line: &str, is_first: bool, output: &mut Output<'_>) -
         .as_ref()
         .map(|id| id.chars().take(if is_wide { id.len() } else { PREFIX_DIGITS_MIN }).collect());
     let name = actor.identity.as_ref().or(accessor.as_ref()).or(name.as_ref()).unwrap_or(&actor.kind);
+    // A namespace's administrator can choose a token's accessor ID, but not its namespace or creation index.
+    let namespace = actor.namespace.as_ref().filter(|namespace| *namespace != DEFAULT_NAMESPACE);
+    let namespace = namespace.map(|it| format!("{}/", if is_wide { it.clone() } else { truncate(it, 7) }));
+    let index = actor.create_index.filter(|_| is_wide).map(|index| format!("@{index}"));
+    let name = &format!("{}{name}{}", namespace.unwrap_or_default(), index.unwrap_or_default());
     let others = record.changes.len().saturating_sub(1) + record.changes_omitted.unwrap_or(0);
     let details = [
         Some(record.target.clone()).filter(|target| !target.is_empty()),

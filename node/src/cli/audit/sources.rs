@@ -1,10 +1,8 @@
 //! Reads audit log lines in stored order, from a server's API or from files.
 
 use std::{
-    collections::VecDeque,
-    fmt,
-    fs::File,
-    io::{self, BufRead, BufReader, Read},
+    collections::{BTreeMap, VecDeque},
+    fmt, io,
     path::{Path, PathBuf},
 };
 
@@ -15,12 +13,27 @@ use carrack_daemon::audit::{
     record::{LogName, RECORD_START},
 };
 
-use super::Selection;
-use crate::cli::{client::Client, error::CliError};
+use super::{Selection, file_lines::FileLines};
+use crate::cli::{
+    client::Client,
+    error::{CliError, redaction::redact_secrets},
+};
 
 const ROUTE: &str = "/v1/carrack/audit";
-/// A longer line is not a record, and is read in pieces.
-const LINE_BYTES_MAX: u64 = 1 << 20;
+
+/// The logs that a command reads.
+pub(super) struct Sources<'a> {
+    pub(super) logs: Vec<Source<'a>>,
+    /// The datacenter and the ID of each of its servers, if a server has reported them.
+    pub(super) members: Option<(String, BTreeMap<String, u64>)>,
+    /// A message for each file in a directory that belongs to no log.
+    pub(super) unread: Vec<String>,
+}
+
+pub(super) struct FileWithoutRecords {
+    pub(super) message: String,
+    pub(super) is_blank: bool,
+}
 
 /// One log of one server, or one file. It displays as the location of the line that was read last.
 pub(super) enum Source<'a> {
@@ -40,8 +53,11 @@ pub(super) struct RemoteLog<'a> {
 
 pub(super) struct LocalFiles {
     remaining: VecDeque<PathBuf>,
-    current: Option<(PathBuf, BufReader<File>)>,
-    line_number: u64,
+    current: Option<(PathBuf, FileLines)>,
+    /// Whether the current file has had any text, and a record.
+    has_text: bool,
+    has_record: bool,
+    without_records: Vec<FileWithoutRecords>,
     /// Whether the file is a copy from standard output or syslog, which has other lines and prefixes too.
     is_copy: bool,
 }
@@ -51,13 +67,17 @@ pub(super) async fn open<'a>(
     selection: &Selection,
     filter: &Filter,
     client: Option<&'a Client>,
-) -> Result<Vec<Source<'a>>, CliError> {
-    let logs = Vec::from_iter(LogName::ALL.into_iter().filter(|log| selection.log.is_none_or(|only| only == *log)));
+) -> Result<Sources<'a>, CliError> {
+    let is_selected = |log: &LogName| selection.log.is_none_or(|only| only.includes(*log));
+    let (mut logs, mut unread) = (Vec::from_iter(LogName::ALL.into_iter().filter(is_selected)), Vec::new());
     let Some(client) = client else {
-        let files = selection.path.iter().map(|path| find_files(path, &logs)).collect::<Result<Vec<_>, _>>()?;
-        return Ok(files.into_iter().flatten().map(LocalFiles::new).map(Source::Local).collect());
+        let files =
+            selection.path.iter().map(|path| find_files(path, &logs, &mut unread)).collect::<Result<Vec<_>, _>>()?;
+        let logs = files.into_iter().flatten().map(LocalFiles::new).map(Source::Local).collect();
+        return Ok(Sources { logs, members: None, unread });
     };
-    let AuditServers { datacenter, mut servers } = client.typed(ROUTE, &client.read(ROUTE, &[]).await?)?;
+    let AuditServers { datacenter, mut servers, node_ids } = client.typed(ROUTE, &client.read(ROUTE, &[]).await?)?;
+    logs.retain(|log| *log != LogName::Archive || node_ids.is_some());
     if let Some(only) = &selection.server {
         if !servers.contains(only) {
             let next = format!("name one of {}, or read a former server's files with --path", servers.join(", "));
@@ -80,11 +100,12 @@ pub(super) async fn open<'a>(
         let (server, query, lines) = (server.clone(), query.clone(), VecDeque::new());
         Source::Remote(RemoteLog { client, server, log, query, cursor: None, lines, has_more: true })
     };
-    Ok(servers.iter().flat_map(|server| logs.iter().map(|log| source(server, *log))).collect())
+    let logs = servers.iter().flat_map(|server| logs.iter().map(|log| source(server, *log))).collect();
+    Ok(Sources { logs, members: node_ids.map(|node_ids| (datacenter, node_ids)), unread })
 }
 
 /// Returns the files of each log in a directory, oldest first, or the path itself if it is a file.
-fn find_files(path: &Path, logs: &[LogName]) -> Result<Vec<VecDeque<PathBuf>>, CliError> {
+fn find_files(path: &Path, logs: &[LogName], unread: &mut Vec<String>) -> Result<Vec<VecDeque<PathBuf>>, CliError> {
     if !path.is_dir() {
         return Ok(vec![[path.to_owned()].into()]);
     }
@@ -92,8 +113,10 @@ fn find_files(path: &Path, logs: &[LogName]) -> Result<Vec<VecDeque<PathBuf>>, C
     let names = directory.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
     let mut names: Vec<_> = names.map_err(|source| read_error(&directory, source))?;
     names.sort();
+    let others = names.iter().filter(|name| log_of(name.as_ref()).is_none()).map(|name| directory.join(name));
+    unread.extend(others.map(|it| format!("{} was not read; if it has records, pass it with --path", it.display())));
     let files_of = |log: &LogName| {
-        let own = names.iter().filter(|name| log.file_number(&name.to_string_lossy()).is_some());
+        let own = names.iter().filter(|name| log_of(name.as_ref()) == Some(*log));
         own.map(|name| directory.join(name)).collect::<VecDeque<_>>()
     };
     // Every server records at least its own join.
@@ -102,6 +125,12 @@ fn find_files(path: &Path, logs: &[LogName]) -> Result<Vec<VecDeque<PathBuf>>, C
         return Err(CliError::usage(format!("{} has no `changes-*.jsonl` file", path.display()), next));
     }
     Ok(logs.iter().map(files_of).collect())
+}
+
+/// Returns the log that a file belongs to according to its name, even if the file was compressed.
+fn log_of(path: &Path) -> Option<LogName> {
+    let name = path.file_name()?.to_str()?;
+    LogName::ALL.into_iter().find(|log| log.file_number(name.strip_suffix(".gz").unwrap_or(name)).is_some())
 }
 
 fn read_error(path: &Path, source: io::Error) -> CliError {
@@ -124,14 +153,23 @@ impl Source<'_> {
             Self::Local(files) => files.next_line(),
         }
     }
+
+    /// Returns the files without a record that have been read since the last call.
+    pub(super) fn take_files_without_records(&mut self) -> Vec<FileWithoutRecords> {
+        if let Self::Local(files) = self { std::mem::take(&mut files.without_records) } else { Vec::new() }
+    }
+
+    pub(super) const fn is_archive(&self) -> bool {
+        matches!(self, Self::Remote(RemoteLog { log: LogName::Archive, .. }))
+    }
 }
 
 impl fmt::Display for Source<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Remote(RemoteLog { server, log, .. }) => write!(f, "`{AUDIT}/{log}-*` on server {server}"),
-            Self::Local(LocalFiles { current: Some((path, _)), line_number, .. }) => {
-                write!(f, "{}, line {line_number}", path.display())
+            Self::Local(LocalFiles { current: Some((path, lines)), .. }) => {
+                write!(f, "{}, line {}", path.display(), lines.line_number)
             }
             Self::Local(_) => f.write_str("the files"),
         }
@@ -159,29 +197,33 @@ impl RemoteLog<'_> {
 
 impl LocalFiles {
     fn new(remaining: VecDeque<PathBuf>) -> Self {
-        let name = remaining.front().and_then(|path| path.file_name()).unwrap_or_default().to_string_lossy();
-        let is_copy = LogName::ALL.iter().all(|log| log.file_number(&name).is_none());
-        Self { remaining, current: None, line_number: 0, is_copy }
+        let is_copy = remaining.front().is_none_or(|path| log_of(path).is_none());
+        Self { remaining, current: None, has_text: false, has_record: false, without_records: Vec::new(), is_copy }
     }
 
-    /// Skips what an editor may have added: a byte order mark, carriage returns and blank lines.
+    /// Skips blank lines, and the other lines of a copy.
     fn next_line(&mut self) -> Result<Option<String>, CliError> {
         loop {
-            let mut bytes = Vec::new();
-            if let Some((path, reader)) = &mut self.current {
-                reader.take(LINE_BYTES_MAX).read_until(b'\n', &mut bytes).map_err(|source| read_error(path, source))?;
-            }
-            if bytes.is_empty() {
+            let Some((path, lines)) = &mut self.current else {
                 let Some(path) = self.remaining.pop_front() else { return Ok(None) };
-                let file = File::open(&path).map_err(|source| read_error(&path, source))?;
-                (self.current, self.line_number) = (Some((path, BufReader::new(file))), 0);
+                let lines = FileLines::open(&path).map_err(|source| read_error(&path, source))?;
+                (self.current, self.has_text, self.has_record) = (Some((path, lines)), false, false);
                 continue;
-            }
-            self.line_number += 1;
-            let line = String::from_utf8_lossy(&bytes);
-            let line = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
-            let start = if self.is_copy { line.find(RECORD_START) } else { (!line.trim().is_empty()).then_some(0) };
-            if let Some(start) = start {
+            };
+            let Some(line) = lines.next_line().map_err(|source| read_error(path, source))? else {
+                let advice =
+                    if self.has_text { ", or is in an unsupported format; convert it to plain text" } else { "" };
+                let name = [path.display().to_string()];
+                let message =
+                    redact_secrets(&format!("{} has no audit record{advice}", name[0]), &name, &BTreeMap::new());
+                self.without_records
+                    .extend((!self.has_record).then_some(FileWithoutRecords { message, is_blank: !self.has_text }));
+                self.current = None;
+                continue;
+            };
+            let (is_blank, record) = (line.trim().is_empty(), line.find(RECORD_START));
+            (self.has_text, self.has_record) = (self.has_text || !is_blank, self.has_record || record.is_some());
+            if let Some(start) = if self.is_copy { record } else { (!is_blank).then_some(0) } {
                 return Ok(Some(line[start..].to_owned()));
             }
         }

@@ -333,7 +333,7 @@ pub(crate) async fn fetch_draining(client: &Client) -> Result<(CaStatus, Value),
         for name in status.draining_datacenters() {
             // Skip an unreachable datacenter. Its certificate count is already known, and the details are added once it
             // responds.
-            if let Ok(other) = client.read(STATUS, &[("dc", name)]).await {
+            if let Ok(other) = client.read("/v1/carrack/remote/ca", &[("dc", name)]).await {
                 status.add_unattended(parse(&other, client).await?);
             }
         }

@@ -194,6 +194,14 @@ groups:
         annotations:
           summary: "A server cannot write its audit log, or cannot copy it to standard output or syslog."
           runbook_url: docs/operations/troubleshooting.md#audit_failing
+      - alert: CarrackAuditOverflow
+        expr: max without (instance, pod) (carrack_problems{code="audit_overflow"}) > 0
+        for: 0s
+        labels:
+          severity: warning
+        annotations:
+          summary: "A server's audit log is full, and has deleted records that are younger than `audit.min_age`."
+          runbook_url: docs/operations/troubleshooting.md#audit_overflow
       - alert: CarrackRootCompromised
         expr: max without (instance, pod) (carrack_problems{code="root_compromised"}) > 0
         for: 0s

@@ -185,7 +185,7 @@ fn id(call: &RequestContext) -> Result<PolicyId, HttpError> {
 
 /// Returns the policy if the caller may read ACLs in its namespace, or write them if `is_written` is set.
 fn find_policy(view: &StateView, id: PolicyId, is_written: bool) -> Result<&Policy, HttpError> {
-    let policy = view.state().policy(id).filter(|policy| view.has_acl_access(policy.namespace(), is_written));
+    let policy = view.state().policy(id).filter(|policy| view.is_acl_object_visible(policy.namespace(), is_written));
     policy.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no policy has this ID")))
 }
 

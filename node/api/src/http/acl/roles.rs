@@ -201,7 +201,7 @@ fn id(call: &RequestContext) -> Result<RoleId, HttpError> {
 /// Returns the role if the caller may read ACLs in its namespace, or write them if `is_written` is set.
 fn find_role(view: &StateView, id: RoleId, is_written: bool) -> Result<&Role, HttpError> {
     let role = view.state().acl().role(id).filter(|role| role.of_namespace.is_none()).map(|role| &**role);
-    let role = role.filter(|role| view.has_acl_access(role.namespace(), is_written));
+    let role = role.filter(|role| view.is_acl_object_visible(role.namespace(), is_written));
     role.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no role has this ID")))
 }
 

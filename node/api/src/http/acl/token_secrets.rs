@@ -15,10 +15,7 @@ use carrack_base::{
     json_fields::Fields,
     keys::token_secrets::{KEY_BYTES, TokenCipher, TokenCipherError},
 };
-use carrack_daemon::{
-    audit::trail::{AuditAction, RequestTrail},
-    server::context::ServerContext,
-};
+use carrack_daemon::server::context::ServerContext;
 use carrack_integrations::provider::SealRecipients;
 use carrack_raft::error_chain::format_chain;
 use serde_json::json;
@@ -105,13 +102,8 @@ pub(crate) async fn disclose(
     if secret_digest(&secret) != token.secret {
         return Ok(None);
     }
-    let trail = RequestTrail::new(call.trail.source.clone(), AuditAction::Always("token.read-secret"));
-    trail.set_target("token/{accessor}", Some(token.accessor.to_string()));
-    if let Some(caller) = &call.parameters.secret {
-        trail.set_secret(caller.as_uuid().as_ref());
-    }
-    trail.admit(context).await.map_err(map_propose_error)?;
-    trail.succeed(context).await;
+    let target = ("token/{accessor}", token.accessor.to_string());
+    call.trail.record_disclosure(context, "token.read-secret", target).await.map_err(map_propose_error)?;
     Ok(Some(secret))
 }
 

@@ -295,7 +295,7 @@ fn find_token(view: &StateView, accessor: AccessorId, now: Timestamp, is_written
     static ANONYMOUS: LazyLock<Token> = LazyLock::new(Token::anonymous);
     let built_in = || (accessor == AccessorId::ANONYMOUS).then(|| &*ANONYMOUS);
     let token = view.state().acl().token(accessor, now).map(|token| &**token).or_else(built_in);
-    let token = token.filter(|token| view.has_acl_access(view.state().namespace_of(token).as_str(), is_written));
+    let token = token.filter(|token| view.is_acl_object_visible(view.state().namespace_of(token).as_str(), is_written));
     token.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: {NOT_FOUND}")))
 }
 

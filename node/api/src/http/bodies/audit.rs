@@ -1,5 +1,7 @@
 //! Response bodies of `/v1/carrack/audit`.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// The response to `GET /v1/carrack/audit`.
@@ -8,6 +10,9 @@ use serde::{Deserialize, Serialize};
 pub struct AuditServers {
     pub datacenter: String,
     pub servers: Vec<String>,
+    /// The ID of each server, by name. Older releases omit it, and have no archive.
+    #[serde(rename = "NodeIDs")]
+    pub node_ids: Option<BTreeMap<String, u64>>,
 }
 
 /// The response to `GET /v1/carrack/audit/{server}`.

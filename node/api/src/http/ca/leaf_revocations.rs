@@ -30,7 +30,7 @@ use crate::http::{
     forwarding::outbound::{FORWARDED_RESPONSE_BYTES_MAX, ForwardableRequest},
     request::{
         context::{RequestContext, StateView},
-        parameters::parse_uuid,
+        parameters::{PresentedSecret, parse_uuid},
     },
 };
 
@@ -71,8 +71,8 @@ pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> 
         (None, None) => {
             return Err(HttpError::BadRequest(
                 "NotAfter is missing, and no unexpired leaf with this serial is in this datacenter's issuance log: \
-                 if another datacenter issued it and is unreachable, give the leaf's expiry time (`carrack leaf \
-                 revoke --until`)"
+                 if another datacenter issued it, revoke it there, or give its expiry time (`carrack leaf revoke \
+                 --until`)"
                     .into(),
             ));
         }
@@ -82,6 +82,9 @@ pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> 
         return call.respond_true();
     }
     call.propose(Command::RevokeLeaves(vec![Revocation::new(serial, until, &reason)])).await?;
+    if is_from_primary(&call) {
+        return call.respond_true();
+    }
     // The leader forwards the revocation in any case. This also reaches an older primary, and its audit log.
     let body = json!({ "SerialNumber": number, "NotAfter": until.to_string(), "Reason": reason });
     let sent = timeout(FORWARD_WAIT, send_to_primary(&call, &view, body.to_string().into())).await;
@@ -89,6 +92,11 @@ pub(crate) async fn revoke(call: RequestContext) -> Result<Response, HttpError> 
         log::warn!(%serial, "revoked a certificate in this datacenter; the leader forwards that to the primary");
     }
     call.respond_true()
+}
+
+/// Returns whether the primary has forwarded the request with a digest, which cannot be sent back.
+const fn is_from_primary(call: &RequestContext) -> bool {
+    matches!(call.parameters.secret, Some(PresentedSecret::Digest(_)))
 }
 
 /// Sends the request on to the primary, with another body.
@@ -110,6 +118,9 @@ pub(crate) async fn revoke_all(call: RequestContext) -> Result<Response, HttpErr
     if !state.supports(LEAF_REVOCATIONS) {
         state.require_primary("a revocation")?;
         state.require(LEAF_REVOCATIONS)?;
+    }
+    if is_from_primary(&call) && view.token().is_ok_and(|token| !token.is_local) {
+        state.require_primary("a revocation")?;
     }
     let mut result = LeafRevocations::default();
     commit(&call, selector.search(state, call.now()), &reason, &mut result).await?;

@@ -7,15 +7,20 @@ use axum::{
     body::{Body, Bytes, to_bytes},
     http::{HeaderValue, Request, StatusCode, Uri, header},
 };
-use carrack_authority::{spiffe::Name, x509::ServerId};
+use carrack_authority::{State, spiffe::Name, stable_text::PERMISSION_DENIED, x509::ServerId};
+use carrack_base::log;
 use carrack_daemon::{
     audit::trail::{RequestSource, new_request_id},
-    server::federation::forwarding::{ForwardedRequest, ForwardedResponse},
+    server::federation::forwarding::{AttestedCaller, ForwardedRequest, ForwardedResponse},
 };
 use tower::ServiceExt;
 
 use super::outbound::{CLIENT_ADDRESS, FORWARDED_RESPONSE_BYTES_MAX, is_forwarded_header};
-use crate::http::{response::REQUEST_ID, routes::written_table, state::ApiState};
+use crate::http::{
+    response::REQUEST_ID,
+    routes::{ServerRead, server_read, written_table},
+    state::ApiState,
+};
 
 /// The authenticated peer that forwarded a request.
 pub(crate) enum Forwarder {
@@ -40,6 +45,26 @@ fn source(api_state: &ApiState, request: &ForwardedRequest, forwarder: Forwarder
     RequestSource { id: id.unwrap_or_else(|| new_request_id(&*api_state.context.entropy)), address, via: Some(via) }
 }
 
+/// Refuses a request from a revoked server, and an attested caller from a peer that may not vouch for it.
+fn check_forwarder(state: &State, forwarder: &Forwarder, request: &ForwardedRequest, path: &str) -> Result<(), String> {
+    let server = if let Forwarder::Server(server) = forwarder { Some(server) } else { None };
+    if let Some(server) = server.filter(|it| state.revoked_servers_of(&it.datacenter).contains(&it.node)) {
+        return Err(format!("an operator has revoked {server}, so it cannot forward requests; use another server"));
+    }
+    let Some(caller) = request.caller else { return Ok(()) };
+    let is_allowed = server.zip(state.primary()).is_some_and(|(server, primary)| {
+        // Another server of this datacenter passes on a request that it has admitted in the same way.
+        let is_own = state.cluster().is_some_and(|own| own.id == server.cluster);
+        let is_trusted = server.datacenter == *primary || is_own;
+        match (caller, server_read(&request.method, path)) {
+            (AttestedCaller::TokenDigest(_), _) | (AttestedCaller::Server, ServerRead::ByPrimary) => is_trusted,
+            (AttestedCaller::Server, readers) => readers == ServerRead::ByAnyDatacenter,
+        }
+    });
+    let refusal = "the request has no token secret, which only a secondary accepts, and only from its primary";
+    is_allowed.then_some(()).ok_or_else(|| refusal.into())
+}
+
 /// Runs a forwarded request through the local router and returns the response.
 pub(crate) async fn handle_forwarded(
     api_state: &ApiState,
@@ -49,10 +74,15 @@ pub(crate) async fn handle_forwarded(
 ) -> ForwardedResponse {
     let uri: Result<Uri, _> = request.path_and_query.parse();
     let Ok(uri) = uri else { return plain_text_response(StatusCode::BAD_REQUEST, "the path cannot be decoded") };
+    if let Err(reason) = check_forwarder(&api_state.context.replica.state().state, &forwarder, &request, uri.path()) {
+        log::warn!(reason, "refused a forwarded request");
+        return plain_text_response(StatusCode::FORBIDDEN, &format!("{PERMISSION_DENIED}{reason}"));
+    }
     let table = written_table(&request.method, uri.path());
     let source = source(api_state, &request, forwarder);
     let mut forwarded = Request::new(Body::from(request.body));
     forwarded.extensions_mut().insert(source);
+    request.caller.map(|caller| forwarded.extensions_mut().insert(caller));
     *forwarded.method_mut() = request.method;
     *forwarded.uri_mut() = uri;
     for (name, value) in request.headers {

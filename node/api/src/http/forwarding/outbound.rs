@@ -10,13 +10,13 @@ use axum::{
     response::Response,
 };
 use carrack_authority::{
-    WatchKey, federation::Table, member::Member, redacted::Redacted, stable_text::NO_PATH_TO_DATACENTER,
+    State, WatchKey, federation::Table, member::Member, redacted::Redacted, stable_text::NO_PATH_TO_DATACENTER,
 };
 use carrack_base::log;
 use carrack_daemon::{
     audit::trail::{AuditAction, RequestSource},
     server::cluster::peer_calls,
-    server::federation::forwarding::{ForwardedRequest, ForwardedResponse, WanForwardError},
+    server::federation::forwarding::{AttestedCaller, ForwardedRequest, ForwardedResponse, WanForwardError},
 };
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ use crate::http::{
     error::{HttpError, RETRY_AFTER},
     request::{
         context::Route,
-        parameters::{NAMESPACE, Parameters},
+        parameters::{NAMESPACE, Parameters, PresentedSecret},
     },
     response::{REQUEST_ID, request_id_header},
     state::ApiState,
@@ -37,7 +37,7 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(40);
 pub(crate) const FORWARDED_RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// How long a secondary waits for a forwarded write to replicate back from the primary, so that the client can read its
 /// own write.
-const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A token secret that matches no token. It is forwarded in place of a client's secret that is not a UUID.
 const INVALID_SECRET: &str = "nobody";
@@ -64,12 +64,28 @@ impl ForwardableRequest {
         Self { parts, body, source }
     }
 
+    pub(super) fn body(&self) -> &[u8] {
+        &self.body
+    }
+
     /// Forwards the request to another datacenter and returns its response.
     pub(crate) async fn forward_to(
         self,
         api_state: &Arc<ApiState>,
         route: &Route,
         parameters: &Parameters,
+        datacenter: &str,
+    ) -> Result<Response, HttpError> {
+        self.forward_via(api_state, route, parameters, datacenter, datacenter).await
+    }
+
+    /// Sends a request for `datacenter` to the datacenter `via`.
+    pub(super) async fn forward_via(
+        self,
+        api_state: &Arc<ApiState>,
+        route: &Route,
+        parameters: &Parameters,
+        via: &str,
         datacenter: &str,
     ) -> Result<Response, HttpError> {
         if !route.is_forwardable {
@@ -86,14 +102,9 @@ impl ForwardableRequest {
         };
         let _places = api_state.forwarding.try_acquire(parameters)?;
         let within = forward_timeout(parameters);
-        let request = ForwardedRequest {
-            method: self.parts.method.clone(),
-            path_and_query: self.path_and_query(Some(datacenter))?,
-            headers: self.headers(parameters),
-            body,
-        };
+        let request = ForwardedRequest { body, ..self.to_datacenter(api_state, parameters, datacenter)? };
         let is_write = route.method != Method::GET;
-        let answered = api_state.context.others.call(datacenter, request, within).await;
+        let answered = api_state.context.others.call(via, request, within).await;
         let answered = answered.map_err(|error| map_call_error(error, is_write))?;
         if matches!(route.audit, AuditAction::Always(_)) {
             let (request_id, status) = (self.source.id, answered.status.as_u16());
@@ -112,8 +123,12 @@ impl ForwardableRequest {
         parameters: &Parameters,
         server: &Member,
     ) -> Result<Response, HttpError> {
-        let _places = api_state.forwarding.try_acquire(parameters)?;
-        let forwarded = peer_calls::call(&api_state.context, server, self.to_server(parameters)?).await;
+        let (context, _places) = (&api_state.context, api_state.forwarding.try_acquire(parameters)?);
+        if context.replica.state().state.revoked_servers_of(&context.identity.datacenter).contains(&server.node) {
+            let text = format!("an operator has revoked server {}, so no request is forwarded to it", server.name);
+            return Err(HttpError::Unavailable(text));
+        }
+        let forwarded = peer_calls::call(context, server, self.to_server(parameters)?).await;
         let unavailable = |reason| HttpError::Unavailable(format!("cannot reach server {}: {reason}", server.name));
         forwarded.map(response).map_err(unavailable)
     }
@@ -130,12 +145,7 @@ impl ForwardableRequest {
         datacenter: &str,
     ) -> Result<Option<Response>, HttpError> {
         let _places = api_state.forwarding.try_acquire(parameters)?;
-        let probe = ForwardedRequest {
-            method: self.parts.method.clone(),
-            path_and_query: self.path_and_query(Some(datacenter))?,
-            headers: self.headers(parameters),
-            body: Bytes::from_static(b"["),
-        };
+        let probe = ForwardedRequest { body: "[".into(), ..self.to_datacenter(api_state, parameters, datacenter)? };
         let answered = api_state.context.others.call(datacenter, probe, FORWARD_TIMEOUT).await;
         let answered = answered.map_err(|error| map_call_error(error, false))?;
         Ok((answered.status != StatusCode::BAD_REQUEST).then(|| response(answered)))
@@ -144,11 +154,33 @@ impl ForwardableRequest {
     /// Builds the request that an agent forwards to a server in its own datacenter. Any `?dc=` parameter is left for
     /// that server to handle.
     pub(crate) fn to_server(&self, parameters: &Parameters) -> Result<ForwardedRequest, HttpError> {
+        self.build(parameters.secret.as_ref(), None)
+    }
+
+    fn to_datacenter(
+        &self,
+        api_state: &ApiState,
+        parameters: &Parameters,
+        datacenter: &str,
+    ) -> Result<ForwardedRequest, HttpError> {
+        let secret = parameters.secret.as_ref();
+        let digest = secret.and_then(PresentedSecret::digest).map(PresentedSecret::Digest);
+        let digest = digest.filter(|_| forwards_digest(&api_state.context.replica.state().state, datacenter));
+        self.build(digest.as_ref().or(secret), Some(datacenter))
+    }
+
+    fn build(&self, secret: Option<&PresentedSecret>, datacenter: Option<&str>) -> Result<ForwardedRequest, HttpError> {
+        let caller = secret.and_then(|secret| match secret {
+            PresentedSecret::Text(_) => None,
+            PresentedSecret::Digest(digest) => Some(AttestedCaller::TokenDigest(*digest)),
+            PresentedSecret::Server => Some(AttestedCaller::Server),
+        });
         Ok(ForwardedRequest {
             method: self.parts.method.clone(),
-            path_and_query: self.path_and_query(None)?,
-            headers: self.headers(parameters),
+            path_and_query: self.path_and_query(datacenter)?,
+            headers: self.headers(secret.filter(|_| caller.is_none())),
             body: self.body.clone(),
+            caller,
         })
     }
 
@@ -174,7 +206,7 @@ impl ForwardableRequest {
         }
     }
 
-    fn headers(&self, parameters: &Parameters) -> Vec<(HeaderName, HeaderValue)> {
+    fn headers(&self, secret: Option<&PresentedSecret>) -> Vec<(HeaderName, HeaderValue)> {
         let mut headers = vec![(REQUEST_ID, request_id_header(self.source.id))];
         let client = self.source.address.and_then(|address| HeaderValue::try_from(address.to_string()).ok());
         headers.extend(client.map(|client| (CLIENT_ADDRESS, client)));
@@ -183,7 +215,7 @@ impl ForwardableRequest {
                 headers.push((name, value.clone()));
             }
         }
-        if let Some(secret) = &parameters.secret {
+        if let Some(secret) = secret {
             // A secret that is not a UUID cannot be a token and may be a password for another system, so it is never
             // forwarded.
             let text = secret.as_uuid().map_or_else(|| INVALID_SECRET.to_owned(), |secret| secret.to_string());
@@ -193,6 +225,11 @@ impl ForwardableRequest {
         }
         headers
     }
+}
+
+/// Returns whether this server sends `datacenter` a token's digest instead of its secret.
+pub(super) fn forwards_digest(state: &State, datacenter: &str) -> bool {
+    state.datacenters().any(|other| other.name.as_str() == datacenter && state.forwards_digests_to(other))
 }
 
 /// Returns the percent-decoded name of a `name=value` query pair.
@@ -214,7 +251,7 @@ fn map_call_error(error: WanForwardError, is_write: bool) -> HttpError {
 }
 
 /// Waits, with a timeout, until this datacenter has replicated the primary's `table` up to `revision`.
-async fn wait_for_replication(api_state: &ApiState, table: Table, revision: u64) {
+pub(crate) async fn wait_for_replication(api_state: &ApiState, table: Table, revision: u64) {
     let deadline = Instant::now() + REPLICATION_TIMEOUT;
     let replica = &api_state.context.replica;
     while Instant::now() < deadline {
@@ -283,11 +320,14 @@ mod tests {
             let (passage, parameters) = passage(&query, "");
             assert_eq!(passage.path_and_query(Some("dc2")), Ok("/v1/acl/tokens?pretty&dc=dc2".into()));
             assert_eq!(passage.path_and_query(None), Ok("/v1/acl/tokens?dc=dc2&pretty".into()));
-            assert_eq!(passage.headers(&parameters)[1..], [(CONSUL_TOKEN, HeaderValue::from_static(SECRET))]);
+            assert_eq!(
+                passage.headers(parameters.secret.as_ref())[1..],
+                [(CONSUL_TOKEN, HeaderValue::from_static(SECRET))]
+            );
         }
         let (anonymous, parameters) = passage("dc=dc2", "");
         assert_eq!(
-            anonymous.headers(&parameters),
+            anonymous.headers(parameters.secret.as_ref()),
             [(REQUEST_ID, HeaderValue::from_static("010101010101010101010101"))]
         );
     }
@@ -296,7 +336,10 @@ mod tests {
     fn what_cannot_be_a_token_of_ours_is_nobodys_there_too() {
         for other in ["a-password", &"x".repeat(100)] {
             let (passage, parameters) = passage("dc=dc2", other);
-            assert_eq!(passage.headers(&parameters)[1..], [(CONSUL_TOKEN, HeaderValue::from_static(INVALID_SECRET))]);
+            assert_eq!(
+                passage.headers(parameters.secret.as_ref())[1..],
+                [(CONSUL_TOKEN, HeaderValue::from_static(INVALID_SECRET))]
+            );
         }
     }
 

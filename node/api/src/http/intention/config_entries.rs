@@ -56,6 +56,7 @@ pub(crate) async fn apply(call: RequestContext) -> Result<Response, HttpError> {
     let (view, destination) = check_writable(&call, &destination).await?;
     // Compare the index here, because the state machine accepts an unchanged entry without checking its index.
     if expected.is_some_and(|expected| expected != view.state().destination_revision(&destination)) {
+        call.trail.set_failure("the check-and-set index does not match the entry's");
         return Ok(call.json(&false)?.into_response());
     }
     rows.iter_mut().for_each(|row| row.destination.clone_from(&destination));

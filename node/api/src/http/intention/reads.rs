@@ -268,7 +268,7 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let found = |view: &StateView| {
         let row = view.state().intentions().find_by_legacy_id(id).cloned();
         // Do not reveal whether the intention exists to a caller that can read neither its source nor its destination.
-        let row = row.filter(|row| require_read_on_either(view, &row.source, &row.destination).is_ok());
+        let row = row.filter(|row| view.is_visible(require_read_on_either(view, &row.source, &row.destination)));
         let is_covered = |end: &Party| call.parameters.covers_namespace(end.namespace());
         let row = row.filter(|row| is_covered(&row.source) || is_covered(&row.destination));
         row.ok_or(HttpError::IntentionNotFound)

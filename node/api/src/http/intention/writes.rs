@@ -160,7 +160,7 @@ fn find_writable_by_id<'a>(
     let found = found.filter(|found| call.parameters.covers_namespace(found.destination.namespace()));
     // Do not reveal whether the intention exists to a caller that cannot write it.
     let found = found.filter(|found| {
-        view.caller.require(RequiredPermission::IntentionWrite(&found.destination), view.state()).is_ok()
+        view.is_visible(view.caller.require(RequiredPermission::IntentionWrite(&found.destination), view.state()))
     });
     // The error does not echo the ID, because users paste secrets where IDs belong.
     let text = "Cannot modify non-existent intention: no intention has this ID";

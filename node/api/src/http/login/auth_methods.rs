@@ -97,14 +97,14 @@ impl MethodEntry {
         Self { config: config.ok(), ..Self::in_list(method, state) }
     }
 
-    fn with_config(
+    async fn with_config(
         call: &RequestContext,
         view: &StateView,
         method: &AuthMethod,
         state: &State,
     ) -> Result<Self, HttpError> {
         let config = match &*method.kind {
-            KUBERNETES => kubernetes::config_for_caller(call, view, method),
+            KUBERNETES => kubernetes::config_for_caller(call, view, method).await,
             _ => read_config(method),
         };
         Ok(Self { config: Some(config?), ..Self::in_list(method, state) })
@@ -160,13 +160,11 @@ pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
 /// `GET /v1/acl/auth-method/<name>`
 pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let name = call.name("auth method")?;
-    let read = |view: &StateView| {
-        let method = view.state().logins().method(&name);
-        let method =
-            method.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no auth method has this name")))?;
-        MethodEntry::with_config(&call, view, method, view.state())
-    };
-    Ok(with_no_store(call.read(WatchKey::Policies, read).await?))
+    let (view, index) = call.watched(WatchKey::Policies).await?;
+    let method = view.state().logins().method(&name);
+    let method = method.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no auth method has this name")))?;
+    let entry = MethodEntry::with_config(&call, &view, method, view.state()).await?;
+    Ok(with_no_store(call.json(&entry)?.with_index(index).with_freshness(view.freshness).into_response()))
 }
 
 /// `PUT /v1/acl/auth-method`: creates the auth method, or updates the existing one with the same name.
@@ -222,7 +220,7 @@ async fn write(call: &RequestContext, draft: MethodDraft) -> Result<Response, Ht
     // This warning goes last, because it may end with a Kubernetes manifest to apply.
     warnings.extend(warning);
     let warning = (!warnings.is_empty()).then(|| warnings.join("\n"));
-    let entry = MethodEntry { warning, ..MethodEntry::with_config(call, &view, written, &applied.state)? };
+    let entry = MethodEntry { warning, ..MethodEntry::with_config(call, &view, written, &applied.state).await? };
     Ok(with_no_store(call.json(&entry)?.into_response()))
 }
 

@@ -3,8 +3,14 @@
 use std::fmt::Write as _;
 
 use axum::response::Response;
-use carrack_authority::{State, login::AuthMethod, redacted::Redacted, spiffe::Name, stable_text::BINDING_RULE_TEST};
-use carrack_base::{json_fields::Fields, log};
+use carrack_authority::{
+    State,
+    login::{AuthMethod, BindingRule},
+    redacted::Redacted,
+    spiffe::Name,
+    stable_text::BINDING_RULE_TEST,
+};
+use carrack_base::{json_fields::Fields, log, terminal_text::shell_quote};
 use carrack_integrations::auth::{
     binding_rules::{BindingGrant, grant},
     selector_cache::SelectorCache,
@@ -57,16 +63,23 @@ pub(super) fn evaluate_rules_in(
     method: &AuthMethod,
     fields: &Value,
 ) -> Vec<RuleEvaluation> {
-    let namespace = Platform::for_method(method).map(|platform| platform.namespace(method, fields, state, selectors));
-    let namespace = match namespace {
-        Ok(Ok(namespace)) => namespace,
-        Ok(Err(why)) => return vec![RuleEvaluation { rule: Uuid::nil(), granted: None, why_not: Some(why) }],
-        Err(error) => {
-            return vec![RuleEvaluation { rule: Uuid::nil(), granted: None, why_not: Some(error.to_string()) }];
-        }
+    let platform = Platform::for_method(method).map_err(|error| error.to_string());
+    let found = platform.and_then(|platform| Ok((platform.namespace(method, fields, state, selectors)?, platform)));
+    let (namespace, platform) = match found {
+        Ok(found) => found,
+        Err(why) => return vec![RuleEvaluation { rule: Uuid::nil(), granted: None, why_not: Some(why) }],
+    };
+    // A claim mapping may have been removed since the rule was written. `value.team != "x"` would then match everyone.
+    let has_lost_variable = |rule: &BindingRule| {
+        let selector = Some(&rule.selector).filter(|it| !it.is_empty()).and_then(|it| selectors.get(it, state).ok());
+        selector.is_some_and(|it| !it.matches_known(fields, &|names, test| platform.provides(names, test)))
     };
     let rules = state.logins().rules_for_method(&method.name);
     let tried = rules.map(|rule| match grant(rule, fields, state, selectors, [datacenter, &namespace]) {
+        Ok(Some(_)) if has_lost_variable(rule) => {
+            let why = "its selector uses a variable that the auth method no longer provides".into();
+            RuleEvaluation { rule: rule.id, granted: None, why_not: Some(why) }
+        }
         Ok(Some(granted)) => RuleEvaluation { rule: rule.id, granted: Some(granted), why_not: None },
         Ok(None) => RuleEvaluation { rule: rule.id, granted: None, why_not: Some(NO_MATCH.into()) },
         Err(why) => {
@@ -117,24 +130,6 @@ fn attributes(fields: &Value) -> Vec<String> {
         }
     }
     found
-}
-
-/// Quotes a word for a shell. Control characters, which could manipulate a terminal or split a log line, are escaped
-/// with the `$'...'` syntax of bash and zsh.
-fn shell_quote(word: &str) -> String {
-    let is_plain = |character: char| character.is_ascii_alphanumeric() || "-_./:=@,+%".contains(character);
-    if word.chars().all(is_plain) {
-        return word.into();
-    }
-    if !word.contains(char::is_control) {
-        return format!("'{}'", word.replace('\'', r"'\''"));
-    }
-    let escaped = word.chars().map(|character| match character {
-        '\'' | '\\' => format!("\\{character}"),
-        character if character.is_control() => format!("\\u{:04x}", u32::from(character)),
-        character => character.into(),
-    });
-    format!("$'{}'", escaped.collect::<String>())
 }
 
 /// The response of a binding rule test: the grants that a login would receive.
@@ -236,6 +231,5 @@ mod tests {
             json!({ "value": { "account": "web", "team": "a b'c", "none": "" }, "list": { "groups": ["x", "y"] } });
         let words: Vec<String> = attributes(&fields).iter().map(|attribute| shell_quote(attribute)).collect();
         assert_eq!(words, ["list.groups=x", "list.groups=y", "value.account=web", r"'value.team=a b'\''c'"]);
-        assert_eq!(shell_quote("a=b\n'\u{1b}[2J"), r"$'a=b\u000a\'\u001b[2J'");
     }
 }

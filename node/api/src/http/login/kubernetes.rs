@@ -28,7 +28,7 @@ use zeroize::Zeroizing;
 
 use super::super::{
     error::HttpError,
-    request::context::{RequestContext, StateView},
+    request::context::{RequestContext, StateView, map_propose_error},
 };
 
 /// The placeholder for a reviewer token that the caller may not read. Consul uses the same text for token secrets.
@@ -276,8 +276,8 @@ pub(crate) fn warnings(call: &RequestContext, state: &State, method: &AuthMethod
 }
 
 /// Returns the settings as JSON for a client. The reviewer token is included only if the caller may write the auth
-/// method.
-pub(crate) fn config_for_caller(
+/// method, and the audit log then records the disclosure.
+pub(crate) async fn config_for_caller(
     call: &RequestContext,
     view: &StateView,
     method: &AuthMethod,
@@ -289,6 +289,11 @@ pub(crate) fn config_for_caller(
     } else {
         None
     };
+    if token.is_some() {
+        let target = ("auth-method/{name}", method.name.to_string());
+        let recorded = call.trail.record_disclosure(&call.api_state.context, "auth-method.read-secret", target);
+        recorded.await.map_err(map_propose_error)?;
+    }
     config(&settings, token.as_ref().map(|token| token.as_str()))
 }
 

@@ -17,6 +17,13 @@ impl Platform {
         self.variables().iter().any(|known| known == variable)
     }
 
+    /// Returns whether the auth method provides the variable of a comparison.
+    pub(super) fn provides(&self, names: &[String], test: &Comparison) -> bool {
+        // `"name" in value` tests whether a JWT has a mapped claim.
+        let is_presence_test = matches!((self, test), (Self::Jwt(_), Comparison::Contains(_))) && names == ["value"];
+        is_presence_test || self.has_variable(&names.join("."))
+    }
+
     /// Rejects a selector that is not a valid expression, or that uses a variable that the auth method does not
     /// provide.
     pub(crate) fn check_selector(&self, selector: &str) -> Result<(), String> {
@@ -24,12 +31,8 @@ impl Platform {
             return Ok(());
         }
         let selector = Expression::parse(selector).map_err(|error| format!("Selector is invalid: {error}"))?;
-        // `"name" in value` tests whether a JWT has a mapped claim.
-        let is_presence_test = |names: &[String], test: &Comparison| {
-            matches!((self, test), (Self::Jwt(_), Comparison::Contains(_))) && names == ["value"]
-        };
-        let tests = selector.comparisons().into_iter().filter(|(names, test)| !is_presence_test(names, test));
-        match tests.map(|(names, _)| names.join(".")).find(|variable| !self.has_variable(variable)) {
+        let unknown = selector.comparisons().into_iter().find(|(names, test)| !self.provides(names, test));
+        match unknown.map(|(names, _)| names.join(".")) {
             Some(unknown) => Err(format!("Selector is invalid: {}", self.unknown_variable_message(&unknown))),
             None => Ok(()),
         }

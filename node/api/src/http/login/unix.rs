@@ -16,7 +16,7 @@ use super::{
         error::HttpError,
         request::{
             authorization::{PathVariable, RoutePermission},
-            context::{NamespaceUse, RequestContext, Route},
+            context::{NamespaceUse, RequestContext, Route, ServerRead},
             parameters::Parameters,
         },
         state::ApiState,
@@ -101,6 +101,7 @@ static LOG_IN_ROUTE: Route = Route {
     is_per_server: false,
     table: None,
     falls_back_to_primary: false,
+    server_read: ServerRead::Never,
     namespace_use: NamespaceUse::Scoped,
     passed_on: None,
     rows: &[],

@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// Maximum number of agents in one response, which bounds the response size.
-const AGENTS_LISTED_MAX: usize = 10_000;
+pub const AGENTS_LISTED_MAX: usize = 10_000;
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]

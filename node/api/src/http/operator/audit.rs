@@ -1,10 +1,10 @@
 //! `/v1/carrack/audit`: reads the audit log of any server in the datacenter. It needs no quorum.
 
 use axum::response::Response;
-use carrack_authority::redacted::Redacted;
+use carrack_authority::{levels::AUDIT_ACTORS, redacted::Redacted};
 use carrack_daemon::audit::{
     query::{self, Cursor, Filter, Page, Query},
-    record::parse_time,
+    record::{LogName, parse_time},
 };
 
 use crate::http::{
@@ -15,9 +15,11 @@ use crate::http::{
 
 /// `GET /v1/carrack/audit`
 pub(crate) async fn servers(call: RequestContext) -> Result<Response, HttpError> {
-    let servers = call.local_view()?.state().members().map(|member| member.name.to_string()).collect();
+    let view = call.local_view()?;
+    let servers = view.state().members().map(|member| member.name.to_string()).collect();
+    let node_ids = Some(view.state().members().map(|member| (member.name.to_string(), member.node.0)).collect());
     let datacenter = call.api_state.context.identity.datacenter.to_string();
-    Ok(call.json(&AuditServers { datacenter, servers })?.into_response())
+    Ok(call.json(&AuditServers { datacenter, servers, node_ids })?.into_response())
 }
 
 /// `GET /v1/carrack/audit/{server}`
@@ -43,6 +45,11 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
             "this datacenter has no server `{name}`; `GET /v1/carrack/audit` lists its servers"
         ))
     })?;
+    // Below that level, no server has an archive, and an older one would reject its name.
+    if log == LogName::Archive && !call.local_view()?.state().supports(AUDIT_ACTORS) {
+        let empty = AuditPage { lines: Vec::new(), cursor: cursor.to_string(), has_more: false };
+        return Ok(call.json(&empty)?.into_response());
+    }
     let page = query::read(&call.api_state.context, &server, Query { log, cursor, filter, newest }).await;
     let Page { lines, cursor, has_more } = page.map_err(|reason| {
         HttpError::Unavailable(format!("cannot read the audit log of server {}: {reason}", server.name))

@@ -125,11 +125,15 @@ pub(crate) async fn transfer_leader(call: RequestContext) -> Result<Response, Ht
     let view = call.committed_view().await?;
     let target = call.parameters.text("id").filter(|text| !text.is_empty());
     let target = target.map(|text| resolve_server(&view, text)).transpose()?;
+    let former = call.api_state.context.replica.subscribe().borrow().leader;
     let leader = leadership_transfer::transfer(&call.api_state.context, target).await.map_err(|status| {
         let error =
             if status.code() == tonic::Code::FailedPrecondition { HttpError::Conflict } else { HttpError::Unavailable };
         error(format!("cannot transfer leadership: {}", failure_reason(&status)))
     })?;
+    if former != Some(leader) {
+        call.trail.set_effect();
+    }
     let leader = raft::name(view.state(), leader);
     call.trail.set_target("server/{name}", Some(leader.clone()));
     log::info!(leader, accessor = view.caller.accessor().map(log::display), "an operator transferred leadership");

@@ -61,6 +61,7 @@ pub(super) fn list(call: &RequestContext, state: &State) -> Vec<Problem> {
     problems.extend(Code::BackupFailing.each(reports::backup_problems(context, state)));
     problems.extend(Code::PodSignerFailing.each(reports::pod_signer_problems(context, state)));
     problems.extend(Code::AuditFailing.each(reports::audit_problems(context, state)));
+    problems.extend(Code::AuditOverflow.each(reports::audit_retention_problems(context, state)));
     problems.extend(Code::SettingsMismatch.each(settings::mismatches(context, state)));
     problems.extend(Code::AnonymousPrivileged.each(privileged_anonymous_token(state)));
     problems.extend(Code::NamespaceReferenced.each(namespace_references::problems(state)));

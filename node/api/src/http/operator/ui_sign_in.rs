@@ -65,6 +65,7 @@ async fn admit(call: &RequestContext) -> Result<AccessorId, HttpError> {
     let token = view.token().ok().filter(|token| !token.is_anonymous());
     let token = token.ok_or_else(|| HttpError::PermissionDenied("signing in to the web UI needs a token".into()))?;
     call.trail.admit(&call.api_state.context).await.map_err(map_propose_error)?;
+    call.trail.set_effect();
     Ok(token.accessor)
 }
 

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     State,
-    acl::{AccessorId, Token, policy::GLOBAL_MANAGEMENT, resolve::Authorizer, token::secret_digest},
+    acl::{AccessorId, Token, policy::GLOBAL_MANAGEMENT, resolve::Authorizer},
     intention::Party,
     redacted::Redacted,
     spiffe::Name,
@@ -295,8 +295,7 @@ impl Caller {
             let anonymous = anonymous.filter(|token| state.authorizer(token).allows_something());
             return Ok(anonymous.map_or(Self::Anonymous, |token| Self::Token(token.clone())));
         };
-        let secret = secret.as_uuid().filter(|secret| !secret.is_nil()).ok_or(HttpError::AclNotFound)?;
-        let digest = secret_digest(&secret);
+        let digest = secret.digest().ok_or(HttpError::AclNotFound)?;
         let token = state.acl().token_by_secret(&digest, now).ok_or(HttpError::AclNotFound)?;
         // The lookup time depends only on the digest, which an attacker cannot choose. The final comparison is
         // constant-time.
@@ -332,8 +331,7 @@ impl Caller {
 /// Returns the request's namespace: the one that the request names, or else that of the caller's token.
 pub(crate) fn request_namespace(parameters: &Parameters, state: &State, now: Timestamp) -> Name {
     let of_token = || {
-        let secret = parameters.secret.as_ref()?.as_uuid()?;
-        let token = state.acl().token_by_secret(&secret_digest(&secret), now)?;
+        let token = state.acl().token_by_secret(&parameters.secret.as_ref()?.digest()?, now)?;
         Some(state.namespace_of(token))
     };
     parameters.namespace.clone().or_else(of_token).unwrap_or_else(Name::default_namespace)
@@ -365,6 +363,10 @@ impl RoutePermission {
         let need = RequiredPermission::for_route(self, variable, moment.node, [&here, namespace])?;
         let need = match need {
             None => return Ok(Caller::Anonymous),
+            // `forwarding::inbound` admits a server's identity only on the routes that declare it.
+            Some(RequiredPermission::OperatorRead) if matches!(parameters.secret, Some(PresentedSecret::Server)) => {
+                return Ok(Caller::Anonymous);
+            }
             Some(RequiredPermission::AclRead(_)) if self == Self::AclReadScoped && parameters.is_of_every_namespace => {
                 RequiredPermission::AclReadAnyNamespace
             }

@@ -57,6 +57,16 @@ pub enum NamespaceUse {
     Refused,
 }
 
+/// The servers of other datacenters that may read a secondary's route under their own identity. With `?dc=`, such a route
+/// checks the caller's permission locally, and sends no token to a secondary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServerRead {
+    Never,
+    /// Another secondary sends its request through the primary.
+    ByPrimary,
+    ByAnyDatacenter,
+}
+
 /// An entry in the route table, for one combination of HTTP method and path.
 pub struct Route {
     pub method: Method,
@@ -76,6 +86,7 @@ pub struct Route {
     pub table: Option<Table>,
     /// Whether a secondary forwards the request to the primary when only the primary can handle it.
     pub falls_back_to_primary: bool,
+    pub server_read: ServerRead,
     /// How the route treats the request's namespace.
     pub namespace_use: NamespaceUse,
     /// Selects the part of the body that may be forwarded to another datacenter. If `None`, the whole body is
@@ -116,6 +127,7 @@ pub struct StateView {
     pub freshness: Freshness,
     /// The namespace that the request names explicitly.
     scope: Option<Name>,
+    trail: Arc<RequestTrail>,
 }
 
 impl StateView {
@@ -137,6 +149,19 @@ impl StateView {
         }
         let need = if is_written { RequiredPermission::AclWrite(&name) } else { RequiredPermission::AclRead(&name) };
         self.caller.require(need, self.state()).is_ok()
+    }
+
+    /// Like [`Self::has_acl_access`], for an object that the request names by its ID.
+    pub fn is_acl_object_visible(&self, namespace: &str, is_written: bool) -> bool {
+        let Ok(name) = Name::parse_namespace(namespace) else { return false };
+        let need = if is_written { RequiredPermission::AclWrite(&name) } else { RequiredPermission::AclRead(&name) };
+        self.is_visible(self.caller.require(need, self.state())) && self.has_acl_access(namespace, is_written)
+    }
+
+    /// Returns whether a permission check on an object has passed. If not, the client is told that the object does not
+    /// exist, and the audit log records the denial.
+    pub fn is_visible(&self, check: Result<(), HttpError>) -> bool {
+        check.map_err(|denial| self.trail.set_hidden_denial(denial.to_string())).is_ok()
     }
 }
 
@@ -291,7 +316,8 @@ impl RequestContext {
             self.api_state.authorization_context(self.route),
         )?;
         let freshness = self.freshness(&applied, consistency);
-        Ok(StateView { applied, caller, freshness, scope: self.parameters.explicit_namespace.clone() })
+        let (scope, trail) = (self.parameters.explicit_namespace.clone(), self.trail.clone());
+        Ok(StateView { applied, caller, freshness, scope, trail })
     }
 
     fn freshness(&self, applied: &AppliedState, consistency: Consistency) -> Freshness {
@@ -388,6 +414,11 @@ impl RequestContext {
         let view = self.authorized_view(replica.state(), Consistency::Default)?;
         if authorize(&command, self.route.right, &view.caller, view.state())? == Verdict::NothingToDelete {
             return Ok(ProposalResult { index: view.state().index(), outcome: Outcome::Done });
+        }
+        // The state machine makes this check only from feature level 4.
+        view.state().check_default_roles(&command)?;
+        if view.token().is_ok_and(|token| !view.state().is_operator(token)) {
+            view.state().check_reserve(&command)?;
         }
         if let Some(promoted) = view.state().superseded_by().filter(|_| !is_allowed_when_superseded(&command)) {
             return Err(HttpError::Conflict(health::superseded_problem(promoted)));

@@ -7,8 +7,9 @@ use axum::{
     extract::Query,
     http::{HeaderMap, HeaderName, HeaderValue, Uri, header},
 };
-use carrack_authority::{redacted::Redacted, spiffe::Name};
+use carrack_authority::{acl::token::secret_digest, id::Digest, redacted::Redacted, spiffe::Name};
 use carrack_base::{config::duration, expression::Expression, telemetry::prometheus_text::MetricsFormat};
+use carrack_daemon::server::federation::forwarding::AttestedCaller;
 use carrack_raft::ports::Entropy;
 use serde_json::Value;
 use uuid::Uuid;
@@ -67,19 +68,42 @@ impl Consistency {
     }
 }
 
-/// The token secret that a request presents. It is not validated and may not be a UUID. It is zeroized on drop and
-/// never printed.
+/// The credential that a request presents. It is not validated, and is never printed.
 #[derive(Clone)]
-pub struct PresentedSecret(Zeroizing<String>);
+pub enum PresentedSecret {
+    /// A client's token secret, which may not be a UUID.
+    Text(Zeroizing<String>),
+    /// The digest of a secret that a client has presented to the primary.
+    Digest(Digest),
+    /// The identity of a server that has checked its client's permission to read a status route.
+    Server,
+}
+
+impl From<AttestedCaller> for PresentedSecret {
+    fn from(caller: AttestedCaller) -> Self {
+        match caller {
+            AttestedCaller::TokenDigest(digest) => Self::Digest(digest),
+            AttestedCaller::Server => Self::Server,
+        }
+    }
+}
 
 impl PresentedSecret {
     fn new(secret: Zeroizing<String>) -> Self {
-        Self(if secret.len() <= SECRET_BYTES_MAX { secret } else { Zeroizing::default() })
+        Self::Text(if secret.len() <= SECRET_BYTES_MAX { secret } else { Zeroizing::default() })
     }
 
     /// Parses the secret as a hyphenated UUID. Returns `None` for any other text, which cannot be a valid secret.
     pub fn as_uuid(&self) -> Option<Uuid> {
-        parse_uuid(&self.0)
+        if let Self::Text(text) = self { parse_uuid(text) } else { None }
+    }
+
+    /// Returns the digest by which the token is looked up. The nil UUID has none, because it is the anonymous token's.
+    pub fn digest(&self) -> Option<Digest> {
+        match self {
+            Self::Digest(digest) => Some(*digest),
+            _ => self.as_uuid().filter(|secret| !secret.is_nil()).as_ref().map(secret_digest),
+        }
     }
 }
 
@@ -171,7 +195,7 @@ impl Parameters {
         read.is_pretty = read.has("pretty");
         read.metrics_form = MetricsFormat::negotiate(headers);
         read.secret = read.take_secret(headers);
-        read.bootstrap_secret = headers.get(BOOTSTRAP_SECRET).map(|value| PresentedSecret(secret_text(value)));
+        read.bootstrap_secret = headers.get(BOOTSTRAP_SECRET).map(|value| PresentedSecret::Text(secret_text(value)));
         read.is_passed_on = PROXY_HEADERS.iter().any(|name| headers.contains_key(*name));
         Ok(read)
     }

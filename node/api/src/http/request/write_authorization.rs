@@ -84,7 +84,7 @@ pub(crate) fn authorize(
                 require_for_role(version, caller, state)?;
             }
             // A namespace's default policies and roles belong to `default`.
-            if role.of_namespace.is_some() && !has_same_defaults(role, stored) {
+            if role.of_namespace.is_some() && !has_same_defaults(role, stored, state) {
                 require(RequiredPermission::AclWrite(&Name::default_namespace()))?;
             }
         }
@@ -131,9 +131,13 @@ fn require_for_role(role: &Role, caller: &Caller, state: &State) -> Result<(), H
     caller.require(need, state)
 }
 
-fn has_same_defaults(namespace: &Role, stored: Option<&Role>) -> bool {
+/// Ignores deleted policies and roles, because every write drops the links to them.
+fn has_same_defaults(namespace: &Role, stored: Option<&Role>, state: &State) -> bool {
     let defaults = |role: &Role| {
-        (role.policies.clone(), role.of_namespace.as_ref().map(|record| record.roles.clone()).unwrap_or_default())
+        let roles =
+            role.of_namespace.iter().flat_map(|record| &record.roles).filter(|id| state.acl().role(**id).is_some());
+        let policies = role.policies.iter().filter(|id| state.policy(**id).is_some());
+        (Vec::from_iter(policies.copied()), Vec::from_iter(roles.copied()))
     };
     defaults(namespace) == stored.map(defaults).unwrap_or_default()
 }

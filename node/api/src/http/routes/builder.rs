@@ -14,7 +14,7 @@ use crate::http::request::{
         },
     },
     body,
-    context::{ForwardFilter, Handler, NamespaceUse, Route},
+    context::{ForwardFilter, Handler, NamespaceUse, Route, ServerRead},
 };
 
 const fn route(method: Method, path: &'static str, right: RoutePermission, handler: Handler) -> Route {
@@ -36,6 +36,7 @@ const fn route(method: Method, path: &'static str, right: RoutePermission, handl
         is_per_server: false,
         table: None,
         falls_back_to_primary: false,
+        server_read: ServerRead::Never,
         namespace_use,
         passed_on: None,
         rows: &[],
@@ -118,6 +119,12 @@ impl Route {
     /// Marks the route as one that a secondary forwards when only the primary can handle the request.
     pub(super) const fn primary_fallback(mut self) -> Self {
         self.falls_back_to_primary = true;
+        self
+    }
+
+    /// Lets these servers read the route under their own identity.
+    pub(super) const fn read_by(mut self, servers: ServerRead) -> Self {
+        self.server_read = servers;
         self
     }
 

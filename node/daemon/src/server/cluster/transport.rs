@@ -84,6 +84,7 @@ impl Transport {
             cluster: other.cluster,
             roots: other.server_roots.clone(),
             servers: state.servers_of(&other.name).cloned(),
+            revoked: state.revoked_servers_of(&other.name),
         });
         for problem in self.wan_trust.replace(others.collect()) {
             log::error!(

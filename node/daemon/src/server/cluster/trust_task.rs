@@ -25,7 +25,14 @@ impl Task for TrustTask {
     }
 
     fn watches(&self) -> &'static [WatchKey] {
-        &[WatchKey::Members, WatchKey::Roots(Ca::Server), WatchKey::Datacenters]
+        // The last two change when a server is revoked.
+        &[
+            WatchKey::Members,
+            WatchKey::Roots(Ca::Server),
+            WatchKey::Datacenters,
+            WatchKey::Rotation,
+            WatchKey::RevokedIssuers,
+        ]
     }
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {

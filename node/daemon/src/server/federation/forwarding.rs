@@ -1,17 +1,23 @@
-//! Forwards client HTTP requests to other datacenters. A request carries the client's own token, and the response is
-//! returned unchanged.
+//! Forwards client HTTP requests to other datacenters. The response is returned unchanged.
 
 use std::{fmt, sync::Arc, time::Duration};
 
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode};
 use bytes::Bytes;
 use carrack_authority::{
-    State, federation::Datacenter, redacted::Redacted, spiffe::Name, stable_text::NO_PATH_TO_DATACENTER,
+    State,
+    federation::{Datacenter, Table},
+    id::{Digest, Revision},
+    redacted::Redacted,
+    spiffe::Name,
+    stable_text::NO_PATH_TO_DATACENTER,
 };
 use carrack_federation::WanError;
 use carrack_proto::{
-    convert::wan::MalformedMessage,
-    wan::{CallRequest, CallResponse, Header, calls_client::CallsClient},
+    convert::wan::{MalformedMessage, table_to_wire},
+    wan::{
+        AwaitReplicationRequest, CallRequest, CallResponse, Header, call_request::Caller, calls_client::CallsClient,
+    },
 };
 use carrack_raft::Replica;
 use futures::future::{BoxFuture, FutureExt};
@@ -37,6 +43,17 @@ pub struct ForwardedRequest {
     /// The headers that the API uses, including the token.
     pub headers: Vec<(HeaderName, HeaderValue)>,
     pub body: Bytes,
+    /// Replaces the token header.
+    pub caller: Option<AttestedCaller>,
+}
+
+/// A caller that the forwarding server vouches for. It is not secret, so the receiver must check who sent it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AttestedCaller {
+    /// The client has presented the secret with this digest.
+    TokenDigest(Digest),
+    /// The forwarding server itself.
+    Server,
 }
 
 impl fmt::Debug for ForwardedRequest {
@@ -90,6 +107,15 @@ pub trait DatacenterForwarder: Send + Sync {
         duration: Duration,
     ) -> BoxFuture<'a, Result<ForwardedResponse, WanForwardError>>;
 
+    /// Waits until the secondary `datacenter` has replicated `table` up to `revision`, or has given up.
+    fn await_replication<'a>(
+        &'a self,
+        datacenter: &'a str,
+        table: Table,
+        revision: Revision,
+        duration: Duration,
+    ) -> BoxFuture<'a, Result<(), WanForwardError>>;
+
     /// Returns whether any server of `datacenter` accepts a new connection from this server.
     fn is_reachable<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, bool>;
 }
@@ -97,12 +123,31 @@ pub trait DatacenterForwarder: Send + Sync {
 /// Forwards requests over the WAN to the datacenters in the replicated state.
 pub struct WanForwarder {
     pub replica: Replica,
+    /// Connections that never lead to a revoked server.
     pub channels: Arc<WanChannels>,
 }
 
 impl DatacenterForwarder for WanForwarder {
     fn is_reachable<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, bool> {
         async move { self.channels.probe(datacenter).await.iter().any(Result::is_ok) }.boxed()
+    }
+
+    fn await_replication<'a>(
+        &'a self,
+        datacenter: &'a str,
+        table: Table,
+        revision: Revision,
+        duration: Duration,
+    ) -> BoxFuture<'a, Result<(), WanForwardError>> {
+        async move {
+            let found = self.find(datacenter)?;
+            let reached = self.channels.connect_any(&found).await.map_err(WanForwardError::Unreachable)?;
+            let mut calls = CallsClient::new(reached.channel.clone());
+            let request = AwaitReplicationRequest { table: table_to_wire(table).into(), revision: revision.0 };
+            let waited = call_with_timeout(duration, request, |request| calls.await_replication(request)).await;
+            waited.map(drop).map_err(|status| WanForwardError::Unreachable(self.handle_failure(&reached, &status)))
+        }
+        .boxed()
     }
 
     fn call<'a>(
@@ -112,12 +157,7 @@ impl DatacenterForwarder for WanForwarder {
         duration: Duration,
     ) -> BoxFuture<'a, Result<ForwardedResponse, WanForwardError>> {
         async move {
-            let applied = self.replica.state();
-            let found = Name::parse("datacenter", datacenter).ok();
-            let found = found.and_then(|name| applied.state.datacenter(&name).cloned());
-            let known = || known_datacenters(&applied.state);
-            let found =
-                found.ok_or_else(|| WanForwardError::Unknown { datacenter: datacenter.to_owned(), known: known() })?;
+            let found = self.find(datacenter)?;
             let (deadline, is_read) = (Instant::now() + duration, request.method == Method::GET);
             let answered = self.send_once(&found, request.clone(), deadline).await;
             let is_time_left = deadline.saturating_duration_since(Instant::now()) >= RETRY_TIME_MIN;
@@ -139,6 +179,12 @@ impl DatacenterForwarder for WanForwarder {
 }
 
 impl WanForwarder {
+    fn find(&self, datacenter: &str) -> Result<Arc<Datacenter>, WanForwardError> {
+        let state = &self.replica.state().state;
+        let found = Name::parse("datacenter", datacenter).ok().and_then(|name| state.datacenter(&name).cloned());
+        found.ok_or_else(|| WanForwardError::Unknown { datacenter: datacenter.into(), known: known_datacenters(state) })
+    }
+
     async fn send_once(
         &self,
         datacenter: &Datacenter,
@@ -195,6 +241,10 @@ pub fn to_wire(request: ForwardedRequest) -> CallRequest {
         path_and_query: request.path_and_query,
         headers: headers_to_wire(&request.headers),
         body: request.body,
+        caller: request.caller.map(|caller| match caller {
+            AttestedCaller::TokenDigest(digest) => Caller::TokenDigest(digest.0.to_vec().into()),
+            AttestedCaller::Server => Caller::Server(true),
+        }),
     }
 }
 
@@ -209,7 +259,12 @@ pub fn request_from_wire(message: CallRequest) -> Result<ForwardedRequest, Malfo
             ),
         ));
     }
+    let caller = message.caller.map(|caller| match caller {
+        Caller::TokenDigest(bytes) => bytes[..].try_into().map(Digest).map(AttestedCaller::TokenDigest),
+        Caller::Server(_) => Ok(AttestedCaller::Server),
+    });
     Ok(ForwardedRequest {
+        caller: caller.transpose().map_err(|error| bad_message("token digest", error))?,
         method: message.method.parse().map_err(|error| bad_message("method", error))?,
         path_and_query: message.path_and_query,
         headers: headers_from_wire(message.headers)?,
@@ -277,6 +332,7 @@ mod tests {
             path_and_query: "/v1/acl/token?dc=dc2".into(),
             headers: vec![(token, HeaderValue::from_static("a-secret"))],
             body: Bytes::from_static(b"{}"),
+            caller: Some(AttestedCaller::TokenDigest(Digest([7; 32]))),
         }
     }
 

@@ -138,6 +138,10 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
         datacenters: lock(&reports.datacenters).values().cloned().collect(),
         backup_problem: context.backups.schedule.problem(context.replica.cluster_time()),
         audit_problem: context.audit.as_ref().and_then(|audit| audit.problem()),
+        audit_retention_problem: context
+            .audit
+            .as_ref()
+            .and_then(|it| it.retention_problem(context.replica.cluster_time())),
         pod_signer_problem: reports.pod_signers.first(),
     }
 }
@@ -150,6 +154,11 @@ pub fn backup_problems(context: &ServerContext, state: &State) -> Vec<String> {
 /// Returns one problem for each server of this datacenter that cannot write its audit log.
 pub fn audit_problems(context: &ServerContext, state: &State) -> Vec<String> {
     server_problems(context, state, |report| report.audit_problem.clone())
+}
+
+/// Returns one problem for each server of this datacenter whose audit log has deleted recent records.
+pub fn audit_retention_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.audit_retention_problem.clone())
 }
 
 /// Returns the leader's problem with pod certificates.
@@ -226,6 +235,7 @@ fn bounded_response(mut response: ReportResponse) -> ReportResponse {
     response.datacenters = response.datacenters.into_iter().take(DATACENTERS_MAX).map(bounded).collect();
     response.backup_problem = response.backup_problem.as_deref().map(shorten);
     response.audit_problem = response.audit_problem.as_deref().map(shorten);
+    response.audit_retention_problem = response.audit_retention_problem.as_deref().map(shorten);
     response.pod_signer_problem = response.pod_signer_problem.as_deref().map(shorten);
     response
 }

@@ -1,0 +1,110 @@
+//! Decides how a request with `?dc=` reaches that datacenter, so that a compromised secondary learns no token secret.
+//!
+//! The primary sends a secondary only a token's digest, and executes global writes itself. A status query that the user
+//! has not addressed to one datacenter carries no token at all.
+
+use std::sync::Arc;
+
+use axum::{
+    http::{Method, StatusCode},
+    response::Response,
+};
+use carrack_authority::{State, acl::token::secret_digest, federation::Table, redacted::Redacted};
+use carrack_base::log;
+use carrack_daemon::server::issuance::service::TOKEN_IS_STALE;
+
+use super::outbound::{ForwardableRequest, REPLICATION_TIMEOUT, forwards_digest};
+use crate::http::{
+    acl::token_request::TokenDraft,
+    error::HttpError,
+    request::{
+        authorization::{Caller, RequiredPermission},
+        context::{Route, ServerRead},
+        parameters::{Parameters, PresentedSecret},
+    },
+    state::ApiState,
+};
+
+/// The status with which a secondary returns a request with a digest that only the primary can execute.
+pub(crate) const RUN_IN_PRIMARY: StatusCode = StatusCode::MISDIRECTED_REQUEST;
+
+/// Forwards a request to `datacenter`. Returns `None` if this server must execute the request itself.
+pub(crate) async fn forward(
+    api_state: &Arc<ApiState>,
+    route: &Route,
+    parameters: &Parameters,
+    request: ForwardableRequest,
+    datacenter: &str,
+) -> Result<Option<Response>, HttpError> {
+    if route.server_read != ServerRead::Never {
+        return read_as_server(api_state, route, parameters, request, datacenter).await.map(Some);
+    }
+    let applied = api_state.context.replica.state();
+    let may_run_here = route.falls_back_to_primary && forwards_digest(&applied.state, datacenter);
+    if may_run_here && has_global_secret(route, request.body(), &applied.state) {
+        return Ok(None);
+    }
+    drop(applied);
+    let response = request.forward_to(api_state, route, parameters, datacenter).await?;
+    Ok(Some(response).filter(|response| !may_run_here || response.status() != RUN_IN_PRIMARY))
+}
+
+/// Returns whether a request body may contain the secret of a global token.
+fn has_global_secret(route: &Route, body: &[u8], state: &State) -> bool {
+    if route.method != Method::PUT || !route.path.starts_with("/v1/acl/token") {
+        return false;
+    }
+    // An invalid body gets the same error here as in the secondary.
+    let Ok(draft) = TokenDraft::read(body) else { return true };
+    draft.secret.is_some_and(|secret| match route.path {
+        "/v1/acl/token" => draft.is_local != Some(true),
+        _ => state.acl().token_by_secret(&secret_digest(&secret), state.now()).is_some_and(|token| !token.is_local),
+    })
+}
+
+/// Waits until `datacenter` has replicated the primary's `table`, so that the client can read its own write there.
+pub(crate) async fn wait_for_secondary(api_state: &ApiState, datacenter: &str, table: Table) {
+    let revision = api_state.context.replica.state().state.table_revision(table);
+    let waited = api_state.context.others.await_replication(datacenter, table, revision, 2 * REPLICATION_TIMEOUT);
+    if let Err(error) = waited.await {
+        log::debug!(%error, "cannot wait for a secondary to replicate a write");
+    }
+}
+
+/// Checks that the caller has `operator:read` in `datacenter`, and then reads the route there without the caller's token.
+async fn read_as_server(
+    api_state: &Arc<ApiState>,
+    route: &Route,
+    parameters: &Parameters,
+    request: ForwardableRequest,
+    datacenter: &str,
+) -> Result<Response, HttpError> {
+    let (state, moment) = (api_state.context.replica.state().state.clone(), api_state.authorization_context(route));
+    let caller = Caller::identify(parameters.secret.as_ref(), &state, moment.now)?;
+    let token = caller.token()?;
+    if token.is_local {
+        return Err(HttpError::PermissionDenied("a local token is valid only in its own datacenter".into()));
+    }
+    if state.is_stale(token, moment.now, moment.token_staleness_max) {
+        return Err(HttpError::PermissionDenied(TOKEN_IS_STALE.into()));
+    }
+    RequiredPermission::OperatorRead.check(token.accessor, &state.authorizer_in(token, datacenter))?;
+    let is_for_primary = |name: &&str| *name == datacenter || route.server_read == ServerRead::ByPrimary;
+    let response = match state.primary().map(|primary| primary.as_str()).filter(is_for_primary) {
+        // The primary trusts no secondary, so it checks the token itself.
+        Some(primary) => request.forward_via(api_state, route, parameters, primary, datacenter).await?,
+        None => {
+            let mut parameters = parameters.clone();
+            parameters.secret = Some(PresentedSecret::Server);
+            request.forward_to(api_state, route, &parameters, datacenter).await?
+        }
+    };
+    if response.status() == StatusCode::NOT_FOUND {
+        return Err(HttpError::Unavailable(format!(
+            "cannot query datacenter {} without sending it your token, because a server on the way runs an older \
+             release; upgrade it, or connect to that datacenter directly",
+            Redacted::new(datacenter)
+        )));
+    }
+    Ok(response)
+}
