@@ -5,12 +5,13 @@ use axum::{
     http::{Method, StatusCode},
     response::{IntoResponse, Redirect, Response},
 };
-use carrack_base::terminal_text::shell_quote;
+use carrack_authority::spiffe::DEFAULT_NAMESPACE;
 use serde_json::{Value, json};
 
 use crate::{
     api::Failure,
     browser::url,
+    command::Command,
     views::{intentions, rotation},
     visit::Visit,
 };
@@ -22,7 +23,7 @@ struct Action {
     method: Method,
     url: String,
     body: Value,
-    command: String,
+    command: Command,
     /// The page to return to.
     page: String,
 }
@@ -32,69 +33,64 @@ fn invalid(message: impl Into<String>) -> Failure {
 }
 
 impl Action {
-    fn put(url: &str, body: Value, command: String, page: &str) -> Self {
+    fn put(url: &str, body: Value, command: Command, page: &str) -> Self {
         Self { method: Method::PUT, url: url.into(), body, command, page: page.into() }
     }
 
     fn read(visit: &Visit<'_>, name: &str) -> Result<Self, Failure> {
         let field = |name| visit.field(name);
-        let option = |name| match field(name) {
-            "" => String::new(),
-            value => format!(" --{name}={}", shell_quote(value)),
-        };
         let rotation = || field("id").parse::<u64>().map_err(|_| invalid("the rotation's ID is missing"));
         Ok(match name {
             "halt" | "unhalt" => {
                 // In a shell that is set up for the primary, the plain command would affect every datacenter.
                 let is_secondary = visit.ui.context.replica.state().state.primary().is_some();
-                let origin = visit.request.origin(visit.ui.is_tls).filter(|_| is_secondary);
-                let address = origin.map(|origin| format!(" --http-addr={}", shell_quote(&origin))).unwrap_or_default();
+                let origin = visit.request.origin(visit.ui.is_tls).filter(|_| is_secondary).unwrap_or_default();
+                let command = Command::new(if name == "halt" { "ca halt" } else { "ca unhalt" });
                 let body = json!({ "Halted": name == "halt" });
-                Self::put("/v1/carrack/halt", body, format!("carrack ca {name}{address}"), "/ui/")
+                Self::put("/v1/carrack/halt", body, command.option("http-addr", &origin), "/ui/")
             }
             "rotate" => {
-                let body = json!({ "KeyType": field("key-type"), "PauseBefore": field("pause-before") });
-                let command = format!("carrack ca rotate{}{}", option("key-type"), option("pause-before"));
-                let confirmed = if field("key-type") == "ed25519" { " --yes" } else { "" };
-                Self::put(ROTATION, body, command + confirmed, "/ui/rotation")
+                let (key_type, pause) = (field("key-type"), field("pause-before"));
+                let command = Command::new("ca rotate").option("key-type", key_type).option("pause-before", pause);
+                let body = json!({ "KeyType": key_type, "PauseBefore": pause });
+                Self::put(ROTATION, body, command.flag("yes", key_type == "ed25519"), "/ui/rotation")
             }
             "pause" | "resume" => {
-                let (url, command) = (format!("{ROTATION}/{}", rotation()?), format!("carrack ca {name}"));
-                Self::put(&url, json!({ "Action": name }), command, "/ui/rotation")
+                let command = Command::new(if name == "pause" { "ca pause" } else { "ca resume" });
+                Self::put(&format!("{ROTATION}/{}", rotation()?), json!({ "Action": name }), command, "/ui/rotation")
             }
             "rollback" => {
-                let (body, command) = (json!({ "ID": rotation()? }), format!("carrack ca rollback {}", rotation()?));
-                Self::put("/v1/carrack/ca/rollback", body, command, "/ui/rotation")
+                let command = Command::new("ca rollback").argument(&rotation()?.to_string());
+                Self::put("/v1/carrack/ca/rollback", json!({ "ID": rotation()? }), command, "/ui/rotation")
             }
             "revoke" if field("serial").is_empty() => return Err(invalid("the serial number is missing")),
             "revoke" => {
-                let body =
-                    json!({ "SerialNumber": field("serial"), "NotAfter": field("until"), "Reason": field("reason") });
-                let serial = shell_quote(field("serial"));
-                let command = format!("carrack leaf revoke {serial}{}{}", option("until"), option("reason"));
-                let page = url("/ui/certificates/details", [("serial", field("serial")), ("dc", field("dc"))]);
+                let [serial, until, reason] = ["serial", "until", "reason"].map(field);
+                let body = json!({ "SerialNumber": serial, "NotAfter": until, "Reason": reason });
+                let command =
+                    Command::new("leaf revoke").argument(serial).option("until", until).option("reason", reason);
+                let page = url("/ui/certificates/details", [("serial", serial), ("dc", field("dc"))]);
                 Self::put("/v1/carrack/revocation", body, command, &page)
             }
-            "save-intention" | "delete-intention" => Self::intention(visit, name == "save-intention", option)?,
+            "save-intention" | "delete-intention" => Self::intention(visit, name == "save-intention")?,
             _ => return Err(Failure::new(StatusCode::NOT_FOUND, "the web UI has no such action")),
         })
     }
 
-    fn intention(visit: &Visit<'_>, is_saved: bool, option: impl Fn(&'static str) -> String) -> Result<Self, Failure> {
-        let query = intentions::pair(visit);
+    fn intention(visit: &Visit<'_>, is_saved: bool) -> Result<Self, Failure> {
+        let query @ [(_, source), (_, destination), (_, namespace)] = intentions::pair(visit);
         let (url, page) = (url(intentions::EXACT, query), "/ui/intentions");
-        let namespace = if visit.token["Namespace"].is_string() { " --namespace default" } else { "" };
-        let pair = format!("{} {}", shell_quote(query[0].1), shell_quote(query[1].1));
-        let arguments = |flags: &str| match query.iter().any(|(_, name)| name.starts_with('-')) {
-            true => format!("{flags}{namespace} -- {pair}"),
-            false => format!(" {pair}{flags}{namespace}"),
-        };
+        let command = Command::new(if is_saved { "intention create" } else { "intention delete" });
+        // The terminal may have a token of another namespace.
+        let namespace = if namespace == DEFAULT_NAMESPACE { "" } else { namespace };
+        let command = command.argument(source).argument(destination).option("namespace", namespace);
         if !is_saved {
-            let command = format!("carrack intention delete{}", arguments(""));
             return Ok(Self { method: Method::DELETE, ..Self::put(&url, Value::Null, command, page) });
         }
-        let (mut body, effect) = match visit.field("effect") {
-            action @ ("allow" | "deny") => (json!({ "Action": action }), format!("--{action}")),
+        let (mut body, command) = match visit.field("effect") {
+            action @ ("allow" | "deny") => {
+                (json!({ "Action": action }), command.flag("allow", action == "allow").flag("deny", action == "deny"))
+            }
             "permissions" => {
                 let rules = serde_json::from_str::<Vec<Value>>(visit.field("permissions"));
                 let rules =
@@ -102,14 +98,13 @@ impl Action {
                 if rules == json!([]) {
                     return Err(invalid("the list of HTTP rules is empty; add a rule, or choose another action"));
                 }
-                let effect = format!("--permissions <(printf %s {})", shell_quote(&rules.to_string()));
-                (json!({ "Permissions": rules }), effect)
+                let command = command.file("permissions", &rules.to_string());
+                (json!({ "Permissions": rules }), command)
             }
             _ => return Err(invalid("choose whether the intention allows or denies connections")),
         };
         body["Description"] = json!(visit.field("description"));
-        let command = format!("carrack intention create{}", arguments(&format!(" {effect}{}", option("description"))));
-        Ok(Self::put(&url, body, command, page))
+        Ok(Self::put(&url, body, command.option("description", visit.field("description")), page))
     }
 }
 
@@ -125,7 +120,7 @@ pub(crate) async fn handle(visit: &Visit<'_>, name: &str) -> Result<Response, Fa
 async fn confirm(visit: &Visit<'_>, name: &str) -> Result<Response, Failure> {
     let Action { command, page, .. } = Action::read(visit, name)?;
     let (api, field) = (&visit.api, |name| visit.field(name));
-    let mut values = json!({ "action": name, "command": command, "page": page });
+    let mut values = json!({ "action": name, "command": command.to_string(), "page": page });
     match name {
         "save-intention" | "delete-intention" => values["existing"] = intentions::existing(visit).await?,
         "revoke" => {

@@ -11,7 +11,7 @@ use axum::{
 use carrack_base::tls::peer::ConnectionSlot;
 use carrack_daemon::audit::trail::RequestSource;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::timeout;
 use tower::ServiceExt;
 use uuid::Uuid;
@@ -24,6 +24,8 @@ use crate::{
 /// A page shows an error for a server or datacenter that does not respond within this time, and renders the rest.
 const READ_TIMEOUT: Duration = Duration::from_millis(2500);
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
+/// The limit of `POST /v1/acl/authorize`.
+const CHECKS_PER_REQUEST: usize = 64;
 
 pub(crate) type Query<'a> = [(&'a str, &'a str)];
 
@@ -99,10 +101,12 @@ impl<'a> Api<'a> {
 
     /// Returns whether the token passes each check. A check has the format of `POST /v1/acl/authorize`.
     pub(crate) async fn check(&self, checks: impl IntoIterator<Item = Value>) -> Result<Vec<bool>, Failure> {
-        let body = Value::from_iter(checks);
-        let results: Vec<Value> =
-            parse(self.send(Method::POST, "/v1/acl/authorize?stale&ns=default", &body).await?.body())?;
-        Ok(results.iter().map(|result| result["Allow"] == true).collect())
+        let (checks, mut allowed) = (Vec::from_iter(checks), Vec::new());
+        for batch in checks.chunks(CHECKS_PER_REQUEST) {
+            let response = self.send(Method::POST, "/v1/acl/authorize?stale&ns=default", &json!(batch)).await?;
+            allowed.extend(parse::<Vec<Value>>(response.body())?.iter().map(|result| result["Allow"] == true));
+        }
+        Ok(allowed)
     }
 }
 

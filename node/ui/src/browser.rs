@@ -8,9 +8,10 @@ use axum::{
     http::{HeaderName, HeaderValue, Method, StatusCode, header, request::Parts},
     response::Response,
 };
+use carrack_daemon::audit::trail::{AuditAction, Refusal, RequestSource, RequestTrail};
 use tokio::time::timeout;
 
-use crate::{LINK_PATH, Ui, api::Failure};
+use crate::{LINK_PATH, Ui, api::Failure, session::Session, sign_in};
 
 const FORM_BYTES_MAX: usize = 64 << 10;
 const FORM_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,7 +58,8 @@ impl BrowserRequest {
         }
         // A link request is authenticated by a header, which a page of another site cannot set.
         if request.path() != LINK_PATH && !request.is_same_origin(ui.is_tls) {
-            return Err(Failure::forbidden(
+            return Err(request.refuse_forgery(
+                ui,
                 "the form was not sent from this web UI; if a proxy is in between, it must preserve the Host header",
             ));
         }
@@ -84,9 +86,33 @@ impl BrowserRequest {
         self.parts.headers.get(name)?.to_str().ok()
     }
 
-    pub(crate) fn cookie(&self, name: &str) -> Option<&str> {
-        let headers = self.parts.headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
-        headers.flat_map(|line| line.split(';')).find_map(|pair| pair.trim().strip_prefix(name)?.strip_prefix('='))
+    /// Returns the values of the session cookie. Other programs on the host can add cookies with any bytes and any name.
+    pub(crate) fn session_cookies(&self, ui: &Ui) -> impl Iterator<Item = &str> {
+        let (name, headers) = (sign_in::cookie_name(ui), self.parts.headers.get_all(header::COOKIE));
+        let pairs = headers.into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+        pairs.filter_map(move |pair| str::from_utf8(pair).ok()?.trim().strip_prefix(&name)?.strip_prefix('='))
+    }
+
+    pub(crate) fn session(&self, ui: &Ui) -> Result<Option<Session>, Failure> {
+        for cookie in self.session_cookies(ui) {
+            if let Some(session) = ui.sessions.key()?.open_cookie(cookie, ui.context.replica.cluster_time()) {
+                return Ok(Some(session));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Records a request that may come from another site in the audit log, and returns its error.
+    pub(crate) fn refuse_forgery(&self, ui: &Ui, reason: &str) -> Failure {
+        if let Some(source) = self.parts.extensions.get::<RequestSource>() {
+            let trail = RequestTrail::new(source.clone(), AuditAction::IfDenied("ui.request"));
+            trail.set_target("{path}", Some(self.path().into()));
+            if let Ok(Some(session)) = self.session(ui) {
+                trail.set_secret(Some(&session.token));
+            }
+            trail.refuse(&ui.context, Refusal::Denied, &reason);
+        }
+        Failure::forbidden(reason)
     }
 
     fn host(&self) -> Option<&str> {

@@ -6,6 +6,7 @@
 mod actions;
 mod api;
 mod browser;
+mod command;
 mod session;
 mod sign_in;
 mod templates;
@@ -99,6 +100,7 @@ async fn route_visit(visit: &Visit<'_>) -> Result<Response, Failure> {
         ("GET", "/ui/rotation") => views::rotation::show(visit).await,
         ("GET", "/ui/certificates") => views::certificates::list(visit).await,
         ("GET", "/ui/certificates/details") => views::certificates::details(visit).await,
+        ("GET", "/ui/agents") => views::agents::list(visit).await,
         ("GET", "/ui/intentions") => views::intentions::list(visit).await,
         ("GET", "/ui/intentions/explain") => views::intentions::explain(visit).await,
         ("GET", "/ui/intentions/edit") => views::intentions::edit(visit).await,

@@ -48,7 +48,7 @@ pub(crate) fn redirect(ui: &Ui, request: &BrowserRequest) -> Response {
     let page = request.parts.uri.path_and_query().filter(|_| request.method() == Method::GET);
     let next = page.map_or("", |page| page.as_str());
     let next = if next.len() > HOME.len() { next } else { "" };
-    let has_ended = if request.cookie(&cookie_name(ui)).is_some() { "true" } else { "" };
+    let has_ended = if request.session_cookies(ui).next().is_some() { "true" } else { "" };
     Redirect::to(&url(FORM, [("next", next), ("ended", has_ended)])).into_response()
 }
 

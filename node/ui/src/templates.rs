@@ -7,6 +7,7 @@ use carrack_authority::{
     spiffe::{SpiffeId, SpiffePath},
     time::Timestamp,
 };
+use carrack_base::terminal_text::{multi_line, single_line};
 use carrack_daemon::audit::record::parse_time;
 use minijinja::{
     Environment, Error, UndefinedBehavior, Value,
@@ -20,8 +21,9 @@ macro_rules! sources {
     ($($name:literal),+) => { [$(($name, include_str!(concat!("../templates/", $name)))),+] };
 }
 
-const SOURCES: [(&str, &str); 18] = sources![
+const SOURCES: [(&str, &str); 19] = sources![
     "access.html",
+    "agents.html",
     "audit.html",
     "base.html",
     "certificate.html",
@@ -52,6 +54,7 @@ static TEMPLATES: LazyLock<Environment<'static>> = LazyLock::new(|| {
     templates.add_filter("short_id", short_id);
     templates.add_filter("service", service);
     templates.add_filter("sentence", sentence);
+    templates.add_filter("printable", |text: String| single_line(&text));
     templates.add_function("url", url);
     for (name, source) in SOURCES {
         templates.add_template(name, source).expect("a test compiles every template");
@@ -127,9 +130,9 @@ fn service(identity: &str) -> String {
     }
 }
 
-/// Capitalizes a message and ends it with a full stop.
+/// Capitalizes a message, ends it with a full stop, and replaces its unprintable characters.
 fn sentence(message: &str) -> String {
-    let mut text = format!("{}.", message.trim_end().trim_end_matches('.'));
+    let mut text = format!("{}.", multi_line(message).trim_end().trim_end_matches('.'));
     if let Some(first) = text.get_mut(..1) {
         first.make_ascii_uppercase();
     }

@@ -1,6 +1,7 @@
 //! The pages. Each module reads the API, and prepares the values for its templates.
 
 pub(crate) mod access;
+pub(crate) mod agents;
 pub(crate) mod audit;
 pub(crate) mod certificates;
 mod datacenters;

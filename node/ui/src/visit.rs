@@ -4,14 +4,15 @@ use axum::{
     http::{Method, StatusCode},
     response::Response,
 };
+use carrack_authority::spiffe::DEFAULT_NAMESPACE;
 use serde_json::{Value, json};
 use subtle::ConstantTimeEq;
 
 use crate::{
     Ui,
-    api::{Api, Failure},
+    api::{Api, Failure, items},
     browser::BrowserRequest,
-    sign_in, templates,
+    templates,
 };
 
 pub(crate) struct Visit<'a> {
@@ -24,28 +25,48 @@ pub(crate) struct Visit<'a> {
     pub(crate) may_operate: bool,
     pub(crate) may_inspect: bool,
     pub(crate) may_audit: bool,
+    /// Whether the token may read the ACLs of any namespace, and of `default`, which also has the auth methods.
+    may_read_acls: bool,
+    may_read_logins: bool,
     csrf_token: String,
 }
 
 impl<'a> Visit<'a> {
     /// Returns `None` if the request has no valid session, or if its token was deleted or has expired.
     pub(crate) async fn authenticate(ui: &'a Ui, request: &'a BrowserRequest) -> Result<Option<Self>, Failure> {
-        let Some(cookie) = request.cookie(&sign_in::cookie_name(ui)) else { return Ok(None) };
-        let now = ui.context.replica.cluster_time();
-        let Some(session) = ui.sessions.key()?.open_cookie(cookie, now) else { return Ok(None) };
+        let Some(session) = request.session(ui)? else { return Ok(None) };
         let has_csrf_token = bool::from(request.field("csrf").as_bytes().ct_eq(session.csrf_token.as_bytes()));
         if request.method() != Method::GET && !has_csrf_token {
-            return Err(Failure::forbidden("the form belongs to another session; reload its page and try again"));
+            return Err(
+                request.refuse_forgery(ui, "the form belongs to another session; reload its page and try again")
+            );
         }
         let api = Api::new(ui, request, session.token);
         let token = match api.get("/v1/acl/token/self", &[]).await {
             Err(Failure { status: StatusCode::FORBIDDEN, .. }) => return Ok(None),
             token => token?,
         };
-        let checks = [("operator", "write"), ("operator", "read"), ("audit", "read")];
+        let checks = [("operator", "write"), ("operator", "read"), ("audit", "read"), ("acl", "read")];
         let allowed = api.check(checks.map(|(resource, access)| json!({ "Resource": resource, "Access": access })));
-        let [may_operate, may_inspect, may_audit] = allowed.await?.try_into().unwrap_or_default();
-        Ok(Some(Self { ui, request, api, token, may_operate, may_inspect, may_audit, csrf_token: session.csrf_token }))
+        let [may_operate, may_inspect, may_audit, may_read_logins] = allowed.await?.try_into().unwrap_or_default();
+        let (may_read_acls, csrf_token) = (may_read_logins || may_read_any_acls(&api).await?, session.csrf_token);
+        Ok(Some(Self {
+            ui,
+            request,
+            api,
+            token,
+            may_operate,
+            may_inspect,
+            may_audit,
+            may_read_acls,
+            may_read_logins,
+            csrf_token,
+        }))
+    }
+
+    /// Returns the token's namespace. As in the CLI, a name without a namespace belongs to it.
+    pub(crate) fn namespace(&self) -> &str {
+        self.token["Namespace"].as_str().unwrap_or(DEFAULT_NAMESPACE)
     }
 
     pub(crate) fn field(&self, name: &str) -> &str {
@@ -67,7 +88,11 @@ impl<'a> Visit<'a> {
             "accessor": self.token["AccessorID"],
             "description": self.token["Description"],
             "may_operate": self.may_operate,
+            "namespace": self.namespace(),
+            "may_inspect": self.may_inspect,
             "may_audit": self.may_audit,
+            "may_read_acls": self.may_read_acls,
+            "may_read_logins": self.may_read_logins,
         });
         values["site"] = json!({
             "datacenter": self.datacenter(),
@@ -84,4 +109,11 @@ impl<'a> Visit<'a> {
         *response.status_mut() = failure.status;
         response
     }
+}
+
+async fn may_read_any_acls(api: &Api<'_>) -> Result<bool, Failure> {
+    let namespaces = api.get("/v1/namespaces", &[]).await?;
+    let checks =
+        items(&namespaces).iter().map(|it| json!({ "Resource": "acl", "Access": "read", "Namespace": it["Name"] }));
+    Ok(api.check(Vec::from_iter(checks)).await?.contains(&true))
 }

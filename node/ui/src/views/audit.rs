@@ -26,28 +26,34 @@ pub(super) struct Found {
     is_partial: bool,
 }
 
-/// Returns up to `count` of one server's newest matching records, from at most `pages` pages.
+/// Returns up to `count` of one server's newest matching records, from at most `pages` pages. The log of changes
+/// continues in the archive.
 pub(super) async fn newest(
     visit: &Visit<'_>,
     server: &str,
+    mut log: &str,
     filters: &Query<'_>,
     count: usize,
     pages: usize,
 ) -> Result<Found, Failure> {
     let (path, mut cursor, mut found) = (format!("/v1/carrack/audit/{server}"), String::new(), Found::default());
+    let mut has_archive = matches!(log, "" | "changes");
     for _ in 0..pages {
         let wanted = (count - found.records.len()).to_string();
-        let query = [filters, &[("newest", &wanted), ("cursor", &cursor)]].concat();
+        let query = [filters, &[("log", log), ("newest", &wanted), ("cursor", &cursor)]].concat();
         let page: AuditPage = parse(&visit.api.bytes(&path, &query).await?)?;
         for line in &page.lines {
             let record = Record::parse_verified(line).map(|(record, _)| record);
             found.has_damage |= record.is_none();
             found.records.extend(record);
         }
-        if !page.has_more || found.records.len() >= count {
+        if found.records.len() >= count || !(page.has_more || has_archive) {
             return Ok(found);
         }
         cursor = page.cursor;
+        if !page.has_more {
+            (log, has_archive, cursor) = ("archive", false, String::new());
+        }
     }
     Ok(Found { is_partial: true, ..found })
 }
@@ -56,10 +62,10 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
     let AuditServers { servers, .. } = parse(&visit.api.bytes("/v1/carrack/audit", &[]).await?)?;
     let now = visit.ui.context.replica.cluster_time();
     let since = duration::parse(visit.field("period")).map(|period| now.minus(period).to_string()).unwrap_or_default();
-    let fields = ["log", "actor", "action", "target", "request-id", "until"].map(|name| (name, visit.field(name)));
+    let fields = ["actor", "action", "target", "request-id", "until"].map(|name| (name, visit.field(name)));
     let filters = [&fields[..], &[("since", &since)]].concat();
-    let results =
-        join_all(servers.iter().map(|server| newest(visit, server, &filters, PAGE_ROWS + 1, PAGES_MAX))).await;
+    let search = |server| newest(visit, server, visit.field("log"), &filters, PAGE_ROWS + 1, PAGES_MAX);
+    let results = join_all(servers.iter().map(String::as_str).map(search)).await;
     let (mut records, mut warnings, mut is_partial) = (Vec::new(), Vec::new(), false);
     for (server, result) in servers.iter().zip(results) {
         let found = match result {

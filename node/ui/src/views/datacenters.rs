@@ -10,6 +10,8 @@ use crate::{
 };
 
 const STATUS: &str = "/v1/carrack/status";
+/// The same status, for which a secondary does not receive the user's token.
+const REMOTE_STATUS: &str = "/v1/carrack/remote/status";
 
 #[derive(Serialize)]
 pub(super) struct Datacenter {
@@ -40,7 +42,8 @@ pub(super) async fn all(visit: &Visit<'_>) -> Result<Vec<Datacenter>, Failure> {
 }
 
 async fn read(visit: &Visit<'_>, is_primary: bool, name: String) -> Datacenter {
-    let (mut status, error) = match visit.api.get(STATUS, &[("dc", &name)]).await {
+    let route = if is_primary || name == visit.datacenter() { STATUS } else { REMOTE_STATUS };
+    let (mut status, error) = match visit.api.get(route, &[("dc", &name)]).await {
         Ok(status) => (status, None),
         Err(failure) => (Value::Null, Some(failure.message)),
     };
@@ -48,7 +51,7 @@ async fn read(visit: &Visit<'_>, is_primary: bool, name: String) -> Datacenter {
     // If the leader does not respond, the follower's status reports that as a problem.
     if !leader.is_empty()
         && status["NodeName"] != leader
-        && let Ok(of_leader) = visit.api.get(STATUS, &[("dc", &name), ("server", &leader)]).await
+        && let Ok(of_leader) = visit.api.get(route, &[("dc", &name), ("server", &leader)]).await
     {
         follower_status = std::mem::replace(&mut status, of_leader);
     }

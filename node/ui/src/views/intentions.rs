@@ -1,4 +1,6 @@
-//! The matrix of who may reach whom, the list of intentions, and the pages for one pair of services.
+//! The list of intentions, and the pages for one pair of services.
+
+mod matrix;
 
 use std::{borrow::Cow, cmp::Reverse};
 
@@ -18,8 +20,6 @@ use crate::{
 
 pub(crate) const EXACT: &str = "/v1/connect/intentions/exact";
 const EXPLAIN: &str = "/v1/carrack/intention/explain";
-/// Maximum number of rows and of columns in the matrix.
-const MATRIX_SERVICES_MAX: usize = 12;
 /// A name that no intention is expected to have. It replaces `*`, because the API explains only single services.
 const UNNAMED: &str = "any-other";
 
@@ -35,6 +35,15 @@ struct Ends<'a> {
     destination_namespace: &'a str,
     #[serde(borrow)]
     destination_name: Cow<'a, str>,
+    action: Option<&'a str>,
+}
+
+/// An intention, with its source and destination in the notation of the CLI.
+struct Row<'a> {
+    source: String,
+    destination: String,
+    is_deny: bool,
+    json: &'a RawValue,
 }
 
 /// The observed traffic from one client to one service.
@@ -48,26 +57,44 @@ struct Edge {
     last_seen: String,
 }
 
-fn qualified(namespace: &str, name: &str) -> String {
+/// Formats a name as the CLI does, so that it means the same service when the user enters it.
+fn qualified(visit: &Visit<'_>, namespace: &str, name: &str) -> String {
     match namespace {
-        "" | DEFAULT_NAMESPACE => name.into(),
         _ if name.contains('/') => name.into(),
+        "" | DEFAULT_NAMESPACE if visit.namespace() == DEFAULT_NAMESPACE => name.into(),
+        "" => format!("{DEFAULT_NAMESPACE}/{name}"),
         _ => format!("{namespace}/{name}"),
     }
 }
 
-/// Adds the source and destination in the notation of the CLI.
-fn with_names(mut intention: Value) -> Value {
-    for (field, end) in [("source", "Source"), ("destination", "Destination")] {
-        let name = qualified(text(&intention[format!("{end}NS")]), text(&intention[format!("{end}Name")]));
-        intention[field] = name.into();
-    }
-    intention
+/// Returns whether the token has `access` to the intentions of each destination.
+async fn check_destinations(visit: &Visit<'_>, access: &str, destinations: &[&str]) -> Result<Vec<bool>, Failure> {
+    let checks = destinations.iter().map(|destination| {
+        let destination = destination.replace('*', UNNAMED);
+        let (namespace, name) = destination.rsplit_once('/').unwrap_or((visit.namespace(), &destination));
+        let namespace = namespace.rsplit('/').next();
+        json!({ "Resource": "intention", "Access": access, "Namespace": namespace, "Segment": name })
+    });
+    visit.api.check(Vec::from_iter(checks)).await
 }
 
-/// Returns the query for the pair in the request. A name without a namespace always means `default`.
+/// Adds the values that the table of intentions needs: the source and destination, and whether to offer editing.
+async fn for_table(visit: &Visit<'_>, mut intentions: Vec<Value>) -> Result<Vec<Value>, Failure> {
+    for intention in &mut intentions {
+        for (field, end) in [("source", "Source"), ("destination", "Destination")] {
+            let [namespace, name] = ["NS", "Name"].map(|part| text(&intention[format!("{end}{part}")]));
+            intention[field] = qualified(visit, namespace, name).into();
+        }
+    }
+    let destinations = Vec::from_iter(intentions.iter().map(|intention| text(&intention["destination"])));
+    let writable = check_destinations(visit, "write", &destinations).await?;
+    intentions.iter_mut().zip(writable).for_each(|(intention, may)| intention["is_writable"] = may.into());
+    Ok(intentions)
+}
+
+/// Returns the query for the pair in the request.
 pub(crate) fn pair<'a>(visit: &'a Visit<'_>) -> [(&'static str, &'a str); 3] {
-    [("source", visit.field("source")), ("destination", visit.field("destination")), ("ns", DEFAULT_NAMESPACE)]
+    [("source", visit.field("source")), ("destination", visit.field("destination")), ("ns", visit.namespace())]
 }
 
 /// Returns the intention for exactly the pair in the request, or null.
@@ -79,81 +106,41 @@ pub(crate) async fn existing(visit: &Visit<'_>) -> Result<Value, Failure> {
 }
 
 async fn edges(visit: &Visit<'_>) -> Result<Vec<Edge>, Failure> {
-    if visit.may_inspect { parse(&visit.api.bytes("/v1/carrack/edges", &[]).await?) } else { Ok(Vec::new()) }
+    if !visit.may_inspect {
+        return Ok(Vec::new());
+    }
+    let mut edges: Vec<Edge> = parse(&visit.api.bytes("/v1/carrack/edges", &[]).await?)?;
+    for name in edges.iter_mut().flat_map(|edge| [&mut edge.source, &mut edge.destination]) {
+        *name = qualified(visit, DEFAULT_NAMESPACE, name);
+    }
+    Ok(edges)
 }
 
 pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
     let search = visit.field("search").to_lowercase();
     let matches = |ends: [&str; 2]| search.is_empty() || ends.iter().any(|it| it.to_lowercase().contains(&search));
-    let (listed, mut rows) = (visit.api.read("/v1/connect/intentions", &[("ns", "*")]).await?, Vec::new());
+    let (listed, mut all) = (visit.api.read("/v1/connect/intentions", &[("ns", "*")]).await?, Vec::new());
     let is_filtered = listed.headers().get("x-consul-results-filtered-by-acls").is_some_and(|value| value == "true");
-    for raw in parse::<Vec<&RawValue>>(listed.body())? {
-        let ends: Ends<'_> = parse(raw.get().as_bytes())?;
-        let source = qualified(ends.source_namespace, &ends.source_name);
-        let destination = qualified(ends.destination_namespace, &ends.destination_name);
-        rows.extend(matches([&source, &destination]).then_some((source, destination, raw)));
+    for json in parse::<Vec<&RawValue>>(listed.body())? {
+        let ends: Ends<'_> = parse(json.get().as_bytes())?;
+        let source = qualified(visit, ends.source_namespace, &ends.source_name);
+        let destination = qualified(visit, ends.destination_namespace, &ends.destination_name);
+        all.push(Row { source, destination, is_deny: ends.action == Some("deny"), json });
     }
+    let rows = Vec::from_iter(all.iter().filter(|row| matches([&row.source, &row.destination])));
     let mut edges = edges(visit).await?;
     edges.retain(|edge| matches([&edge.source, &edge.destination]));
     edges.sort_by_key(|edge| Reverse((edge.denied, edge.allowed)));
-    let pairs = edges.iter().map(|it| (&*it.source, &*it.destination)).chain(rows.iter().map(|it| (&*it.0, &*it.1)));
-    let matrix = matrix(visit, pairs.collect(), &edges).await?;
+    let observed = edges.iter().map(|it| (&*it.source, &*it.destination));
+    let pairs = observed.chain(rows.iter().map(|it| (&*it.source, &*it.destination))).collect();
+    let matrix = matrix::build(visit, pairs, &edges, &all).await?;
     let (shown, pages) = paginate(visit, &rows);
-    let shown = shown.iter().map(|(.., raw)| parse(raw.get().as_bytes()).map(with_names));
-    let shown = shown.collect::<Result<Vec<_>, _>>()?;
+    let shown = shown.iter().map(|row| parse(row.json.get().as_bytes())).collect::<Result<_, _>>()?;
+    let shown = for_table(visit, shown).await?;
     visit.render(
         "intentions.html",
         json!({ "matrix": matrix, "intentions": shown, "pages": pages, "is_filtered": is_filtered }),
     )
-}
-
-/// Returns the first distinct names, sorted with the wildcards last, and whether there are more.
-fn first_names<'a>(names: impl Iterator<Item = &'a str>) -> (Vec<&'a str>, bool) {
-    let (mut found, mut is_cut) = (Vec::new(), false);
-    // A wildcard for another trust domain is only in the list.
-    for name in names.filter(|name| !(name.contains(':') && name.contains('*'))) {
-        if !found.contains(&name) {
-            is_cut = found.len() == MATRIX_SERVICES_MAX;
-            if is_cut {
-                break;
-            }
-            found.push(name);
-        }
-    }
-    found.sort_unstable_by_key(|name| (name.matches('*').count(), *name));
-    (found, is_cut)
-}
-
-/// The API decides every cell, so the matrix cannot disagree with `authorize`.
-async fn matrix(visit: &Visit<'_>, pairs: Vec<(&str, &str)>, edges: &[Edge]) -> Result<Value, Failure> {
-    let (sources, has_more_sources) = first_names(["*"].into_iter().chain(pairs.iter().map(|pair| pair.0)));
-    let (destinations, has_more_destinations) = first_names(pairs.iter().map(|pair| pair.1));
-    let checks = destinations.iter().map(|destination| {
-        let destination = destination.replace('*', UNNAMED);
-        let (namespace, name) = destination.split_once('/').unwrap_or((DEFAULT_NAMESPACE, &destination));
-        json!({ "Resource": "intention", "Access": "read", "Namespace": namespace, "Segment": name })
-    });
-    let readable = visit.api.check(Vec::from_iter(checks)).await?;
-    let destinations = Vec::from_iter(destinations.iter().zip(readable).filter_map(|(name, may)| may.then_some(*name)));
-    let edges = Vec::from_iter(edges.iter().filter(|edge| sources.contains(&&*edge.source)));
-    let mut rows = Vec::new();
-    for source in sources {
-        let mut cells = Vec::new();
-        for destination in destinations.iter().copied() {
-            let ends = [source, destination].map(|name| name.replace('*', UNNAMED));
-            let query = [("source", &*ends[0]), ("destination", &*ends[1]), ("ns", DEFAULT_NAMESPACE)];
-            let decision = visit.api.get(EXPLAIN, &query).await.unwrap_or_else(|it| json!({ "Error": it.message }));
-            // The same service has one edge for each of its datacenters.
-            let traffic = || edges.iter().filter(|edge| (&*edge.source, &*edge.destination) == (source, destination));
-            let sum = |count: fn(&&Edge) -> u64| traffic().map(count).fold(0, u64::saturating_add);
-            cells.push(json!({
-                "destination": destination, "ends": ends, "decision": decision,
-                "allowed": sum(|edge| edge.allowed), "denied": sum(|edge| edge.denied),
-            }));
-        }
-        rows.push(json!({ "source": source, "cells": cells }));
-    }
-    Ok(json!({ "destinations": destinations, "rows": rows, "is_cut": has_more_sources || has_more_destinations }))
 }
 
 pub(crate) async fn explain(visit: &Visit<'_>) -> Result<Response, Failure> {
@@ -170,10 +157,13 @@ pub(crate) async fn explain(visit: &Visit<'_>) -> Result<Response, Failure> {
     };
     let deciding = Some(decision["Intention"].take()).filter(Value::is_object);
     let beaten = decision["Beaten"].as_array_mut().map(std::mem::take).unwrap_or_default();
-    let matching = Vec::from_iter(deciding.into_iter().chain(beaten).map(with_names));
+    let matching = for_table(visit, deciding.into_iter().chain(beaten).collect()).await?;
+    let is_writable = check_destinations(visit, "write", &[destination.1]).await? == [true];
+    let ends = [source, destination].map(|(_, name)| qualified(visit, namespace.1, name));
     let mut traffic = edges(visit).await?;
-    traffic.retain(|edge| (&*edge.source, &*edge.destination) == (source.1, destination.1));
-    visit.render("explain.html", json!({ "decision": decision, "matching": matching, "traffic": traffic }))
+    traffic.retain(|edge| [&edge.source, &edge.destination] == ends.each_ref());
+    let values = json!({ "decision": decision, "matching": matching, "traffic": traffic, "is_writable": is_writable });
+    visit.render("explain.html", values)
 }
 
 pub(crate) async fn edit(visit: &Visit<'_>) -> Result<Response, Failure> {

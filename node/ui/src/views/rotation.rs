@@ -53,7 +53,7 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
 
 async fn history(visit: &Visit<'_>) -> Result<Vec<Value>, Failure> {
     let server = visit.ui.context.identity.name.as_str();
-    let found = audit::newest(visit, server, &[("action", "rotation")], HISTORY_ROWS, HISTORY_PAGES).await?;
+    let found = audit::newest(visit, server, "changes", &[("action", "rotation")], HISTORY_ROWS, HISTORY_PAGES).await?;
     Ok(found.records.iter().map(|record: &Record| audit::row(record)).collect())
 }
 
