@@ -55,6 +55,8 @@ marks! {
     TokenDeletedInFlight = "a token was deleted between authorisation and commit",
     /// A membership was changed while exactly a majority was running.
     MembershipAtTheEdge = "a membership changed at the edge of quorum",
+    /// A secondary served a request that the primary forwarded with a token's digest.
+    DigestAccepted = "a secondary accepted a token's digest",
     /// A request met the rate limit.
     RateLimited = "the rate limit was hit",
     /// Issuing was halted.

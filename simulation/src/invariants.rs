@@ -45,6 +45,7 @@ mod rotation_resumes;
 mod same_index_same_state;
 mod secondary_is_honest;
 mod secrets_hashed;
+mod secrets_stay_in_primary;
 mod serials_unique;
 mod situations;
 mod stale_leader_harmless;
@@ -201,9 +202,10 @@ impl Invariants {
             Box::new(constraints_hold::ConstraintsHold::default()),
             Box::new(prune_after_dependants::PruneAfterDependants::default()),
             Box::new(every_live_leaf_verifies::EveryLiveLeafVerifies::default()),
-            Box::new(keys_stay_home::KeysStayHome::new(keys)),
+            Box::new(keys_stay_home::KeysStayHome::new(keys.clone())),
             Box::new(jwt_key_is_published::JwtKeyIsPublished::default()),
             Box::new(secrets_hashed::SecretsHashed::default()),
+            Box::new(secrets_stay_in_primary::SecretsStayInPrimary(keys)),
             Box::new(renewals_part::RenewalsPart::default()),
             Box::new(revoked_stays_rejected::RevokedStaysRejected::default()),
             Box::new(healthy_status_means_no_path::HealthyStatusMeansNoPath),

@@ -23,6 +23,8 @@ pub enum SecretOwner {
     Host(Arc<str>),
     /// With every host that has drawn it from the pool of RSA keys; still in no packet and no log line.
     Pool,
+    /// A token secret, which a client sends to servers and receives from them.
+    Client,
 }
 
 impl SecretOwner {
@@ -31,6 +33,7 @@ impl SecretOwner {
         match self {
             Self::Host(owner) => &**owner == host,
             Self::Pool => true,
+            Self::Client => false,
         }
     }
 }
@@ -40,6 +43,7 @@ impl fmt::Display for SecretOwner {
         match self {
             Self::Host(host) => f.write_str(host),
             Self::Pool => f.write_str("the pool of RSA keys"),
+            Self::Client => f.write_str("a client"),
         }
     }
 }

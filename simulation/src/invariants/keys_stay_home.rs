@@ -10,7 +10,11 @@ use super::{
     observations::{ClientEvent, PeerTraffic},
     written::{WrittenBytes, written},
 };
-use crate::{crypto::registry::KeyRegistry, disk::DiskEvent, world::shared::RunContext};
+use crate::{
+    crypto::registry::{KeyRegistry, SecretOccurrence, SecretOwner},
+    disk::DiskEvent,
+    world::shared::RunContext,
+};
 
 /// The invariant's name.
 const NAME: &str = "keys_stay_home";
@@ -31,10 +35,14 @@ impl KeysStayHome {
         if !self.searched.insert((crc32c::crc32c(bytes), bytes.len())) {
             return;
         }
-        for finding in self.keys.search(bytes) {
+        for finding in self.keys.search(bytes).into_iter().filter(is_key) {
             shared.violate(NAME, format!("{what} has {finding}"));
         }
     }
+}
+
+fn is_key(finding: &SecretOccurrence) -> bool {
+    finding.owner != SecretOwner::Client
 }
 
 impl Invariant for KeysStayHome {
@@ -52,7 +60,7 @@ impl Invariant for KeysStayHome {
     }
 
     fn said(&mut self, scene: &InvariantContext<'_>, said: &PeerTraffic) {
-        for finding in self.keys.search(&said.bytes) {
+        for finding in self.keys.search(&said.bytes).into_iter().filter(is_key) {
             let text = format!("what {} says on the port {} has {finding}", said.host, said.port);
             scene.shared.violate(NAME, text);
         }
@@ -80,10 +88,7 @@ mod tests {
     use carrack_base::telemetry::labels::Port;
 
     use super::*;
-    use crate::{
-        crypto::registry::{Secret, SecretOwner},
-        invariants::testing::InvariantFixture,
-    };
+    use crate::{crypto::registry::Secret, invariants::testing::InvariantFixture};
 
     const KEY: &[u8] = b"the private key of server number 1";
 

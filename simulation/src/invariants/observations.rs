@@ -192,6 +192,8 @@ pub enum ClientEvent {
         /// How it is written.
         text: String,
     },
+    /// The client has chosen a token secret that it presents only to the primary.
+    PrimarySecretChosen(uuid::Uuid),
     /// A pod has logged in.
     LoggedIn {
         /// The number of its datacenter.
@@ -248,7 +250,11 @@ impl ClientEvent {
             | Self::HaltAcknowledged { datacenter, .. }
             | Self::ResumeAsked { datacenter } => Some(*datacenter),
             Self::StolenCredentialChecked { .. } | Self::StatusRead { .. } => Some(PRIMARY),
-            Self::Answered { .. } | Self::LeafAsked { .. } | Self::SecretLearnt { .. } | Self::JwtSigned { .. } => None,
+            Self::Answered { .. }
+            | Self::LeafAsked { .. }
+            | Self::SecretLearnt { .. }
+            | Self::PrimarySecretChosen(_)
+            | Self::JwtSigned { .. } => None,
         }
     }
 

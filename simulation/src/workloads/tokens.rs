@@ -4,6 +4,7 @@ mod local;
 mod logins;
 mod namespaces;
 pub(super) mod pods;
+mod remote;
 mod roles;
 
 use std::time::Duration;
@@ -28,6 +29,10 @@ pub(super) async fn run(mut worker: Worker) {
     let mut travellers = local::travellers(&worker);
     while worker.goes_on().await {
         number += 1;
+        if number % 8 == 4 && worker.datacenter == PRIMARY && !travellers.is_empty() {
+            remote::story(&mut worker, &mut holder).await;
+            continue;
+        }
         if worker.random.random_ratio(1, 4) && !travellers.is_empty() {
             local::story(&mut worker, &mut holder, &mut travellers, number).await;
             continue;

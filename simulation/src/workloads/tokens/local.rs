@@ -75,7 +75,7 @@ pub(super) async fn story(worker: &mut Worker, holder: &mut Client, travellers: 
     }
 }
 
-fn uuid(worker: &mut Worker) -> String {
+pub(super) fn uuid(worker: &mut Worker) -> String {
     let mut bytes = [0; 16];
     worker.random.fill(&mut bytes);
     uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()

@@ -1,0 +1,40 @@
+//! Uses a token in a secondary through the primary. `secrets_stay_in_primary` checks that its secret is not forwarded.
+
+use carrack_authority::levels::TOKEN_DIGESTS;
+use serde_json::json;
+
+use super::{ANSWER_WITHIN, Worker, local::uuid, roles::write};
+use crate::{
+    client::{ApiRequest, Client},
+    coverage::CoveragePoint,
+    invariants::observations::{ClientEvent, Observation},
+    world::{PRIMARY, datacenter_name},
+};
+
+/// Creates a global token with `?dc=`, reads with it in that secondary, and deletes it.
+pub(super) async fn story(worker: &mut Worker, holder: &mut Client) {
+    let get = |path| ApiRequest { method: "GET", path, body: None, within: ANSWER_WITHIN };
+    let (host, secondary) = (worker.any_server(), datacenter_name(PRIMARY + 1));
+    worker.client.set_token(worker.shared.operator_token());
+    let Ok(federation) = worker.client.call(&host, get("/v1/carrack/federation")).await else { return };
+    let federation = if federation.is_success() { federation.json() } else { return };
+    let mut datacenters = federation["Datacenters"].as_array().into_iter().flatten();
+    if !datacenters.any(|it| it["Name"] == *secondary && it["FeatureLevel"].as_u64() >= Some(TOKEN_DIGESTS.0.into())) {
+        return;
+    }
+    let (accessor, secret) = (uuid(worker), uuid(worker));
+    let chosen = ClientEvent::PrimarySecretChosen(secret.parse().expect("it is a UUID"));
+    worker.shared.saw(Observation::Told(chosen));
+    let body = json!({ "AccessorID": accessor, "SecretID": secret, "Policies": [{ "Name": "global-management" }] });
+    let [create, status, own] =
+        ["acl/token", "carrack/remote/status", "acl/token/self"].map(|route| format!("/v1/{route}?dc={secondary}"));
+    let create = ApiRequest { method: "PUT", path: &create, body: Some(body), within: ANSWER_WITHIN };
+    if worker.client.call(&host, create).await.is_ok_and(|response| response.is_success()) {
+        holder.set_token(Some(secret));
+        let responses = [holder.call(&host, get(&status)).await, holder.call(&host, get(&own)).await];
+        if responses.iter().all(|response| response.as_ref().is_ok_and(|response| response.is_success())) {
+            worker.shared.mark(CoveragePoint::DigestAccepted);
+        }
+    }
+    write(worker, "DELETE", &format!("/v1/acl/token/{accessor}?dc={secondary}"), None).await;
+}
