@@ -269,6 +269,9 @@ fn secrets(cluster: &Cluster, reviewer: &str) {
         (&hidden["Config"]["ServiceAccountJWT"], &shown["Config"]["ServiceAccountJWT"]),
         (&json!("<hidden>"), &json!(reviewer))
     );
+    let reads = |actor: &str| crate::audit::list(cluster, &["--action", "auth-method.read-secret", "--actor", actor]);
+    let own = client.read("/v1/acl/token/self").expect("the token exists");
+    assert_eq!([&own, &made].map(|it| reads(it["AccessorID"].as_str().expect("a token")).is_empty()), [false, true]);
     let written = client.send("PUT", path, Some(&hidden)).expect("an answer comes");
     assert_eq!((written.status, &written.json()), (200, &shown), "{}", written.body);
     hidden["Config"]["ServiceAccountJWT"] = json!(reviewer);

@@ -59,6 +59,7 @@ fn the_last_data_directory_goes_on_alone_once_and_new_servers_join_it() {
     wait::until("the order to be carried out once", || wait::holds(!order.exists(), || "the file is there".into()));
 
     cluster.servers.retain(|server| server.name == "c");
+    crate::audit::one(&cluster, &["--action", "cluster.recover"]);
     cluster.add("d");
     cluster.wait_until_voting("d");
     cluster.server("c").stop();

@@ -8,9 +8,11 @@ use carrack_tests::{
     server::Server,
     wait,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
-const VIEWS: [&str; 7] = ["", "trust", "rotation", "certificates", "intentions", "access", "audit"];
+use crate::{agent::agent, audit::put, audit_integrity::team_administrator};
+
+const VIEWS: [&str; 8] = ["", "trust", "rotation", "certificates", "agents", "intentions", "access", "audit"];
 
 fn from_own_page(server: &Server) -> Http {
     server.client().with_header("origin", &format!("http://{}", server.http))
@@ -107,16 +109,16 @@ fn a_write_needs_the_origin_the_csrf_token_and_the_permission_and_is_audited() {
     assert_eq!(post(&server.client(), "/ui/sign-in", &format!("token={}", cluster.token)).status, 403);
     assert!(get(&client, &format!("{halt}?{form}")).body.contains("carrack ca halt"));
     let api = from_own_page(server).with_token(&cluster.token);
-    assert_eq!(
-        api.send("PUT", "/v1/carrack/halt", Some(&serde_json::json!({ "Halted": true }))).expect("a response").status,
-        403
-    );
+    assert_eq!(api.send("PUT", "/v1/carrack/halt", Some(&json!({ "Halted": true }))).expect("a response").status, 403);
 
     let service = create_token(&cluster, &["--service-identity", "web"]);
     let limited =
         from_own_page(server).with_header("cookie", &sign_in(server, service["SecretID"].as_str().expect("a secret")));
     assert_eq!(post(&limited, halt, &format!("csrf={}", csrf_token(&limited))).status, 403);
-    assert_eq!(VIEWS.map(|view| get(&limited, &format!("/ui/{view}")).status), [303, 403, 403, 403, 200, 403, 403]);
+    assert_eq!(
+        VIEWS.map(|view| get(&limited, &format!("/ui/{view}")).status),
+        [303, 403, 403, 403, 403, 200, 403, 403]
+    );
     assert_eq!(server.status(&cluster.token).expect("a status")["Halted"], false);
 
     let save = |fields: &str| post(&client, "/ui/actions/save-intention", &format!("{form}&effect=allow&{fields}"));
@@ -143,6 +145,67 @@ fn a_write_needs_the_origin_the_csrf_token_and_the_permission_and_is_audited() {
         let signed_in = post(&from_own_page(server), "/ui/sign-in", &format!("token={}&next={next}", cluster.token));
         assert_eq!(signed_in.header("location"), Some("/ui/"));
     }
+}
+
+#[test]
+fn a_namespace_administrator_gets_only_usable_links_and_names_in_its_namespace() {
+    let cluster = Cluster::form(1);
+    let team = team_administrator(&cluster.any().client().with_token(&cluster.token));
+    let client = from_own_page(cluster.any()).with_header("cookie", &sign_in(cluster.any(), team.token().unwrap()));
+    let form = format!("csrf={}&effect=allow&source=web&destination=db", csrf_token(&client));
+    assert_eq!(client.post_form("/ui/actions/save-intention", &form).unwrap().status, 303);
+    let stored = team.read("/v1/connect/intentions").unwrap();
+    assert_eq!([&stored[0]["SourceNS"], &stored[0]["DestinationNS"]], ["team"; 2]);
+
+    let mut links = vec!["/ui/intentions".to_owned()];
+    let mut visited = 0;
+    while let Some(link) = links.get(visited).cloned() {
+        let page = get(&client, &link);
+        assert!(page.status < 400, "{link}: {}", page.body);
+        for rest in page.body.split("href=\"").skip(1) {
+            let link = rest.replace("&amp;", "&").replace("&#x2f;", "/").split(['"', '#']).next().unwrap().to_owned();
+            if link.starts_with("/ui/") && !links.contains(&link) && links.len() < 200 {
+                links.push(link);
+            }
+        }
+        visited += 1;
+    }
+    assert!(
+        ["/ui/access", "/ui/intentions/edit?"].iter().all(|it| links.iter().any(|link| link.starts_with(it))),
+        "{links:?}"
+    );
+}
+
+#[test]
+fn pages_admit_what_they_omit_and_offer_no_text_of_others_as_a_command() {
+    let cluster = Cluster::form(1);
+    let (server, directory) = (cluster.any(), tempfile::tempdir().unwrap());
+    let operator = server.client().with_token(&cluster.token);
+    let session = sign_in(server, &cluster.token);
+    let client = from_own_page(server).with_header("cookie", &session);
+    for number in 0..20 {
+        let body = json!({ "Action": if number == 19 { "allow" } else { "deny" } });
+        put(&operator, &format!("/v1/connect/intentions/exact?source=s{number:02}&destination=db"), &body);
+    }
+    let matrix = get(&client, "/ui/intentions").body;
+    assert!(matrix.contains("sources not shown") && matrix.contains(">1 with an allow"), "{matrix}");
+
+    let form = format!("csrf={}&effect=allow&source=a&destination=b&review=1", csrf_token(&client));
+    let review = client.post_form("/ui/actions/save-intention", &format!("{form}&description=x%03%15id%1b")).unwrap();
+    assert!(review.body.contains("carrack intention create"), "{}", review.body);
+    let copied = |page: &str| {
+        Vec::from_iter(page.split("data-copy=\"").skip(1).map(|it| it.split('"').next().unwrap().to_owned()))
+    };
+    assert!(!copied(&review.body).concat().contains(char::is_control), "{}", review.body);
+    let crafted = get(&client, "/ui/certificates?dc=%60carrack+injected%60").body;
+    assert!(!copied(&crafted).concat().contains("injected"), "{crafted}");
+
+    let _agent = agent(&cluster, "host-1", &directory);
+    assert!(get(&client, "/ui/agents").body.contains("id=\"agent-host-1\""));
+
+    let (mut curl, cookies) = (Command::new("curl"), format!("Cookie: other=café; {session}"));
+    curl.args(["--silent", "--noproxy", "*", "--header", &cookies, &format!("http://{}/ui/agents", server.http)]);
+    assert!(String::from_utf8_lossy(&curl.output().unwrap().stdout).contains("host-1"));
 }
 
 #[test]

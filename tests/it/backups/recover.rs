@@ -25,7 +25,9 @@ fn recover(cluster: &mut Cluster, operator: &Operator, backup: &str, name: &str)
     assert!(output.contains("missing from the issuance log"), "{output}");
     server.start(Start::Again);
     server.wait_until_ready();
-    std::mem::replace(&mut cluster.servers, vec![server])
+    let lost = std::mem::replace(&mut cluster.servers, vec![server]);
+    crate::audit::one(cluster, &["--action", "cluster.recover"]);
+    lost
 }
 
 /// Restarts the only server of `secondary` with the new address of `primary`.
