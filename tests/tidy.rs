@@ -153,6 +153,12 @@ fn each_advisory_of_the_page_has_its_test() {
 }
 
 #[test]
+fn each_row_of_the_threat_model_names_a_test() {
+    let page = std::fs::read_to_string(files::root().join("docs/SECURITY.md")).expect("the page exists");
+    expect_none(&advisories::untested_threats(&page, &files::rust_sources()));
+}
+
+#[test]
 fn released_types_of_the_log_and_of_messages_stay_as_they_are() {
     let sources = files::rust_sources();
     let stored = sources.iter().filter(|(path, _)| {
