@@ -135,6 +135,41 @@ fn servers_that_return_are_fenced_even_if_the_backup_does_not_list_them() {
 }
 
 #[test]
+fn agents_and_secondaries_leave_a_fenced_server() {
+    let (operator, hosts) = (Operator::new(), TempDir::new().expect("a temporary directory"));
+    let mut primary = operator.form(1);
+    let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+    let mut agent = agent(&primary, "host", &hosts);
+    let token = put(&primary, "/v1/acl/token", &json!({ "ServiceIdentities": [{ "ServiceName": "web" }] }));
+    let backup = operator.save(&primary, "one.snap");
+    secondary.kill_all();
+    agent.kill();
+    let mut lost = recover(&mut primary, &operator, &backup, "new");
+    primary.kill_all();
+
+    // The peers know both addresses, and connect to the lost server because only that one runs.
+    lost[0].start(Start::Again);
+    lost[0].wait_until_ready();
+    let hint = ["--server-address".to_owned(), primary.any().grpc.to_string()];
+    secondary.servers[0].flags.extend(hint.clone());
+    secondary.servers[0].start(Start::Again);
+    agent.flags.extend(hint);
+    agent.start(None);
+    let workload = agent.client().with_token(&text(&token, "SecretID"));
+    new_leaf(&workload, "web");
+    wait_for_token(&secondary, &token, true);
+
+    primary.servers[0].start(Start::Again);
+    primary.servers[0].wait_until_ready();
+    primary.carrack(&["acl", "token", "delete", &text(&token, "AccessorID")]).expect_output();
+    wait_for_token(&secondary, &token, false);
+    wait::until("the agent to refuse the token", || {
+        let response = workload.send("GET", "/v1/agent/connect/ca/leaf/web", None)?;
+        wait::holds(response.status == 403, || response.body)
+    });
+}
+
+#[test]
 fn a_recovered_secondary_follows_its_primary_again() {
     let operator = Operator::new();
     let primary = Cluster::form(1);

@@ -157,6 +157,7 @@ pub(super) fn authenticate_agent<T>(request: &Request<T>, context: &ServerContex
     let peer = request.extensions().get::<PeerIdentity>();
     let shown = peer.and_then(|peer| peer.agent_key);
     let shown = shown.ok_or_else(|| Status::unauthenticated("the client did not present an agent certificate"))?;
+    context.check_not_excluded()?;
     let state = &context.replica.state().state;
     let agent = state.agent_by_key(&shown);
     peer.filter(|_| agent.is_some()).into_iter().for_each(|peer| peer.place.mark_authenticated());

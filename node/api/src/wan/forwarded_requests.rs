@@ -80,6 +80,7 @@ impl ForwardedRequestService {
         let peer = peer(&request)?;
         let share = self.shares.for_datacenter(&peer.datacenter);
         let _place = share.try_acquire_forwarded_request()?;
+        self.api_state.context.check_not_excluded()?;
         let forwarded = request_from_wire(request.into_inner()).map_err(malformed)?;
         log::debug!(datacenter = %peer.datacenter, server = %peer.node, method = %forwarded.method, "received a forwarded request");
         let answer = handle_forwarded(&self.api_state, &self.router, forwarded, Forwarder::Server(peer));

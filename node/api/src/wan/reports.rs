@@ -55,6 +55,7 @@ impl Reports {
     async fn exchange(&self, request: Request<DatacenterReport>) -> Result<Response<DatacenterReport>, Status> {
         let peer = peer(&request)?;
         self.shares.for_datacenter(&peer.datacenter).admit_report()?;
+        self.context.check_not_excluded()?;
         let (context, applied) = (&self.context, self.context.replica.state());
         let is_primary = applied.state.require_primary("a datacenter's report");
         is_primary.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;

@@ -159,6 +159,12 @@ impl ServerContext {
         self.search.peers.removal()
     }
 
+    /// Refuses an agent or another datacenter if this server is fenced or otherwise excluded, so that the peer moves to
+    /// another server. The only voter of a lost datacenter still considers itself the leader.
+    pub fn check_not_excluded(&self) -> Result<(), tonic::Status> {
+        self.replica.exclusion_reason().map_or(Ok(()), |reason| Err(tonic::Status::unavailable(reason)))
+    }
+
     /// Waits until this server has applied everything that was committed before it started, and has the current cluster
     /// time. Only the first successful call in a process waits.
     ///

@@ -152,6 +152,10 @@ impl AgentStream {
                         }
                     }
                     () = sleep_until(alive_at) => {
+                        if let Err(status) = self.context.check_not_excluded() {
+                            yield Err(status);
+                            return;
+                        }
                         if self.context.replica.reachable_leader().is_none() {
                             yield Err(Status::unavailable("this server has had no contact with its leader for several seconds: use another \
                                  server"));

@@ -101,6 +101,7 @@ impl Log for ReplicaLog {
 
     fn confirmed_state(&self, within: Duration) -> BoxFuture<'_, Result<State, LogError>> {
         async move {
+            self.replica.exclusion_reason().map_or(Ok(()), |reason| Err(LogError(reason)))?;
             let read = self.replica.read_linearizable(Instant::now() + within).await;
             read.map(|applied| applied.state.clone()).map_err(|error| LogError(error.to_string()))
         }
