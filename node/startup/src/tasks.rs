@@ -10,7 +10,7 @@ use carrack_daemon::{
     leader::{
         compromise::CompromiseTask,
         federated_bundles::FederatedBundlesTask,
-        fence::FenceTask,
+        fence::{FenceTask, SecondPrimaryTask},
         initialize::InitializeTask,
         members::MembersTask,
         merge_intentions::MergeIntentionsTask,
@@ -97,6 +97,7 @@ impl ServerBuilder {
         );
         all.push(Arc::new(JwtKeyTask::new(context.clone())));
         all.push(Arc::new(FenceTask::new(context.clone())));
+        all.push(Arc::new(SecondPrimaryTask(context.clone())));
         if let Some(contact) = self.reattachment_contact(&opened.identity)? {
             all.push(after_setup(Arc::new(ReattachTask::new(context.replica.clone(), contact))));
         }

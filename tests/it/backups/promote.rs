@@ -130,6 +130,62 @@ fn a_promotion_with_a_backup_keeps_the_root() {
 }
 
 #[test]
+fn a_planned_switchover_and_a_failback_keep_the_root_and_the_tokens() {
+    let operator = Operator::new();
+    let mut dc1 = operator.form(1);
+    let mut dc2 = Cluster::form_secondary(1, "dc2", &dc1);
+    dc2.carrack(&["ca", "recovery-key", &operator.recipient]).expect_output();
+    let (root, key) = (roots(&dc1), operator.path("recovery.key"));
+    let switch = |from: &mut Cluster, name: &str, to: &Cluster| {
+        let token = put(from, "/v1/acl/token", &json!({}));
+        wait_for_token(to, &token, true);
+        let backup = operator.save(from, "primary.snap");
+        let promote = ["federation", "promote", "--snapshot", &backup, "--recovery-key", &key];
+        let plan = run_json(to, &[&promote[..], &["--plan"]].concat());
+        assert!(plan["PrimaryReachable"] == true && plan["HasRootKey"] == true && plan["LastContact"].is_string());
+        from.servers[0].stop();
+        assert_eq!(run_json(to, &promote)["Promoted"], true);
+        from.servers[0].start(Start::Again);
+        wait_for_problems(from, |problems| problems.contains("this datacenter is fenced"));
+        reattach(from, name, to);
+        wait_for_token(from, &put(to, "/v1/acl/token", &json!({})), true);
+        to.carrack(&["ca", "dismiss-lost-servers"]).expect_output();
+        for cluster in [from, to] {
+            wait_for_token(cluster, &token, true);
+            new_leaf(&client(cluster), &format!("after-{name}"));
+            assert_eq!(roots(cluster), root);
+        }
+        wait_for_problems(to, |problems| problems == "[]");
+    };
+    switch(&mut dc1, "dc1", &dc2);
+    switch(&mut dc2, "dc2", &dc1);
+}
+
+#[test]
+fn a_second_promotion_is_refused_or_reported() {
+    let mut old = Cluster::form(1);
+    let [mut dc2, mut dc3] = ["dc2", "dc3"].map(|name| Cluster::form_secondary(1, name, &old));
+    wait::until("the secondaries to reach each other", || {
+        client(&dc2).read("/v1/connect/ca/roots?dc=dc3")?;
+        client(&dc3).read("/v1/connect/ca/roots?dc=dc2")
+    });
+    old.kill_all();
+    dc2.carrack(&["federation", "promote"]).expect_output();
+    expect_failure(&dc3.carrack(&["federation", "promote"]), "`dc2` has already been promoted");
+
+    dc2.kill_all();
+    dc3.carrack(&["federation", "promote"]).expect_output();
+    dc2.servers[0].start(Start::Again);
+    for cluster in [&dc2, &dc3] {
+        wait_for_problems(cluster, |problems| problems.contains("was promoted too"));
+    }
+    reattach(&mut dc3, "dc3", &dc2);
+    for cluster in [&dc2, &dc3] {
+        wait_for_problems(cluster, |problems| !problems.contains("was promoted too"));
+    }
+}
+
+#[test]
 fn a_secondary_and_an_agent_reattach_to_a_primary_that_was_rebuilt_from_an_exported_root() {
     let (operator, directory) = (Operator::new(), TempDir::new().expect("a temporary directory"));
     let flags = ["--recovery-recipient", &operator.recipient, "--trust-domain", "mesh.example"];

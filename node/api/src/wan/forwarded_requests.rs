@@ -10,7 +10,10 @@ use carrack_daemon::server::federation::{
 };
 use carrack_proto::{
     convert::wan::table_from_wire,
-    wan::{AwaitReplicationRequest, AwaitReplicationResponse, CallRequest, CallResponse, calls_server},
+    wan::{
+        AwaitReplicationRequest, AwaitReplicationResponse, CallRequest, CallResponse, GetRoleRequest, GetRoleResponse,
+        calls_server,
+    },
 };
 use tokio::{sync::watch, time::sleep};
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
@@ -61,6 +64,7 @@ impl calls_server::Calls for ForwardedRequestService {
         ForwardedRequestService:
         call(CallRequest) -> CallResponse;
         await_replication(AwaitReplicationRequest) -> AwaitReplicationResponse;
+        get_role(GetRoleRequest) -> GetRoleResponse;
     }
 }
 
@@ -74,6 +78,13 @@ impl ForwardedRequestService {
         let AwaitReplicationRequest { table, revision } = request.into_inner();
         wait_for_replication(&self.api_state, table_from_wire(table).map_err(malformed)?, revision).await;
         Ok(Response::new(AwaitReplicationResponse {}))
+    }
+
+    async fn get_role(&self, _: Request<GetRoleRequest>) -> Result<Response<GetRoleResponse>, Status> {
+        self.api_state.context.check_not_excluded()?;
+        let state = &self.api_state.context.replica.state().state;
+        let is_primary = state.primary().is_none() && state.superseded_by().is_none();
+        Ok(Response::new(GetRoleResponse { is_primary }))
     }
 
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallResponse>, Status> {

@@ -211,6 +211,9 @@ problems! {
     LostServersTrusted = "lost_servers_trusted", Warning, Datacenter, "0s":
         "Servers from before a recovery or promotion could still sign certificates under a trusted root.",
         "[Retire the lost servers](recovery.md#retire-the-lost-servers).";
+    SecondPrimary = "second_primary", Critical, Datacenter, "0s":
+        "Two datacenters were promoted, so neither receives the other's revocations and token deletions.",
+        "[Keep one primary, and reattach the other](recovery.md#two-datacenters-were-promoted).";
     HandbackPending = "handback_pending", Warning, Datacenter, "5m":
         "A secondary has not connected since this datacenter took over, so its revocations and token deletions are \
          not in effect here.",

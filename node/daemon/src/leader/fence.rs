@@ -1,5 +1,5 @@
 //! Fences the lost servers of a takeover if they return. The leader keeps dialing their addresses until they can no
-//! longer sign, or until an operator dismisses them.
+//! longer sign, or until an operator dismisses them. It also checks that no secondary was promoted at the same time.
 
 use std::{
     collections::BTreeSet,
@@ -78,6 +78,36 @@ impl Task for FenceTask {
                     log::warn!(address, "a lost server has returned, and is now fenced; stop it permanently");
                 }
             }
+            Ok(Step::Idle(DIAL_INTERVAL))
+        }
+        .boxed()
+    }
+}
+
+/// The leader task that looks for a second primary among the secondaries that have not connected since a takeover.
+pub struct SecondPrimaryTask(pub Arc<ServerContext>);
+
+impl Task for SecondPrimaryTask {
+    fn name(&self) -> &'static str {
+        "look for a second primary"
+    }
+
+    fn scope(&self) -> TaskScope {
+        TaskScope::OnLeader
+    }
+
+    fn watches(&self) -> &'static [WatchKey] {
+        &[WatchKey::Cluster]
+    }
+
+    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
+        async move {
+            if observed.state.awaited_handbacks().next().is_none() {
+                lock(&self.0.reports().other_primaries).clear();
+                return Ok(Step::Idle(RECHECK_INTERVAL));
+            }
+            let promoted = self.0.others.promoted_secondaries(&observed.state).await;
+            *lock(&self.0.reports().other_primaries) = promoted;
             Ok(Step::Idle(DIAL_INTERVAL))
         }
         .boxed()

@@ -40,7 +40,7 @@ impl PromoteArguments {
         if output.format() == Format::Json {
             return output.json(&answer);
         }
-        print(&client.typed(ROUTE, &answer)?, plan.replicated_until.as_deref(), output)
+        print(&client.typed(ROUTE, &answer)?, &plan, output)
     }
 
     /// Returns the private key of the root `id` from the backup, or null if there is no backup.
@@ -59,18 +59,20 @@ impl PromoteArguments {
     }
 }
 
-fn print(
-    response: &PromotionResponse,
-    replicated_until: Option<&str>,
-    output: &mut Output<'_>,
-) -> Result<(), CliError> {
+fn print(response: &PromotionResponse, plan: &PromotionResponse, output: &mut Output<'_>) -> Result<(), CliError> {
     let PromotionResponse { datacenter, former_primary, promoted, root_id, has_root_key, rotation, reattach, .. } =
         response;
     output.line(&match promoted {
         true => format!("Datacenter {datacenter} is now the primary, and has replaced {former_primary}."),
         false => format!("Datacenter {datacenter} would replace {former_primary} as the primary. Nothing was changed."),
     })?;
-    if let Some(time) = replicated_until {
+    if response.primary_reachable {
+        output.line(&format!("- {former_primary} is reachable. Stop its servers before the promotion."))?;
+    }
+    if let Some(time) = &plan.last_contact {
+        output.line(&format!("- The last contact with {former_primary} was at {time}."))?;
+    }
+    if let Some(time) = &plan.replicated_until {
         output.line(&format!("- Changes in {former_primary} after {time} may be missing."))?;
     }
     output.line(&match (has_root_key, rotation) {

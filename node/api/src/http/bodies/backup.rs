@@ -53,6 +53,11 @@ pub struct PromotionResponse {
     pub promoted: bool,
     /// The time until which every table was in sync with the former primary. `None` once the datacenter is promoted.
     pub replicated_until: Option<String>,
+    /// The time of the last message from the former primary. `None` once the datacenter is promoted.
+    pub last_contact: Option<String>,
+    /// Whether the plan cannot be carried out yet, because a server of the primary responds.
+    #[serde(default)]
+    pub primary_reachable: bool,
     /// The active root.
     #[serde(rename = "RootID")]
     pub root_id: String,

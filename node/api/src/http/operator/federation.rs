@@ -68,7 +68,7 @@ pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
 }
 
 /// Returns when this datacenter last received a message from the datacenter `other`.
-fn last_contact(call: &RequestContext, state: &State, other: &Datacenter) -> Option<Timestamp> {
+pub(super) fn last_contact(call: &RequestContext, state: &State, other: &Datacenter) -> Option<Timestamp> {
     let recorded = if other.is_primary {
         Table::ALL
             .iter()

@@ -58,6 +58,7 @@ pub(super) fn list(call: &RequestContext, state: &State) -> Vec<Problem> {
     problems.extend(exposure::problems(state));
     problems.extend(Code::RotationStalled.each(alerts::stalled_rotation(context, state)));
     problems.extend(takeover::problems(state));
+    problems.extend(Code::SecondPrimary.each(reports::second_primary_problems(context, state)));
     problems.extend(Code::BackupFailing.each(reports::backup_problems(context, state)));
     problems.extend(Code::PodSignerFailing.each(reports::pod_signer_problems(context, state)));
     problems.extend(Code::AuditFailing.each(reports::audit_problems(context, state)));

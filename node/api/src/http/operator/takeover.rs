@@ -17,6 +17,7 @@ use carrack_integrations::provider::SealRecipients;
 use carrack_raft::error_chain::format_chain;
 use zeroize::Zeroizing;
 
+use super::federation::last_contact;
 use crate::http::{
     bodies::backup::PromotionResponse,
     error::HttpError,
@@ -41,7 +42,16 @@ pub(crate) async fn promote(call: RequestContext) -> Result<Response, HttpError>
     let root = state.root_after_promotion()?;
     state.require(TAKEOVER)?;
     let primary = state.primary().and_then(|name| state.datacenter(name)).ok_or(HttpError::NoLeader)?;
-    if context.others.is_reachable(primary).await {
+    let (primary_reachable, promoted_others) =
+        tokio::join!(context.others.is_reachable(primary), context.others.promoted_secondaries(state));
+    if let Some(other) = promoted_others.first() {
+        return Err(HttpError::Conflict(format!(
+            "datacenter `{other}` has already been promoted, and a federation must have only one primary; run `carrack \
+             federation token --datacenter {}` there, and restart one server here with `--join-primary TOKEN`",
+            context.identity.datacenter
+        )));
+    }
+    if primary_reachable && !is_plan {
         return Err(HttpError::Conflict(format!(
             "the primary `{}` is reachable, and a federation must have only one primary; stop its servers first",
             primary.name
@@ -56,6 +66,8 @@ pub(crate) async fn promote(call: RequestContext) -> Result<Response, HttpError>
             former_primary: primary.name.to_string(),
             promoted: false,
             replicated_until: replicated_until.map(|time| time.floor_to_second().to_string()),
+            last_contact: last_contact(&call, state, primary).map(|time| time.floor_to_second().to_string()),
+            primary_reachable,
             root_id: root.made.id.to_string(),
             has_root_key: root_key.is_some(),
             rotation: None,
@@ -81,6 +93,8 @@ fn promoted(call: &RequestContext, state: &State) -> Option<PromotionResponse> {
         former_primary: former_primary.to_string(),
         promoted: true,
         replicated_until: None,
+        last_contact: None,
+        primary_reachable: false,
         root_id: root.id.to_string(),
         has_root_key: !root.is_key_lost(),
         rotation: state.rotation().map(|rotation| rotation.id.0),

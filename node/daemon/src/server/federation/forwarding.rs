@@ -16,12 +16,13 @@ use carrack_federation::WanError;
 use carrack_proto::{
     convert::wan::{MalformedMessage, table_to_wire},
     wan::{
-        AwaitReplicationRequest, CallRequest, CallResponse, Header, call_request::Caller, calls_client::CallsClient,
+        AwaitReplicationRequest, CallRequest, CallResponse, GetRoleRequest, Header, call_request::Caller,
+        calls_client::CallsClient,
     },
 };
 use carrack_raft::Replica;
-use futures::future::{BoxFuture, FutureExt};
-use tokio::time::{Instant, timeout_at};
+use futures::future::{BoxFuture, FutureExt, join_all};
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status};
 
 use super::wan::{WAN_MESSAGE_BYTES_MAX, WanChannels, WanServerChannel};
@@ -29,6 +30,8 @@ use crate::server::grpc_client::call_with_timeout;
 
 /// The minimum time that must remain before the deadline to retry on another server.
 const RETRY_TIME_MIN: Duration = Duration::from_secs(1);
+/// The timeout for connecting to another datacenter and receiving its role.
+const ROLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum length of the path and query. It equals the limit of the HTTP server.
 const PATH_BYTES_MAX: usize = 16 * 1024;
 /// The maximum number of headers in a forwarded request or response. The HTTP API forwards only a few.
@@ -118,6 +121,10 @@ pub trait DatacenterForwarder: Send + Sync {
 
     /// Returns whether any server of `datacenter` accepts a new connection from this server.
     fn is_reachable<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, bool>;
+
+    /// Queries the secondaries in `state`, and returns those that have been promoted. One that is unreachable or runs an
+    /// older release is omitted.
+    fn promoted_secondaries<'a>(&'a self, state: &'a State) -> BoxFuture<'a, Vec<Name>>;
 }
 
 /// Forwards requests over the WAN to the datacenters in the replicated state.
@@ -130,6 +137,17 @@ pub struct WanForwarder {
 impl DatacenterForwarder for WanForwarder {
     fn is_reachable<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, bool> {
         async move { self.channels.probe(datacenter).await.iter().any(Result::is_ok) }.boxed()
+    }
+
+    fn promoted_secondaries<'a>(&'a self, state: &'a State) -> BoxFuture<'a, Vec<Name>> {
+        // A primary's secondary that has handed back its records replicates from that primary.
+        let may_be_promoted = |it: &Datacenter| state.primary().is_some() || state.awaits_handback(&it.name);
+        let others = Vec::from_iter(state.datacenters().filter(|it| !it.is_primary && may_be_promoted(it)).cloned());
+        let queries = others.into_iter().map(move |other| async move {
+            let role = timeout(ROLE_TIMEOUT, self.is_primary(&other)).await;
+            role.is_ok_and(|role| role == Some(true)).then(|| other.name.clone())
+        });
+        join_all(queries).map(|names| names.into_iter().flatten().collect()).boxed()
     }
 
     fn await_replication<'a>(
@@ -183,6 +201,13 @@ impl WanForwarder {
         let state = &self.replica.state().state;
         let found = Name::parse("datacenter", datacenter).ok().and_then(|name| state.datacenter(&name).cloned());
         found.ok_or_else(|| WanForwardError::Unknown { datacenter: datacenter.into(), known: known_datacenters(state) })
+    }
+
+    /// Returns `None` if the datacenter does not report its role.
+    async fn is_primary(&self, datacenter: &Datacenter) -> Option<bool> {
+        let reached = self.channels.connect_any(datacenter).await.ok()?;
+        let role = CallsClient::new(reached.channel.clone()).get_role(GetRoleRequest {}).await;
+        role.map(|role| role.into_inner().is_primary).map_err(|status| self.handle_failure(&reached, &status)).ok()
     }
 
     async fn send_once(

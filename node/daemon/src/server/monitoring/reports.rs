@@ -53,6 +53,8 @@ pub struct Reports {
     /// The last time at which the rotation was paused or waiting for federated trust domains.
     pub(crate) rotation_held_at: Mutex<Timestamp>,
     pub pod_signers: WorkerProblems,
+    /// The secondaries that acted as a primary when this server, as the leader of a primary, last queried them.
+    pub(crate) other_primaries: Mutex<Vec<Name>>,
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -143,7 +145,25 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
             .as_ref()
             .and_then(|it| it.retention_problem(context.replica.cluster_time())),
         pod_signer_problem: reports.pod_signers.first(),
+        second_primary_problem: second_primary_problem(context),
     }
+}
+
+fn second_primary_problem(context: &ServerContext) -> Option<String> {
+    let state = &context.replica.state().state;
+    let name = lock(&context.reports().other_primaries).iter().find(|name| state.awaits_handback(name)).cloned()?;
+    context.replica.status().leadership.is_ready_leader().then(|| {
+        format!(
+            "a query found that datacenter `{name}` was promoted too, so neither datacenter receives the other's \
+             revocations and token deletions. Keep one primary, repeat the other's deletions in it, and reattach the \
+             other (docs/operations/recovery.md)"
+        )
+    })
+}
+
+/// Returns the leader's problem with another datacenter that was promoted too.
+pub fn second_primary_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.second_primary_problem.clone())
 }
 
 /// Returns one problem for each server of this datacenter whose scheduled backups fail or are overdue.
@@ -236,6 +256,7 @@ fn bounded_response(mut response: ReportResponse) -> ReportResponse {
     response.backup_problem = response.backup_problem.as_deref().map(shorten);
     response.audit_problem = response.audit_problem.as_deref().map(shorten);
     response.audit_retention_problem = response.audit_retention_problem.as_deref().map(shorten);
+    response.second_primary_problem = response.second_primary_problem.as_deref().map(shorten);
     response.pod_signer_problem = response.pod_signer_problem.as_deref().map(shorten);
     response
 }
