@@ -144,6 +144,25 @@ fn three_servers_form_one_datacenter_and_survive_the_loss_of_the_founders_disk()
 }
 
 #[test]
+fn backups_of_the_datacenter_prevent_a_second_formation_unless_it_is_forced() {
+    let backups = TempDir::new().expect("a temporary directory");
+    let mut site = Site::new(1, &[&format!("--backup-directory={}", backups.path().display())]);
+    site.start_all();
+    let root = site.wait_for_voters(TOKEN);
+    wait::until("a backup", || {
+        let mut names = fs::read_dir(backups.path()).expect("it exists").flatten().map(|entry| entry.path());
+        wait::holds(names.any(|name| name.extension().is_some_and(|it| it == "snap")), String::new)
+    });
+    site.lose_disk(0);
+    site.start_all();
+    expect_waiting(&site.servers[0], "--bootstrap-despite-backups");
+    site.servers[0].kill();
+    site.servers[0].flags.push("--bootstrap-despite-backups".into());
+    site.start_all();
+    assert_ne!(site.wait_for_voters(TOKEN), root);
+}
+
+#[test]
 fn a_server_with_another_secret_neither_counts_nor_joins() {
     let mut site = Site::new(2, &[]);
     site.write("other", "another secret that has at least 32 characters");

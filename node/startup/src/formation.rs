@@ -24,6 +24,7 @@ use carrack_base::{
         identity::ServerIdentity,
     },
 };
+use carrack_daemon::backup::schedule::backup_of;
 use carrack_daemon::server::{
     cluster::member_record::SERVER_KEY_KIND,
     enroll::{
@@ -106,8 +107,29 @@ impl ServerBuilder {
             store,
             settings: describe_datacenter(&self.config, primary.and_then(|token| token.as_ref().ok())),
             founder: commitment.map(|commitment| commitment.founder),
-            refusal: self.creation_refusal(primary.is_none()).or(unusable_token).or(may_only_join),
+            refusal: self
+                .creation_refusal(primary.is_none())
+                .or(unusable_token)
+                .or(may_only_join)
+                .or_else(|| self.backup_refusal()),
         }
+    }
+
+    /// Returns the reason why the backup directory forbids a formation, if it does.
+    fn backup_refusal(&self) -> Option<String> {
+        let directory = self.config.backup.directory.as_ref().filter(|_| !self.config.formation.ignores_backups)?;
+        let evidence = match backup_of(&self.config.datacenter, directory) {
+            Ok(name) => {
+                format!("the backup {} shows that this datacenter has existed", directory.join(name?).display())
+            }
+            Err(error) => {
+                format!("{} may have backups of this datacenter, but cannot be read: {error}", directory.display())
+            }
+        };
+        Some(format!(
+            "{evidence}. Add the address of any surviving server to --server-address, or recover the datacenter \
+             (docs/operations/recovery.md). To create a different CA instead, pass --bootstrap-despite-backups"
+        ))
     }
 
     /// Returns the reason why the settings or the marker file forbid a new datacenter, if they do.

@@ -16,6 +16,8 @@ pub struct FormationSettings {
     pub expected_servers: Option<usize>,
     /// A file whose existence forbids a new datacenter.
     pub marker_file: Option<PathBuf>,
+    /// Whether the servers may form a new datacenter although its backups exist.
+    pub ignores_backups: bool,
     /// Whether a new datacenter must join a primary.
     pub is_secondary: bool,
     pub join_secret_file: Option<PathBuf>,
@@ -44,6 +46,7 @@ impl FormationSettings {
         Self {
             expected_servers,
             marker_file: reader.file("bootstrap_marker_file"),
+            ignores_backups: reader.switch("bootstrap_despite_backups").unwrap_or_default(),
             is_secondary: reader.switch("secondary").unwrap_or_default(),
             join_secret_file,
             management_token_file: reader.file("acl.initial_management_token_file"),

@@ -185,6 +185,8 @@ keys! {
         "Form a new datacenter once server_address resolves to exactly this many servers and all of them are empty";
     "bootstrap_marker_file", "bootstrap-marker-file", "FILE", "":
         "Never form a new datacenter while this file exists; it protects against a second CA if all disks are lost";
+    "bootstrap_despite_backups", "bootstrap-despite-backups", SWITCH, "false":
+        "Let bootstrap_expect form a new CA although backup.directory has backups of a datacenter with this name";
     "secondary", "secondary", SWITCH, "false":
         "Never create a primary datacenter; a new datacenter then needs --join-primary";
     "join_secret_file", "join-secret-file", "FILE", "":

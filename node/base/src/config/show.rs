@@ -27,6 +27,7 @@ impl Config {
         match name {
             "bootstrap_expect" => number(formation.expected_servers? as u64),
             "bootstrap_marker_file" => file(formation.marker_file.as_ref()),
+            "bootstrap_despite_backups" => Some(toml::Value::Boolean(formation.ignores_backups)),
             "secondary" => Some(toml::Value::Boolean(formation.is_secondary)),
             "join_secret_file" => file(formation.join_secret_file.as_ref()),
             "acl.initial_management_token_file" => file(formation.management_token_file.as_ref()),

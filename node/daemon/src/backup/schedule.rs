@@ -13,6 +13,7 @@ use carrack_authority::{
     WatchKey,
     plan::{seal::can_unseal_everything, server_ca::lacks_succession_key},
     root::Ca,
+    spiffe::Name,
     time::Timestamp,
 };
 use carrack_base::{config::BackupSettings, log};
@@ -187,11 +188,44 @@ impl BackupFiles {
     }
 }
 
-/// Returns the path of the newest scheduled backup in `directory`, of any server.
+/// Returns the path of the newest scheduled backup in `directory`, of any server. Fails if the backups belong to
+/// several datacenters, or to several clusters that had the same name.
 pub fn newest_backup(directory: &Path) -> io::Result<PathBuf> {
+    let names = backup_names(directory)?;
+    let newest = names.iter().max_by_key(|name| (time_in_name(name), *name));
+    let newest = newest.ok_or_else(|| io::Error::other("the directory contains no scheduled backup"))?;
+    match names.iter().filter(|name| cluster_in_name(name) != cluster_in_name(newest)).max_by_key(|it| time_in_name(it))
+    {
+        None => Ok(directory.join(newest)),
+        Some(other) => Err(io::Error::other(format!(
+            "it has backups of different datacenters or CAs, such as {newest} and {other}; compare their roots with \
+             `carrack snapshot inspect`, and pass one file"
+        ))),
+    }
+}
+
+/// Returns the name of a scheduled backup in `directory` that a datacenter with this name has saved.
+pub fn backup_of(datacenter: &Name, directory: &Path) -> io::Result<Option<String>> {
+    let is_own = |name: &String| cluster_in_name(name).is_some_and(|(found, _)| found == datacenter.as_str());
+    match backup_names(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        names => Ok(names?.into_iter().filter(is_own).max()),
+    }
+}
+
+fn backup_names(directory: &Path) -> io::Result<Vec<String>> {
     let entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
-    let backups = entries.iter().filter_map(|entry| Some((time_in_name(entry.file_name().to_str()?)?, entry.path())));
-    backups.max().map(|(_, path)| path).ok_or_else(|| io::Error::other("the directory contains no scheduled backup"))
+    let names = entries.iter().filter_map(|entry| entry.file_name().into_string().ok());
+    Ok(names.filter(|name| time_in_name(name).is_some()).collect())
+}
+
+/// Returns the datacenter and the first eight digits of the cluster ID in the name of a backup.
+fn cluster_in_name(name: &str) -> Option<(&str, &str)> {
+    let name = name.strip_prefix("carrack-")?;
+    name.match_indices('-').find_map(|(at, _)| {
+        let (id, _) = name[at + 1..].split_once('-')?;
+        (id.len() == 8 && id.bytes().all(|digit| digit.is_ascii_hexdigit())).then(|| (&name[..at], id))
+    })
 }
 
 fn time_in_name(name: &str) -> Option<Timestamp> {
@@ -229,6 +263,18 @@ mod tests {
             fs::write(directory.path().join(name), "").unwrap();
         }
         assert_eq!(newest_backup(directory.path()).unwrap(), directory.path().join(names[0]));
+    }
+
+    #[test]
+    fn backups_of_two_clusters_are_ambiguous_and_belong_only_to_their_datacenter() {
+        let directory = tempfile::tempdir().unwrap();
+        let save = |start: &str| fs::write(directory.path().join(format!("{start}-1970-01-01T00-00-00Z.snap")), "");
+        save("carrack-eu-west-0123abcd-a").and_then(|()| save("carrack-eu-west-0123abcd-deadbeef-b")).unwrap();
+        assert!(newest_backup(directory.path()).is_ok());
+        let has = |name| backup_of(&Name::parse("datacenter", name).unwrap(), directory.path()).unwrap().is_some();
+        assert_eq!(["eu-west", "eu", "dc1"].map(has), [true, false, false]);
+        save("carrack-eu-west-ffffffff-a").unwrap();
+        assert!(newest_backup(directory.path()).unwrap_err().to_string().contains("different datacenters or CAs"));
     }
 
     #[test]
