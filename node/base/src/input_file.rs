@@ -35,7 +35,18 @@ pub fn read_text_blocking(path: &Path, bytes_max: usize) -> io::Result<Zeroizing
 
 /// Reads a file that may be binary, such as a DER certificate.
 pub fn read_bytes(path: &Path, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
-    read_bytes_from(File::open(path)?, bytes_max)
+    read_bytes_from(open(path, bytes_max)?, bytes_max)
+}
+
+/// Opens a file, unless it is known to have more than `bytes_max` bytes. The size of a pipe is not known.
+pub fn open(path: &Path, bytes_max: usize) -> io::Result<File> {
+    let file = File::open(path)?;
+    if file.metadata()?.len() > bytes_max as u64 { Err(too_large(bytes_max)) } else { Ok(file) }
+}
+
+fn too_large(bytes_max: usize) -> io::Error {
+    let reason = format!("the file is larger than {bytes_max} bytes; check that it is the right file");
+    io::Error::new(ErrorKind::FileTooLarge, reason)
 }
 
 /// Reads `source` to its end. Fails with [`ErrorKind::FileTooLarge`] if it has more than `bytes_max` bytes.
@@ -54,8 +65,7 @@ pub fn read_bytes_from(mut source: impl Read, bytes_max: usize) -> io::Result<Ze
 fn append(bytes: &mut Zeroizing<Vec<u8>>, chunk: &[u8], bytes_max: usize) -> io::Result<()> {
     let length = bytes.len() + chunk.len();
     if length > bytes_max {
-        let reason = format!("the file is larger than {bytes_max} bytes; check that it is the right file");
-        return Err(io::Error::new(ErrorKind::FileTooLarge, reason));
+        return Err(too_large(bytes_max));
     }
     // A `Vec` that reallocates frees its old buffer without zeroizing it.
     if length > bytes.capacity() {

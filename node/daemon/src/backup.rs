@@ -19,7 +19,7 @@ use tokio::{
     time::timeout,
 };
 
-pub use self::archive::ARCHIVE_BYTES_MAX;
+pub use self::archive::{ARCHIVE_BYTES_MAX, START_BYTES, may_be_archive};
 use self::{error::BackupError, schedule::ScheduleStatus};
 use crate::server::context::ServerContext;
 

@@ -37,6 +37,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for transferring and processing a backup of the maximum size.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(900);
+/// How long to wait for the reason why an upload has failed.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Extra time allowed for a blocking query beyond its `wait`. Consul adds up to a sixteenth of the wait as jitter.
 const BLOCKING_SLACK: Duration = Duration::from_secs(60);
 /// Maximum size of a response body. A page of 10,000 issuance records is about 8 MiB.
@@ -238,7 +240,17 @@ impl Client {
     /// Uploads a backup and parses the JSON response.
     pub async fn upload_backup(&self, method: Method, path: &str, archive: Vec<u8>) -> Result<Value, CliError> {
         let (request, client) = (format!("{method} {path}"), Self { media_type: "application/x-gzip", ..self.clone() });
-        self.parse_json(&request, &client.send(method, path, &[], Some(archive), BACKUP_TIMEOUT).await?)
+        let header = Some(("Content-Length", archive.len().to_string()));
+        let mut sent = client.send(method.clone(), path, &[], Some(archive), BACKUP_TIMEOUT).await;
+        // A server closes the connection when it refuses an upload, which can discard its response. It refuses the same
+        // headers without a body for the same reason.
+        if matches!(sent, Err(CliError::Unreachable { .. }))
+            && let refused @ Err(CliError::Refused { status: 403 | 413, .. }) =
+                (Self { header, ..client }).send(method, path, &[], None, REFUSAL_TIMEOUT).await
+        {
+            sent = refused;
+        }
+        self.parse_json(&request, &sent?)
     }
 
     /// Sends a JSON body that takes as long to transfer and process as a backup, and parses the JSON response.

@@ -38,16 +38,20 @@ pub const STANDARD_INPUT: &str = "-";
 
 /// Reads a file or standard input.
 fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, CliError> {
-    read_up_to(path, FILE_BYTES_MAX)
+    read_with(path, FILE_BYTES_MAX, |source| input_file::read_bytes_from(source, FILE_BYTES_MAX))
 }
 
-/// Reads a file or standard input of at most `bytes_max` bytes.
-pub(super) fn read_up_to(path: &Path, bytes_max: usize) -> Result<Zeroizing<Vec<u8>>, CliError> {
-    let bytes = match path.to_str() {
-        Some(STANDARD_INPUT) => input_file::read_bytes_from(io::stdin(), bytes_max),
-        _ => input_file::read_bytes(path, bytes_max),
+/// Opens a file of at most `bytes_max` bytes or standard input, and passes it to `read`.
+pub(super) fn read_with<T>(
+    path: &Path,
+    bytes_max: usize,
+    read: impl FnOnce(&mut dyn io::Read) -> io::Result<T>,
+) -> Result<T, CliError> {
+    let result = match path.to_str() {
+        Some(STANDARD_INPUT) => read(&mut io::stdin()),
+        _ => input_file::open(path, bytes_max).and_then(|mut file| read(&mut file)),
     };
-    bytes.map_err(|source| CliError::File { action: "read", path: path.into(), source })
+    result.map_err(|source| CliError::File { action: "read", path: path.into(), source })
 }
 
 /// Reads and decodes a text file or standard input, with line endings converted to LF.

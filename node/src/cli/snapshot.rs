@@ -3,11 +3,15 @@
 mod inspect;
 mod recover;
 
-use std::path::{Path, PathBuf};
+use std::{
+    io::Read,
+    path::{Path, PathBuf},
+};
 
 use carrack_api::http::bodies::backup::RestoreResponse;
 use carrack_authority::error_text::counted;
-use carrack_daemon::backup::{ARCHIVE_BYTES_MAX, error::BackupError, file::Backup};
+use carrack_base::input_file::read_bytes_from;
+use carrack_daemon::backup::{ARCHIVE_BYTES_MAX, START_BYTES, error::BackupError, file::Backup, may_be_archive};
 use clap::Subcommand;
 use reqwest::Method;
 use serde_json::json;
@@ -63,8 +67,16 @@ impl SnapshotCommand {
     }
 }
 
+/// Reads a backup. Of any other file it returns only the first bytes, which the verification then rejects.
 fn read_archive(path: &Path) -> Result<Vec<u8>, CliError> {
-    files::read_up_to(path, ARCHIVE_BYTES_MAX).map(|mut bytes| std::mem::take(&mut *bytes))
+    files::read_with(path, ARCHIVE_BYTES_MAX, |source| {
+        let mut start = Vec::new();
+        source.take(START_BYTES as u64).read_to_end(&mut start)?;
+        if !may_be_archive(&start) {
+            return Ok(start);
+        }
+        read_bytes_from(start.chain(source), ARCHIVE_BYTES_MAX).map(|mut bytes| std::mem::take(&mut *bytes))
+    })
 }
 
 fn unusable(path: &Path) -> impl Fn(BackupError) -> CliError {
@@ -107,7 +119,16 @@ async fn restore(path: &Path, is_plan: bool, client: &Client, output: &mut Outpu
     let archive = read_archive(path)?;
     Backup::verify(&archive).map_err(unusable(path))?;
     let (method, route) = if is_plan { (Method::POST, PLAN) } else { (Method::PUT, SNAPSHOT) };
-    let answer = client.upload_backup(method, route, archive).await?;
+    let mut answer = client.upload_backup(method, route, archive).await;
+    if let Err(CliError::Refused { status: 413, text, .. }) = &mut answer {
+        let leader = client.read("/v1/status/leader", &[]).await.ok();
+        let host = leader.as_ref().and_then(|leader| leader.as_str()?.rsplit_once(':')).map_or("SERVER", |it| it.0);
+        text.push_str(&format!(
+            ". An agent forwards only small backups, so send this one to a server, for example with `--http-addr \
+             https://{host}:8501`"
+        ));
+    }
+    let answer = answer?;
     if output.format() == Format::Json {
         return output.json(&answer);
     }

@@ -92,6 +92,42 @@ fn forged(archive: &[u8], recipient: &str) -> Vec<u8> {
 }
 
 #[test]
+fn an_intact_backup_is_accepted_however_ordinary_tools_have_stored_it() {
+    let operator = Operator::new();
+    let cluster = operator.form(1);
+    operator.save(&cluster, "good.snap");
+    for script in [
+        "gzip -dc <good.snap",
+        "gzip <good.snap",
+        "dd if=good.snap bs=1M conv=sync status=none",
+        "gzip -dc <good.snap | split -b 1000 --filter=gzip",
+        "mkdir x && tar -xzf good.snap -C x && tar -cz -C x .",
+        "touch x/._state.bin && tar -c --format=pax x",
+    ] {
+        let script = format!("{script} >copy");
+        Carrack::of("sh".as_ref(), ["-ec", &script]).directory(operator.directory()).run().expect_output();
+        operator.inspect(&operator.path("copy")).expect_output();
+        cluster.carrack(&["snapshot", "restore", &operator.path("copy")]).expect_output();
+    }
+}
+
+#[test]
+fn a_refused_upload_reports_its_status_and_an_endless_input_is_not_buffered() {
+    let operator = Operator::new();
+    let (cluster, hosts) = (operator.form(1), tempfile::tempdir().expect("a temporary directory"));
+    let backup = operator.save(&cluster, "padded.snap");
+    let padded = fs::OpenOptions::new().write(true).open(&backup).expect("the backup exists");
+    padded.set_len(64 << 20).expect("the file can be extended");
+    let restore = ["snapshot", "restore", &backup];
+    expect_failure(&cluster.any().carrack("99999999-8888-7777-6666-555555555555", &restore), "status 403");
+    let agent = crate::agent::agent(&cluster, "host", &hosts);
+    let refused = agent.command(&cluster.token, &restore).run();
+    expect_failure(&refused, "status 413");
+    expect_failure(&refused, "--http-addr https://127.");
+    expect_failure(&operator.inspect("/dev/zero"), "not gzip-compressed");
+}
+
+#[test]
 fn only_an_unmodified_backup_is_accepted() {
     let operator = Operator::new();
     let cluster = operator.form(1);

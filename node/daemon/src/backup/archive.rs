@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{self, BufRead, Read},
+    io::{self, BufRead, BufReader, Read},
 };
 
 use carrack_authority::{id::Digest, time::Timestamp};
@@ -20,10 +20,20 @@ const STATE_BYTES_MAX: u64 = 4 << 30;
 /// Maximum size of `meta.json`, of `SHA256SUMS`, and of the padding after the last member.
 const SMALL_BYTES_MAX: u64 = 64 << 10;
 
+/// Maximum number of members, including the directories and extended attributes that `tar` adds.
+const MEMBERS_MAX: usize = 32;
+/// The number of initial bytes that [`may_be_archive`] needs: one tar header.
+pub const START_BYTES: usize = 512;
+
 const META: &str = "meta.json";
 const STATE: &str = "state.bin";
 const SUMS: &str = "SHA256SUMS";
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
+
+/// Returns whether a file that starts with these bytes is gzip-compressed or a tar archive.
+pub fn may_be_archive(start: &[u8]) -> bool {
+    start.starts_with(&GZIP_MAGIC) || start.get(257..262) == Some(b"ustar")
+}
 
 /// Builds the archive.
 pub(crate) fn pack(meta: &[u8], state: &[u8], modified: Timestamp) -> Result<Vec<u8>, BackupError> {
@@ -53,15 +63,23 @@ pub(crate) fn unpack<T>(
     mut archive: impl BufRead,
     mut read_state: impl FnMut(&mut dyn Read) -> Result<T, BackupError>,
 ) -> Result<(Vec<u8>, T), BackupError> {
-    if !archive.fill_buf()?.starts_with(&GZIP_MAGIC) {
+    if !may_be_archive(archive.fill_buf()?) {
         return Err(BackupError::NotGzip);
     }
-    let mut tar = Archive::new(GzDecoder::new(archive));
+    // A browser may have decompressed the file, or a backup tool may have compressed it again.
+    let mut tar = Archive::new(decompress(decompress(Box::new(archive))?)?);
     let (mut small, mut state) = (BTreeMap::new(), None);
     // In raw mode, the tar reader does not buffer extension headers, whose size is unbounded.
-    for entry in tar.entries()?.raw(true) {
+    for (number, entry) in tar.entries()?.raw(true).enumerate() {
         let mut entry = entry?;
-        match [META, STATE, SUMS].into_iter().find(|name| *name.as_bytes() == *entry.path_bytes()) {
+        let path = entry.path_bytes().into_owned();
+        let file_name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+        // macOS stores the extended attributes of a file in `._NAME`.
+        let is_metadata = !entry.header().entry_type().is_file() || file_name.starts_with(b"._");
+        if is_metadata && number < MEMBERS_MAX && entry.size() <= SMALL_BYTES_MAX {
+            continue;
+        }
+        match [META, STATE, SUMS].into_iter().find(|name| name.as_bytes() == file_name && !is_metadata) {
             Some(STATE) if state.is_none() => {
                 check_size(entry.size(), STATE_BYTES_MAX)?;
                 let mut hashed = HashingReader { inner: entry, hash: Sha256::new() };
@@ -87,6 +105,31 @@ pub(crate) fn unpack<T>(
         return Err(BackupError::Damaged(format!("its content does not match the checksums in {SUMS}")));
     }
     Ok((meta, state))
+}
+
+/// Removes one layer of gzip compression, if there is one.
+fn decompress<'a>(mut source: Box<dyn BufRead + 'a>) -> io::Result<Box<dyn BufRead + 'a>> {
+    if !source.fill_buf()?.starts_with(&GZIP_MAGIC) {
+        return Ok(source);
+    }
+    Ok(Box::new(BufReader::new(GzipMembers(Some(GzDecoder::new(source))).take(2 * STATE_BYTES_MAX))))
+}
+
+/// Decompresses consecutive gzip members. Unlike `MultiGzDecoder`, it ignores padding after the last one, as `gzip` does.
+struct GzipMembers<R>(Option<GzDecoder<R>>);
+
+impl<R: BufRead> Read for GzipMembers<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while let Some(member) = &mut self.0 {
+            let count = member.read(buffer)?;
+            if count > 0 || buffer.is_empty() {
+                return Ok(count);
+            }
+            let has_next = member.get_mut().fill_buf()?.starts_with(&GZIP_MAGIC[..1]);
+            self.0 = self.0.take().filter(|_| has_next).map(|member| GzDecoder::new(member.into_inner()));
+        }
+        Ok(0)
+    }
 }
 
 fn wrong_members() -> BackupError {

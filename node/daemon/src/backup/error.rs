@@ -9,7 +9,10 @@ use uuid::Uuid;
 /// An error from saving, reading or verifying a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    #[error("the file is not a backup, because it is not gzip-compressed; create one with `carrack snapshot save`")]
+    #[error(
+        "the file is not a backup, because it is not gzip-compressed or a tar archive; undo any other compression or \
+         encoding, or create a backup with `carrack snapshot save`"
+    )]
     NotGzip,
     /// The archive has the right layout, but `state.bin` has another format.
     #[error("the file is not a carrack backup; for a Consul snapshot, use `carrack import consul`")]

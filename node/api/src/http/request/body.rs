@@ -7,6 +7,7 @@ use axum::{
     http::{HeaderMap, header},
 };
 use bytes::BytesMut;
+use carrack_daemon::backup::{ARCHIVE_BYTES_MAX, START_BYTES, error::BackupError, may_be_archive};
 use futures::StreamExt;
 use tokio::time::timeout;
 
@@ -36,13 +37,13 @@ pub async fn read(body: Body, headers: &HeaderMap, bytes_max: usize) -> Result<B
         return Err(HttpError::BodyTooLarge { bytes_max });
     }
     let limit = BODY_TIMEOUT.max(Duration::from_secs((bytes_max / BYTES_PER_SECOND_MIN) as u64));
-    match timeout(limit, collect(body, bytes_max)).await {
+    match timeout(limit, collect(body, announced.unwrap_or_default() as usize, bytes_max)).await {
         Ok(collected) => collected,
         Err(_) => Err(HttpError::BodyTimeout(limit)),
     }
 }
 
-async fn collect(body: Body, bytes_max: usize) -> Result<Bytes, HttpError> {
+async fn collect(body: Body, announced: usize, bytes_max: usize) -> Result<Bytes, HttpError> {
     let mut stream = body.into_data_stream();
     let mut collected = BytesMut::new();
     while let Some(part) = stream.next().await {
@@ -51,7 +52,15 @@ async fn collect(body: Body, bytes_max: usize) -> Result<Bytes, HttpError> {
         if collected.len() + part.len() > bytes_max {
             return Err(HttpError::BodyTooLarge { bytes_max });
         }
+        let had_start = collected.len() >= START_BYTES;
         collected.extend_from_slice(&part);
+        // Only the routes for backups have this limit. They buffer nothing else, and avoid copying a growing buffer.
+        if bytes_max == ARCHIVE_BYTES_MAX && !had_start && collected.len() >= START_BYTES {
+            if !may_be_archive(&collected) {
+                return Err(BackupError::NotGzip.into());
+            }
+            collected.reserve(announced.saturating_sub(collected.len()));
+        }
     }
     Ok(collected.freeze())
 }
@@ -72,6 +81,13 @@ mod tests {
         let endless = stream::repeat_with(|| Ok::<_, std::io::Error>(Bytes::from_static(&[b'a'; 1024])));
         assert_eq!(read(Body::from_stream(endless), &HeaderMap::new(), limit).await, too_large);
         assert_eq!(read(Body::from("{}"), &HeaderMap::new(), limit).await, Ok(Bytes::from_static(b"{}")));
+    }
+
+    #[tokio::test]
+    async fn an_upload_that_is_no_backup_is_refused_after_its_first_bytes() {
+        let start = stream::iter([Ok::<_, std::io::Error>(Bytes::from_static(&[b'a'; 1024]))]);
+        let refused = read(Body::from_stream(start.chain(stream::pending())), &HeaderMap::new(), ARCHIVE_BYTES_MAX);
+        assert_eq!(refused.await, Err(BackupError::NotGzip.into()));
     }
 
     #[tokio::test(start_paused = true)]
