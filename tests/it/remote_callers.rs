@@ -1,4 +1,4 @@
-//! What a secondary's server can do with the token digests that it stores, and with its own identity.
+//! A secondary's server gains nothing from the token digests that it stores, and little from its own identity.
 
 use std::time::Duration;
 

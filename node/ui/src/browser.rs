@@ -86,7 +86,8 @@ impl BrowserRequest {
         self.parts.headers.get(name)?.to_str().ok()
     }
 
-    /// Returns the values of the session cookie. Other programs on the host can add cookies with any bytes and any name.
+    /// Returns the values of the session cookie. Other programs on the host can add cookies with any bytes and any
+    /// name.
     pub(crate) fn session_cookies(&self, ui: &Ui) -> impl Iterator<Item = &str> {
         let (name, headers) = (sign_in::cookie_name(ui), self.parts.headers.get_all(header::COOKIE));
         let pairs = headers.into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));

@@ -37,8 +37,8 @@ impl WanDialer {
         Self { dialing, trust, refuses_revoked: false }
     }
 
-    /// Makes the dialer reject revoked servers. Replication must not use such a dialer: if a datacenter's only server is
-    /// revoked, its peers learn of the replacement from that server.
+    /// Makes the dialer reject revoked servers. Replication must not use such a dialer: if a datacenter's only server
+    /// is revoked, its peers learn of the replacement from that server.
     #[must_use]
     pub fn refusing_revoked(self) -> Self {
         Self { refuses_revoked: true, ..self }

@@ -169,7 +169,8 @@ impl Writer {
         }
     }
 
-    /// Reads one of the worker's JSON files. An unreadable checkpoint counts as zero, so that a possible gap is recorded.
+    /// Reads one of the worker's JSON files. An unreadable checkpoint counts as zero, so that a possible gap is
+    /// recorded.
     fn stored<T: DeserializeOwned + Default>(&self, file: &str) -> T {
         let bytes = self.ports.checkpoint.read(file).unwrap_or_else(|error| {
             log::warn!(file, %error, "cannot read a file of the audit log");

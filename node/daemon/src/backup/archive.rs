@@ -115,7 +115,8 @@ fn decompress<'a>(mut source: Box<dyn BufRead + 'a>) -> io::Result<Box<dyn BufRe
     Ok(Box::new(BufReader::new(GzipMembers(Some(GzDecoder::new(source))).take(2 * STATE_BYTES_MAX))))
 }
 
-/// Decompresses consecutive gzip members. Unlike `MultiGzDecoder`, it ignores padding after the last one, as `gzip` does.
+/// Decompresses consecutive gzip members. Unlike `MultiGzDecoder`, it ignores padding after the last one, as `gzip`
+/// does.
 struct GzipMembers<R>(Option<GzDecoder<R>>);
 
 impl<R: BufRead> Read for GzipMembers<R> {

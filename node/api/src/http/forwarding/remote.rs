@@ -71,7 +71,8 @@ pub(crate) async fn wait_for_secondary(api_state: &ApiState, datacenter: &str, t
     }
 }
 
-/// Checks that the caller has `operator:read` in `datacenter`, and then reads the route there without the caller's token.
+/// Checks that the caller has `operator:read` in `datacenter`, and then reads the route there without the caller's
+/// token.
 async fn read_as_server(
     api_state: &Arc<ApiState>,
     route: &Route,

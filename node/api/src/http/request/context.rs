@@ -57,8 +57,8 @@ pub enum NamespaceUse {
     Refused,
 }
 
-/// The servers of other datacenters that may read a secondary's route under their own identity. With `?dc=`, such a route
-/// checks the caller's permission locally, and sends no token to a secondary.
+/// The servers of other datacenters that may read a secondary's route under their own identity. With `?dc=`, such a
+/// route checks the caller's permission locally, and sends no token to a secondary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerRead {
     Never,

@@ -122,8 +122,8 @@ pub trait DatacenterForwarder: Send + Sync {
     /// Returns whether any server of `datacenter` accepts a new connection from this server.
     fn is_reachable<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, bool>;
 
-    /// Queries the secondaries in `state`, and returns those that have been promoted. One that is unreachable or runs an
-    /// older release is omitted.
+    /// Queries the secondaries in `state`, and returns those that have been promoted. One that is unreachable or runs
+    /// an older release is omitted.
     fn promoted_secondaries<'a>(&'a self, state: &'a State) -> BoxFuture<'a, Vec<Name>>;
 }
 
