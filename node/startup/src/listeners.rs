@@ -24,7 +24,7 @@ use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,
 };
-use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::service::{Routes, interceptor::InterceptedService};
 
 use super::{
@@ -132,7 +132,7 @@ impl BoundListeners {
             let (trust, metrics) = (transport.wan_trust.clone(), metrics.clone());
             let others = Acceptor::wan(identity.clone(), trust, clock.clone(), ConnectionLimits::WAN, metrics, taps);
             let accepted = accept(others.with_fd_quota(share.clone()), listener, tasks);
-            tasks.spawn(serve_wan(wan, api_state.clone(), accepted, stopped.clone()));
+            tasks.spawn(serve_wan(context.clone(), wan, api_state.clone(), accepted, stopped.clone()));
         }
         let meshes = context.kubernetes.meshes();
         if let (Some(listener), Some(linkerd), Some(mesh)) = (self.linkerd, &context.linkerd, &meshes.linkerd) {
@@ -210,11 +210,14 @@ async fn serve_raft(context: Arc<ServerContext>, accepted: AcceptedConnections, 
 }
 
 async fn serve_wan(
+    context: Arc<ServerContext>,
     service: WanService,
     api_state: Arc<http::ApiState>,
     accepted: AcceptedConnections,
     stopped: watch::Receiver<bool>,
 ) {
+    // Another datacenter looks for new addresses only if no known server accepts its connection.
+    let accepted = accepted.filter(move |_| context.replica.exclusion_reason().is_none());
     let calls = wan::forwarded_request_service(&api_state, service.parts());
     let reports = wan::reports(&api_state, service.parts());
     let server = wan::limited_server().add_service(wan::service(service)).add_service(calls).add_service(reports);

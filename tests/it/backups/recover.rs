@@ -150,7 +150,7 @@ fn agents_and_secondaries_leave_a_fenced_server() {
     // The peers know both addresses, and connect to the lost server because only that one runs.
     lost[0].start(Start::Again);
     lost[0].wait_until_ready();
-    let hint = ["--server-address".to_owned(), primary.any().grpc.to_string()];
+    let hint = ["--server-address".to_owned(), primary.servers[0].grpc.to_string()];
     secondary.servers[0].flags.extend(hint.clone());
     secondary.servers[0].start(Start::Again);
     agent.flags.extend(hint);

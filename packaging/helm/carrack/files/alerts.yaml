@@ -282,6 +282,14 @@ groups:
         annotations:
           summary: "Servers from before a recovery or promotion could still sign certificates under a trusted root."
           runbook_url: docs/operations/troubleshooting.md#lost_servers_trusted
+      - alert: CarrackSecondPrimary
+        expr: max without (instance, pod) (carrack_problems{code="second_primary"}) > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Two datacenters were promoted, so neither receives the other's revocations and token deletions."
+          runbook_url: docs/operations/troubleshooting.md#second_primary
       - alert: CarrackHandbackPending
         expr: max without (instance, pod) (carrack_problems{code="handback_pending"}) > 0
         for: 5m
