@@ -14,7 +14,7 @@ pub(crate) fn team_administrator(operator: &Http) -> Http {
     let rules = r#"acl = "write" service_prefix "" { policy = "write" intentions = "write" }"#;
     put(operator, "/v1/acl/policy?ns=team", &json!({ "Name": "admin", "Rules": rules }));
     let token = put(operator, "/v1/acl/token?ns=team", &json!({ "Policies": [{ "Name": "admin" }] })).json();
-    operator.with_token(token["SecretID"].as_str().unwrap())
+    operator.with_token(token["SecretID"].as_str().expect("a secret"))
 }
 
 #[test]
@@ -106,8 +106,7 @@ fn copies_in_other_formats_are_verified_and_a_file_without_records_is_named() {
         let lines = text.lines().map(|line| format!("{}\n", json!({ "log": format!("{line}\n"), "stream": "stdout" })));
         lines.collect::<String>().into_bytes()
     };
-    let formats: [&dyn Fn(&str) -> Vec<u8>; 3] = [&gzip, &utf16, &docker];
-    for encode in formats {
+    for encode in [gzip as fn(&str) -> Vec<u8>, utf16, docker] {
         verify("copy", encode(&log)).expect_output();
         let changed = verify("copy", encode(&log.replacen("root.activate", "root.activatf", 1)));
         assert!(changed.code == Some(3) && changed.output.contains("was changed"), "{changed:?}");

@@ -37,7 +37,9 @@ pub async fn read(body: Body, headers: &HeaderMap, bytes_max: usize) -> Result<B
         return Err(HttpError::BodyTooLarge { bytes_max });
     }
     let limit = BODY_TIMEOUT.max(Duration::from_secs((bytes_max / BYTES_PER_SECOND_MIN) as u64));
-    match timeout(limit, collect(body, announced.unwrap_or_default() as usize, bytes_max)).await {
+    match timeout(limit, collect(body, announced.and_then(|it| it.try_into().ok()).unwrap_or_default(), bytes_max))
+        .await
+    {
         Ok(collected) => collected,
         Err(_) => Err(HttpError::BodyTimeout(limit)),
     }
@@ -86,8 +88,9 @@ mod tests {
     #[tokio::test]
     async fn an_upload_that_is_no_backup_is_refused_after_its_first_bytes() {
         let start = stream::iter([Ok::<_, std::io::Error>(Bytes::from_static(&[b'a'; 1024]))]);
-        let refused = read(Body::from_stream(start.chain(stream::pending())), &HeaderMap::new(), ARCHIVE_BYTES_MAX);
-        assert_eq!(refused.await, Err(BackupError::NotGzip.into()));
+        let refused =
+            read(Body::from_stream(start.chain(stream::pending())), &HeaderMap::new(), ARCHIVE_BYTES_MAX).await;
+        assert_eq!(refused, Err(BackupError::NotGzip.into()));
     }
 
     #[tokio::test(start_paused = true)]
