@@ -34,7 +34,7 @@ fn delegated_writes_displace_no_operator_record_and_status_reports_the_overflow(
         assert!(list(&cluster, &["--request-id", request_id(&first)]).is_empty());
         assert_eq!(one(&cluster, &["--action", "token.bootstrap"])["Log"], "archive");
         one(&cluster, &["--action", "namespace.create", "--log", "changes"]);
-        cluster.carrack(&["audit", "verify"]).expect_output();
+        wait::until("intact logs", || cluster.carrack(&["audit", "verify"]).output_or_reason());
         cluster.kill_all();
         cluster.server("a").start(Start::Again);
         cluster.wait_until_all_issue();
@@ -125,13 +125,19 @@ fn a_server_with_a_replaced_disk_does_not_look_like_tampering() {
     let mut cluster = Cluster::form(3);
     let directory = tempfile::tempdir().unwrap();
     let heads = directory.path().join("heads.json").display().to_string();
-    fs::write(&heads, cluster.carrack(&["audit", "verify", "--format", "json"]).expect_output()).unwrap();
+    let saved =
+        wait::until("the heads", || cluster.carrack(&["audit", "verify", "--format", "json"]).output_or_reason());
+    fs::write(&heads, saved).unwrap();
     cluster.server("c").kill();
     cluster.carrack(&["members", "remove", "c"]).expect_output();
     cluster.server("c").wipe();
     cluster.servers.retain(|server| server.name != "c");
     cluster.add("c");
     cluster.wait_until_voting("c");
-    let verified = cluster.carrack(&["audit", "verify", "--heads", &heads]);
-    assert!(verified.code == Some(0) && format!("{verified:?}").contains("replaced"), "{verified:?}");
+    // The other servers may not reach the new one yet.
+    wait::until("the verification to succeed", || {
+        let verified = cluster.carrack(&["audit", "verify", "--heads", &heads]);
+        let text = format!("{verified:?}");
+        wait::holds(verified.code == Some(0) && text.contains("replaced"), || text)
+    });
 }

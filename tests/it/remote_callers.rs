@@ -94,16 +94,22 @@ fn remote_status_needs_the_permission_in_that_datacenter_and_a_revoked_server_ge
     assert_eq!(primary.any().client().send("GET", path, None).unwrap().status, 403);
 
     // The primary executes a global write itself, and the client can then read it in the secondary.
+    wait::until("dc2 to announce its feature level", || {
+        let level = dc1.read("/v1/carrack/federation")?["Datacenters"][0]["FeatureLevel"].clone();
+        wait::holds(level == FeatureLevel::SUPPORTED.0, || level.to_string())
+    });
     let created = dc1.send("PUT", "/v1/acl/policy?dc=dc2", Some(&json!({ "Name": "global" }))).unwrap();
     let request = created.header("x-carrack-request-id").unwrap();
-    let record = primary.carrack(&["audit", "list", "--request-id", request, "--format", "json"]).expect_json();
+    let record = crate::audit::one(&primary, &["--request-id", request]);
     assert_eq!((&record["Action"], record.get("Via")), (&json!("policy.create"), None));
     wait::until("the policy in dc2", || dc2.read("/v1/acl/policy/name/global"));
 
     primary.carrack(&["ca", "revoke", "--server", "dc2/1"]).expect_output();
     for (client, path) in [(&dc1, path), (&dc1, "/v1/acl/tokens?dc=dc2"), (&dc2, "/v1/acl/tokens?dc=dc1")] {
-        let response = client.send("GET", path, None).unwrap();
-        assert!(response.status != 200, "{path}: {}", response.body);
+        wait::until(path, || {
+            let response = client.send("GET", path, None)?;
+            wait::holds(response.status != 200 && response.body.contains("has revoked"), || response.body)
+        });
     }
     let prefix = primary.carrack(&["leaf", "revoke", "abcdef12", "--until", "2099-01-01T00:00:00Z"]);
     assert!(prefix.code == Some(2) && prefix.errors.contains("complete serial number"), "{prefix:?}");
