@@ -11,8 +11,8 @@ use carrack_daemon::server::federation::{
 use carrack_proto::{
     convert::wan::table_from_wire,
     wan::{
-        AwaitReplicationRequest, AwaitReplicationResponse, CallRequest, CallResponse, GetRoleRequest, GetRoleResponse,
-        calls_server,
+        AwaitReplicationRequest, AwaitReplicationResponse, CallRequest, CallResponse, ReportRoleRequest,
+        ReportRoleResponse, calls_server,
     },
 };
 use tokio::{sync::watch, time::sleep};
@@ -64,7 +64,7 @@ impl calls_server::Calls for ForwardedRequestService {
         ForwardedRequestService:
         call(CallRequest) -> CallResponse;
         await_replication(AwaitReplicationRequest) -> AwaitReplicationResponse;
-        get_role(GetRoleRequest) -> GetRoleResponse;
+        report_role(ReportRoleRequest) -> ReportRoleResponse;
     }
 }
 
@@ -80,11 +80,11 @@ impl ForwardedRequestService {
         Ok(Response::new(AwaitReplicationResponse {}))
     }
 
-    async fn get_role(&self, _: Request<GetRoleRequest>) -> Result<Response<GetRoleResponse>, Status> {
+    async fn report_role(&self, _: Request<ReportRoleRequest>) -> Result<Response<ReportRoleResponse>, Status> {
         self.api_state.context.check_not_excluded()?;
         let state = &self.api_state.context.replica.state().state;
         let is_primary = state.primary().is_none() && state.superseded_by().is_none();
-        Ok(Response::new(GetRoleResponse { is_primary }))
+        Ok(Response::new(ReportRoleResponse { is_primary }))
     }
 
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallResponse>, Status> {

@@ -16,7 +16,7 @@ use carrack_federation::WanError;
 use carrack_proto::{
     convert::wan::{MalformedMessage, table_to_wire},
     wan::{
-        AwaitReplicationRequest, CallRequest, CallResponse, GetRoleRequest, Header, call_request::Caller,
+        AwaitReplicationRequest, CallRequest, CallResponse, Header, ReportRoleRequest, call_request::Caller,
         calls_client::CallsClient,
     },
 };
@@ -206,7 +206,7 @@ impl WanForwarder {
     /// Returns `None` if the datacenter does not report its role.
     async fn is_primary(&self, datacenter: &Datacenter) -> Option<bool> {
         let reached = self.channels.connect_any(datacenter).await.ok()?;
-        let role = CallsClient::new(reached.channel.clone()).get_role(GetRoleRequest {}).await;
+        let role = CallsClient::new(reached.channel.clone()).report_role(ReportRoleRequest {}).await;
         role.map(|role| role.into_inner().is_primary).map_err(|status| self.handle_failure(&reached, &status)).ok()
     }
 
