@@ -37,7 +37,7 @@ impl WanDialer {
         Self { dialing, trust, refuses_revoked: false }
     }
 
-    /// Makes the dialer reject revoked servers. Replication must not use such a dialer: if a datacenter's only server
+    /// Returns a dialer that rejects revoked servers. Replication must not use it: if a datacenter's only server
     /// is revoked, its peers learn of the replacement from that server.
     #[must_use]
     pub fn refusing_revoked(self) -> Self {

@@ -45,7 +45,7 @@ fn source(api_state: &ApiState, request: &ForwardedRequest, forwarder: Forwarder
     RequestSource { id: id.unwrap_or_else(|| new_request_id(&*api_state.context.entropy)), address, via: Some(via) }
 }
 
-/// Refuses a request from a revoked server, and an attested caller from a peer that may not vouch for it.
+/// Refuses a request from a revoked server, and a token digest or server identity from an unauthorized peer.
 fn check_forwarder(state: &State, forwarder: &Forwarder, request: &ForwardedRequest, path: &str) -> Result<(), String> {
     let server = if let Forwarder::Server(server) = forwarder { Some(server) } else { None };
     if let Some(server) = server.filter(|it| state.revoked_servers_of(&it.datacenter).contains(&it.node)) {

@@ -158,7 +158,7 @@ impl StateView {
         self.is_visible(self.caller.require(need, self.state())) && self.has_acl_access(namespace, is_written)
     }
 
-    /// Returns whether a permission check on an object has passed. If not, the client is told that the object does not
+    /// Returns whether a permission check on an object has passed. If not, the response says that the object does not
     /// exist, and the audit log records the denial.
     pub fn is_visible(&self, check: Result<(), HttpError>) -> bool {
         check.map_err(|denial| self.trail.set_hidden_denial(denial.to_string())).is_ok()

@@ -50,7 +50,7 @@ pub struct ForwardedRequest {
     pub caller: Option<AttestedCaller>,
 }
 
-/// A caller that the forwarding server vouches for. It is not secret, so the receiver must check who sent it.
+/// A caller that the forwarding server has authenticated. It is not secret, so the receiver must check the sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AttestedCaller {
     /// The client has presented the secret with this digest.
