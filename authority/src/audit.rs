@@ -137,6 +137,8 @@ impl Command {
             Self::Reattach { .. } => "primary.reattach",
             Self::Supersede { .. } => "primary.supersede",
             Self::DismissLostServers => "takeover.dismiss",
+            Self::EndHandbackHold => "takeover.resume",
+            Self::RestoreRootKey { .. } => "root.restore-key",
             Self::MergeHandback { .. } => "takeover.merge",
             Self::ReplicateFromPrimary(update) if matches!(update.change, Change::Nothing) => return None,
             Self::ReplicateFromPrimary(_) => "replication.apply",

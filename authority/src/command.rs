@@ -37,7 +37,7 @@ use crate::{
     root::{Ca, CrossCert, NewRoot, SealedKey},
     rotation::{RotationControl, RotationRequest, Standing},
     spiffe::{Name, TrustDomain, service_name},
-    takeover::HandbackPart,
+    takeover::{HandbackPart, RootKeyLocation},
     time::Timestamp,
     traffic::TrafficObservation,
     trust::{FederatedBundle, JwtKey},
@@ -241,7 +241,6 @@ pub enum Command {
         serial: Serial,
         /// The leaf's expiry time.
         until: Timestamp,
-        /// A human-readable reason.
         reason: String,
     },
     /// Records which trust bundle a server's agents are using. A server reports once per bundle, not once per agent.
@@ -257,7 +256,6 @@ pub enum Command {
     /// then requests a new issuer.
     RevokeIssuer {
         issuer: KeyId,
-        /// A human-readable reason.
         reason: String,
         /// Whether to revoke the issuer even if its leaves are still in use.
         is_forced: bool,
@@ -266,7 +264,6 @@ pub enum Command {
     StartRotation(Box<RotationRequest>),
     /// Adds a rotation's new root to the trust bundle in the prepared phase.
     PublishRotationRoot {
-        /// The rotation's ID.
         rotation: Revision,
         /// The revision of the rotation's record, for compare-and-set.
         expected: Revision,
@@ -284,7 +281,6 @@ pub enum Command {
     },
     /// Pauses, resumes or forces a rotation at an operator's request.
     ControlRotation {
-        /// The rotation's ID.
         rotation: Revision,
         control: RotationControl,
     },
@@ -296,7 +292,6 @@ pub enum Command {
     },
     /// Completes a rotation once every reachable datacenter issues under the new root.
     FinishRotation {
-        /// The rotation's ID.
         rotation: Revision,
         /// The revision of the rotation's record, for compare-and-set.
         expected: Revision,
@@ -311,13 +306,11 @@ pub enum Command {
     /// compromised can sign under it.
     TaintRoot {
         root: KeyId,
-        /// A human-readable reason.
         reason: String,
     },
     /// Removes a retired root from the trust bundle even though it has unexpired leaves.
     RevokeRoot {
         root: KeyId,
-        /// A human-readable reason.
         reason: String,
         /// Whether to revoke the root even if its leaves are still in use.
         is_forced: bool,
@@ -380,7 +373,6 @@ pub enum Command {
         /// The server's datacenter.
         datacenter: Name,
         node: NodeId,
-        /// A human-readable reason.
         reason: String,
     },
     /// Marks the response to a compromised server as complete.
@@ -594,5 +586,12 @@ pub enum Command {
     ExtendLogins {
         evaluated: Revision,
         admitted: Vec<(AccessorId, BTreeSet<LoginGrant>)>,
+    },
+    /// Lets a recovered datacenter serve clients although another datacenter has not connected in time.
+    EndHandbackHold,
+    /// Records where the key of a root is, after a takeover had lost it.
+    RestoreRootKey {
+        root: KeyId,
+        key: RootKeyLocation,
     },
 }

@@ -29,6 +29,7 @@ use crate::{
     service_names::ServiceNames,
     spiffe::{Name, TrustDomain},
     time::Timestamp,
+    tombstone::Tombstone,
     trust::{FederatedBundle, JwtKey},
 };
 
@@ -146,7 +147,7 @@ pub enum Table {
     /// Global tokens, which are valid in every datacenter.
     Tokens,
     Intentions,
-    /// Revoked leaves.
+    /// Revoked leaves and tombstones.
     Revocations,
     RevokedIssuers,
 }
@@ -301,6 +302,18 @@ pub enum Change {
     },
     /// Replaces [`Self::RevokedIssuers`] from feature level 4.
     Withdrawals(Box<Withdrawals>),
+    /// Like [`Self::Revocations`], for a batch that has tombstones.
+    RevocationsAndTombstones { page: Option<Page>, put: Vec<Revocation>, tombstones: Vec<Tombstone> },
+}
+
+impl Change {
+    /// Returns a batch of the revocations table, in the form that every release can read if it has no tombstones.
+    pub fn revocations(page: Option<Page>, put: Vec<Revocation>, tombstones: Vec<Tombstone>) -> Self {
+        match tombstones.is_empty() {
+            true => Self::Revocations { page, put },
+            false => Self::RevocationsAndTombstones { page, put, tombstones },
+        }
+    }
 }
 
 /// A replication update that a secondary's leader received from the primary.

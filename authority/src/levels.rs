@@ -146,6 +146,11 @@ pub const TOKEN_DIGESTS: FeatureLevel = FOURTH;
 pub const AUDIT_ACTORS: FeatureLevel = FOURTH;
 /// The feature level from which each namespace has a share of the tables, and its defaults never grant management.
 pub const NAMESPACE_LIMITS: FeatureLevel = FOURTH;
+/// The feature level from which deleted tokens, revoked keys and lost log entries have replicated tombstones.
+pub const TOMBSTONES: FeatureLevel = FOURTH;
+/// The feature level from which a recovered datacenter waits for its peers, lost servers are remembered after a
+/// takeover, and a lost root key can be supplied later.
+pub const TAKEOVER_REPAIRS: FeatureLevel = FOURTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -157,11 +162,14 @@ impl FeatureLevel {
 const LATER_VARIANTS: VariantLevels = &[
     ("Actor", "ResolvedToken", AUDIT_ACTORS),
     ("Change", "PoliciesAndRoles", ROLES),
+    ("Change", "RevocationsAndTombstones", TOMBSTONES),
     ("Change", "Withdrawals", EXPOSURE),
     ("Grant", "Server", PROXIES),
     ("Grant", "ServiceAccount", POD_CERTIFICATES),
     ("HandbackPart", "CrossSignatures", EXPOSURE),
     ("HandbackPart", "RemovedDatacenter", EXPOSURE),
+    ("HandbackPart", "RevokedServers", EXPOSURE),
+    ("HandbackPart", "Tombstones", TOMBSTONES),
     ("Keeper", "Pod", POD_CERTIFICATES),
     ("KeyKind", "MlDsa44", POST_QUANTUM),
     ("KeyKind", "MlDsa65", POST_QUANTUM),
@@ -185,6 +193,7 @@ const LATER_VARIANTS: VariantLevels = &[
     ("WatchKey", "Flows", FLOWS),
     ("WatchKey", "JwtKeys", TRUST),
     ("WatchKey", "ServiceNames", SERVICE_NAMES),
+    ("WatchKey", "Tombstones", TOMBSTONES),
 ];
 
 /// The variants that were added to `Rejection` after [`FIRST`]. Rejections are sent to peers but never stored.
@@ -294,6 +303,7 @@ impl Command {
             Self::RevokeLeaves(_) => LEAF_REVOCATIONS,
             Self::RevokeDatacenter { .. } | Self::Dismiss(_) => EXPOSURE,
             Self::RecordLogin(_) | Self::ExtendLogins { .. } => LOGIN_ATTRIBUTES,
+            Self::EndHandbackHold | Self::RestoreRootKey { .. } => TAKEOVER_REPAIRS,
         }
     }
 }
@@ -376,6 +386,8 @@ impl StateRecord {
             | Self::ReplicatedIssuer(..) => EXPOSURE,
             Self::UnforwardedRevocation(_) => LEAF_REVOCATIONS,
             Self::Login(..) | Self::DueLogin(_) => LOGIN_ATTRIBUTES,
+            Self::Tombstone(_) => TOMBSTONES,
+            Self::FormerTakeover(_) | Self::HandbackHold => TAKEOVER_REPAIRS,
         }
     }
 }

@@ -40,6 +40,7 @@ pub mod stable_text;
 pub mod state;
 pub mod takeover;
 pub mod time;
+pub mod tombstone;
 pub mod traffic;
 pub mod trust;
 pub mod x509;

@@ -106,6 +106,7 @@ pub enum WatchKey {
     FeatureLevel(FeatureLevel),
     /// The login tokens whose extension waits for the leader to evaluate the binding rules.
     DueLogins,
+    Tombstones,
 }
 
 impl WatchKey {

@@ -49,6 +49,7 @@ mod rotations;
 mod service_names;
 mod shares;
 mod takeover;
+mod tombstones;
 mod traffic;
 mod trust;
 mod withdrawals;
@@ -67,7 +68,7 @@ use self::apply_context::ApplyContext;
 pub use self::{
     differences::RecordChange,
     one_time_tokens::{JoinerKind, UnusedToken},
-    records::{InvalidSnapshot, StateBuilder, StateHead, StateRecord},
+    records::{InvalidSnapshot, StateBuilder, StateHead, StateRecord, survival},
     refused_roots::RefusedRoots,
     retired::RootDependency,
 };
@@ -102,6 +103,7 @@ use crate::{
     spiffe::{Name, TrustDomain},
     takeover::{ReplicaPosition, Takeover},
     time::Timestamp,
+    tombstone::Tombstones,
     traffic::Flows,
     trust::{BundleVersion, FederatedBundle, JwtKey},
 };
@@ -256,6 +258,11 @@ pub struct State {
     /// In a reattached secondary, its position in the former primary's log.
     former_position: Option<ReplicaPosition>,
     superseded_by: Option<Name>,
+    /// The most recent takeovers that are over, whose lost servers are still fenced if they return.
+    former_takeovers: Arc<Vec<Arc<Takeover>>>,
+    /// Whether this recovered datacenter serves nothing yet, because other datacenters may know of later revocations.
+    has_handback_hold: bool,
+    pub(crate) tombstones: Tombstones,
     /// The roots that may have certificates that are not in the issuance log.
     unlogged_roots: OrdSet<KeyId>,
     migration: Option<Arc<Migration>>,
@@ -307,6 +314,7 @@ impl State {
         let outcomes = outcomes.collect();
         self.restore_shadowed_tokens(&mut change);
         self.publish_issuer_changes(&mut change);
+        self.release_hold_if_synced(&mut change);
         self.update_bundle_sequence(&change);
         for key in &change.touched {
             // The revision of a destination was already set or removed when its intentions changed.
@@ -342,6 +350,12 @@ impl State {
         self.expire_flows(change);
         self.expire_staged_restore(change);
         self.expire_takeover(change);
+        self.tombstones.expire(now);
+    }
+
+    /// Returns the time before which expired records are deleted. It is behind cluster time while that is unreliable.
+    pub fn expiry_cutoff(&self) -> Timestamp {
+        self.clock.expiry_cutoff(self.now)
     }
 
     /// Returns the index of the last applied entry.

@@ -2,22 +2,33 @@
 //! of lost servers. Its state may be older than that of the secondaries, which hand back what it lacks.
 //! docs/internals/takeover.md describes the protocol.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::{
     acl::AccessorId,
-    exposure::{CrossSignature, RemovedDatacenter},
+    exposure::{CrossSignature, RemovedDatacenter, RevokedServer},
     federation::{CaTable, DatacenterInfo, EmergencyControls, KnownServers, Page, RemoteIssuer},
     id::{Digest, KeyId, NodeId, Revision},
     member::Member,
     revocation::{Revocation, RevokedIssuer},
-    root::NewRoot,
+    root::{NewRoot, SealedKey},
     spiffe::Name,
     time::Timestamp,
+    tombstone::Tombstone,
 };
+
+/// How long the leader of a recovered datacenter waits for the other datacenters before it serves clients. A secondary
+/// that can reach it connects within 10 s.
+pub const HANDBACK_HOLD_MAX: Duration = Duration::from_secs(30);
+/// The advice for a primary that a handback has left without a management token.
+pub const NO_MANAGEMENT_TOKEN: &str = "no management token is left, because those in this datacenter's state were deleted \
+    later. To create one, run `carrack acl bootstrap` on a server's machine, and follow its instructions for the file \
+    acl-bootstrap-reset";
+/// Number of finished takeovers whose lost servers are remembered.
+pub const FORMER_TAKEOVERS_MAX: usize = 8;
 
 /// A takeover whose lost servers may still return, or whose secondaries have not all handed back their records.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,6 +105,17 @@ pub enum HandbackPart {
     CrossSignatures(Vec<CrossSignature>),
     /// A datacenter that the lost primary had removed or revoked.
     RemovedDatacenter(Box<RemovedDatacenter>),
+    RevokedServers(Vec<RevokedServer>),
+    Tombstones(Vec<Tombstone>),
+}
+
+/// The place from which a root's key becomes available again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RootKeyLocation {
+    /// The key itself, sealed to the servers.
+    Sealed(SealedKey),
+    /// The ID of the external provider that holds the key.
+    Provider(String),
 }
 
 /// The inputs for recovering a datacenter from a backup.

@@ -40,7 +40,7 @@ pub const URL_BYTES_MAX: usize = 1024;
 
 /// Derives the fixed-size record key that replication histories and cursors need: the first half of the SHA-256 of a
 /// domain separation tag and the record's name.
-fn key_of(tag: &[u8], name: &[u8]) -> Uuid {
+pub(crate) fn key_of(tag: &[u8], name: &[u8]) -> Uuid {
     let digest: [u8; 32] = Sha256::new().chain_update(tag).chain_update(name).finalize().into();
     let mut half = [0; 16];
     half.copy_from_slice(&digest[..16]);

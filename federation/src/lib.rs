@@ -7,6 +7,7 @@
 pub mod ports;
 pub mod primary;
 pub mod secondary;
+pub mod takeover;
 #[cfg(test)]
 mod testing;
 

@@ -5,6 +5,7 @@ mod files;
 mod promote;
 mod recover;
 mod schedule;
+mod withdrawals;
 
 use std::{fs, path::Path};
 

@@ -135,12 +135,28 @@ fn three_servers_form_one_datacenter_and_survive_the_loss_of_the_founders_disk()
     site.start_all();
     expect_waiting(&site.servers[0], "the datacenter exists");
 
-    site.write("marker", "");
     (0..3).for_each(|number| site.lose_disk(number));
     site.start_all();
     site.servers.iter().for_each(|server| expect_waiting(server, "marker file"));
     fs::remove_file(site.path("marker")).expect("the marker can be deleted");
     assert_ne!(site.wait_for_voters(TOKEN), root);
+}
+
+#[test]
+fn the_status_reports_a_member_that_the_formation_addresses_omit() {
+    let mut site = Site::formed(1);
+    let mut added = Server::new("b", site.directory.path());
+    added.flags = site.servers[0].flags.clone();
+    added.start(Start::Again);
+    expect_problem(&site.servers[0], TOKEN, "server_address omits the members b");
+
+    site.servers[0].kill();
+    site.servers[0].flags.push(format!("--server-address={}", added.grpc));
+    site.start_all();
+    wait::until("a healthy status", || {
+        let problems = site.servers[0].status(TOKEN)?["Problems"].to_string();
+        wait::holds(problems == "[]", || problems)
+    });
 }
 
 #[test]
@@ -153,6 +169,7 @@ fn backups_of_the_datacenter_prevent_a_second_formation_unless_it_is_forced() {
         let mut names = fs::read_dir(backups.path()).expect("it exists").flatten().map(|entry| entry.path());
         wait::holds(names.any(|name| name.extension().is_some_and(|it| it == "snap")), String::new)
     });
+    wait::until("the marker", || fs::remove_file(site.path("marker")).map_err(|error| error.to_string()));
     site.lose_disk(0);
     site.start_all();
     expect_waiting(&site.servers[0], "--bootstrap-despite-backups");

@@ -16,7 +16,7 @@ const READS: [&[&str]; 9] = [
 ];
 
 /// Files that may read directly, each with its number of reads and the reason.
-const ALLOWED: [(&str, usize, &str); 8] = [
+const ALLOWED: [(&str, usize, &str); 9] = [
     ("node/base/src/input_file.rs", 2, "the reader itself"),
     ("node/base/src/keys/store/file.rs", 2, "carrack's own key files, and a directory sync"),
     ("node/base/src/data_directory/storage.rs", 2, "carrack's own lock file"),
@@ -24,6 +24,7 @@ const ALLOWED: [(&str, usize, &str); 8] = [
     ("node/src/cli/audit/file_lines.rs", 1, "streams an audit log of any size in bounded lines"),
     ("node/src/cli/import.rs", 2, "streams a Consul snapshot, whose reader has its own limits"),
     ("node/base/src/leaf_files/directory.rs", 3, "directory locks and syncs"),
+    ("node/daemon/src/server/enroll/formation_guards.rs", 1, "a directory sync"),
     ("node/src/cli/files.rs", 2, "passes standard input to the reader, and syncs a directory"),
 ];
 

@@ -113,6 +113,7 @@ impl Command {
             | Self::RevokeDatacenter { .. }
             | Self::Dismiss(_)
             | Self::RecordLogin(_)
+            | Self::RestoreRootKey { .. }
             | Self::NoteFlows(_) => true,
             Self::Bootstrap(_)
             | Self::RecordServerCertificate { .. }
@@ -131,6 +132,7 @@ impl Command {
             | Self::FollowActivation { .. }
             | Self::RecordClocks { .. }
             | Self::ExtendLogins { .. }
+            | Self::EndHandbackHold
             | Self::ReplicateFromPrimary(_) => false,
         }
     }

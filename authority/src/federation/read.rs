@@ -18,6 +18,7 @@ use crate::{
     service_names::{ServiceNames, ServiceNamesKey},
     spiffe::Name,
     time::Timestamp,
+    tombstone::{Tombstone, Withdrawn},
     trust::{FederatedBundle, JwtKey},
 };
 
@@ -50,7 +51,7 @@ pub const fn table_keys(table: Table) -> &'static [WatchKey] {
         Table::Policies => &[WatchKey::Policies, WatchKey::ServiceNames, WatchKey::JwtKeys, WatchKey::FederatedBundles],
         Table::Tokens => &[WatchKey::Tokens],
         Table::Intentions => &[WatchKey::Intentions],
-        Table::Revocations => &[WatchKey::Revocations],
+        Table::Revocations => &[WatchKey::Revocations, WatchKey::Tombstones],
         Table::RevokedIssuers => &[WatchKey::RevokedIssuers],
     }
 }
@@ -79,7 +80,7 @@ pub fn next_update(state: &State, table: Table, from: &Cursor) -> Option<TableUp
         Table::Policies => record_table_update::<PolicyRecord>(state, from),
         Table::Tokens => record_table_update::<Token>(state, from),
         Table::Intentions => record_table_update::<Intention>(state, from),
-        Table::Revocations => record_table_update::<Revocation>(state, from),
+        Table::Revocations => record_table_update::<RevocationRecord>(state, from),
         Table::RevokedIssuers => whole_table_update(state, table, from, || {
             Change::Withdrawals(Box::new(state.withdrawals())).readable_at(state.feature_level())
         }),
@@ -428,27 +429,49 @@ impl Record for Intention {
     }
 }
 
-impl Record for Revocation {
+/// A record of the revocations table. Both variants share one key space.
+#[derive(Clone)]
+enum RevocationRecord {
+    Leaf(Revocation),
+    Tombstone(Tombstone),
+}
+
+impl Record for RevocationRecord {
     fn history(state: &State) -> &ChangeHistory {
         &state.histories.revocations
     }
 
     fn find(state: &State, key: Uuid) -> Option<Self> {
-        state.revocations().find_by_key(RevocationKey(key)).map(|revocation| Self::clone(revocation))
+        let leaf = state.revocations().find_by_key(RevocationKey(key)).map(|it| Self::Leaf(Revocation::clone(it)));
+        leaf.or_else(|| state.tombstones.by_key.get(&key).map(|it| Self::Tombstone(Tombstone::clone(it))))
     }
 
     fn after(state: &State, key: Option<Uuid>) -> impl Iterator<Item = (Uuid, Self)> {
-        let revocations = state.revocations().after(key.map(RevocationKey));
-        revocations.map(|revocation| (revocation.key().0, Self::clone(revocation)))
+        let leaves = state.revocations().after(key.map(RevocationKey));
+        let tombstones = state.tombstones.after(key).map(|(key, it)| (*key, Self::Tombstone(Tombstone::clone(it))));
+        merge_sorted(leaves.map(|it| (it.key().0, Self::Leaf(Revocation::clone(it)))), tombstones)
     }
 
     fn bytes(&self) -> usize {
-        FIXED_BYTES + self.reason.len()
+        match self {
+            Self::Leaf(revocation) => FIXED_BYTES + revocation.reason.len(),
+            Self::Tombstone(tombstone) => match &tombstone.subject {
+                Withdrawn::Partner { trust_domain, .. } => FIXED_BYTES + trust_domain.as_str().len(),
+                _ => FIXED_BYTES,
+            },
+        }
     }
 
-    /// Ignores deletions. A revocation disappears only when it expires, and secondaries do not need to be notified of
+    /// Ignores deletions. These records disappear only when they expire, and secondaries do not need to be notified of
     /// that.
-    fn change(page: Option<Page>, put: Vec<Self>, _deleted: Vec<Uuid>) -> Change {
-        Change::Revocations { page, put }
+    fn change(page: Option<Page>, records: Vec<Self>, _deleted: Vec<Uuid>) -> Change {
+        let (mut put, mut tombstones) = (Vec::new(), Vec::new());
+        for record in records {
+            match record {
+                Self::Leaf(revocation) => put.push(revocation),
+                Self::Tombstone(tombstone) => tombstones.push(tombstone),
+            }
+        }
+        Change::revocations(page, put, tombstones)
     }
 }

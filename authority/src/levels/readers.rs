@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{
-    EXPOSURE, FIRST, KEY_IDENTIFIERS, PERMISSIONS, READERS, ROLES, SERVICE_NAMES, TOKEN_DIGESTS, TRUST, nested,
+    EXPOSURE, FIRST, KEY_IDENTIFIERS, PERMISSIONS, READERS, ROLES, SERVICE_NAMES, TOKEN_DIGESTS, TOMBSTONES, TRUST,
+    nested,
 };
 use crate::{
     Command, State,
@@ -80,7 +81,8 @@ impl Change {
                 Self::Intentions { page, put, deleted }
             }
             Self::Withdrawals(all) if level < EXPOSURE => Self::RevokedIssuers(all.issuers),
-            // These variants contain only level 1 types, except for the last two, whose levels are checked above.
+            Self::RevocationsAndTombstones { page, put, .. } if level < TOMBSTONES => Self::Revocations { page, put },
+            // These variants contain only level 1 types, except for the last three, whose levels are checked above.
             whole @ (Self::Nothing
             | Self::Ca(_)
             | Self::CaAndSwitches(..)
@@ -89,6 +91,7 @@ impl Change {
             | Self::Revocations { .. }
             | Self::RevokedIssuers(_)
             | Self::PoliciesAndRoles { .. }
+            | Self::RevocationsAndTombstones { .. }
             | Self::Withdrawals(_)) => whole,
         }
     }

@@ -7,6 +7,8 @@ use crate::{
     State,
     agent::{LAGGING_NAMED_MAX, LaggingAgents},
     id::{NodeId, Revision},
+    levels::AGENT_BUNDLE_QUERIES,
+    root::{Ca, RootPhase},
     spiffe::Name,
 };
 
@@ -51,6 +53,16 @@ pub enum AcknowledgeStep {
         bundle: Revision,
         lagging: LaggingAgents,
     },
+}
+
+/// Returns whether disconnected agents also delay the next root. That is so while the active root's key is lost, because
+/// no cross-signed certificate then lets such an agent verify the new certificates.
+pub fn awaits_every_agent(state: &State) -> bool {
+    let roots = state.roots(Ca::Mesh);
+    roots.active().is_some_and(|root| root.made.is_key_lost())
+        && roots.roots.values().any(|root| root.phase == RootPhase::Prepared)
+        && state.pending_activation().is_none()
+        && state.supports(AGENT_BUNDLE_QUERIES)
 }
 
 /// Plans the server's next report of which trust bundle its agents use.

@@ -97,6 +97,11 @@ pub fn respond_to_datacenter(state: &State, revoked: &RemovedDatacenter) -> Comp
     replace_roots(state, &|root| revoked.roots.contains(&root.made.id))
 }
 
+/// Plans the next step towards replacing a root that another primary has revoked while it was active here.
+pub fn respond_to_revoked_root(state: &State) -> CompromiseStep {
+    replace_roots(state, &|root| state.primary().is_none() && state.was_root_revoked(&root.made.id))
+}
+
 /// Plans the next step towards replacing the roots under which an attacker can sign.
 fn replace_roots(state: &State, is_exposed: &dyn Fn(&Root) -> bool) -> CompromiseStep {
     let mut exposed = state.roots(Ca::Mesh).bundle();

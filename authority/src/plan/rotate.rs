@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
-use super::partner_wait::wait_ends_at;
+use super::{acknowledge::awaits_every_agent, partner_wait::wait_ends_at};
 use crate::{
     State,
     id::{KeyId, NodeId, Revision},
@@ -20,6 +20,9 @@ use crate::{
     time::Timestamp,
     x509::supplied::{can_cross_sign, has_parent_ca, is_generated},
 };
+
+/// How long a rotation away from a lost key waits for agents while no server of the primary can issue certificates.
+pub const LOST_KEY_AGENT_WAIT: Duration = Duration::from_secs(600);
 
 /// One step of a root rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -220,6 +223,15 @@ fn before_activation(
             let heard_at = heard.map(|heard| heard.heard_at);
             Some(RotationBlocker::Datacenter { name: name.clone(), heard_at, lacks, has_active })
         }));
+        if agent_wait_ends_at(state).is_some_and(|end| end <= now) {
+            waits.retain(|blocker| {
+                !matches!(
+                    blocker,
+                    RotationBlocker::Local(LocalPrerequisite::Agents { .. })
+                        | RotationBlocker::Datacenter { lacks: RemotePrerequisite::Agents, .. }
+                )
+            });
+        }
         // An operator cannot override missing local issuers, because this datacenter could not issue without them.
         let is_decidable =
             waits.iter().any(|waits| !matches!(waits, RotationBlocker::Local(LocalPrerequisite::Issuers { .. })));
@@ -237,6 +249,15 @@ fn before_activation(
     waits
 }
 
+/// Returns the time at which the rotation stops waiting for agents. The wait is bounded only while the active root's key
+/// is lost and no local server has an issuer under that root.
+pub fn agent_wait_ends_at(state: &State) -> Option<Timestamp> {
+    let active = state.roots(Ca::Mesh).active().filter(|root| root.made.is_key_lost())?;
+    let can_issue = state.members().any(|member| state.has_issuer(member.node, &active.made.id));
+    let rotation = state.rotation().filter(|_| !can_issue && awaits_every_agent(state))?;
+    Some(rotation.began_at.plus(LOST_KEY_AGENT_WAIT))
+}
+
 /// Returns the prerequisites that the local datacenter must still meet before it can issue under `root`.
 fn missing_local_prerequisites(state: &State, root: &Root, absent: &BTreeSet<NodeId>) -> Vec<LocalPrerequisite> {
     let mut lacks = Vec::new();
@@ -244,10 +265,12 @@ fn missing_local_prerequisites(state: &State, root: &Root, absent: &BTreeSet<Nod
     let unheard: Vec<_> = there().filter(|member| !state.has_acknowledged(member.node, root)).collect();
     if !unheard.is_empty() {
         let told = || unheard.iter().filter_map(|member| state.acknowledgement(member.node));
+        // While every agent is awaited, all servers report the same missing agents.
+        let (counts, named) = (told().map(|it| it.lagging.count), told().flat_map(|it| &it.lagging.named));
         lacks.push(LocalPrerequisite::Agents {
             servers: unheard.iter().map(|member| member.name.clone()).collect(),
-            lagging: told().map(|told| told.lagging.count).sum(),
-            named: told().flat_map(|told| told.lagging.named.iter().cloned()).take(NAMED_MAX).collect(),
+            lagging: if awaits_every_agent(state) { counts.max().unwrap_or_default() } else { counts.sum() },
+            named: BTreeSet::from_iter(named).into_iter().take(NAMED_MAX).cloned().collect(),
         });
     }
     let methods = state.pod_bundles_without(root);

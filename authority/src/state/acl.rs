@@ -148,6 +148,9 @@ impl State {
             }
         }
         if let Some(gone) = self.acl.delete_token(accessor) {
+            if !is_local {
+                self.put_tombstone(change, (&*gone).into());
+            }
             self.revoke_import(AclObjectId::Token(accessor));
             change.note_deletion(accessor.0, gone.modified);
             change.touch(WatchKey::Tokens);

@@ -1,12 +1,13 @@
 //! Maintains the permanent list of root keys that were revoked, tainted or exposed to a compromised server. No CA
 //! provider can publish a root with such a key again.
 
-use super::{State, check};
+use super::{ApplyContext, State, check};
 use crate::{
     id::KeyId,
     levels::BANNED_ROOT_KEYS,
     outcome::Rejection,
     root::{BANNED_ROOT_KEYS_MAX, NewRoot, ROOTS_MAX},
+    tombstone::{NEVER, Tombstone, Withdrawn},
     x509::public_key::certified_key_id,
 };
 
@@ -25,17 +26,32 @@ impl State {
 
     /// Permanently bans the key of a root that is in the trust bundle. The ban list cannot be full, because
     /// [`Self::check_not_banned`] checked for space when the root was added.
-    pub(super) fn ban_root_key(&mut self, root: &KeyId) {
-        if let Some(root) = self.mesh.find(root).filter(|_| self.supports(BANNED_ROOT_KEYS)) {
-            self.banned_root_keys.insert(root_key_id(&root.made));
+    pub(super) fn ban_root_key(&mut self, change: &mut ApplyContext, root: &KeyId) {
+        let Some(root) = self.mesh.find(root).filter(|_| self.supports(BANNED_ROOT_KEYS)) else { return };
+        let key = root_key_id(&root.made);
+        self.banned_root_keys.insert(key);
+        if self.primary.is_none() {
+            self.put_tombstone(change, Tombstone { subject: Withdrawn::RootKey(key), until: NEVER });
+        }
+    }
+
+    pub(super) fn has_banned_key(&self, root: &NewRoot) -> bool {
+        self.is_root_key_banned(&root_key_id(root))
+    }
+
+    /// Records the tombstone of a root that is leaving the primary's trust bundle, if its key is banned.
+    pub(super) fn record_if_revoked(&mut self, change: &mut ApplyContext, id: &KeyId) {
+        let root = self.mesh.find(id).filter(|root| self.primary.is_none() && self.has_banned_key(&root.made));
+        if let Some(until) = root.map(|root| root.made.not_after) {
+            self.put_tombstone(change, Tombstone { subject: Withdrawn::Root(*id), until });
         }
     }
 
     /// Bans the roots that were tainted before the feature level was raised.
-    pub(super) fn ban_tainted_roots(&mut self) {
+    pub(super) fn ban_tainted_roots(&mut self, change: &mut ApplyContext) {
         let tainted: Vec<KeyId> = self.tainted.keys().copied().collect();
         for root in &tainted {
-            self.ban_root_key(root);
+            self.ban_root_key(change, root);
         }
     }
 

@@ -96,7 +96,8 @@ impl State {
         {
             change.touch(WatchKey::FeatureLevel(reached));
         }
-        self.ban_tainted_roots();
+        self.ban_tainted_roots(change);
+        self.share_banned_keys(change);
         if found < EXPOSURE && level >= EXPOSURE {
             self.start_recording_exposure(change, found);
         }

@@ -74,10 +74,12 @@ impl State {
         Ok(())
     }
 
-    /// Returns whether a compromised server or a revoked datacenter can sign under this root.
+    /// Returns whether a compromised server or a revoked datacenter can sign under this root, or whether another
+    /// primary has revoked it.
     pub fn is_root_compromised(&self, root: &Root) -> bool {
         self.compromised.values().any(|server| self.is_exposed(root, &server.datacenter, server.node))
             || self.revoked_datacenter_under(&root.made.id).is_some()
+            || (self.primary.is_none() && self.was_root_revoked(&root.made.id))
     }
 
     /// Returns the servers of this or another datacenter that an operator has revoked. Below feature level 4, a
@@ -126,6 +128,30 @@ impl State {
             change.touch(WatchKey::RevokedIssuers);
         }
         Ok(Outcome::Done)
+    }
+
+    /// Responds to the revoked servers that a secondary hands back and that this primary does not know about.
+    pub(super) fn merge_revoked_servers(
+        &mut self,
+        change: &mut ApplyContext,
+        all: &[RevokedServer],
+    ) -> Result<(), Rejection> {
+        check::at_most("revoked servers", all.len(), REVOKED_SERVERS_MAX)?;
+        for server in all.iter().rev() {
+            let own = self.cluster.as_ref().filter(|own| own.id == server.cluster).map(|own| &own.datacenter);
+            let other = self.datacenters().find(|it| it.cluster == server.cluster).map(|it| &it.name);
+            let Some(datacenter) = own.or(other).cloned() else { continue };
+            if self.revoked_servers.contains(server) || self.compromised.len() >= COMPROMISED_MAX {
+                continue;
+            }
+            // A lost server that joined after the backup could decrypt the keys of the inherited roots.
+            let is_unknown = self.is_own_datacenter(&datacenter) && !self.members.contains_key(&server.node);
+            if let Some(takeover) = self.takeover.as_ref().filter(|_| is_unknown) {
+                self.removed_by.entry(server.node).or_insert(takeover.revision);
+            }
+            self.report_compromise(change, &datacenter, server.node, "revoked before this datacenter took over")?;
+        }
+        Ok(())
     }
 
     /// Starts the response to a compromised server, unless it has already started.

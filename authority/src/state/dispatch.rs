@@ -180,6 +180,8 @@ impl State {
             }
             Command::Supersede { datacenter, cluster } => self.supersede(change, datacenter, cluster),
             Command::DismissLostServers => Ok(self.dismiss_lost_servers(change)),
+            Command::EndHandbackHold => Ok(self.end_handback_hold(change)),
+            Command::RestoreRootKey { root, key } => self.restore_root_key(change, root, key),
             Command::ActivateJoinSecret { fingerprint } => self.activate_join_secret(change, fingerprint),
             Command::DisableJoinSecret => Ok(self.retire_join_secret(change, Retirement::Disabled)),
             Command::AdmitServerWithSecret(server) => self.admit_server_with_secret(change, server),

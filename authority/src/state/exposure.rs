@@ -156,7 +156,7 @@ impl State {
             || self.revoked_issuers.all().any(|revoked| revoked.root == id)
             || self.revoked_root_behind(&id).is_some();
         if is_revoked {
-            self.ban_root_key(&id);
+            self.ban_root_key(change, &id);
             self.mark_root_revoked(change, &id);
             self.report_incomplete_histories(change, root.made.not_before);
         } else if self.tainted(&id).is_some() {

@@ -92,6 +92,8 @@ impl State {
             | Command::MergeHandback { .. }
             | Command::Supersede { .. }
             | Command::DismissLostServers
+            | Command::EndHandbackHold
+            | Command::RestoreRootKey { .. }
             | Command::ActivateJoinSecret { .. }
             | Command::DisableJoinSecret
             | Command::SetTokenSecretKey { .. }

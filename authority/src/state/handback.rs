@@ -8,7 +8,7 @@ use uuid::Uuid;
 use super::{ApplyContext, State, check, federation::check_facts, roots::check_root_form};
 use crate::{
     acl::AccessorId,
-    exposure::{CROSS_SIGNATURES_MAX, RootWarning},
+    exposure::{CROSS_SIGNATURES_MAX, REVOKED_SERVERS_MAX, RootWarning},
     federation::{CaTable, DatacenterInfo, EmergencyControls, Page, REMOTE_ISSUERS_MAX, RemoteIssuer, Table},
     id::{Digest, KeyId, Revision},
     key::CERTIFICATE_BYTES_MAX,
@@ -17,7 +17,8 @@ use crate::{
     root::{Ca, NewRoot, ROOTS_MAX, Root, RootPhase},
     rotation::FORGOTTEN_ACTIVATIONS_MAX,
     spiffe::Name,
-    takeover::{HandbackPart, ReplicaPosition},
+    takeover::{HandbackPart, LostServers, ReplicaPosition},
+    tombstone::{Lineage, TOMBSTONES_PER_BATCH_MAX, Tombstone, Withdrawn},
 };
 
 // These counts keep each part below 200 KiB, within the size limit of a request between datacenters.
@@ -61,7 +62,14 @@ impl State {
         let table = Box::new(self.received_ca_table(cluster.trust_domain.clone()));
         let signatures = Some(self.shared_cross_signatures()).filter(|all| !all.is_empty());
         let mut parts = Vec::from_iter(signatures.map(HandbackPart::CrossSignatures));
+        // The primary needs the recoveries to interpret the roots, and the roots to replace a revoked one.
+        let tombstones = self.tombstones.by_key.values().map(|it| Tombstone::clone(it));
+        let (recoveries, withdrawals): (Vec<_>, Vec<_>) =
+            tombstones.partition(|it| matches!(it.subject, Withdrawn::Revisions { .. }));
+        let batch = |batch: &[Tombstone]| HandbackPart::Tombstones(batch.into());
+        parts.extend(recoveries.chunks(TOMBSTONES_PER_BATCH_MAX).map(batch));
         parts.push(HandbackPart::Ca { position: position.ca, table, controls });
+        parts.extend(withdrawals.chunks(TOMBSTONES_PER_BATCH_MAX).map(batch));
 
         let issuers = self.issuers().map(|issuer| RemoteIssuer {
             id: issuer.id,
@@ -76,6 +84,8 @@ impl State {
         parts.extend(Vec::from_iter(issuers).chunks(ISSUERS_PER_PART).map(|it| HandbackPart::Issuers(it.into())));
         parts.push(HandbackPart::RevokedIssuers(self.revoked_issuers.all().map(|it| (**it).clone()).collect()));
         parts.extend(self.shared_removals().into_iter().map(|it| HandbackPart::RemovedDatacenter(it.into())));
+        parts
+            .extend(self.revoked_servers.chunks(REVOKED_SERVERS_MAX).map(|it| HandbackPart::RevokedServers(it.into())));
         let revocations = Vec::from_iter(self.revocations.all().map(|it| Revocation::clone(it)));
         parts.extend(revocations.chunks(REVOCATIONS_PER_BATCH_MAX).map(|it| HandbackPart::Revocations(it.into())));
 
@@ -119,6 +129,8 @@ impl State {
                 change.touch(WatchKey::RevokedIssuers);
             }
             HandbackPart::RemovedDatacenter(removed) => self.merge_removal(change, cluster, removed)?,
+            HandbackPart::RevokedServers(all) => self.merge_revoked_servers(change, all)?,
+            HandbackPart::Tombstones(all) => self.merge_tombstones(change, all)?,
             HandbackPart::Issuers(issuers) => self.merge_issuers(change, name, issuers)?,
             HandbackPart::RevokedIssuers(all) => {
                 self.check_replicated_revoked_issuers(all)?;
@@ -161,8 +173,16 @@ impl State {
         Ok(())
     }
 
-    /// Deletes the inherited global tokens that the secondary lacks, if it has every token change that this state has.
-    /// The lost primary must then have deleted them.
+    /// Returns the history of the secondary's copy at `position`. It is meaningful only for a recovered primary, whose
+    /// records have revisions of the same log. Without a known recovery, the copy descends from every earlier revision.
+    fn lineage_of_copy(&self, position: Revision) -> Lineage {
+        let is_recovered = self.takeover.as_ref().is_some_and(|it| matches!(it.lost, LostServers::Own(_)));
+        let cluster = self.cluster.as_ref().filter(|_| is_recovered).map(|own| own.id);
+        self.tombstones.lineage(cluster.unwrap_or_default(), position)
+    }
+
+    /// Deletes the inherited global tokens that the secondary lacks, if its copy descends from a state that had them.
+    /// The lost primary must then have deleted them. This covers the deletions that have no tombstone.
     fn merge_tokens(
         &mut self,
         change: &mut ApplyContext,
@@ -175,6 +195,8 @@ impl State {
         let kept = BTreeSet::from_iter(tokens);
         let own = self.acl.tokens_after(page.after.map(AccessorId)).take_while(|it| page.contains(it.accessor.0));
         let inherited = own.filter(|it| !it.is_local && !it.accessor.is_reserved() && it.created < taken_over);
+        let lineage = self.lineage_of_copy(position);
+        let inherited = inherited.filter(|it| !lineage.has_skipped(it.created));
         let deleted = inherited.filter(|it| !kept.contains(&(it.accessor, it.secret))).map(|it| it.accessor);
         Vec::from_iter(deleted).into_iter().try_for_each(|accessor| self.delete_token(change, accessor).map(drop))
     }
@@ -197,7 +219,7 @@ impl State {
         if merged.rotation.as_ref().is_some_and(|rotation| rotation.id < takeover.revision) {
             merged.cancel_rotation(&mut merging);
         }
-        merged.merge_roots(&mut merging, &takeover.roots, table)?;
+        merged.merge_roots(&mut merging, &takeover.roots, table, &self.lineage_of_copy(position))?;
         for tainted in &controls.tainted {
             if merged.mesh.find(&tainted.root).is_some_and(|root| root.phase == RootPhase::Retired) {
                 merged.put_tainted(&mut merging, tainted.clone());
@@ -229,18 +251,22 @@ impl State {
         self.mesh.active().is_some_and(|active| active.made.id == *root)
     }
 
-    /// Replaces the `inherited` roots with those in `table`. A missing root may have been revoked, so it is banned.
+    /// Replaces the `inherited` roots with those in `table`. A root that has disappeared from the secondary's copy may
+    /// have been revoked, so it is banned.
     fn merge_roots(
         &mut self,
         change: &mut ApplyContext,
         inherited: &BTreeSet<KeyId>,
         table: &CaTable,
+        lineage: &Lineage,
     ) -> Result<(), Rejection> {
-        let missing = Vec::from_iter(inherited.iter().filter(|id| table.roots.iter().all(|root| root.made.id != **id)));
+        let was_known = |id: &&KeyId| self.mesh.find(id).is_none_or(|root| !lineage.has_skipped(root.created));
+        let missing = inherited.iter().filter(|id| table.roots.iter().all(|root| root.made.id != **id));
+        let missing = Vec::from_iter(missing.filter(was_known));
         let drop_missing = |state: &mut Self, change: &mut ApplyContext| {
             for id in &missing {
                 if !state.is_active(id) {
-                    state.ban_root_key(id);
+                    state.ban_root_key(change, id);
                     // A secondary below feature level 4 cannot report whether the root was revoked or only pruned.
                     state.warn_signers_of(id, RootWarning::UnknownCrossSignatures);
                     state.drop_root(change, id);

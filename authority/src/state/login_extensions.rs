@@ -57,7 +57,9 @@ impl State {
         };
         for accessor in Vec::from_iter(self.unrecorded_logins(&method.name)) {
             if self.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| method.owns_token(token)) {
-                self.acl.delete_token(accessor);
+                if let Some(deleted) = self.acl.delete_token(accessor).filter(|_| method.is_global) {
+                    self.put_tombstone(change, (&*deleted).into());
+                }
                 self.publish_token_change(change, accessor, !method.is_global);
             }
         }

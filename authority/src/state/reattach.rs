@@ -1,12 +1,14 @@
 //! Attaches an existing datacenter to a primary that was promoted, recovered or rebuilt. The datacenter keeps its
 //! servers, agents, issuers and local records.
 
+use std::sync::Arc;
+
 use super::{ApplyContext, State, check, federation::check_primary};
 use crate::{
     federation::{AdmitDatacenter, Cursor, Datacenter, ReplicationProgress, Table},
     outcome::{Outcome, Rejection, WatchKey},
     root::{Ca, Root},
-    takeover::{LostServers, ReplicaPosition},
+    takeover::{LostServers, ReplicaPosition, Takeover},
     time::Timestamp,
 };
 
@@ -18,7 +20,7 @@ impl State {
 
     /// Rejects a reattachment of a primary, unless it was promoted or superseded.
     pub fn check_may_reattach(&self) -> Result<(), Rejection> {
-        let was_promoted = self.takeover.as_ref().is_some_and(|it| matches!(it.lost, LostServers::Primary(..)));
+        let was_promoted = self.takeovers().any(|it| matches!(it.lost, LostServers::Primary(..)));
         if self.primary.is_some() || was_promoted || self.superseded_by.is_some() {
             return Ok(());
         }
@@ -37,8 +39,21 @@ impl State {
         self.cluster.iter().try_for_each(|own| check_primary(primary, &own.datacenter, &own.id))?;
         let is_successor = is_successor && self.primary.is_some();
         self.former_position = Some(if is_successor { self.replica_position() } else { ReplicaPosition::default() });
-        if self.primary.is_none() {
-            self.discard_primary_records(change)?;
+        match self.primary.as_ref().and_then(|name| self.datacenters.get(name)) {
+            None if self.primary.is_none() => self.discard_primary_records(change)?,
+            // This datacenter must fence its former primary if it is promoted later.
+            Some(former) if is_successor && former.cluster != primary.cluster => {
+                self.remember_lost_servers(Arc::new(Takeover {
+                    lost: LostServers::Primary(former.name.clone(), former.cluster),
+                    addresses: former.wan_addresses.clone(),
+                    at: change.now,
+                    revision: change.revision(),
+                    roots: Default::default(),
+                    position: ReplicaPosition::default(),
+                    is_dismissed: false,
+                }));
+            }
+            _ => {}
         }
         if !is_successor {
             // Activation zero makes this datacenter adopt the new primary's roots immediately, like a new secondary.
@@ -70,13 +85,13 @@ impl State {
             self.remove_datacenter(change, name)?;
         }
         self.cancel_rotation(change);
-        (self.takeover, self.last_rotation, self.taken_back) = (None, None, None);
+        self.retire_takeover();
+        (self.last_rotation, self.taken_back) = (None, None);
         (self.requested_root, self.rotation_period, self.written_config) = (None, None, None);
         self.outside_providers = Default::default();
         self.federation_tokens.clear();
         self.remote_issuers.clear();
         self.compromised.clear();
-        self.revoked_servers = Default::default();
         change.touch(WatchKey::Rotation);
         Ok(())
     }

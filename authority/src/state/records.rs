@@ -4,6 +4,7 @@
 mod builder;
 mod grants;
 mod restore;
+pub mod survival;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -45,6 +46,7 @@ use crate::{
     spiffe::Name,
     takeover::{ReplicaPosition, Takeover},
     time::Timestamp,
+    tombstone::Tombstone,
     traffic::Flow,
     trust::{BundleVersion, FederatedBundle, JwtKey},
     x509::dns_name::DnsName,
@@ -223,6 +225,11 @@ pub enum StateRecord {
     Login(AccessorId, Arc<Login>),
     /// A login token that waits for its extension. This record follows the login's record.
     DueLogin(AccessorId),
+    Tombstone(Arc<Tombstone>),
+    /// A takeover that is over. Its lost servers are still fenced if they return.
+    FormerTakeover(Arc<Takeover>),
+    /// Present while a recovered datacenter waits for the other datacenters before it serves clients.
+    HandbackHold,
 }
 
 /// An error for snapshot records that do not form a valid state.
@@ -365,6 +372,9 @@ impl State {
             Box::new(self.unforwarded_revocations.iter().copied().map(StateRecord::UnforwardedRevocation)),
             Box::new(self.acl.recorded_logins.iter().map(|(of, login)| StateRecord::Login(*of, login.clone()))),
             Box::new(self.acl.due_logins.iter().copied().map(StateRecord::DueLogin)),
+            Box::new(self.tombstones.by_key.values().cloned().map(StateRecord::Tombstone)),
+            Box::new(self.former_takeovers.iter().cloned().map(StateRecord::FormerTakeover)),
+            Box::new(self.has_handback_hold.then_some(StateRecord::HandbackHold).into_iter()),
         ];
         tables.into_iter().flatten()
     }

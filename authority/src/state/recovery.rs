@@ -15,11 +15,12 @@ use crate::{
     federation::Table,
     id::{Digest, Revision},
     key::Der,
-    levels::{TAKEOVER, readers::Reader},
+    levels::{TAKEOVER, TAKEOVER_REPAIRS, readers::Reader},
     member::{FIRST_NODE_MAX, Member},
     outcome::{Outcome, Rejection, WatchKey},
     root::{Ca, NewRoot, ROOTS_MAX, Root, RootPhase},
     takeover::{LostServers, Recovery, ReplicaPosition},
+    tombstone::{NEVER, Tombstone, Withdrawn},
 };
 
 impl State {
@@ -74,6 +75,7 @@ impl State {
         check_server(&member.addresses, &member.sealing_recipient)?;
         let position =
             ReplicaPosition { ca: self.table_revision(Table::Ca), tokens: self.table_revision(Table::Tokens) };
+        let (after, before) = (Revision(self.index), Revision(*index));
         self.apply(*index, &Entry { stamp: *now, proposals: Vec::new() });
         let change = &mut ApplyContext::new(*index, self.now, self.clock.expiry_cutoff(self.now));
         let addresses = self.members().map(|lost| lost.addresses.grpc.clone()).collect();
@@ -95,6 +97,12 @@ impl State {
             self.awaited_handbacks.extend(Vec::from_iter(awaited.map(|other| other.name.clone())));
         }
         self.begin_takeover(change, LostServers::Own(certificate.clone()), addresses, position);
+        if let Some(cluster) = self.cluster.as_ref().filter(|_| self.primary.is_none()).map(|own| own.id) {
+            let subject = Withdrawn::Revisions { cluster, after, before };
+            self.put_tombstone(change, Tombstone { subject, until: NEVER });
+        }
+        self.has_handback_hold = self.supports(TAKEOVER_REPAIRS);
+        self.release_hold_if_synced(change);
         self.advance_all_revisions(change);
         Ok(self)
     }

@@ -29,6 +29,7 @@ use crate::{
     root::{Ca, ROOTS_MAX, Root, RootPhase},
     rotation::PendingActivation,
     time::Timestamp,
+    tombstone::Tombstone,
 };
 
 impl State {
@@ -84,6 +85,10 @@ impl State {
                 self.replicate_intentions(change, page.as_ref(), put, deleted)
             }
             federation::Change::Revocations { put, .. } => self.replicate_revocations(change, put),
+            federation::Change::RevocationsAndTombstones { put, tombstones, .. } => {
+                self.replicate_revocations(change, put);
+                self.replicate_tombstones(change, tombstones);
+            }
             federation::Change::RevokedIssuers(all) => self.replicate_revoked_issuers(change, all),
             federation::Change::Withdrawals(all) => self.replicate_withdrawals(change, all),
         }
@@ -148,7 +153,10 @@ impl State {
                 put.iter().try_for_each(|token| self.check_replicated_token(token))
             }
             (federation::Change::Intentions { put, .. }, Table::Intentions) => self.check_replicated_intentions(put),
-            (federation::Change::Revocations { put, .. }, Table::Revocations) => self.check_replicated_revocations(put),
+            (
+                federation::Change::Revocations { put, .. } | federation::Change::RevocationsAndTombstones { put, .. },
+                Table::Revocations,
+            ) => self.check_replicated_revocations(put),
             (federation::Change::RevokedIssuers(all), Table::RevokedIssuers) => {
                 self.check_replicated_revoked_issuers(all)
             }
@@ -190,6 +198,10 @@ impl State {
     }
 
     fn replicate_ca(&mut self, change: &mut ApplyContext, ca: &CaTable) {
+        // A primary with an older state may still have a root that this datacenter knows to be revoked.
+        let mut ca = ca.clone();
+        ca.roots.retain(|root| self.mesh.find(&root.made.id).is_some() || !self.was_root_revoked(&root.made.id));
+        let ca = &ca;
         if self.config.config != ca.config {
             self.config.config = ca.config;
             self.config.modified = change.revision();
@@ -382,6 +394,10 @@ impl State {
         put: &[Token],
         deleted: &[AccessorId],
     ) {
+        // The primary's tombstones arrive on another stream, which may lag.
+        let find = |id| self.hidden_tokens.get(id).or(self.acl.token(*id, Timestamp::EPOCH)).filter(|it| !it.is_local);
+        let tombstones = Vec::from_iter(deleted.iter().filter_map(find).map(|token| Tombstone::from(&**token)));
+        self.replicate_tombstones(change, &tombstones);
         let mut gone: Vec<AccessorId> = deleted.to_vec();
         if let Some(page) = page {
             let here = self.acl.tokens_after(page.after.map(AccessorId)).map(|token| token.accessor);

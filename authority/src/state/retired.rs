@@ -293,8 +293,9 @@ impl State {
         // A root whose rotation is rolled back before activation leaves the trust bundle without being tainted, so ban
         // its key here.
         if self.mesh.find(id).is_some_and(|root| self.is_root_compromised(root)) {
-            self.ban_root_key(id);
+            self.ban_root_key(change, id);
         }
+        self.record_if_revoked(change, id);
         self.mesh.roots.remove(id);
         self.unlogged_roots.remove(id);
         self.fences.remove(id);
@@ -335,7 +336,7 @@ impl State {
 
     /// Marks a root as tainted and bans its key. Verifiers receive the taint with the trust bundle.
     pub(super) fn put_tainted(&mut self, change: &mut ApplyContext, tainted: TaintedRoot) {
-        self.ban_root_key(&tainted.root);
+        self.ban_root_key(change, &tainted.root);
         self.tainted.insert(tainted.root, tainted);
         change.touch(WatchKey::Roots(Ca::Mesh));
     }
@@ -369,7 +370,7 @@ impl State {
         };
         let signers = Vec::from_iter(self.mesh.roots.values().filter(is_signer).map(|root| root.made.id));
         for id in std::iter::once(id).chain(&signers) {
-            self.ban_root_key(id);
+            self.ban_root_key(change, id);
             self.mark_root_revoked(change, id);
             self.report_incomplete_histories(change, self.mesh.find(id).map_or(change.now, |it| it.made.not_before));
             self.drop_root(change, id);

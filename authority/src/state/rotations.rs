@@ -362,7 +362,7 @@ impl State {
 
     /// Cancels a rotation that has not activated its root. The previous rotation remains the one that can be rolled
     /// back.
-    fn abandon_rotation(&mut self, change: &mut ApplyContext, rotation: &Arc<Rotation>) {
+    pub(super) fn abandon_rotation(&mut self, change: &mut ApplyContext, rotation: &Arc<Rotation>) {
         let is_roll_back = rotation.cause == RotationCause::RollBack;
         match rotation.root.and_then(|root| self.mesh.find(&root).cloned()) {
             // This root was active before and may have leaves in use, so it continues to drain.

@@ -7,20 +7,70 @@ use uuid::Uuid;
 
 use super::{ApplyContext, Histories, State, check, roots::check_sealed_key};
 use crate::{
+    acl::{PolicyId, Token},
     exposure::RootWarning,
     federation::Table,
-    id::KeyId,
-    levels::UNLOGGED_ROOTS,
+    id::{KeyId, Revision},
+    levels::{TAKEOVER_REPAIRS, UNLOGGED_ROOTS},
     outcome::{Outcome, Rejection, WatchKey},
+    redacted::Redacted,
     root::{BUILTIN, Ca, NewRoot, Root, RootPhase, SealedKey},
-    rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
+    rotation::{ACK_TIMEOUT, RootSource, Rotation, RotationCause, RotationRequest},
     spiffe::Name,
-    takeover::{LostServers, ReplicaPosition, Takeover},
+    takeover::{FORMER_TAKEOVERS_MAX, HANDBACK_HOLD_MAX, LostServers, ReplicaPosition, RootKeyLocation, Takeover},
 };
 
 impl State {
     pub const fn takeover(&self) -> Option<&Arc<Takeover>> {
         self.takeover.as_ref()
+    }
+
+    /// Returns the current takeover and the remembered earlier ones.
+    pub fn takeovers(&self) -> impl Iterator<Item = &Arc<Takeover>> {
+        self.takeover.iter().chain(self.former_takeovers.iter())
+    }
+
+    /// Returns why this recovered datacenter serves no trust bundle and issues nothing yet, or `None` if it does.
+    pub fn handback_hold(&self) -> Option<String> {
+        self.has_handback_hold.then(|| {
+            let names = Vec::from_iter(self.primary.iter().chain(&self.awaited_handbacks).map(Name::as_str));
+            format!(
+                "this datacenter was recovered from a backup, and waits for the revocations that {} may have. It \
+                 serves no trust bundle and issues no certificates until then, for at most {} s",
+                names.join(", "),
+                HANDBACK_HOLD_MAX.as_secs()
+            )
+        })
+    }
+
+    /// Ends the hold once every secondary has handed back its records, or this secondary has the primary's roots.
+    pub(super) fn release_hold_if_synced(&mut self, change: &mut ApplyContext) {
+        let is_waiting = |takeover: &Arc<Takeover>| match self.primary {
+            Some(_) => self.replication_progress(Table::Ca).heard_at < takeover.at,
+            None => !self.awaited_handbacks.is_empty() && matches!(takeover.lost, LostServers::Own(_)),
+        };
+        if self.has_handback_hold && !self.takeover.as_ref().is_some_and(is_waiting) {
+            self.end_handback_hold(change);
+        }
+    }
+
+    pub(super) fn end_handback_hold(&mut self, change: &mut ApplyContext) -> Outcome {
+        if std::mem::take(&mut self.has_handback_hold) {
+            change.touch(WatchKey::Cluster);
+            change.touch(WatchKey::Roots(Ca::Mesh));
+        }
+        Outcome::Done
+    }
+
+    /// Returns whether a takeover has left this primary without a management token.
+    pub fn has_lost_management(&self) -> bool {
+        let is_management = |policies: &[PolicyId]| policies.contains(&PolicyId::GLOBAL_MANAGEMENT);
+        let manages = |token: &Arc<Token>| {
+            let mut roles = token.roles.iter().filter_map(|id| self.acl.role(*id));
+            is_management(&token.policies) || roles.any(|role| is_management(&role.policies))
+        };
+        let is_bootstrapped = self.primary.is_none() && self.acl.bootstrapped() != Revision::default();
+        self.takeover.is_some() && is_bootstrapped && !self.acl.tokens().any(manages)
     }
 
     /// Returns the roots in the trust bundle under which the lost servers of a takeover can sign.
@@ -93,6 +143,7 @@ impl State {
         self.awaited_handbacks = self.datacenters.keys().cloned().collect();
         let lost = LostServers::Primary(former.name.clone(), former.cluster);
         self.begin_takeover(change, lost, former.wan_addresses.clone(), position);
+        self.share_banned_keys(change);
         self.rotate_if_key_is_lost(change, &root.made)
     }
 
@@ -104,6 +155,7 @@ impl State {
         addresses: Vec<String>,
         position: ReplicaPosition,
     ) {
+        self.retire_takeover();
         let (at, revision, roots) = (change.now, change.revision(), Default::default());
         self.takeover =
             Some(Arc::new(Takeover { lost, addresses, at, revision, roots, position, is_dismissed: false }));
@@ -115,6 +167,62 @@ impl State {
             }
         }
         change.touch(WatchKey::Cluster);
+    }
+
+    /// Ends the current takeover, and remembers its lost servers.
+    pub(super) fn retire_takeover(&mut self) {
+        if let Some(takeover) = self.takeover.take() {
+            self.remember_lost_servers(takeover);
+        }
+    }
+
+    pub(super) fn remember_lost_servers(&mut self, takeover: Arc<Takeover>) {
+        if self.supports(TAKEOVER_REPAIRS) {
+            let all = Arc::make_mut(&mut self.former_takeovers);
+            all.retain(|earlier| earlier.lost != takeover.lost);
+            all.insert(0, takeover);
+            all.truncate(FORMER_TAKEOVERS_MAX);
+        }
+    }
+
+    /// Returns whether the lost servers are a former primary that is a member of the federation again.
+    pub fn has_rejoined(&self, lost: &LostServers) -> bool {
+        matches!(lost, LostServers::Primary(name, cluster) if self.datacenter(name).is_some_and(|it| it.cluster == *cluster))
+    }
+
+    /// Makes the key of a root available again, and abandons the automatic rotation that has not replaced it yet.
+    pub(super) fn restore_root_key(
+        &mut self,
+        change: &mut ApplyContext,
+        id: &KeyId,
+        key: &RootKeyLocation,
+    ) -> Result<Outcome, Rejection> {
+        self.require_primary("the mesh CA's roots")?;
+        let root = self.require_root(Ca::Mesh, id)?;
+        if !root.made.is_key_lost() {
+            return Ok(Outcome::Done);
+        }
+        let (provider, sealed_key) = match key {
+            RootKeyLocation::Sealed(sealed) => {
+                check_sealed_key(sealed)?;
+                self.check_recipients(sealed)?;
+                (BUILTIN.into(), Some(sealed.clone()))
+            }
+            RootKeyLocation::Provider(provider) if self.outside_providers.contains_key(provider) => {
+                (provider.clone(), None)
+            }
+            RootKeyLocation::Provider(provider) => {
+                return Err(check::not_found(format!("the CA provider `{}`", Redacted::new(provider))));
+            }
+        };
+        let made = NewRoot { provider, sealed_key, ..root.made.clone() };
+        self.put_root(change, Ca::Mesh, Root { made, ..Root::clone(&root) });
+        change.touch(WatchKey::CaConfig);
+        let is_needless = |it: &Arc<Rotation>| it.cause == RotationCause::LostKey && root.phase == RootPhase::Active;
+        if let Some(rotation) = self.rotation.clone().filter(|it| it.former == *id && is_needless(it)) {
+            self.abandon_rotation(change, &rotation);
+        }
+        Ok(Outcome::Done)
     }
 
     pub(super) fn inherit_all_roots(&mut self) {
@@ -164,18 +272,22 @@ impl State {
     }
 
     pub(super) fn dismiss_lost_servers(&mut self, change: &mut ApplyContext) -> Outcome {
-        if let Some(takeover) = &mut self.takeover {
+        for takeover in self.takeover.iter_mut().chain(Arc::make_mut(&mut self.former_takeovers)) {
             Arc::make_mut(takeover).is_dismissed = true;
             change.touch(WatchKey::Cluster);
         }
         Outcome::Done
     }
 
-    /// Deletes the takeover once the lost servers are harmless and every secondary has handed back its records.
+    /// Ends the takeover once the lost servers cannot sign under a trusted root, and every secondary has handed back
+    /// its records.
     pub(super) fn expire_takeover(&mut self, change: &mut ApplyContext) {
+        if let Some(position) = self.former_takeovers.iter().position(|it| self.has_rejoined(&it.lost)) {
+            Arc::make_mut(&mut self.former_takeovers).remove(position);
+        }
         let Some(takeover) = self.takeover.as_ref().filter(|_| self.awaited_handbacks.is_empty()) else { return };
         if takeover.is_dismissed || self.roots_of_lost_servers().next().is_none() {
-            self.takeover = None;
+            self.retire_takeover();
             change.touch(WatchKey::Cluster);
         }
     }

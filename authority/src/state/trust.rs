@@ -17,6 +17,7 @@ use crate::{
     outcome::{Outcome, Rejection, WatchKey},
     root::Ca,
     spiffe::{Name, SPIFFE_ID_BYTES_MAX, TrustDomain},
+    tombstone::Tombstone,
     trust::{
         ALL_BUNDLES_BYTES_MAX, BUNDLE_BYTES_MAX, BUNDLES_MAX, BundleProfile, BundleVersion, FederatedBundle,
         JWT_KEY_GRACE_PERIOD, JWT_KEY_SIGNING_PERIOD, JWT_SVID_TTL_MAX, JwtKey, KEYS_PER_SERVER_MAX,
@@ -133,7 +134,9 @@ impl State {
     pub(super) fn remove_jwt_keys(&mut self, change: &mut ApplyContext, is_gone: impl Fn(&JwtKey) -> bool) {
         let gone: Vec<Uuid> = self.jwt_keys().filter(|key| is_gone(key)).map(|key| key.key()).collect();
         for key in gone {
-            self.jwt_keys.remove(&key);
+            if let Some(removed) = self.jwt_keys.remove(&key) {
+                self.put_tombstone(change, (&*removed).into());
+            }
             self.record_for_replication(change, Table::Policies, key);
             change.touch(WatchKey::JwtKeys);
         }
@@ -267,6 +270,7 @@ impl State {
         let key = FederatedBundle::key_of(trust_domain);
         if let Some(gone) = self.federated_bundles.remove(&key) {
             change.note_deletion(key, gone.modified);
+            self.put_tombstone(change, (&*gone).into());
             self.record_for_replication(change, Table::Policies, key);
             change.touch(WatchKey::FederatedBundles);
         }
@@ -295,6 +299,12 @@ impl State {
         (keys, bundles): (&[JwtKey], &[FederatedBundle]),
         deleted: &[PolicyId],
     ) {
+        // The primary's tombstones arrive on another stream, which may lag.
+        let tombstone_of = |PolicyId(key): &PolicyId| {
+            let of_key = self.jwt_keys.get(key).map(|it| Tombstone::from(&**it));
+            of_key.or_else(|| self.federated_bundles.get(key).map(|it| Tombstone::from(&**it)))
+        };
+        self.replicate_tombstones(change, &Vec::from_iter(deleted.iter().filter_map(tombstone_of)));
         let revision = change.revision();
         if replicate_records(&mut self.jwt_keys, revision, page, keys, deleted) {
             change.touch(WatchKey::JwtKeys);

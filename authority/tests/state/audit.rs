@@ -15,7 +15,8 @@ const BOOKKEEPING: &str = "Head RemovedMember IssuerRequest Issuance Modified Re
     ServersOf HiddenToken Acknowledgement LastRotation Fence Standing PendingActivation Reader Clock RolledBack \
     JoinTokenBy AdmittedBy WrittenCaConfig SourceOrder NamesOfIssuance BundleVersion Flow RemovedBy PartnerPolling \
     BannedRootKey FormerServerRoot StagedChunk AwaitedHandback FormerPosition UnloggedRoot LoginSubject Annotations \
-    Imported PodBundle CrossSignature RevokedServer ReplicatedIssuer UnforwardedRevocation Login DueLogin";
+    Imported PodBundle CrossSignature RevokedServer ReplicatedIssuer UnforwardedRevocation Login DueLogin Tombstone \
+    FormerTakeover HandbackHold";
 
 /// Checks that [`State::differences`] finds every record that a comparison of two full snapshots finds.
 pub(crate) fn check_differences(Transition { before, after, .. }: &Transition) {

@@ -519,7 +519,8 @@ const fn is_first_resync_page(change: &Change) -> bool {
         Change::Policies { page: Some(page), .. }
         | Change::Tokens { page: Some(page), .. }
         | Change::Intentions { page: Some(page), .. }
-        | Change::Revocations { page: Some(page), .. } => page.after.is_none(),
+        | Change::Revocations { page: Some(page), .. }
+        | Change::RevocationsAndTombstones { page: Some(page), .. } => page.after.is_none(),
         _ => false,
     }
 }

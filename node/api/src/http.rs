@@ -27,7 +27,11 @@ use std::sync::Arc;
 
 pub use self::{
     login::extension::ExtendLoginsTask,
-    login::{initial::InitialAuth, unix},
+    login::{
+        export::{ExportedMethod, export_auth_methods},
+        initial::InitialAuth,
+        unix,
+    },
     operator::agents::AGENTS_LISTED_MAX,
     state::{ApiState, Listener},
 };

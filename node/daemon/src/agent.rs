@@ -5,6 +5,7 @@ pub mod certificate_renewal;
 pub mod data_directory;
 pub mod file_feed;
 pub mod join;
+pub mod known_revocations;
 pub mod leaf_cache;
 pub mod leaf_source;
 pub mod log_limiter;

@@ -7,6 +7,7 @@ pub(crate) mod config_file;
 pub(super) mod confirmation;
 pub(crate) mod export;
 mod recovery_key;
+pub(super) mod restore_key;
 mod revoke;
 pub(crate) mod rollback;
 pub mod rotation;
@@ -26,6 +27,7 @@ use self::{
     ceremony::{CsrArguments, ImportArguments},
     config::{CONFIGURATION, change_configuration, parse_change, plan_changes, read_changes, show_configuration},
     confirmation::{Change, Confirmation},
+    restore_key::RestoreKeyArguments,
     rotation::RotateArguments,
     rotation_watch::ProbeArguments,
 };
@@ -93,6 +95,8 @@ pub enum CaCommand {
         #[arg(value_name = "AGE1...", value_delimiter = ',')]
         recipients: Vec<String>,
     },
+    /// After a promotion or a recovery, restore lost root keys from a backup or a key file
+    RestoreKey(RestoreKeyArguments),
     /// Show the details of certificates
     Inspect {
         /// PEM files to inspect; default: the roots in the server's trust bundle
@@ -212,6 +216,7 @@ impl CaCommand {
             Self::Csr(arguments) => ceremony::request(arguments, client, output).await,
             Self::Import(arguments) => ceremony::import(arguments, client, output).await,
             Self::Export { out } => export::export(out, client, output).await,
+            Self::RestoreKey(arguments) => arguments.run(client, output).await,
             Self::RecoveryKey { recipients } => recovery_key::run(recipients, client, output).await,
             Self::Inspect { files } if files.is_empty() => {
                 let what = format!("the trust bundle from {}", client.address());

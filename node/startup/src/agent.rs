@@ -59,6 +59,8 @@ use super::listeners::{ListenError, accept, bind};
 
 /// The interval for detecting that the agent was suspended, and for dropping idle subscriptions.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay before the agent retries a failed write of its revocations.
+const SAVE_RETRY_DELAY: Duration = Duration::from_secs(60);
 /// The minimum interval between checks of the revocation list.
 const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a stopping agent waits for its tasks to finish.
@@ -206,7 +208,7 @@ impl Agent {
         let (identity, contacts) = load_or_join(&options, &directory, &ports, &clock).await?;
         let shown = Arc::new(ServerIdentity::default());
         shown.set_credential(&directory.credential(&*ports.key_maker)?)?;
-        let state_cache = Arc::new(StateCache::new(ports.wall_clock.clone()));
+        let state_cache = Arc::new(StateCache::new(ports.wall_clock.clone(), directory.revocations()?));
         let metrics = Arc::new(Metrics::for_agent());
         let link = ServerLink::new(
             ports.network.clone(),
@@ -265,6 +267,7 @@ impl Agent {
                     detect_suspension(&link, &state_cache),
                     watch_bundles(&state_cache, &leaves, &directory, &identity, contacts),
                     watch_revocations(&state_cache, &leaves),
+                    save_revocations(&state_cache, &directory),
                 );
             }
         };
@@ -452,6 +455,26 @@ async fn watch_revocations(state_cache: &StateCache, leaves: &LeafCache) {
         sleep(REVOCATION_CHECK_INTERVAL).await;
         if !leaves.is_empty() {
             state_cache.wait_for_revocation_change(|| leaves.wake()).await;
+        }
+    }
+}
+
+/// Stores the revocations for the next start whenever they change.
+async fn save_revocations(state_cache: &StateCache, directory: &AgentDirectory) {
+    let mut revocations = state_cache.known_revocations();
+    let mut saved = revocations.borrow().clone();
+    while revocations.changed().await.is_ok() {
+        let known = revocations.borrow_and_update().clone();
+        if known == saved {
+            continue;
+        }
+        match directory.save_revocations(&known) {
+            Ok(()) => saved = known,
+            Err(error) => {
+                log::warn!(error = %format_chain(&error), "cannot save the revocations for the next start; retrying");
+                sleep(SAVE_RETRY_DELAY).await;
+                revocations.mark_changed();
+            }
         }
     }
 }

@@ -82,7 +82,7 @@ impl ServerBuilder {
         primary: Option<PrimaryToken>,
     ) -> Result<NodeIdentity, StartError> {
         // A wrong path must fail now. Later errors are retried, because the file may be in the middle of an update.
-        JoinSecret::read(secret_file).await?;
+        JoinSecret::read(secret_file)?;
         let (store, commitment) = (data.load_or_create_store_id(|| self.random_store())?, data.commitment()?);
         let report = watch::Sender::new(self.report(store, commitment.as_ref(), primary.as_ref()));
         let mut responder = self.serve_probes(secret_file, report.subscribe()).await?;
@@ -189,7 +189,7 @@ impl Candidate<'_> {
     async fn run(mut self, secret_file: &Path) -> Result<Option<NodeIdentity>, StartError> {
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
-            let round = match JoinSecret::read(secret_file).await {
+            let round = match JoinSecret::read(secret_file) {
                 Ok(secret) => self.round(&secret).await?,
                 Err(error) => Round::Waiting(describe(&error)),
             };

@@ -192,7 +192,7 @@ impl ServerBuilder {
         if context.identity.node == FIRST_NODE && !context.replica.is_initialized().await? {
             context.replica.initialize(&self.config.advertise.raft.to_string()).await?;
         }
-        self.start_reconcilers(&opened, &context, primary, &mut tasks)?;
+        self.start_reconcilers(&opened, &context, log.clone(), primary, &mut tasks)?;
         start_streams(&context, (log, channels), TaskSenders { secondary, told }, is_first, &mut tasks);
         let (config, https_identity) = (self.config, self.https_identity);
         Ok(Server { context, config, https_identity, stop, tasks: Mutex::new(tasks), _data: data })

@@ -39,11 +39,13 @@ use carrack_daemon::{
         enroll::{
             bootstrap::{BootstrapSettings, BootstrapTask},
             federation_token::FederationTokenText,
+            formation_guards::{MarkerTask, UnlistedMembersTask},
             join_primary::JoinPrimaryTask,
             join_secret::JoinSecretTask,
             reattach::ReattachTask,
         },
         federation::{
+            handback::HandbackHoldTask,
             leaf_revocations::ForwardRevocationsTask,
             refresh_hint::RefreshHintTask,
             secondary::replicate_from_primary,
@@ -77,6 +79,7 @@ impl ServerBuilder {
         &self,
         opened: &OpenedServer,
         context: &Arc<ServerContext>,
+        log: Arc<ReplicaLog>,
         primary: Option<Datacenter>,
         tasks: &mut ServerTasks,
     ) -> Result<(), StartError> {
@@ -98,8 +101,16 @@ impl ServerBuilder {
         all.push(Arc::new(JwtKeyTask::new(context.clone())));
         all.push(Arc::new(FenceTask::new(context.clone())));
         all.push(Arc::new(SecondPrimaryTask(context.clone())));
+        all.push(Arc::new(HandbackHoldTask { replica: context.replica.clone(), leading_since: Default::default() }));
         if let Some(contact) = self.reattachment_contact(&opened.identity)? {
-            all.push(after_setup(Arc::new(ReattachTask::new(context.replica.clone(), contact))));
+            all.push(after_setup(Arc::new(ReattachTask::new(log, contact))));
+        }
+        if let Some(path) = self.config.formation.marker_file.clone() {
+            all.push(Arc::new(MarkerTask { path, is_done: false.into() }));
+        }
+        if let Some(expected) = self.config.formation.expected_servers {
+            let (network, listen) = (self.ports.network.clone(), self.config.listen.grpc);
+            all.push(Arc::new(UnlistedMembersTask { context: context.clone(), network, listen, expected }));
         }
         all.push(Arc::new(FederatedBundlesTask {
             replica: context.replica.clone(),

@@ -11,7 +11,7 @@ use carrack_authority::{
     id::{KeyId, Revision, Serial},
     intention::{Action, DefaultPolicy, Intention},
     key::{Der, PublicKey},
-    revocation::{RevokedIssuer, RevokedIssuers},
+    revocation::{Revocations, RevokedIssuer, RevokedIssuers},
     root::{CrossCert, NewRoot, Root, RootPhase},
     spiffe::{Name, TrustDomain},
     time::Timestamp,
@@ -24,8 +24,8 @@ use uuid::Uuid;
 use super::wan::{
     MalformedMessage, der_from_wire, der_to_wire,
     intentions::{intention_from_wire, intention_to_wire},
-    malformed_field, name_from_wire, public_key_from_wire, revoked_issuer_from_wire, revoked_issuer_to_wire,
-    rule_from_wire, rule_to_wire, service_from_wire, uuid_from_wire, uuid_to_wire,
+    key_id_from_wire, malformed_field, name_from_wire, public_key_from_wire, revoked_issuer_from_wire,
+    revoked_issuer_to_wire, rule_from_wire, rule_to_wire, service_from_wire, uuid_from_wire, uuid_to_wire,
     withdrawals::{issuer_certificate_from_wire, issuer_certificate_to_wire},
 };
 use crate::{agent, wan};
@@ -73,6 +73,19 @@ pub struct BundleUpdate {
     pub federated_bundles: BTreeMap<TrustDomain, String>,
     /// The bundle's sequence number. It increases exactly when the set of roots or JWT keys changes.
     pub sequence: u64,
+    /// The revoked roots and JWT-SVID keys, with the time at which each would have expired.
+    pub revoked_keys: BTreeMap<KeyId, Timestamp>,
+    /// The server has dropped the revocations that expired before this time. `None` from an older server.
+    pub expiry_cutoff: Option<Timestamp>,
+}
+
+/// The revoked leaves, as a server sends them to an agent.
+#[derive(Clone, Debug, Default)]
+pub struct RevokedLeaves {
+    /// The expiry time of each leaf. Older servers do not send it, and it is then the Unix epoch.
+    pub leaves: BTreeMap<Serial, Timestamp>,
+    /// See [`BundleUpdate::expiry_cutoff`].
+    pub expiry_cutoff: Option<Timestamp>,
 }
 
 /// A token's permissions in the datacenter, as a server sends them to an agent.
@@ -124,7 +137,17 @@ pub fn bundle_to_wire(bundle: &BundleUpdate) -> agent::Bundle {
         jwt_keys: bundle.jwt_keys.iter().map(|key| der_to_wire(&key.spki)).collect(),
         federated_bundles: bundle.federated_bundles.iter().map(federated_to_wire).collect(),
         sequence: bundle.sequence,
+        revoked_keys: bundle.revoked_keys.iter().map(revoked_key_to_wire).collect(),
+        expiry_cutoff_ms: bundle.expiry_cutoff.map(|time| time.0),
     }
+}
+
+fn revoked_key_to_wire((id, until): (&KeyId, &Timestamp)) -> agent::RevokedKey {
+    agent::RevokedKey { id: Bytes::copy_from_slice(&id.0), until_ms: until.0 }
+}
+
+fn revoked_key_from_wire(key: &agent::RevokedKey) -> Result<(KeyId, Timestamp), MalformedMessage> {
+    Ok((key_id_from_wire("revoked key", &key.id)?, Timestamp(key.until_ms)))
 }
 
 /// Parses a list of namespace names.
@@ -186,6 +209,8 @@ pub fn bundle_from_wire(bundle: agent::Bundle) -> Result<BundleUpdate, Malformed
         jwt_keys: bundle.jwt_keys.iter().map(|spki| public_key_from_wire(spki)).collect::<Result<_, _>>()?,
         federated_bundles: bundle.federated_bundles.into_iter().map(federated_from_wire).collect::<Result<_, _>>()?,
         sequence: bundle.sequence,
+        revoked_keys: bundle.revoked_keys.iter().map(revoked_key_from_wire).collect::<Result<_, _>>()?,
+        expiry_cutoff: bundle.expiry_cutoff_ms.map(Timestamp),
     })
 }
 
@@ -317,16 +342,19 @@ pub fn intentions_from_wire(told: &agent::Intentions) -> Result<Vec<Intention>, 
     decoded.collect()
 }
 
-/// Encodes the serial numbers of revoked leaves.
-pub fn revoked_to_wire<'a>(serials: impl Iterator<Item = &'a Serial>) -> agent::Revoked {
-    agent::Revoked { serials: serials.map(|serial| Bytes::copy_from_slice(&serial.0)).collect() }
+/// Encodes the revoked leaves.
+pub fn revoked_to_wire(revocations: &Revocations, expiry_cutoff: Timestamp) -> agent::Revoked {
+    let (serials, until_ms) = revocations.all().map(|it| (Bytes::copy_from_slice(&it.serial.0), it.until.0)).unzip();
+    agent::Revoked { serials, until_ms, expiry_cutoff_ms: Some(expiry_cutoff.0) }
 }
 
-/// Decodes the serial numbers of revoked leaves received from a server.
-pub fn revoked_from_wire(told: &agent::Revoked) -> Result<BTreeSet<Serial>, MalformedMessage> {
-    let serial =
-        |bytes: &Bytes| <[u8; 20]>::try_from(&**bytes).map(Serial).map_err(|error| malformed_field("serial", error));
-    told.serials.iter().map(serial).collect()
+/// Decodes the revoked leaves received from a server.
+pub fn revoked_from_wire(told: &agent::Revoked) -> Result<RevokedLeaves, MalformedMessage> {
+    let expiries = told.until_ms.iter().map(|until| Timestamp(*until)).chain(std::iter::repeat(Timestamp::EPOCH));
+    let leaves = told.serials.iter().zip(expiries).map(|(bytes, until)| {
+        Ok((Serial((**bytes).try_into().map_err(|error| malformed_field("serial", error))?), until))
+    });
+    Ok(RevokedLeaves { leaves: leaves.collect::<Result<_, _>>()?, expiry_cutoff: told.expiry_cutoff_ms.map(Timestamp) })
 }
 
 fn rules_to_wire(authorizer: &Authorizer) -> Vec<agent::Rule> {

@@ -5,6 +5,7 @@ mod digest;
 pub(super) mod intentions;
 mod names;
 pub mod rotation;
+mod tombstones;
 mod trust;
 pub(super) mod withdrawals;
 
@@ -32,6 +33,7 @@ use self::{
     intentions::{intention_from_wire, intention_to_wire},
     names::{service_names_from_wire, service_names_to_wire},
     rotation::{tainted_from_wire, tainted_to_wire},
+    tombstones::{revocations_from_wire, revocations_to_wire},
     trust::{bundle_from_wire, bundle_to_wire, jwt_key_from_wire, jwt_key_to_wire},
     withdrawals::{withdrawals_from_wire, withdrawals_to_wire},
 };
@@ -149,10 +151,10 @@ pub fn follow_response_to_wire(
             put: put.iter().map(token_to_wire).collect(),
             deleted: deleted.iter().map(|id| uuid_to_wire(id.0)).collect(),
         })),
-        Change::Revocations { page, put } => Some(wan::follow_response::Change::Revocations(wan::RevocationsChange {
-            page: page.as_ref().map(page_to_wire),
-            put: put.iter().map(revocation_to_wire).collect(),
-        })),
+        Change::Revocations { page, put } => Some(revocations_to_wire(page.as_ref(), put, &[])),
+        Change::RevocationsAndTombstones { page, put, tombstones } => {
+            Some(revocations_to_wire(page.as_ref(), put, tombstones))
+        }
         Change::RevokedIssuers(all) => {
             let all = all.iter().map(revoked_issuer_to_wire).collect();
             Some(wan::follow_response::Change::RevokedIssuers(wan::RevokedIssuersChange { all, withdrawals: None }))
@@ -205,10 +207,7 @@ pub fn follow_response_from_wire(
             put: change.put.into_iter().map(token_from_wire).collect::<Result<_, _>>()?,
             deleted: uuids_from_wire("deleted token", &change.deleted)?.into_iter().map(AccessorId).collect(),
         },
-        Some(wan::follow_response::Change::Revocations(change)) => Change::Revocations {
-            page: change.page.as_ref().map(page_from_wire).transpose()?,
-            put: change.put.into_iter().map(revocation_from_wire).collect::<Result<_, _>>()?,
-        },
+        Some(wan::follow_response::Change::Revocations(change)) => revocations_from_wire(change)?,
         Some(wan::follow_response::Change::RevokedIssuers(change)) => withdrawals_from_wire(change)?,
         Some(wan::follow_response::Change::Intentions(change)) => Change::Intentions {
             page: change.page.as_ref().map(page_from_wire).transpose()?,

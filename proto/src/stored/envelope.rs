@@ -89,6 +89,8 @@ kinds! {
     BackupSignature = 12,
     /// Like `Commands`, followed by the origin of each command. It is written from feature level 3.
     AttributedCommands = 13,
+    /// The revocations that an agent remembers across restarts.
+    AgentRevocations = 14,
     /// A Raft protocol message between two servers.
     RaftMessage = 64,
     /// Commands that a server forwards to the leader.

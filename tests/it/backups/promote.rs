@@ -33,6 +33,17 @@ fn expect_handshakes(hosts: &[Http]) {
     }
 }
 
+/// Exports the active root to the directory `root`, and returns the path of its decrypted key.
+fn export_root_key(operator: &Operator, cluster: &Cluster) -> String {
+    cluster.carrack(&["ca", "export", "--out", &operator.path("root")]).expect_output();
+    let read = |name| fs::read(operator.path(name)).expect("the file exists");
+    let key = String::from_utf8(read("recovery.key")).expect("a text file");
+    let identities = read_identities(&AgeSealer, key.trim_start_matches('\u{feff}')).expect("a recovery key");
+    let root_key = AgeSealer.unseal(&read("root/root.key.age"), &identities[0]).expect("the root key");
+    fs::write(operator.path("root.key"), &*root_key).expect("the file can be written");
+    operator.path("root.key")
+}
+
 #[test]
 fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_the_old_primary() {
     let directory = TempDir::new().expect("a temporary directory");
@@ -130,6 +141,71 @@ fn a_promotion_with_a_backup_keeps_the_root() {
 }
 
 #[test]
+fn a_rotation_after_a_lost_key_waits_for_a_stopped_agent_and_ends_when_the_key_is_supplied() {
+    let (operator, directory) = (Operator::new(), TempDir::new().expect("a temporary directory"));
+    let mut old = operator.form(1);
+    let mut promoted = Cluster::form_secondary(1, "dc2", &old);
+    let config = json!({ "JWKSURL": "https://127.0.0.1:1/keys", "BoundAudiences": ["carrack"] });
+    put(&old, "/v1/acl/auth-method", &json!({ "Name": "ci", "Type": "jwt", "Config": config }));
+    put(&old, "/v1/acl/binding-rule", &json!({ "AuthMethod": "ci", "BindType": "service", "BindName": "build" }));
+    let (root, backup) = (roots(&old), operator.save(&old, "dc1.snap"));
+    agent(&promoted, "asleep", &directory).kill();
+    old.kill_all();
+    promoted.carrack(&["federation", "promote"]).expect_output();
+    wait_for_problems(&promoted, |problems| problems.contains(": asleep.") && problems.contains("--force-activate"));
+    assert_eq!(roots(&promoted)[0], root[0]);
+
+    let key = operator.path("recovery.key");
+    let promote = ["federation", "promote", "--snapshot", &backup, "--recovery-key", &key];
+    let ended = promoted.carrack(&promote);
+    assert!(ended.output.contains("dc2 has its key") && ended.errors.contains("add --auth-methods"), "{ended:?}");
+    assert_eq!(roots(&promoted), root);
+    promoted.add("b");
+    promoted.wait_until_all_issue();
+    let again = run_json(&promoted, &["ca", "restore-key", "--snapshot", &backup, "--recovery-key", &key]);
+    assert_eq!(again["Restored"], json!([]));
+    let other = Operator::new();
+    let (unrelated, other_key) = (other.save(&other.form(1), "unrelated.snap"), other.path("recovery.key"));
+    let refused = promoted.carrack(&[
+        "federation",
+        "promote",
+        "--snapshot",
+        &unrelated,
+        "--recovery-key",
+        &other_key,
+        "--auth-methods",
+    ]);
+    assert!(refused.code == Some(2) && refused.errors.contains("not of the former primary"), "{refused:?}");
+    for _ in 0..2 {
+        promoted.carrack(&[&promote[..], &["--auth-methods"]].concat()).expect_output();
+    }
+    let rules = client(&promoted).read("/v1/acl/binding-rules?authmethod=ci").expect("the rules");
+    assert!(rules.as_array().is_some_and(|rules| rules.len() == 1) && rules[0]["BindName"] == "build", "{rules}");
+}
+
+#[test]
+fn a_retired_primary_steps_down_for_the_successors_token_in_one_restart() {
+    let operator = Operator::new();
+    let mut old = operator.form(1);
+    let promoted = Cluster::form_secondary(1, "dc2", &old);
+    let (root, key) = (roots(&old).remove(0), export_root_key(&operator, &old));
+    old.kill_all();
+    promoted.carrack(&["federation", "promote"]).expect_output();
+    wait::until("the new root", || wait::holds(roots(&promoted)[0] != root, String::new));
+    let restore = ["ca", "restore-key", "--root", &root, "--private-key", &key];
+    assert_eq!(run_json(&promoted, &restore)["Restored"], json!([root]));
+    wait::until("the revocation", || {
+        promoted.carrack(&["ca", "revoke", "--root", &root, "--force"]).output_or_reason()
+    });
+    // The successor then stops dialing the former primary, so that only the token can demote it.
+    promoted.carrack(&["ca", "dismiss-lost-servers"]).expect_output();
+
+    old.servers[0].start(Start::Reattach(&promoted.federation_token("dc1")));
+    wait::until("dc1 to trust only the new root", || wait::holds(roots(&old) == roots(&promoted), String::new));
+    new_leaf(&client(&old), "web");
+}
+
+#[test]
 fn a_planned_switchover_and_a_failback_keep_the_root_and_the_tokens() {
     let operator = Operator::new();
     let mut dc1 = operator.form(1);
@@ -165,6 +241,8 @@ fn a_planned_switchover_and_a_failback_keep_the_root_and_the_tokens() {
 fn a_second_promotion_is_refused_or_reported() {
     let mut old = Cluster::form(1);
     let [mut dc2, mut dc3] = ["dc2", "dc3"].map(|name| Cluster::form_secondary(1, name, &old));
+    let token = put(&old, "/v1/acl/token", &json!({}));
+    [&dc2, &dc3].into_iter().for_each(|secondary| wait_for_token(secondary, &token, true));
     wait::until("the secondaries to reach each other", || {
         client(&dc2).read("/v1/connect/ca/roots?dc=dc3")?;
         client(&dc3).read("/v1/connect/ca/roots?dc=dc2")
@@ -175,6 +253,7 @@ fn a_second_promotion_is_refused_or_reported() {
 
     dc2.kill_all();
     dc3.carrack(&["federation", "promote"]).expect_output();
+    dc3.carrack(&["acl", "token", "delete", &text(&token, "AccessorID")]).expect_output();
     dc2.servers[0].start(Start::Again);
     for cluster in [&dc2, &dc3] {
         wait_for_problems(cluster, |problems| problems.contains("was promoted too"));
@@ -182,6 +261,7 @@ fn a_second_promotion_is_refused_or_reported() {
     reattach(&mut dc3, "dc3", &dc2);
     for cluster in [&dc2, &dc3] {
         wait_for_problems(cluster, |problems| !problems.contains("was promoted too"));
+        wait_for_token(cluster, &token, false);
     }
 }
 
@@ -198,14 +278,9 @@ fn a_secondary_and_an_agent_reattach_to_a_primary_that_was_rebuilt_from_an_expor
     wait::until("the revocation", || {
         wait::holds(run_json(&secondary, &["leaf", "revoked"]).to_string().contains(&serial), String::new)
     });
-    old.carrack(&["ca", "export", "--out", &operator.path("root")]).expect_output();
+    export_root_key(&operator, &old);
     old.kill_all();
 
-    let read = |name| fs::read(operator.path(name)).expect("the file exists");
-    let key = String::from_utf8(read("recovery.key")).expect("a text file");
-    let identities = read_identities(&AgeSealer, key.trim_start_matches('\u{feff}')).expect("a recovery key");
-    let root_key = AgeSealer.unseal(&read("root/root.key.age"), &identities[0]).expect("the root key");
-    fs::write(operator.path("root.key"), &*root_key).expect("the file can be written");
     let rebuilt = Cluster::form_with(1, &flags);
     let [key, certificate] = [("PrivateKey", "root.key"), ("RootCert", "root/root.pem")]
         .map(|(name, file)| format!("{name}=@{}", operator.path(file)));

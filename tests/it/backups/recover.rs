@@ -18,20 +18,24 @@ use crate::agent::agent;
 
 /// Kills all servers, and replaces them with one that is recovered on a new machine. Returns the lost servers.
 #[track_caller]
-fn recover(cluster: &mut Cluster, operator: &Operator, backup: &str, name: &str) -> Vec<Server> {
+pub(super) fn recover(cluster: &mut Cluster, operator: &Operator, backup: &str, name: &str) -> Vec<Server> {
     cluster.kill_all();
     let mut server = Server::new(name, operator.directory());
     let output = server.recover_command(backup, &operator.path("recovery.key")).run().expect_output();
     assert!(output.contains("missing from the issuance log"), "{output}");
     server.start(Start::Again);
-    server.wait_until_ready();
+    wait::until("the server to be ready, or to wait for other datacenters", || {
+        let ready = server.client().send("GET", "/readyz", None)?;
+        let is_on_hold = ready.body.contains("waits for the revocations") && !ready.body.contains("no leader");
+        wait::holds(ready.status == 200 || is_on_hold, || ready.body)
+    });
     let lost = std::mem::replace(&mut cluster.servers, vec![server]);
     crate::audit::one(cluster, &["--action", "cluster.recover"]);
     lost
 }
 
 /// Restarts the only server of `secondary` with the new address of `primary`.
-fn point_to(secondary: &mut Cluster, primary: &Cluster) {
+pub(super) fn point_to(secondary: &mut Cluster, primary: &Cluster) {
     let server = &mut secondary.servers[0];
     server.kill();
     server.flags.extend(["--server-address".into(), primary.any().grpc.to_string()]);
@@ -255,10 +259,14 @@ fn after_a_leak_of_the_recovery_key_an_old_backup_cannot_take_over() {
     });
 
     // If that backup is the only one, the operator reattaches each peer with a new token.
+    reattach(&mut secondary, "dc2", &primary);
+    // The agent needs a certificate to join, so the rotation after the lost key must not wait for it.
+    wait_for_problems(&primary, |problems| problems.contains(": host.") && problems.contains("No server can issue"));
+    primary.carrack(&["ca", "rotate", "--force-activate"]).expect_output();
+    new_leaf(&client(&primary), "web");
     agent.kill();
     agent.start(Some(&primary.agent_token("host")));
     agent.wait_until_ready();
-    reattach(&mut secondary, "dc2", &primary);
     wait_for_token(&secondary, &put(&primary, "/v1/acl/token", &json!({})), true);
     assert!(!roots(&primary).contains(&old_root));
 }

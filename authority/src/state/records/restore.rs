@@ -216,6 +216,11 @@ impl State {
                 ensure_unique("a login", self.acl.recorded_logins.insert(accessor, login))
             }
             StateRecord::DueLogin(accessor) => ensure_unique("a due login", self.acl.due_logins.insert(accessor)),
+            StateRecord::Tombstone(it) => ensure_unique("a tombstone", (!self.tombstones.insert(it)).then_some(())),
+            StateRecord::FormerTakeover(takeover) => push(&mut self.former_takeovers, takeover),
+            StateRecord::HandbackHold => {
+                ensure_unique("the handback hold", std::mem::replace(&mut self.has_handback_hold, true).then_some(()))
+            }
             StateRecord::PrimaryHalted(is_halted) => {
                 self.is_primary_halted = is_halted;
                 Ok(())

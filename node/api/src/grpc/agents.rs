@@ -307,6 +307,7 @@ impl AgentsService {
             ))
         })?;
         let agent = authenticate_agent(&request, &self.context)?;
+        self.context.replica.state().state.handback_hold().map_or(Ok(()), |reason| Err(Status::unavailable(reason)))?;
         let reads = request.metadata().get(READS_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
         let reads = level_from_wire(reads.unwrap_or_default());
         self.record_level(&agent, reads).await;

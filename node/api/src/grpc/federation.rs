@@ -93,7 +93,12 @@ impl FederationService {
             Some(LostServers::Primary(_, cluster)) => uuid_to_wire(*cluster),
             _ => Default::default(),
         };
+        let superseded = state.takeovers().filter_map(|takeover| match takeover.lost {
+            LostServers::Primary(_, cluster) => Some(uuid_to_wire(cluster)),
+            LostServers::Own(_) => None,
+        });
         Ok(Response::new(WelcomeResponse {
+            superseded_cluster_ids: superseded.collect(),
             former_primary_cluster_id,
             primary: own.name.to_string(),
             cluster_id: uuid_to_wire(own.cluster),

@@ -5,6 +5,7 @@ pub(crate) mod agent;
 pub(crate) mod auth_methods;
 pub(crate) mod binding_rules;
 pub(crate) mod dry_run;
+pub(crate) mod export;
 pub(crate) mod extension;
 pub(crate) mod initial;
 pub(crate) mod jwt_warnings;

@@ -12,7 +12,7 @@ pub use super::request::context::{NamespaceUse, Route, ServerRead};
 use super::{
     acl::{bootstrap, permission_checks, policies, replication, roles, templated_policies, token_secrets, tokens},
     ca::{
-        compromise, configuration, dns_names, exposure, issuance_log, jwt_svids, leaf_revocations, leaves,
+        compromise, configuration, dns_names, exposure, issuance_log, jwt_svids, leaf_revocations, leaves, lost_keys,
         recovery_key, revoked_issuers, root_csr, root_export, roots, rotation, server_ca, sign, status as ca_status,
         trust_bundles,
     },
@@ -401,6 +401,10 @@ pub static ROUTES: &[Route] = &[
     get("/v1/carrack/ca/sealed-root", OperatorWrite, |call| Box::pin(root_export::read(call)))
         .audited("root.export")
         .any_namespace(),
+    put("/v1/carrack/ca/root-key", OperatorWrite, |call| Box::pin(lost_keys::restore(call)))
+        .audited("root.restore-key")
+        .forward_filter(lost_keys::refuse_forwarding)
+        .body_limit(body::CERTIFICATES_BODY_BYTES_MAX),
     put("/v1/carrack/ca/root-certificate", OperatorWrite, |call| Box::pin(root_csr::import(call)))
         .audited("root.import")
         .body_limit(body::CERTIFICATES_BODY_BYTES_MAX)

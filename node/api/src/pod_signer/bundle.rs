@@ -41,7 +41,7 @@ impl PodSigner {
             record(&self.context, &self.method, Some(BTreeSet::new())).await?;
         }
         let roots = applied.state.roots(Ca::Mesh).bundle();
-        if roots.is_empty() {
+        if roots.is_empty() || applied.state.handback_hold().is_some() {
             return Ok(());
         }
         self.client.publish_bundle(&pem::encode_certificates(roots.iter().map(|root| &root.made.certificate))).await?;

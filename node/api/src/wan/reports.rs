@@ -3,7 +3,10 @@
 
 use std::sync::Arc;
 
-use carrack_authority::Command;
+use carrack_authority::{
+    Command,
+    takeover::{HandbackPart, NO_MANAGEMENT_TOKEN},
+};
 use carrack_base::{log, tls::wan_port::attach_peer_datacenter};
 use carrack_daemon::server::{
     context::ServerContext, federation::wan::ReplicaLog, monitoring::reports::datacenter_report,
@@ -76,7 +79,12 @@ impl Reports {
         }
         let part = stored::decode(Kind::Handback, &request.into_inner().part);
         let part = part.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let is_last = matches!(part, HandbackPart::Done(..));
         record(&self.log, Command::MergeHandback { datacenter: peer.datacenter, cluster: peer.cluster, part }).await?;
+        // An operator without a token cannot read this in `carrack status`.
+        if is_last && self.context.replica.state().state.has_lost_management() {
+            log::error!("{NO_MANAGEMENT_TOKEN}");
+        }
         Ok(Response::new(HandbackResponse {}))
     }
 

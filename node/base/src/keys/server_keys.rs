@@ -166,6 +166,10 @@ impl ServerKeys {
         self.pending(KeySlot::JwtPending, kind)
     }
 
+    pub fn discard_pending_jwt_key(&self) -> Result<(), ServerKeysError> {
+        Ok(self.store.delete(KeySlot::JwtPending)?)
+    }
+
     /// Activates the pending JWT-SVID signing key once it has been published. Idempotent.
     pub fn activate_jwt_key(&self, id: KeyId) -> Result<(), ServerKeysError> {
         match self.jwt_key(id)? {

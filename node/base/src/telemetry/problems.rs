@@ -207,10 +207,24 @@ problems! {
         "Remove the name with `carrack service names`, or rotate to a root that permits it.";
     RootKeyLost = "root_key_lost", Critical, Datacenter, "0s":
         "The key of the active root is lost, so no server can get a new issuer.",
-        "Run `carrack ca rotate --without-cross-signing` before the current issuers expire.";
+        "[Restore the key](recovery.md#restore-a-lost-root-key), or run `carrack ca rotate --without-cross-signing` \
+         before the current issuers expire.";
     LostServersTrusted = "lost_servers_trusted", Warning, Datacenter, "0s":
         "Servers from before a recovery or promotion could still sign certificates under a trusted root.",
         "[Retire the lost servers](recovery.md#retire-the-lost-servers).";
+    RecoveryHold = "recovery_hold", Warning, Datacenter, "2m":
+        "A recovered datacenter waits for the revocations of other datacenters before it serves clients.",
+        "The wait ends when they have connected, or after 30 seconds. See [all servers are \
+         lost](recovery.md#all-servers-are-lost).";
+    RevocationLost = "revocation_lost", Critical, Datacenter, "1m":
+        "An agent knows that a root or an issuer was revoked, but the datacenter has returned to an older state.",
+        "Connect a surviving datacenter, or [replace that root](recovery.md#a-revocation-was-lost).";
+    NoManagementToken = "no_management_token", Critical, Datacenter, "0s":
+        "Every management token in the backup was deleted later, so none is left after the recovery.",
+        "[Reset the ACL bootstrap](recovery.md#all-management-tokens-are-lost).";
+    MembersUnlisted = "members_unlisted", Warning, Server, "15m":
+        "The server's formation addresses omit members, so the listed servers could form a second CA.",
+        "[List every server](formation.md#adding-servers) in `server_address`, and restart the server.";
     SecondPrimary = "second_primary", Critical, Datacenter, "0s":
         "Two datacenters were promoted, so neither receives the other's revocations and token deletions.",
         "[Keep one primary, and reattach the other](recovery.md#two-datacenters-were-promoted).";

@@ -1,5 +1,5 @@
-//! The agent's data directory. It stores the agent's identity, its key and certificate, and the addresses of its
-//! servers. Leaves and token data are only kept in memory.
+//! The agent's data directory. It stores the agent's identity, its key and certificate, the addresses of its
+//! servers, and the revocations that it has received. Leaves and token data are only kept in memory.
 
 use std::{
     io,
@@ -9,6 +9,7 @@ use std::{
 
 use carrack_authority::{
     key::{Der, KeyKind},
+    levels::TOMBSTONES,
     spiffe::{Identity, Name, SpiffeError, SpiffeId, SpiffePath, TrustDomain},
     x509::pem,
 };
@@ -20,11 +21,16 @@ use carrack_base::{
         store::{KeySlot, KeyStore, KeyStoreError},
     },
 };
+use carrack_proto::stored::{self, DecodeError, Kind, Schema};
 use carrack_raft::ports::Files;
 use serde::{Deserialize, Serialize};
 
+use super::known_revocations::KnownRevocations;
+
 /// The file whose presence shows that the agent has joined.
 pub const AGENT_FILE: &str = "agent.toml";
+/// The file with the [`KnownRevocations`].
+const REVOCATIONS_FILE: &str = "revocations";
 /// The file format version that this build reads and writes.
 const FORMAT: u32 = 1;
 /// The key type of an agent, regardless of the CA's key type. Every TLS library supports it.
@@ -80,6 +86,10 @@ pub enum AgentDirectoryError {
     #[error("{path} is damaged or was edited by hand: {reason}; create a new token with `carrack token agent`, and join \
          again with an empty data directory", path = path.display())]
     Damaged { path: PathBuf, reason: String },
+    /// The stored revocations cannot be read.
+    #[error("{path} is damaged, or was written by a newer release. It lists the revocations that this agent has \
+         received. If `carrack status` reports no problem, delete the file and start the agent again", path = path.display())]
+    RevocationsDamaged { path: PathBuf, source: DecodeError },
     /// The agent's key or certificate is missing.
     #[error("the agent's key or certificate is missing from the data directory {path}; create a new token with `carrack \
          token agent`, and join again with an empty data directory", path = path.display())]
@@ -158,6 +168,27 @@ impl AgentDirectory {
         let text = toml::to_string(&file).map_err(io::Error::other);
         let kept = text.and_then(|text| self.files.replace(AGENT_FILE, text.as_bytes()));
         kept.map_err(|source| AgentDirectoryError::Io { what: "write", path, source })
+    }
+
+    /// Reads the revocations that the agent has received in earlier runs.
+    pub fn revocations(&self) -> Result<KnownRevocations, AgentDirectoryError> {
+        let path = self.root.join(REVOCATIONS_FILE);
+        match self.files.read(REVOCATIONS_FILE) {
+            Ok(None) => Ok(KnownRevocations::default()),
+            Ok(Some(bytes)) => stored::decode(Kind::AgentRevocations, &bytes)
+                .map_err(|source| AgentDirectoryError::RevocationsDamaged { path, source }),
+            Err(source) => Err(AgentDirectoryError::Io { what: "read", path, source }),
+        }
+    }
+
+    pub fn save_revocations(&self, revocations: &KnownRevocations) -> Result<(), AgentDirectoryError> {
+        let bytes = stored::encode(Kind::AgentRevocations, Schema::for_level(TOMBSTONES), revocations);
+        let saved = bytes.map_err(io::Error::other).and_then(|bytes| self.files.replace(REVOCATIONS_FILE, &bytes));
+        saved.map_err(|source| AgentDirectoryError::Io {
+            what: "write",
+            path: self.root.join(REVOCATIONS_FILE),
+            source,
+        })
     }
 
     /// Deletes the agent's identity, so that the agent joins again on its next start.

@@ -75,6 +75,11 @@ impl RemoteLeafSource {
         // With a slow clock, every attempt would be recorded in the issuance log, but no certificate would be valid
         // here.
         self.state_cache.slow_clock().map_or(Ok(()), |text| Err(IssueError::Unavailable(text)))?;
+        // The same applies to a certificate under a revoked root.
+        let revoked = self.state_cache.bundle().filter(|bundle| bundle.is_active_root_revoked);
+        revoked
+            .and_then(|bundle| bundle.lost_revocation())
+            .map_or(Ok(()), |text| Err(IssueError::Unavailable(text)))?;
         let own = &self.identity;
         let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
         if let Err(lacks) = rights.authorizer.check_identity(&id.path) {

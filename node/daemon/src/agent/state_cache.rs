@@ -20,7 +20,7 @@ use std::{
 
 use carrack_authority::{
     acl::{AccessorId, token::secret_digest},
-    id::{Digest, Revision, Serial},
+    id::{Digest, KeyId, Revision, Serial},
     intention::IntentionsBySource,
     key::Der,
     root::Root,
@@ -39,6 +39,7 @@ use uuid::Uuid;
 
 pub use self::last_contact::LastContact;
 use self::{not_yet_valid::NotYetValidLeaf, server_time::ServersTime};
+use super::known_revocations::KnownRevocations;
 
 /// Maximum number of topics that an agent subscribes to, at about 2 KiB each. This is enough for every service with a
 /// leaf on one host. A server's per-agent limit is slightly higher.
@@ -50,15 +51,29 @@ const SUSPEND_MAX: Duration = Duration::from_secs(60);
 const IDLE_MAX: Duration = Duration::from_secs(72 * 3600);
 
 /// The trust bundle that a server sent, with its revision.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct CachedBundle {
     pub revision: Revision,
+    /// The server's message, corrected with the revocations that the agent has received earlier.
     pub told: BundleUpdate,
+    /// The roots that the server wrongly trusts, because it has lost one of those revocations.
+    pub disputed_roots: BTreeSet<KeyId>,
+    /// Whether the server issues under a revoked root.
+    pub is_active_root_revoked: bool,
 }
 
 impl CachedBundle {
     pub fn roots(&self) -> &[Root] {
         &self.told.roots
+    }
+
+    /// Describes a revocation that the servers have lost.
+    pub(super) fn lost_revocation(&self) -> Option<String> {
+        let root = self.disputed_roots.first()?;
+        Some(format!(
+            "the servers have lost the revocation of root {root} or of one of its issuers, which this agent still \
+             enforces; run `carrack status` for the next steps"
+        ))
     }
 
     /// Returns the root certificates.
@@ -155,6 +170,7 @@ pub(super) enum TopicRequest {
 /// The state that an agent has received from its servers.
 pub struct StateCache {
     bundle: watch::Sender<Option<Arc<CachedBundle>>>,
+    revocations: watch::Sender<KnownRevocations>,
     topics: Mutex<Topics>,
     asked: Notify,
     /// Whether the agent has received the trust bundle since it started or resumed. It serves no requests until then.
@@ -175,8 +191,9 @@ pub struct StateCache {
 }
 
 impl StateCache {
-    pub fn new(clock: Arc<dyn WallClock>) -> Self {
+    pub fn new(clock: Arc<dyn WallClock>, revocations: KnownRevocations) -> Self {
         Self {
+            revocations: watch::Sender::new(revocations),
             bundle: watch::Sender::new(None),
             topics: Mutex::default(),
             asked: Notify::new(),
@@ -200,10 +217,16 @@ impl StateCache {
         self.bundle.subscribe()
     }
 
-    /// Returns the last contact with a server. While a server is connected, the error describes any problem with the
-    /// certificate files.
+    /// Subscribes to the revocations that must be stored for the next start.
+    pub fn known_revocations(&self) -> watch::Receiver<KnownRevocations> {
+        self.revocations.subscribe()
+    }
+
+    /// Returns the last contact with a server. While a server is connected, the error describes a revocation that the
+    /// servers have lost, or a problem with the certificate files.
     pub fn last_contact(&self) -> LastContact {
-        self.heard.borrow().clone().with_file_errors(&self.files)
+        let problem = self.bundle().and_then(|bundle| bundle.lost_revocation()).or_else(|| self.files.text());
+        self.heard.borrow().clone().with_problem(problem)
     }
 
     pub fn file_errors(&self) -> &Arc<LeafFileProblems> {
@@ -514,4 +537,4 @@ impl Topics {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

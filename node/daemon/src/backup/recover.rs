@@ -52,6 +52,12 @@ impl UnlockedBackup {
             |record: &SealedRecord| matches!(record, SealedRecord::Root(_, found) if found.made.id == root.id);
         self.secrets.keys.iter().find(|(record, _)| is_root(record)).map(|(_, key)| key.as_slice())
     }
+
+    /// Returns the decrypted settings of the external provider that holds a root's key.
+    pub fn provider_settings(&self, root: &NewRoot) -> Option<&[u8]> {
+        let holds_root = |record: &SealedRecord| matches!(record, SealedRecord::Provider(it) if it.id == root.provider);
+        self.secrets.keys.iter().find(|(record, _)| holds_root(record)).map(|(_, settings)| settings.as_slice())
+    }
 }
 
 /// The server on which a backup is recovered.

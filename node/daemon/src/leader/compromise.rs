@@ -8,7 +8,7 @@ use carrack_authority::{
     Command, State, WatchKey,
     compromise::CompromisedServer,
     exposure::RemovalDecision,
-    plan::compromise::{CompromiseStep, respond, respond_to_datacenter},
+    plan::compromise::{CompromiseStep, respond, respond_to_datacenter, respond_to_revoked_root},
     root::Ca,
     rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
 };
@@ -67,14 +67,16 @@ impl Task for CompromiseTask {
                     return Ok(Step::Acted);
                 }
             }
-            failures.into_result(Step::Idle(CHECK_INTERVAL))
+            let result = self.advance(state, respond_to_revoked_root(state), None, "another primary revoked it").await;
+            let step = failures.check("a root that another primary has revoked", result);
+            failures.into_result(step.unwrap_or(Step::Idle(CHECK_INTERVAL)))
         }
         .boxed()
     }
 }
 
 impl CompromiseTask {
-    /// Performs one step of a response. `server` is `None` if a whole datacenter is revoked.
+    /// Performs one step of a response. `server` is `None` if a whole datacenter or a root is revoked.
     async fn advance(
         &self,
         state: &State,

@@ -1,11 +1,10 @@
-//! Fences the lost servers of a takeover if they return. The leader keeps dialing their addresses until they can no
-//! longer sign, or until an operator dismisses them. It also checks that no secondary was promoted at the same time.
+//! Fences the lost servers of a takeover if they return. The leader keeps dialing their addresses until an operator
+//! dismisses them. It also checks that no secondary was promoted at the same time.
 
 use std::{
     collections::BTreeSet,
     io,
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
 use carrack_authority::{
@@ -13,15 +12,18 @@ use carrack_authority::{
     id::NodeId,
     plan::renew::RECHECK_INTERVAL,
     takeover::{GenerationCertificate, LostServers},
-    x509::{CertificateFacts, ServerId, signature::verify_ecdsa_sha256},
+    x509::ServerId,
 };
 use carrack_base::log;
+use carrack_federation::takeover::{
+    fencing::{DIAL_INTERVAL, FencePort, fence_all, fence_lost_servers, is_superseded},
+    promotion::promoted_secondaries,
+};
 use carrack_proto::server::{
     FenceRequest, SupersedeRequest, cluster_client::ClusterClient, reports_client::ReportsClient,
 };
 use carrack_raft::{AppliedState, error_chain::format_chain};
-use futures::future::{BoxFuture, FutureExt, join_all};
-use tokio::time::timeout;
+use futures::future::{BoxFuture, FutureExt};
 use tonic::Status;
 
 use crate::server::{
@@ -30,11 +32,6 @@ use crate::server::{
     monitoring::reports::lock,
     reconciler::{Step, StepError, Task, TaskScope},
 };
-
-/// Interval between two attempts to reach a lost server. It bounds how long a returning server keeps issuing.
-const DIAL_INTERVAL: Duration = Duration::from_secs(2);
-/// Timeout for connecting to one lost server and receiving its response.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The leader task that fences lost servers.
 pub struct FenceTask {
@@ -64,21 +61,13 @@ impl Task for FenceTask {
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            let state = &observed.state;
-            let Some(takeover) = state.takeover().filter(|takeover| !takeover.is_dismissed) else {
-                return Ok(Step::Idle(RECHECK_INTERVAL));
-            };
-            // The servers of a recovered datacenter may have moved, or belong to an earlier recovery of the same backup.
-            let configured = self.context.search.configured.iter();
-            let configured = configured.filter(|_| matches!(takeover.lost, LostServers::Own(_)));
-            let is_in_use = |address: &String| state.members().any(|member| member.addresses.grpc == *address);
-            let addresses = takeover.addresses.iter().chain(configured).filter(|address| !is_in_use(address));
-            for address in fence_all(&self.context, &takeover.lost, addresses.collect()).await {
+            let round = fence_lost_servers(&*self.context, &observed.state, &self.context.search.configured).await;
+            for address in round.fenced {
                 if lock(&self.fenced).insert(address.clone()) {
                     log::warn!(address, "a lost server has returned, and is now fenced; stop it permanently");
                 }
             }
-            Ok(Step::Idle(DIAL_INTERVAL))
+            Ok(Step::Idle(round.next.unwrap_or(RECHECK_INTERVAL)))
         }
         .boxed()
     }
@@ -106,7 +95,7 @@ impl Task for SecondPrimaryTask {
                 lock(&self.0.reports().other_primaries).clear();
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }
-            let promoted = self.0.others.promoted_secondaries(&observed.state).await;
+            let promoted = promoted_secondaries(&*self.0.others, &observed.state).await;
             *lock(&self.0.reports().other_primaries) = promoted;
             Ok(Step::Idle(DIAL_INTERVAL))
         }
@@ -114,16 +103,10 @@ impl Task for SecondPrimaryTask {
     }
 }
 
-/// Sends the notice of the takeover to each address. Returns the addresses at which a lost server accepted it.
-async fn fence_all(context: &ServerContext, lost: &LostServers, addresses: BTreeSet<&String>) -> Vec<String> {
-    let attempts = addresses.into_iter().map(|address| async move {
-        let sent = timeout(REQUEST_TIMEOUT, send_notice(context, lost, address)).await;
-        let sent = sent.unwrap_or_else(|elapsed| Err(elapsed.to_string()));
-        // Not worth a warning: lost servers are expected to be unreachable.
-        sent.inspect_err(|error| log::debug!(address, error, "no lost server was fenced")).ok()?;
-        Some(address.clone())
-    });
-    join_all(attempts).await.into_iter().flatten().collect()
+impl FencePort for ServerContext {
+    fn send_notice<'a>(&'a self, lost: &'a LostServers, address: &'a str) -> BoxFuture<'a, Result<(), String>> {
+        send_notice(self, lost, address).boxed()
+    }
 }
 
 async fn send_notice(context: &ServerContext, lost: &LostServers, address: &str) -> Result<(), String> {
@@ -157,11 +140,9 @@ async fn send_notice(context: &ServerContext, lost: &LostServers, address: &str)
 /// proof on to its peers, because the backup may not list all of them.
 pub async fn handle_fence_request(context: &ServerContext, request: FenceRequest) -> Result<(), Status> {
     let applied = context.replica.state();
-    let (first_node, signature) = (NodeId(request.first_node_id), request.signature.to_vec());
-    let key = applied.state.succession_key().and_then(|key| CertificateFacts::read(key.certificate.as_bytes()).ok());
-    let message = GenerationCertificate::message(&context.identity.cluster, first_node);
-    let is_signed = key.is_some_and(|key| verify_ecdsa_sha256(&key.public_key, &message, &signature).is_ok());
-    if !is_signed || first_node <= context.identity.node {
+    let first_node = NodeId(request.first_node_id);
+    let certificate = GenerationCertificate { first_node, signature: request.signature.to_vec() };
+    if !is_superseded(&applied.state, context.identity.node, &certificate) {
         return Err(Status::permission_denied(
             "the generation certificate is not signed by this server's succession key, or is not newer than this server",
         ));
@@ -176,7 +157,7 @@ pub async fn handle_fence_request(context: &ServerContext, request: FenceRequest
     );
     context.replica.exclude(reason).await;
     let peers = applied.state.members().filter(|member| member.node != context.identity.node);
-    let lost = LostServers::Own(Some(GenerationCertificate { first_node, signature }));
+    let lost = LostServers::Own(Some(certificate));
     fence_all(context, &lost, peers.map(|member| &member.addresses.grpc).collect()).await;
     Ok(())
 }

@@ -6,6 +6,7 @@ pub mod bootstrap;
 pub mod federation_token;
 pub(crate) mod first_contact;
 pub mod formation_client;
+pub mod formation_guards;
 pub mod join;
 pub mod join_primary;
 pub mod join_secret;

@@ -2,7 +2,7 @@
 
 pub(crate) mod bundle_fetch_status;
 pub mod forwarding;
-pub(crate) mod handback;
+pub mod handback;
 pub mod leaf_revocations;
 pub mod refresh_hint;
 pub mod secondary;

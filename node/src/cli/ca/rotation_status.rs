@@ -16,7 +16,7 @@ use crate::cli::{
     output::{Format, Output, shell_quote, visible},
 };
 
-const STATUS: &str = "/v1/carrack/ca";
+pub(super) const STATUS: &str = "/v1/carrack/ca";
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]

@@ -32,6 +32,8 @@ use crate::cli::{
 };
 
 const SET_GROUP_ID: u32 = 0o2000;
+/// The marker file has a separate directory, which is the only one in `--out` that a server must be able to write.
+const MARKER: &str = "marker/formed";
 
 /// The arguments of `carrack config init`.
 #[derive(Clone, Debug, Args)]
@@ -70,11 +72,14 @@ impl InitArgs {
             settings.insert("recovery_recipient", key.recipient().to_string());
             new_files.push((path, Zeroizing::new(format!("{}\n", key.expose_text()))));
         }
+        let without_marker = to_toml(&settings);
+        settings.entry("bootstrap_marker_file").or_insert_with(|| out.join(MARKER).display().to_string());
         // Each server detects its own address, and this host may not be one of them.
         let found = [("advertise.address", "localhost".to_owned())].into();
         load(&Layers { flags: settings.clone(), found, ..Layers::default() }, Purpose::Bootstrap)?;
         let (file, text) = (out.join("server.toml"), to_toml(&settings));
-        if file.exists() && files::text(&file)? != text {
+        // Earlier releases wrote no marker setting.
+        if file.exists() && ![&text, &without_marker].contains(&&files::text(&file)?) {
             let what = format!("{} already exists with other settings", file.display());
             return Err(CliError::usage(what, "edit that file, or choose another directory with --out"));
         }

@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
-use carrack_api::http::bodies::backup::PromotionResponse;
-use carrack_authority::root::Ca;
+use carrack_api::http::{ExportedMethod, bodies::backup::PromotionResponse, error::HttpError, export_auth_methods};
+use carrack_daemon::backup::recover::UnlockedBackup;
 use serde_json::{Value, json};
 
 use crate::cli::{
+    ca::restore_key,
     client::Client,
     error::CliError,
     output::{Format, Output},
@@ -21,42 +22,118 @@ pub struct PromoteArguments {
     /// Dry run: show what the promotion would do
     #[arg(long)]
     plan: bool,
-    /// Backup of the lost primary that contains the key of the active root. Without it, the root is replaced
+    /// Backup of the lost primary that contains the key of the active root, or the settings of its CA provider. Without
+    /// it, the root is replaced
     #[arg(long, value_name = "FILE", requires = "recovery_key")]
     snapshot: Option<PathBuf>,
     /// age key file of a recovery recipient of that backup
     #[arg(long, value_name = "FILE", requires = "snapshot")]
     recovery_key: Option<PathBuf>,
+    /// Also copy the auth methods and binding rules from that backup, except for names that already exist here
+    #[arg(long, requires = "snapshot")]
+    auth_methods: bool,
 }
 
 impl PromoteArguments {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let mut answer = client.write(ROUTE, &json!({ "Plan": true })).await?;
         let plan: PromotionResponse = client.typed(ROUTE, &answer)?;
+        let backup = self.snapshot.as_deref().zip(self.recovery_key.as_deref());
+        let backup = backup.map(|(file, recovery_key)| unlock(file, recovery_key)).transpose()?;
+        let is_of_primary = |backup: &UnlockedBackup| backup.head.cluster.to_string() == plan.former_primary_cluster_id;
+        if self.auth_methods && !backup.as_ref().is_some_and(is_of_primary) {
+            let what = format!("the backup is not of the former primary `{}` of this federation", plan.former_primary);
+            return Err(CliError::usage(what, "use a backup of that datacenter, or remove --auth-methods"));
+        }
         if !plan.promoted {
-            let body = json!({ "Plan": self.plan, "PrivateKey": self.root_key(&plan.root_id)? });
-            answer = client.write(ROUTE, &body).await?;
+            let key = backup.as_ref().map(|backup| root_key(backup, &plan.root_id)).transpose()?;
+            answer = client.write(ROUTE, &json!({ "Plan": self.plan, "PrivateKey": key.flatten() })).await?;
+        }
+        let mut response: PromotionResponse = client.typed(ROUTE, &answer)?;
+        if let Some(backup) = &backup {
+            if !response.has_root_key && !self.plan {
+                answer = restore_key(client, backup, &response, output).await?;
+                response = client.typed(ROUTE, &answer)?;
+            }
+            // A plan does not test the CA provider's settings in the backup.
+            response.has_root_key |= self.plan && restore_key::request(backup, &response.root_id).is_some();
+            if is_of_primary(backup) {
+                self.copy_auth_methods(client, backup, output).await?;
+            }
         }
         if output.format() == Format::Json {
+            answer["HasRootKey"] = response.has_root_key.into();
             return output.json(&answer);
         }
-        print(&client.typed(ROUTE, &answer)?, &plan, output)
+        print(&response, &plan, output)
     }
 
-    /// Returns the private key of the root `id` from the backup, or null if there is no backup.
-    fn root_key(&self, id: &str) -> Result<Value, CliError> {
-        let (Some(file), Some(recovery_key)) = (&self.snapshot, &self.recovery_key) else { return Ok(Value::Null) };
-        let backup = unlock(file, recovery_key)?;
-        let root = backup.state.roots(Ca::Mesh).bundle().into_iter().find(|root| root.made.id.to_string() == id);
-        let key = root.and_then(|root| backup.root_key(&root.made)).ok_or_else(|| {
-            let (file, datacenter, cluster) = (file.display(), &backup.head.datacenter, backup.head.cluster);
-            let what = format!(
-                "the backup {file}, of datacenter {datacenter} (cluster {cluster}), does not contain the key of the active root {id}"
-            );
-            CliError::usage(what, "use a backup of this federation's primary from after the last rotation, or promote without --snapshot")
-        })?;
-        Ok(String::from_utf8_lossy(key).into())
+    async fn copy_auth_methods(
+        &self,
+        client: &Client,
+        backup: &UnlockedBackup,
+        output: &mut Output<'_>,
+    ) -> Result<(), CliError> {
+        let unreadable = |error: HttpError| CliError::usage(error.to_string(), "create the auth methods by hand");
+        let (methods, client) = (export_auth_methods(backup).map_err(unreadable)?, client.unscoped());
+        if methods.is_empty() {
+            return Ok(());
+        }
+        let existing = client.read("/v1/acl/auth-methods", &[]).await?;
+        for ExportedMethod { name, method, rules } in methods {
+            if existing.as_array().into_iter().flatten().any(|it| it["Name"] == name.as_str()) {
+                output.note(&format!("the auth method {name} already exists here, so the backup's is not copied"));
+            } else if !self.auth_methods {
+                output.note(&format!("the backup has the auth method {name}; add --auth-methods to copy it"));
+            } else if self.plan {
+                output.note(&format!("the auth method {name} would be copied"));
+            } else {
+                client.write("/v1/acl/auth-method", &method).await?;
+                for rule in &rules {
+                    if let Err(error) = client.write("/v1/acl/binding-rule", rule).await {
+                        // A repeated command would skip a method that has only some of its rules.
+                        client.delete(&format!("/v1/acl/auth-method/{name}")).await?;
+                        return Err(error);
+                    }
+                }
+                output.note(&format!("copied the auth method {name} with its binding rules"));
+            }
+        }
+        Ok(())
     }
+}
+
+/// Returns the private key of the root `id` from the backup, or `None` if a CA provider in the backup holds it.
+fn root_key(backup: &UnlockedBackup, id: &str) -> Result<Option<Value>, CliError> {
+    let mut request = restore_key::request(backup, id).ok_or_else(|| missing_key(backup, id))?;
+    Ok(request.get_mut("PrivateKey").map(Value::take))
+}
+
+/// Supplies the active root's key to the promoted datacenter, and returns the new description of the promotion.
+async fn restore_key(
+    client: &Client,
+    backup: &UnlockedBackup,
+    promotion: &PromotionResponse,
+    output: &mut Output<'_>,
+) -> Result<Value, CliError> {
+    let restored = restore_key::restore(client, backup, &promotion.root_id).await;
+    if !matches!(restored, Ok(true)) {
+        output.note(&format!("{} is the primary, but does not have the root's key yet", promotion.datacenter));
+    }
+    if !restored? {
+        return Err(missing_key(backup, &promotion.root_id));
+    }
+    client.write(ROUTE, &json!({ "Plan": true })).await
+}
+
+fn missing_key(backup: &UnlockedBackup, id: &str) -> CliError {
+    let (datacenter, cluster) = (&backup.head.datacenter, backup.head.cluster);
+    CliError::usage(
+        format!(
+            "the backup of datacenter {datacenter} (cluster {cluster}) does not contain the key of the active root {id}"
+        ),
+        "use a backup of this federation's primary from after the last rotation, or promote without --snapshot",
+    )
 }
 
 fn print(response: &PromotionResponse, plan: &PromotionResponse, output: &mut Output<'_>) -> Result<(), CliError> {

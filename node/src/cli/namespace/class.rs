@@ -132,6 +132,7 @@ impl NamespaceClass {
             | CaCommand::Revoked => Shared,
             CaCommand::Config { .. }
             | CaCommand::RecoveryKey { .. }
+            | CaCommand::RestoreKey(_)
             | CaCommand::Csr(_)
             | CaCommand::Import(_)
             | CaCommand::Dismiss { .. }

@@ -31,6 +31,7 @@ const DATACENTER_WIDE: &[&str] = &[
     "ca dismiss: --datacenter dc2",
     "ca dismiss-lost-servers",
     "ca recovery-key: age1invalid",
+    "ca restore-key: --snapshot FILE --recovery-key FILE",
     "clock set-back",
     "federation token: --datacenter dc2",
     "federation remove: dc2",

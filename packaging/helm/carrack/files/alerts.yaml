@@ -282,6 +282,38 @@ groups:
         annotations:
           summary: "Servers from before a recovery or promotion could still sign certificates under a trusted root."
           runbook_url: docs/operations/troubleshooting.md#lost_servers_trusted
+      - alert: CarrackRecoveryHold
+        expr: max without (instance, pod) (carrack_problems{code="recovery_hold"}) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A recovered datacenter waits for the revocations of other datacenters before it serves clients."
+          runbook_url: docs/operations/troubleshooting.md#recovery_hold
+      - alert: CarrackRevocationLost
+        expr: max without (instance, pod) (carrack_problems{code="revocation_lost"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "An agent knows that a root or an issuer was revoked, but the datacenter has returned to an older state."
+          runbook_url: docs/operations/troubleshooting.md#revocation_lost
+      - alert: CarrackNoManagementToken
+        expr: max without (instance, pod) (carrack_problems{code="no_management_token"}) > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "Every management token in the backup was deleted later, so none is left after the recovery."
+          runbook_url: docs/operations/troubleshooting.md#no_management_token
+      - alert: CarrackMembersUnlisted
+        expr: carrack_problems{code="members_unlisted"} > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The server's formation addresses omit members, so the listed servers could form a second CA."
+          runbook_url: docs/operations/troubleshooting.md#members_unlisted
       - alert: CarrackSecondPrimary
         expr: max without (instance, pod) (carrack_problems{code="second_primary"}) > 0
         for: 0s

@@ -1,21 +1,25 @@
 //! The commands and records that keep revocations in effect.
 
+use std::sync::Arc;
+
 use carrack_authority::{
     Command, WatchKey,
     acl::{AccessorId, PolicyId, RoleId},
     exposure::{
         CrossSignature, Dismissal, IssuerSummary, RemovalDecision, RemovedDatacenter, RevokedServer, RootWarning,
     },
-    id::{KeyId, NodeId, Revision, Serial},
+    federation::{Change, Cursor, ReplicationUpdate, Table},
+    id::{Digest, KeyId, NodeId, Revision, Serial},
     login::{Login, LoginGrant, NewLogin},
     revocation::Revocation,
     state::StateRecord,
-    takeover::HandbackPart,
+    takeover::{HandbackPart, LostServers, ReplicaPosition, RootKeyLocation, Takeover},
     time::Timestamp,
+    tombstone::{Tombstone, Withdrawn},
 };
 use uuid::Uuid;
 
-use super::{der, name, token};
+use super::{der, name, sealed, token};
 
 const ROOT: KeyId = KeyId([1; 20]);
 const ACCESSOR: AccessorId = AccessorId(Uuid::from_u128(2));
@@ -64,7 +68,32 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::ExtendLogins { evaluated: Revision(14), admitted: vec![(ACCESSOR, login().grants)] },
         hand_back(HandbackPart::CrossSignatures(vec![signature()])),
         hand_back(HandbackPart::RemovedDatacenter(removed(RemovalDecision::Pending).into())),
+        hand_back(HandbackPart::RevokedServers(vec![RevokedServer { cluster: Uuid::from_u128(24), node: NodeId(25) }])),
+        hand_back(HandbackPart::Tombstones(tombstones())),
+        Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
+            primary: Uuid::from_u128(39),
+            is_all: true,
+            table: Table::Revocations,
+            from: Cursor::default(),
+            to: Cursor::default(),
+            change: Change::RevocationsAndTombstones { page: None, put: Vec::new(), tombstones: tombstones() },
+        })),
+        Command::EndHandbackHold,
+        Command::RestoreRootKey { root: ROOT, key: RootKeyLocation::Provider("vault-1".into()) },
+        Command::RestoreRootKey { root: ROOT, key: RootKeyLocation::Sealed(sealed()) },
     ]
+}
+
+pub(crate) fn tombstones() -> Vec<Tombstone> {
+    let subjects = [
+        Withdrawn::Token { accessor: ACCESSOR, secret: Digest([26; 32]), created_at: Timestamp(27) },
+        Withdrawn::JwtKey(KeyId([28; 20])),
+        Withdrawn::Partner { trust_domain: "partner.example".parse().expect("it is valid"), came_at: Timestamp(29) },
+        Withdrawn::RootKey(KeyId([30; 20])),
+        Withdrawn::Root(ROOT),
+        Withdrawn::Revisions { cluster: Uuid::from_u128(31), after: Revision(32), before: Revision(33) },
+    ];
+    subjects.map(|subject| Tombstone { subject, until: Timestamp(34) }).into()
 }
 
 pub(crate) fn records() -> Vec<StateRecord> {
@@ -79,6 +108,18 @@ pub(crate) fn records() -> Vec<StateRecord> {
         StateRecord::Login(ACCESSOR, login().into()),
         StateRecord::DueLogin(ACCESSOR),
         StateRecord::Modified(WatchKey::DueLogins, Revision(23)),
+        StateRecord::Modified(WatchKey::Tombstones, Revision(35)),
+        StateRecord::Tombstone(tombstones().remove(0).into()),
+        StateRecord::FormerTakeover(Arc::new(Takeover {
+            lost: LostServers::Primary(name("dc1"), Uuid::from_u128(36)),
+            addresses: vec!["a:8302".into()],
+            at: Timestamp(37),
+            revision: Revision(38),
+            roots: [ROOT].into(),
+            position: ReplicaPosition::default(),
+            is_dismissed: false,
+        })),
+        StateRecord::HandbackHold,
     ];
     let warnings = warnings.into_iter().map(|warning| StateRecord::RootWarning(ROOT, warning));
     warnings.chain(decisions.map(|it| StateRecord::RemovedDatacenter(removed(it).into()))).chain(others).collect()

@@ -282,6 +282,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::SourceOrder(..) => 2 * COMMAND_BYTES_MAX,
         StateRecord::Member(..)
         | StateRecord::Takeover(..)
+        | StateRecord::FormerTakeover(..)
         | StateRecord::Issuer(..)
         | StateRecord::IssuerRequest(..)
         | StateRecord::Datacenter(..)
@@ -335,6 +336,8 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::RevokedServer(..)
         | StateRecord::UnforwardedRevocation(..)
         | StateRecord::DueLogin(..)
+        | StateRecord::Tombstone(..)
+        | StateRecord::HandbackHold
         | StateRecord::Standing(..)
         | StateRecord::PendingActivation(..)
         | StateRecord::PrimaryHalted(..)

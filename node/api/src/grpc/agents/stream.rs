@@ -97,6 +97,9 @@ impl AgentStream {
                             let newest = self.context.replica.state().state.bundle_revision();
                             self.presence.record_bundle(Revision(revision), newest);
                         }
+                        Some(Ok(FollowRequest { ask: Some(follow_request::Ask::DisputedRoots(disputed)) })) => {
+                            self.presence.record_disputed_roots(&disputed.roots);
+                        }
                         Some(Ok(FollowRequest { ask: Some(follow_request::Ask::Leave(number)) })) => {
                             bundle.unsubscribe(number);
                             look_ups.cancel(number);

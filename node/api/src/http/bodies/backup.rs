@@ -49,6 +49,9 @@ pub struct RecoveryKeyResponse {
 pub struct PromotionResponse {
     pub datacenter: String,
     pub former_primary: String,
+    /// The cluster ID of that primary. Older releases omit it.
+    #[serde(default, rename = "FormerPrimaryClusterID")]
+    pub former_primary_cluster_id: String,
     /// Whether this datacenter is now the primary. `false` for a plan.
     pub promoted: bool,
     /// The time until which every table was in sync with the former primary. `None` once the datacenter is promoted.

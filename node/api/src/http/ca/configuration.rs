@@ -15,7 +15,7 @@ use carrack_authority::{
     Command, State, WatchKey,
     id::Revision,
     key::KeyKind,
-    levels::WRITTEN_CONFIG,
+    levels::{TAKEOVER_REPAIRS, WRITTEN_CONFIG},
     root::{Ca, NewRoot, Root, RootPhase},
     rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
     time::format_go_duration,
@@ -40,9 +40,12 @@ use self::{
     external_provider::{configured_provider, public_settings},
     update::KeyKindChange,
 };
-use super::post_quantum;
 use super::rotation::{
     active_root, involves_external_provider, probe_cross_signing, provider_accepts_next_root, will_cross_sign,
+};
+use super::{
+    lost_keys::{self, KeySource},
+    post_quantum,
 };
 use crate::http::{
     error::HttpError,
@@ -147,11 +150,19 @@ pub(crate) async fn write_update(
     is_plan: bool,
 ) -> Result<Response, HttpError> {
     let began = Instant::now();
-    let view = call.committed_view().await?;
+    let mut view = call.committed_view().await?;
     check_index_is_of_primary(wanted, view.state())?;
     view.state().require_primary("the CA configuration")?;
-    let stored = view.state().ca_config();
     wanted.config.validate().map_err(|error| HttpError::BadRequest(error.to_string()))?;
+    if let Some(commands) = restore_lost_key(call, view.state(), wanted).await? {
+        if is_plan {
+            let plan = CaConfigPlan { rotates: false, bridged: false, next_root: None, warnings: Vec::new() };
+            return Ok(call.json(&plan)?.into_response());
+        }
+        lost_keys::commit(call, commands).await?;
+        view = call.committed_view().await?;
+    }
+    let stored = view.state().ca_config();
     let chosen = match &wanted.outside {
         Some(settings) => {
             let request = next_root(call, view.state(), wanted)?;
@@ -229,6 +240,30 @@ pub(crate) async fn write_update(
         return Ok(ResponseBuilder::empty().into_response());
     }
     respond_after_activation(call, Revision(proposed.index), began).await
+}
+
+/// Returns the commands that restore the active root's key, if it is lost and the new configuration supplies it.
+async fn restore_lost_key(
+    call: &RequestContext,
+    state: &State,
+    wanted: &CaConfigUpdate,
+) -> Result<Option<Vec<Command>>, HttpError> {
+    let root = state.roots(Ca::Mesh).active().filter(|it| it.made.is_key_lost() && state.supports(TAKEOVER_REPAIRS));
+    let key = wanted.supplied.as_ref().map(|(key, _)| KeySource::PrivateKey(key));
+    let Some((root, source)) = root.zip(key.or(wanted.outside.as_ref().map(KeySource::Provider))) else {
+        return Ok(None);
+    };
+    match lost_keys::commands(call, state, root, source).await {
+        Ok(commands) => Ok(Some(commands)),
+        Err(HttpError::BadRequest(reason)) if !wanted.without_cross_signing && state.rotation().is_none() => {
+            Err(HttpError::BadRequest(format!(
+                "the key of the active root is lost, and these settings do not supply it. Correct them, or set \
+                 {WITHOUT_CROSS_SIGNING_FIELD} to replace the root; {reason}"
+            )))
+        }
+        // The configuration describes another root, and the caller reports any problem with that one.
+        Err(_) => Ok(None),
+    }
 }
 
 /// Stores the configuration as the client wrote it, for later reads. This is best effort, because the configuration is
@@ -315,6 +350,11 @@ fn import(
         Err(ProviderError::Supplied(refused)) => match same_root_in_bundle(&refused, root_cert, state) {
             Some(root) if root.phase == RootPhase::Active => reimport_active_root(state, root),
             Some(root) if root.phase == RootPhase::Prepared => Ok(ImportedRoot::Prepared(root.made.key_kind)),
+            Some(root) if root.made.is_key_lost() => Err(HttpError::Conflict(format!(
+                "{refused}; the imported root is retired, and its key is lost. To reactivate it, run `carrack ca \
+                 restore-key --root {} --private-key FILE`, and then `carrack ca rollback`",
+                root.made.id
+            ))),
             Some(_) => Err(HttpError::Conflict(format!(
                 "{refused}; the imported root is retired but still in the trust bundle: `carrack ca rollback` \
                  reactivates the previous root, and any older root can be imported again after it has been \

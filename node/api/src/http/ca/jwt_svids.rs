@@ -151,6 +151,7 @@ pub(crate) async fn configuration(call: RequestContext) -> Result<Response, Http
 /// `GET /.well-known/jwks.json`
 pub(crate) async fn keys(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.local_view()?;
+    super::roots::check_not_on_hold(view.state())?;
     let keys = view.state().jwt_keys().filter(|key| can_sign_jwts(key.public_key.kind));
     let keys: Vec<Value> = keys.map(|key| jwk::for_oidc(&key.public_key)).collect();
     Ok(call.json(&json!({ "keys": keys }))?.into_response())

@@ -34,6 +34,7 @@ pub(crate) async fn read_as_agent(call: RequestContext) -> Result<Response, Http
     loop {
         let view = call.local_view()?;
         let (state, index) = (view.state(), view.state().modified(&ROOTS_WATCH_KEY));
+        check_not_on_hold(state)?;
         let (trust_domain, cluster) = cluster_names(state);
         let roots = state.roots(Ca::Mesh).bundle();
         let bundle = AgentBundle {
@@ -90,6 +91,7 @@ impl AgentBundle<'_> {
 /// Returns the roots as PEM. An empty bundle is an error, because a client would accept the empty file and silently
 /// trust no peer.
 pub(crate) fn bundle_pem(state: &State) -> Result<String, HttpError> {
+    check_not_on_hold(state)?;
     let roots = state.roots(Ca::Mesh).bundle();
     if roots.is_empty() {
         return Err(no_root());
@@ -97,11 +99,17 @@ pub(crate) fn bundle_pem(state: &State) -> Result<String, HttpError> {
     Ok(pem::encode_certificates(roots.iter().map(|root| &root.made.certificate)))
 }
 
+/// Fails while a recovered datacenter waits for later revocations, so that verifiers keep the trust bundle they have.
+pub(crate) fn check_not_on_hold(state: &State) -> Result<(), HttpError> {
+    state.handback_hold().map_or(Ok(()), |reason| Err(HttpError::Unavailable(reason)))
+}
+
 fn no_root() -> HttpError {
     HttpError::Unavailable("CA is uninitialized and unable to sign certificates yet: there is no root".into())
 }
 
 fn roots(state: &State) -> Result<RootsResponse, HttpError> {
+    check_not_on_hold(state)?;
     let (trust_domain, cluster) = cluster_names(state);
     let bundle = state.roots(Ca::Mesh).bundle();
     roots_response(trust_domain, &cluster, bundle.iter().map(|root| &**root))

@@ -27,6 +27,7 @@ pub(crate) const BUNDLE: &str = "/v1/carrack/bundle";
 /// `GET /v1/carrack/bundle`: returns the trust bundle in the SPIFFE bundle format. Requires no token.
 pub(crate) async fn read_own(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.local_view()?;
+    super::roots::check_not_on_hold(view.state())?;
     Ok(call.json(&own_document(view.state(), call.api_state.context.refresh_hint))?.into_response())
 }
 

@@ -196,6 +196,7 @@ pub(crate) async fn handle(call: RequestContext) -> Result<Response, HttpError> 
     let view = call.local_view()?;
     question.required_permissions().into_iter().try_for_each(|need| view.caller.require(need, view.state()))?;
     let state = view.state();
+    crate::http::ca::roots::check_not_on_hold(state)?;
     let revoked_issuers = state.revoked_issuers();
     let is_any_revoked = revoked_issuers.all().next().is_some();
     let roots = match &question.client {

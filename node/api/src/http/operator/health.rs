@@ -119,6 +119,7 @@ pub(crate) fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<P
     if state.cluster().is_some() && state.member(context.identity.node).is_none() {
         reasons.push(Code::NotInitialized.with("this server is not a member of the datacenter"));
     }
+    reasons.extend(Code::RecoveryHold.each(state.handback_hold()));
     let (now, most) = (context.replica.cluster_time(), context.halt_staleness_max);
     if let Some(since) = context.halt_seen.observe(state.is_halted(), now) {
         let primary = state.primary().filter(|_| state.is_primary_halted());

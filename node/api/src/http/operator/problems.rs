@@ -7,7 +7,9 @@ use carrack_authority::{
     acl::AccessorId,
     leaf::NamesInUse,
     member::Member,
+    plan::acknowledge::awaits_every_agent,
     root::Ca,
+    spiffe::Name,
     time::{Timestamp, format_short_duration},
 };
 use carrack_base::telemetry::{
@@ -59,6 +61,8 @@ pub(super) fn list(call: &RequestContext, state: &State) -> Vec<Problem> {
     problems.extend(Code::RotationStalled.each(alerts::stalled_rotation(context, state)));
     problems.extend(takeover::problems(state));
     problems.extend(Code::SecondPrimary.each(reports::second_primary_problems(context, state)));
+    problems.extend(Code::RevocationLost.each(reports::lost_revocation_problems(context, state)));
+    problems.extend(Code::MembersUnlisted.each(unlisted_members(&context.reports().unlisted_members())));
     problems.extend(Code::BackupFailing.each(reports::backup_problems(context, state)));
     problems.extend(Code::PodSignerFailing.each(reports::pod_signer_problems(context, state)));
     problems.extend(Code::AuditFailing.each(reports::audit_problems(context, state)));
@@ -88,8 +92,12 @@ pub(super) fn list(call: &RequestContext, state: &State) -> Vec<Problem> {
         .extend(Code::RevokedIssuerTrusted.each(roots.iter().filter_map(|root| revoked_issuer_advice(state, root))));
     problems.extend(Code::DnsNameNotPermitted.each(NamesInUse::from_services(state).check_roots(state).err()));
     problems.extend(Code::CertificateExpiring.each(overdue_certificates(state, call.now())));
-    let lagging = state.members().filter_map(|member| lagging_agents_problem(state, member, call.now()));
-    problems.extend(Code::AgentsLagging.each(lagging));
+    if awaits_every_agent(state) {
+        problems.extend(Code::AgentsLagging.each(takeover::missing_agents_problem(state)));
+    } else {
+        let lagging = state.members().filter_map(|member| lagging_agents_problem(state, member, call.now()));
+        problems.extend(Code::AgentsLagging.each(lagging));
+    }
     problems.extend(Code::AgentCloned.each(cloned_agent_problems(call, state)));
     problems.extend(Code::AgentOverdue.each(overdue_agents(call)));
     problems.extend(integration_problems::list(call, state));
@@ -98,6 +106,16 @@ pub(super) fn list(call: &RequestContext, state: &State) -> Vec<Problem> {
         task_errors(call, &standing).into_iter().filter(|(task, _)| *task != ROTATE || state.primary().is_some());
     problems.extend(Code::TaskFailing.each(errors.map(|(task, text)| format!("{task}: {text}"))));
     problems
+}
+
+fn unlisted_members(members: &[Name]) -> Option<String> {
+    (!members.is_empty()).then(|| {
+        format!(
+            "server_address omits the members {}. If the listed servers lose their disks, they can form a second CA \
+             beside those members; list every server in server_address on all servers, and restart them one at a time",
+            Vec::from_iter(members.iter().map(Name::as_str)).join(", ")
+        )
+    })
 }
 
 /// Returns a problem if the anonymous token's permissions let any client take over the CA or a namespace.

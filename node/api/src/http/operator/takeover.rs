@@ -4,22 +4,21 @@ use axum::response::Response;
 use carrack_authority::{
     Command, State,
     federation::Table,
-    id::KeyId,
-    levels::TAKEOVER,
-    root::{Ca, Root, SealedKey},
+    plan::rotate::agent_wait_ends_at,
+    root::Ca,
     spiffe::Name,
-    takeover::{LostServers, Takeover},
+    takeover::{LostServers, NO_MANAGEMENT_TOKEN, Takeover},
 };
 use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 use carrack_base::{json_fields::Fields, log};
 use carrack_daemon::server::issuance::service::TOKEN_IS_STALE;
-use carrack_integrations::provider::SealRecipients;
-use carrack_raft::error_chain::format_chain;
+use carrack_federation::takeover::promotion::{self, Promotion, PromotionError};
 use zeroize::Zeroizing;
 
 use super::federation::last_contact;
 use crate::http::{
     bodies::backup::PromotionResponse,
+    ca::lost_keys,
     error::HttpError,
     request::{context::RequestContext, dns_rebinding::is_loopback},
 };
@@ -39,34 +38,24 @@ pub(crate) async fn promote(call: RequestContext) -> Result<Response, HttpError>
     if let Some(response) = promoted(&call, state) {
         return Ok(call.json(&response)?.into_response());
     }
-    let root = state.root_after_promotion()?;
-    state.require(TAKEOVER)?;
-    let primary = state.primary().and_then(|name| state.datacenter(name)).ok_or(HttpError::NoLeader)?;
-    let (primary_reachable, promoted_others) =
-        tokio::join!(context.others.is_reachable(primary), context.others.promoted_secondaries(state));
-    if let Some(other) = promoted_others.first() {
-        return Err(HttpError::Conflict(format!(
-            "datacenter `{other}` has already been promoted, and a federation must have only one primary; run `carrack \
-             federation token --datacenter {}` there, and restart one server here with `--join-primary TOKEN`",
-            context.identity.datacenter
-        )));
-    }
-    if primary_reachable && !is_plan {
-        return Err(HttpError::Conflict(format!(
-            "the primary `{}` is reachable, and a federation must have only one primary; stop its servers first",
-            primary.name
-        )));
-    }
-    let root_key = root_key.map(|pem| seal_root_key(&call, state, &root, &pem)).transpose()?;
+    let review = promotion::review(&*context.others, state, is_plan).await;
+    let Promotion { root, primary, is_primary_reachable: primary_reachable } = review.map_err(|error| match error {
+        PromotionError::Rejected(rejection) => rejection.into(),
+        PromotionError::UnknownPrimary => HttpError::NoLeader,
+        conflict => HttpError::Conflict(conflict.to_string()),
+    })?;
+    let root_key = root_key.map(|pem| lost_keys::seal_key(&call, state, &root, &pem)).transpose()?;
+    let root_key = root_key.map(|sealed| (root.made.id, sealed));
     if is_plan {
         let replicated_until = Table::ALL.iter().map(|table| state.replication_progress(*table).heard_at).min();
         let others = state.datacenters().filter(|other| !other.is_primary);
         let plan = PromotionResponse {
             datacenter: context.identity.datacenter.to_string(),
             former_primary: primary.name.to_string(),
+            former_primary_cluster_id: primary.cluster.to_string(),
             promoted: false,
             replicated_until: replicated_until.map(|time| time.floor_to_second().to_string()),
-            last_contact: last_contact(&call, state, primary).map(|time| time.floor_to_second().to_string()),
+            last_contact: last_contact(&call, state, &primary).map(|time| time.floor_to_second().to_string()),
             primary_reachable,
             root_id: root.made.id.to_string(),
             has_root_key: root_key.is_some(),
@@ -86,11 +75,13 @@ pub(crate) async fn promote(call: RequestContext) -> Result<Response, HttpError>
 
 /// Describes the promotion of this datacenter, or returns `None` if it was not promoted.
 fn promoted(call: &RequestContext, state: &State) -> Option<PromotionResponse> {
-    let LostServers::Primary(former_primary, _) = &state.takeover()?.lost else { return None };
+    let latest = state.takeovers().next().filter(|_| state.primary().is_none())?;
+    let LostServers::Primary(former_primary, cluster) = &latest.lost else { return None };
     let root = &state.roots(Ca::Mesh).active()?.made;
     Some(PromotionResponse {
         datacenter: call.api_state.context.identity.datacenter.to_string(),
         former_primary: former_primary.to_string(),
+        former_primary_cluster_id: cluster.to_string(),
         promoted: true,
         replicated_until: None,
         last_contact: None,
@@ -102,25 +93,10 @@ fn promoted(call: &RequestContext, state: &State) -> Option<PromotionResponse> {
     })
 }
 
-fn seal_root_key(
-    call: &RequestContext,
-    state: &State,
-    root: &Root,
-    pem: &str,
-) -> Result<(KeyId, SealedKey), HttpError> {
-    let (builtin, id) = (&call.api_state.context.builtin, root.made.id);
-    builtin.signer_from_pem(&root.made, pem.as_bytes()).map_err(|error| {
-        HttpError::BadRequest(format!("PrivateKey is not the key of the active root {id}: {}", format_chain(&error)))
-    })?;
-    let recovery = state.cluster().and_then(|cluster| cluster.recovery.clone());
-    let sealed = builtin.seal_bytes(pem.as_bytes(), &SealRecipients { slots: state.sealing_slots(), recovery });
-    Ok((id, sealed.map_err(|error| HttpError::Internal(format_chain(&error)))?))
-}
-
 /// `DELETE /v1/carrack/lost-servers`
 pub(crate) async fn dismiss(call: RequestContext) -> Result<Response, HttpError> {
     let view = call.committed_view().await?;
-    if view.state().takeover().is_some() {
+    if view.state().takeovers().next().is_some() {
         call.propose(Command::DismissLostServers).await?;
         let accessor = view.caller.accessor().map(log::display);
         log::warn!(accessor, "an operator confirmed that the lost servers cannot return");
@@ -151,13 +127,33 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
     let keyless = state.roots(Ca::Mesh).active().filter(|root| root.made.is_key_lost());
     let keyless = keyless.filter(|_| state.primary().is_none() && state.rotation().is_none()).map(|root| {
         format!(
-            "the key of the active root {} is lost, so no server can get a new issuer; run `carrack ca rotate \
-             --without-cross-signing`, or configure a CA provider or import a root without cross-signing",
+            "the key of the active root {} is lost, so no server can get a new issuer. If a backup or a CA \
+             provider has the key, run `carrack ca restore-key` or configure that provider. Otherwise run `carrack ca \
+             rotate --without-cross-signing`, or configure a CA provider or import a root without cross-signing",
             root.made.id
         )
     });
     let problems = Code::LostServersTrusted.each(lost_servers).chain(Code::HandbackPending.each(awaited));
-    problems.chain(Code::RootKeyLost.each(keyless)).collect()
+    let no_management = state.has_lost_management().then(|| NO_MANAGEMENT_TOKEN.to_owned());
+    problems.chain(Code::RootKeyLost.each(keyless)).chain(Code::NoManagementToken.each(no_management)).collect()
+}
+
+/// Returns a problem if a rotation away from a lost key waits for agents.
+pub(super) fn missing_agents_problem(state: &State) -> Option<String> {
+    let reports = state.members().filter_map(|member| state.acknowledgement(member.node));
+    let missing = &reports.max_by_key(|it| it.lagging.count).filter(|it| it.lagging.count > 0)?.lagging;
+    let more = missing.count.saturating_sub(missing.named.len() as u64);
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    let bound = agent_wait_ends_at(state).map(|end| {
+        format!(". No server can issue certificates, so the rotation continues without these agents at {end}")
+    });
+    Some(format!(
+        "the next root is not cross-signed, and waits for these agents, which do not have it yet: {}{more}. Start them, \
+         or remove those that are gone with `carrack agent remove`. To activate the root anyway, run `carrack ca rotate \
+         --force-activate` in the primary; their workloads then reject new certificates until they reconnect{}",
+        Vec::from_iter(missing.named.iter().map(Name::as_str)).join(", "),
+        bound.unwrap_or_default()
+    ))
 }
 
 fn lost_servers_problem(state: &State, takeover: &Takeover) -> Option<String> {

@@ -5,7 +5,10 @@ use std::sync::PoisonError;
 use carrack_authority::{acl::token::secret_digest, id::Revision};
 use carrack_base::log;
 use carrack_proto::{
-    agent::{FollowRequest, FollowResponse, Nothing, Subscribe, follow_request, follow_response::Told, subscribe},
+    agent::{
+        DisputedRoots, FollowRequest, FollowResponse, Nothing, Subscribe, follow_request, follow_response::Told,
+        subscribe,
+    },
     convert::agent::{bundle_from_wire, intentions_from_wire, permissions_from_wire, revoked_from_wire},
 };
 use carrack_raft::error_chain::format_chain;
@@ -121,6 +124,11 @@ impl Session<'_> {
                     ServerContacts { servers: bundle.servers.clone(), server_roots: bundle.server_roots.clone() };
                 if state_cache.update_bundle(revision, bundle) {
                     *self.link.contacts.lock().unwrap_or_else(PoisonError::into_inner) = contacts;
+                    self.outgoing.retain(|ask| !matches!(ask, follow_request::Ask::DisputedRoots(_)));
+                    if let Some(bundle) = state_cache.bundle().filter(|bundle| !bundle.disputed_roots.is_empty()) {
+                        let roots = bundle.disputed_roots.iter().map(|id| id.0.to_vec().into()).collect();
+                        self.outgoing.push_back(follow_request::Ask::DisputedRoots(DisputedRoots { roots }));
+                    }
                     self.outgoing.push_front(follow_request::Ask::HasBundle(revision.0));
                     // Request leaves from a server only after it has sent the trust bundle that verifies them.
                     let own = Connection { server: self.server.to_owned(), channel: self.channel.clone() };

@@ -1,6 +1,5 @@
 //! The status of an agent's connection to its servers, as shown by `carrack agent cache`.
 
-use carrack_base::leaf_files::LeafFileProblems;
 use tokio::time::Instant;
 
 #[derive(Clone, Debug, Default)]
@@ -9,18 +8,18 @@ pub struct LastContact {
     pub at: Option<Instant>,
     /// The connected server.
     pub server: Option<String>,
-    /// The reason why no server is connected. While one is connected, any problem with the certificate files that the
-    /// agent writes.
+    /// The reason why no server is connected. While one is connected, a revocation that the servers have lost, or a
+    /// problem with the certificate files that the agent writes.
     pub trouble: Option<String>,
     /// The error from a server that no longer accepts this agent's key. Contact with any server clears it.
     pub removal: Option<String>,
 }
 
 impl LastContact {
-    /// Adds any problem with the certificate files, if a server is connected and no other error is set.
-    pub(super) fn with_file_errors(mut self, files: &LeafFileProblems) -> Self {
+    /// Adds `problem` if a server is connected and no other error is set.
+    pub(super) fn with_problem(mut self, problem: Option<String>) -> Self {
         if self.server.is_some() && self.trouble.is_none() {
-            self.trouble = files.text();
+            self.trouble = problem;
         }
         self
     }

@@ -21,7 +21,7 @@ fn state_cache() -> Arc<StateCache> {
 }
 
 fn followed_at(clock: &Arc<AtomicU64>) -> Arc<StateCache> {
-    let state_cache = Arc::new(StateCache::new(Arc::new(At(clock.clone()))));
+    let state_cache = Arc::new(StateCache::new(Arc::new(At(clock.clone())), Default::default()));
     state_cache.resubscribe_all();
     state_cache
 }
@@ -191,7 +191,7 @@ async fn the_token_that_was_not_used_for_longest_makes_room() {
     assert!(state_cache.lock().slots.is_empty());
 }
 
-fn told() -> BundleUpdate {
+pub(in crate::agent) fn told() -> BundleUpdate {
     BundleUpdate {
         cluster: Uuid::nil(),
         trust_domain: "example.org".parse().unwrap(),
@@ -208,6 +208,8 @@ fn told() -> BundleUpdate {
         jwt_keys: Vec::new(),
         federated_bundles: Default::default(),
         sequence: 1,
+        revoked_keys: Default::default(),
+        expiry_cutoff: None,
     }
 }
 
@@ -258,7 +260,13 @@ async fn a_revoked_leaf_is_known_as_soon_as_a_server_tells() {
         tokio::task::yield_now().await;
         assert_eq!(looked.load(Ordering::Relaxed), 1, "before it waits");
         assert_eq!(state_cache.next_request(), Some(TopicRequest::Subscribe(Topic::Revoked, None)));
-        state_cache.update_revoked(&Topic::Revoked, [one].into());
+        state_cache.update_revoked(
+            &Topic::Revoked,
+            carrack_proto::convert::agent::RevokedLeaves {
+                leaves: [(one, Timestamp::EPOCH)].into(),
+                expiry_cutoff: None,
+            },
+        );
     };
     let look = || looked.store(1, Ordering::Relaxed);
     tokio::join!(state_cache.wait_for_revocation_change(look), server);

@@ -6,21 +6,32 @@ use std::{
 };
 
 use carrack_authority::{
-    id::{Revision, Serial},
+    id::Revision,
     intention::{Intention, IntentionsBySource},
+    root::RootPhase,
 };
-use carrack_proto::convert::agent::{BundleUpdate, TokenPermissions};
+use carrack_base::log;
+use carrack_proto::convert::agent::{BundleUpdate, RevokedLeaves, TokenPermissions};
 use tokio::time::Instant;
 
 use super::{CachedBundle, LastContact, StateCache, Topic, TopicState, Topics};
 
 impl StateCache {
-    /// because that server is lagging.
-    pub(in crate::agent) fn update_bundle(&self, revision: Revision, told: BundleUpdate) -> bool {
+    /// Stores a trust bundle. Returns `false` if it is older than the current one, because its server is lagging.
+    pub(in crate::agent) fn update_bundle(&self, revision: Revision, mut told: BundleUpdate) -> bool {
         self.bundle.send_if_modified(|held| {
             let is_older = held.as_ref().is_some_and(|held| held.revision > revision);
             if !is_older {
-                *held = Some(Arc::new(CachedBundle { revision, told }));
+                let active = told.roots.iter().find(|root| root.phase == RootPhase::Active).map(|root| root.made.id);
+                let mut disputed_roots = BTreeSet::new();
+                self.revocations.send_modify(|known| disputed_roots = known.apply_to_bundle(&mut told, self.now()));
+                let is_active_root_revoked = active.is_some_and(|id| told.roots.iter().all(|root| root.made.id != id));
+                let bundle = CachedBundle { revision, told, disputed_roots, is_active_root_revoked };
+                let is_new = held.as_ref().is_none_or(|held| held.disputed_roots != bundle.disputed_roots);
+                if let Some(problem) = bundle.lost_revocation().filter(|_| is_new) {
+                    log::error!("{problem}");
+                }
+                *held = Some(Arc::new(bundle));
                 // Set this before waking the subscribers. Otherwise they would wait for the next bundle.
                 self.is_fresh.store(true, Ordering::Release);
             }
@@ -43,8 +54,10 @@ impl StateCache {
         self.update_topic(topic, TopicState::Intentions(Arc::new(IntentionsBySource::new(intentions))));
     }
 
-    pub(in crate::agent) fn update_revoked(&self, topic: &Topic, revoked: BTreeSet<Serial>) {
-        self.update_topic(topic, TopicState::Revoked(Arc::new(revoked)));
+    pub(in crate::agent) fn update_revoked(&self, topic: &Topic, revoked: RevokedLeaves) {
+        let mut serials = BTreeSet::new();
+        self.revocations.send_modify(|known| serials = known.apply_to_leaves(revoked, self.now()));
+        self.update_topic(topic, TopicState::Revoked(Arc::new(serials)));
     }
 
     /// Handles the server's report that no token has this secret. Its permissions are dropped immediately.
@@ -71,7 +84,7 @@ impl StateCache {
             // Reset the revision to zero, so that the next bundle is accepted.
             *held = held
                 .as_ref()
-                .map(|held| Arc::new(CachedBundle { revision: Revision::default(), told: held.told.clone() }));
+                .map(|held| Arc::new(CachedBundle { revision: Revision::default(), ..CachedBundle::clone(held) }));
         });
         self.mark_stale();
     }

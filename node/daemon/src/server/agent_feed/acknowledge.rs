@@ -6,8 +6,9 @@ use carrack_authority::{
     Command, State, WatchKey,
     id::{Digest, Revision},
     levels::AGENT_BUNDLE_QUERIES,
-    plan::acknowledge::{AcknowledgeStep, AgentsView, ObservedAgent, acknowledge},
+    plan::acknowledge::{AcknowledgeStep, AgentsView, ObservedAgent, acknowledge, awaits_every_agent},
     root::Ca,
+    spiffe::Name,
 };
 use carrack_base::log;
 use carrack_proto::raft::AgentsHere;
@@ -84,15 +85,22 @@ async fn acknowledge_or_wait(context: &ServerContext, memory: &mut AckTimers) ->
         (memory.newest, memory.holders) = ((newest, Instant::now()), BTreeSet::new());
     }
     let is_owed = state.acknowledgement(node).is_none_or(|acknowledged| acknowledged.bundle < newest);
-    let is_waiting = is_owed && Instant::now() < memory.unknown_until;
-    let is_held = is_waiting && is_held_by_every_agent(context, &state, memory).await;
+    let awaits_all = awaits_every_agent(&state);
+    let is_waiting = is_owed && (awaits_all || Instant::now() < memory.unknown_until);
+    let missing = if is_waiting { agents_without_bundle(context, &state, memory).await } else { Vec::new() };
+    let is_held = is_waiting && missing.is_empty();
     let (agents, left) = context.agents.live(|key| state.agent_by_key(key).is_some());
     let agents = agents.into_iter().map(|agent| {
         let (has, known_for) = (agent.has_bundle, agent.since.elapsed());
         ObservedAgent { node: agent.node, has, known_for }
     });
     let mut agents: Vec<ObservedAgent> = agents.collect();
+    if awaits_all {
+        let (has, known_for) = (Revision::default(), Duration::MAX);
+        agents.extend(missing.into_iter().map(|node| ObservedAgent { node, has, known_for }));
+    }
     agents.sort_by(|one, other| one.node.cmp(&other.node));
+    agents.dedup_by(|later, earlier| later.node == earlier.node);
     let seen = AgentsView {
         agents,
         newest_for: memory.newest.1.elapsed(),
@@ -132,25 +140,24 @@ async fn acknowledge_or_wait(context: &ServerContext, memory: &mut AckTimers) ->
     }
 }
 
-/// Returns whether every registered agent has reported the newest trust bundle to this server or to another one.
-async fn is_held_by_every_agent(context: &ServerContext, state: &State, memory: &mut AckTimers) -> bool {
+/// Returns the registered agents that have not reported the newest trust bundle to this server or to another one.
+async fn agents_without_bundle(context: &ServerContext, state: &State, memory: &mut AckTimers) -> Vec<Name> {
     let bundle = memory.newest.0;
     let is_unknown = |key: &Digest| !memory.holders.contains(key) && !context.agents.has_bundle(key, bundle);
-    let unknown = Vec::from_iter(state.agents().map(|agent| agent.public_key).filter(is_unknown));
-    if !state.supports(AGENT_BUNDLE_QUERIES) || Instant::now() < memory.query_at {
-        return unknown.is_empty();
-    }
-    for keys in unknown.chunks(ANNOUNCED_MAX) {
-        let bundle_holders = keys.iter().map(|key| key.0.to_vec().into()).collect();
-        let query = AgentsHere { agents: Vec::new(), bundle_holders, bundle: bundle.0 };
-        let holders = context.replica.broadcast_agents(&query).await.into_iter().flat_map(|it| it.bundle_holders);
-        memory.holders.extend(holders.filter_map(|key| key.as_ref().try_into().ok().map(Digest)));
-        if !keys.iter().all(|key| memory.holders.contains(key)) {
+    let mut unknown = Vec::from_iter(state.agents().filter(|agent| is_unknown(&agent.public_key)));
+    if state.supports(AGENT_BUNDLE_QUERIES) && Instant::now() >= memory.query_at {
+        for agents in unknown.chunks(ANNOUNCED_MAX) {
+            let bundle_holders = agents.iter().map(|agent| agent.public_key.0.to_vec().into()).collect();
+            let query = AgentsHere { agents: Vec::new(), bundle_holders, bundle: bundle.0 };
+            let holders = context.replica.broadcast_agents(&query).await.into_iter().flat_map(|it| it.bundle_holders);
+            memory.holders.extend(holders.filter_map(|key| key.as_ref().try_into().ok().map(Digest)));
+        }
+        unknown.retain(|agent| !memory.holders.contains(&agent.public_key));
+        if !unknown.is_empty() {
             memory.query_at = Instant::now() + QUERY_INTERVAL;
-            return false;
         }
     }
-    true
+    unknown.into_iter().map(|agent| agent.node.clone()).collect()
 }
 
 async fn wait_for_change(context: &ServerContext, state: &State, wait: Duration) {

@@ -13,8 +13,9 @@ use std::{
 
 use bytes::Bytes;
 use carrack_authority::{
-    id::{Digest, Revision},
+    id::{Digest, KeyId, Revision},
     parameters::Parameters,
+    root::ROOTS_MAX,
     spiffe::Name,
 };
 use carrack_base::log;
@@ -53,6 +54,8 @@ pub struct ConnectedAgent {
     pub has_bundle: Revision,
     /// The time at which the agent connected.
     pub since: Instant,
+    /// The roots in that bundle for which the agent knows of a revocation that the bundle lacks.
+    disputed_roots: Vec<KeyId>,
     streams: Vec<StreamOwner>,
     /// The time at which the agent's last stream ended.
     gone_at: Option<Instant>,
@@ -176,6 +179,13 @@ impl ConnectedAgents {
         self.lock().get(public_key).is_some_and(|agent| agent.has_bundle >= revision)
     }
 
+    /// Returns the first agent that disputes a root for which `is_trusted` holds, together with that root.
+    pub(crate) fn disputed_root(&self, is_trusted: impl Fn(&KeyId) -> bool) -> Option<(Name, KeyId)> {
+        let agents = self.lock();
+        let mut roots = agents.values().flat_map(|agent| agent.disputed_roots.iter().map(move |root| (agent, root)));
+        roots.find(|(_, root)| is_trusted(root)).map(|(agent, root)| (agent.node.clone(), *root))
+    }
+
     /// Waits until an agent connects, disconnects, or adopts another trust bundle. Returns immediately if that has
     /// happened since the previous call.
     pub(crate) async fn changed(&self) {
@@ -196,6 +206,7 @@ impl ConnectedAgents {
             address,
             has_bundle: Revision::default(),
             since: Instant::now(),
+            disputed_roots: Vec::new(),
             streams: Vec::new(),
             gone_at: None,
             is_elsewhere: false,
@@ -459,10 +470,19 @@ impl AgentPresence {
     pub fn record_bundle(&self, revision: Revision, newest: Revision) {
         if let Some(agent) = self.agents.lock().get_mut(&self.public_key) {
             agent.has_bundle = agent.has_bundle.max(revision);
+            agent.disputed_roots.clear();
         }
         self.agents.changed.notify_one();
         if revision >= newest && !self.is_settled.swap(true, Ordering::Relaxed) {
             self.agents.queue_announcement(self.public_key, true);
+        }
+    }
+
+    /// Records the roots in the agent's latest bundle for which it knows of a revocation that the bundle lacks.
+    pub fn record_disputed_roots(&self, roots: &[Bytes]) {
+        let roots = roots.iter().take(ROOTS_MAX).filter_map(|id| id.as_ref().try_into().ok().map(KeyId));
+        if let Some(agent) = self.agents.lock().get_mut(&self.public_key) {
+            agent.disputed_roots = roots.collect();
         }
     }
 

@@ -127,5 +127,7 @@ pub fn bundle(state: &State, default_policy: DefaultPolicy) -> Option<BundleUpda
             .map(|bundle| (bundle.trust_domain.clone(), bundle.document.clone()))
             .collect(),
         sequence: state.bundle_sequence(),
+        revoked_keys: state.revoked_keys().collect(),
+        expiry_cutoff: Some(state.expiry_cutoff()),
     })
 }

@@ -199,9 +199,7 @@ impl Topics {
                 let intentions = state.intentions().matching_destination(name).map(|intention| &**intention);
                 Told::Intentions(intentions_to_wire(intentions.filter(|intention| is_readable(*intention, *level))))
             }
-            Topic::Revoked => {
-                Told::Revoked(revoked_to_wire(state.revocations().all().map(|revocation| &revocation.serial)))
-            }
+            Topic::Revoked => Told::Revoked(revoked_to_wire(state.revocations(), state.expiry_cutoff())),
         }
     }
 

@@ -55,7 +55,10 @@ impl PeerClient<'_> {
     pub async fn probe_all(&self) -> BTreeMap<String, Report> {
         let names = Vec::from_iter(self.config.server_addresses.iter().map(ToString::to_string));
         let (mut reports, mut addresses) = (BTreeMap::new(), BTreeSet::new());
-        for (name, resolved) in names.iter().zip(join_all(names.iter().map(|name| self.resolve(name))).await) {
+        for (name, resolved) in names
+            .iter()
+            .zip(join_all(names.iter().map(|name| resolve(self.network, self.config.listen.grpc, name))).await)
+        {
             match resolved {
                 Ok(resolved) => addresses.extend(resolved.iter().map(ToString::to_string)),
                 Err(error) => drop(reports.insert(name.clone(), Report::Unknown(describe(&error)))),
@@ -64,19 +67,6 @@ impl PeerClient<'_> {
         let probed = join_all(addresses.iter().map(|address| self.probe(address))).await;
         reports.extend(addresses.into_iter().zip(probed.into_iter().map(|it| it.unwrap_or_else(Report::Unknown))));
         reports
-    }
-
-    async fn resolve(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
-        let mut addresses = timeout(PROBE_TIMEOUT, self.network.resolve(name)).await??;
-        // A name may have an IPv4 and an IPv6 address for each server, while the servers listen on only one of them.
-        let is_own_family = |address: &SocketAddr| address.is_ipv4() == self.config.listen.grpc.is_ipv4();
-        if addresses.iter().any(is_own_family) {
-            addresses.retain(is_own_family);
-        }
-        match addresses.len() {
-            1..=ADDRESSES_PER_NAME_MAX => Ok(addresses),
-            count => Err(io::Error::other(format!("the name resolves to {count} addresses"))),
-        }
     }
 
     async fn probe(&self, address: &str) -> Result<Report, String> {
@@ -113,6 +103,20 @@ impl PeerClient<'_> {
         let dial = move || ready(lock(&stream).take().ok_or_else(|| io::ErrorKind::ConnectionReset.into()));
         let channel = connect(|endpoint| endpoint, dial).await.map_err(|error| describe(&error))?;
         Ok((FormationClient::new(channel), binding))
+    }
+}
+
+/// Resolves the name of one or more servers, preferring the address family on which this server listens.
+pub(super) async fn resolve(network: &dyn Network, listen: SocketAddr, name: &str) -> io::Result<Vec<SocketAddr>> {
+    let mut addresses = timeout(PROBE_TIMEOUT, network.resolve(name)).await??;
+    // A name may have an IPv4 and an IPv6 address for each server, while the servers listen on only one of them.
+    let is_own_family = |address: &SocketAddr| address.is_ipv4() == listen.is_ipv4();
+    if addresses.iter().any(is_own_family) {
+        addresses.retain(is_own_family);
+    }
+    match addresses.len() {
+        1..=ADDRESSES_PER_NAME_MAX => Ok(addresses),
+        count => Err(io::Error::other(format!("the name resolves to {count} addresses"))),
     }
 }
 

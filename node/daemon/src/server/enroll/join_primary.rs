@@ -14,6 +14,7 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_base::{keys::server_keys::ServerKeys, log, network::Network, tls::clock::TlsClock};
+use carrack_federation::takeover::reattachment::Welcome;
 use carrack_proto::{
     convert::wan::{der_to_wire, uuid_from_wire, uuid_to_wire},
     server::{JoinFederationRequest, WelcomeRequest, WelcomeResponse, federation_client::FederationClient},
@@ -111,11 +112,11 @@ pub struct PrimaryContact {
 impl PrimaryContact {
     /// Fetches the primary's identity, server CA and WAN addresses. This does not consume the token.
     pub async fn fetch_primary(&self) -> Result<Datacenter, JoinPrimaryError> {
-        self.welcome().await.map(|(primary, _)| primary)
+        self.fetch_welcome().await.map(|welcome| welcome.primary)
     }
 
-    /// Like [`Self::fetch_primary`]. If that primary was promoted, also returns the cluster that it replaced.
-    pub(super) async fn welcome(&self) -> Result<(Datacenter, Option<Uuid>), JoinPrimaryError> {
+    /// Like [`Self::fetch_primary`]. If that primary was promoted, also returns the clusters that it replaced.
+    pub(super) async fn fetch_welcome(&self) -> Result<Welcome, JoinPrimaryError> {
         let request =
             WelcomeRequest { secret: self.token.secret.to_vec().into(), datacenter: self.token.datacenter.to_string() };
         let servers = self.servers();
@@ -125,7 +126,9 @@ impl PrimaryContact {
         });
         let (address, response) = welcomed.await?;
         let replaced = Uuid::from_slice(&response.former_primary_cluster_id).ok();
-        Ok((self.primary(&address, response)?, replaced))
+        let superseded = response.superseded_cluster_ids.iter().filter_map(|id| Uuid::from_slice(id).ok());
+        let superseded = superseded.chain(replaced).collect();
+        Ok(Welcome { primary: self.primary(&address, response)?, replaced, superseded })
     }
 
     /// Requests that the primary admit this datacenter.

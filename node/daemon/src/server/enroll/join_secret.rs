@@ -14,7 +14,7 @@ use carrack_authority::{
     spiffe::Name,
 };
 use carrack_base::{
-    input_file::read_text,
+    input_file::read_text_blocking,
     log,
     tls::{channel_binding::ChannelBinding, peer::PeerIdentity},
 };
@@ -55,8 +55,9 @@ pub enum JoinSecretError {
 pub struct JoinSecret(hmac::Key);
 
 impl JoinSecret {
-    pub async fn read(path: &Path) -> Result<Self, JoinSecretError> {
-        let text = read_text(path, FILE_BYTES_MAX).await;
+    /// Reads the small file on the calling thread, so that the simulator stays deterministic.
+    pub fn read(path: &Path) -> Result<Self, JoinSecretError> {
+        let text = read_text_blocking(path, FILE_BYTES_MAX);
         let text = text.map_err(|source| JoinSecretError::Unreadable { path: path.into(), source })?;
         let secret = text.trim();
         if secret.len() < SECRET_BYTES_MIN || secret.contains('\n') {
@@ -97,7 +98,7 @@ pub struct SecretHolder {
 }
 
 /// Verifies a caller's proof with the secret in `file`.
-pub async fn authenticate(
+pub fn authenticate(
     file: Option<&Path>,
     datacenter: &Name,
     peer: Option<&PeerIdentity>,
@@ -105,7 +106,7 @@ pub async fn authenticate(
 ) -> Result<SecretHolder, Status> {
     let file = file.ok_or_else(|| Status::permission_denied("the server has no join_secret_file"))?;
     // The caller is not authenticated yet, so it must not learn the path.
-    let secret = JoinSecret::read(file).await;
+    let secret = JoinSecret::read(file);
     let secret =
         secret.map_err(|_| Status::permission_denied("the server cannot read its join secret; see its log"))?;
     let binding = peer.and_then(|peer| peer.binding).filter(|binding| secret.is_valid(REQUEST, *binding, &proof.mac));
@@ -131,7 +132,7 @@ impl JoinSecretTask {
     }
 
     async fn reconcile(&self, state: &State) -> Result<(), StepError> {
-        let (fingerprint, secrets) = (JoinSecret::read(&self.file).await?.fingerprint(), state.join_secrets());
+        let (fingerprint, secrets) = (JoinSecret::read(&self.file)?.fingerprint(), state.join_secrets());
         match secrets.retirement(&fingerprint) {
             Some(Retirement::Disabled) => Ok(()),
             Some(reason) => Err(reason.into()),
@@ -183,35 +184,35 @@ mod tests {
 
     const SECRET: &str = "0123456789abcdef0123456789abcdef";
 
-    async fn read(text: &str) -> Result<JoinSecret, JoinSecretError> {
+    fn read(text: &str) -> Result<JoinSecret, JoinSecretError> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, text).unwrap();
-        JoinSecret::read(file.path()).await
+        JoinSecret::read(file.path())
     }
 
-    #[tokio::test]
-    async fn the_encoding_of_the_file_does_not_change_the_secret() {
-        let plain = read(SECRET).await.unwrap().fingerprint();
-        assert_eq!(read(&format!("\u{feff}{SECRET}\r\n\r\n")).await.unwrap().fingerprint(), plain);
+    #[test]
+    fn the_encoding_of_the_file_does_not_change_the_secret() {
+        let plain = read(SECRET).unwrap().fingerprint();
+        assert_eq!(read(&format!("\u{feff}{SECRET}\r\n\r\n")).unwrap().fingerprint(), plain);
         for invalid in ["", &SECRET[1..], &format!("{SECRET}\n{SECRET}")] {
-            assert!(matches!(read(invalid).await, Err(JoinSecretError::Invalid(_))), "{invalid}");
+            assert!(matches!(read(invalid), Err(JoinSecretError::Invalid(_))), "{invalid}");
         }
     }
 
-    #[tokio::test]
-    async fn a_proof_is_valid_for_one_connection_and_one_direction() {
+    #[test]
+    fn a_proof_is_valid_for_one_connection_and_one_direction() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, SECRET).unwrap();
-        let (secret, dc1) = (read(SECRET).await.unwrap(), Name::parse("datacenter", "dc1").unwrap());
+        let (secret, dc1) = (read(SECRET).unwrap(), Name::parse("datacenter", "dc1").unwrap());
         let (own, other) = (ChannelBinding([1; 32]), ChannelBinding([2; 32]));
         let proof = secret.request_proof(own, &dc1);
-        let verify = async |binding| {
+        let verify = |binding| {
             let peer = PeerIdentity { binding, ..PeerIdentity::unauthenticated(([127, 0, 0, 1], 1).into()) };
-            authenticate(Some(file.path()), &dc1, Some(&peer), &proof).await
+            authenticate(Some(file.path()), &dc1, Some(&peer), &proof)
         };
-        let response = verify(Some(own)).await.unwrap().response_mac;
+        let response = verify(Some(own)).unwrap().response_mac;
         assert!(secret.is_valid_response(own, &response));
-        assert!(verify(Some(other)).await.is_err() && verify(None).await.is_err());
+        assert!(verify(Some(other)).is_err() && verify(None).is_err());
         assert!(!secret.is_valid_response(other, &response) && !secret.is_valid_response(own, &proof.mac));
     }
 }

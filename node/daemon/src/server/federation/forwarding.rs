@@ -13,6 +13,7 @@ use carrack_authority::{
     stable_text::NO_PATH_TO_DATACENTER,
 };
 use carrack_federation::WanError;
+use carrack_federation::takeover::promotion::RolePort;
 use carrack_proto::{
     convert::wan::{MalformedMessage, table_to_wire},
     wan::{
@@ -21,8 +22,8 @@ use carrack_proto::{
     },
 };
 use carrack_raft::Replica;
-use futures::future::{BoxFuture, FutureExt, join_all};
-use tokio::time::{Instant, timeout, timeout_at};
+use futures::future::{BoxFuture, FutureExt};
+use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
 use super::wan::{WAN_MESSAGE_BYTES_MAX, WanChannels, WanServerChannel};
@@ -30,8 +31,6 @@ use crate::server::grpc_client::call_with_timeout;
 
 /// The minimum time that must remain before the deadline to retry on another server.
 const RETRY_TIME_MIN: Duration = Duration::from_secs(1);
-/// The timeout for connecting to another datacenter and receiving its role.
-const ROLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum length of the path and query. It equals the limit of the HTTP server.
 const PATH_BYTES_MAX: usize = 16 * 1024;
 /// The maximum number of headers in a forwarded request or response. The HTTP API forwards only a few.
@@ -101,7 +100,7 @@ pub enum WanForwardError {
 }
 
 /// A client that forwards HTTP requests to other datacenters.
-pub trait DatacenterForwarder: Send + Sync {
+pub trait DatacenterForwarder: RolePort {
     /// Forwards `request` to `datacenter` and returns the response. Times out after `duration`.
     fn call<'a>(
         &'a self,
@@ -118,13 +117,6 @@ pub trait DatacenterForwarder: Send + Sync {
         revision: Revision,
         duration: Duration,
     ) -> BoxFuture<'a, Result<(), WanForwardError>>;
-
-    /// Returns whether any server of `datacenter` accepts a new connection from this server.
-    fn is_reachable<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, bool>;
-
-    /// Queries the secondaries in `state`, and returns those that have been promoted. One that is unreachable or runs
-    /// an older release is omitted.
-    fn promoted_secondaries<'a>(&'a self, state: &'a State) -> BoxFuture<'a, Vec<Name>>;
 }
 
 /// Forwards requests over the WAN to the datacenters in the replicated state.
@@ -134,22 +126,22 @@ pub struct WanForwarder {
     pub channels: Arc<WanChannels>,
 }
 
-impl DatacenterForwarder for WanForwarder {
+impl RolePort for WanForwarder {
     fn is_reachable<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, bool> {
         async move { self.channels.probe(datacenter).await.iter().any(Result::is_ok) }.boxed()
     }
 
-    fn promoted_secondaries<'a>(&'a self, state: &'a State) -> BoxFuture<'a, Vec<Name>> {
-        // A primary's secondary that has handed back its records replicates from that primary.
-        let may_be_promoted = |it: &Datacenter| state.primary().is_some() || state.awaits_handback(&it.name);
-        let others = Vec::from_iter(state.datacenters().filter(|it| !it.is_primary && may_be_promoted(it)).cloned());
-        let queries = others.into_iter().map(move |other| async move {
-            let role = timeout(ROLE_TIMEOUT, self.is_primary(&other)).await;
-            role.is_ok_and(|role| role == Some(true)).then(|| other.name.clone())
-        });
-        join_all(queries).map(|names| names.into_iter().flatten().collect()).boxed()
+    fn is_primary<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, Option<bool>> {
+        async move {
+            let reached = self.channels.connect_any(datacenter).await.ok()?;
+            let role = CallsClient::new(reached.channel.clone()).report_role(ReportRoleRequest {}).await;
+            role.map(|role| role.into_inner().is_primary).map_err(|status| self.handle_failure(&reached, &status)).ok()
+        }
+        .boxed()
     }
+}
 
+impl DatacenterForwarder for WanForwarder {
     fn await_replication<'a>(
         &'a self,
         datacenter: &'a str,
@@ -201,13 +193,6 @@ impl WanForwarder {
         let state = &self.replica.state().state;
         let found = Name::parse("datacenter", datacenter).ok().and_then(|name| state.datacenter(&name).cloned());
         found.ok_or_else(|| WanForwardError::Unknown { datacenter: datacenter.into(), known: known_datacenters(state) })
-    }
-
-    /// Returns `None` if the datacenter does not report its role.
-    async fn is_primary(&self, datacenter: &Datacenter) -> Option<bool> {
-        let reached = self.channels.connect_any(datacenter).await.ok()?;
-        let role = CallsClient::new(reached.channel.clone()).report_role(ReportRoleRequest {}).await;
-        role.map(|role| role.into_inner().is_primary).map_err(|status| self.handle_failure(&reached, &status)).ok()
     }
 
     async fn send_once(

@@ -14,6 +14,7 @@ use carrack_authority::{
     plan::jwt_key::is_jwt_key_due,
     spiffe::Name,
     time::Timestamp,
+    tombstone::Withdrawn,
     trust::{JWT_KEY_SIGNING_PERIOD, JwtKey},
 };
 use carrack_base::{keys::server_keys::ServerKeys, log};
@@ -149,6 +150,10 @@ impl JwtKeys {
         let public_key = signer.public_key().clone();
         let id = public_key.id;
         let state = self.replica.state().state.clone();
+        if state.tombstones().contains(&Withdrawn::JwtKey(id)) {
+            self.keys.discard_pending_jwt_key()?;
+            return Err("the next JWT key was revoked before this server used it; the server generates another".into());
+        }
         let primary = state.primary().and_then(|name| state.datacenter(name)).cloned();
         match primary {
             Some(primary) => {

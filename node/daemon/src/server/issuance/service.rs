@@ -305,10 +305,11 @@ impl IssuanceService {
         })
     }
 
-    /// Fails if this server does not participate in the cluster, if issuing is halted, or if the primary may have
-    /// halted issuing and is unreachable.
+    /// Fails if this server does not participate in the cluster, if a recovery may have lost revocations, if issuing is
+    /// halted, or if the primary may have halted issuing and is unreachable.
     fn check_issuing_enabled(&self, state: &State, now: Timestamp) -> Result<(), IssueError> {
-        self.replica.exclusion_reason().map_or(Ok(()), |refusal| Err(IssueError::Unavailable(refusal)))?;
+        let unavailable = self.replica.exclusion_reason().or_else(|| state.handback_hold());
+        unavailable.map_or(Ok(()), |reason| Err(IssueError::Unavailable(reason)))?;
         let refusal = if state.is_halted() {
             Some((Rejection::Halted.code(), IssueError::Halted))
         } else {

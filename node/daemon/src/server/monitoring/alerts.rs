@@ -74,6 +74,7 @@ fn root_problem(state: &State, root: &Root) -> Option<String> {
         _ if let Some(revoked) = datacenter => {
             format!("compromised root {id} (the revoked datacenter {} can sign under it)", revoked.name)
         }
+        _ if state.was_root_revoked(&id) => format!("root {id}, which another datacenter has revoked,"),
         _ if is_being_replaced || tainted.is_some_and(|it| it.is_compromised) => format!("compromised root {id}"),
         _ if let Some(revoked) = state.revoked_root_behind(&id) => {
             return Some(cross_signer_problem(state, root, revoked));
@@ -189,6 +190,19 @@ pub fn remote_removal_advice(datacenter: &Name, node: NodeId) -> String {
          `carrack ca revoke --server {node}` there. If {datacenter} is unreachable, has no other server or cannot be \
          trusted, run `carrack ca revoke --datacenter {datacenter}`"
     )
+}
+
+/// Returns a problem if an agent of this server knows of a revocation that this datacenter has lost.
+pub fn lost_revocation(context: &ServerContext, state: &State) -> Option<String> {
+    let (agent, root) = context.agents.disputed_root(|id| state.roots(Ca::Mesh).find(id).is_some())?;
+    let is_active = state.roots(Ca::Mesh).active().is_some_and(|active| active.made.id == root);
+    let rotate = if is_active { "`carrack ca rotate --without-cross-signing`, and then " } else { "" };
+    Some(format!(
+        "the agent `{agent}` reports that root {root} or one of its issuers was revoked, but this datacenter has \
+         returned to an older state and lost that revocation. Agents that know of a revoked root keep their \
+         certificates, and get none under it. Connect any surviving datacenter. If there is none, run {rotate}`carrack \
+         ca revoke --root {root} --force` in the primary"
+    ))
 }
 
 /// Plans the rotation's next step. Also returns the last time at which the rotation was waiting intentionally, because

@@ -55,6 +55,8 @@ pub struct Reports {
     pub pod_signers: WorkerProblems,
     /// The secondaries that acted as a primary when this server, as the leader of a primary, last queried them.
     pub(crate) other_primaries: Mutex<Vec<Name>>,
+    /// The members that this server's formation addresses omitted when it last resolved them.
+    pub(crate) unlisted_members: Mutex<Vec<Name>>,
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -102,6 +104,11 @@ impl Reports {
         lock(&self.peers).get(&node)?.1.rotation_error.clone()
     }
 
+    /// Returns the members that servers with empty disks would not find before they form a second CA.
+    pub fn unlisted_members(&self) -> Vec<Name> {
+        lock(&self.unlisted_members).clone()
+    }
+
     /// Returns the problem to report while the primary rejects this secondary as unknown.
     pub fn removal(&self) -> Option<String> {
         lock(&self.removal).clone()
@@ -146,6 +153,7 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
             .and_then(|it| it.retention_problem(context.replica.cluster_time())),
         pod_signer_problem: reports.pod_signers.first(),
         second_primary_problem: second_primary_problem(context),
+        lost_revocation_problem: alerts::lost_revocation(context, &context.replica.state().state),
     }
 }
 
@@ -155,8 +163,8 @@ fn second_primary_problem(context: &ServerContext) -> Option<String> {
     context.replica.status().leadership.is_ready_leader().then(|| {
         format!(
             "a query found that datacenter `{name}` was promoted too, so neither datacenter receives the other's \
-             revocations and token deletions. Keep one primary, repeat the other's deletions in it, and reattach the \
-             other (docs/operations/recovery.md)"
+             revocations and token deletions. Keep one primary, and reattach the other to it \
+             (docs/operations/recovery.md)"
         )
     })
 }
@@ -164,6 +172,11 @@ fn second_primary_problem(context: &ServerContext) -> Option<String> {
 /// Returns the leader's problem with another datacenter that was promoted too.
 pub fn second_primary_problems(context: &ServerContext, state: &State) -> Vec<String> {
     server_problems(context, state, |report| report.second_primary_problem.clone())
+}
+
+/// Returns one problem for each server of this datacenter with an agent that knows of a lost revocation.
+pub fn lost_revocation_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.lost_revocation_problem.clone())
 }
 
 /// Returns one problem for each server of this datacenter whose scheduled backups fail or are overdue.
@@ -257,6 +270,7 @@ fn bounded_response(mut response: ReportResponse) -> ReportResponse {
     response.audit_problem = response.audit_problem.as_deref().map(shorten);
     response.audit_retention_problem = response.audit_retention_problem.as_deref().map(shorten);
     response.second_primary_problem = response.second_primary_problem.as_deref().map(shorten);
+    response.lost_revocation_problem = response.lost_revocation_problem.as_deref().map(shorten);
     response.pod_signer_problem = response.pod_signer_problem.as_deref().map(shorten);
     response
 }

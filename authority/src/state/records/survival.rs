@@ -1,0 +1,119 @@
+//! Declares what happens to each kind of record when a datacenter is replicated, backed up, restored or taken over.
+//! The simulator checks every handback and every recovery against this table.
+
+use super::StateRecord;
+use crate::root::Ca;
+
+/// How one kind of record survives the loss of its datacenter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Survival {
+    /// Whether secondaries receive the primary's records, and therefore keep them in a promotion.
+    pub is_replicated: bool,
+    /// Whether `snapshot recover` takes the records from a backup. The file itself contains all records.
+    pub is_backed_up: bool,
+    /// Whether `snapshot restore` makes the records equal to those in a backup.
+    pub is_restored: bool,
+    pub handback: Handback,
+}
+
+/// The effect of a secondary's handback on a kind of record in a primary that has taken over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Handback {
+    /// The primary adds or updates records. Only kinds that cannot grant a permission qualify.
+    Merged,
+    /// The primary only deletes records.
+    Deletions,
+    /// No record is sent, but merging the others can change it.
+    Derived,
+    Never,
+}
+
+impl StateRecord {
+    pub const fn survival(&self) -> Survival {
+        use Handback::{Deletions, Derived, Merged, Never};
+        let (is_replicated, is_backed_up, is_restored, handback) = match self {
+            // Withdrawals of trust, and the roots and issuers that they refer to.
+            Self::Root(Ca::Mesh, _)
+            | Self::TaintedRoot(_)
+            | Self::BannedRootKey(_)
+            | Self::CrossSignature(_)
+            | Self::Revocation(_)
+            | Self::RevokedIssuer(_)
+            | Self::RevokedServer(_)
+            | Self::RemovedDatacenter(_)
+            | Self::Tombstone(_)
+            | Self::PrimaryHalted(_)
+            | Self::Datacenter(_)
+            | Self::ServersOf(..) => (true, true, false, Merged),
+            Self::RemoteIssuer(_) => (false, true, false, Merged),
+            // Credentials and trust anchors, whose deletions have tombstones.
+            Self::Token(_) | Self::HiddenToken(_) | Self::JwtKey(_) | Self::FederatedBundle(_) => {
+                (true, true, false, Deletions)
+            }
+            Self::LoginSubject(..) | Self::Login(..) | Self::DueLogin(_) | Self::Annotations(..) => {
+                (false, true, false, Deletions)
+            }
+            // Permissions. Handing back either a change or a deletion could grant access.
+            Self::Policy(_) | Self::Role(_) | Self::Intention(_) | Self::ServiceNames(_) => (true, true, true, Never),
+            Self::SourceOrder(..) | Self::AuthMethod(_) | Self::BindingRule(_) => (false, true, true, Never),
+            // The header has the CA configuration, and the datacenter's record has the halt flag.
+            Self::Head(_) | Self::ReplicatedIssuer(..) | Self::PendingActivation(_) => (true, true, false, Derived),
+            Self::Cluster(_)
+            | Self::Issuer(_)
+            | Self::IssuerRequest(_)
+            | Self::Rotation(_)
+            | Self::LastRotation(_)
+            | Self::Fence(_)
+            | Self::UnloggedRoot(_)
+            | Self::RootWarning(..)
+            | Self::CompromisedServer(_)
+            | Self::RemovedBy(..)
+            | Self::JoinSecrets(_)
+            | Self::ExternalProvider(_)
+            | Self::Imported(..)
+            | Self::Reader(..)
+            | Self::PartnerPolling(_)
+            | Self::BundleVersion(_)
+            | Self::Modified(..)
+            | Self::Changed(..)
+            | Self::Forgotten(..)
+            | Self::Takeover(_)
+            | Self::FormerTakeover(_)
+            | Self::AwaitedHandback(_)
+            | Self::HandbackHold => (false, true, false, Derived),
+            // Records that belong to one datacenter.
+            Self::RemovedMember(_)
+            | Self::AdmittedBy(..)
+            | Self::FormerServerRoot(_)
+            | Self::SuccessionKey(_)
+            | Self::TokenSecretKey(_)
+            | Self::Agent(_)
+            | Self::Issuance(_)
+            | Self::NamesOfIssuance(..)
+            | Self::UnforwardedRevocation(_)
+            | Self::Flow(_)
+            | Self::Clock(_)
+            | Self::RolledBack(_)
+            | Self::RotationPeriod(_)
+            | Self::RequestedRoot(_)
+            | Self::WrittenCaConfig(_)
+            | Self::PodBundle(..)
+            | Self::Migration(_)
+            | Self::Primary(_)
+            | Self::ReplicationProgress(..)
+            | Self::FormerPosition(_)
+            | Self::SupersededBy(_) => (false, true, false, Never),
+            // A recovery replaces the servers. One-time tokens may have been used since the backup.
+            Self::Member(_)
+            | Self::Root(Ca::Server, _)
+            | Self::Acknowledgement(_)
+            | Self::Standing(..)
+            | Self::JoinToken(_)
+            | Self::JoinTokenBy(..)
+            | Self::AgentToken(_)
+            | Self::FederationToken(_)
+            | Self::StagedChunk(_) => (false, false, false, Never),
+        };
+        Survival { is_replicated, is_backed_up, is_restored, handback }
+    }
+}

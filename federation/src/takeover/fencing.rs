@@ -1,0 +1,80 @@
+//! Decides which lost servers to fence, and whether a server must accept a notice that it is fenced.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use carrack_authority::{
+    State,
+    id::NodeId,
+    takeover::{GenerationCertificate, LostServers, Takeover},
+    x509::{CertificateFacts, signature::verify_ecdsa_sha256},
+};
+use futures::future::{BoxFuture, join_all};
+use tokio::time::timeout;
+
+/// Interval between two attempts to reach a lost server. It bounds how long a returning server keeps issuing.
+pub const DIAL_INTERVAL: Duration = Duration::from_secs(2);
+/// The longer interval for lost servers that can no longer sign under a trusted root.
+const REMEMBERED_DIAL_INTERVAL: Duration = Duration::from_secs(10);
+/// Timeout for connecting to one lost server and receiving its response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A client for the addresses of lost servers.
+pub trait FencePort: Send + Sync {
+    /// Sends the notice of the takeover if one of the `lost` servers responds at `address`.
+    fn send_notice<'a>(&'a self, lost: &'a LostServers, address: &'a str) -> BoxFuture<'a, Result<(), String>>;
+}
+
+/// The result of one attempt to reach all lost servers.
+pub struct FencingRound {
+    /// The addresses at which a lost server accepted the notice.
+    pub fenced: Vec<String>,
+    /// The delay until the next attempt, or `None` if no server must be fenced.
+    pub next: Option<Duration>,
+}
+
+/// Sends a notice to every lost server that may still return. `configured` are the addresses in `server_address`.
+pub async fn fence_lost_servers(port: &dyn FencePort, state: &State, configured: &[String]) -> FencingRound {
+    let mut attempts = Vec::new();
+    for takeover in state.takeovers().filter(|it| must_fence(state, it)) {
+        // The servers of a recovered datacenter may have moved, or belong to an earlier recovery of the same backup.
+        let configured = configured.iter().filter(|_| matches!(takeover.lost, LostServers::Own(_)));
+        let is_in_use = |address: &String| state.members().any(|member| member.addresses.grpc == *address);
+        let addresses = takeover.addresses.iter().chain(configured).filter(|address| !is_in_use(address));
+        attempts.push(fence_all(port, &takeover.lost, addresses.collect()));
+    }
+    let is_urgent = state.takeover().is_some_and(|it| must_fence(state, it));
+    let next = (!attempts.is_empty()).then_some(if is_urgent { DIAL_INTERVAL } else { REMEMBERED_DIAL_INTERVAL });
+    FencingRound { fenced: join_all(attempts).await.concat(), next }
+}
+
+fn must_fence(state: &State, takeover: &Takeover) -> bool {
+    // Only the current primary supersedes another one, which may since have been promoted again.
+    let is_primary = state.primary().is_none() && state.superseded_by().is_none();
+    let applies = matches!(takeover.lost, LostServers::Own(_)) || is_primary && !state.has_rejoined(&takeover.lost);
+    applies && !takeover.is_dismissed
+}
+
+/// Sends the notice of the takeover to each address. Returns the addresses at which a lost server accepted it.
+pub async fn fence_all(port: &dyn FencePort, lost: &LostServers, addresses: BTreeSet<&String>) -> Vec<String> {
+    let mut attempts = Vec::new();
+    for address in addresses {
+        attempts.push(async move {
+            let sent = timeout(REQUEST_TIMEOUT, port.send_notice(lost, address)).await;
+            let sent = sent.unwrap_or_else(|elapsed| Err(elapsed.to_string()));
+            // Not worth a warning: lost servers are expected to be unreachable.
+            sent.inspect_err(|error| tracing::debug!(address, error, "no lost server was fenced")).ok()?;
+            Some(address.clone())
+        });
+    }
+    join_all(attempts).await.into_iter().flatten().collect()
+}
+
+/// Returns whether `certificate` proves that this datacenter was recovered on servers that are newer than `own`.
+pub fn is_superseded(state: &State, own: NodeId, certificate: &GenerationCertificate) -> bool {
+    let key = state.succession_key().and_then(|key| CertificateFacts::read(key.certificate.as_bytes()).ok());
+    let is_signed = key.zip(state.cluster()).is_some_and(|(key, cluster)| {
+        let message = GenerationCertificate::message(&cluster.id, certificate.first_node);
+        verify_ecdsa_sha256(&key.public_key, &message, &certificate.signature).is_ok()
+    });
+    is_signed && certificate.first_node > own
+}

@@ -1,0 +1,72 @@
+//! Decides whether a secondary may be promoted, and finds other datacenters that were promoted too.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{Rejection, State, federation::Datacenter, levels::TAKEOVER, root::Root, spiffe::Name};
+use futures::future::{BoxFuture, join, join_all};
+use tokio::time::timeout;
+
+/// The timeout for connecting to another datacenter and receiving its role.
+const ROLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A client that queries other datacenters under this server's own identity.
+pub trait RolePort: Send + Sync {
+    /// Returns whether any server of `datacenter` accepts a new connection from this server.
+    fn is_reachable<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, bool>;
+
+    /// Returns whether `datacenter` acts as a primary, or `None` if it is unreachable or runs an older release.
+    fn is_primary<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, Option<bool>>;
+}
+
+/// A promotion that is allowed, or will be once the primary has stopped.
+pub struct Promotion {
+    /// The root under which the datacenter will issue.
+    pub root: Arc<Root>,
+    pub primary: Arc<Datacenter>,
+    pub is_primary_reachable: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum PromotionError {
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+    #[error("this secondary has no record of its primary yet")]
+    UnknownPrimary,
+    #[error("the primary `{0}` is reachable, and a federation must have only one primary; stop its servers first")]
+    PrimaryReachable(Name),
+    #[error(
+        "datacenter `{other}` has already been promoted, and a federation must have only one primary; run `carrack \
+         federation token --datacenter {own}` there, and restart one server here with `--join-primary TOKEN`"
+    )]
+    OtherPromoted { other: Name, own: Name },
+}
+
+/// Checks with every reachable datacenter that this one may become the primary. A plan tolerates a running primary.
+pub async fn review(port: &dyn RolePort, state: &State, is_plan: bool) -> Result<Promotion, PromotionError> {
+    let root = state.root_after_promotion()?;
+    state.require(TAKEOVER)?;
+    let primary = state.primary().and_then(|name| state.datacenter(name));
+    let (primary, own) = primary.zip(state.cluster()).ok_or(PromotionError::UnknownPrimary)?;
+    let (is_primary_reachable, promoted) = join(port.is_reachable(primary), promoted_secondaries(port, state)).await;
+    if let Some(other) = promoted.into_iter().next() {
+        return Err(PromotionError::OtherPromoted { other, own: own.datacenter.clone() });
+    }
+    if is_primary_reachable && !is_plan {
+        return Err(PromotionError::PrimaryReachable(primary.name.clone()));
+    }
+    Ok(Promotion { root, primary: primary.clone(), is_primary_reachable })
+}
+
+/// Returns the secondaries in `state` that respond and act as a primary.
+pub async fn promoted_secondaries(port: &dyn RolePort, state: &State) -> Vec<Name> {
+    // A primary's secondary that has handed back its records replicates from that primary.
+    let may_be_promoted = |it: &Datacenter| state.primary().is_some() || state.awaits_handback(&it.name);
+    let mut queries = Vec::new();
+    for other in state.datacenters().filter(|it| !it.is_primary && may_be_promoted(it)) {
+        queries.push(async move {
+            let role = timeout(ROLE_TIMEOUT, port.is_primary(other)).await;
+            role.is_ok_and(|role| role == Some(true)).then(|| other.name.clone())
+        });
+    }
+    join_all(queries).await.into_iter().flatten().collect()
+}

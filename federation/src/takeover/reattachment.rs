@@ -1,0 +1,140 @@
+//! Reattaches an existing datacenter to a primary, when a server restarts with a new federation token. A supervisor may
+//! also pass the used token of the original join at every start, so a token that the primary rejects is only logged.
+
+use std::time::Duration;
+
+use carrack_authority::{
+    Command, Rejection, State,
+    federation::{Datacenter, DatacenterInfo, Table},
+    levels::TAKEOVER,
+    root::Ca,
+    time::Timestamp,
+};
+use futures::future::BoxFuture;
+use uuid::Uuid;
+
+use crate::{Log, LogError};
+
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A client for the primary that created the federation token.
+pub trait NewPrimaryPort: Send + Sync {
+    /// Fetches the primary's description. This does not consume the token.
+    fn welcome(&self) -> BoxFuture<'_, Result<Welcome, ReattachError>>;
+
+    /// Requests that the primary admit this datacenter again.
+    fn rejoin(&self, own: DatacenterInfo) -> BoxFuture<'_, Result<(), ReattachError>>;
+}
+
+/// A primary's response to an unused federation token.
+pub struct Welcome {
+    pub primary: Datacenter,
+    /// The cluster that the primary has replaced, while that takeover is in progress.
+    pub replaced: Option<Uuid>,
+    /// The clusters of all former primaries that the primary remembers.
+    pub superseded: Vec<Uuid>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ReattachError {
+    /// The primary has rejected the token.
+    #[error("{0}")]
+    Refused(String),
+    #[error("{0}")]
+    Failed(String),
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+}
+
+/// The progress of a reattachment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// The token's primary has not confirmed that the token is unused.
+    Unconfirmed,
+    /// This datacenter trusts the new primary, which has not admitted it yet.
+    Switched,
+    Finished,
+}
+
+/// A reattachment with the token that this server was started with.
+pub struct Reattachment<'a> {
+    pub log: &'a dyn Log,
+    pub port: &'a dyn NewPrimaryPort,
+    pub started_at: Timestamp,
+}
+
+impl Reattachment<'_> {
+    /// Performs the next step on the committed `state`, and returns the next phase.
+    pub async fn advance(&self, phase: Phase, state: &State) -> Result<Phase, ReattachError> {
+        match phase {
+            Phase::Unconfirmed => self.switch(state).await,
+            Phase::Switched => self.join(state).await,
+            Phase::Finished => Ok(phase),
+        }
+    }
+
+    /// Switches to the token's primary if the token is unused.
+    async fn switch(&self, state: &State) -> Result<Phase, ReattachError> {
+        let Welcome { primary, replaced, superseded } = match self.port.welcome().await {
+            Ok(welcome) => welcome,
+            Err(error) => {
+                // If the token's addresses are outdated, replication from the current primary shows that it is old.
+                let is_connected = state.replication_progress(Table::Datacenters).heard_at > self.started_at;
+                if is_connected || matches!(error, ReattachError::Refused(_)) {
+                    return Ok(ignore_token(&error.to_string()));
+                }
+                tracing::warn!(%error, "cannot reattach with the federation token (--join-primary) yet; retrying");
+                return Ok(Phase::Unconfirmed);
+            }
+        };
+        let is_superseded = state.cluster().is_some_and(|own| superseded.contains(&own.id));
+        match state.require(TAKEOVER).map(|()| state.check_may_reattach()) {
+            Ok(Ok(())) => {}
+            // The successor has not fenced this former primary yet.
+            Ok(Err(_)) if is_superseded => {
+                self.commit(Command::Supersede { datacenter: primary.name.clone(), cluster: primary.cluster }).await?;
+            }
+            Ok(Err(rejection)) | Err(rejection) => return Ok(ignore_token(&rejection.to_string())),
+        }
+        // An earlier run may have switched already, and then recorded its position in the former primary's log.
+        let current = state.primary().and_then(|name| state.datacenter(name)).map(|current| current.cluster);
+        let is_successor = current.is_some_and(|current| current == primary.cluster || Some(current) == replaced);
+        let name = primary.name.clone();
+        self.commit(Command::Reattach { primary: Box::new(primary), is_successor }).await?;
+        let roots = state.roots(Ca::Mesh).bundle().into_iter().map(|root| root.made.id.to_string());
+        tracing::warn!(
+            primary = %name,
+            former_primary_cluster = current.map(tracing::field::display),
+            current_roots = Vec::from_iter(roots).join(", "),
+            "reattaching: this datacenter no longer trusts its former primary. It replaces its global tokens, policies \
+             and intentions with those of the new primary, and stops trusting roots that the new primary does not have"
+        );
+        Ok(Phase::Switched)
+    }
+
+    async fn commit(&self, command: Command) -> Result<(), ReattachError> {
+        self.log.propose(command, PROPOSE_TIMEOUT).await?.into_result()?;
+        Ok(())
+    }
+
+    async fn join(&self, state: &State) -> Result<Phase, ReattachError> {
+        let own = state.own_datacenter();
+        let own = own.ok_or_else(|| ReattachError::Failed("the datacenter is not initialized yet".into()))?;
+        // Replication shows that the primary admitted this datacenter, and that only the response was lost.
+        if state.is_reattaching() {
+            self.port.rejoin(own.into()).await?;
+        }
+        tracing::info!(
+            primary = state.primary().map(|it| it.as_str()),
+            "this datacenter has reattached to the primary"
+        );
+        Ok(Phase::Finished)
+    }
+}
+
+fn ignore_token(reason: &str) -> Phase {
+    tracing::warn!(reason, "the federation token (--join-primary) has no effect");
+    Phase::Finished
+}

@@ -1,0 +1,108 @@
+//! `carrack ca restore-key`: supplies the root keys that a promotion or a recovery has lost.
+
+use std::path::PathBuf;
+
+use carrack_authority::root::{Ca, LOST_PROVIDER, NewRoot};
+use carrack_daemon::backup::recover::UnlockedBackup;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::rotation_status::STATUS;
+use crate::cli::{
+    client::Client,
+    error::CliError,
+    files,
+    output::{Format, Output},
+    snapshot::unlock,
+};
+
+const ROUTE: &str = "/v1/carrack/ca/root-key";
+
+/// The arguments of `carrack ca restore-key`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct RestoreKeyArguments {
+    /// Backup of the former primary that contains the key, or the settings of the CA provider that holds it
+    #[arg(long, value_name = "FILE", requires = "recovery_key", required_unless_present = "private_key")]
+    snapshot: Option<PathBuf>,
+    /// age key file of a recovery recipient of that backup
+    #[arg(long, value_name = "FILE", requires = "snapshot")]
+    recovery_key: Option<PathBuf>,
+    /// PEM file with the private key of one root, instead of a backup
+    #[arg(long, value_name = "FILE", requires = "root", conflicts_with = "snapshot")]
+    private_key: Option<PathBuf>,
+    /// ID of that root, as shown by `carrack ca status`
+    #[arg(long, value_name = "ID", requires = "private_key")]
+    root: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct CaStatus {
+    roots: Vec<RootStatus>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct RootStatus {
+    #[serde(rename = "ID")]
+    id: String,
+    provider: String,
+}
+
+impl RestoreKeyArguments {
+    pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        let backup = self.snapshot.as_deref().zip(self.recovery_key.as_deref());
+        let backup = backup.map(|(file, recovery_key)| unlock(file, recovery_key)).transpose()?;
+        let (mut lost, mut restored) = (roots_without_key(client).await?, Vec::new());
+        if let Some((file, id)) = self.private_key.as_deref().zip(self.root.as_ref()) {
+            client.write(ROUTE, &json!({ "RootID": id, "PrivateKey": files::secret_text(file)?.as_str() })).await?;
+            let remaining = roots_without_key(client).await?;
+            lost.retain(|id| !remaining.contains(id));
+        }
+        for id in &lost {
+            match &backup {
+                Some(backup) if !restore(client, backup, id).await? => {}
+                _ => restored.push(id),
+            }
+        }
+        if restored.is_empty() && !lost.is_empty() {
+            let what = format!("the backup has no key of the roots {}", lost.join(", "));
+            return Err(CliError::usage(what, "use a backup of the former primary from after the last rotation"));
+        }
+        if output.format() == Format::Json {
+            return output.json(&json!({ "Restored": restored }));
+        }
+        if lost.is_empty() {
+            return output.line("This datacenter has no lost key to restore. Nothing was changed.");
+        }
+        lost.iter().try_for_each(|id| match restored.contains(&id) {
+            true => output.line(&format!("Restored the key of root {id}.")),
+            false => output.line(&format!("The backup has no key of root {id}.")),
+        })
+    }
+}
+
+async fn roots_without_key(client: &Client) -> Result<Vec<String>, CliError> {
+    let status: CaStatus = client.typed(STATUS, &client.read(STATUS, &[]).await?)?;
+    Ok(status.roots.into_iter().filter(|root| root.provider == LOST_PROVIDER).map(|root| root.id).collect())
+}
+
+/// Returns the root with this ID in the backup's trust bundle.
+fn find_root(backup: &UnlockedBackup, id: &str) -> Option<NewRoot> {
+    let root = backup.state.roots(Ca::Mesh).bundle().into_iter().find(|root| root.made.id.to_string() == id);
+    root.map(|root| root.made.clone())
+}
+
+/// Returns the request that restores the key of root `id`, or `None` if the backup does not show where that key is.
+pub(in crate::cli) fn request(backup: &UnlockedBackup, id: &str) -> Option<Value> {
+    let root = find_root(backup, id)?;
+    let key = backup.root_key(&root).map(|key| ("PrivateKey", key));
+    let (field, secret) = key.or_else(|| Some(("ProviderSettings", backup.provider_settings(&root)?)))?;
+    Some(json!({ "RootID": id, field: String::from_utf8_lossy(secret) }))
+}
+
+/// Restores the key of root `id`. Returns `false` if the backup does not show where that key is.
+pub(in crate::cli) async fn restore(client: &Client, backup: &UnlockedBackup, id: &str) -> Result<bool, CliError> {
+    let Some(body) = request(backup, id) else { return Ok(false) };
+    client.write(ROUTE, &body).await.map(|_| true)
+}
