@@ -181,6 +181,18 @@ marks! {
     ProgramKnown = "a program got its identity at an agent's socket",
     /// A connection that a proxy had let in ended when its intention did.
     OpenConnectionDenied = "a deny ended a connection through a proxy",
+    /// A datacenter was recovered from a backup, and the mesh worked again.
+    DatacenterRecovered = "a datacenter was recovered from a backup",
+    /// A secondary replaced a lost primary, and the mesh worked again.
+    SecondaryPromoted = "a secondary was promoted",
+    /// Two secondaries were promoted, and both reported it.
+    TwoPrimariesMerged = "two promoted datacenters reported each other",
+    /// A lost server returned after a takeover, and was fenced.
+    LostServerFenced = "a lost server was fenced",
+    /// A recovered datacenter stopped waiting for another datacenter.
+    HoldExpired = "a recovered datacenter stopped waiting for a handback",
+    /// An agent knew of a revocation that no datacenter had, and the status reported it.
+    LostRevocationReported = "the status reported a revocation that only an agent knew",
 }
 
 /// The coverage points that a simulation run has reached.

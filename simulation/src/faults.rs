@@ -17,7 +17,12 @@ use std::time::Duration;
 use carrack_authority::Command;
 use serde::{Deserialize, Serialize};
 
-pub use self::{agents::AgentFault, draw::plan, inject::FaultInjector, year::plan as plan_of_year};
+pub use self::{
+    agents::AgentFault,
+    draw::{plan, plan_for_takeover},
+    inject::FaultInjector,
+    year::plan as plan_of_year,
+};
 
 /// A fault with its number, start time, duration and datacenter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -53,6 +53,7 @@ mod state_machine_keys;
 mod state_machine_safety;
 mod stolen_keys_are_given_up;
 pub mod stores;
+pub mod takeover;
 #[cfg(test)]
 mod testing;
 mod trust_domain_constant;

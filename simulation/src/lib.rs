@@ -19,7 +19,7 @@ pub mod invariants;
 pub mod oracle;
 pub mod random;
 pub mod scenario;
-pub mod takeover;
+pub mod state_scenarios;
 pub mod timeline;
 pub mod trace;
 pub mod workloads;

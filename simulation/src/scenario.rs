@@ -1,6 +1,7 @@
 //! Derives a scenario from a seed before the run starts: the size of the deployment, its timings, and the kinds and
 //! number of faults.
 
+pub mod takeover;
 pub mod year;
 
 use std::time::Duration;
@@ -76,6 +77,9 @@ pub struct Scenario {
     /// The agents and what decides about connections. Worlds that were saved before there were any have none.
     #[serde(default)]
     pub mesh: MeshScenario,
+    /// Whether the operator loses and replaces whole datacenters, instead of running the usual workloads.
+    #[serde(default)]
+    pub has_takeover: bool,
     /// The faults, in the order of their beginnings.
     pub plan: Vec<PlannedFault>,
 }
@@ -143,8 +147,12 @@ impl Scenario {
             registers: random.random_range(1..=4),
             federation: FederationScenario::default(),
             mesh: MeshScenario::default(),
+            has_takeover: false,
             plan: Vec::new(),
         };
+        if takeover::is_takeover_seed(seed) {
+            return scenario.with_takeover();
+        }
         scenario.federation = federation(&mut Seed(seed).stream("federation"), &scenario.ca);
         scenario.federation.halt_staleness_max =
             halt_staleness_max(&mut Seed(seed).stream("halts"), &scenario.federation);
@@ -177,7 +185,7 @@ impl Scenario {
     /// Whether its servers begin with the release before this one, and are upgraded while they work. The seed alone
     /// decides: a draw would change the course of every other seed, and those that are known to find something.
     pub const fn is_upgraded(&self) -> bool {
-        self.seed % 16 == 4
+        self.seed % 16 == 4 && !self.has_takeover
     }
 
     /// Whether workloads log in by what their platform signs; as above.
@@ -218,7 +226,7 @@ impl Scenario {
 
     /// Whether tables are filled with records near their limits; as above.
     pub const fn has_large_records(&self) -> bool {
-        self.seed % 32 == 16
+        self.seed % 32 == 16 && !self.has_takeover
     }
 
     /// How often a time of a quick world passes before as much has happened in this one: by its steps.

@@ -58,7 +58,8 @@ const ATTACKER: &str = "attacker";
 /// The hosts of the operator, the attacker and the clients.
 pub fn client_hosts(shared: &RunContext) -> Vec<String> {
     let clients = (0..shared.scenario.clients).map(client_host);
-    [OPERATOR, ATTACKER].map(str::to_owned).into_iter().chain(clients).collect()
+    let attacker = (!shared.scenario.has_takeover).then_some(ATTACKER);
+    [OPERATOR].into_iter().chain(attacker).map(str::to_owned).chain(clients).collect()
 }
 
 fn client_host(number: usize) -> String {
@@ -69,8 +70,10 @@ fn client_host(number: usize) -> String {
 pub fn hosts(sim: &mut turmoil::Sim<'static>, shared: &Arc<RunContext>) {
     let world = shared.clone();
     sim.host(OPERATOR, move || operator::run(world.clone()));
-    let world = shared.clone();
-    sim.host(ATTACKER, move || attacker::run(world.clone()));
+    if !shared.scenario.has_takeover {
+        let world = shared.clone();
+        sim.host(ATTACKER, move || attacker::run(world.clone()));
+    }
     for number in 0..shared.scenario.clients {
         let world = shared.clone();
         sim.host(client_host(number), move || run_client(world.clone(), number));

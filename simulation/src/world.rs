@@ -21,7 +21,7 @@ use std::{
 };
 
 use carrack_authority::{levels, parameters::Parameters};
-use carrack_base::config::{self, Config, Layers, Purpose};
+use carrack_base::config::{self, Config, HostPort, Layers, Purpose};
 use rand::RngExt;
 use tokio::time::Instant;
 
@@ -37,7 +37,7 @@ use crate::{
     crypto::{outside::SimulatedExternalProvider, registry::KeyRegistry, verifiers},
     disk::Disk,
     faults::FaultInjector,
-    invariants::Invariants,
+    invariants::{Invariants, takeover::TakeoverInvariants},
     random::{Seed, Stream},
     scenario::Scenario,
     trace::{EventDetail, Kind, ProcessLifecycle, TraceRetention},
@@ -46,6 +46,7 @@ use crate::{
 
 /// The number of the primary among the datacenters of a world.
 pub const PRIMARY: usize = 0;
+const SERVER_NAMES: [&str; 7] = ["a", "b", "c", "d", "e", "f", "g"];
 /// After a long jump of the log's time nothing ends by it for so long: an hour would be longer than a world lasts.
 const CLOCK_JUMP_GRACE: Duration = Duration::from_secs(20);
 /// For so long an agent that has gone counts as live: every server that was started again waits for it before a root is
@@ -67,6 +68,8 @@ pub struct SimulationRun {
     shared: Arc<RunContext>,
     injector: FaultInjector,
     invariants: Invariants,
+    /// Replaces `invariants` in a run with takeovers, because those assume that no committed entry is ever lost.
+    takeover: Option<TakeoverInvariants>,
     roles: RoleTracker,
     random: Stream,
 }
@@ -130,7 +133,16 @@ impl SimulationRun {
         network::delay_server_links(&sim, &shared);
         let injector = FaultInjector::new(shared.clone());
         let invariants = Invariants::new(shared.clone(), keys);
-        Self { sim, shared, injector, invariants, roles: RoleTracker::default(), random: seed.stream("driver") }
+        let takeover = shared.scenario.has_takeover.then(TakeoverInvariants::default);
+        Self {
+            sim,
+            shared,
+            injector,
+            invariants,
+            takeover,
+            roles: RoleTracker::default(),
+            random: seed.stream("driver"),
+        }
     }
 
     /// What the hosts and the driver share; it outlives the run.
@@ -143,13 +155,26 @@ impl SimulationRun {
         // Outside of a host, this is the machine's clock.
         let began = Instant::now();
         let first = host_name(PRIMARY, "a");
-        self.shared.servers[&first].will_bootstrap();
-        self.shared.order(DriverRequest::Start(first));
+        if !self.shared.scenario.forms_by_join_secret() {
+            self.shared.servers[&first].will_bootstrap();
+            self.shared.order(DriverRequest::Start(first));
+        }
         let check_formed = |shared: &RunContext| {
             workloads::is_formed(shared).then_some(()).ok_or_else(|| "a first server does not vote or issue".into())
         };
         let formed = self.until("the datacenters form", FORMED_WITHIN * self.slowness(), check_formed);
-        if formed {
+        match self.shared.scenario.has_takeover {
+            true => self.run_takeovers(),
+            false => self.run_workloads(formed),
+        }
+        if carrack_still_clock::CAN_STOP && !began.elapsed().is_zero() {
+            self.shared.violate("same_seed_same_trace", "the machine's clock ran, and libraries read it");
+        }
+        Report::collect(&self.shared)
+    }
+
+    fn run_workloads(&mut self, is_formed: bool) {
+        if is_formed {
             self.live_through_faults();
         }
         if let Some(asleep) = self.shared.scenario.federation.left_alone.filter(|_| self.shared.holds()) {
@@ -162,13 +187,18 @@ impl SimulationRun {
         self.invariants.finish();
         self.revoke_a_datacenter();
         let seed = Seed(self.shared.scenario.seed);
-        if let Err(violation) = crate::takeover::run(seed).and_then(|()| crate::formation::run(seed)) {
+        if let Err(violation) = crate::state_scenarios::run(seed).and_then(|()| crate::formation::run(seed)) {
             self.shared.violate(&violation.invariant, violation.text);
         }
-        if carrack_still_clock::CAN_STOP && !began.elapsed().is_zero() {
-            self.shared.violate("same_seed_same_trace", "the machine's clock ran, and libraries read it");
+    }
+
+    /// Injects the planned faults until the operator has finished. Each of the operator's steps has a deadline.
+    fn run_takeovers(&mut self) {
+        self.injector.begin(self.sim.elapsed());
+        while self.shared.holds() && !self.shared.book().takeover.is_finished {
+            self.step();
+            self.injector.step(&mut self.sim);
         }
-        Report::collect(&self.shared)
     }
 
     fn live_through_faults(&mut self) {
@@ -255,7 +285,10 @@ impl SimulationRun {
         self.shared.agents.values().for_each(|agent| agent.look(&self.shared));
         self.end_the_dying();
         self.obey();
-        self.invariants.step();
+        match &mut self.takeover {
+            Some(takeover) => takeover.step(&self.shared),
+            None => self.invariants.step(),
+        }
     }
 
     /// A server that ended itself takes its host with it.
@@ -346,9 +379,8 @@ fn lengthen_wan(sim: &turmoil::Sim<'static>, shared: &RunContext) {
 }
 
 fn servers(scenario: &Scenario, clock: &SimulationClock) -> BTreeMap<String, Arc<Server>> {
-    let names = ["a", "b", "c", "d", "e", "f", "g"];
     let of_datacenter =
-        |datacenter| names.iter().take(scenario.hosts_of(datacenter)).map(move |name| (datacenter, *name));
+        |datacenter| SERVER_NAMES.iter().take(scenario.hosts_of(datacenter)).map(move |name| (datacenter, *name));
     let servers = (0..scenario.datacenters()).flat_map(of_datacenter).map(|(datacenter, name)| {
         let host = host_name(datacenter, name);
         let disk = Disk::new(&host, Seed(scenario.seed));
@@ -383,6 +415,10 @@ fn config(scenario: &Scenario, datacenter: usize, name: &str, host: &str) -> Con
         ("listen.address", "0.0.0.0".to_owned()),
         ("advertise.address", host.to_owned()),
     ]);
+    if scenario.has_takeover {
+        flags.remove("without_recovery");
+        flags.insert("recovery_recipient", scenario.recovery_key().recipient().to_string());
+    }
     if is_alone {
         flags.insert("listen.wan", "off".to_owned());
     }
@@ -404,6 +440,12 @@ fn config(scenario: &Scenario, datacenter: usize, name: &str, host: &str) -> Con
         config::load(&layers, Purpose::Bootstrap).expect("the settings of a simulated server are right").config;
     config.raft = scenario.raft;
     config.ca = scenario.ca;
+    if scenario.forms_by_join_secret() && datacenter == PRIMARY {
+        let hosts = SERVER_NAMES.iter().take(scenario.servers).map(|name| host_name(PRIMARY, name));
+        config.server_addresses = hosts.map(|host| HostPort { host, port: config.listen.grpc.port() }).collect();
+        config.formation.expected_servers = Some(scenario.servers);
+        config.formation.join_secret_file = Some(concat!(env!("CARGO_MANIFEST_DIR"), "/join-secret").into());
+    }
     config
 }
 

@@ -17,6 +17,7 @@ use super::{
     progress::{bar, say},
     runner,
 };
+use crate::scenario::takeover::SEEDS_PER_BLOCK;
 
 #[derive(Debug, Args)]
 pub(super) struct MutantsArgs {
@@ -26,9 +27,10 @@ pub(super) struct MutantsArgs {
     /// The number of seeds to try if a mutant's recorded seed does not catch it
     #[arg(long, default_value_t = 500)]
     seeds: u64,
-    /// The first seed to try if a mutant's recorded seed does not catch it
-    #[arg(long, default_value_t = 1)]
-    from: u64,
+    /// The first seed to try if a mutant's recorded seed does not catch it; by default, the first with the same kind of
+    /// scenario
+    #[arg(long)]
+    from: Option<u64>,
     /// The number of seeds to run in parallel; by default, one per CPU core
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
@@ -75,7 +77,8 @@ impl MutantsArgs {
     /// The first seed that fails with the mutant and passes without it. The recorded seed is tried first.
     async fn find_seed(&self, build: &MutatedBuild, mutant: &Mutant) -> anyhow::Result<Option<MutantDetection>> {
         let jobs = self.jobs.map_or_else(|| available_parallelism().map_or(1, NonZeroUsize::get), NonZeroUsize::get);
-        let others = (self.from..self.from.saturating_add(self.seeds)).filter(|seed| *seed != mutant.seed);
+        let from = self.from.unwrap_or((mutant.seed - mutant.seed % SEEDS_PER_BLOCK).max(1));
+        let others = (from..from.saturating_add(self.seeds)).filter(|seed| *seed != mutant.seed);
         let seeds = iter::once(mutant.seed).chain(others);
         let worlds = seeds.map(|seed| RunSpec { build: Some(build.with_active(mutant)), ..RunSpec::from_seed(seed) });
         let mut results = pin!(runner::run_in_order(worlds, jobs));

@@ -16,7 +16,10 @@ use super::{
     saved::{FOLDER, SavedScenario},
     summary::Summary,
 };
-use crate::world::{Report, shared::Violation};
+use crate::{
+    scenario::takeover::SEEDS_PER_BLOCK,
+    world::{Report, shared::Violation},
+};
 
 /// Trace digests by seed, used to check that two runs of a seed are identical.
 #[derive(Default)]
@@ -52,6 +55,9 @@ pub(super) struct RunArgs {
     /// The first seed of a consecutive range; random by default
     #[arg(long)]
     from: Option<u64>,
+    /// Choose a random range of seeds in which datacenters are lost, recovered and promoted
+    #[arg(long, conflicts_with_all = ["from", "regressions"])]
+    takeovers: bool,
     /// Comma-separated seeds to run in addition to the range
     #[arg(long, value_name = "SEEDS", value_delimiter = ',', conflicts_with = "minutes")]
     also: Vec<u64>,
@@ -84,7 +90,8 @@ impl RunArgs {
         }
         let first = match self.from {
             Some(first) => first,
-            None => SysRng.try_next_u64()? >> 16,
+            None if self.takeovers => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + SEEDS_PER_BLOCK,
+            None => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK,
         };
         let count = self.seeds.or_else(|| self.minutes.is_none().then_some(SEEDS));
         let last = first.saturating_add(count.unwrap_or(u64::MAX));

@@ -6,8 +6,8 @@ use std::{ops::RangeInclusive, time::Duration};
 use rand::{RngExt, seq::IndexedRandom};
 
 use super::{
-    BlockedDirection, DiskDamageKind, DiskErrorKind, Fault, FaultTarget, LeaderStep, OperatorAction, PlannedFault,
-    agents, clocks, copies, halts, partial, rotations,
+    AgentFault, BlockedDirection, DiskDamageKind, DiskErrorKind, Fault, FaultTarget, LeaderStep, OperatorAction,
+    PlannedFault, agents, clocks, copies, halts, partial, rotations,
 };
 use crate::{
     random::{Seed, Stream},
@@ -83,6 +83,24 @@ pub fn plan(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
     rotations::take_back_twice(&mut plan, &mut seed.stream("roll backs said twice"));
     partial::hold_a_vote(&mut plan, scenario, &mut seed.stream("held votes"));
     rotations::add_rollback_race(&mut plan, scenario, &mut seed.stream("rollback races"));
+    in_order(plan)
+}
+
+/// Returns the network, process and agent faults for a run with takeovers, whose operator destroys the disks.
+pub fn plan_for_takeover(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
+    // A partition needs a minority to choose. Its targets wrap around in a smaller datacenter.
+    let mut plan = plan_server_faults(&Scenario { servers: 3, ..scenario.clone() }, &mut seed.stream("faults"));
+    plan.extend(agents::plan(scenario, &mut seed.stream("faults of agents")));
+    plan.retain(|planned| match planned.fault {
+        Fault::Agent(_, fault) => matches!(fault, AgentFault::Kill | AgentFault::Cut | AgentFault::Stall),
+        Fault::Sleep(_)
+        | Fault::DiskError(..)
+        | Fault::DiskDamage(..)
+        | Fault::ClockStep(..)
+        | Fault::ClockDrift(..)
+        | Fault::Operator(_) => false,
+        _ => true,
+    });
     in_order(plan)
 }
 

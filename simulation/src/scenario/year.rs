@@ -60,6 +60,7 @@ impl Scenario {
                 ..FederationScenario::default()
             },
             mesh: MeshScenario { agents: vec![0, 1, 2], allows_by_default: false },
+            has_takeover: false,
             plan: Vec::new(),
         };
         scenario.plan = plan_of_year(&scenario, Seed(seed));

@@ -1,4 +1,4 @@
-//! One datacenter in the takeover simulation: its replicated state, and builders for the records that it needs. The
+//! One datacenter in a state scenario: its replicated state, and builders for the records that it needs. The
 //! state machine does not parse keys or certificates, so random bytes stand in for them.
 
 use std::{sync::Arc, time::Duration};
@@ -8,7 +8,6 @@ use carrack_authority::{
     acl::{AccessorId, PolicyId, Token},
     ca_config::CaConfig,
     command::Bootstrap,
-    federation::Datacenter as DatacenterRecord,
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial, StoreId},
     issuance::{Grant, Holder, Issuance, Keeper},
     issuer::{IssuerRequest, SignedIssuer},
@@ -17,7 +16,6 @@ use carrack_authority::{
     root::{BUILTIN, Ca, NewRoot},
     spiffe::{Identity, Name, SpiffeId},
     state::Cluster,
-    takeover::Recovery,
     time::Timestamp,
 };
 use rand::RngExt;
@@ -71,24 +69,18 @@ fn new_member(random: &mut Stream, node: NodeId) -> Member {
 }
 
 /// A datacenter with one server, whose log is applied immediately.
-#[derive(Clone)]
 pub(super) struct Datacenter {
     pub(super) state: State,
     pub(super) node: NodeId,
 }
 
 impl Datacenter {
-    /// Bootstraps a datacenter. A primary also gets its first root and its management token.
-    pub(super) fn new(
-        random: &mut Stream,
-        now: Timestamp,
-        datacenter: &str,
-        primary: Option<DatacenterRecord>,
-    ) -> Result<Self, Rejection> {
+    /// Bootstraps a primary with its first root and its management token.
+    pub(super) fn new(random: &mut Stream, now: Timestamp) -> Result<Self, Rejection> {
         let mut own = Self { state: State::default(), node: NodeId(1) };
         let bootstrap = Box::new(Bootstrap {
             cluster: Uuid::from_u128(random.random()),
-            datacenter: name(datacenter),
+            datacenter: name("dc1"),
             trust_domain: "example.org".parse().expect("the trust domain is valid"),
             feature_level: FeatureLevel::SUPPORTED,
             recovery: None,
@@ -96,10 +88,6 @@ impl Datacenter {
             server_root: new_root(random, now),
             config: CaConfig::default(),
         });
-        if let Some(primary) = primary {
-            own.apply(now, Command::BootstrapSecondary { bootstrap, primary: Box::new(primary) })?;
-            return Ok(own);
-        }
         own.apply(now, Command::Bootstrap(bootstrap))?;
         let root = new_root(random, now);
         own.apply(now, Command::PublishRoot { ca: Ca::Mesh, root: root.clone() })?;
@@ -108,14 +96,6 @@ impl Datacenter {
         let token = Token { accessor: MANAGEMENT, policies: vec![PolicyId::GLOBAL_MANAGEMENT], ..new_token(random) };
         own.apply(now, Command::BootstrapAcl { token, reset: None })?;
         Ok(own)
-    }
-
-    /// Recovers a datacenter from a backup, with the server ID and Raft index that `carrack snapshot recover` chooses.
-    pub(super) fn recover(random: &mut Stream, now: Timestamp, backup: &State) -> Result<Self, Rejection> {
-        let (node, index) = carrack_daemon::backup::recover::first_node_and_index(backup, now);
-        let (member, server_root) = (new_member(random, node), new_root(random, now));
-        let recovery = Recovery { index, now, member, server_root, certificate: None, later_roots: Vec::new() };
-        Ok(Self { state: backup.clone().recover(&recovery)?, node })
     }
 
     pub(super) fn apply(&mut self, now: Timestamp, command: Command) -> Result<Outcome, Rejection> {
@@ -134,17 +114,6 @@ impl Datacenter {
 
     pub(super) fn cluster(&self) -> &Cluster {
         self.state.cluster().expect("the datacenter is bootstrapped")
-    }
-
-    pub(super) fn record(&self) -> DatacenterRecord {
-        self.state.own_datacenter().expect("the datacenter is bootstrapped")
-    }
-
-    /// Records an issuer under the active root, and a leaf of that issuer.
-    pub(super) fn issue(&mut self, random: &mut Stream, now: Timestamp) -> Result<Outcome, Rejection> {
-        let root = self.state.roots(Ca::Mesh).active().expect("the datacenter has a root").made.id;
-        let key = self.add_issuer(random, now, root)?;
-        self.record_leaf(random, now, key, (Grant::Token(MANAGEMENT), Keeper::Server(self.node)))
     }
 
     pub(super) fn add_issuer(&mut self, random: &mut Stream, now: Timestamp, root: KeyId) -> Result<KeyId, Rejection> {

@@ -25,7 +25,7 @@ const LAST_IMPORT: u32 = 80;
 
 pub(super) fn run(seed: Seed) -> Result<(), Violation> {
     let random = &mut seed.stream("migration");
-    let primary = &mut Datacenter::new(random, START, "dc1", None)?;
+    let primary = &mut Datacenter::new(random, START)?;
     let root = primary.state.roots(Ca::Mesh).active().expect("the primary has a root").made.id;
     let (tokens, mut deleted) = ([(); 4].map(|()| new_token(random)), BTreeSet::new());
     // Each step takes 30 s, because a longer gap counts as a clock jump.

@@ -1,52 +1,22 @@
-//! The changes that an operator and the leader make in the primary of the takeover simulation.
+//! The changes that an operator and the leader make in a state scenario.
 
 use std::collections::BTreeSet;
 
 use carrack_authority::{
     Command, Rejection, State,
-    acl::AccessorId,
-    federation::Table,
-    id::{KeyId, Revision, Serial},
+    id::KeyId,
     key::KeyKind,
     plan::{restore, rotate::prune},
-    root::{BUILTIN, Ca, RootPhase},
+    root::{BUILTIN, Ca},
     rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
     time::Timestamp,
 };
-use rand::{RngExt, seq::IteratorRandom};
+use rand::RngExt;
 use uuid::Uuid;
 
-use super::datacenter::{DAY, Datacenter, name, new_root, new_token};
+use super::datacenter::{Datacenter, name, new_root};
 use crate::random::Stream;
 
-/// A credential that an operator has revoked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Revoked {
-    Token(AccessorId),
-    Leaf(Serial),
-    Root(KeyId),
-}
-
-impl Revoked {
-    /// Returns the table that replicates the revocation.
-    pub(super) const fn table(self) -> Table {
-        match self {
-            Self::Token(_) => Table::Tokens,
-            Self::Leaf(_) => Table::Revocations,
-            Self::Root(_) => Table::Ca,
-        }
-    }
-
-    pub(super) fn is_in_effect(self, state: &State) -> bool {
-        match self {
-            Self::Token(accessor) => state.acl().token(accessor, state.now()).is_none(),
-            Self::Leaf(serial) => state.revocations().find_by_serial(&serial).is_some(),
-            Self::Root(id) => state.roots(Ca::Mesh).find(&id).is_none(),
-        }
-    }
-}
-
-/// The operator of the current primary.
 pub(super) struct Operator<'a> {
     pub(super) primary: &'a mut Datacenter,
     pub(super) random: &'a mut Stream,
@@ -56,41 +26,6 @@ pub(super) struct Operator<'a> {
 impl Operator<'_> {
     fn apply(&mut self, command: Command) -> Result<(), Rejection> {
         self.primary.apply(self.now, command).map(drop)
-    }
-
-    pub(super) fn create_token(&mut self) -> Result<(), Rejection> {
-        let token = new_token(self.random);
-        self.apply(Command::PutToken { expected: Revision::default(), token })
-    }
-
-    /// Revokes a random token, leaf or retired root, if there is one.
-    pub(super) fn revoke(&mut self) -> Result<Option<Revoked>, Rejection> {
-        let state = &self.primary.state;
-        let revoked = match self.random.random_range(0..3) {
-            0 => {
-                let tokens = state.acl().tokens().filter(|token| token.policies.is_empty());
-                tokens.choose(self.random).map(|token| Revoked::Token(token.accessor))
-            }
-            1 => Some(Revoked::Leaf(Serial::from_random(self.random.random()))),
-            _ => {
-                let retired =
-                    state.roots(Ca::Mesh).bundle().into_iter().filter(|root| root.phase == RootPhase::Retired);
-                retired.choose(self.random).map(|root| Revoked::Root(root.made.id))
-            }
-        };
-        let result = self.apply(match revoked {
-            Some(Revoked::Token(accessor)) => Command::DeleteToken { accessor },
-            Some(Revoked::Leaf(serial)) => {
-                Command::RevokeLeaf { serial, until: self.now.plus(DAY), reason: String::new() }
-            }
-            Some(Revoked::Root(root)) => Command::RevokeRoot { root, reason: String::new(), is_forced: true },
-            None => return Ok(None),
-        });
-        match result {
-            // A handback may still need the root.
-            Err(Rejection::WrongPhase { .. }) if self.primary.state.awaited_handbacks().next().is_some() => Ok(None),
-            result => result.map(|()| revoked),
-        }
     }
 
     /// Takes the next step of a forced rotation, or starts one.
@@ -126,11 +61,7 @@ impl Operator<'_> {
                 Command::ActivateRoot { ca: Ca::Mesh, root, expected, expected_active: Some(active) }
             }
         };
-        match self.apply(command) {
-            // A handback can fill the trust bundle after the rotation has started.
-            Err(Rejection::LimitReached { .. }) => Ok(()),
-            result => result,
-        }
+        self.apply(command)
     }
 
     /// Prunes the roots that the leader would prune, and returns their IDs.
@@ -149,8 +80,7 @@ impl Operator<'_> {
         let expected =
             current.filter(|record| !record.names.is_empty()).map(|record| record.modified).unwrap_or_default();
         match self.apply(Command::PutServiceNames { expected, service, names, takes_over: true }) {
-            // A promoted primary learns a secondary's feature level only when that secondary reattaches.
-            Err(Rejection::Conflict { .. } | Rejection::ReadersTooOld { .. }) => Ok(()),
+            Err(Rejection::Conflict { .. }) => Ok(()),
             result => result,
         }
     }

@@ -26,7 +26,7 @@ const STEPS: u32 = 80;
 
 pub(super) fn run(seed: Seed) -> Result<(), Violation> {
     let random = &mut seed.stream("pods");
-    let primary = &mut Datacenter::new(random, START, "dc1", None)?;
+    let primary = &mut Datacenter::new(random, START)?;
     let method = AuthMethod {
         name: name("k8s"),
         kind: KUBERNETES.into(),

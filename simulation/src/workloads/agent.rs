@@ -8,6 +8,7 @@ mod proxies;
 mod rest;
 mod revoked_upstream;
 mod roots;
+mod takeover;
 mod tokens;
 
 use std::{sync::Arc, time::Duration};
@@ -41,6 +42,9 @@ pub(crate) async fn beside_agent(shared: &Arc<RunContext>, agent: &Arc<AgentHost
         sleep(LOOK).await;
     }
     let beside = |what| AgentWorker::new(shared, agent, what);
+    if shared.scenario.has_takeover {
+        return takeover::keep_certificate(beside("certificate")).await;
+    }
     tokio::task::spawn_local(leaves::run(beside("leaves")));
     tokio::task::spawn_local(roots::run(beside("roots")));
     tokio::task::spawn_local(questions::query_agent(beside("questions")));

@@ -5,6 +5,7 @@
 mod life;
 mod revocation;
 mod rotation;
+mod takeover;
 mod theft;
 
 use std::{sync::Arc, time::Duration};
@@ -47,7 +48,13 @@ const PAUSE: Duration = Duration::from_millis(300);
 
 pub(super) async fn run(shared: Arc<RunContext>) -> turmoil::Result {
     let mut operator = Operator { clients: Vec::new(), random: shared.seed.stream(OPERATOR), shared };
+    if operator.shared.scenario.forms_by_join_secret() {
+        takeover::form_by_join_secret(&mut operator).await;
+    }
     operator.form().await?;
+    if operator.shared.scenario.has_takeover {
+        return takeover::run(operator).await;
+    }
     operator.work().await
 }
 
@@ -88,7 +95,9 @@ impl Operator {
             while !self.all_issue(datacenter) {
                 sleep(LOOK).await;
             }
-            tokio::task::spawn_local(life::prove(self.shared.clone(), datacenter));
+            if !self.shared.scenario.has_takeover {
+                tokio::task::spawn_local(life::prove(self.shared.clone(), datacenter));
+            }
         }
         self.join_agents().await?;
         self.shared.book().is_formed = true;
@@ -132,7 +141,7 @@ impl Operator {
     async fn join_others(&mut self, datacenter: usize) -> Result<(), String> {
         let members = self.shared.scenario.servers_of(datacenter);
         let others: Vec<Arc<Server>> = self.shared.servers_of(datacenter).take(members).skip(1).cloned().collect();
-        for server in &others {
+        for server in others.iter().filter(|server| !server.belongs()) {
             let deadline = self.until_given_up();
             self.join(server, deadline).await?;
         }

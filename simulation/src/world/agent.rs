@@ -67,6 +67,8 @@ pub struct AgentHost {
 #[derive(Default)]
 struct Process {
     token: Option<AgentTokenText>,
+    /// The addresses in `--server-address`.
+    servers: Vec<String>,
     starts: u32,
     phase: Phase,
     knows: Option<AgentCaches>,
@@ -128,6 +130,11 @@ impl AgentHost {
         let mut process = self.process();
         process.token = Some(token);
         process.phase = Phase::Off;
+    }
+
+    /// Adds a server to `--server-address`, from the next start on.
+    pub fn add_server_address(&self, host: &str) {
+        self.process().servers.push(format!("{host}:8503"));
     }
 
     /// Whether the operator has ever given it a token.
@@ -266,7 +273,7 @@ impl AgentHost {
             http_names: Vec::new(),
             staleness_max: None,
             leaf_key_kind: Default::default(),
-            servers: Vec::new(),
+            servers: self.process().servers.clone(),
             join,
         };
         let ports = self.ports(&shared, keys);

@@ -1,5 +1,7 @@
 //! A simulated server host. It owns the disk and clock, which survive restarts, and runs the server process.
 
+mod takeover;
+
 use std::{
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -85,6 +87,7 @@ struct Process {
     phase: Phase,
     node: Option<NodeId>,
     standing: ServerCondition,
+    takeover: takeover::Arguments,
 }
 
 /// The simulator's record of a server's membership, disk damage and installed release, kept across restarts.
@@ -112,6 +115,7 @@ struct ServerCondition {
 #[derive(Clone, Debug)]
 enum FirstStart {
     Bootstrap,
+    Form(std::path::PathBuf),
     BootstrapSecondary(FederationTokenText),
     Join(JoinTokenText),
 }
@@ -368,8 +372,14 @@ impl Server {
         if self.phase() != Phase::Starting {
             return Ok(());
         }
+        let ports = self.ports(&shared, keys, outside);
+        if self.recover_if_requested(&shared, &ports).await {
+            return Ok(());
+        }
+        let (config, restart) = self.arguments();
         let start = match (self.has_identity(), self.process().first_start.clone()) {
-            (true, _) | (_, None) => StartMode::Restart,
+            (true, _) | (_, None) => restart,
+            (false, Some(FirstStart::Form(secret_file))) => StartMode::FormOrJoin { secret_file, primary: None },
             (false, Some(FirstStart::Bootstrap)) => StartMode::Bootstrap,
             (false, Some(FirstStart::BootstrapSecondary(token))) => StartMode::BootstrapSecondary(token),
             (false, Some(FirstStart::Join(token))) => StartMode::Join(token),
@@ -388,8 +398,7 @@ impl Server {
             EventDetail::Life(ProcessLifecycle::Starting),
             format!("starts ({how}), start {}", self.starts()),
         );
-        let ports = self.ports(&shared, keys, outside);
-        match Node::start(self.config.clone(), start, ports).await {
+        match Node::start(config, start, ports).await {
             Ok(node) => self.serve(&shared, node).await,
             Err(error) => self.refuse(&shared, &error),
         }

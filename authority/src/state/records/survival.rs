@@ -21,7 +21,7 @@ pub struct Survival {
 pub enum Handback {
     /// The primary adds or updates records. Only kinds that cannot grant a permission qualify.
     Merged,
-    /// The primary only deletes records.
+    /// The primary only deletes records, or lets them expire earlier.
     Deletions,
     /// No record is sent, but merging the others can change it.
     Derived,

@@ -1,0 +1,190 @@
+//! The invariants that are checked after every step of a run with takeovers, and the record of the withdrawals that
+//! must survive them.
+//! docs/internals/takeover.md lists each exemption.
+
+mod mesh;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use carrack_authority::{
+    Command, Outcome, State,
+    acl::AccessorId,
+    id::{KeyId, Serial},
+    key::Der,
+    root::{Ca, RootPhase},
+    spiffe::TrustDomain,
+    state::{StateRecord, survival::Handback},
+    time::Timestamp,
+};
+
+use self::mesh::Verifiers;
+pub(crate) use self::mesh::{check_mesh, has_forged_path};
+use super::observations::{AppliedEntry, Observation};
+use crate::{
+    coverage::CoveragePoint,
+    world::{PRIMARY, datacenter_name, shared::RunContext},
+};
+
+/// A credential or trust anchor that an operator can withdraw.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Subject {
+    Token(AccessorId),
+    /// A leaf certificate and its expiry.
+    Leaf(Serial, Timestamp),
+    JwtKey(KeyId),
+    Partner(TrustDomain),
+    Issuer {
+        id: KeyId,
+        root: KeyId,
+    },
+    Root(KeyId),
+}
+
+impl Subject {
+    pub(crate) fn is_trusted_by(&self, state: &State) -> bool {
+        let has_root = |id| state.roots(Ca::Mesh).find(id).is_some();
+        match self {
+            Self::Token(accessor) => state.acl().token(*accessor, state.now()).is_some(),
+            Self::Leaf(serial, _) => state.revocations().find_by_serial(serial).is_none(),
+            Self::JwtKey(id) => state.jwt_key(id).is_some(),
+            Self::Partner(name) => state.federated_bundle(name).is_some(),
+            Self::Issuer { id, root } => has_root(root) && state.revoked_issuers().find(id).is_none(),
+            Self::Root(id) => has_root(id),
+        }
+    }
+}
+
+/// The observations of the operator, the workloads and the invariants in a run with takeovers.
+#[derive(Default)]
+pub(crate) struct TakeoverRecord {
+    pub(crate) is_finished: bool,
+    /// The newest state that a member of each datacenter has applied.
+    pub(crate) states: BTreeMap<usize, State>,
+    /// Each withdrawal that the operator has requested, with the datacenters that have committed it and survived.
+    pub(crate) withdrawals: BTreeMap<Subject, BTreeSet<usize>>,
+    /// The certificate chain that the workload on each agent's host uses.
+    pub(crate) certificates: BTreeMap<String, Vec<Der>>,
+    /// The datacenters that are lost, or act as a second primary.
+    pub(crate) detached: BTreeSet<usize>,
+    /// The roots that no surviving datacenter had activated and that are not in the recovered backup.
+    forgotten_roots: BTreeSet<KeyId>,
+    /// The roots that are not in the recovered backup. They are forgotten too if the hold expires.
+    roots_after_backup: BTreeSet<KeyId>,
+    seen_roots: BTreeSet<KeyId>,
+}
+
+impl TakeoverRecord {
+    /// Records the loss of a datacenter, which either continues from `backup` or stays detached.
+    pub(crate) fn lose(&mut self, datacenter: usize, backup: Option<&State>) {
+        self.states.remove(&datacenter);
+        self.withdrawals.retain(|_, committed| {
+            committed.remove(&datacenter);
+            !committed.is_empty()
+        });
+        let Some(backup) = backup else {
+            self.detached.insert(datacenter);
+            return;
+        };
+        let newer = self.seen_roots.iter().filter(|id| backup.roots(Ca::Mesh).find(id).is_none());
+        self.roots_after_backup = newer.copied().collect();
+        let was_activated = |id: &KeyId| {
+            let mut roots = self.states.values().filter_map(|state| state.roots(Ca::Mesh).find(id));
+            roots.any(|root| root.phase != RootPhase::Prepared)
+        };
+        self.forgotten_roots.extend(self.roots_after_backup.iter().filter(|id| !was_activated(id)));
+    }
+
+    /// Returns the withdrawals that every datacenter must enforce.
+    pub(crate) fn owed(&self) -> Vec<Subject> {
+        let committed = self.withdrawals.iter().filter(|(_, datacenters)| !datacenters.is_empty());
+        committed.map(|(subject, _)| subject.clone()).collect()
+    }
+}
+
+#[derive(Default)]
+pub struct TakeoverInvariants {
+    verifiers: Verifiers,
+    /// The roots under which lost servers may have issued certificates. Those outlast the simulation run.
+    inherited_roots: BTreeSet<KeyId>,
+}
+
+impl TakeoverInvariants {
+    pub fn step(&mut self, shared: &RunContext) {
+        let disks = shared.servers.values().map(|it| &it.disk).chain(shared.agents.values().map(|it| &it.disk));
+        disks.for_each(|disk| drop(disk.journal()));
+        for seen in shared.take_seen() {
+            let Observation::Applied(applied) = seen else { continue };
+            let server = &shared.servers[&*applied.host];
+            let is_new =
+                shared.book().takeover.states.get(&server.datacenter).is_none_or(|it| it.index() < applied.index);
+            if server.belongs() && is_new {
+                self.check_entry(shared, server.datacenter, &applied);
+            } else if !server.belongs() {
+                let record = &mut shared.book().takeover;
+                let roots = applied.after.roots(Ca::Mesh).bundle();
+                let new = roots.iter().map(|root| root.made.id).filter(|id| record.seen_roots.insert(*id));
+                record.forgotten_roots.extend(Vec::from_iter(new));
+            }
+        }
+        self.verifiers.check(shared);
+    }
+
+    fn check_entry(&mut self, shared: &RunContext, datacenter: usize, applied: &AppliedEntry) {
+        let (before, after, name) = (&applied.before, &applied.after, datacenter_name(datacenter));
+        shared.counts().applied += 1;
+        let mut book = shared.book();
+        book.stolen.observe(if after.primary().is_none() { PRIMARY } else { PRIMARY + 1 }, applied);
+        let record = &mut book.takeover;
+        record.states.insert(datacenter, after.clone());
+        record.seen_roots.extend(after.roots(Ca::Mesh).bundle().iter().map(|root| root.made.id));
+        for (subject, committed) in &mut record.withdrawals {
+            match (subject.is_trusted_by(before), subject.is_trusted_by(after)) {
+                (true, false) => committed.extend([datacenter]),
+                (false, true) if committed.contains(&datacenter) => {
+                    shared.violate("revoked_stays_rejected", format!("{name} trusts {subject:?} again"));
+                }
+                _ => {}
+            }
+        }
+        self.verifiers.observe(after);
+        if after.primary().is_none() {
+            self.inherited_roots.extend(after.roots_of_lost_servers().map(|root| root.made.id));
+        }
+        for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
+            match (&proposal.command, outcome) {
+                (Command::EndHandbackHold, _) if before.handback_hold().is_some() => {
+                    record.forgotten_roots.extend(&record.roots_after_backup);
+                    shared.mark(CoveragePoint::HoldExpired);
+                }
+                (Command::PruneRoot { root, .. }, Outcome::Done)
+                    if self.inherited_roots.contains(root) && before.tainted(root).is_none() =>
+                {
+                    shared.violate("restored_root_stays_trusted", format!("{name} pruned the inherited root {root}"));
+                }
+                (Command::MergeHandback { .. }, _) if applied.commands.proposals.len() == 1 => {
+                    check_handback(shared, before, after);
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Checks that a part of a handback changes only the records that the survival table allows.
+fn check_handback(shared: &RunContext, before: &State, after: &State) {
+    for (old, new) in before.differences(after) {
+        let Some(record) = new.as_ref().or(old.as_ref()) else { continue };
+        let is_allowed = match record.survival().handback {
+            Handback::Merged | Handback::Derived => true,
+            Handback::Deletions => match (&old, &new) {
+                // The key of a removed server expires early.
+                (Some(StateRecord::JwtKey(old)), Some(StateRecord::JwtKey(new))) => new.not_after <= old.not_after,
+                _ => new.is_none(),
+            },
+            Handback::Never => false,
+        };
+        if !is_allowed {
+            shared.violate("survival_is_as_declared", format!("a handback changed {old:?} to {new:?}"));
+        }
+    }
+}

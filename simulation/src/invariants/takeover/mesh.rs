@@ -1,0 +1,137 @@
+//! Checks the agents' trust bundles and the workloads' certificates in a run with takeovers.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use carrack_authority::{State, id::KeyId, key::Der, root::Ca, rotation::RotationCause, x509::CertificateFacts};
+use carrack_daemon::agent::state_cache::CachedBundle;
+
+use super::Subject;
+use crate::{
+    invariants::every_live_leaf_verifies::{NAME, verify_twice},
+    workloads::Credential,
+    world::shared::RunContext,
+};
+
+const INTERVAL_MICROS: u64 = 500_000;
+
+#[derive(Default)]
+pub(super) struct Verifiers {
+    next_check_at: u64,
+    agents: BTreeMap<String, Verifier>,
+    /// The roots that any datacenter has tainted or revoked.
+    banned_roots: BTreeSet<KeyId>,
+    /// The roots that replace a root whose key is lost. Every agent must have them before they are used.
+    replacement_roots: BTreeSet<KeyId>,
+}
+
+/// One agent's host, across restarts of the agent.
+#[derive(Default)]
+struct Verifier {
+    bundle: Option<Arc<CachedBundle>>,
+    former_roots: BTreeSet<KeyId>,
+    /// The roots and JWT-SVID keys that a server has reported to the agent as revoked.
+    revoked_keys: BTreeSet<KeyId>,
+}
+
+impl Verifiers {
+    pub(super) fn observe(&mut self, state: &State) {
+        self.banned_roots.extend(state.tainted_roots().map(|tainted| tainted.root));
+        self.banned_roots.extend(state.revoked_keys().map(|(id, _)| id));
+        let replacement = state.rotation().filter(|rotation| rotation.cause == RotationCause::LostKey);
+        self.replacement_roots.extend(replacement.and_then(|rotation| rotation.root));
+    }
+
+    pub(super) fn check(&mut self, shared: &RunContext) {
+        if shared.clock.micros() < self.next_check_at {
+            return;
+        }
+        self.next_check_at = shared.clock.micros() + INTERVAL_MICROS;
+        for (host, agent) in &shared.agents {
+            let Some(bundle) = agent.knows().and_then(|caches| caches.followed.bundle()) else { continue };
+            let verifier = self.agents.entry(host.clone()).or_default();
+            let roots = Vec::from_iter(bundle.roots().iter().map(|root| root.made.id));
+            let mut keys = roots.iter().chain(bundle.told.jwt_keys.iter().map(|key| &key.id));
+            if let Some(key) = keys.find(|key| verifier.revoked_keys.contains(key)) {
+                shared.violate("revoked_stays_rejected", format!("{host} trusts the revoked key {key} again"));
+            }
+            verifier.revoked_keys.extend(bundle.told.revoked_keys.keys());
+            verifier.former_roots.extend(roots);
+            verifier.bundle = Some(bundle);
+        }
+        self.check_certificates(shared);
+    }
+
+    /// Checks that every agent trusts the root of every workload's certificate. A root that it lacks may still be
+    /// reached through a cross-signed certificate.
+    fn check_certificates(&self, shared: &RunContext) {
+        let record = &shared.book().takeover;
+        let is_attached = |host: &String| !record.detached.contains(&shared.agents[host].datacenter);
+        for (holder, chain) in record.certificates.iter().filter(|(host, _)| is_attached(host)) {
+            let root = root_of(chain);
+            if self.banned_roots.contains(&root) || record.forgotten_roots.contains(&root) {
+                continue;
+            }
+            // A stopped agent has no current trust bundle.
+            let is_running =
+                |host: &String| shared.agents[host].knows().is_some_and(|it| it.followed.bundle().is_some());
+            for (host, verifier) in self.agents.iter().filter(|(host, _)| is_attached(host) && is_running(host)) {
+                let Some(bundle) = verifier.bundle.as_ref().filter(|it| it.roots().iter().all(|it| it.made.id != root))
+                else {
+                    continue;
+                };
+                // Other rotations do not wait for an agent that is disconnected.
+                let must_trust = verifier.former_roots.contains(&root) || self.replacement_roots.contains(&root);
+                if must_trust && let Err(error) = verify(shared, chain, bundle) {
+                    shared.violate(NAME, format!("{host} rejects the certificate of {holder} under {root}: {error}"));
+                }
+            }
+        }
+    }
+}
+
+fn root_of(chain: &[Der]) -> KeyId {
+    let issuer = chain.get(1).and_then(|issuer| CertificateFacts::read(issuer.as_bytes()).ok());
+    issuer.and_then(|issuer| issuer.authority_key_id).expect("a leaf comes with its issuer, which names its root")
+}
+
+fn verify(shared: &RunContext, chain: &[Der], bundle: &CachedBundle) -> Result<(), String> {
+    shared.counts().handshakes += 1;
+    let anchors = Vec::from_iter(bundle.anchors().into_iter().map(Der::as_bytes));
+    let chain = Vec::from_iter(chain.iter().map(Der::as_bytes));
+    verify_twice(chain[0], &chain[1..], &anchors, shared.clock.now())
+}
+
+/// Checks that the agents of the `datacenters` have the primary's roots, and that their workloads have certificates
+/// under the active root that all of these agents accept.
+pub(crate) fn check_mesh(shared: &RunContext, datacenters: &BTreeSet<usize>, primary: &State) -> Result<(), String> {
+    let agents = Vec::from_iter(shared.agents.values().filter(|agent| datacenters.contains(&agent.datacenter)));
+    let roots = BTreeSet::from_iter(primary.roots(Ca::Mesh).bundle().iter().map(|root| root.made.id));
+    for verifier in &agents {
+        let bundle = verifier.knows().and_then(|caches| caches.followed.bundle()).filter(|bundle| {
+            bundle.disputed_roots.is_empty() && BTreeSet::from_iter(bundle.roots().iter().map(|it| it.made.id)) == roots
+        });
+        let bundle = bundle.ok_or_else(|| format!("{} does not have the primary's trust bundle", verifier.host))?;
+        for holder in &agents {
+            let chain = shared.book().takeover.certificates.get(&holder.host).cloned();
+            let chain =
+                chain.filter(|it| primary.roots(Ca::Mesh).active().is_some_and(|root| root.made.id == root_of(it)));
+            let chain = chain.ok_or_else(|| format!("{} has no certificate under the active root", holder.host))?;
+            verify(shared, &chain, &bundle)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether an attacker with the key of a revoked root or issuer can forge a leaf that verifies.
+pub(crate) fn has_forged_path(shared: &RunContext, subject: &Subject, anchors: &[&Der]) -> bool {
+    let credential = match subject {
+        Subject::Root(id) => Credential::Root(*id),
+        Subject::Issuer { id, .. } => Credential::Issuer(*id),
+        _ => return false,
+    };
+    let now = shared.clock.now();
+    shared.book().presentation(credential, now).is_some_and(|presentation| presentation.verifies(anchors, now))
+}

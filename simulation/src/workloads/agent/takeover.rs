@@ -1,0 +1,25 @@
+//! The workload on an agent's host in a run with takeovers. Like a proxy, it keeps its last certificate while the agent
+//! has none to give.
+
+use std::time::Duration;
+
+use carrack_authority::x509::pem;
+use tokio::time::sleep;
+
+use super::AgentWorker;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(700);
+
+pub(super) async fn keep_certificate(mut worker: AgentWorker) {
+    let token = worker.shared.book().service_tokens.get("service-0").cloned();
+    worker.client.set_token(token);
+    loop {
+        let response = worker.ask("/v1/agent/connect/ca/leaf/service-0").await;
+        if let Some(leaf) = response.ok().filter(|response| response.is_success()).map(|response| response.json()) {
+            let chain = pem::decode_certificates(leaf["CertPEM"].as_str().unwrap_or_default());
+            let chain = chain.expect("the agent returns certificates in PEM format");
+            worker.shared.book().takeover.certificates.insert(worker.agent.host.clone(), chain);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,177 @@
+//! The operator in a run with takeovers. It takes backups, rotates and revokes, loses a datacenter, follows the manual
+//! (docs/operations/recovery.md), and checks the result through the API. docs/internals/takeover.md lists the claims.
+
+mod changes;
+mod checks;
+mod disasters;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use carrack_authority::State;
+use carrack_daemon::backup::recover::UnlockedBackup;
+use rand::{RngExt, seq::IndexedRandom};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::{LOOK, OPERATOR, Operator};
+use crate::{
+    client::ApiResponse,
+    invariants::takeover::Subject,
+    trace::Kind,
+    workloads::standing,
+    world::{
+        PRIMARY,
+        server::Server,
+        shared::{DriverRequest, RunContext, Violation},
+    },
+};
+
+/// The deadline of each step. It outlasts all faults, and is shorter than the waits that a rotation gives up.
+const STEP_TIMEOUT: Duration = Duration::from_secs(400);
+const COMPLETES: &str = "takeover_completes";
+
+type Outcome<T = ()> = Result<T, Violation>;
+
+/// Every step of the manual must succeed.
+impl From<String> for Violation {
+    fn from(text: String) -> Self {
+        Self { invariant: COMPLETES.into(), text }
+    }
+}
+
+/// Starts the primary's empty servers in a random order, and kills one of them while they form the datacenter.
+pub(super) async fn form_by_join_secret(operator: &mut Operator) {
+    let shared = operator.shared.clone();
+    let servers = Vec::from_iter(shared.servers_of(PRIMARY).take(shared.scenario.servers));
+    servers.iter().for_each(|server| server.will_form());
+    for is_kill in [false, false, true] {
+        let host = servers.choose(&mut operator.random).expect("the primary has servers").host.clone();
+        shared.order(if is_kill { DriverRequest::Kill(host) } else { DriverRequest::Start(host) });
+        sleep(Duration::from_millis(operator.random.random_range(100..1500))).await;
+    }
+}
+
+pub(super) async fn run(operator: Operator) -> turmoil::Result {
+    let (shared, formed_at) = (operator.shared.clone(), Instant::now());
+    let (members, backups, tokens) = ((0..shared.scenario.datacenters()).collect(), BTreeMap::new(), Vec::new());
+    let mut operator =
+        TakeoverOperator { shared: shared.clone(), operator, formed_at, primary: PRIMARY, members, backups, tokens };
+    if let Err(violation) = operator.run().await {
+        shared.violate(&violation.invariant, format!("{}; {}", violation.text, standing(&shared)));
+    }
+    shared.book().takeover.is_finished = true;
+    Ok(())
+}
+
+struct TakeoverOperator {
+    shared: Arc<RunContext>,
+    operator: Operator,
+    /// The time from which the fault plan counts.
+    formed_at: Instant,
+    primary: usize,
+    /// The datacenters that are not lost.
+    members: BTreeSet<usize>,
+    /// The backups of each datacenter in its current role.
+    backups: BTreeMap<usize, Vec<Arc<UnlockedBackup>>>,
+    /// The global tokens that the operator has created and never deleted.
+    tokens: Vec<Subject>,
+}
+
+impl TakeoverOperator {
+    async fn run(&mut self) -> Outcome {
+        for _ in 0..3 {
+            self.create_token(self.primary).await?;
+        }
+        self.add_partner().await?;
+        for _ in 0..self.operator.random.random_range(1..=2) {
+            for datacenter in self.members.clone() {
+                if self.backups.get(&datacenter).is_none_or(Vec::is_empty) || self.chance(3) {
+                    self.back_up(datacenter).await?;
+                }
+            }
+            for _ in 0..self.operator.random.random_range(2..=6) {
+                self.change().await?;
+            }
+            self.lose_datacenter().await?;
+        }
+        Ok(())
+    }
+
+    fn chance(&mut self, one_in: u32) -> bool {
+        self.operator.random.random_ratio(1, one_in)
+    }
+
+    fn note(&self, text: String) {
+        self.shared.note(OPERATOR, Kind::Client, text);
+    }
+
+    async fn pause(&mut self, seconds_max: u64) {
+        sleep(Duration::from_millis(self.operator.random.random_range(0..seconds_max * 1000))).await;
+    }
+
+    fn secondaries(&self) -> Vec<usize> {
+        self.members.iter().copied().filter(|datacenter| *datacenter != self.primary).collect()
+    }
+
+    /// Repeats a request until it succeeds, and returns the response body.
+    async fn request(&mut self, datacenter: usize, method: &str, path: &str, body: Option<Value>) -> Outcome<Value> {
+        Ok(self.operator.until_done(datacenter, Instant::now() + STEP_TIMEOUT, method, path, body).await?.json())
+    }
+
+    /// Repeats a request until it succeeds or is refused.
+    async fn attempt(
+        &mut self,
+        datacenter: usize,
+        method: &str,
+        path: &str,
+        body: Option<Value>,
+    ) -> Outcome<ApiResponse> {
+        let is_decided = |response: &ApiResponse| response.is_success() || (400..429).contains(&response.status);
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        Ok(self.operator.until_answered(datacenter, deadline, method, path, body, is_decided).await?)
+    }
+
+    /// Waits until `check` holds. Its last error describes the violation of `invariant`.
+    async fn wait<T>(&self, invariant: &str, check: impl Fn(&RunContext) -> Result<T, String>) -> Outcome<T> {
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        loop {
+            match check(&self.shared) {
+                Ok(value) => return Ok(value),
+                Err(text) if Instant::now() > deadline => return Err(Violation { invariant: invariant.into(), text }),
+                Err(_) => sleep(LOOK * 4).await,
+            }
+        }
+    }
+
+    /// Kills the servers, and keeps the supervisor from restarting them.
+    async fn stop(&self, servers: &[Arc<Server>]) {
+        for server in servers {
+            server.leaves();
+            self.shared.order(DriverRequest::Kill(server.host.clone()));
+        }
+        sleep(LOOK * 2).await;
+    }
+
+    /// Starts the servers as members of their datacenter.
+    fn start(&self, servers: &[Arc<Server>]) {
+        for server in servers {
+            server.returns();
+            self.shared.order(DriverRequest::Start(server.host.clone()));
+        }
+    }
+
+    fn restart(&self, host: &str) {
+        self.shared.order(DriverRequest::Kill(host.into()));
+        self.shared.order(DriverRequest::Start(host.into()));
+    }
+}
+
+/// Returns the newest state that a member of the datacenter has applied.
+fn state_of(shared: &RunContext, datacenter: usize) -> Result<State, String> {
+    let state = shared.book().takeover.states.get(&datacenter).cloned();
+    state.ok_or_else(|| format!("datacenter {datacenter} has applied no entry"))
+}

@@ -1,0 +1,149 @@
+//! The backups, rotations and withdrawals of trust that the operator makes before and after a takeover.
+
+use std::sync::Arc;
+
+use carrack_authority::{
+    acl::AccessorId,
+    id::KeyId,
+    root::{Ca, RootPhase},
+    x509::CertificateFacts,
+};
+use carrack_base::keys::{aws_lc::AwsLcKeyFactory, sealing::AgeSealer};
+use carrack_daemon::backup::{file::Backup, recover::UnlockedBackup, secrets};
+use rand::{RngExt, seq::IteratorRandom};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{COMPLETES, Outcome, STEP_TIMEOUT, TakeoverOperator, state_of};
+use crate::{client::ApiResponse, invariants::takeover::Subject, world::datacenter_name};
+
+const PARTNER: &str = "partner.example";
+
+impl TakeoverOperator {
+    /// Makes one random change in the primary.
+    pub(super) async fn change(&mut self) -> Outcome {
+        let (primary, state) = (self.primary, state_of(&self.shared, self.primary)?);
+        let is_cross_signed = self.chance(2);
+        match self.operator.random.random_range(0..9) {
+            0 | 1 => {
+                self.create_token(primary).await?;
+                self.back_up(primary).await?;
+            }
+            2 => {
+                let Some(token) = self.tokens.iter().choose(&mut self.operator.random).cloned() else { return Ok(()) };
+                self.withdraw(primary, token).await?;
+            }
+            3 => {
+                let chain = self.shared.book().takeover.certificates.values().next().cloned().unwrap_or_default();
+                let Some(leaf) = chain.first().and_then(|it| CertificateFacts::read(it.as_bytes()).ok()) else {
+                    return Ok(());
+                };
+                self.withdraw(primary, Subject::Leaf(leaf.serial, leaf.not_after)).await?;
+            }
+            4 => {
+                let Some(key) = state.jwt_keys().choose(&mut self.operator.random) else { return Ok(()) };
+                self.withdraw(primary, Subject::JwtKey(key.public_key.id)).await?;
+            }
+            5 => self.withdraw(primary, Subject::Partner(PARTNER.parse().expect("the name is valid"))).await?,
+            6 => self.rotate(is_cross_signed).await.map(drop)?,
+            7 => {
+                let Some(issuer) = state.issuers().choose(&mut self.operator.random) else { return Ok(()) };
+                self.withdraw(primary, Subject::Issuer { id: issuer.id, root: issuer.root }).await?;
+            }
+            _ => {
+                let former = self.rotate(is_cross_signed).await?;
+                self.withdraw(primary, Subject::Root(former)).await?;
+            }
+        }
+        self.pause(3).await;
+        Ok(())
+    }
+
+    pub(super) async fn create_token(&mut self, primary: usize) -> Outcome<Subject> {
+        let body = json!({"ServiceIdentities": [{"ServiceName": "web"}]});
+        let created = self.request(primary, "PUT", "/v1/acl/token", Some(body)).await?;
+        let accessor = created["AccessorID"].as_str().and_then(|id| id.parse().ok());
+        let token = Subject::Token(AccessorId(accessor.ok_or_else(|| format!("a token has no accessor: {created}"))?));
+        self.tokens.push(token.clone());
+        Ok(token)
+    }
+
+    /// Adds a federated trust domain. Its bundle is a copy of the primary's own.
+    pub(super) async fn add_partner(&mut self) -> Outcome {
+        let bundle = self.request(self.primary, "GET", "/v1/carrack/bundle", None).await?;
+        let path = format!("/v1/carrack/bundles/{PARTNER}");
+        self.request(self.primary, "PUT", &path, Some(json!({"Bundle": bundle}))).await.map(drop)
+    }
+
+    /// Withdraws trust in `subject`. A refusal is acceptable, because the subject may already be gone.
+    pub(super) async fn withdraw(&mut self, datacenter: usize, subject: Subject) -> Outcome {
+        let revoke = |route: &str, body| ("PUT", format!("/v1/carrack/{route}"), Some(body));
+        let (method, path, body) = match &subject {
+            Subject::Token(accessor) => ("DELETE", format!("/v1/acl/token/{accessor}"), None),
+            Subject::JwtKey(id) => ("DELETE", format!("/v1/carrack/jwt-keys/{id}"), None),
+            Subject::Partner(name) => ("DELETE", format!("/v1/carrack/bundles/{name}"), None),
+            Subject::Leaf(serial, until) => {
+                revoke("revocation", json!({"SerialNumber": serial.to_string(), "NotAfter": until.to_string()}))
+            }
+            Subject::Issuer { id, .. } => {
+                revoke("issuer-revocation", json!({"IssuerID": id.to_string(), "Force": true}))
+            }
+            Subject::Root(id) => revoke("ca/root-revocation", json!({"RootID": id.to_string(), "Force": true})),
+        };
+        self.tokens.retain(|token| *token != subject);
+        self.shared.book().takeover.withdrawals.entry(subject.clone()).or_default();
+        let response = self.attempt(datacenter, method, &path, body).await?;
+        self.note(format!("withdraws {subject:?}: {} {}", response.status, response.text()));
+        Ok(())
+    }
+
+    /// Rotates the root, and returns the root that was active before.
+    pub(super) async fn rotate(&mut self, is_cross_signed: bool) -> Outcome<KeyId> {
+        let former = self.settled_root().await?;
+        let body = json!({"ForceWithoutCrossSigning": !is_cross_signed});
+        let response = self.attempt(self.primary, "PUT", "/v1/carrack/ca/rotation", Some(body)).await?;
+        let active = self.settled_root().await?;
+        self.note(format!("rotates from {former} to {active}: {} {}", response.status, response.text()));
+        Ok(former)
+    }
+
+    /// Follows the manual's last step: replaces the active root, and revokes every other one.
+    pub(super) async fn replace_all_roots(&mut self) -> Outcome {
+        self.rotate(false).await?;
+        let roots = state_of(&self.shared, self.primary)?.roots(Ca::Mesh).bundle();
+        for root in roots.iter().filter(|root| root.phase == RootPhase::Retired) {
+            self.withdraw(self.primary, Subject::Root(root.made.id)).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until no rotation is running, and returns the active root.
+    pub(super) async fn settled_root(&mut self) -> Outcome<KeyId> {
+        let is_settled = |response: &ApiResponse| response.is_success() && response.json()["Rotation"].is_null();
+        let (primary, deadline) = (self.primary, Instant::now() + STEP_TIMEOUT);
+        let status = self.operator.until_answered(primary, deadline, "GET", "/v1/carrack/ca", None, is_settled).await?;
+        let roots = status.json()["Roots"].as_array().cloned().unwrap_or_default();
+        let id = |root: &Value| root["ID"].as_str()?.parse().ok();
+        Ok(roots.iter().find(|root| root["Phase"] == "active").and_then(id).ok_or("no root is active".to_owned())?)
+    }
+
+    pub(super) async fn back_up(&mut self, datacenter: usize) -> Outcome {
+        let has_succession_key = |shared: &_| {
+            let name = datacenter_name(datacenter);
+            state_of(shared, datacenter)?.succession_key().map(drop).ok_or(format!("{name} has no succession key"))
+        };
+        self.wait(COMPLETES, has_succession_key).await?;
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        let archive = self.operator.until_done(datacenter, deadline, "GET", "/v1/snapshot", None).await?.body;
+        let unlock = || {
+            let (backup, key) = (Backup::verify(&archive)?, self.shared.scenario.recovery_key());
+            let state = backup.state()?;
+            let secrets = secrets::recover((&backup, &state), &[key], &AgeSealer, &AwsLcKeyFactory);
+            secrets.map(|secrets| UnlockedBackup { head: backup.head, state, secrets })
+        };
+        let backup = unlock().map_err(|error| format!("a backup cannot be opened: {error}"))?;
+        self.note(format!("backs up {} at index {}", datacenter_name(datacenter), backup.head.index));
+        self.backups.entry(datacenter).or_default().push(Arc::new(backup));
+        Ok(())
+    }
+}

@@ -1,0 +1,207 @@
+//! Checks the result of a takeover, mostly through the API, and resolves the problems that `carrack status` reports.
+
+use std::sync::Arc;
+
+use carrack_authority::{
+    State,
+    root::Ca,
+    state::{StateRecord, survival::Survival},
+    x509::pem,
+};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{COMPLETES, Outcome, STEP_TIMEOUT, TakeoverOperator, state_of};
+use crate::{
+    client::ApiResponse,
+    coverage::CoveragePoint,
+    invariants::takeover::{Subject, check_mesh, has_forged_path},
+    workloads::{issue::PendingLeafRequest, operator::put},
+    world::{
+        datacenter_name,
+        server::Server,
+        shared::{DriverRequest, RunContext, Violation},
+    },
+};
+
+/// The problems for which the manual has the operator replace and revoke roots.
+const TRUST_PROBLEMS: [&str; 5] =
+    ["root_compromised", "revoked_issuer_trusted", "cross_signatures_unknown", "revocation_lost", "root_key_lost"];
+
+fn has_problem(problems: &[Value], codes: &[&str]) -> bool {
+    problems.iter().any(|problem| codes.iter().any(|code| problem["Code"] == *code))
+}
+
+fn violation(invariant: &str, text: String) -> Violation {
+    Violation { invariant: invariant.into(), text }
+}
+
+impl TakeoverOperator {
+    /// Checks that the recovered server reuses no ID or index, and has no record that a recovery must drop.
+    pub(super) async fn check_recovered_state(&mut self, datacenter: usize, lost: &State, backup: &State) -> Outcome {
+        let members = self.shared.members(datacenter);
+        let running = |_: &_| members[0].context().ok_or("the recovered server does not run".into());
+        let state = self.wait(COMPLETES, running).await?.replica.state().state.clone();
+        let revision = state.takeover().map_or(state.index(), |takeover| takeover.revision.0);
+        if revision <= lost.index() || state.members().any(|member| member.node < lost.own_servers().next) {
+            let text =
+                format!("the lost servers reached index {}, and the recovery has index {revision}", lost.index());
+            return Err(violation("indexes_grow_across_recovery", text));
+        }
+        let is_dropped = |record: &StateRecord| matches!(record.survival(), Survival { is_backed_up: false, .. });
+        let dropped = |state: &State| Vec::from_iter(state.to_records().filter(is_dropped).map(|it| format!("{it:?}")));
+        let saved = dropped(backup);
+        match dropped(&state).into_iter().find(|record| saved.contains(record)) {
+            Some(record) => Err(violation("survival_is_as_declared", format!("the recovery kept {record}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Runs the lost servers until they are fenced, and checks that they then issue nothing.
+    pub(super) async fn check_fenced(&mut self, lost: &[Arc<Server>]) -> Outcome {
+        let are_fenced = |shared: &RunContext| {
+            lost.iter().for_each(|server| shared.order(DriverRequest::Start(server.host.clone())));
+            let is_fenced = |server: &&Arc<Server>| {
+                server.context().is_some_and(|context| {
+                    context.replica.exclusion_reason().is_some()
+                        || context.replica.state().state.superseded_by().is_some()
+                })
+            };
+            lost.iter().find(|server| !is_fenced(server)).map_or(Ok(()), |it| Err(format!("{} is not fenced", it.host)))
+        };
+        self.wait("lost_servers_are_fenced", are_fenced).await?;
+        // The first request to each server may use a connection from before its restart.
+        for server in lost.iter().chain(lost) {
+            let csr = PendingLeafRequest::one_of_a_herd(&self.shared, server.datacenter, "service-0", 0).csr();
+            let request = put("/v1/carrack/sign", Some(json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, &csr)})));
+            let Ok(response) = self.operator.clients[server.datacenter].call(&server.host, request).await else {
+                continue;
+            };
+            // Any other refusal would mean that the request itself is wrong.
+            if response.status < 500 {
+                let text = format!("{} responded with {} {}", server.host, response.status, response.text());
+                return Err(violation("fenced_primary_issues_nothing", text));
+            }
+            self.shared.mark(CoveragePoint::LostServerFenced);
+        }
+        Ok(())
+    }
+
+    /// Checks that agents and secondaries move to the recovered server while the fenced ones keep running.
+    pub(super) async fn check_peers_have_left(&self, fenced: &[Arc<Server>]) -> Outcome {
+        let have_left = |shared: &RunContext| {
+            for server in fenced {
+                if let Some(name) = state_of(shared, server.datacenter)?.awaited_handbacks().next() {
+                    return Err(format!("{name} has not moved to the recovered server"));
+                }
+                let mut connections = shared.agents.values().filter_map(|agent| agent.connection());
+                if connections.any(|connection| connection.server == server.host) {
+                    return Err(format!("an agent stays connected to the fenced server {}", server.host));
+                }
+            }
+            Ok(())
+        };
+        self.wait("peers_leave_fenced_server", have_left).await
+    }
+
+    /// Waits until the problems in a datacenter's status are as expected, and returns them.
+    pub(super) async fn wait_for_status(
+        &mut self,
+        datacenter: usize,
+        invariant: &str,
+        is_expected: impl Fn(&[Value]) -> bool,
+    ) -> Outcome<Vec<Value>> {
+        let problems = |it: &ApiResponse| it.json()["ProblemDetails"].as_array().cloned().unwrap_or_default();
+        let is_good = |it: &ApiResponse| it.is_success() && it.json()["Role"] == "leader" && is_expected(&problems(it));
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        let status =
+            self.operator.until_answered(datacenter, deadline, "GET", "/v1/carrack/status", None, is_good).await;
+        status.map(|status| problems(&status)).map_err(|text| violation(invariant, text))
+    }
+
+    /// Waits for every handback, checks that no withdrawal was undone, and repairs the mesh as the status advises.
+    /// `taken_over` is the state from which the primary has continued, if it has just taken over.
+    pub(super) async fn converge(&mut self, taken_over: Option<&State>) -> Outcome {
+        let is_merged = |problems: &[Value]| !has_problem(problems, &["handback_pending", "recovery_hold"]);
+        let problems = self.wait_for_status(self.primary, COMPLETES, is_merged).await?;
+        let owed = self.shared.book().takeover.owed();
+        let state = state_of(&self.shared, self.primary)?;
+        // A revoked root that is active here stays in the trust bundle until it is replaced.
+        let is_reported =
+            |it: &Subject| matches!(it, Subject::Root(_)) && has_problem(&problems, &["root_compromised"]);
+        if let Some(subject) = owed.iter().find(|it| it.is_trusted_by(&state) && !is_reported(it)) {
+            return Err(violation("revocation_survives_takeover", format!("the primary trusts {subject:?} again")));
+        }
+        self.check_withdrawals(false).await?;
+        for token in self.tokens.clone().iter().filter(|it| taken_over.is_some_and(|state| it.is_trusted_by(state))) {
+            if !token.is_trusted_by(&state_of(&self.shared, self.primary)?) {
+                return Err(violation("valid_token_survives", format!("the handback deleted {token:?}")));
+            }
+        }
+        if self.chance(3) {
+            self.settled_root().await?;
+            self.replace_all_roots().await?;
+        }
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        while let Err(text) = self.repair_mesh().await? {
+            if Instant::now() > deadline {
+                return Err(violation("every_live_leaf_verifies", format!("the mesh does not recover: {text}")));
+            }
+            self.pause(4).await;
+        }
+        self.check_withdrawals(true).await?;
+        self.shared.book().takeover.detached.retain(|datacenter| !self.members.contains(datacenter));
+        Ok(())
+    }
+
+    /// Resolves a problem about trust that the primary reports. Returns whether the mesh works without any.
+    async fn repair_mesh(&mut self) -> Outcome<Result<(), String>> {
+        self.settled_root().await?;
+        let problems = self.wait_for_status(self.primary, COMPLETES, |_| true).await?;
+        if has_problem(&problems, &TRUST_PROBLEMS) {
+            self.note(format!("resolves {}", Value::from(problems.clone())));
+            if has_problem(&problems, &["revocation_lost"]) {
+                self.shared.mark(CoveragePoint::LostRevocationReported);
+            }
+            self.replace_all_roots().await?;
+            return Ok(Err(format!("the status has {}", Value::from(problems))));
+        }
+        let roots = state_of(&self.shared, self.primary)?.roots(Ca::Mesh).bundle();
+        let anchors = Vec::from_iter(roots.iter().map(|root| &root.made.certificate));
+        let owed = self.shared.book().takeover.owed();
+        if let Some(subject) = owed.iter().find(|subject| has_forged_path(&self.shared, subject, &anchors)) {
+            let text = format!("the status reports no problem, but a leaf that is forged with {subject:?} verifies");
+            return Err(violation("healthy_status_means_no_path", text));
+        }
+        Ok(check_mesh(&self.shared, &self.members, &state_of(&self.shared, self.primary)?))
+    }
+
+    /// Checks that every datacenter rejects what a surviving one knew to be withdrawn. A root that is still in use needs
+    /// the operator, so roots and issuers count only once the mesh is repaired.
+    async fn check_withdrawals(&mut self, includes_keys: bool) -> Outcome {
+        let owed = self.shared.book().takeover.owed();
+        for (subject, datacenter) in owed.iter().flat_map(|it| self.members.clone().into_iter().map(move |at| (it, at)))
+        {
+            let (path, id, must_be_listed) = match subject {
+                Subject::Token(accessor) => ("/v1/acl/tokens", accessor.to_string(), false),
+                Subject::JwtKey(id) => ("/v1/carrack/jwt-keys", id.to_string(), false),
+                Subject::Partner(name) => ("/v1/carrack/bundles", name.to_string(), false),
+                Subject::Leaf(serial, _) => ("/v1/carrack/revocations", serial.to_string(), true),
+                Subject::Root(root) | Subject::Issuer { root, .. } if includes_keys => {
+                    ("/v1/connect/ca/roots", format!("\"ID\":\"{root}\""), false)
+                }
+                Subject::Root(_) | Subject::Issuer { .. } => continue,
+            };
+            let is_in_effect =
+                |it: &ApiResponse| it.is_success() && String::from_utf8_lossy(&it.body).contains(&id) == must_be_listed;
+            let deadline = Instant::now() + STEP_TIMEOUT;
+            self.operator.until_answered(datacenter, deadline, "GET", path, None, is_in_effect).await.map_err(
+                |text| {
+                    let text = format!("{} trusts {subject:?} again: {text}", datacenter_name(datacenter));
+                    violation("revocation_survives_takeover", text)
+                },
+            )?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,200 @@
+//! Loses a datacenter, and follows the manual's procedure for a recovery or a promotion.
+
+use std::{sync::Arc, time::Duration};
+
+use carrack_authority::{root::Ca, takeover::HANDBACK_HOLD_MAX, x509::pem};
+use carrack_daemon::backup::recover::UnlockedBackup;
+use rand::{RngExt, seq::IndexedRandom};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::{COMPLETES, Outcome, STEP_TIMEOUT, TakeoverOperator, state_of};
+use crate::{
+    client::Client,
+    coverage::CoveragePoint,
+    workloads::operator::is_voter,
+    world::{
+        datacenter_name,
+        server::Server,
+        shared::{DriverRequest, Violation},
+    },
+};
+
+const PROMOTION: &str = "/v1/carrack/promotion";
+/// After this long without a fault, every datacenter has a leader and its connections work.
+const CALM_AFTER: Duration = Duration::from_secs(20);
+
+impl TakeoverOperator {
+    pub(super) async fn lose_datacenter(&mut self) -> Outcome {
+        match self.secondaries().choose(&mut self.operator.random).copied() {
+            Some(secondary) if self.chance(8) => self.recover(secondary).await,
+            Some(secondary) if self.chance(2) => self.promote(secondary).await,
+            _ => self.recover(self.primary).await,
+        }
+    }
+
+    /// Stops a datacenter's servers, and returns them. `backup` is the state from which it will continue.
+    async fn destroy(&mut self, datacenter: usize, backup: Option<&UnlockedBackup>) -> Vec<Arc<Server>> {
+        let lost = self.shared.members(datacenter);
+        self.note(format!("loses {}", datacenter_name(datacenter)));
+        self.stop(&lost).await;
+        self.shared.book().takeover.lose(datacenter, backup.map(|backup| &backup.state));
+        lost
+    }
+
+    async fn recover(&mut self, datacenter: usize) -> Outcome {
+        // The operator usually finds an old backup first, and a newer one for the next recovery.
+        let (is_oldest, is_reused) = (self.chance(2), self.chance(4));
+        let backups = self.backups.get_mut(&datacenter).expect("every datacenter has a backup");
+        let position = if is_oldest { 0 } else { self.operator.random.random_range(0..backups.len()) };
+        let backup = if is_reused { backups[position].clone() } else { backups.remove(position) };
+        let spare = self.shared.servers_of(datacenter).find(|server| !server.belongs()).cloned();
+        let before = state_of(&self.shared, datacenter)?;
+        let mut lost = self.destroy(datacenter, Some(&backup)).await;
+        let moves = datacenter == self.primary && self.chance(2);
+        let server = spare.filter(|_| moves).unwrap_or_else(|| lost[0].clone());
+        lost.retain(|_| moves);
+        // The backup may not list every lost server.
+        lost.iter().for_each(|lost| server.add_server_address(&lost.host));
+        server.signing.fail(false);
+        server.will_recover(backup.clone());
+        self.shared.order(DriverRequest::Wipe(server.host.clone()));
+        self.shared.order(DriverRequest::Start(server.host.clone()));
+        let is_written = |_: &_| (server.has_identity() && !server.is_up()).then_some(()).ok_or("not recovered".into());
+        self.pause(1).await;
+        self.wait(COMPLETES, is_written).await?;
+        if moves {
+            self.announce_address(&server);
+            // The lost servers return first, so that agents and secondaries connect to them.
+            lost.iter().for_each(|server| self.shared.order(DriverRequest::Start(server.host.clone())));
+            self.pause(15).await;
+        }
+        // The agents then reconnect before the secondaries, which may even miss the hold.
+        let late = Vec::from_iter(self.secondaries().into_iter().flat_map(|it| self.shared.members(it)));
+        let late = if datacenter == self.primary && self.chance(2) { late } else { Vec::new() };
+        self.stop(&late).await;
+        let anchors = pem::encode_certificates(&backup.state.server_trust_anchors());
+        self.operator.clients[datacenter] = Client::new(&self.shared, &anchors, self.shared.operator_token());
+        self.start(std::slice::from_ref(&server));
+        if !late.is_empty() {
+            self.pause(HANDBACK_HOLD_MAX.as_secs() * 2).await;
+            self.start(&late);
+        }
+        self.check_recovered_state(datacenter, &before, &backup.state).await?;
+        self.check_fenced(&lost).await?;
+        self.check_peers_have_left(&lost).await?;
+        self.stop(&lost).await;
+        self.converge((datacenter == self.primary).then_some(&backup.state)).await?;
+        if self.chance(3) {
+            let spare = self.shared.servers_of(datacenter).find(|server| !server.belongs()).cloned();
+            let spare = spare.expect("a datacenter has a spare host");
+            // Faults can outlast the deadline of a join, which then continues in the background.
+            let joined = self.operator.join(&spare, Instant::now() + STEP_TIMEOUT).await;
+            let votes =
+                |shared: &_| is_voter(shared, &spare).then_some(()).ok_or(format!("the join failed: {joined:?}"));
+            self.wait(COMPLETES, votes).await?;
+        }
+        self.shared.mark(CoveragePoint::DatacenterRecovered);
+        Ok(())
+    }
+
+    /// Restarts the agents of a recovered server's datacenter, and the secondaries, with its address.
+    fn announce_address(&self, recovered: &Server) {
+        for agent in self.shared.agents_of(recovered.datacenter) {
+            agent.add_server_address(&recovered.host);
+            self.restart(&agent.host);
+        }
+        for server in self.secondaries().into_iter().flat_map(|secondary| self.shared.members(secondary)) {
+            server.add_server_address(&recovered.host);
+            self.restart(&server.host);
+        }
+    }
+
+    async fn promote(&mut self, successor: usize) -> Outcome {
+        let former = self.primary;
+        let lost = self.destroy(former, None).await;
+        self.members.remove(&former);
+        let backups = self.backups.remove(&former).unwrap_or_default();
+        self.backups.remove(&successor);
+        let root = state_of(&self.shared, successor)?.root_after_promotion()?;
+        let key = backups.iter().find_map(|backup| backup.root_key(&root.made)).map(String::from_utf8_lossy);
+        let (key, is_late) = (key.filter(|_| !self.chance(3)), self.chance(3));
+        let body = json!({"PrivateKey": key.as_ref().filter(|_| !is_late)});
+        self.request(successor, "PUT", PROMOTION, Some(body)).await?;
+        self.primary = successor;
+        let promoted = state_of(&self.shared, successor)?;
+        if let Some(key) = key.filter(|_| is_late) {
+            self.pause(5).await;
+            let body = json!({"RootID": root.made.id.to_string(), "PrivateKey": key});
+            self.request(successor, "PUT", "/v1/carrack/ca/root-key", Some(body)).await?;
+        }
+        for other in self.secondaries() {
+            self.promote_second(other).await?;
+            self.reattach(other).await?;
+        }
+        self.converge(Some(&promoted)).await?;
+        self.shared.mark(CoveragePoint::SecondaryPromoted);
+        if self.chance(3) {
+            return Ok(());
+        }
+        // The former primary returns. Either it is fenced first, or it steps down for the successor's token.
+        if self.chance(2) {
+            self.check_fenced(&lost).await?;
+            self.stop(&lost).await;
+        }
+        lost.iter().for_each(|server| server.returns());
+        self.reattach(former).await?;
+        self.members.insert(former);
+        self.converge(None).await
+    }
+
+    /// Tries to promote another secondary, in half of the runs while the new primary is down.
+    async fn promote_second(&mut self, other: usize) -> Outcome {
+        let stopped = if self.chance(2) { self.shared.members(self.primary) } else { Vec::new() };
+        self.stop(&stopped).await;
+        let began_at = self.formed_at.elapsed();
+        let response = self.attempt(other, "PUT", PROMOTION, Some(json!({}))).await?;
+        self.start(&stopped);
+        if state_of(&self.shared, other)?.primary().is_some() && !response.is_success() {
+            return Ok(());
+        }
+        let (name, now) = (datacenter_name(other), self.formed_at.elapsed());
+        let mut faults = self.shared.scenario.plan.iter();
+        if stopped.is_empty() && faults.all(|it| it.at > now || it.at + it.lasts + CALM_AFTER < began_at) {
+            let text = format!("{name} was promoted although it can reach the new primary");
+            return Err(Violation { invariant: "one_primary_or_reported".into(), text });
+        }
+        self.note(format!("promotes {name} too"));
+        self.shared.book().takeover.detached.insert(other);
+        self.backups.remove(&other);
+        if let Some(token) = self.tokens.choose(&mut self.operator.random).cloned() {
+            self.withdraw(other, token).await?;
+        }
+        for primary in [self.primary, other] {
+            let is_reported = |problems: &[Value]| problems.iter().any(|it| it["Code"] == "second_primary");
+            self.wait_for_status(primary, "one_primary_or_reported", is_reported).await?;
+        }
+        self.shared.mark(CoveragePoint::TwoPrimariesMerged);
+        Ok(())
+    }
+
+    async fn reattach(&mut self, datacenter: usize) -> Outcome {
+        let (name, primary) = (datacenter_name(datacenter), datacenter_name(self.primary));
+        let body = json!({"Datacenter": name});
+        let created = self.request(self.primary, "PUT", "/v1/carrack/federation/token", Some(body)).await?;
+        let token = created["Token"].as_str().unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
+        let server = self.shared.members(datacenter).choose(&mut self.operator.random).cloned();
+        let server = server.expect("the datacenter has a member");
+        self.note(format!("reattaches {name} through {}", server.host));
+        server.will_reattach(token);
+        self.restart(&server.host);
+        sleep(Duration::from_secs(1)).await;
+        let is_attached = |shared: &_| {
+            let state = state_of(shared, datacenter)?;
+            let is_attached = state.primary().is_some_and(|it| it.as_str() == primary) && !state.is_reattaching();
+            let has_root = state.roots(Ca::Mesh).active().is_some();
+            (is_attached && has_root).then_some(()).ok_or(format!("{name} has not reattached to {primary}"))
+        };
+        self.wait("former_primary_reattaches", is_attached).await
+    }
+}

@@ -1,0 +1,78 @@
+//! The commands and flags with which the operator forms, recovers and reattaches a simulated server.
+
+use std::sync::Arc;
+
+use carrack_base::config::{Config, HostPort};
+use carrack_daemon::{
+    backup::recover::UnlockedBackup,
+    server::{ServerPorts, enroll::federation_token::FederationTokenText},
+};
+use carrack_raft::error_chain::format_chain;
+use carrack_startup::{RecoverOptions, StartMode, advertised_addresses, recover};
+
+use super::{FirstStart, Phase, Server};
+use crate::{trace::Kind, world::shared::RunContext};
+
+/// The operator's additions to a server's command line. A supervisor passes them on every start.
+#[derive(Default)]
+pub(super) struct Arguments {
+    /// If set, the next process is `carrack snapshot recover`.
+    backup: Option<Arc<UnlockedBackup>>,
+    join_primary: Option<FederationTokenText>,
+    server_addresses: Vec<HostPort>,
+}
+
+impl Server {
+    /// Lets the server form its datacenter with the other servers that know the join secret.
+    pub fn will_form(&self) {
+        self.process().first_start = self.config.formation.join_secret_file.clone().map(FirstStart::Form);
+        self.returns();
+    }
+
+    /// Makes the next process write the data directory from `backup`, and exit.
+    pub fn will_recover(&self, backup: Arc<UnlockedBackup>) {
+        let mut process = self.process();
+        (process.first_start, process.takeover.backup, process.takeover.join_primary) = (None, Some(backup), None);
+    }
+
+    pub fn will_reattach(&self, token: FederationTokenText) {
+        self.process().takeover.join_primary = Some(token);
+    }
+
+    /// Adds another server to `--server-address`, from the next start on.
+    pub fn add_server_address(&self, host: &str) {
+        let address = HostPort { host: host.into(), port: self.config.listen.grpc.port() };
+        self.process().takeover.server_addresses.push(address);
+    }
+
+    /// Makes the server a member again, so that the supervisor restarts it and faults affect it.
+    pub fn returns(&self) {
+        self.process().standing.belongs = true;
+    }
+
+    /// Returns the settings, and the start mode for an existing data directory.
+    pub(super) fn arguments(&self) -> (Config, StartMode) {
+        let (mut config, process) = (self.config.clone(), self.process());
+        config.server_addresses.extend(process.takeover.server_addresses.iter().cloned());
+        (config, process.takeover.join_primary.clone().map_or(StartMode::Restart, StartMode::Reattach))
+    }
+
+    /// Runs `carrack snapshot recover` if the operator has requested it, and returns whether it did.
+    pub(super) async fn recover_if_requested(&self, shared: &RunContext, ports: &ServerPorts) -> bool {
+        let Some(backup) = self.process().takeover.backup.clone() else { return false };
+        let options = RecoverOptions {
+            data_dir: self.config.data_dir.clone(),
+            name: self.config.node_name.clone(),
+            addresses: advertised_addresses(&self.config),
+            other_addresses: Vec::new(),
+            later_roots: Vec::new(),
+        };
+        match recover(&backup, &options, ports).await {
+            Ok(_) => shared.note(&self.host, Kind::Process, format!("is recovered from index {}", backup.head.index)),
+            Err(error) => shared.violate("takeover_completes", format!("{}: {}", self.host, format_chain(&error))),
+        }
+        let mut process = self.process();
+        (process.takeover.backup, process.phase) = (None, Phase::Off);
+        true
+    }
+}
