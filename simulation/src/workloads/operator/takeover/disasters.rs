@@ -43,6 +43,12 @@ impl TakeoverOperator {
     }
 
     async fn recover(&mut self, datacenter: usize) -> Outcome {
+        // A secondary's backup from before a promotion names the former primary, and would need another reattachment.
+        let (primary, usable) = (datacenter_name(self.primary), self.backups.entry(datacenter).or_default());
+        usable.retain(|backup| backup.state.primary().is_none_or(|name| name.as_str() == primary));
+        if usable.is_empty() {
+            self.back_up(datacenter).await?;
+        }
         // The operator usually finds an old backup first, and a newer one for the next recovery.
         let (is_oldest, is_reused) = (self.chance(2), self.chance(4));
         let backups = self.backups.get_mut(&datacenter).expect("every datacenter has a backup");
