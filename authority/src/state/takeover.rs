@@ -190,7 +190,7 @@ impl State {
         matches!(lost, LostServers::Primary(name, cluster) if self.datacenter(name).is_some_and(|it| it.cluster == *cluster))
     }
 
-    /// Makes the key of a root available again, and abandons the automatic rotation that has not replaced it yet.
+    /// Marks the key of a root as available again, and abandons the automatic rotation that has not replaced it yet.
     pub(super) fn restore_root_key(
         &mut self,
         change: &mut ApplyContext,

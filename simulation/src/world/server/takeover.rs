@@ -45,7 +45,7 @@ impl Server {
         self.process().takeover.server_addresses.push(address);
     }
 
-    /// Makes the server a member again, so that the supervisor restarts it and faults affect it.
+    /// Marks the server as a member again, so that the supervisor restarts it and faults affect it.
     pub fn returns(&self) {
         self.process().standing.belongs = true;
     }

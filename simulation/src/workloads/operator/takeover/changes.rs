@@ -20,7 +20,7 @@ use crate::{client::ApiResponse, invariants::takeover::Subject, world::datacente
 const PARTNER: &str = "partner.example";
 
 impl TakeoverOperator {
-    /// Makes one random change in the primary.
+    /// Applies one random change to the primary.
     pub(super) async fn change(&mut self) -> Outcome {
         let (primary, state) = (self.primary, state_of(&self.shared, self.primary)?);
         let is_cross_signed = self.chance(2);
