@@ -157,7 +157,10 @@ fn a_revoked_datacenter_is_rejected() {
     let verifiers = Verifiers::start();
     let secondary = Cluster::form_secondary(1, "dc2", &verifiers.mesh.cluster);
     let stolen = verifiers.steal_from(secondary.any());
+    // The secondary stops issuing if it replicates its own revocation before the primary closes the connection.
+    let under_active_root = LeafFiles::make(&secondary, "db", verifiers.mesh.directory.path());
+    verifiers.wait_for(&under_active_root, [true; 4]);
     verifiers.mesh.run(&["ca", "revoke", "--datacenter", "dc2"]);
     verifiers.finish(&stolen);
-    verifiers.wait_for(&LeafFiles::make(&secondary, "db", verifiers.mesh.directory.path()), [false; 4]);
+    verifiers.wait_for(&under_active_root, [false; 4]);
 }
