@@ -48,6 +48,8 @@ impl TakeoverOperator {
                 format!("the lost servers reached index {}, and the recovery has index {revision}", lost.index());
             return Err(violation("indexes_grow_across_recovery", text));
         }
+        // The later steps read the datacenter's state from the entries that it has applied.
+        self.wait(COMPLETES, |shared| state_of(shared, datacenter)).await?;
         let is_dropped = |record: &StateRecord| matches!(record.survival(), Survival { is_backed_up: false, .. });
         let dropped = |state: &State| Vec::from_iter(state.to_records().filter(is_dropped).map(|it| format!("{it:?}")));
         let saved = dropped(backup);
