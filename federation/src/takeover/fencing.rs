@@ -8,7 +8,7 @@ use carrack_authority::{
     takeover::{GenerationCertificate, LostServers, Takeover},
     x509::{CertificateFacts, signature::verify_ecdsa_sha256},
 };
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, join, join_all};
 use tokio::time::timeout;
 
 /// Interval between two attempts to reach a lost server. It bounds how long a returning server keeps issuing.
@@ -22,6 +22,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 pub trait FencePort: Send + Sync {
     /// Sends the notice of the takeover if one of the `lost` servers responds at `address`.
     fn send_notice<'a>(&'a self, lost: &'a LostServers, address: &'a str) -> BoxFuture<'a, Result<(), String>>;
+
+    /// Returns the addresses for a notice that follow from the setting `server_address`.
+    fn configured_addresses<'a>(&'a self, lost: &'a LostServers) -> BoxFuture<'a, Vec<String>>;
 }
 
 /// The result of one attempt to reach all lost servers.
@@ -32,15 +35,22 @@ pub struct FencingRound {
     pub next: Option<Duration>,
 }
 
-/// Sends a notice to every lost server that may still return. `configured` are the addresses in `server_address`.
-pub async fn fence_lost_servers(port: &dyn FencePort, state: &State, configured: &[String]) -> FencingRound {
+/// Sends a notice to every lost server that may still return.
+pub async fn fence_lost_servers(port: &dyn FencePort, state: &State) -> FencingRound {
     let mut attempts = Vec::new();
     for takeover in state.takeovers().filter(|it| must_fence(state, it)) {
-        // The servers of a recovered datacenter may have moved, or belong to an earlier recovery of the same backup.
-        let configured = configured.iter().filter(|_| matches!(takeover.lost, LostServers::Own(_)));
-        let is_in_use = |address: &String| state.members().any(|member| member.addresses.grpc == *address);
-        let addresses = takeover.addresses.iter().chain(configured).filter(|address| !is_in_use(address));
-        attempts.push(fence_all(port, &takeover.lost, addresses.collect()));
+        attempts.push(async move {
+            let is_free = |address: &&String| state.members().all(|member| member.addresses.grpc != **address);
+            let recorded = fence_all(port, &takeover.lost, takeover.addresses.iter().filter(is_free).collect());
+            // The lost servers may have moved since their addresses were recorded, for example in an earlier recovery.
+            let moved = async {
+                let configured = port.configured_addresses(&takeover.lost).await;
+                let others = configured.iter().filter(is_free).filter(|it| !takeover.addresses.contains(it));
+                fence_all(port, &takeover.lost, others.collect()).await
+            };
+            let (recorded, moved) = join(recorded, moved).await;
+            [recorded, moved].concat()
+        });
     }
     let is_urgent = state.takeover().is_some_and(|it| must_fence(state, it));
     let next = (!attempts.is_empty()).then_some(if is_urgent { DIAL_INTERVAL } else { REMEMBERED_DIAL_INTERVAL });

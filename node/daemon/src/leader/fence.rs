@@ -23,7 +23,7 @@ use carrack_proto::server::{
     FenceRequest, SupersedeRequest, cluster_client::ClusterClient, reports_client::ReportsClient,
 };
 use carrack_raft::{AppliedState, error_chain::format_chain};
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::{BoxFuture, FutureExt, ready};
 use tonic::Status;
 
 use crate::server::{
@@ -61,7 +61,7 @@ impl Task for FenceTask {
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            let round = fence_lost_servers(&*self.context, &observed.state, &self.context.search.configured).await;
+            let round = fence_lost_servers(&*self.context, &observed.state).await;
             for address in round.fenced {
                 if lock(&self.fenced).insert(address.clone()) {
                     log::warn!(address, "a lost server has returned, and is now fenced; stop it permanently");
@@ -106,6 +106,13 @@ impl Task for SecondPrimaryTask {
 impl FencePort for ServerContext {
     fn send_notice<'a>(&'a self, lost: &'a LostServers, address: &'a str) -> BoxFuture<'a, Result<(), String>> {
         send_notice(self, lost, address).boxed()
+    }
+
+    fn configured_addresses<'a>(&'a self, lost: &'a LostServers) -> BoxFuture<'a, Vec<String>> {
+        match lost {
+            LostServers::Own(_) => ready(self.search.configured.clone()).boxed(),
+            LostServers::Primary(_, cluster) => self.search.unverified_wan_addresses_of(*cluster).boxed(),
+        }
     }
 }
 

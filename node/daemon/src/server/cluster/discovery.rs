@@ -23,12 +23,16 @@ use carrack_raft::error_chain::format_chain;
 use futures::future::join_all;
 use tokio::time::timeout;
 use tonic::{Code, Status};
+use uuid::Uuid;
 
 use super::{
     peers::{PeerAddresses, Peers},
     transport::recorded_keys,
 };
-use crate::server::grpc_client::{connect, failure_reason};
+use crate::server::{
+    federation::wan::nat::with_hosts_of,
+    grpc_client::{connect, failure_reason},
+};
 
 /// Timeout for connecting to one server and receiving its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,6 +59,13 @@ pub struct DiscoveryResponse {
     wan_addresses: Vec<String>,
 }
 
+/// How the certificate of a responding server is verified.
+#[derive(Clone, Copy)]
+enum Verification {
+    ServerCa,
+    None,
+}
+
 /// The result of the discovery request to each address.
 pub(crate) type DiscoveryResults = BTreeMap<String, Result<DiscoveryResponse, String>>;
 
@@ -74,7 +85,8 @@ impl PeerDiscovery {
             .into_iter()
             .flat_map(|node| self.peers.learned_addresses(node))
             .map(|place| place.grpc);
-        let asked = self.query_all(self.configured.iter().cloned().chain(recorded).chain(announced).chain(said)).await;
+        let addresses = self.configured.iter().cloned().chain(recorded).chain(announced).chain(said);
+        let asked = self.query_all(addresses, Verification::ServerCa).await;
         for told in asked.values().flatten().filter(|told| told.server.cluster == self.own.cluster) {
             for (node, place) in &told.servers {
                 self.peers.learn_address(*node, place.clone(), *node == told.server.node);
@@ -87,7 +99,7 @@ impl PeerDiscovery {
     /// of each address that failed.
     pub(crate) async fn wan_addresses_of(&self, datacenter: &Name) -> (Vec<String>, Vec<String>) {
         let (mut found, mut failures) = (Vec::new(), Vec::new());
-        for (address, told) in self.query_all(self.configured.iter().cloned()).await {
+        for (address, told) in self.query_all(self.configured.iter().cloned(), Verification::ServerCa).await {
             match told {
                 Ok(told) if told.server.datacenter == *datacenter => found.extend(told.wan_addresses),
                 Ok(_) => {}
@@ -99,10 +111,21 @@ impl PeerDiscovery {
         (found, failures)
     }
 
-    async fn query_all(&self, addresses: impl Iterator<Item = String>) -> DiscoveryResults {
+    /// Returns the WAN addresses of the configured servers that claim to belong to `cluster`, whose server CA is no
+    /// longer trusted. A response contributes only ports, so it cannot direct this server to another host.
+    pub(crate) async fn unverified_wan_addresses_of(&self, cluster: Uuid) -> Vec<String> {
+        let responses = self.query_all(self.configured.iter().cloned(), Verification::None).await.into_iter();
+        let found = responses.filter_map(|(address, response)| {
+            let response = response.ok().filter(|response| response.server.cluster == cluster)?;
+            Some(with_hosts_of(&[address], &response.wan_addresses))
+        });
+        found.flatten().collect()
+    }
+
+    async fn query_all(&self, addresses: impl Iterator<Item = String>, verification: Verification) -> DiscoveryResults {
         let addresses: BTreeSet<String> = addresses.filter(|address| *address != self.addresses.grpc).collect();
         let asking = addresses.into_iter().map(|address| async move {
-            let told = timeout(REQUEST_TIMEOUT, self.query(&address)).await;
+            let told = timeout(REQUEST_TIMEOUT, self.query(&address, verification)).await;
             let told =
                 told.unwrap_or_else(|_| Err(format!("no response within {}", format_short_duration(REQUEST_TIMEOUT))));
             (address, told)
@@ -110,13 +133,16 @@ impl PeerDiscovery {
         join_all(asking).await.into_iter().collect()
     }
 
-    async fn query(&self, address: &str) -> Result<DiscoveryResponse, String> {
+    async fn query(&self, address: &str, verification: Verification) -> Result<DiscoveryResponse, String> {
         let server = Arc::new(OnceLock::new());
         let (dialer, to, seen) = (self.dialer.clone(), address.to_owned(), server.clone());
         let dial = move || {
             let (dialer, to, seen) = (dialer.clone(), to.clone(), seen.clone());
             async move {
-                let (stream, server) = dialer.dial(&to).await?;
+                let (stream, server) = match verification {
+                    Verification::ServerCa => dialer.dial(&to).await?,
+                    Verification::None => dialer.dial_unverified(&to).await?,
+                };
                 seen.get_or_init(|| server);
                 Ok(stream)
             }
