@@ -1,6 +1,7 @@
 //! `carrack status`: shows the leader, the Raft log's progress, the servers, the CA and current problems.
 
 use carrack_api::http::bodies::status::{BundleStatus, CaSummary, SnapshotTransfer, StatusResponse};
+use carrack_base::telemetry::problems::ProblemCode;
 
 use super::{
     client::Client,
@@ -55,6 +56,9 @@ fn print(status: &StatusResponse, output: &mut Output<'_>) -> Result<(), CliErro
         (true, _) => "halted",
         (false, true) if is_halt_unknown => {
             "stopped until this datacenter reconnects to the primary, which may have halted issuance"
+        }
+        (false, true) if status.problem_details.iter().any(|it| it.code == ProblemCode::RecoveryHold.as_str()) => {
+            "stopped until the other datacenters have connected after the recovery"
         }
         // A certificate is released only after its record is committed, which requires a leader.
         (false, true) if leader_id.is_none() => "stopped until a leader is elected",
