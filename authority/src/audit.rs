@@ -133,6 +133,7 @@ impl Command {
             Self::RemoveDatacenter { .. } => "datacenter.remove",
             Self::RevokeDatacenter { .. } => "datacenter.revoke",
             Self::Dismiss(_) => "warning.dismiss",
+            Self::ConfirmMesh(_) => "mesh.confirm",
             Self::Promote { .. } => "primary.promote",
             Self::Reattach { .. } => "primary.reattach",
             Self::Supersede { .. } => "primary.supersede",
@@ -191,6 +192,7 @@ impl Command {
             | Self::AcknowledgeBundle { .. }
             | Self::RecordPodBundle(_)
             | Self::AnnounceStanding { .. }
+            | Self::AnnounceProxies { .. }
             | Self::AnnounceReader { .. }
             | Self::AnnounceRefreshHint { .. }
             | Self::RecordClocks { .. }

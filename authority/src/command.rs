@@ -31,6 +31,7 @@ use crate::{
     levels::readers::Reader,
     login::{AuthMethod, BindingRule, LoginGrant, NewLogin, PodBundle},
     member::{Addresses, AdmitServer, JoinToken, ServerCertificate, ServerCertificateRequest},
+    mesh::{MeshConfirmation, ProxyReport},
     partners::BundleHost,
     restore::RestoreChunk,
     revocation::Revocation,
@@ -594,4 +595,12 @@ pub enum Command {
         root: KeyId,
         key: RootKeyLocation,
     },
+    /// Records a secondary's report of its Linkerd and Istio certificates.
+    AnnounceProxies {
+        datacenter: Name,
+        cluster: Uuid,
+        report: Box<ProxyReport>,
+    },
+    /// Records the roots that an operator has confirmed as trusted by a mesh.
+    ConfirmMesh(MeshConfirmation),
 }

@@ -39,7 +39,7 @@ pub const CLOCKS: FeatureLevel = SECOND;
 /// `global-management`, the anonymous token can have policies, and destinations are case-insensitive.
 pub const PERMISSIONS: FeatureLevel = SECOND;
 /// The feature level from which the last rolled-back rotation is recorded, a rollback can be abandoned, and a revoked
-/// leaf no longer keeps its root in the trust bundle.
+/// leaf no longer counts as in use.
 pub const ROTATIONS: FeatureLevel = SECOND;
 /// The feature level from which no client can fill a table: unused one-time tokens can be deleted, and each token has a
 /// quota of unexpired leaves.
@@ -151,6 +151,11 @@ pub const TOMBSTONES: FeatureLevel = FOURTH;
 /// The feature level from which a recovered datacenter waits for its peers, lost servers are remembered after a
 /// takeover, and a lost root key can be supplied later.
 pub const TAKEOVER_REPAIRS: FeatureLevel = FOURTH;
+/// The feature level from which the primary records what Linkerd and Istio proxies trust, and a proxy's certificate is
+/// held by its pod.
+pub const MESH_TRUST: FeatureLevel = FOURTH;
+/// The feature level from which a retired root is pruned although revoked leaves under it have not expired.
+pub const PRUNING_AFTER_REVOCATION: FeatureLevel = FOURTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -304,6 +309,7 @@ impl Command {
             Self::RevokeDatacenter { .. } | Self::Dismiss(_) => EXPOSURE,
             Self::RecordLogin(_) | Self::ExtendLogins { .. } => LOGIN_ATTRIBUTES,
             Self::EndHandbackHold | Self::RestoreRootKey { .. } => TAKEOVER_REPAIRS,
+            Self::AnnounceProxies { .. } | Self::ConfirmMesh(_) => MESH_TRUST,
         }
     }
 }
@@ -388,6 +394,7 @@ impl StateRecord {
             Self::Login(..) | Self::DueLogin(_) => LOGIN_ATTRIBUTES,
             Self::Tombstone(_) => TOMBSTONES,
             Self::FormerTakeover(_) | Self::HandbackHold => TAKEOVER_REPAIRS,
+            Self::MeshTrust(_) | Self::ProxyReport(..) => MESH_TRUST,
         }
     }
 }

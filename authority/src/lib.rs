@@ -25,6 +25,7 @@ pub mod leaf;
 pub mod levels;
 pub mod login;
 pub mod member;
+pub mod mesh;
 pub mod outcome;
 pub mod parameters;
 pub mod partners;

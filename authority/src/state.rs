@@ -27,6 +27,7 @@ mod join_secrets;
 mod login_extensions;
 mod logins;
 mod members;
+mod meshes;
 mod namespaces;
 mod one_time_tokens;
 mod partners;
@@ -93,6 +94,7 @@ use crate::{
     levels::{CLOCKS, readers::Reader},
     login::Logins,
     member::{JoinToken, Member, RemovedMember},
+    mesh::{MeshTrust, ProxyReport},
     outcome::{Applied, Outcome, WatchKey},
     partners::PartnerPolling,
     restore::StagedChunk,
@@ -245,6 +247,9 @@ pub struct State {
     banned_root_keys: OrdSet<KeyId>,
     /// The latest rotation progress report from each other datacenter. Set only in the primary.
     standings: OrdMap<Name, Arc<ReportedStanding>>,
+    /// The latest report of each other datacenter's proxy certificates. Set only in the primary.
+    proxy_reports: OrdMap<Name, Arc<ProxyReport>>,
+    mesh_trust: Arc<MeshTrust>,
     /// In a secondary, the root that the primary has activated but that this datacenter does not issue under yet.
     pending_activation: Option<PendingActivation>,
     /// In a secondary, whether the primary has halted issuance in every datacenter.
@@ -329,6 +334,8 @@ impl State {
     fn expire(&mut self, change: &mut ApplyContext) {
         let now = change.ended_by;
         if self.issuances.expire(now) {
+            // The leaves that have just expired still get the allowance for clock skew.
+            self.release_fences(change, change.now, |_| true);
             change.touch(WatchKey::Issuances);
         }
         for accessor in self.acl.expire(now) {

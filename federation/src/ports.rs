@@ -8,6 +8,7 @@ use carrack_authority::{
     federation::{Change, Cursor, Datacenter, DatacenterInfo, KnownServers, Table},
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision},
     key::{Der, PublicKey},
+    mesh::ProxyReport,
     root::Root,
     rotation::Standing,
     spiffe::Name,
@@ -151,11 +152,12 @@ pub trait PrimaryPort: Send + Sync {
     /// Reports this datacenter's addresses, server CA roots and server list.
     fn announce<'a>(&'a self, primary: &'a Datacenter, told: Announcement) -> BoxFuture<'a, Result<(), WanError>>;
 
-    /// Reports this datacenter's root rotation status.
+    /// Reports this datacenter's root rotation status, with its proxy certificates in the same state.
     fn report_rotation_status<'a>(
         &'a self,
         primary: &'a Datacenter,
         standing: Standing,
+        proxies: ProxyReport,
     ) -> BoxFuture<'a, Result<(), WanError>>;
 
     /// Requests that this server's JWT-SVID signing key be published in every datacenter.

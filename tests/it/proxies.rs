@@ -1,5 +1,7 @@
 //! Proxies of other meshes: each gets its certificate as from its own mesh's CA, by the token of its pod.
 
+mod rotations;
+
 use std::{fs, net::SocketAddr, sync::Arc, time::Duration};
 
 use carrack_authority::{

@@ -91,9 +91,18 @@ impl Cluster {
     /// Panics if it does not form.
     #[track_caller]
     pub fn form_secondary(size: usize, datacenter: &str, primary: &Self) -> Self {
+        Self::form_secondary_with(size, datacenter, primary, &[])
+    }
+
+    /// Like [`Self::form_secondary`], with more flags for the first server.
+    ///
+    /// # Panics
+    /// Panics if it does not form.
+    #[track_caller]
+    pub fn form_secondary_with(size: usize, datacenter: &str, primary: &Self, flags: &[&str]) -> Self {
         let token = primary.federation_token(datacenter);
         let joins = Some((token.as_str(), primary.token.as_str()));
-        Self::begin(size, &["--datacenter", datacenter], primary.wan.clone(), joins, None, None)
+        Self::begin(size, &[&["--datacenter", datacenter], flags].concat(), primary.wan.clone(), joins, None, None)
     }
 
     /// `joins`: the federation token of a secondary, and the management token, which it will know.

@@ -114,6 +114,8 @@ impl Command {
             | Self::Dismiss(_)
             | Self::RecordLogin(_)
             | Self::RestoreRootKey { .. }
+            | Self::AnnounceProxies { .. }
+            | Self::ConfirmMesh(_)
             | Self::NoteFlows(_) => true,
             Self::Bootstrap(_)
             | Self::RecordServerCertificate { .. }
@@ -158,6 +160,7 @@ impl Command {
                 | Self::TaintRoot { .. }
                 | Self::SetRotationPeriod { .. }
                 | Self::AnnounceStanding { .. }
+                | Self::AnnounceProxies { .. }
                 | Self::AnnounceReader { .. }
                 | Self::AnnounceRefreshHint { .. }
                 | Self::DeleteRequestedRoot { .. }

@@ -14,6 +14,7 @@ use super::{
 use crate::{
     acl::namespace::NamespaceCounts,
     id::{Digest, KeyId, Serial},
+    mesh::MeshKind,
     spiffe::Identity,
     time::Timestamp,
     x509::dns_name::DnsName,
@@ -32,6 +33,8 @@ pub struct IssuerCounts {
     pub current: u64,
     /// The number of current leaves that are revoked, and so are no longer considered in use.
     pub revoked: u64,
+    /// The number of unexpired leaves that are revoked, including superseded ones.
+    pub unexpired_revoked: u64,
     /// The latest expiry time among the issuer's recorded leaves.
     pub last_not_after: Timestamp,
 }
@@ -88,8 +91,10 @@ pub struct IssuanceLog {
     /// The records that are not superseded, indexed by the fingerprint of their holder and identity.
     current: Fingerprints,
     counts: OrdMap<KeyId, IssuerCounts>,
-    /// The sequence numbers of current records whose leaves are revoked.
+    /// The sequence numbers of the records whose leaves are revoked.
     revoked: OrdSet<u64>,
+    /// The sequence numbers of the records of Linkerd and Istio proxies.
+    proxies: OrdSet<(MeshKind, u64)>,
     /// The DNS names of the leaves that have any, by sequence number.
     names: OrdMap<u64, Arc<BTreeSet<DnsName>>>,
 }
@@ -117,6 +122,7 @@ impl IssuanceLog {
             current: Fingerprints::default(),
             counts: OrdMap::new(),
             revoked: OrdSet::new(),
+            proxies: OrdSet::new(),
             names: OrdMap::new(),
         }
     }
@@ -232,6 +238,7 @@ impl IssuanceLog {
         let issuance = &record.issuance;
         self.by_serial.insert(prefix(&issuance.serial), sequence, None);
         self.by_issuer.insert(&issuance.issuer, page, |issuer, _| issuer);
+        self.proxies.extend(issuance.mesh().map(|mesh| (mesh, sequence)));
         if is_current {
             self.current.insert(fingerprint, sequence, former);
         }
@@ -286,6 +293,9 @@ impl IssuanceLog {
     fn forget(&mut self, sequence: u64) {
         let Some(IssuanceRecord { issuance, superseded_by, .. }) = self.records.remove(sequence) else { return };
         self.names.remove(&sequence);
+        if let Some(mesh) = issuance.mesh() {
+            self.proxies.remove(&(mesh, sequence));
+        }
         issuance.namespace().into_iter().for_each(|namespace| self.counts_of_namespaces.add(namespace, -1));
         self.by_serial.remove(prefix(&issuance.serial), sequence);
         let page = page_of(sequence);
@@ -310,7 +320,10 @@ impl IssuanceLog {
         let counts = self.counts.entry(issuance.issuer).or_default();
         counts.unexpired = counts.unexpired.saturating_sub(1);
         counts.current = counts.current.saturating_sub(u64::from(superseded_by.is_none()));
-        counts.revoked -= u64::from(self.revoked.remove(&sequence).is_some());
+        if self.revoked.remove(&sequence).is_some() {
+            counts.unexpired_revoked -= 1;
+            counts.revoked -= u64::from(superseded_by.is_none());
+        }
         if counts.unexpired == 0 {
             self.counts.remove(&issuance.issuer);
         }
@@ -321,25 +334,40 @@ impl IssuanceLog {
         record.superseded_by = Some(sequence);
         let counts = self.counts.entry(record.issuance.issuer).or_default();
         counts.current = counts.current.saturating_sub(1);
-        counts.revoked -= u64::from(self.revoked.remove(&former).is_some());
+        counts.revoked -= u64::from(self.revoked.contains(&former));
     }
 
-    /// Marks a leaf as revoked, so that draining no longer waits for its holder.
-    pub(crate) fn note_revoked(&mut self, serial: &Serial) {
-        let current = self.find(serial).filter(|record| record.superseded_by.is_none());
-        let Some((sequence, issuer)) = current.map(|record| (record.sequence, record.issuance.issuer)) else { return };
-        if self.revoked.insert(sequence).is_none() {
-            self.counts.entry(issuer).or_default().revoked += 1;
-        }
+    /// Marks a leaf as revoked, so that draining and pruning no longer wait for it. Returns the leaf's issuer if the
+    /// mark is new.
+    pub(crate) fn note_revoked(&mut self, serial: &Serial) -> Option<KeyId> {
+        let (sequence, issuer, is_current) = self.locate(serial)?;
+        self.revoked.insert(sequence).is_none().then(|| {
+            let counts = self.counts.entry(issuer).or_default();
+            counts.unexpired_revoked += 1;
+            counts.revoked += u64::from(is_current);
+            issuer
+        })
     }
 
     /// Clears the revoked mark when a revocation expires, so an unexpired leaf counts as in use again. This keeps the
     /// counts equal to those of servers that restore a snapshot, which never see the expired revocation.
     pub(crate) fn note_revocation_ended(&mut self, serial: &Serial) {
-        let found = self.find(serial).map(|record| (record.sequence, record.issuance.issuer));
-        if let Some((_, issuer)) = found.filter(|(sequence, _)| self.revoked.remove(sequence).is_some()) {
-            self.counts.entry(issuer).or_default().revoked -= 1;
+        let found = self.locate(serial).filter(|(sequence, ..)| self.revoked.remove(sequence).is_some());
+        if let Some((_, issuer, is_current)) = found {
+            let counts = self.counts.entry(issuer).or_default();
+            counts.unexpired_revoked -= 1;
+            counts.revoked -= u64::from(is_current);
         }
+    }
+
+    /// Returns a leaf's sequence number and issuer, and whether the leaf is current.
+    fn locate(&self, serial: &Serial) -> Option<(u64, KeyId, bool)> {
+        self.find(serial).map(|record| (record.sequence, record.issuance.issuer, record.superseded_by.is_none()))
+    }
+
+    /// Returns the unexpired records of a mesh's proxies, in order.
+    pub fn of_mesh(&self, mesh: MeshKind) -> impl DoubleEndedIterator<Item = &IssuanceRecord> {
+        self.proxies.range((mesh, 0)..=(mesh, u64::MAX)).filter_map(|(_, sequence)| self.records.find(*sequence))
     }
 
     /// Returns whether a leaf is presumed to be in use: it is neither superseded nor revoked.

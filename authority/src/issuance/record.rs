@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     acl::AccessorId,
     id::{Digest, KeyId, NodeId, Serial},
+    mesh::MeshKind,
     spiffe::{DEFAULT_NAMESPACE, Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
 };
@@ -124,6 +125,14 @@ pub struct Issuance {
 }
 
 impl Issuance {
+    /// Returns the mesh if the leaf belongs to a Linkerd or Istio proxy.
+    pub fn mesh(&self) -> Option<MeshKind> {
+        matches!(*self.grant, Grant::Review(_)).then(|| match *self.identity {
+            Identity::LinkerdDns(_) => MeshKind::Linkerd,
+            Identity::Spiffe(_) => MeshKind::Istio,
+        })
+    }
+
     /// Returns the time at which the kubelet starts to renew a pod's certificate: after half of its lifetime.
     pub fn pod_refresh_at(&self) -> Timestamp {
         self.not_before.plus(self.not_after.since(self.not_before) / 2).floor_to_second()

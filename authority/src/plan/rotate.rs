@@ -10,6 +10,7 @@ use crate::{
     id::{KeyId, NodeId, Revision},
     key::KeyKind,
     levels::{CLOCKS, EXPOSURE},
+    mesh::OutdatedMesh,
     root::{Ca, Root, RootPhase},
     rotation::{
         ACK_TIMEOUT, EXPIRY_PERCENT, ReportedStanding, RootSource, Rotation, RotationCause, RotationRequest,
@@ -96,6 +97,8 @@ pub enum RotationBlocker {
         /// The time at which the rotation stops waiting for federated trust domains.
         until: Timestamp,
     },
+    /// The proxies of a mesh cannot verify certificates under the new root.
+    Mesh(OutdatedMesh),
 }
 
 /// A prerequisite for activating a root that the local datacenter is missing.
@@ -242,6 +245,9 @@ fn before_activation(
     if !rotation.is_forced {
         let until = wait_ends_at(state, rotation, root, own_hint).filter(|until| now < *until);
         waits.extend(until.map(|until| RotationBlocker::Partners { until }));
+    }
+    if !state.is_emergency(rotation) {
+        waits.extend(state.meshes_behind_rotation(rotation, now).into_iter().map(RotationBlocker::Mesh));
     }
     if rotation.is_paused {
         waits.push(RotationBlocker::Paused);

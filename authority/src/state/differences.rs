@@ -43,6 +43,9 @@ impl State {
         }
         found.value(both.map(|it| it.rotation_period), StateRecord::RotationPeriod);
         found.value(both.map(|it| it.rotation.clone()), StateRecord::Rotation);
+        if self.mesh_trust.linkerd != after.mesh_trust.linkerd || self.mesh_trust.istio != after.mesh_trust.istio {
+            found.value(both.map(|it| Some(it.mesh_trust.clone())), StateRecord::MeshTrust);
+        }
         found.table(both.map(|it| &it.compromised), StateRecord::CompromisedServer);
         found.table(both.map(|it| &it.mesh.roots), |root| StateRecord::Root(Ca::Mesh, root));
         found.table(both.map(|it| &it.server.roots), |root| StateRecord::Root(Ca::Server, root));

@@ -180,6 +180,10 @@ impl State {
             }
             Command::Supersede { datacenter, cluster } => self.supersede(change, datacenter, cluster),
             Command::DismissLostServers => Ok(self.dismiss_lost_servers(change)),
+            Command::AnnounceProxies { datacenter, cluster, report } => {
+                self.announce_proxies(change, datacenter, cluster, report)
+            }
+            Command::ConfirmMesh(confirmation) => self.confirm_mesh(change, confirmation),
             Command::EndHandbackHold => Ok(self.end_handback_hold(change)),
             Command::RestoreRootKey { root, key } => self.restore_root_key(change, root, key),
             Command::ActivateJoinSecret { fingerprint } => self.activate_join_secret(change, fingerprint),

@@ -50,7 +50,7 @@ impl State {
         self.trusted_through(anchor).into_iter().skip(1).find(|id| self.is_root_revoked(id))
     }
 
-    fn is_root_revoked(&self, id: &KeyId) -> bool {
+    pub(super) fn is_root_revoked(&self, id: &KeyId) -> bool {
         self.tainted(id).is_some_and(|tainted| tainted.is_compromised)
             || self.cross_signatures().any(|it| it.root == *id && it.is_revoked)
     }

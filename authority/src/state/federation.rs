@@ -335,6 +335,7 @@ impl State {
         if self.superseded_by.take_if(|promoted| promoted == name).is_some() {
             change.touch(WatchKey::Cluster);
         }
+        self.proxy_reports.remove(name);
         if self.standings.remove(name).is_some() {
             change.touch(WatchKey::Rotation);
         }

@@ -81,6 +81,8 @@ impl State {
             | Command::FollowActivation { .. }
             | Command::SetRotationPeriod { .. }
             | Command::AnnounceStanding { .. }
+            | Command::AnnounceProxies { .. }
+            | Command::ConfirmMesh(_)
             | Command::AnnounceReader { .. }
             | Command::AnnounceRefreshHint { .. }
             | Command::CommitRestore { .. }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::{ApplyContext, State, check, federation::check_primary};
 use crate::{
     federation::{AdmitDatacenter, Cursor, Datacenter, ReplicationProgress, Table},
+    mesh::MeshTrust,
     outcome::{Outcome, Rejection, WatchKey},
     root::{Ca, Root},
     takeover::{LostServers, ReplicaPosition, Takeover},
@@ -92,6 +93,8 @@ impl State {
         self.federation_tokens.clear();
         self.remote_issuers.clear();
         self.compromised.clear();
+        self.mesh_trust =
+            Arc::new(MeshTrust { root_revoked_at: self.mesh_trust.root_revoked_at, ..Default::default() });
         change.touch(WatchKey::Rotation);
         Ok(())
     }

@@ -36,6 +36,7 @@ use crate::{
     levels::readers::Reader,
     login::{AuthMethod, BindingRule, Login},
     member::{JoinToken, Member, RemovedMember},
+    mesh::{MeshTrust, ProxyReport},
     outcome::WatchKey,
     partners::PartnerPolling,
     restore::StagedChunk,
@@ -230,6 +231,10 @@ pub enum StateRecord {
     FormerTakeover(Arc<Takeover>),
     /// Present while a recovered datacenter waits for the other datacenters before it serves clients.
     HandbackHold,
+    /// The roots that Linkerd and Istio proxies are known to trust.
+    MeshTrust(Arc<MeshTrust>),
+    /// The proxy certificates that another datacenter last reported.
+    ProxyReport(Name, Arc<ProxyReport>),
 }
 
 /// An error for snapshot records that do not form a valid state.
@@ -270,6 +275,7 @@ impl State {
         let roots = |ca: Ca| self.roots(ca).roots.values().map(move |root| StateRecord::Root(ca, root.clone()));
         let polling = Some(&self.partner_polling).filter(|polling| ***polling != PartnerPolling::default());
         let join_secrets = Some(&self.join_secrets).filter(|secrets| ***secrets != JoinSecrets::default());
+        let mesh_trust = Some(&self.mesh_trust).filter(|trust| ***trust != MeshTrust::default());
         // The iterators are boxed because chaining fifty of them produces an 18 KB type that is slow to compile, and
         // every record would pass through the whole chain.
         let tables: Vec<Box<dyn Iterator<Item = StateRecord> + Send + '_>> = vec![
@@ -375,6 +381,8 @@ impl State {
             Box::new(self.tombstones.by_key.values().cloned().map(StateRecord::Tombstone)),
             Box::new(self.former_takeovers.iter().cloned().map(StateRecord::FormerTakeover)),
             Box::new(self.has_handback_hold.then_some(StateRecord::HandbackHold).into_iter()),
+            Box::new(mesh_trust.cloned().map(StateRecord::MeshTrust).into_iter()),
+            Box::new(self.proxy_reports.iter().map(|(name, it)| StateRecord::ProxyReport(name.clone(), it.clone()))),
         ];
         tables.into_iter().flatten()
     }

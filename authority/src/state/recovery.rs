@@ -131,6 +131,7 @@ impl State {
         self.agent_tokens.clear();
         self.federation_tokens.clear();
         self.standings.clear();
+        self.proxy_reports.clear();
         self.staged_restore.clear();
     }
 

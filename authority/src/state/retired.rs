@@ -11,7 +11,7 @@ use crate::{
     id::{KeyId, NodeId, Revision},
     issuance::IssuanceRecord,
     issuer::IssuerPhase,
-    levels::{EXPOSURE, FORGOTTEN_ACTIVATIONS, ROTATIONS},
+    levels::{EXPOSURE, FORGOTTEN_ACTIVATIONS, MESH_TRUST, PRUNING_AFTER_REVOCATION, ROTATIONS},
     outcome::{Outcome, Rejection, WatchKey},
     partners::BundleHost,
     revocation::REASON_BYTES_MAX,
@@ -125,9 +125,32 @@ impl State {
             let revoked = if self.supports(ROTATIONS) { counts.revoked } else { 0 };
             standing.current += counts.current - revoked;
             standing.unexpired += counts.unexpired;
-            standing.last_not_after = standing.last_not_after.max(counts.last_not_after);
+            if counts.unexpired_revoked < counts.unexpired || !self.supports(PRUNING_AFTER_REVOCATION) {
+                standing.last_not_after = standing.last_not_after.max(counts.last_not_after);
+            }
         }
         standing
+    }
+
+    /// Returns the number of this datacenter's unexpired leaves under a root that do not delay its pruning.
+    fn revoked_leaves_under(&self, root: &KeyId) -> u64 {
+        let issuers = self.issuers.values().filter(|it| it.root == *root && self.supports(PRUNING_AFTER_REVOCATION));
+        issuers.map(|issuer| self.issuances.counts(&issuer.id).unexpired_revoked).sum()
+    }
+
+    /// Moves the fence of each selected root back to `to`, if every remaining leaf under that root is revoked.
+    pub(super) fn release_fences(&mut self, change: &mut ApplyContext, to: Timestamp, select: impl Fn(&KeyId) -> bool) {
+        let is_released = |fence: &&Fence| {
+            let is_candidate =
+                select(&fence.root) && fence.last_not_after > to && !self.unlogged_roots.contains(&fence.root);
+            let root = self.mesh.find(&fence.root).filter(|_| is_candidate);
+            let revoked = root.map_or(0, |root| self.revoked_leaves_under(&root.made.id));
+            root.is_some_and(|root| revoked > 0 && revoked == self.root_standing(root, &[]).unexpired)
+        };
+        for fence in Vec::from_iter(self.fences.values().filter(is_released).copied()) {
+            self.fences.insert(fence.root, Fence { last_not_after: to, ..fence });
+            change.touch(WatchKey::Rotation);
+        }
     }
 
     /// Returns whether all responsive agents of a server have this root in their trust bundle.
@@ -240,8 +263,9 @@ impl State {
         let mut depends = Vec::from_iter(self.consul_dependency(root, now));
         let own = self.root_standing(root, &[]);
         let until = own.last_not_after.plus(CLOCK_SKEW);
-        if own.unexpired > 0 || (own.last_not_after > Timestamp::EPOCH && until >= now) {
-            depends.push(RootDependency::Leaves { datacenter: None, unexpired: own.unexpired, until });
+        let unexpired = own.unexpired - self.revoked_leaves_under(&id);
+        if unexpired > 0 || (own.last_not_after > Timestamp::EPOCH && until >= now) {
+            depends.push(RootDependency::Leaves { datacenter: None, unexpired, until });
         }
         depends.extend(self.datacenters.keys().filter_map(|name| self.remote_root_dependency(name, &id, now)));
         depends
@@ -296,6 +320,10 @@ impl State {
             self.ban_root_key(change, id);
         }
         self.record_if_revoked(change, id);
+        // A secondary can receive the root's tombstone before the roots.
+        if self.was_root_revoked(id) {
+            self.note_revoked_root(change);
+        }
         self.mesh.roots.remove(id);
         self.unlogged_roots.remove(id);
         self.fences.remove(id);
@@ -412,7 +440,9 @@ impl State {
             return refused("certificates that Consul issued under this root may be in use".into());
         }
         let own = self.root_standing(root, &[]);
-        if own.current > 0 {
+        // The response to a compromise has already cut off the mesh proxies, and carrack cannot make them renew.
+        let skips_proxies = is_compromised && self.supports(MESH_TRUST);
+        if own.current > if skips_proxies { self.proxies_in_use(&id) } else { 0 } {
             return refused(format!(
                 "the root has {} in use{}",
                 counted(own.current, "certificate"),
@@ -421,8 +451,9 @@ impl State {
         }
         for name in self.datacenters.keys() {
             let heard = self.standings.get(name).filter(|heard| heard.standing.activation == self.mesh.activation);
+            let proxies = self.proxy_reports.get(name).filter(|_| skips_proxies).and_then(|it| it.for_root(&id));
             match heard.map(|heard| heard.standing.for_root(&id)) {
-                Some(Some(left)) if left.current > 0 => {
+                Some(Some(left)) if left.current > proxies.map_or(0, |it| it.in_use) => {
                     return refused(format!(
                         "the root has {} in use in datacenter `{name}`",
                         counted(left.current, "certificate")

@@ -104,9 +104,16 @@ impl State {
         if self.primary.is_none() {
             self.record_for_replication(change, Table::Revocations, revocation.key().0);
         }
-        self.issuances.note_revoked(serial);
+        self.note_revoked_leaf(change, serial);
         self.revocations.put(Arc::new(revocation));
         change.touch(WatchKey::Revocations);
+    }
+
+    fn note_revoked_leaf(&mut self, change: &mut ApplyContext, serial: &Serial) {
+        let issuer = self.issuances.note_revoked(serial).and_then(|issuer| self.issuers.get(&issuer));
+        if let Some(root) = issuer.map(|issuer| issuer.root) {
+            self.release_fences(change, Timestamp::EPOCH, |fenced| *fenced == root);
+        }
     }
 
     /// Drops expired revocations. This is not replicated, because each datacenter expires them according to its own
@@ -149,7 +156,7 @@ impl State {
                 continue;
             }
             revocation.modified = change.revision();
-            self.issuances.note_revoked(&revocation.serial);
+            self.note_revoked_leaf(change, &revocation.serial);
             self.revocations.put(Arc::new(revocation));
             change.touch(WatchKey::Revocations);
         }

@@ -90,6 +90,7 @@ impl State {
         }
         if ca == Ca::Mesh {
             self.check_rotation_activates(&root)?;
+            self.carry_over_linkerd_anchors();
         }
         let activation = self.next_activation(ca);
         self.switch_active_root(change, ca, &root, activation);

@@ -10,6 +10,7 @@ use crate::{
     id::{KeyId, Revision},
     key::CERTIFICATE_BYTES_MAX,
     levels::{CLOCKS, EXPOSURE, EXTERNAL_ROOTS, PERMISSIONS, ROTATIONS},
+    mesh::MeshConfirmation,
     outcome::{Outcome, Rejection, WatchKey},
     root::{Ca, CrossCert, NewRoot, PROVIDER_BYTES_MAX, Root, RootPhase},
     rotation::{
@@ -243,6 +244,9 @@ impl State {
                 .to_owned();
             return Err(check::invalid(format!("pausing rotation {id}"), reason));
         }
+        if control == RotationControl::Resume && self.resume_confirms_anchors(&rotation, change.now) {
+            self.confirm_mesh(change, &MeshConfirmation::Linkerd(None))?;
+        }
         let mut changed = Rotation::clone(&rotation);
         match control {
             RotationControl::Pause => changed.is_paused = true,
@@ -419,7 +423,10 @@ impl State {
             return refused(format!("the previous root {} cross-signed the revoked root {revoked}", rotation.former));
         }
         if former.made.is_key_lost() {
-            return refused(format!("the key of the previous root {} is lost", rotation.former));
+            return refused(format!(
+                "the key of the previous root {} is lost; supply it with `carrack ca restore-key` first",
+                rotation.former
+            ));
         }
         if former.made.not_after <= change.now.plus(self.config.config.leaf_ttl) {
             let (id, end) = (rotation.former, former.made.not_after);

@@ -68,6 +68,9 @@ impl State {
         if self.primary.is_none() {
             self.record_for_replication(change, Table::Revocations, key);
         }
+        if matches!(subject, Withdrawn::Root(_)) {
+            self.note_revoked_root(change);
+        }
         match subject {
             // Agents receive these with the trust bundle.
             Withdrawn::Root(_) | Withdrawn::JwtKey(_) => change.touch(WatchKey::RevokedIssuers),

@@ -21,6 +21,7 @@ mod intentions;
 mod jwt_key_schedule;
 mod letter_case;
 mod logins;
+mod meshes;
 mod model;
 mod namespaces;
 mod own_issuers;

@@ -229,6 +229,7 @@ fn check_lookups(state: &State, records: &[&IssuanceRecord]) {
         assert_eq!(sequences(log.for_issuer(issuance.issuer).collect()), of(&|it| it.issuer == issuance.issuer));
         let count = counts.entry(issuance.issuer).or_default();
         count.unexpired += 1;
+        count.unexpired_revoked += u64::from(state.revocations().find_by_serial(&issuance.serial).is_some());
         count.last_not_after = count.last_not_after.max(issuance.not_after);
         let key = (issuance.holder.clone(), issuance.identity.clone());
         match record.superseded_by {

@@ -32,6 +32,8 @@ use crate::ports::{Announcement, IssuerSigningRequest, ReplicationMessage, WanEr
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
 /// The maximum retry delay. It bounds how long the datacenter takes to reconnect after a WAN outage.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
+/// The number of attempts after which a rate limit of the primary is reported as an error.
+const THROTTLED_ATTEMPTS_MAX: u32 = 5;
 /// A stream that is idle for this long is considered broken. This is three times the primary's heartbeat interval.
 const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Interval for resending this datacenter's unchanged addresses and server list to the primary, in case a delayed
@@ -101,17 +103,24 @@ pub struct MachineOutput {
 struct Retry {
     backoff: Backoff,
     at: Option<Instant>,
+    failures: u32,
 }
 
 impl Default for Retry {
     fn default() -> Self {
-        Self { backoff: Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX), at: None }
+        Self { backoff: Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX), at: None, failures: 0 }
     }
 }
 
 impl Retry {
     fn failed(&mut self, now: Instant) {
         self.at = Some(now + self.backoff.next_delay());
+        self.failures = self.failures.saturating_add(1);
+    }
+
+    /// Returns whether `error` is only a rate limit of the primary, which the next attempts are expected to pass.
+    fn is_throttled(&self, error: &WanError) -> bool {
+        matches!(error, WanError::Busy { .. }) && self.failures < THROTTLED_ATTEMPTS_MAX
     }
 
     fn is_due(&self, now: Instant) -> bool {
@@ -185,7 +194,7 @@ impl<T> ReportSender<T> {
             }
             Err(error) => {
                 self.retry.failed(now);
-                Some(error.to_string())
+                (!self.retry.is_throttled(&error)).then(|| error.to_string())
             }
         }
     }
@@ -446,6 +455,12 @@ impl SecondaryMachine {
         revision: Revision,
         result: Result<Der, WanError>,
     ) -> Option<Action> {
+        let signing = self.signing.entry(node).or_default();
+        if result.as_ref().is_err_and(|error| signing.retry.is_throttled(error)) {
+            signing.asked = None;
+            signing.retry.failed(now);
+            return None;
+        }
         let verified = result.map_err(|error| error.to_string()).and_then(|certificate| {
             let request = requested_issuers(state).into_iter().find(|request| request.member.node == node);
             let request = request.filter(|request| request.request.revision == revision);

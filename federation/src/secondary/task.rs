@@ -138,9 +138,9 @@ impl Driver {
                 }
                 Action::ReportStatus(standing) => {
                     let Some(known) = known_primary(state) else { continue };
-                    let primary = self.primary.clone();
+                    let (primary, proxies) = (self.primary.clone(), state.own_proxy_report());
                     self.spawn(None, async move {
-                        let result = primary.report_rotation_status(&known, standing.clone()).await;
+                        let result = primary.report_rotation_status(&known, standing.clone(), proxies).await;
                         Input::StatusReported(standing, result)
                     });
                 }

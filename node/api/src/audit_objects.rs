@@ -1,9 +1,12 @@
 //! The old and new values in audit records. ACL objects and intentions have the JSON format of the HTTP API. Every
 //! other record is shown by an explicit list of fields, so that no key, ciphertext or secret digest can reach the log.
 
+use std::collections::BTreeSet;
+
 use carrack_authority::{
     State,
-    id::Digest,
+    id::{Digest, KeyId},
+    mesh::LinkerdAnchors,
     root::{Ca, SealedKey},
     state::StateRecord,
     takeover::LostServers,
@@ -135,6 +138,12 @@ fn certificate_authority(record: &StateRecord, state: &State) -> Option<Object> 
         }
         StateRecord::CrossSignature(it) => {
             (format!("root/{}/signer/{}", it.root, it.signed_by), json!({ "Revoked": it.is_revoked }))
+        }
+        StateRecord::MeshTrust(it) => {
+            let ids = |roots: &BTreeSet<KeyId>| Vec::from_iter(roots.iter().map(KeyId::to_string));
+            let linkerd = if let LinkerdAnchors::Confirmed(roots) = &it.linkerd { Some(ids(roots)) } else { None };
+            let istio = it.istio.as_ref().map(|(roots, _)| ids(roots));
+            ("mesh-trust".into(), json!({ "LinkerdAnchorIDs": linkerd, "IstioRootIDs": istio }))
         }
         StateRecord::RootWarning(root, warning) => (format!("root/{root}/warning/{warning:?}"), json!({})),
         StateRecord::Revocation(it) => (

@@ -9,7 +9,8 @@ use std::{fmt::Display, net::IpAddr, sync::Arc, time::Duration};
 use carrack_authority::audit::Actor;
 use carrack_authority::{
     id::Digest,
-    issuance::{Keeper, Review},
+    issuance::{Keeper, Review, SLOT_BYTES_MAX},
+    levels::MESH_TRUST,
     spiffe::{Identity, Name},
 };
 use carrack_base::log;
@@ -19,10 +20,14 @@ use carrack_daemon::server::{
     issuance::service::{DnsNameSelection, IssuanceCredential, IssueError, IssueRequest, LeafSubject, RecordedLeaf},
 };
 use carrack_integrations::auth::kubernetes::{
-    KubernetesError, TOKEN_BYTES_MAX, account::Account, mesh::Mesh, settings::Settings,
+    BoundPod, KubernetesError, TOKEN_BYTES_MAX,
+    account::{Account, is_object_name},
+    mesh::Mesh,
+    settings::Settings,
 };
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
+use tonic::{Code, Status};
 
 use crate::audited_rpc;
 
@@ -41,6 +46,7 @@ struct Reviewer {
 struct ReviewedAccount {
     method: Name,
     account: Account,
+    pod: BoundPod,
 }
 
 /// The reason why a token review failed.
@@ -72,7 +78,7 @@ impl Reviewer {
         let settings = Settings { audiences: vec![self.audience.into()], ..settings };
         let name = &method.name;
         let reviewed = match self.context.kubernetes.authenticate(name, &settings, token).await {
-            Ok(proven) => Ok(ReviewedAccount { method: name.clone(), account: proven.account }),
+            Ok(proven) => Ok(ReviewedAccount { method: name.clone(), account: proven.account, pod: proven.place }),
             Err(KubernetesError::TokenRejected(why)) => {
                 self.audit_denial(address, Actor::Unknown, &why);
                 Err(ReviewError::InvalidToken(why))
@@ -111,9 +117,7 @@ impl Reviewer {
         let digest = Digest(Sha256::digest(format!("{namespace}/{name}/{uid}")).into());
         let review = Review { method: reviewed.method.clone(), digest };
         let granted = IssuanceCredential::TokenReview(Arc::new(review), identity);
-        let keeper = Keeper::Server(self.context.identity.node);
-        // A new certificate supersedes the previous one in the same slot. Without an explicit slot, the slot is derived
-        // from the public key, so a proxy that keeps its key has only one current certificate.
+        let (keeper, slot) = self.holder(reviewed);
         let issued = self
             .context
             .issuance_service
@@ -121,7 +125,7 @@ impl Reviewer {
                 subject: LeafSubject::Csr(csr),
                 granted,
                 keeper,
-                slot: None,
+                slot,
                 ttl: life,
                 dns_names: DnsNameSelection::Requested,
             })
@@ -129,5 +133,27 @@ impl Reviewer {
         let issuance = &issued.issuance;
         log::info!(identity = %issuance.identity, until = %issuance.not_after, "issued a certificate to a mesh proxy");
         Ok(issued)
+    }
+
+    /// Returns the holder whose previous certificate the new one supersedes. If the token names no pod, the slot is
+    /// derived from the public key, which matches only if the proxy keeps its key and its server.
+    fn holder(&self, reviewed: &ReviewedAccount) -> (Keeper, Option<String>) {
+        let BoundPod { pod, pod_uid, .. } = &reviewed.pod;
+        let is_uid = (1..=SLOT_BYTES_MAX).contains(&pod_uid.len()) && pod_uid.bytes().all(|it| it.is_ascii_graphic());
+        if is_uid && is_object_name(pod) && self.context.replica.state().state.supports(MESH_TRUST) {
+            (Keeper::Pod(format!("{}/{pod}", reviewed.account.namespace).into()), Some(pod_uid.clone()))
+        } else {
+            (Keeper::Server(self.context.identity.node), None)
+        }
+    }
+
+    /// Records the result of an authenticated proxy's request for `carrack status`. The causes of `Unavailable` have
+    /// their own problems.
+    fn record_result<T>(&self, result: &Result<T, Status>) {
+        match result {
+            Ok(_) => self.mesh.record_success(),
+            Err(status) if status.code() == Code::Unavailable => {}
+            Err(status) => self.mesh.record_refusal(status.message()),
+        }
     }
 }

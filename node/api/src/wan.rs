@@ -34,7 +34,9 @@ use carrack_proto::{
         agent::namespaces_from_wire,
         wan::{
             MalformedMessage, cursor_from_wire, der_from_wire, der_to_wire, key_id_from_wire, name_from_wire,
-            public_key_from_wire, rotation::rotation_progress_from_wire, servers_from_wire, table_from_wire,
+            public_key_from_wire,
+            rotation::{proxy_report_from_wire, rotation_progress_from_wire},
+            servers_from_wire, table_from_wire,
         },
     },
     wan::{
@@ -224,8 +226,14 @@ impl WanService {
     async fn stand(&self, request: Request<StandRequest>) -> Result<Response<StandResponse>, Status> {
         let peer = peer(&request)?;
         self.parts.shares.for_datacenter(&peer.datacenter).admit_rotation_progress()?;
-        let standing = Box::new(rotation_progress_from_wire(request.into_inner()).map_err(malformed)?);
+        let mut message = request.into_inner();
+        let report = Box::new(proxy_report_from_wire(message.proxies.take().unwrap_or_default()).map_err(malformed)?);
+        let standing = Box::new(rotation_progress_from_wire(message).map_err(malformed)?);
         let (datacenter, cluster) = (peer.datacenter, peer.cluster);
+        // The proxies come first, because the standing can let a rotation activate its root.
+        if self.parts.log.state().is_new_proxy_report(&datacenter, &report) {
+            self.record(Command::AnnounceProxies { datacenter: datacenter.clone(), cluster, report }).await?;
+        }
         self.record(Command::AnnounceStanding { datacenter, cluster, standing }).await?;
         Ok(Response::new(StandResponse {}))
     }

@@ -4,6 +4,7 @@
 pub(crate) mod ceremony;
 pub(crate) mod config;
 pub(crate) mod config_file;
+mod confirm_mesh;
 pub(super) mod confirmation;
 pub(crate) mod export;
 mod recovery_key;
@@ -26,6 +27,7 @@ use serde_json::json;
 use self::{
     ceremony::{CsrArguments, ImportArguments},
     config::{CONFIGURATION, change_configuration, parse_change, plan_changes, read_changes, show_configuration},
+    confirm_mesh::ConfirmMeshArguments,
     confirmation::{Change, Confirmation},
     restore_key::RestoreKeyArguments,
     rotation::RotateArguments,
@@ -121,12 +123,14 @@ pub enum CaCommand {
     },
     /// Pause the rotation before it activates the new root
     Pause,
-    /// Resume the paused rotation
+    /// Resume the paused rotation. If Linkerd is in use, this confirms the trust bundle as its trust anchors
     Resume {
         /// Also stop waiting for federated trust domains to fetch the new root
         #[arg(long)]
         skip_partner_wait: bool,
     },
+    /// Confirm that all pods of Linkerd or Istio have restarted with the current trust bundle
+    ConfirmMesh(ConfirmMeshArguments),
     /// Roll back the current or most recent root rotation. Running the command again has no further effect
     Rollback {
         /// Number of the rotation to roll back, as shown by `carrack ca status`; it may itself be a rollback
@@ -236,6 +240,7 @@ impl CaCommand {
             Self::Status { watch, probes } => rotation_status::status(*watch, probes, client, output).await,
             Self::Pause => rotation::pause(client, output).await,
             Self::Resume { skip_partner_wait } => rotation::resume(*skip_partner_wait, client, output).await,
+            Self::ConfirmMesh(arguments) => arguments.run(client, output).await,
             Self::Rollback { rotation } => rollback::run(*rotation, client, output).await,
             Self::Taint { root, reason } => revoke::taint(root, reason, client, output).await,
             Self::Schedule { period } => rotation::schedule(period, client, output).await,

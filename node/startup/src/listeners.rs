@@ -136,8 +136,8 @@ impl BoundListeners {
         }
         let meshes = context.kubernetes.meshes();
         if let (Some(listener), Some(linkerd), Some(mesh)) = (self.linkerd, &context.linkerd, &meshes.linkerd) {
-            let (shown, metrics) = (linkerd.leaf.shown.clone(), metrics.clone());
-            let acceptor = Acceptor::public(Port::Linkerd, shown, clock, Alpn::Http2, ConnectionLimits::RPC, metrics);
+            let observer = mesh_ca::linkerd::handshake_observer(context, linkerd, mesh.clone());
+            let acceptor = Acceptor::linkerd(linkerd.leaf.shown.clone(), clock, observer, metrics.clone());
             let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
             let service = Routes::new(mesh_ca::linkerd::service(context.clone(), linkerd.clone(), mesh.clone()));
             tasks.spawn(serve_routes(service, Port::Linkerd, accepted, stopped.clone()));

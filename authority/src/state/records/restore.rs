@@ -221,6 +221,16 @@ impl State {
             StateRecord::HandbackHold => {
                 ensure_unique("the handback hold", std::mem::replace(&mut self.has_handback_hold, true).then_some(()))
             }
+            StateRecord::MeshTrust(trust) => {
+                let former = std::mem::replace(&mut self.mesh_trust, trust);
+                ensure_unique("the trust of the meshes", (former != Arc::default()).then_some(()))
+            }
+            StateRecord::ProxyReport(name, _) if !self.datacenters.contains_key(&name) => {
+                Err(contradiction(format!("the proxy report of datacenter {name}"), "the datacenter does not exist"))
+            }
+            StateRecord::ProxyReport(name, report) => {
+                ensure_unique("the proxy report of a datacenter", self.proxy_reports.insert(name, report))
+            }
             StateRecord::PrimaryHalted(is_halted) => {
                 self.is_primary_halted = is_halted;
                 Ok(())

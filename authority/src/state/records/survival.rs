@@ -80,6 +80,7 @@ impl StateRecord {
             | Self::Takeover(_)
             | Self::FormerTakeover(_)
             | Self::AwaitedHandback(_)
+            | Self::MeshTrust(_)
             | Self::HandbackHold => (false, true, false, Derived),
             // Records that belong to one datacenter.
             Self::RemovedMember(_)
@@ -108,6 +109,7 @@ impl StateRecord {
             | Self::Root(Ca::Server, _)
             | Self::Acknowledgement(_)
             | Self::Standing(..)
+            | Self::ProxyReport(..)
             | Self::JoinToken(_)
             | Self::JoinTokenBy(..)
             | Self::AgentToken(_)

@@ -279,6 +279,17 @@ async fn where_this_datacenter_is_and_how_its_servers_are_known_is_told_once_and
     assert_eq!(again, Some(changed), "what a deposed leader said may have come later");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_rate_limit_of_the_primary_is_reported_only_if_it_persists() {
+    let (mut machine, state, now) = (SecondaryMachine::default(), secondary(), Instant::now());
+    let announcement = told(&machine.poll(&state, now)).expect("the first poll announces");
+    for attempt in 1..=THROTTLED_ATTEMPTS_MAX {
+        let busy = WanError::Busy { datacenter: name("dc1"), reason: "too many announcements".into() };
+        machine.handle_input(&state, START, now, Input::Announced(announcement.clone(), Err(busy)));
+        assert_eq!(machine.status().unannounced.is_some(), attempt == THROTTLED_ATTEMPTS_MAX);
+    }
+}
+
 /// Another server joins and is asked to leave, until the leader has taken it out of the membership.
 fn admit_server(state: &mut State) -> NodeId {
     let (secret, public_key, expires_at) = (Digest([5; 32]), Digest([6; 32]), START.plus(Duration::from_secs(3600)));

@@ -9,6 +9,7 @@ pub(crate) mod jwt_svids;
 pub(crate) mod leaf_revocations;
 pub(crate) mod leaves;
 pub(crate) mod lost_keys;
+pub(crate) mod meshes;
 mod post_quantum;
 pub(crate) mod recovery_key;
 pub(crate) mod revoked_issuers;

@@ -13,8 +13,8 @@ use super::{
     acl::{bootstrap, permission_checks, policies, replication, roles, templated_policies, token_secrets, tokens},
     ca::{
         compromise, configuration, dns_names, exposure, issuance_log, jwt_svids, leaf_revocations, leaves, lost_keys,
-        recovery_key, revoked_issuers, root_csr, root_export, roots, rotation, server_ca, sign, status as ca_status,
-        trust_bundles,
+        meshes, recovery_key, revoked_issuers, root_csr, root_export, roots, rotation, server_ca, sign,
+        status as ca_status, trust_bundles,
     },
     embedded_agent, import,
     intention::{authorize, config_entries, reads, traffic, writes},
@@ -423,6 +423,9 @@ pub static ROUTES: &[Route] = &[
         .writes(Table::RevokedIssuers),
     put("/v1/carrack/ca/dismissal", OperatorWrite, |call| Box::pin(exposure::dismiss(call)))
         .audited("warning.dismiss")
+        .primary_fallback(),
+    put("/v1/carrack/ca/mesh-confirmation", OperatorWrite, |call| Box::pin(meshes::confirm(call)))
+        .audited("mesh.confirm")
         .primary_fallback(),
     put("/v1/carrack/ca/server-ca-rotation", OperatorWrite, |call| Box::pin(server_ca::rotate(call)))
         .audited("root.rotate-server-ca"),

@@ -15,9 +15,10 @@ use carrack_proto::istio::{
     IstioCertificateRequest, IstioCertificateResponse,
     istio_certificate_service_server::{IstioCertificateService, IstioCertificateServiceServer},
 };
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::{ReviewError, Reviewer};
+use super::{CATCH_UP_TIMEOUT, ReviewError, ReviewedAccount, Reviewer};
 use crate::{grpc::MESSAGE_BYTES_MAX, rpcs::rpcs};
 
 /// The audience of the service account tokens that Istio's injector mounts into pods.
@@ -58,19 +59,30 @@ impl IstioCa {
             ReviewError::InvalidToken(why) => unauthenticated(&why),
             ReviewError::Unavailable(why) => Status::unavailable(why),
         })?;
-        let identity = self.identity(&reviewed.account)?;
         // If the requested validity is missing or not positive, the CA's configured TTL applies.
-        let life = u64::try_from(validity_duration).ok().filter(|seconds| *seconds > 0).map(Duration::from_secs);
-        let issued = self.0.issue(&reviewed, identity, csr.as_bytes().to_vec(), life).await;
+        let ttl = u64::try_from(validity_duration).ok().filter(|seconds| *seconds > 0).map(Duration::from_secs);
+        let result = self.issue(&reviewed, csr.as_bytes().to_vec(), ttl).await;
+        self.0.record_result(&result);
+        result.map(Response::new)
+    }
+
+    async fn issue(
+        &self,
+        reviewed: &ReviewedAccount,
+        csr: Vec<u8>,
+        ttl: Option<Duration>,
+    ) -> Result<IstioCertificateResponse, Status> {
+        let issued = self.0.issue(reviewed, self.identity(&reviewed.account)?, csr, ttl).await;
         let issued = issued.map_err(|error| map_issue_error(&error))?;
+        // A rotation infers a proxy's trust bundle from its record, so the bundle must be at least as new.
+        let applied = self.0.context.replica.wait_index(issued.index, Instant::now() + CATCH_UP_TIMEOUT).await;
+        let applied = applied.ok_or_else(|| Status::unavailable("this server is behind the leader; try again"))?;
         let chain = std::iter::once(&issued.certificate).chain(&issued.chain);
         let mut cert_chain: Vec<String> = chain.map(|der| pem::encode(pem::CERTIFICATE, der)).collect();
-        cert_chain.push(roots(&self.0.context.replica.state().state));
-        Ok(Response::new(IstioCertificateResponse { cert_chain }))
+        cert_chain.push(roots(&applied.state));
+        Ok(IstioCertificateResponse { cert_chain })
     }
-}
 
-impl IstioCa {
     fn identity(&self, account: &Account) -> Result<Identity, Status> {
         let name = |what, text| Name::parse(what, text).map_err(|error| Status::invalid_argument(error.to_string()));
         let (namespace, account) = (name("namespace", &account.namespace)?, name("service account", &account.name)?);

@@ -1,9 +1,13 @@
 //! Implements Linkerd's identity service (`io.linkerd.proxy.identity.Identity`), using Linkerd's status codes.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use carrack_authority::audit::{Actor, LoginIdentity};
-use carrack_authority::{spiffe::Identity, x509::dns_name::DnsName};
+use carrack_authority::{
+    spiffe::Identity,
+    x509::dns_name::{DnsName, LINKERD_SERVICE},
+};
+use carrack_base::tls::acceptor::HandshakeObserver;
 use carrack_daemon::server::{
     context::ServerContext,
     issuance::{linkerd_identity::LinkerdListener, service::IssueError},
@@ -15,7 +19,7 @@ use carrack_proto::linkerd::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{ReviewError, Reviewer};
+use super::{ReviewError, ReviewedAccount, Reviewer};
 use crate::{grpc::MESSAGE_BYTES_MAX, rpcs::rpcs};
 
 /// The audience of the service account tokens that Linkerd's injector mounts into pods.
@@ -37,6 +41,30 @@ pub fn service(
 ) -> IdentityServer<LinkerdCa> {
     let reviewer = Reviewer { context, mesh, audience: AUDIENCE };
     IdentityServer::new(LinkerdCa { reviewer, linkerd }).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+/// Returns the observer that records the failed handshakes of clients that name Linkerd's identity service in SNI.
+pub fn handshake_observer(context: &ServerContext, linkerd: &LinkerdListener, mesh: Arc<Mesh>) -> HandshakeObserver {
+    let (namespace, trust_domain) = (linkerd.settings.namespace.clone(), context.identity.trust_domain.clone());
+    let own = linkerd.name(LINKERD_SERVICE, &namespace, trust_domain.as_str()).ok();
+    Arc::new(move |name, is_completed| {
+        let labels = Vec::from_iter(name.split('.'));
+        if !matches!(labels[..], [LINKERD_SERVICE, _, "serviceaccount", "identity", _, _, ..]) {
+            return;
+        }
+        // Some clients compare the name only after the handshake, so a different name always counts as a failure.
+        if own.as_ref().is_none_or(|own| own.as_str() != name) {
+            mesh.record_failed_handshake(&format!(
+                "Linkerd must use carrack's trust domain `{trust_domain}` and the namespace `{namespace}` \
+                 (linkerd.namespace), but the proxies expect the name {name}"
+            ));
+        } else if !is_completed {
+            mesh.record_failed_handshake(
+                "the proxies probably reject this server's certificate; check that Linkerd's identityTrustAnchorsPEM \
+                 is the output of `carrack ca roots --pem`",
+            );
+        }
+    })
 }
 
 impl Service for LinkerdCa {
@@ -66,6 +94,18 @@ impl LinkerdCa {
             }
             ReviewError::Unavailable(why) => Status::unavailable(why),
         })?;
+        let result = self.issue(reviewed, &identity, csr.to_vec(), address).await;
+        self.reviewer.record_result(&result);
+        result.map(Response::new)
+    }
+
+    async fn issue(
+        &self,
+        reviewed: ReviewedAccount,
+        identity: &str,
+        csr: Vec<u8>,
+        address: Option<IpAddr>,
+    ) -> Result<CertifyResponse, Status> {
         let name = self.name(&reviewed.account)?;
         if name.as_str() != identity {
             let text = "requested identity did not match provided token";
@@ -74,20 +114,17 @@ impl LinkerdCa {
             return Err(Status::failed_precondition(format!("{text}: requested={identity}; found={name}")));
         }
         let name = name.into_linkerd().map_err(|error| Status::internal(error.to_string()))?;
-        let issued =
-            self.reviewer.issue(&reviewed, Identity::LinkerdDns(name), csr.to_vec(), Some(CERTIFICATE_TTL)).await;
+        let issued = self.reviewer.issue(&reviewed, Identity::LinkerdDns(name), csr, Some(CERTIFICATE_TTL)).await;
         let issued = issued.map_err(|error| map_issue_error(&error))?;
         let ends = i64::try_from(issued.issuance.not_after.0 / 1000);
         let seconds = ends.map_err(|error| Status::internal(error.to_string()))?;
-        Ok(Response::new(CertifyResponse {
+        Ok(CertifyResponse {
             leaf_certificate: issued.certificate.as_bytes().to_vec().into(),
             intermediate_certificates: issued.chain.iter().map(|der| der.as_bytes().to_vec().into()).collect(),
             valid_until: Some(Timestamp { seconds, nanos: 0 }),
-        }))
+        })
     }
-}
 
-impl LinkerdCa {
     fn name(&self, account: &Account) -> Result<DnsName, Status> {
         let trust_domain = self.reviewer.context.identity.trust_domain.as_str();
         let name = self.linkerd.name(&account.name, &account.namespace, trust_domain);

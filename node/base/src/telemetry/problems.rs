@@ -282,6 +282,18 @@ problems! {
         "Linkerd or Istio proxies cannot get certificates, because the server cannot verify their tokens.",
         "Check the Kubernetes auth method and its reviewer token. See [troubleshooting \
          logins](../guides/identities.md#troubleshooting-logins).";
+    MeshRequestsFailing = "mesh_requests_failing", Critical, Server, "2m":
+        "Linkerd or Istio proxies keep failing to get certificates from the server.",
+        "Fix [the cause](../guides/linkerd-istio.md#proxies-get-no-certificates) that `carrack status` names. It is \
+         usually a different trust domain, or outdated Linkerd trust anchors.";
+    MeshCutOff = "mesh_cut_off", Critical, Datacenter, "1m":
+        "Linkerd or Istio proxies cannot verify certificates under the new root.",
+        "[Restart the mesh](../guides/linkerd-istio.md#emergencies) with the current trust bundle, and run `carrack ca \
+         confirm-mesh`.";
+    MeshTrustsRevokedRoot = "mesh_trusts_revoked_root", Critical, Datacenter, "1m":
+        "Linkerd or Istio proxies still accept certificates under a revoked root.",
+        "[Restart the mesh](../guides/linkerd-istio.md#after-a-revocation) with the current trust bundle, and run \
+         `carrack ca confirm-mesh`.";
     ReviewerTokenExpiring = "reviewer_token_expiring", Warning, Datacenter, "5m":
         "The reviewer token of a Kubernetes auth method expires soon, has expired or cannot be read.",
         "[Renew the reviewer token](../guides/identities.md#renewing-the-reviewer-token).";

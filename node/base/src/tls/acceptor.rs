@@ -12,7 +12,7 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
-use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, server::TlsStream};
 
 use super::{
     HANDSHAKE_TIMEOUT,
@@ -101,11 +101,16 @@ enum ListenerSecurity {
     Plain,
     /// TLS without client authentication.
     Public(TlsAcceptor),
+    /// Like `Public`, with an observer of the handshakes.
+    Observed(Arc<ServerConfig>, HandshakeObserver),
     /// TLS with optional client authentication, in which an agent proves possession of its key.
     Agents(TlsAcceptor),
     /// mTLS between servers. `rule` verifies the peer's certificate.
     Mutual { tls: TlsAcceptor, rule: Arc<dyn LiveRule>, clock: TlsClock, taps: Option<TapFactory> },
 }
+
+/// A callback for each handshake with SNI. It receives the server name, and whether the handshake was completed.
+pub type HandshakeObserver = Arc<dyn Fn(&str, bool) + Send + Sync>;
 
 /// Accepts connections on one listener.
 pub struct Acceptor {
@@ -170,6 +175,17 @@ impl Acceptor {
     ) -> Self {
         let config: Arc<ServerConfig> = public_server(identity, clock, alpn);
         Self::new(port, ListenerSecurity::Public(TlsAcceptor::from(config)), limits, metrics)
+    }
+
+    /// Creates the acceptor for Linkerd's identity service, a public port whose handshakes are observed.
+    pub fn linkerd(
+        identity: Arc<ServerIdentity>,
+        clock: &TlsClock,
+        observer: HandshakeObserver,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        let security = ListenerSecurity::Observed(public_server(identity, clock, Alpn::Http2), observer);
+        Self::new(Port::Linkerd, security, ConnectionLimits::RPC, metrics)
     }
 
     /// Creates the acceptor for the SPIFFE bundle endpoint, a public port that also accepts TLS 1.2.
@@ -333,6 +349,17 @@ impl AcceptorShared {
             ListenerSecurity::Plain => Ok((RevocableStream::new(Transport::Plain(stream), left, None), peer)),
             ListenerSecurity::Public(tls) => {
                 let stream = self.handshake(tls, stream).await?;
+                Ok((RevocableStream::new(Transport::Tls(Box::new(stream)), left, None), peer))
+            }
+            ListenerSecurity::Observed(config, observer) => {
+                let handshake = async {
+                    let started = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+                    let name = started.client_hello().server_name().map(str::to_owned);
+                    let result = started.into_stream(config.clone()).await;
+                    name.iter().for_each(|name| observer(name, result.is_ok()));
+                    result
+                };
+                let stream = timeout(self.handshake_timeout, handshake).await.map_err(timed_out)??;
                 Ok((RevocableStream::new(Transport::Tls(Box::new(stream)), left, None), peer))
             }
             ListenerSecurity::Agents(tls) => {

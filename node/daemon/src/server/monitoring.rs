@@ -2,5 +2,6 @@
 
 pub mod alerts;
 pub mod denial_history;
+pub mod meshes;
 pub mod metrics_task;
 pub mod reports;

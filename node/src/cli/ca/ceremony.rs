@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::config::{is_key, key_value, refuse_secret, resolve_value};
-use super::rotation::{print_warnings, with_confirmation};
+use super::rotation::{note_mesh_warnings, print_warnings, with_confirmation};
 use crate::cli::{
     client::Client,
     error::CliError,
@@ -181,6 +181,9 @@ pub(crate) async fn import(
         body["Plan"] = true.into();
     }
     let answer = client.write(&with_confirmation(ROOT_CERTIFICATE, arguments.yes), &body).await?;
+    if !arguments.plan {
+        note_mesh_warnings(client, output).await;
+    }
     match output.format() {
         Format::Json => output.json(&answer),
         Format::Table if arguments.plan => output.line(&format!(

@@ -113,7 +113,8 @@ pub(super) async fn revoke_datacenter(
          trust bundle. The response is complete when `carrack status` reports no problem.",
         visible(&revoked.roots.join(", "))
     ))?;
-    revoked.waits.iter().try_for_each(|wait| output.line(&format!("  {}", visible(wait))))
+    revoked.waits.iter().try_for_each(|wait| output.line(&format!("  {}", visible(wait))))?;
+    required_actions(client).await.iter().try_for_each(|line| output.line(line))
 }
 
 /// The response to revoking a compromised server.

@@ -2,7 +2,10 @@
 
 use serde_json::json;
 
-use super::rotation_status::{CaStatus, Rotation, fetch_from_primary};
+use super::{
+    rotation::note_mesh_warnings,
+    rotation_status::{CaStatus, Rotation, fetch_from_primary},
+};
 use crate::cli::{
     client::Client,
     error::CliError,
@@ -91,6 +94,7 @@ pub(crate) async fn run(number: Option<u64>, client: &Client, output: &mut Outpu
         },
         RollbackAction::RollBack(rotation) => {
             request_rollback(rotation.id, client).await?;
+            note_mesh_warnings(client, output).await;
             let (id, root) = (rotation.id, &rotation.former_root);
             match output.format() {
                 Format::Json => output.json(&json!({ "ID": id, "Changed": true, "RootID": root })),

@@ -80,10 +80,14 @@ pub(crate) async fn rotate(
         let rotation = fetch_current_rotation(client).await?;
         send_action(rotation.id, "force", client, output).await?;
         if output.format() == Format::Json {
+            rotation.cut_off_if_forced.iter().for_each(|who| output.note(&format!("cut off: {who}")));
             return Ok(());
         }
-        // Omit the entry that suggests `--force-activate`, because the user has just run it.
-        let whom = rotation.waits.iter().filter(|wait| !wait.contains(FORCE_ACTIVATE));
+        // Omit the entries with advice that no longer applies.
+        let whom = rotation
+            .waits
+            .iter()
+            .filter(|wait| !wait.contains(FORCE_ACTIVATE) && !rotation.mesh_warnings.contains(wait));
         let without = whom.map(|wait| format!("  not waited for: {}", visible(wait)));
         let cut_off = rotation.cut_off_if_forced.iter().map(|who| format!("  cut off: {}", visible(who)));
         return without.chain(cut_off).try_for_each(|line| output.line(&line));
@@ -201,6 +205,7 @@ pub(crate) async fn print_rotation_in_progress(client: &Client, output: &mut Out
     }
     let (status, _) = fetch_from_primary(client).await?;
     let Some(rotation) = status.rotation else { return Ok(()) };
+    rotation.mesh_warnings.iter().for_each(|warning| output.note(warning));
     output.line(&format!(
         "\nRotation {} is in progress ({}). Monitor it with `carrack ca status --watch`.",
         rotation.id,
@@ -239,15 +244,32 @@ pub(crate) async fn pause(client: &Client, output: &mut Output<'_>) -> Result<()
 /// Runs `carrack ca resume`, which resumes a paused root rotation.
 pub(crate) async fn resume(skip_partner_wait: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let rotation = fetch_current_rotation(client).await?;
-    if !skip_partner_wait {
-        return send_action(rotation.id, "resume", client, output).await;
-    }
     // A rotation that is not paused may finish as soon as its wait is skipped, so only a paused one is resumed.
-    if rotation.paused {
-        client.write(&format!("{ROTATION}/{}", rotation.id), &json!({ "Action": SKIP_PARTNER_WAIT })).await?;
-        return send_action(rotation.id, "resume", client, output).await;
+    if skip_partner_wait && !rotation.paused {
+        return send_action(rotation.id, SKIP_PARTNER_WAIT, client, output).await;
     }
-    send_action(rotation.id, SKIP_PARTNER_WAIT, client, output).await
+    if skip_partner_wait {
+        client.write(&format!("{ROTATION}/{}", rotation.id), &json!({ "Action": SKIP_PARTNER_WAIT })).await?;
+    }
+    send_action(rotation.id, "resume", client, output).await?;
+    if !rotation.resume_confirms_anchors {
+        return Ok(());
+    }
+    let confirmed = "This confirms that every Linkerd pod has the current trust bundle as its trust anchors.";
+    if output.format() == Format::Json {
+        output.note(confirmed);
+        return Ok(());
+    }
+    output.line(confirmed)
+}
+
+/// Prints what the rotation in progress means for Linkerd and Istio. Called after a change that may have started one.
+pub(super) async fn note_mesh_warnings(client: &Client, output: &mut Output<'_>) {
+    // The change has succeeded, so a failure to read the status must not fail the command.
+    match fetch_from_primary(client).await {
+        Ok((status, _)) => status.rotation.iter().flat_map(|it| &it.mesh_warnings).for_each(|it| output.note(it)),
+        Err(error) => output.note(&format!("run `carrack ca status` to see what the rotation waits for: {error}")),
+    }
 }
 
 /// Returns the steps that the operator must still take after revoking an issuer.

@@ -46,6 +46,8 @@ pub(crate) struct CaStatus {
     /// `None` from a release that does not report roots that have cross-signed a revoked root.
     pub(crate) trust_problems: Option<Vec<String>>,
     pub(crate) compromise_warning: Option<String>,
+    #[serde(rename = "LinkerdAnchorIDs")]
+    linkerd_anchors: Option<Vec<String>>,
     /// The roots of the server CA.
     #[serde(default)]
     server_roots: Vec<ServerRoot>,
@@ -136,6 +138,10 @@ pub(crate) struct Rotation {
     #[serde(default)]
     pub(crate) paused: bool,
     pub(crate) partner_wait_until: Option<String>,
+    #[serde(default)]
+    pub(crate) mesh_warnings: Vec<String>,
+    #[serde(default)]
+    pub(crate) resume_confirms_anchors: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -159,6 +165,10 @@ pub(crate) struct Root {
     #[serde(default)]
     pod_certificates: u64,
     last_pod_refresh_at: Option<String>,
+    #[serde(default)]
+    linkerd_certificates: u64,
+    #[serde(default)]
+    istio_certificates: u64,
 }
 
 /// A leaf certificate that was requested manually, and that no agent renews.
@@ -229,9 +239,11 @@ impl CaStatus {
         self.rotation.is_none() && self.drain_counts().0 <= unattended.saturating_add(self.pod_certificates())
     }
 
-    /// Returns the number of pod certificates under retired roots. The kubelet renews them only on its own schedule.
+    /// Returns the number of certificates under retired roots that a kubelet or a mesh proxy renews on its own schedule.
     pub(crate) fn pod_certificates(&self) -> u64 {
-        self.roots.iter().map(|root| root.pod_certificates).fold(0, u64::saturating_add)
+        let retired = self.roots.iter().filter(|root| root.phase == "retired");
+        let counts = retired.flat_map(|it| [it.pod_certificates, it.linkerd_certificates, it.istio_certificates]);
+        counts.fold(0, u64::saturating_add)
     }
 
     /// Returns lines that list the certificates under retired roots that are not renewed automatically, with advice for
@@ -264,6 +276,8 @@ impl CaStatus {
                 own.unattended_leaves += root.unattended_leaves;
                 own.unattended.extend(root.unattended);
                 own.pod_certificates += root.pod_certificates;
+                own.linkerd_certificates += root.linkerd_certificates;
+                own.istio_certificates += root.istio_certificates;
                 own.last_pod_refresh_at = own.last_pod_refresh_at.take().max(root.last_pod_refresh_at);
             }
         }
@@ -296,7 +310,11 @@ fn unattended_lines(root: &Root) -> Vec<String> {
         let count = counted(root.pod_certificates, "pod certificate");
         format!("  {count}; the kubelet refreshes the last at {}, or when you recreate its pod", visible(time))
     });
-    root.unattended.iter().map(line).chain(more).chain(pods).collect()
+    let meshes = [(root.linkerd_certificates, "Linkerd certificate"), (root.istio_certificates, "Istio certificate")];
+    let meshes = meshes.into_iter().filter(|(count, _)| *count > 0 && root.phase == "retired").map(|(count, noun)| {
+        format!("  {}; proxies renew on their own schedule, and those of deleted pods expire", counted(count, noun))
+    });
+    root.unattended.iter().map(line).chain(more).chain(pods).chain(meshes).collect()
 }
 
 /// Parses a CA status, and decides whether the suggested commands qualify service names with their namespace.
@@ -427,6 +445,9 @@ fn lines(status: &CaStatus) -> Vec<String> {
     for root in &status.roots {
         lines.extend(root_lines(root));
     }
+    if let Some(anchors) = &status.linkerd_anchors {
+        lines.push(format!("\nLinkerd's trust anchors: {}", visible(&anchors.join(", "))));
+    }
     lines.extend(status.action_lines().iter().map(|line| format!("\n{line}")));
     lines.extend(status.compromised_servers.iter().flat_map(CompromisedServerStatus::lines));
     lines.extend(status.server_roots.iter().map(ServerRoot::line));
@@ -465,6 +486,11 @@ fn suggested_commands(rotation: &Rotation) -> Vec<String> {
     let is_activated = rotation.activated_at.is_some();
     let mut ways = Vec::new();
     match &*rotation.phase {
+        "paused" if rotation.resume_confirms_anchors => {
+            ways.push(
+                "  to continue, once Linkerd's pods have the current trust bundle: `carrack ca resume`".to_owned(),
+            );
+        }
         "paused" => ways.push("  to continue: `carrack ca resume`".to_owned()),
         "halted" => ways.push("  to continue: `carrack ca unhalt`, which resumes all issuing".to_owned()),
         _ if is_activated => ways.push(

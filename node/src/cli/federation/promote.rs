@@ -7,7 +7,7 @@ use carrack_daemon::backup::recover::UnlockedBackup;
 use serde_json::{Value, json};
 
 use crate::cli::{
-    ca::restore_key,
+    ca::{restore_key, rotation::required_actions},
     client::Client,
     error::CliError,
     output::{Format, Output},
@@ -65,7 +65,11 @@ impl PromoteArguments {
             answer["HasRootKey"] = response.has_root_key.into();
             return output.json(&answer);
         }
-        print(&response, &plan, output)
+        print(&response, &plan, output)?;
+        if self.plan {
+            return if response.promoted { output.line("Nothing was changed.") } else { Ok(()) };
+        }
+        required_actions(client).await.iter().try_for_each(|line| output.line(line))
     }
 
     async fn copy_auth_methods(

@@ -135,6 +135,7 @@ impl NamespaceClass {
             | CaCommand::RestoreKey(_)
             | CaCommand::Csr(_)
             | CaCommand::Import(_)
+            | CaCommand::ConfirmMesh(_)
             | CaCommand::Dismiss { .. }
             | CaCommand::DismissLostServers
             | CaCommand::Halt

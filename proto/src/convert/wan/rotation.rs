@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use carrack_authority::{
+    mesh::{ProxyCount, ProxyReport, RootProxies},
     root::ROOTS_MAX,
     rotation::{RootStanding, Standing, TaintedRoot},
     time::Timestamp,
@@ -37,17 +38,57 @@ pub fn rotation_progress_to_wire(standing: &Standing) -> wan::StandRequest {
         roots: roots.collect(),
         absent: standing.absent,
         lagging: standing.lagging,
+        proxies: None,
     }
+}
+
+/// Converts a datacenter's report of its Linkerd and Istio certificates to its protobuf form.
+pub fn proxy_report_to_wire(report: &ProxyReport) -> wan::ProxyReport {
+    let count = |it: ProxyCount| Some(wan::ProxyCount { count: it.count, until_ms: it.until.0 });
+    let roots = report.roots.iter().map(|it| wan::RootProxies {
+        root: Bytes::copy_from_slice(&it.root.0),
+        in_use: it.in_use,
+        istio_without_root: count(it.istio_without_root),
+    });
+    wan::ProxyReport {
+        linkerd: count(report.linkerd),
+        istio: count(report.istio),
+        istio_with_revoked_root: count(report.istio_with_revoked_root),
+        revoked_roots: report.revoked_roots,
+        roots: roots.collect(),
+    }
+}
+
+/// Parses a datacenter's report of its Linkerd and Istio certificates.
+pub fn proxy_report_from_wire(report: wan::ProxyReport) -> Result<ProxyReport, MalformedMessage> {
+    check_root_count("proxy report", report.roots.len())?;
+    let count = |it: Option<wan::ProxyCount>| {
+        it.map(|it| ProxyCount { count: it.count, until: Timestamp(it.until_ms) }).unwrap_or_default()
+    };
+    let roots = report.roots.into_iter().map(|it| {
+        let root = key_id_from_wire("root", &it.root)?;
+        Ok(RootProxies { root, in_use: it.in_use, istio_without_root: count(it.istio_without_root) })
+    });
+    Ok(ProxyReport {
+        linkerd: count(report.linkerd),
+        istio: count(report.istio),
+        istio_with_revoked_root: count(report.istio_with_revoked_root),
+        revoked_roots: report.revoked_roots,
+        roots: roots.collect::<Result<_, MalformedMessage>>()?,
+    })
+}
+
+fn check_root_count(field: &'static str, count: usize) -> Result<(), MalformedMessage> {
+    if count > ROOTS_MAX {
+        let reason = format!("the report lists {count} roots, but a trust bundle has at most {ROOTS_MAX}");
+        return Err(malformed_field(field, reason));
+    }
+    Ok(())
 }
 
 /// Parses a datacenter's report of its root rotation progress.
 pub fn rotation_progress_from_wire(request: wan::StandRequest) -> Result<Standing, MalformedMessage> {
-    if request.roots.len() > ROOTS_MAX {
-        return Err(malformed_field(
-            "root rotation progress",
-            format!("the report lists {} roots, but a trust bundle has at most {ROOTS_MAX}", request.roots.len()),
-        ));
-    }
+    check_root_count("root rotation progress", request.roots.len())?;
     let roots = request.roots.into_iter().map(|root| {
         Ok(RootStanding {
             root: key_id_from_wire("root", &root.root)?,

@@ -11,6 +11,7 @@ use carrack_authority::{
     federation::{Change, Cursor, ReplicationUpdate, Table},
     id::{Digest, KeyId, NodeId, Revision, Serial},
     login::{Login, LoginGrant, NewLogin},
+    mesh::{LinkerdAnchors, MeshConfirmation, MeshTrust, ProxyCount, ProxyReport, RootProxies},
     revocation::Revocation,
     state::StateRecord,
     takeover::{HandbackPart, LostServers, ReplicaPosition, RootKeyLocation, Takeover},
@@ -81,7 +82,21 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::EndHandbackHold,
         Command::RestoreRootKey { root: ROOT, key: RootKeyLocation::Provider("vault-1".into()) },
         Command::RestoreRootKey { root: ROOT, key: RootKeyLocation::Sealed(sealed()) },
+        Command::AnnounceProxies { datacenter: name("dc2"), cluster: Uuid::from_u128(40), report: proxies().into() },
+        Command::ConfirmMesh(MeshConfirmation::Linkerd(Some([ROOT].into()))),
+        Command::ConfirmMesh(MeshConfirmation::Istio),
     ]
+}
+
+fn proxies() -> ProxyReport {
+    let count = |count| ProxyCount { count, until: Timestamp(count + 1) };
+    let roots = vec![RootProxies { root: ROOT, in_use: 41, istio_without_root: count(42) }];
+    ProxyReport { linkerd: count(44), istio: count(46), istio_with_revoked_root: count(48), revoked_roots: 50, roots }
+}
+
+fn mesh_trust(linkerd: LinkerdAnchors) -> StateRecord {
+    let istio = Some(([ROOT].into(), Revision(51)));
+    StateRecord::MeshTrust(MeshTrust { linkerd, istio, root_revoked_at: Revision(52) }.into())
 }
 
 pub(crate) fn tombstones() -> Vec<Tombstone> {
@@ -120,6 +135,10 @@ pub(crate) fn records() -> Vec<StateRecord> {
             is_dismissed: false,
         })),
         StateRecord::HandbackHold,
+        mesh_trust(LinkerdAnchors::Unrecorded),
+        mesh_trust(LinkerdAnchors::Confirmed([ROOT].into())),
+        mesh_trust(LinkerdAnchors::Overridden),
+        StateRecord::ProxyReport(name("dc2"), proxies().into()),
     ];
     let warnings = warnings.into_iter().map(|warning| StateRecord::RootWarning(ROOT, warning));
     warnings.chain(decisions.map(|it| StateRecord::RemovedDatacenter(removed(it).into()))).chain(others).collect()

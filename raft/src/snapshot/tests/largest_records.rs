@@ -338,6 +338,8 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::DueLogin(..)
         | StateRecord::Tombstone(..)
         | StateRecord::HandbackHold
+        | StateRecord::MeshTrust(..)
+        | StateRecord::ProxyReport(..)
         | StateRecord::Standing(..)
         | StateRecord::PendingActivation(..)
         | StateRecord::PrimaryHalted(..)

@@ -41,7 +41,8 @@ use self::{
     update::KeyKindChange,
 };
 use super::rotation::{
-    active_root, involves_external_provider, probe_cross_signing, provider_accepts_next_root, will_cross_sign,
+    active_root, involves_external_provider, probe_cross_signing, provider_accepts_next_root, review_next_root,
+    will_cross_sign,
 };
 use super::{
     lost_keys::{self, KeySource},
@@ -187,9 +188,9 @@ pub(crate) async fn write_update(
         (Some(ImportedRoot::Active(_) | ImportedRoot::Prepared(_)) | None, _) => None,
     };
     let mut rotation = root.map(|root| rotation_to(call, view.state(), root, wanted)).transpose()?.map(Box::new);
-    let warnings = rotation.as_ref().map_or(Ok(Vec::new()), |it| {
-        post_quantum::review(call, view.state(), &it.wanted, it.is_cross_signed, is_plan)
-    })?;
+    let warnings = rotation
+        .as_ref()
+        .map_or(Ok(Vec::new()), |it| review_next_root(call, view.state(), &it.wanted, it.is_cross_signed, is_plan))?;
     // New settings for the active provider are not stored yet, and its old ones may no longer work.
     let is_external = chosen.record.is_none()
         && rotation.as_ref().is_some_and(|rotation| involves_external_provider(view.state(), rotation));

@@ -23,7 +23,8 @@ use super::{
     configuration::{ProviderChoice, check_supplied_root, read_settings},
     post_quantum,
     rotation::{
-        WITHOUT_CROSS_SIGNING_OPTION, active_root, probe_cross_signing, provider_accepts_next_root, will_cross_sign,
+        WITHOUT_CROSS_SIGNING_OPTION, active_root, probe_cross_signing, provider_accepts_next_root, review_next_root,
+        will_cross_sign,
     },
 };
 use crate::http::{
@@ -217,7 +218,7 @@ pub(crate) async fn import(call: RequestContext) -> Result<Response, HttpError> 
     let wanted = RootSource::Supplied(Box::new(made));
     let is_cross_signed = may_bridge
         && provider_accepts_next_root(state, active, &wanted, providers, without_bridge, WITHOUT_CROSS_SIGNING_OPTION)?;
-    let warnings = post_quantum::review(&call, state, &wanted, is_cross_signed, is_plan)?;
+    let warnings = review_next_root(&call, state, &wanted, is_cross_signed, is_plan)?;
     if is_plan {
         let bridged = is_cross_signed && probe_cross_signing(&call, state, false, WITHOUT_CROSS_SIGNING_OPTION).await?;
         return Ok(call.json(&ImportPlan { bridged, warnings })?.into_response());

@@ -19,6 +19,7 @@ use carrack_authority::{
     },
 };
 use carrack_base::{json_fields::Fields, log};
+use carrack_daemon::server::monitoring::meshes;
 use carrack_integrations::provider::{ProviderError, Providers, RootRequest, signing::sha1_key_id};
 use carrack_raft::error_chain::format_chain;
 use serde::Serialize;
@@ -50,7 +51,7 @@ pub(crate) async fn start(call: RequestContext) -> Result<Response, HttpError> {
     let (partner_wait, skips_wait) = (wanted.partner_wait(&call, view.state())?, wanted.skips_partner_wait);
     let allows_self_signed = wanted.allows_self_signed;
     let request = wanted.request(view.state(), &call.api_state.context.providers, call.now())?;
-    let warnings = post_quantum::review(&call, view.state(), &request.wanted, request.is_cross_signed, false)?;
+    let warnings = review_next_root(&call, view.state(), &request.wanted, request.is_cross_signed, false)?;
     if involves_external_provider(view.state(), &request) {
         ensure_no_rotation(view.state())?;
         view.state().check_may_rotate()?;
@@ -70,6 +71,20 @@ pub(crate) async fn start(call: RequestContext) -> Result<Response, HttpError> {
         .json(&RotationStartResponse { id: proposed.index, partner_wait, warnings })?
         .with_index(proposed.index)
         .into_response())
+}
+
+/// Checks a rotation to `next`, and returns its warnings. `is_plan` skips the check for an operator's confirmation.
+pub(super) fn review_next_root(
+    call: &RequestContext,
+    state: &State,
+    next: &RootSource,
+    is_cross_signed: bool,
+    is_plan: bool,
+) -> Result<Vec<String>, HttpError> {
+    let mut warnings = post_quantum::review(call, state, next, is_cross_signed, is_plan)?;
+    let active = active_root(state)?.made.id;
+    warnings.extend(meshes::rotation_warnings(state, active, next, is_cross_signed, call.now()));
+    Ok(warnings)
 }
 
 /// Skips the wait for federated trust domains in a rotation that has just started. This takes a second command, because
@@ -130,7 +145,7 @@ pub(crate) async fn plan(call: RequestContext) -> Result<Response, HttpError> {
     let partner_wait = wanted.partner_wait(&call, view.state())?;
     let allows_self_signed = wanted.allows_self_signed;
     let request = wanted.request(view.state(), &call.api_state.context.providers, call.now())?;
-    let warnings = post_quantum::review(&call, view.state(), &request.wanted, request.is_cross_signed, true)?;
+    let warnings = review_next_root(&call, view.state(), &request.wanted, request.is_cross_signed, true)?;
     let next_root = check_providers(&call, view.state(), &request, allows_self_signed).await?;
     let possible = RotationPlanResponse {
         former_root: request.expected_active.to_string(),

@@ -10,9 +10,10 @@ use carrack_authority::{
     State,
     acl::AccessorId,
     compromise::CompromisedServer,
-    id::NodeId,
+    id::{KeyId, NodeId},
     issuance::{Grant, IssuanceRecord, Keeper},
     member::Member,
+    mesh::{MeshKind, OutdatedMesh},
     plan::rotate::{activation_blockers, rotate, schedule_blocker},
     root::{Ca, Root, RootPhase},
     rotation::{LastRotation, Rotation, RotationCause, Standing},
@@ -21,7 +22,10 @@ use carrack_authority::{
 };
 use carrack_daemon::{
     leader::rotate::ROTATE,
-    server::{issuance::service::halt_unknown_reason, monitoring::alerts},
+    server::{
+        issuance::service::halt_unknown_reason,
+        monitoring::{alerts, meshes},
+    },
 };
 use serde::Serialize;
 
@@ -73,6 +77,9 @@ struct CaStatus {
     trust_problems: Vec<String>,
     /// Set if a compromise response would replace a company-signed root with a self-signed one.
     compromise_warning: Option<String>,
+    /// In the primary, while Linkerd is in use: its trust anchors, or `None` if they are unknown.
+    #[serde(rename = "LinkerdAnchorIDs")]
+    linkerd_anchors: Option<Vec<String>>,
     /// The roots of this datacenter's server CA.
     server_roots: Vec<ServerRootEntry>,
     log_time: String,
@@ -141,6 +148,13 @@ struct RotationEntry {
     cut_off_if_forced: Vec<String>,
     /// The deadline for federated trust domains to fetch the new root, while the rotation is waiting for them.
     partner_wait_until: Option<String>,
+    /// What the rotation means for each mesh that cannot verify the new root, with the operator's steps.
+    mesh_warnings: Vec<String>,
+    /// The number of Istio proxies that cannot verify the new root, and the expiry of their last certificate.
+    outdated_istio_proxies: u64,
+    istio_wait_until: Option<String>,
+    /// Whether resuming the rotation confirms the trust bundle as Linkerd's anchors.
+    resume_confirms_anchors: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -169,6 +183,9 @@ struct RootEntry {
     /// For a retired root: this datacenter's pod certificates that are in use, and when the last is due for renewal.
     pod_certificates: u64,
     last_pod_refresh_at: Option<String>,
+    /// This datacenter's certificates of Linkerd and Istio proxies that are in use.
+    linkerd_certificates: u64,
+    istio_certificates: u64,
 }
 
 /// A certificate that no agent renews, usually because a client requested it directly.
@@ -227,6 +244,8 @@ pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
         status.schedule_held.or_else(|| call.api_state.context.providers.schedule_blocker(view.state()));
     let roots = alerts::compromised_roots(&call.api_state.context, view.state());
     status.trust_problems.splice(..0, roots.into_iter().map(|root| root.problem));
+    let mesh_problems = meshes::problems(&call.api_state.context, view.state());
+    status.trust_problems.extend(mesh_problems.into_iter().map(|problem| problem.message));
     status.leader = raft::remote_leader_name(&call, view.state());
     status.halt_unknown = halt_unknown_reason(view.state(), call.now(), call.api_state.context.halt_staleness_max);
     Ok(call.json(&status)?.with_index(view.state().index()).with_freshness(view.freshness).into_response())
@@ -265,6 +284,9 @@ fn status(
         removed_datacenters: trusted_removed_datacenters(state).map(|it| RemovedDatacenterEntry::new(&it)).collect(),
         trust_problems: exposure::problems(state).into_iter().map(|problem| problem.message).collect(),
         compromise_warning: company_root_warning(state),
+        linkerd_anchors: (state.primary().is_none() && state.has_mesh(MeshKind::Linkerd, now))
+            .then(|| Some(state.linkerd_anchors()?.iter().map(KeyId::to_string).collect()))
+            .flatten(),
         server_roots: state.roots(Ca::Server).bundle().iter().map(|root| server_root(state, root)).collect(),
         log_time: now.to_string(),
     })
@@ -299,12 +321,26 @@ fn current_rotation_entry(
     own_hint: Option<Duration>,
 ) -> RotationEntry {
     let next = rotate(state, now, absent, own_hint);
-    let phase = descriptions::phase(state, rotation, &next);
+    let paused = rotation.is_paused || state.is_paused_for_linkerd(rotation, now);
+    let phase = descriptions::phase(state, rotation, paused, &next);
     let waits = next.waits.iter().map(|waits| descriptions::describe_wait(waits, rotation, now)).collect();
     let cut_off_if_forced =
         next.waits.iter().filter_map(|waits| descriptions::describe_forced_impact(waits, rotation)).collect();
     let partner_wait_until = next.partner_wait_until().map(|until| until.to_string());
-    RotationEntry { waits, cut_off_if_forced, partner_wait_until, ..entry(rotation, phase.into()) }
+    let outdated = state.meshes_behind_rotation(rotation, now);
+    let describe = if state.is_emergency(rotation) { meshes::describe_cut_off } else { meshes::describe_wait };
+    let istio = outdated.iter().find_map(|mesh| if let OutdatedMesh::Istio(it) = mesh { Some(it) } else { None });
+    RotationEntry {
+        paused,
+        waits,
+        cut_off_if_forced,
+        partner_wait_until,
+        mesh_warnings: outdated.iter().map(describe).collect(),
+        outdated_istio_proxies: istio.map_or(0, |proxies| proxies.count),
+        istio_wait_until: istio.map(|proxies| proxies.until.to_string()),
+        resume_confirms_anchors: state.resume_confirms_anchors(rotation, now),
+        ..entry(rotation, phase.into())
+    }
 }
 
 fn pending_activation(state: &State, absent: &BTreeSet<NodeId>) -> Option<PendingActivationEntry> {
@@ -338,6 +374,10 @@ fn entry(rotation: &Rotation, phase: String) -> RotationEntry {
                 && rotation.activated_at.is_some()),
         cut_off_if_forced: Vec::new(),
         partner_wait_until: None,
+        mesh_warnings: Vec::new(),
+        outdated_istio_proxies: 0,
+        istio_wait_until: None,
+        resume_confirms_anchors: false,
     }
 }
 
@@ -357,7 +397,10 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, standings: &[(Name, St
     let is_asked = root.phase == RootPhase::Retired && state.primary().is_none();
     let depends = if is_asked { state.root_dependencies(root, now) } else { Vec::new() };
     let (pod_certificates, last_pod_refresh_at) = pod_certificates(state, root);
-    let (unattended_leaves, unattended) = unattended_certificates(state, root, pod_certificates);
+    let [linkerd_certificates, istio_certificates] =
+        [MeshKind::Linkerd, MeshKind::Istio].map(|mesh| state.proxies_under(&id, mesh).count);
+    let of_pods = pod_certificates + linkerd_certificates + istio_certificates;
+    let (unattended_leaves, unattended) = unattended_certificates(state, root, of_pods);
     RootEntry {
         id: id.to_string(),
         phase: root.phase.as_str(),
@@ -379,6 +422,8 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, standings: &[(Name, St
         unattended_leaves,
         pod_certificates,
         last_pod_refresh_at: last_pod_refresh_at.map(|time| time.to_string()),
+        linkerd_certificates,
+        istio_certificates,
     }
 }
 
@@ -387,7 +432,7 @@ fn pod_certificates(state: &State, root: &Root) -> (u64, Option<Timestamp>) {
         return (0, None);
     }
     let pods =
-        state.in_use_under(root.made.id).filter(|record| matches!(record.issuance.holder.keeper, Keeper::Pod(_)));
+        state.in_use_under(root.made.id).filter(|record| matches!(*record.issuance.grant, Grant::ServiceAccount(_)));
     pods.fold((0, None), |(count, last), record| (count + 1, last.max(Some(record.issuance.pod_refresh_at()))))
 }
 

@@ -22,7 +22,7 @@ use carrack_daemon::{
     server::{
         agent_feed::{connections::ClonedAgent, overdue_agents::OverdueAgent},
         cluster::{clock_problems, leaderless},
-        monitoring::{alerts, metrics_task::watched_certificates, reports, reports::settings},
+        monitoring::{alerts, meshes, metrics_task::watched_certificates, reports, reports::settings},
     },
 };
 use carrack_raft::rejoin_instructions;
@@ -58,6 +58,7 @@ pub(super) fn list(call: &RequestContext, state: &State) -> Vec<Problem> {
     let compromised = alerts::compromised_roots(context, state).into_iter().map(|root| root.problem);
     problems.extend(Code::RootCompromised.each(compromised));
     problems.extend(exposure::problems(state));
+    problems.extend(meshes::problems(context, state));
     problems.extend(Code::RotationStalled.each(alerts::stalled_rotation(context, state)));
     problems.extend(takeover::problems(state));
     problems.extend(Code::SecondPrimary.each(reports::second_primary_problems(context, state)));

@@ -15,6 +15,7 @@ use carrack_authority::{
     federation::{Change, Cursor, Datacenter, Table},
     id::{Digest, FeatureLevel, NodeId, Revision},
     key::{Der, PublicKey},
+    mesh::ProxyReport,
     root::Root,
     rotation::Standing,
     spiffe::Name,
@@ -34,10 +35,13 @@ use carrack_federation::{
 use carrack_integrations::provider;
 use carrack_proto::{
     convert::wan::{
-        cursor_to_wire, der_from_wire, der_to_wire, follow_response_from_wire, rotation::rotation_progress_to_wire,
+        cursor_to_wire, der_from_wire, der_to_wire, follow_response_from_wire,
+        rotation::{proxy_report_to_wire, rotation_progress_to_wire},
         servers_to_wire, table_to_wire,
     },
-    wan::{AnnounceRequest, FollowRequest, PublishJwtKeyRequest, SignIssuerRequest, wan_client::WanClient},
+    wan::{
+        AnnounceRequest, FollowRequest, PublishJwtKeyRequest, SignIssuerRequest, StandRequest, wan_client::WanClient,
+    },
 };
 use carrack_raft::{
     Replica,
@@ -521,11 +525,13 @@ impl PrimaryPort for PrimaryWanClient {
         &'a self,
         primary: &'a Datacenter,
         standing: Standing,
+        proxies: ProxyReport,
     ) -> BoxFuture<'a, Result<(), WanError>> {
         async move {
             let reached = self.0.connect_any(primary).await?;
             let mut client = reached.wan();
-            let request = rotation_progress_to_wire(&standing);
+            let request =
+                StandRequest { proxies: Some(proxy_report_to_wire(&proxies)), ..rotation_progress_to_wire(&standing) };
             let told =
                 call_with_timeout(RESPONSE_TIMEOUT, request, |request| async move { client.stand(request).await })
                     .await;

@@ -9,6 +9,7 @@ use carrack_authority::{
     State,
     federation::Datacenter,
     id::{KeyId, NodeId},
+    mesh::OutdatedMesh,
     plan::{
         compromise::{CompromiseBlocker, CompromiseStep, respond, respond_to_datacenter},
         rotate::{LocalPrerequisite, RotationBlocker, RotationPlan, replaces_cross_signer, rotate},
@@ -20,7 +21,7 @@ use carrack_authority::{
     x509::supplied::is_generated,
 };
 
-use super::reports::lock;
+use super::{meshes, reports::lock};
 use crate::{leader::rotate::ROTATE, server::context::ServerContext};
 
 /// A rotation without progress for this long is stalled. Restarting a server delays a healthy rotation by up to two
@@ -169,6 +170,9 @@ fn replacement_step(state: &State, server: Option<NodeId>, step: Option<Compromi
     }
     match state.rotation() {
         _ if state.is_halted() => "Resume issuing with `carrack ca unhalt`, so that the root can be rotated".into(),
+        Some(rotation) if state.is_paused_for_linkerd(rotation, state.now()) => {
+            format!("Rotation {} waits for new Linkerd trust anchors (`carrack ca status` has the steps)", rotation.id)
+        }
         Some(rotation) if rotation.is_paused => format!("Continue rotation {} with `carrack ca resume`", rotation.id),
         Some(rotation) => format!(
             "Wait for rotation {} (`carrack ca status --watch`), or skip its waits with `carrack ca rotate \
@@ -219,7 +223,9 @@ pub(crate) fn observe_rotation(context: &ServerContext, state: &State) -> (Rotat
 }
 
 fn is_waiting_intentionally(waits: &[RotationBlocker]) -> bool {
-    waits.iter().any(|waits| matches!(waits, RotationBlocker::Paused | RotationBlocker::Partners { .. }))
+    waits.iter().any(|waits| {
+        matches!(waits, RotationBlocker::Paused | RotationBlocker::Partners { .. } | RotationBlocker::Mesh(_))
+    })
 }
 
 /// Returns the problem to report if the root rotation is stalled.
@@ -257,6 +263,14 @@ fn stall_reason(
             "the rotation's next step fails: {error}. The leader keeps retrying. Fix the cause, or {rollback}"
         ));
     }
+    // No operator has seen the steps of a rotation that the leader has started.
+    let is_automatic =
+        !matches!(rotation.cause, RotationCause::Operator | RotationCause::Configuration | RotationCause::RollBack);
+    for blocker in waits.iter().filter(|_| is_automatic) {
+        if let RotationBlocker::Mesh(linkerd @ OutdatedMesh::Linkerd { .. }) = blocker {
+            return Some(meshes::describe_wait(linkerd));
+        }
+    }
     if waits.contains(&RotationBlocker::Paused) {
         return is_compromise.then(|| {
             "the rotation is paused although a server is compromised. Continue it with `carrack ca resume`".into()
@@ -279,7 +293,10 @@ fn stall_reason(
             Some(format!("; the ClusterTrustBundle of the auth method {} does not have the new root", list(methods)))
         }
         RotationBlocker::Datacenter { name, lacks, .. } => Some(format!("; datacenter {name} {lacks}")),
-        RotationBlocker::Paused | RotationBlocker::Decision | RotationBlocker::Partners { .. } => None,
+        RotationBlocker::Paused
+        | RotationBlocker::Decision
+        | RotationBlocker::Partners { .. }
+        | RotationBlocker::Mesh(_) => None,
     });
     let can_force = waits.iter().any(|it| {
         matches!(

@@ -29,7 +29,7 @@ use tonic::transport::Channel;
 
 use self::settings::{Scope, SettingValues};
 use self::workers::WorkerProblems;
-use super::alerts;
+use super::{alerts, meshes};
 use crate::{
     leader::rotate::ROTATE,
     server::{cluster::transport::recorded_keys, context::ServerContext},
@@ -234,6 +234,9 @@ pub fn datacenter_report(context: &ServerContext, state: &State) -> DatacenterRe
         report.compromised_roots =
             roots.map(|root| CompromisedRoot { id: root.id.0.to_vec().into(), problem: root.problem }).collect();
         report.stalled_rotation = alerts::stalled_rotation(context, state);
+        let now = context.replica.cluster_time();
+        report.cut_off_meshes = meshes::cut_off_problems(state, now);
+        report.meshes_with_revoked_root = meshes::revoked_root_problems(state, now);
     } else {
         report.post_quantum = Some(post_quantum::readiness(context, state, post_quantum::REPORTED_RECORDS_MAX));
     }
@@ -260,6 +263,9 @@ fn bounded(mut report: DatacenterReport) -> DatacenterReport {
             readiness.consumers.iter().take(post_quantum::CONSUMER_KINDS_MAX).map(|it| shorten(it)).collect();
     }
     report.stalled_rotation = report.stalled_rotation.as_deref().map(shorten);
+    for problems in [&mut report.cut_off_meshes, &mut report.meshes_with_revoked_root] {
+        *problems = problems.iter().take(meshes::PROBLEMS_MAX).map(|it| shorten(it)).collect();
+    }
     report
 }
 

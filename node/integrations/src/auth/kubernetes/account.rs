@@ -62,7 +62,7 @@ fn is_label(text: &str) -> bool {
 }
 
 /// Returns whether `text` consists of dot-separated DNS labels, as the names of most Kubernetes objects do.
-pub(super) fn is_object_name(text: &str) -> bool {
+pub fn is_object_name(text: &str) -> bool {
     text.len() <= 253 && text.split('.').all(is_label)
 }
 

@@ -1,9 +1,11 @@
 //! Selects the auth method that reviews the tokens of Linkerd or Istio proxies, and reports problems that prevent those
 //! proxies from getting certificates.
 
+mod failures;
+
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use carrack_authority::{
@@ -11,8 +13,12 @@ use carrack_authority::{
     id::Revision,
     issuance::Grant,
     login::{AuthMethod, KUBERNETES},
-    spiffe::{Identity, Name},
+    mesh::MeshKind,
+    spiffe::Name,
 };
+use tokio::time::Instant;
+
+use self::failures::RecentFailures;
 
 /// The meshes for which this server has a listener.
 #[derive(Default)]
@@ -29,33 +35,32 @@ impl Meshes {
 
 /// A service mesh whose proxies authenticate with their pod's token.
 pub struct Mesh {
-    name: &'static str,
+    kind: MeshKind,
     /// The name of the server setting that selects this mesh's auth method.
     setting: &'static str,
     configured_method: Option<Name>,
-    /// Distinguishes this mesh's certificates from the other mesh's in the issuance log.
-    is_own_identity: fn(&Identity) -> bool,
     /// The error of the latest TokenReview, with the revision of the auth method that it used.
     review_failure: Mutex<Option<(Revision, String)>>,
+    recent: Mutex<RecentFailures>,
 }
 
 impl Mesh {
     pub fn linkerd(configured_method: Option<Name>) -> Self {
         Self {
-            name: "Linkerd",
+            kind: MeshKind::Linkerd,
             setting: "linkerd.auth_method",
             configured_method,
-            is_own_identity: |identity| matches!(identity, Identity::LinkerdDns(_)),
+            recent: Mutex::default(),
             review_failure: Mutex::default(),
         }
     }
 
     pub fn istio(configured_method: Option<Name>) -> Self {
         Self {
-            name: "Istio",
+            kind: MeshKind::Istio,
             setting: "istio.auth_method",
             configured_method,
-            is_own_identity: |identity| matches!(identity, Identity::Spiffe(_)),
+            recent: Mutex::default(),
             review_failure: Mutex::default(),
         }
     }
@@ -91,6 +96,29 @@ impl Mesh {
             failure.map(|text| (method.modified, text));
     }
 
+    pub fn record_success(&self) {
+        self.recent().record_success(Instant::now());
+    }
+
+    /// Records that the request of an authenticated proxy was refused because of its content.
+    pub fn record_refusal(&self, cause: &str) {
+        self.recent().record_refusal(cause, Instant::now());
+    }
+
+    pub fn record_failed_handshake(&self, cause: &str) {
+        self.recent().record_failed_handshake(cause, Instant::now());
+    }
+
+    /// Returns a problem if the mesh's requests keep failing.
+    pub fn failures(&self) -> Option<String> {
+        let cause = self.recent().describe(Instant::now())?;
+        Some(format!("{} proxies cannot get certificates: {cause}", self.kind))
+    }
+
+    fn recent(&self) -> MutexGuard<'_, RecentFailures> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Returns a warning if the mesh has no configured auth method and several candidates exist. It is shown to an
     /// operator who creates or updates an auth method.
     pub fn ambiguity_warning(&self, state: &State) -> Option<String> {
@@ -99,7 +127,7 @@ impl Mesh {
         Some(format!(
             "there are several auth methods of the type kubernetes, and {} proxies use only the oldest, `{}`; set \
              {} on every server to choose one explicitly",
-            self.name, method.name, self.setting
+            self.kind, method.name, self.setting
         ))
     }
 
@@ -109,7 +137,7 @@ impl Mesh {
             Ok(method) => self.failure_of(method).or_else(|| self.method_change(state, &method.name))?,
             Err(cause) => cause,
         };
-        Some(format!("{} proxies cannot get certificates: {cause}", self.name))
+        Some(format!("{} proxies cannot get certificates: {cause}", self.kind))
     }
 
     fn failure_of(&self, method: &AuthMethod) -> Option<String> {
@@ -128,8 +156,8 @@ impl Mesh {
             return None;
         }
         let reviews = || {
-            state.issuances().after(0).filter_map(|record| match &*record.issuance.grant {
-                Grant::Review(review) if (self.is_own_identity)(&record.issuance.identity) => Some(review),
+            state.issuances().of_mesh(self.kind).filter_map(|record| match &*record.issuance.grant {
+                Grant::Review(review) => Some(review),
                 _ => None,
             })
         };

@@ -13,9 +13,10 @@ use carrack_authority::{
     state::RootDependency,
     time::{Timestamp, format_go_duration},
 };
+use carrack_daemon::server::monitoring::meshes;
 
 /// Returns the name of the rotation's current phase.
-pub(super) fn phase(state: &State, rotation: &Rotation, next: &RotationPlan) -> &'static str {
+pub(super) fn phase(state: &State, rotation: &Rotation, is_paused: bool, next: &RotationPlan) -> &'static str {
     match (&next.step, rotation.activated_at) {
         (Some(RotationStep::GenerateRoot { .. }), _) => "making the root",
         (Some(RotationStep::CrossSign { .. }), _) => "making the bridge",
@@ -23,7 +24,7 @@ pub(super) fn phase(state: &State, rotation: &Rotation, next: &RotationPlan) -> 
         (Some(RotationStep::Abandon { .. }), _) => "giving up, its root is not valid yet",
         (_, Some(_)) => "activated, other datacenters follow",
         _ if state.is_halted() => "halted",
-        _ if rotation.is_paused => "paused",
+        _ if is_paused => "paused",
         _ => "waiting",
     }
 }
@@ -52,6 +53,7 @@ pub(super) fn describe_wait(waits: &RotationBlocker, rotation: &Rotation, now: T
         RotationBlocker::Partners { until } => {
             format!("partners (federated trust domains) have until {until} to fetch the new root")
         }
+        RotationBlocker::Mesh(mesh) => meshes::describe_wait(mesh),
         RotationBlocker::Decision => {
             let waited = format_go_duration(rotation.ack_timeout);
             format!(
@@ -96,6 +98,7 @@ pub(super) fn describe_forced_impact(waits: &RotationBlocker, rotation: &Rotatio
              because there is no cross-signed certificate"
                 .into(),
         ),
+        RotationBlocker::Mesh(mesh) => Some(meshes::describe_cut_off(mesh)),
         RotationBlocker::Local(_)
         | RotationBlocker::Paused
         | RotationBlocker::Decision

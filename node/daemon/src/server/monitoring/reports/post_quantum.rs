@@ -34,7 +34,7 @@ pub fn readiness(context: &ServerContext, state: &State, records_max: usize) -> 
         Vec::from_iter(services.into_iter().filter_map(|(kind, names)| Some(format!("{kind}: {}", list(names)?))));
     let meshes = context.kubernetes.meshes();
     consumers.extend(meshes.linkerd.as_ref().map(|_| "Linkerd proxies, which cannot verify ML-DSA".into()));
-    consumers.extend(meshes.istio.as_ref().map(|_| "Istio proxies, whose support for ML-DSA is unknown".into()));
+    consumers.extend(meshes.istio.as_ref().map(|_| "Istio proxies, of which ztunnel cannot verify ML-DSA".into()));
     if log.unexpired() > records_max {
         consumers.push(format!("possibly others, because only the latest {records_max} certificates were examined"));
     }

@@ -1,0 +1,64 @@
+//! Records an operator's confirmation that the proxies of a mesh have restarted with new trust anchors.
+
+use std::collections::BTreeSet;
+
+use axum::response::Response;
+use carrack_authority::{
+    Command, State,
+    id::KeyId,
+    mesh::MeshConfirmation,
+    root::Ca,
+    x509::{CertificateFacts, pem},
+};
+use carrack_base::json_fields::Fields;
+use serde::Serialize;
+
+use crate::http::{error::HttpError, request::context::RequestContext};
+
+#[derive(Debug, Serialize)]
+struct ConfirmationResponse {
+    #[serde(rename = "RootIDs")]
+    roots: Vec<String>,
+}
+
+/// `PUT /v1/carrack/ca/mesh-confirmation`: runs in the primary, and returns the roots that the proxies now trust.
+pub(crate) async fn confirm(call: RequestContext) -> Result<Response, HttpError> {
+    let mut fields = Fields::from_body("the mesh confirmation", &call.body)?;
+    let (mesh, anchors) = (fields.non_empty_text("Mesh")?, fields.text("Anchors")?);
+    fields.finish()?;
+    let view = call.committed_view().await?;
+    let state = view.state();
+    state.require_primary("the trust anchors of a mesh")?;
+    let anchors = anchors.map(|text| root_ids(state, &text)).transpose()?;
+    let confirmation = match (mesh.as_deref(), &anchors) {
+        (Some("linkerd"), _) => MeshConfirmation::Linkerd(anchors.clone()),
+        (Some("istio"), None) => MeshConfirmation::Istio,
+        (Some("istio"), Some(_)) => {
+            return Err(HttpError::BadRequest(
+                "Anchors applies only to Linkerd, because Istio proxies receive the trust bundle from carrack".into(),
+            ));
+        }
+        _ => return Err(HttpError::BadRequest("Mesh is missing or unknown: expected linkerd or istio".into())),
+    };
+    let index = call.propose(Command::ConfirmMesh(confirmation)).await?.index;
+    let after = call.state_after(index).await.unwrap_or_else(|| call.api_state.context.replica.state());
+    let roots = anchors.unwrap_or_else(|| after.state.roots(Ca::Mesh).bundle().iter().map(|it| it.made.id).collect());
+    Ok(call.json(&ConfirmationResponse { roots: roots.iter().map(KeyId::to_string).collect() })?.into_response())
+}
+
+/// Returns the root ID of each certificate. A root that has left the trust bundle is identified by its key identifier.
+fn root_ids(state: &State, text: &str) -> Result<BTreeSet<KeyId>, HttpError> {
+    let invalid = |error: &dyn std::error::Error| {
+        HttpError::BadRequest(format!("Anchors must be Linkerd's trust anchors as PEM certificates: {error}"))
+    };
+    let bundle = state.roots(Ca::Mesh).bundle();
+    let certificates = pem::decode_certificates(text).map_err(|error| invalid(&error))?;
+    let ids = certificates.iter().map(|certificate| {
+        if let Some(root) = bundle.iter().find(|root| root.made.certificate == *certificate) {
+            return Ok(root.made.id);
+        }
+        let facts = CertificateFacts::read(certificate.as_bytes()).map_err(|error| invalid(&error))?;
+        Ok(facts.key_id.unwrap_or(facts.public_key.id))
+    });
+    ids.collect()
+}

@@ -1,0 +1,48 @@
+//! `carrack ca confirm-mesh`: records that the proxies of a mesh have restarted with new trust anchors.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::rotation::required_actions;
+use crate::cli::{
+    client::Client,
+    error::CliError,
+    files,
+    output::{Format, Output, visible},
+};
+
+const CONFIRMATION: &str = "/v1/carrack/ca/mesh-confirmation";
+
+/// The arguments of `carrack ca confirm-mesh`.
+#[derive(Args, Clone, Debug)]
+pub struct ConfirmMeshArguments {
+    /// The mesh whose pods have all restarted
+    #[arg(value_parser = ["linkerd", "istio"])]
+    mesh: String,
+    /// PEM file with the trust anchors that Linkerd's pods have; default: the current trust bundle
+    #[arg(long, value_name = "FILE")]
+    anchors: Option<PathBuf>,
+}
+
+#[derive(Debug, Deserialize)]
+struct ConfirmedRoots {
+    #[serde(rename = "RootIDs")]
+    roots: Vec<String>,
+}
+
+impl ConfirmMeshArguments {
+    pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        let anchors = self.anchors.as_deref().map(files::certificates).transpose()?;
+        let response = client.write(CONFIRMATION, &json!({ "Mesh": self.mesh, "Anchors": anchors })).await?;
+        required_actions(client).await.iter().for_each(|line| output.note(line));
+        if output.format() == Format::Json {
+            return output.json(&response);
+        }
+        let confirmed: ConfirmedRoots = client.typed(CONFIRMATION, &response)?;
+        output.line(&format!("Confirmed that the {} proxies trust these roots:", self.mesh))?;
+        confirmed.roots.iter().try_for_each(|root| output.line(&format!("  {}", visible(root))))
+    }
+}
