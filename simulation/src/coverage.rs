@@ -193,6 +193,12 @@ marks! {
     HoldExpired = "a recovered datacenter stopped waiting for a handback",
     /// An agent knew of a revocation that no datacenter had, and the status reported it.
     LostRevocationReported = "the status reported a revocation that only an agent knew",
+    /// A rotation paused until the operator had given Linkerd new trust anchors.
+    RotationPausedForLinkerd = "a rotation paused for Linkerd",
+    /// A rotation waited for an Istio proxy with an old trust bundle.
+    RotationWaitedForIstio = "a rotation waited for Istio",
+    /// The status reported remaining trust after a root was revoked under mesh proxies.
+    MeshTrustedRevokedRoot = "the status reported a revoked root under mesh proxies",
 }
 
 /// The coverage points that a simulation run has reached.

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     agents::AgentFault,
-    draw::{plan, plan_for_takeover},
+    draw::{plan, plan_for_script},
     inject::FaultInjector,
     year::plan as plan_of_year,
 };

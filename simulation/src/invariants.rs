@@ -34,6 +34,7 @@ pub mod observations;
 mod old_copy_takes_no_part;
 mod partners_get_time;
 mod path;
+pub(crate) mod proxies_verify_each_other;
 mod prune_after_dependants;
 mod published_before_used;
 pub mod received;

@@ -1,6 +1,7 @@
 //! Derives a scenario from a seed before the run starts: the size of the deployment, its timings, and the kinds and
 //! number of faults.
 
+mod proxies;
 pub mod takeover;
 pub mod year;
 
@@ -80,6 +81,9 @@ pub struct Scenario {
     /// Whether the operator loses and replaces whole datacenters, instead of running the usual workloads.
     #[serde(default)]
     pub has_takeover: bool,
+    /// Whether the operator rotates and revokes under Linkerd and Istio proxies, instead of running the usual workloads.
+    #[serde(default)]
+    pub has_proxies: bool,
     /// The faults, in the order of their beginnings.
     pub plan: Vec<PlannedFault>,
 }
@@ -148,10 +152,14 @@ impl Scenario {
             federation: FederationScenario::default(),
             mesh: MeshScenario::default(),
             has_takeover: false,
+            has_proxies: false,
             plan: Vec::new(),
         };
         if takeover::is_takeover_seed(seed) {
             return scenario.with_takeover();
+        }
+        if proxies::is_proxy_seed(seed) {
+            return scenario.with_proxies();
         }
         scenario.federation = federation(&mut Seed(seed).stream("federation"), &scenario.ca);
         scenario.federation.halt_staleness_max =
@@ -182,10 +190,15 @@ impl Scenario {
         self.raft.election_timeout_max = default("raft.election_timeout_max");
     }
 
+    /// Returns whether the operator follows a script with its own invariants, instead of running the usual workloads.
+    pub const fn is_scripted(&self) -> bool {
+        self.has_takeover || self.has_proxies
+    }
+
     /// Whether its servers begin with the release before this one, and are upgraded while they work. The seed alone
     /// decides: a draw would change the course of every other seed, and those that are known to find something.
     pub const fn is_upgraded(&self) -> bool {
-        self.seed % 16 == 4 && !self.has_takeover
+        self.seed % 16 == 4 && !self.is_scripted()
     }
 
     /// Whether workloads log in by what their platform signs; as above.
@@ -226,7 +239,7 @@ impl Scenario {
 
     /// Whether tables are filled with records near their limits; as above.
     pub const fn has_large_records(&self) -> bool {
-        self.seed % 32 == 16 && !self.has_takeover
+        self.seed % 32 == 16 && !self.is_scripted()
     }
 
     /// How often a time of a quick world passes before as much has happened in this one: by its steps.

@@ -15,6 +15,7 @@ mod names;
 mod operator;
 mod prober;
 mod progress;
+pub(crate) mod proxies;
 mod questions;
 mod registers;
 mod svids;
@@ -58,7 +59,7 @@ const ATTACKER: &str = "attacker";
 /// The hosts of the operator, the attacker and the clients.
 pub fn client_hosts(shared: &RunContext) -> Vec<String> {
     let clients = (0..shared.scenario.clients).map(client_host);
-    let attacker = (!shared.scenario.has_takeover).then_some(ATTACKER);
+    let attacker = (!shared.scenario.is_scripted()).then_some(ATTACKER);
     [OPERATOR].into_iter().chain(attacker).map(str::to_owned).chain(clients).collect()
 }
 
@@ -70,7 +71,7 @@ fn client_host(number: usize) -> String {
 pub fn hosts(sim: &mut turmoil::Sim<'static>, shared: &Arc<RunContext>) {
     let world = shared.clone();
     sim.host(OPERATOR, move || operator::run(world.clone()));
-    if !shared.scenario.has_takeover {
+    if !shared.scenario.is_scripted() {
         let world = shared.clone();
         sim.host(ATTACKER, move || attacker::run(world.clone()));
     }

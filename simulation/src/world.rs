@@ -68,7 +68,7 @@ pub struct SimulationRun {
     shared: Arc<RunContext>,
     injector: FaultInjector,
     invariants: Invariants,
-    /// Replaces `invariants` in a run with takeovers, because those assume that no committed entry is ever lost.
+    /// Replaces `invariants` in a scripted run, because those assume that no committed entry is ever lost.
     takeover: Option<TakeoverInvariants>,
     roles: RoleTracker,
     random: Stream,
@@ -133,7 +133,7 @@ impl SimulationRun {
         network::delay_server_links(&sim, &shared);
         let injector = FaultInjector::new(shared.clone());
         let invariants = Invariants::new(shared.clone(), keys);
-        let takeover = shared.scenario.has_takeover.then(TakeoverInvariants::default);
+        let takeover = shared.scenario.is_scripted().then(TakeoverInvariants::default);
         Self {
             sim,
             shared,
@@ -163,8 +163,8 @@ impl SimulationRun {
             workloads::is_formed(shared).then_some(()).ok_or_else(|| "a first server does not vote or issue".into())
         };
         let formed = self.until("the datacenters form", FORMED_WITHIN * self.slowness(), check_formed);
-        match self.shared.scenario.has_takeover {
-            true => self.run_takeovers(),
+        match self.shared.scenario.is_scripted() {
+            true => self.run_script(),
             false => self.run_workloads(formed),
         }
         if carrack_still_clock::CAN_STOP && !began.elapsed().is_zero() {
@@ -193,7 +193,7 @@ impl SimulationRun {
     }
 
     /// Injects the planned faults until the operator has finished. Each of the operator's steps has a deadline.
-    fn run_takeovers(&mut self) {
+    fn run_script(&mut self) {
         self.injector.begin(self.sim.elapsed());
         while self.shared.holds() && !self.shared.book().takeover.is_finished {
             self.step();
@@ -418,6 +418,10 @@ fn config(scenario: &Scenario, datacenter: usize, name: &str, host: &str) -> Con
     if scenario.has_takeover {
         flags.remove("without_recovery");
         flags.insert("recovery_recipient", scenario.recovery_key().recipient().to_string());
+    }
+    if scenario.has_proxies {
+        flags.insert("listen.linkerd", format!("0.0.0.0:{}", workloads::proxies::LINKERD_PORT));
+        flags.insert("listen.istio", format!("0.0.0.0:{}", workloads::proxies::ISTIO_PORT));
     }
     if is_alone {
         flags.insert("listen.wan", "off".to_owned());

@@ -58,6 +58,9 @@ pub(super) struct RunArgs {
     /// Choose a random range of seeds in which datacenters are lost, recovered and promoted
     #[arg(long, conflicts_with_all = ["from", "regressions"])]
     takeovers: bool,
+    /// Choose a random range of seeds in which roots are rotated under Linkerd and Istio proxies
+    #[arg(long, conflicts_with_all = ["from", "regressions", "takeovers"])]
+    proxies: bool,
     /// Comma-separated seeds to run in addition to the range
     #[arg(long, value_name = "SEEDS", value_delimiter = ',', conflicts_with = "minutes")]
     also: Vec<u64>,
@@ -91,6 +94,7 @@ impl RunArgs {
         let first = match self.from {
             Some(first) => first,
             None if self.takeovers => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + SEEDS_PER_BLOCK,
+            None if self.proxies => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + 2 * SEEDS_PER_BLOCK,
             None => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK,
         };
         let count = self.seeds.or_else(|| self.minutes.is_none().then_some(SEEDS));

@@ -86,8 +86,8 @@ pub fn plan(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
     in_order(plan)
 }
 
-/// Returns the network, process and agent faults for a run with takeovers, whose operator destroys the disks.
-pub fn plan_for_takeover(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
+/// Returns the network, process and agent faults for a scripted run, which injects no clock or disk faults.
+pub fn plan_for_script(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
     // A partition needs a minority to choose. Its targets wrap around in a smaller datacenter.
     let mut plan = plan_server_faults(&Scenario { servers: 3, ..scenario.clone() }, &mut seed.stream("faults"));
     plan.extend(agents::plan(scenario, &mut seed.stream("faults of agents")));

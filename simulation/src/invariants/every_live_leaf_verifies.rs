@@ -59,7 +59,14 @@ impl Invariant for EveryLiveLeafVerifies {
 
 fn check(scene: &InvariantContext<'_>, leaf: &Leaf) {
     let now = scene.shared.clock.now();
-    let begins = CertificateFacts::read(leaf.certificate.as_bytes()).map(|facts| facts.not_before);
+    let facts = CertificateFacts::read(leaf.certificate.as_bytes());
+    // A revoked leaf does not keep its root in the trust bundle.
+    let is_revoked =
+        |serial| scene.views.values().any(|view| view.state.revocations().find_by_serial(serial).is_some());
+    if facts.as_ref().is_ok_and(|facts| is_revoked(&facts.serial)) {
+        return;
+    }
+    let begins = facts.map(|facts| facts.not_before);
     // A leaf that was signed by a clock that is ahead begins later.
     if leaf.not_after < now || begins.is_ok_and(|begins| begins > now) {
         return;

@@ -1,12 +1,17 @@
 //! Invariant: a root is removed from a trust bundle only when no unexpired leaf chains to it in any datacenter, unless
-//! an operator revoked the root (docs/operations/rotation.md). This applies to every command that removes a root and to
+//! an operator revoked the leaf or the root (docs/operations/rotation.md). This applies to every command that removes a root and to
 //! every holder of a leaf. The primary also never prunes a root under which another datacenter could still issue, that
 //! is, a root that is active there and has an unexpired issuer.
 
 use std::collections::BTreeMap;
 
 use carrack_authority::{
-    Command, Outcome, State, id::KeyId, issuer::IssuerPhase, root::Ca, time::Timestamp, x509::CertificateFacts,
+    Command, Outcome, State,
+    id::{KeyId, Serial},
+    issuer::IssuerPhase,
+    root::Ca,
+    time::Timestamp,
+    x509::CertificateFacts,
 };
 
 use super::{Invariant, InvariantContext, observations::AppliedEntry};
@@ -40,8 +45,10 @@ impl Invariant for PruneAfterDependants {
         gone.retain(|root| applied.after.roots(Ca::Mesh).find(&root.made.id).is_none());
         // The other datacenters follow the primary's revocation.
         gone.retain(|root| !scene.shared.book().generations.is_given_up(&root.made.id));
+        let is_revoked_leaf =
+            |serial: &Serial| self.newest.values().any(|it| it.revocations().find_by_serial(serial).is_some());
         for root in gone.iter().filter(|root| !is_revoked(applied, &root.made.id)) {
-            if let Some(text) = living_leaf(scene, &root.made.id) {
+            if let Some(text) = living_leaf(scene, &root.made.id, &is_revoked_leaf) {
                 scene.shared.violate(NAME, format!("entry {} drops root {}: {text}", applied.index, root.made.id));
             }
         }
@@ -73,12 +80,13 @@ fn is_revoked(applied: &AppliedEntry, id: &KeyId) -> bool {
 }
 
 /// A leaf under the root that a client holds and that lives, or that a log has and that lives by that log's time.
-fn living_leaf(scene: &InvariantContext<'_>, root: &KeyId) -> Option<String> {
+fn living_leaf(scene: &InvariantContext<'_>, root: &KeyId, is_revoked: &dyn Fn(&Serial) -> bool) -> Option<String> {
     let now = scene.shared.clock.now();
     let book = scene.shared.book();
     let is_under =
         |issuer: &[u8]| CertificateFacts::read(issuer).is_ok_and(|facts| facts.authority_key_id.as_ref() == Some(root));
-    let held = book.leaves.values().filter(|leaf| leaf.not_after >= now);
+    let held =
+        book.leaves.iter().filter(|(serial, leaf)| leaf.not_after >= now && !is_revoked(serial)).map(|(_, leaf)| leaf);
     let held = held.into_iter().find(|leaf| leaf.chain.first().is_some_and(|issuer| is_under(issuer.as_bytes())));
     if let Some(leaf) = held {
         return Some(format!("a leaf of {} under it ends at {}", leaf.identity, leaf.not_after));
@@ -87,7 +95,8 @@ fn living_leaf(scene: &InvariantContext<'_>, root: &KeyId) -> Option<String> {
         let state = &view.state;
         let issuers = state.issuers().filter(|issuer| issuer.root == *root);
         let mut records = issuers.flat_map(|issuer| state.issuances().for_issuer(issuer.id));
-        let record = records.find(|record| record.issuance.not_after >= state.now().max(now))?;
+        let record = records
+            .find(|record| record.issuance.not_after >= state.now().max(now) && !is_revoked(&record.issuance.serial))?;
         Some(format!("the log of {host} has a leaf of {} under it", record.issuance.identity))
     })
 }

@@ -8,7 +8,7 @@ use rand::RngExt;
 use super::{FederationScenario, MeshScenario, ROOT_TTL, Scenario};
 use crate::{
     crypto::{entropy::ProcessIncarnation, registry::KeyRegistry, sealer::SeededSealer},
-    faults::plan_for_takeover,
+    faults::plan_for_script,
     random::Seed,
 };
 
@@ -37,7 +37,7 @@ impl Scenario {
         (self.ca.root_ttl, self.ca.csr_max_per_second) = (ROOT_TTL, 0);
         (self.tick, self.chaos) = (self.tick * 2, Duration::from_secs(random.random_range(20..=150)));
         (self.has_takeover, self.clients, self.identities) = (true, 0, 1);
-        self.plan = plan_for_takeover(&self, Seed(self.seed));
+        self.plan = plan_for_script(&self, Seed(self.seed));
         self
     }
 

@@ -61,6 +61,7 @@ impl Scenario {
             },
             mesh: MeshScenario { agents: vec![0, 1, 2], allows_by_default: false },
             has_takeover: false,
+            has_proxies: false,
             plan: Vec::new(),
         };
         scenario.plan = plan_of_year(&scenario, Seed(seed));

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::{StolenMaterial, generations::RootLineage, handshake::LeafKey, prober::Bundle};
 use crate::{
-    invariants::takeover::TakeoverRecord,
+    invariants::{proxies_verify_each_other::ProxyRecord, takeover::TakeoverRecord},
     oracle::{
         client::ClientOracle,
         history::{self, Action, History, Invocation, Outcome},
@@ -94,6 +94,7 @@ pub(crate) struct WorkloadRecord {
     /// The attacker's certificates and stolen keys.
     pub(crate) stolen: StolenMaterial,
     pub(crate) takeover: TakeoverRecord,
+    pub(crate) proxies: ProxyRecord,
     /// Why the operator's last attempt to write and read failed, by datacenter.
     pub(crate) life_errors: BTreeMap<usize, String>,
     /// Revoked or tainted roots that have left the bundle, and that the outside provider has not offered again yet.

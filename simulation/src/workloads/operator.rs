@@ -5,7 +5,7 @@
 mod life;
 mod revocation;
 mod rotation;
-mod takeover;
+mod scripted;
 mod theft;
 
 use std::{sync::Arc, time::Duration};
@@ -49,11 +49,11 @@ const PAUSE: Duration = Duration::from_millis(300);
 pub(super) async fn run(shared: Arc<RunContext>) -> turmoil::Result {
     let mut operator = Operator { clients: Vec::new(), random: shared.seed.stream(OPERATOR), shared };
     if operator.shared.scenario.forms_by_join_secret() {
-        takeover::form_by_join_secret(&mut operator).await;
+        scripted::form_by_join_secret(&mut operator).await;
     }
     operator.form().await?;
-    if operator.shared.scenario.has_takeover {
-        return takeover::run(operator).await;
+    if operator.shared.scenario.is_scripted() {
+        return scripted::run(operator).await;
     }
     operator.work().await
 }
@@ -95,7 +95,7 @@ impl Operator {
             while !self.all_issue(datacenter) {
                 sleep(LOOK).await;
             }
-            if !self.shared.scenario.has_takeover {
+            if !self.shared.scenario.is_scripted() {
                 tokio::task::spawn_local(life::prove(self.shared.clone(), datacenter));
             }
         }

@@ -33,6 +33,8 @@ struct ServiceAccountToken {
     account: String,
     uid: String,
     audience: String,
+    /// The name and UID of the pod that the token is bound to.
+    pod: Option<String>,
 }
 
 #[derive(Default)]
@@ -108,15 +110,21 @@ impl Kubernetes {
 
     /// Signs a token for an account that is there.
     pub fn sign(&self, datacenter: usize, account: &str, audience: &str) -> String {
+        self.sign_for_pod(datacenter, account, audience, None)
+    }
+
+    /// Like [`Self::sign`], and binds the token to a pod.
+    pub fn sign_for_pod(&self, datacenter: usize, account: &str, audience: &str, pod: Option<&str>) -> String {
         let mut clusters = self.lock();
         let cluster = clusters.0.entry(datacenter).or_default();
         let uid = cluster.accounts.get(account).cloned().unwrap_or_default();
         let claims = json!({ "aud": [audience], "sub": user(account), "jti": cluster.signed.len() }).to_string();
         let parts = [r#"{"alg":"RS256"}"#, &claims, "of the cluster"];
         let token = parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
-        cluster
-            .signed
-            .insert(token.clone(), ServiceAccountToken { account: account.into(), uid, audience: audience.into() });
+        cluster.signed.insert(
+            token.clone(),
+            ServiceAccountToken { account: account.into(), uid, audience: audience.into(), pod: pod.map(Into::into) },
+        );
         token
     }
 
@@ -176,7 +184,10 @@ impl Cluster {
         let is_for = spec["audiences"].as_array().is_none_or(|asked| asked.iter().any(|it| *it == signed.audience));
         let user =
             if mood == ApiServerBehavior::TakesThemForAnother { user("somebody") } else { user(&signed.account) };
-        let user = json!({ "username": user, "uid": signed.uid });
+        let mut user = json!({ "username": user, "uid": signed.uid });
+        if let Some(pod) = &signed.pod {
+            user["extra"] = json!({ "authentication.kubernetes.io/pod-name": [pod], "authentication.kubernetes.io/pod-uid": [pod] });
+        }
         match mood {
             ApiServerBehavior::ConfirmsNoAudience => json!({ "authenticated": true, "user": user }),
             _ if is_for => json!({ "authenticated": true, "user": user, "audiences": [signed.audience] }),

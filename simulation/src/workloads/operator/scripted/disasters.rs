@@ -8,7 +8,7 @@ use rand::{RngExt, seq::IndexedRandom};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::{COMPLETES, Outcome, STEP_TIMEOUT, TakeoverOperator, state_of};
+use super::{COMPLETES, Outcome, STEP_TIMEOUT, ScriptedOperator, state_of};
 use crate::{
     client::Client,
     coverage::CoveragePoint,
@@ -24,7 +24,7 @@ const PROMOTION: &str = "/v1/carrack/promotion";
 /// After this long without a fault, every datacenter has a leader and its connections work.
 const CALM_AFTER: Duration = Duration::from_secs(20);
 
-impl TakeoverOperator {
+impl ScriptedOperator {
     pub(super) async fn lose_datacenter(&mut self) -> Outcome {
         match self.secondaries().choose(&mut self.operator.random).copied() {
             Some(secondary) if self.chance(8) => self.recover(secondary).await,
@@ -156,6 +156,10 @@ impl TakeoverOperator {
 
     /// Tries to promote another secondary, in half of the runs while the new primary is down.
     async fn promote_second(&mut self, other: usize) -> Outcome {
+        // A secondary that has missed the return of its former primary fences that datacenter instead.
+        if state_of(&self.shared, other)?.datacenters().all(|it| it.name.as_str() != datacenter_name(self.primary)) {
+            return Ok(());
+        }
         let stopped = if self.chance(2) { self.shared.members(self.primary) } else { Vec::new() };
         self.stop(&stopped).await;
         let began_at = self.formed_at.elapsed();

@@ -11,7 +11,7 @@ use carrack_authority::{
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{COMPLETES, Outcome, STEP_TIMEOUT, TakeoverOperator, state_of};
+use super::{COMPLETES, Outcome, STEP_TIMEOUT, ScriptedOperator, state_of};
 use crate::{
     client::ApiResponse,
     coverage::CoveragePoint,
@@ -28,7 +28,7 @@ use crate::{
 const TRUST_PROBLEMS: [&str; 5] =
     ["root_compromised", "revoked_issuer_trusted", "cross_signatures_unknown", "revocation_lost", "root_key_lost"];
 
-fn has_problem(problems: &[Value], codes: &[&str]) -> bool {
+pub(super) fn has_problem(problems: &[Value], codes: &[&str]) -> bool {
     problems.iter().any(|problem| codes.iter().any(|code| problem["Code"] == *code))
 }
 
@@ -36,7 +36,7 @@ fn violation(invariant: &str, text: String) -> Violation {
     Violation { invariant: invariant.into(), text }
 }
 
-impl TakeoverOperator {
+impl ScriptedOperator {
     /// Checks that the recovered server reuses no ID or index, and has no record that a recovery must drop.
     pub(super) async fn check_recovered_state(&mut self, datacenter: usize, lost: &State, backup: &State) -> Outcome {
         let members = self.shared.members(datacenter);

@@ -14,12 +14,12 @@ use rand::{RngExt, seq::IteratorRandom};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{COMPLETES, Outcome, STEP_TIMEOUT, TakeoverOperator, state_of};
+use super::{COMPLETES, Outcome, STEP_TIMEOUT, ScriptedOperator, state_of};
 use crate::{client::ApiResponse, invariants::takeover::Subject, world::datacenter_name};
 
 const PARTNER: &str = "partner.example";
 
-impl TakeoverOperator {
+impl ScriptedOperator {
     /// Applies one random change to the primary.
     pub(super) async fn change(&mut self) -> Outcome {
         let (primary, state) = (self.primary, state_of(&self.shared, self.primary)?);

@@ -1,9 +1,11 @@
-//! The operator in a run with takeovers. It takes backups, rotates and revokes, loses a datacenter, follows the manual
-//! (docs/operations/recovery.md), and checks the result through the API. docs/internals/takeover.md lists the claims.
+//! The operator in a scripted run. It follows the manual, and checks the result through the API. In a run with takeovers,
+//! it takes backups, rotates, revokes and loses a datacenter; docs/internals/takeover.md lists the claims. `meshes` has
+//! the script for a run with proxies.
 
 mod changes;
 mod checks;
 mod disasters;
+mod meshes;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -59,15 +61,20 @@ pub(super) async fn run(operator: Operator) -> turmoil::Result {
     let (shared, formed_at) = (operator.shared.clone(), Instant::now());
     let (members, backups, tokens) = ((0..shared.scenario.datacenters()).collect(), BTreeMap::new(), Vec::new());
     let mut operator =
-        TakeoverOperator { shared: shared.clone(), operator, formed_at, primary: PRIMARY, members, backups, tokens };
-    if let Err(violation) = operator.run().await {
+        ScriptedOperator { shared: shared.clone(), operator, formed_at, primary: PRIMARY, members, backups, tokens };
+    let result = if shared.scenario.has_proxies {
+        operator.run_with_proxies().await
+    } else {
+        operator.run_with_takeovers().await
+    };
+    if let Err(violation) = result {
         shared.violate(&violation.invariant, format!("{}; {}", violation.text, standing(&shared)));
     }
     shared.book().takeover.is_finished = true;
     Ok(())
 }
 
-struct TakeoverOperator {
+struct ScriptedOperator {
     shared: Arc<RunContext>,
     operator: Operator,
     /// The time from which the fault plan counts.
@@ -81,8 +88,8 @@ struct TakeoverOperator {
     tokens: Vec<Subject>,
 }
 
-impl TakeoverOperator {
-    async fn run(&mut self) -> Outcome {
+impl ScriptedOperator {
+    async fn run_with_takeovers(&mut self) -> Outcome {
         for _ in 0..3 {
             self.create_token(self.primary).await?;
         }
