@@ -192,7 +192,7 @@ impl Command {
             | Self::AcknowledgeBundle { .. }
             | Self::RecordPodBundle(_)
             | Self::AnnounceStanding { .. }
-            | Self::AnnounceProxies { .. }
+            | Self::AnnounceProxies(_)
             | Self::AnnounceReader { .. }
             | Self::AnnounceRefreshHint { .. }
             | Self::RecordClocks { .. }

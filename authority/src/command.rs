@@ -7,13 +7,11 @@ mod kinds;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+pub use bootstrap::Bootstrap;
+pub use entry::{Entry, Proposal};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-pub use self::{
-    bootstrap::Bootstrap,
-    entry::{Entry, Proposal},
-};
 use crate::{
     acl::{AccessorId, Policy, PolicyId, Role, RoleId, Token, annotations::AnnotatedObject, secrets::TokenSecretKey},
     agent::{AgentToken, LaggingAgents},
@@ -31,7 +29,7 @@ use crate::{
     levels::readers::Reader,
     login::{AuthMethod, BindingRule, LoginGrant, NewLogin, PodBundle},
     member::{Addresses, AdmitServer, JoinToken, ServerCertificate, ServerCertificateRequest},
-    mesh::{MeshConfirmation, ProxyReport},
+    mesh::{MeshConfirmation, ProxyAnnouncement},
     partners::BundleHost,
     restore::RestoreChunk,
     revocation::Revocation,
@@ -596,11 +594,7 @@ pub enum Command {
         key: RootKeyLocation,
     },
     /// Records a secondary's report of its Linkerd and Istio certificates.
-    AnnounceProxies {
-        datacenter: Name,
-        cluster: Uuid,
-        report: Box<ProxyReport>,
-    },
+    AnnounceProxies(Box<ProxyAnnouncement>),
     /// Records the roots that an operator has confirmed as trusted by a mesh.
     ConfirmMesh(MeshConfirmation),
 }

@@ -309,7 +309,7 @@ impl Command {
             Self::RevokeDatacenter { .. } | Self::Dismiss(_) => EXPOSURE,
             Self::RecordLogin(_) | Self::ExtendLogins { .. } => LOGIN_ATTRIBUTES,
             Self::EndHandbackHold | Self::RestoreRootKey { .. } => TAKEOVER_REPAIRS,
-            Self::AnnounceProxies { .. } | Self::ConfirmMesh(_) => MESH_TRUST,
+            Self::AnnounceProxies(_) | Self::ConfirmMesh(_) => MESH_TRUST,
         }
     }
 }

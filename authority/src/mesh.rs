@@ -5,11 +5,13 @@
 use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use crate::{
     id::{KeyId, Revision},
     key::KeyKind,
     root::ROOTS_MAX,
+    spiffe::Name,
     time::Timestamp,
 };
 
@@ -85,6 +87,15 @@ impl FromIterator<Self> for ProxyCount {
             until: sum.until.max(it.until),
         })
     }
+}
+
+/// A [`ProxyReport`] and the secondary that sent it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProxyAnnouncement {
+    pub datacenter: Name,
+    /// The secondary's Raft cluster ID.
+    pub cluster: Uuid,
+    pub report: ProxyReport,
 }
 
 /// A secondary's report of its proxy certificates, derived from its issuance log.

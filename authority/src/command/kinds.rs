@@ -114,7 +114,7 @@ impl Command {
             | Self::Dismiss(_)
             | Self::RecordLogin(_)
             | Self::RestoreRootKey { .. }
-            | Self::AnnounceProxies { .. }
+            | Self::AnnounceProxies(_)
             | Self::ConfirmMesh(_)
             | Self::NoteFlows(_) => true,
             Self::Bootstrap(_)
@@ -160,7 +160,7 @@ impl Command {
                 | Self::TaintRoot { .. }
                 | Self::SetRotationPeriod { .. }
                 | Self::AnnounceStanding { .. }
-                | Self::AnnounceProxies { .. }
+                | Self::AnnounceProxies(_)
                 | Self::AnnounceReader { .. }
                 | Self::AnnounceRefreshHint { .. }
                 | Self::DeleteRequestedRoot { .. }

@@ -180,9 +180,7 @@ impl State {
             }
             Command::Supersede { datacenter, cluster } => self.supersede(change, datacenter, cluster),
             Command::DismissLostServers => Ok(self.dismiss_lost_servers(change)),
-            Command::AnnounceProxies { datacenter, cluster, report } => {
-                self.announce_proxies(change, datacenter, cluster, report)
-            }
+            Command::AnnounceProxies(announcement) => self.announce_proxies(change, announcement),
             Command::ConfirmMesh(confirmation) => self.confirm_mesh(change, confirmation),
             Command::EndHandbackHold => Ok(self.end_handback_hold(change)),
             Command::RestoreRootKey { root, key } => self.restore_root_key(change, root, key),

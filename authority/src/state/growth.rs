@@ -81,7 +81,7 @@ impl State {
             | Command::FollowActivation { .. }
             | Command::SetRotationPeriod { .. }
             | Command::AnnounceStanding { .. }
-            | Command::AnnounceProxies { .. }
+            | Command::AnnounceProxies(_)
             | Command::ConfirmMesh(_)
             | Command::AnnounceReader { .. }
             | Command::AnnounceRefreshHint { .. }

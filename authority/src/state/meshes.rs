@@ -3,15 +3,14 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use uuid::Uuid;
-
 use super::{ApplyContext, State, banned_roots::root_key_id, check};
 use crate::{
     id::{KeyId, Revision},
     issuance::IssuanceRecord,
     levels::MESH_TRUST,
     mesh::{
-        ANCHORS_MAX, LinkerdAnchors, MeshConfirmation, MeshKind, OutdatedMesh, ProxyCount, ProxyReport, RootProxies,
+        ANCHORS_MAX, LinkerdAnchors, MeshConfirmation, MeshKind, OutdatedMesh, ProxyAnnouncement, ProxyCount,
+        ProxyReport, RootProxies,
     },
     outcome::{Outcome, Rejection, WatchKey},
     root::{Ca, ROOTS_MAX, Root},
@@ -203,9 +202,7 @@ impl State {
     pub(super) fn announce_proxies(
         &mut self,
         change: &mut ApplyContext,
-        name: &Name,
-        cluster: &Uuid,
-        report: &ProxyReport,
+        ProxyAnnouncement { datacenter: name, cluster, report }: &ProxyAnnouncement,
     ) -> Result<Outcome, Rejection> {
         self.announcing_datacenter(name, cluster)?;
         check::at_most("roots in a datacenter's report of its proxies", report.roots.len(), ROOTS_MAX)?;

@@ -7,7 +7,7 @@ use carrack_authority::{
     id::{FeatureLevel, Revision},
     issuance::{Grant, Holder, Issuance, Keeper, Review},
     login::{AuthMethod, KUBERNETES},
-    mesh::{MeshConfirmation, MeshKind, OutdatedMesh, ProxyCount},
+    mesh::{MeshConfirmation, MeshKind, OutdatedMesh, ProxyAnnouncement, ProxyCount},
     plan::rotate::{RotationBlocker, drained_compromised_roots, prune, rotate},
     root::Ca,
     rotation::{CLOCK_SKEW, RotationCause, RotationControl, RotationRequest},
@@ -164,8 +164,9 @@ fn the_proxies_of_a_secondary_count_until_its_report_has_the_change() {
     issue(&mut secondary, MeshKind::Istio, "a", "issuer a");
     let mut primary = datacenter(FeatureLevel::SUPPORTED);
     admit_dc2(&mut primary);
-    let report = secondary.own_proxy_report().into();
-    done(&mut primary, Command::AnnounceProxies { datacenter: name("dc2"), cluster: SECONDARY, report });
+    let announcement =
+        ProxyAnnouncement { datacenter: name("dc2"), cluster: SECONDARY, report: secondary.own_proxy_report() };
+    done(&mut primary, Command::AnnounceProxies(announcement.into()));
     prepare(&mut primary, 2, RotationCause::Operator, false);
     assert_eq!(awaited(&primary), [istio(1)]);
     let activation = activate(&primary, "root 2");

@@ -15,6 +15,7 @@ use carrack_authority::{
     Command,
     federation::DatacenterInfo,
     levels::readers::{Reader, level_from_wire},
+    mesh::ProxyAnnouncement,
     partners::BundleHost,
     trust::JwtKey,
     x509::ServerId,
@@ -227,12 +228,13 @@ impl WanService {
         let peer = peer(&request)?;
         self.parts.shares.for_datacenter(&peer.datacenter).admit_rotation_progress()?;
         let mut message = request.into_inner();
-        let report = Box::new(proxy_report_from_wire(message.proxies.take().unwrap_or_default()).map_err(malformed)?);
+        let report = proxy_report_from_wire(message.proxies.take().unwrap_or_default()).map_err(malformed)?;
         let standing = Box::new(rotation_progress_from_wire(message).map_err(malformed)?);
         let (datacenter, cluster) = (peer.datacenter, peer.cluster);
         // The proxies come first, because the standing can let a rotation activate its root.
         if self.parts.log.state().is_new_proxy_report(&datacenter, &report) {
-            self.record(Command::AnnounceProxies { datacenter: datacenter.clone(), cluster, report }).await?;
+            let announcement = ProxyAnnouncement { datacenter: datacenter.clone(), cluster, report };
+            self.record(Command::AnnounceProxies(announcement.into())).await?;
         }
         self.record(Command::AnnounceStanding { datacenter, cluster, standing }).await?;
         Ok(Response::new(StandResponse {}))

@@ -11,7 +11,7 @@ use carrack_authority::{
     federation::{Change, Cursor, ReplicationUpdate, Table},
     id::{Digest, KeyId, NodeId, Revision, Serial},
     login::{Login, LoginGrant, NewLogin},
-    mesh::{LinkerdAnchors, MeshConfirmation, MeshTrust, ProxyCount, ProxyReport, RootProxies},
+    mesh::{LinkerdAnchors, MeshConfirmation, MeshTrust, ProxyAnnouncement, ProxyCount, ProxyReport, RootProxies},
     revocation::Revocation,
     state::StateRecord,
     takeover::{HandbackPart, LostServers, ReplicaPosition, RootKeyLocation, Takeover},
@@ -82,7 +82,11 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::EndHandbackHold,
         Command::RestoreRootKey { root: ROOT, key: RootKeyLocation::Provider("vault-1".into()) },
         Command::RestoreRootKey { root: ROOT, key: RootKeyLocation::Sealed(sealed()) },
-        Command::AnnounceProxies { datacenter: name("dc2"), cluster: Uuid::from_u128(40), report: proxies().into() },
+        Command::AnnounceProxies(Box::new(ProxyAnnouncement {
+            datacenter: name("dc2"),
+            cluster: Uuid::from_u128(40),
+            report: proxies(),
+        })),
         Command::ConfirmMesh(MeshConfirmation::Linkerd(Some([ROOT].into()))),
         Command::ConfirmMesh(MeshConfirmation::Istio),
     ]
