@@ -162,6 +162,13 @@ impl State {
         [self.istio_issued_before(revoked_at, now), reported].into_iter().collect()
     }
 
+    /// Returns whether this datacenter has proxies of a mesh, and none has received a certificate since a revoked root
+    /// last left the trust bundle. Those proxies cannot have restarted with the current bundle.
+    pub fn predates_root_revocation(&self, mesh: MeshKind, now: Timestamp) -> bool {
+        let newest = self.issuances.of_mesh(mesh).next_back();
+        newest.is_some_and(|it| it.index < self.mesh_trust.root_revoked_at.0 && it.issuance.not_after >= now)
+    }
+
     fn count_revoked_roots(&self) -> u64 {
         let is_removed_root =
             |subject: &Withdrawn| matches!(subject, Withdrawn::Root(id) if self.mesh.find(id).is_none());

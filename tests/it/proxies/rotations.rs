@@ -132,13 +132,28 @@ fn a_revoked_root_is_reported_until_the_meshes_have_restarted() {
         revoked.contains("Linkerd proxies still accept") && revoked.contains("trusted by 1 Istio proxy"),
         "{revoked}"
     );
+    for mesh in ["linkerd", "istio"] {
+        let refused = cluster.carrack(&["ca", "confirm-mesh", mesh]);
+        assert!(refused.code == Some(1) && refused.errors.contains("still trust that root"), "{refused:?}");
+    }
     meshes.renew_istio(&meshes.trust_domain()).expect("the proxy renews");
     let confirmed = run(cluster, &["ca", "confirm-mesh", "linkerd", "--anchors", &both_roots]);
     assert!(confirmed.contains("Linkerd proxies still accept") && !confirmed.contains("Istio"), "{confirmed}");
     assert_eq!(cluster.carrack(&["status", "--quiet"]).code, Some(3));
+    wait::until("a restarted pod", || meshes.certify(&meshes.trust_domain(), &anchors(cluster)));
     run(cluster, &["ca", "confirm-mesh", "linkerd"]);
     wait::until("a healthy status", || cluster.carrack(&["status", "--quiet"]).output_or_reason());
     assert!(run(cluster, &["audit", "list", "--log", "changes"]).contains("mesh.confirm"));
+}
+
+#[test]
+fn a_pause_for_linkerd_is_reported_while_a_revoked_issuer_is_trusted() {
+    let meshes = Meshes::form(|flags| Cluster::form_with(1, flags));
+    let (cluster, _) = (&meshes.cluster, meshes.start_pods());
+    let issuer = cluster.carrack(&["leaf", "list", "--format", "json"]).expect_json()[0]["Issuer"].take();
+    run(cluster, &["ca", "revoke", "--issuer", issuer.as_str().expect("a proxy has a certificate"), "--force"]);
+    run(cluster, &["ca", "rotate", "--without-cross-signing"]);
+    wait_for_text(cluster, &["status", "--quiet"], "replaces the root of a revoked issuer, but");
 }
 
 #[test]

@@ -42,7 +42,8 @@ impl ConfirmMeshArguments {
             return output.json(&response);
         }
         let confirmed: ConfirmedRoots = client.typed(CONFIRMATION, &response)?;
-        output.line(&format!("Confirmed that the {} proxies trust these roots:", self.mesh))?;
+        let mesh = if self.mesh == "istio" { "Istio" } else { "Linkerd" };
+        output.line(&format!("Confirmed that the {mesh} proxies trust these roots:"))?;
         confirmed.roots.iter().try_for_each(|root| output.line(&format!("  {}", visible(root))))
     }
 }

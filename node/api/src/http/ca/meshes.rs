@@ -6,7 +6,7 @@ use axum::response::Response;
 use carrack_authority::{
     Command, State,
     id::KeyId,
-    mesh::MeshConfirmation,
+    mesh::{MeshConfirmation, MeshKind},
     root::Ca,
     x509::{CertificateFacts, pem},
 };
@@ -40,6 +40,13 @@ pub(crate) async fn confirm(call: RequestContext) -> Result<Response, HttpError>
         }
         _ => return Err(HttpError::BadRequest("Mesh is missing or unknown: expected linkerd or istio".into())),
     };
+    let mesh = if confirmation == MeshConfirmation::Istio { MeshKind::Istio } else { MeshKind::Linkerd };
+    if anchors.is_none() && state.predates_root_revocation(mesh, call.now()) {
+        return Err(HttpError::Conflict(format!(
+            "no {mesh} proxy has requested a certificate since a revoked root left the trust bundle, so the proxies \
+             still trust that root. Restart all meshed pods with the current bundle, and confirm again"
+        )));
+    }
     let index = call.propose(Command::ConfirmMesh(confirmation)).await?.index;
     let after = call.state_after(index).await.unwrap_or_else(|| call.api_state.context.replica.state());
     let roots = anchors.unwrap_or_else(|| after.state.roots(Ca::Mesh).bundle().iter().map(|it| it.made.id).collect());
@@ -58,6 +65,9 @@ fn root_ids(state: &State, text: &str) -> Result<BTreeSet<KeyId>, HttpError> {
             return Ok(root.made.id);
         }
         let facts = CertificateFacts::read(certificate.as_bytes()).map_err(|error| invalid(&error))?;
+        if !facts.is_ca {
+            return Err(HttpError::BadRequest("Anchors contains a certificate that is not a CA certificate".into()));
+        }
         Ok(facts.key_id.unwrap_or(facts.public_key.id))
     });
     ids.collect()

@@ -76,7 +76,7 @@ pub(crate) fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String
             format!("Continue the paused rotation with `carrack ca resume`. Once this root is retired, run {revoke}")
         }
         RootPhase::Active if is_being_replaced => {
-            format!("Wait for the running rotation (`carrack ca status --watch`), then run {revoke}")
+            format!("Wait for the running rotation (`carrack ca status` shows what it needs), then run {revoke}")
         }
         RootPhase::Active | RootPhase::Prepared => {
             format!("Rotate the root with `carrack ca rotate --watch`, then run {revoke}")

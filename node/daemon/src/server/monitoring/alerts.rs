@@ -245,6 +245,14 @@ pub fn stalled_rotation(context: &ServerContext, state: &State) -> Option<String
     let (next, held_at) = observe_rotation(context, state);
     let published_at = rotation.root.and_then(|id| state.roots(Ca::Mesh).find(&id)).map(|root| root.phase_since);
     let progress_at = rotation.began_at.max(published_at.unwrap_or_default()).max(held_at);
+    // A stolen issuer key stays usable while the rotation waits for a mesh.
+    let has_revoked_issuer = state.revoked_issuers().all().any(|revoked| revoked.root == rotation.former);
+    for blocker in next.waits.iter().filter(|_| has_revoked_issuer) {
+        if let RotationBlocker::Mesh(mesh) = blocker {
+            let wait = meshes::describe_wait(mesh);
+            return Some(format!("root rotation {} replaces the root of a revoked issuer, but {wait}", rotation.id));
+        }
+    }
     let is_compromise = rotation.cause == RotationCause::Compromise || state.compromised_servers().next().is_some();
     let reason = stall_reason(rotation, &next.waits, error, is_compromise, (progress_at, now))?;
     Some(format!("root rotation {} is stalled: {reason}", rotation.id))

@@ -6,6 +6,7 @@ use carrack_authority::{
     id::KeyId,
     levels::MESH_TRUST,
     mesh::{MeshKind, OutdatedMesh, ProxyCount},
+    root::Ca,
     rotation::RootSource,
     time::Timestamp,
 };
@@ -14,7 +15,7 @@ use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 use crate::server::context::ServerContext;
 
 /// Maximum number of problems of one kind.
-pub(super) const PROBLEMS_MAX: usize = 4;
+pub(super) const PROBLEMS_MAX: usize = 6;
 const UPDATE_LINKERD: &str =
     "set Linkerd's identityTrustAnchorsPEM to the output of `carrack ca roots --pem`, restart all meshed pods";
 /// The expiry of a cross-signed certificate that Linkerd needs is reported this many `LeafCertTTL`s before it matters.
@@ -35,7 +36,7 @@ fn istio_proxies(proxies: ProxyCount) -> String {
 pub fn describe_wait(mesh: &OutdatedMesh) -> String {
     match *mesh {
         OutdatedMesh::Linkerd { are_anchors_known } => format!(
-            "Linkerd's trust anchors {}, so the rotation pauses before activation. When it is paused, \
+            "Linkerd's trust anchors {}, so the rotation pauses before activation. During the pause, \
              {UPDATE_LINKERD}, and run `carrack ca resume`, which confirms that bundle as Linkerd's anchors",
             if are_anchors_known { "cannot verify the new root" } else { "are unknown" }
         ),
@@ -59,12 +60,15 @@ pub fn describe_cut_off(mesh: &OutdatedMesh) -> String {
             "Linkerd proxies may reject certificates under the new root, because their trust anchors are unknown".into()
         }
         OutdatedMesh::Istio(proxies) => format!(
-            "certificates under the new root are rejected by {} until renewal, at the latest until {}",
+            "connections can fail between newer proxies and {} with an outdated trust bundle, at the latest until {}",
             istio_proxies(proxies),
             proxies.until.floor_to_second()
         ),
     };
-    format!("{effect}. Once every datacenter has the new root, {}", restart_steps(mesh.kind()))
+    format!(
+        "{effect}. Once `carrack ca status` shows no rotation and no compromised root, {}",
+        restart_steps(mesh.kind())
+    )
 }
 
 /// Returns the warnings about meshes for a rotation to `next` that has not started yet.
@@ -114,6 +118,15 @@ pub(super) fn cut_off_problems(state: &State, now: Timestamp) -> Vec<String> {
             restart_steps(MeshKind::Linkerd)
         ));
     }
+    let post_quantum = state.roots(Ca::Mesh).active().map(|it| it.made.key_kind).filter(|it| it.is_post_quantum());
+    for mesh in [MeshKind::Linkerd, MeshKind::Istio].into_iter().filter(|mesh| state.has_mesh(*mesh, now)) {
+        problems.extend(post_quantum.map(|kind| {
+            format!(
+                "{mesh} proxies cannot verify the active root's {kind} key: run `carrack ca rollback` or rotate to \
+                 another key type, and then restart all meshed pods"
+            )
+        }));
+    }
     problems
 }
 
@@ -122,12 +135,18 @@ pub(super) fn revoked_root_problems(state: &State, now: Timestamp) -> Vec<String
     let linkerd = state.revoked_linkerd_anchors(now).map(|roots| {
         let cause = match roots.first() {
             None => "Linkerd's trust anchors are unknown, so its proxies may still accept a revoked root".into(),
+            Some(root) if roots.len() == 1 => {
+                format!("Linkerd proxies still accept certificates under the revoked root {root}")
+            }
             Some(root) => format!(
                 "Linkerd proxies still accept certificates under {}, including {root}",
                 counted(roots.len() as u64, "revoked root")
             ),
         };
-        format!("{cause}: {}", restart_steps(MeshKind::Linkerd))
+        format!(
+            "{cause}: {}. Until the last pod has restarted, new pods reject certificates under a revoked root",
+            restart_steps(MeshKind::Linkerd)
+        )
     });
     let istio = Some(state.istio_proxies_with_revoked_root(now)).filter(|proxies| proxies.count > 0).map(|proxies| {
         format!(
