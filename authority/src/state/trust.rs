@@ -17,7 +17,7 @@ use crate::{
     outcome::{Outcome, Rejection, WatchKey},
     root::Ca,
     spiffe::{Name, SPIFFE_ID_BYTES_MAX, TrustDomain},
-    tombstone::Tombstone,
+    tombstone::{Tombstone, Withdrawn},
     trust::{
         ALL_BUNDLES_BYTES_MAX, BUNDLE_BYTES_MAX, BUNDLES_MAX, BundleProfile, BundleVersion, FederatedBundle,
         JWT_KEY_GRACE_PERIOD, JWT_KEY_SIGNING_PERIOD, JWT_SVID_TTL_MAX, JwtKey, KEYS_PER_SERVER_MAX,
@@ -73,6 +73,10 @@ impl State {
             let is_same = found.datacenter == *datacenter && found.node == node;
             let taken = || Rejection::AlreadyExists { what: format!("the JWT-SVID signing key {id}") };
             return if is_same { Ok(Outcome::Done) } else { Err(taken()) };
+        }
+        // A server repeats its request if the response is lost, and the key may have been revoked in between.
+        if self.tombstones.contains(&Withdrawn::JwtKey(id)) {
+            return Err(check::invalid("the key", format!("the JWT-SVID signing key {id} has been revoked")));
         }
         if self.cluster.as_ref().is_some_and(|cluster| cluster.datacenter == *datacenter) {
             check::proposed_by_self(node, proposer)?;

@@ -24,7 +24,7 @@ use crate::{
 const UNKNOWN_ANCHORS: OutdatedMesh = OutdatedMesh::Linkerd { are_anchors_known: false };
 const OLD_ANCHORS: OutdatedMesh = OutdatedMesh::Linkerd { are_anchors_known: true };
 
-fn datacenter(level: FeatureLevel) -> State {
+pub(crate) fn datacenter(level: FeatureLevel) -> State {
     let mut state = issuing();
     raise_to(&mut state, level);
     let method = AuthMethod { kind: KUBERNETES.into(), ..method(None) };

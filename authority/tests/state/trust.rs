@@ -202,3 +202,12 @@ fn a_key_without_bytes_is_refused() {
     key.public_key.spki = Der::from(Vec::new());
     assert!(refused(&mut state, Command::PublishJwtKey(Box::new(key))).contains("0 bytes"));
 }
+
+#[test]
+fn a_repeated_request_does_not_publish_a_revoked_key_again() {
+    let mut state = crate::meshes::datacenter(FeatureLevel::SUPPORTED);
+    done(&mut state, publish("dc1", 1, "a"));
+    done(&mut state, Command::DeleteJwtKey { key: key_id("a") });
+    let refusal = refused(&mut state, publish("dc1", 1, "a")).to_string();
+    assert!(refusal.contains("has been revoked") && state.jwt_key(&key_id("a")).is_none(), "{refusal}");
+}
