@@ -70,6 +70,7 @@ impl FailoverTask {
     async fn campaign(&self, vote: Vote) -> Result<(), Fatal<TypeConfig>> {
         let leader = vote.leader_id.node_id;
         tracing::info!(leader, "the leader refuses connections; starting an election before its lease expires");
+        self.contact.release_lease();
         // In openraft, only a leadership transfer releases a lease. A transfer to another server has no other effect.
         if let Err(error) = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader, None)).await? {
             tracing::warn!(%error, "cannot release the leader's lease; waiting for it to expire");

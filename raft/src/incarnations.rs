@@ -147,6 +147,11 @@ impl IncarnationTracker {
         self.lock_state().content.others.get(&node).copied()
     }
 
+    /// Returns the recorded incarnation of `peer` that `shown` would replace.
+    pub(crate) fn predecessor_of(&self, peer: NodeId, shown: &IncarnationClaim) -> Option<KnownIncarnation> {
+        self.known(peer.0).filter(|known| known.start != shown.start && !shown.is_stale(known))
+    }
+
     /// Returns the recorded incarnations of all other servers.
     fn all_known(&self) -> BTreeMap<u64, KnownIncarnation> {
         self.lock_state().content.others.clone()

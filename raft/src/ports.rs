@@ -160,9 +160,10 @@ pub type FatalHook = Arc<dyn Fn(&str) + Send + Sync>;
 const FATAL_EXIT_CODE: i32 = 70;
 
 /// Returns the fatal-error hook for a real process, which logs the reason and exits.
-pub fn exit_process() -> FatalHook {
-    Arc::new(|reason| {
+pub fn exit_process(flush_logs: fn()) -> FatalHook {
+    Arc::new(move |reason| {
         tracing::error!("exiting because this server's Raft storage is no longer safe to use: {reason}");
+        flush_logs();
         std::process::exit(FATAL_EXIT_CODE);
     })
 }

@@ -81,7 +81,7 @@ pub(crate) struct Core {
     proposer: Proposer,
     reader: Reader,
     pub(crate) links: Arc<PeerChannels>,
-    leadership: watch::Receiver<Leadership>,
+    pub(crate) leadership: watch::Receiver<Leadership>,
     directory: Arc<dyn PeerDirectory>,
     pub(crate) fatal: FatalHook,
     pub(crate) receiving_places: Semaphore,

@@ -51,7 +51,7 @@ impl<'a> Dev<'a> {
     fn variables(&self) -> Vec<(String, String)> {
         let line = |line: &str| {
             let (name, value) = line.strip_prefix("export ")?.split_once('=')?;
-            Some((name.to_owned(), value.trim_matches('\'').to_owned()))
+            Some((name.to_owned(), value.trim_matches('\'').replace(r"'\''", "'")))
         };
         self.read("data/env")
             .lines()
@@ -140,12 +140,38 @@ fn its_agents_decide_and_the_lines_to_try_work() {
     let followed = Http::new(address.parse().expect("an address")).send("GET", &format!("/{path}"), None);
     assert!(followed.expect("a response").header("set-cookie").is_some());
 
-    // A second start goes on with what is there: neither server nor agent joins again.
+    let second = |arguments: &[&str]| {
+        Carrack::new([&["dev", "--port-offset", &offset.to_string()], arguments].concat()).run().errors
+    };
+    assert!(second(&[]).contains("pass --port-offset"));
+    assert!(second(&["--data-dir", &dev.path("data").display().to_string()]).contains("is using"));
+
+    // A restart keeps the user's changes, also on other ports. Neither a server nor an agent joins again.
+    for command in ["intention create --deny api web", "intention create --allow web api", "ca halt"] {
+        dev.carrack(&Vec::from_iter(command.split(' ')));
+    }
     assert!(dev.stop(), "it ends well");
-    let again = Dev::start(directory.path(), offset);
-    expect_shown(&again.output());
+    let again = Dev::start(directory.path(), free_offset(&PORTS));
+    assert!(again.carrack(&["intention", "explain", "api", "web"]).contains("api => web: denied"));
+    again.carrack(&["ca", "unhalt"]);
+    wait::until("a healthy status", || {
+        let command = format!("{}\ncarrack status --quiet", again.lines("source ")[0]);
+        Carrack::of(Path::new("bash"), ["-e", "-c", &command]).run().output_or_reason()
+    });
     assert!(!again.read("errors").contains("joining"), "{}", again.read("errors"));
     assert!(again.stop(), "it ends well");
+}
+
+#[test]
+fn a_first_start_that_failed_is_repeated() {
+    let (directory, offset) = (TempDir::new().expect("a temporary directory"), free_offset(&PORTS));
+    let busy = std::net::TcpListener::bind(("127.0.0.1", 9300 + offset)).expect("the port is free");
+    let data = directory.path().join("data").display().to_string();
+    let failed =
+        Carrack::new(["dev", "--servers", "1", "--data-dir", &data, "--port-offset", &offset.to_string()]).run();
+    assert!(failed.errors.contains("a port of server dc2/a is in use"), "{failed:?}");
+    drop(busy);
+    expect_shown(&Dev::start(directory.path(), free_offset(&PORTS)).output());
 }
 
 /// How many handshakes a line tells of, and how many have failed.

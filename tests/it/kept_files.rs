@@ -149,6 +149,16 @@ fn an_agent_keeps_files_and_names_what_is_wrong_with_them() {
             && trouble.contains("failed with exit status: 1")
             && trouble.contains("token-of-api")
     });
+    let metrics = agent.client().send("GET", "/metrics", None).expect("the metrics").body;
+    assert!(
+        metrics.contains("agent_reload_hooks_failing 1\n") && metrics.contains("agent_files_failing 1\n"),
+        "{metrics}"
+    );
+    assert!(metrics.contains(r#"expiry_timestamp_seconds{kind="agent",id="web-1"}"#), "{metrics}");
+    wait::until("the status to name the agent", || {
+        let problems = cluster.carrack(&["status", "--quiet"]).output;
+        wait::holds(problems.contains("`web-1` cannot update certificate files"), || problems)
+    });
     let directory = place.path().join("tls");
     assert_whole(&directory);
     let leaf = agent.client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web").expect("a leaf");

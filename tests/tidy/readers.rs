@@ -16,7 +16,8 @@ const READS: [&[&str]; 9] = [
 ];
 
 /// Files that may read directly, each with its number of reads and the reason.
-const ALLOWED: [(&str, usize, &str); 9] = [
+const ALLOWED: [(&str, usize, &str); 10] = [
+    ("node/src/cli/dev/layout.rs", 2, "a directory lock and a directory sync"),
     ("node/base/src/input_file.rs", 2, "the reader itself"),
     ("node/base/src/keys/store/file.rs", 2, "carrack's own key files, and a directory sync"),
     ("node/base/src/data_directory/storage.rs", 2, "carrack's own lock file"),

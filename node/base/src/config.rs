@@ -38,7 +38,7 @@ use carrack_authority::{
     redacted::Redacted,
     spiffe::{Name, TrustDomain},
 };
-pub use formation::{FormationSettings, local_address_for};
+pub use formation::{FormationSettings, local_address_for, trust_domain_problem};
 pub use https::{CertificateFiles, HttpsSettings};
 pub use layers::Layers;
 pub use problem::{ConfigError, Problem, Source};
@@ -293,6 +293,7 @@ impl fmt::Display for HostPort {
 
 /// Validates the characters and length of a host name. IP addresses are also accepted.
 fn parse_host_name(text: &str) -> Result<String, String> {
+    let text = without_brackets(text);
     let is_address = text.parse::<std::net::IpAddr>().is_ok();
     // A name that has only digits and dots is most likely a mistyped IP address.
     let is_name = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
@@ -301,6 +302,12 @@ fn parse_host_name(text: &str) -> Result<String, String> {
         true => Ok(text.into()),
         false => Err(format!("`{}` is not a valid host name or IP address", Redacted::new(text))),
     }
+}
+
+/// Removes the brackets around an IPv6 address.
+fn without_brackets(text: &str) -> &str {
+    let inner = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
+    inner.filter(|inner| inner.parse::<std::net::Ipv6Addr>().is_ok()).unwrap_or(text)
 }
 
 /// The kind of startup that a configuration is validated for.

@@ -31,6 +31,8 @@ const STORE: &str = "store-id";
 const SERVER_CA: &str = "server-ca.pem";
 /// File that stores the server's advertised IP address, if that address was detected rather than configured.
 const ADDRESS: &str = "advertised-address";
+/// Marker file of a server that has listened on `::` since its first start.
+const IPV6: &str = "listens-on-ipv6";
 /// File that `carrack snapshot recover` writes first, so that the command can be repeated after a crash.
 const RECOVERED_FROM: &str = "recovered-from";
 /// File with the store IDs of a [`Commitment`], one per line: the founder, and then all servers.
@@ -76,6 +78,11 @@ pub(crate) fn remembered_address(root: &Path) -> Option<IpAddr> {
 /// Returns `true` if the server's advertised address was detected rather than configured.
 pub(crate) fn has_detected_address(root: &Path) -> bool {
     root.join(ADDRESS).exists()
+}
+
+/// Returns `true` if the server has listened on `::` since its first start.
+pub(crate) fn listens_on_ipv6(root: &Path) -> bool {
+    root.join(IPV6).exists()
 }
 
 /// An open data directory.
@@ -311,6 +318,11 @@ impl DataDirectory {
     pub fn remember_address(&self, address: &str) -> Result<(), DataDirectoryError> {
         let text = format!("{address}\n");
         if self.read(ADDRESS).is_ok_and(|found| found == text) { Ok(()) } else { self.put(ADDRESS, &text) }
+    }
+
+    /// Makes `::` the default of `listen.address` for later starts of a new server.
+    pub fn remember_ipv6(&self) -> Result<(), DataDirectoryError> {
+        self.put(IPV6, "")
     }
 
     /// Deletes the stored advertised address. Call it once the operator has configured an address.

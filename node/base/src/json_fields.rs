@@ -7,7 +7,7 @@ use carrack_authority::redacted::Redacted;
 use serde_json::{Map, Value};
 
 use crate::{
-    config::{duration, rate},
+    config::{duration, key::closest_name, rate},
     input_file,
 };
 
@@ -209,8 +209,16 @@ impl Fields {
     /// Fails if any field has not been consumed, and reports that field as unknown.
     pub fn finish(self) -> Result<(), FieldError> {
         let Some((name, _)) = self.left.into_values().next() else { return Ok(()) };
-        let field = Redacted::new(&name).to_string();
-        Err(FieldError::Unknown { what: self.what, field, known: self.known.join(", ") })
+        let mut known = self.known.join(", ");
+        // A misspelled name in mixed case looks like a secret, but one that is close to a known name is not.
+        let field = match closest_name(&name, self.known.iter().copied()) {
+            Some(closest) => {
+                known.push_str(&format!("; did you mean {closest}?"));
+                name.escape_debug().to_string()
+            }
+            None => Redacted::new(&name).to_string(),
+        };
+        Err(FieldError::Unknown { what: self.what, field, known })
     }
 
     fn type_error(&self, name: &str, form: &str) -> FieldError {

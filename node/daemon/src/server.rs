@@ -8,6 +8,7 @@ pub mod enroll;
 pub mod error_reason;
 pub mod federation;
 pub mod grpc_client;
+pub mod https_certificate;
 pub mod issuance;
 pub mod monitoring;
 pub mod ports;

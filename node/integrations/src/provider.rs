@@ -110,6 +110,8 @@ pub struct ProviderCheck {
     pub newer_root: Option<KeyId>,
     /// A problem that does not stop the provider yet, such as a token that will expire.
     pub warning: Option<String>,
+    /// The expiring credentials of the connection to the provider.
+    pub credentials: Vec<carrack_base::telemetry::expiry::WatchedCertificate>,
 }
 
 /// The recipients of a sealed key.

@@ -9,13 +9,20 @@ mod layout;
 mod live;
 mod sample;
 
-use std::{io::Write, path::PathBuf, time::Duration};
+use std::{
+    error::Error,
+    io::{self, Write},
+    path::PathBuf,
+    time::Duration,
+};
 
 use carrack_authority::spiffe::Name;
 use carrack_base::config::ConfigError;
 use carrack_daemon::server::enroll::one_time_token::CreateTokenError;
+use carrack_raft::error_chain::find_cause;
 use carrack_startup::{AgentStartError, StartError};
 use tokio::time::Instant;
+use zeroize::Zeroizing;
 
 use self::{formation::Datacenter, layout::Dev};
 use crate::cli::{error::CliError, server::signals::ShutdownSignals};
@@ -57,6 +64,10 @@ pub enum DevError {
     /// The shutdown signal handlers could not be installed.
     #[error("cannot install the handler for Ctrl-C")]
     Signals(#[source] std::io::Error),
+    #[error("another `carrack dev` is using {}: stop it, or pass another --data-dir and --port-offset", .0.display())]
+    InUse(PathBuf),
+    #[error("a port of {0} is in use, probably by another `carrack dev`: stop it, or pass --port-offset 100")]
+    PortInUse(String),
     #[error("server {name} failed to start")]
     Start { name: String, source: Box<StartError> },
     #[error("cannot create a join token for server {name}")]
@@ -99,6 +110,20 @@ pub enum DevError {
     Recovery(#[source] carrack_base::keys::sealing::SealError),
 }
 
+impl DevError {
+    /// Replaces the error of a server or agent if a port is in use, because its advice names settings that `carrack
+    /// dev` does not have.
+    fn explain_port_conflict(self) -> Self {
+        let (name, source): (String, &(dyn Error + 'static)) = match &self {
+            Self::Start { name, source } => (format!("server {name}"), &**source),
+            Self::Agent { name, source } => (format!("the agent of {name}"), &**source),
+            _ => return self,
+        };
+        let is_in_use = find_cause::<io::Error>(source).is_some_and(|error| error.kind() == io::ErrorKind::AddrInUse);
+        if is_in_use { Self::PortInUse(name) } else { self }
+    }
+}
+
 /// Runs the development environment until SIGINT or SIGTERM.
 pub async fn run(
     options: DevOptions,
@@ -107,22 +132,23 @@ pub async fn run(
 ) -> Result<(), DevError> {
     let began = Instant::now();
     let (directory, _temporary) = directory(options.data_dir.clone())?;
-    let dev = Dev { directory, options };
-    let mut datacenters: Vec<Datacenter> = Vec::new();
-    for position in 0..dev.options.datacenters {
-        let datacenter = dev.start_datacenter(position, datacenters.first(), progress).await?;
-        datacenters.push(datacenter);
-    }
-    let token = dev.management_token(progress).await?;
-    dev.write_environment(&token)?;
-    dev.run_demo(&datacenters, &token, progress).await?;
-    progress.end(&format!("ready after {:.1} s", began.elapsed().as_secs_f64()));
     let mut ends = ShutdownSignals::new().map_err(DevError::Signals)?;
-    dev.print_summary(&token, output).await?;
+    let dev = Dev { directory, options };
+    let _lock = dev.lock()?;
+    let is_first_start = dev.begin_start()?;
+    let (datacenters, token) = tokio::select! {
+        started = dev.start(is_first_start, progress) => started.map_err(DevError::explain_port_conflict)?,
+        () = ends.recv() => {
+            progress.end("stopped before it was ready");
+            return Ok(());
+        }
+    };
+    progress.end(&format!("ready after {:.1} s", began.elapsed().as_secs_f64()));
+    dev.print_summary(is_first_start, &token, output).await?;
     let prober = dev.prober(&token)?;
     tokio::select! {
         () = ends.recv() => {}
-        shown = dev.report_rotations(&datacenters[0], &prober, &token, progress, output) => shown?,
+        shown = dev.report_rotations(&datacenters[0], &prober, &token, output) => shown?,
     }
     prober.stop().await;
     progress.begin("stopping");
@@ -131,14 +157,35 @@ pub async fn run(
     Ok(())
 }
 
+impl Dev {
+    /// Starts every datacenter, and returns them with the management token. Only the first start runs the demo, because
+    /// the user may have changed the intentions or halted issuance since.
+    async fn start(
+        &self,
+        is_first_start: bool,
+        progress: &mut dyn Progress,
+    ) -> Result<(Vec<Datacenter>, Zeroizing<String>), DevError> {
+        let mut datacenters: Vec<Datacenter> = Vec::new();
+        for position in 0..self.options.datacenters {
+            let datacenter = self.start_datacenter(position, datacenters.first(), progress).await?;
+            datacenters.push(datacenter);
+        }
+        let token = self.management_token(progress).await?;
+        self.write_environment(&token)?;
+        if is_first_start {
+            self.run_demo(&datacenters, &token, progress).await?;
+            self.finish_first_start()?;
+        }
+        Ok((datacenters, token))
+    }
+}
+
 /// A display of startup and shutdown progress.
 pub trait Progress {
     /// Reports that a step has started.
     fn begin(&mut self, step: &str);
     /// Reports that the last step has finished with `result`.
     fn end(&mut self, result: &str);
-    /// Hides the progress spinner while the callback `write` prints, so that the spinner does not garble the text.
-    fn suspend(&mut self, write: &mut dyn FnMut());
 }
 
 /// Creates the data directory. For a temporary one, also returns a guard that deletes it.

@@ -138,6 +138,9 @@ impl ServerBuilder {
             let reason = "`secondary` is set, but the server has no federation token; start it with --join-primary";
             return Some(reason.into());
         }
+        if let Some(problem) = carrack_base::config::trust_domain_problem(&self.config).filter(|_| is_primary) {
+            return Some(problem);
+        }
         let marker = self.config.formation.marker_file.as_ref()?;
         match marker.try_exists() {
             Ok(false) => None,

@@ -85,6 +85,9 @@ pub async fn recover(
     ensure_no_server_responds(&backup.state, options, ports).await?;
     data.write_recovery_note(&format!("{source}{node}\n"))?;
     let (identity, _) = write_store(backup, options, ports, &data, node, false).await.map_err(RecoverError::Failed)?;
+    if options.addresses.raft.starts_with('[') {
+        data.remember_ipv6()?;
+    }
     data.write_identity(&identity)?;
     Ok(Recovered { identity, is_repeated: false })
 }

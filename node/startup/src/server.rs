@@ -5,13 +5,8 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::time::{Timestamp, format_short_duration};
-use carrack_base::{
-    config::Config,
-    data_directory::DataDirectory,
-    log,
-    tls::identity::{CertificateFileError, ServerIdentity},
-};
+use carrack_authority::time::format_short_duration;
+use carrack_base::{config::Config, data_directory::DataDirectory, log};
 use carrack_daemon::server::{ServerPorts, context::ServerContext};
 use futures::future::BoxFuture;
 use tokio::{sync::watch, task::JoinSet};
@@ -33,7 +28,6 @@ pub(super) const OPENING: &str = "opening the data directory and connecting to t
 pub struct Server {
     pub(super) context: Arc<ServerContext>,
     pub(super) config: Config,
-    pub(super) https_identity: Option<Arc<ServerIdentity>>,
     pub(super) stop: StopSignals,
     pub(super) tasks: Mutex<ServerTasks>,
     /// Keeps the data directory locked while the server runs.
@@ -71,12 +65,6 @@ impl Server {
     ) -> (BoxFuture<'static, Result<Self, StartError>>, watch::Receiver<String>) {
         let (progress, receiver) = watch::channel(OPENING.to_owned());
         (Box::pin(start::start(config, start, ports, progress)), receiver)
-    }
-
-    /// Rereads the operator's HTTPS certificate, and returns whether one is configured.
-    pub fn reload_https_certificate(&self, now: Timestamp) -> Result<bool, CertificateFileError> {
-        let configured = self.https_identity.as_ref().zip(self.config.https.files.as_ref());
-        configured.map_or(Ok(false), |(identity, files)| identity.load_files(files, now).map(|()| true))
     }
 
     /// Returns the state that the server's API handlers share.

@@ -1,6 +1,7 @@
 //! Builds and starts a server from its configuration and its data directory.
 
 use std::{
+    net::{Ipv4Addr, Ipv6Addr},
     path::PathBuf,
     sync::{Arc, Mutex, atomic::AtomicBool},
 };
@@ -17,8 +18,9 @@ use carrack_base::{
     config::Config,
     data_directory::{DataDirectory, DirectoryState, NodeIdentity},
     keys::{pool::SigningPool, server_keys::ServerKeys},
+    log,
     telemetry::{metrics::Metrics, traffic::Traffic},
-    tls::{clock::TlsClock, identity::ServerIdentity, wan_dialer::WanDialer},
+    tls::{clock::TlsClock, wan_dialer::WanDialer},
 };
 use carrack_daemon::server::{
     agent_feed::{overdue_agents::OverdueAgents, shared_messages::SharedMessages, topics::Topics},
@@ -29,6 +31,7 @@ use carrack_daemon::server::{
         forwarding::WanForwarder,
         wan::{PrimaryWanClient, ProviderSigner, ReplicaLog, WanChannels},
     },
+    https_certificate::HttpsCertificate,
     issuance::{
         halt_timer::HaltTimer,
         jwt_keys::JwtKeys,
@@ -98,11 +101,8 @@ pub(super) async fn start(
     ports: ServerPorts,
     progress: watch::Sender<String>,
 ) -> Result<Server, StartError> {
-    let https_identity = config.https.files.as_ref().filter(|_| config.listen.https.is_some()).map(|files| {
-        let identity = ServerIdentity::default();
-        identity.load_files(files, ports.wall_clock.now()).map(|()| Arc::new(identity))
-    });
-    let https_identity = https_identity.transpose()?;
+    let https_files = config.https.files.clone().filter(|_| config.listen.https.is_some());
+    let https = https_files.map(|files| HttpsCertificate::load(files, ports.wall_clock.clone())).transpose()?;
     let data = Arc::new(DataDirectory::new(&config.data_dir, (ports.place)(&config.data_dir)?));
     let store = data.keys().map_err(|source| StartError::Keys { path: data.root().into(), source })?;
     let keys = Arc::new(ServerKeys::new(store, ports.key_maker.clone(), ports.sealer.clone()));
@@ -115,7 +115,7 @@ pub(super) async fn start(
         Err(error) if matches!(start, StartMode::FormOrJoin { .. }) => return Err(error.into()),
         early => early,
     };
-    let parts = ServerBuilder { config, ports, keys, metrics, progress, https_identity, is_restored, reattach_with };
+    let parts = ServerBuilder { config, ports, keys, metrics, progress, https, is_restored, reattach_with };
     let identity = parts.identity(&data, start).await?;
     parts.check_identity(&identity)?;
     parts.run(data, identity, early?).await
@@ -130,7 +130,7 @@ pub(super) struct ServerBuilder {
     /// The condition that the starting server is waiting for.
     pub(super) progress: watch::Sender<String>,
     /// The operator's certificate for the HTTPS listener.
-    https_identity: Option<Arc<ServerIdentity>>,
+    https: Option<Arc<HttpsCertificate>>,
     /// Whether every server of the datacenter was restored from a backup.
     is_restored: bool,
     pub(super) reattach_with: Option<FederationTokenText>,
@@ -168,11 +168,14 @@ impl ServerBuilder {
         identity: NodeIdentity,
         early: EarlyListeners,
     ) -> Result<Server, StartError> {
-        let (network, https) = (&*self.ports.network, self.https_identity.clone());
+        let (network, https) = (&*self.ports.network, self.https.as_ref().map(|https| https.identity.clone()));
         let mut bound = BoundListeners::bind(network, &self.config.listen, self.ports.open_files, https).await?;
         let is_first = data.contents()? != DirectoryState::Initialised(Box::new(identity.clone()));
         let opened = self.open(identity, data.clone(), is_first).await?;
         recorded_addresses::fill_unspecified(&mut self.config.advertise, &opened.identity, &opened.replica)?;
+        if self.config.listen.raft.ip() == Ipv4Addr::UNSPECIFIED && self.config.advertise.raft.host.contains(':') {
+            log::warn!("this server advertises an IPv6 address, but listens only on IPv4; set listen.address to ::");
+        }
         self.update_stored_federation_token()?;
         let primary = self.fetch_primary(&opened.replica.state().state).await?;
         bound.take_over(early).await;
@@ -194,8 +197,10 @@ impl ServerBuilder {
         }
         self.start_reconcilers(&opened, &context, log.clone(), primary, &mut tasks)?;
         start_streams(&context, (log, channels), TaskSenders { secondary, told }, is_first, &mut tasks);
-        let (config, https_identity) = (self.config, self.https_identity);
-        Ok(Server { context, config, https_identity, stop, tasks: Mutex::new(tasks), _data: data })
+        if let Some(https) = self.https {
+            tasks.all_but_raft.spawn(https.reload_periodically(context.stopped.clone()));
+        }
+        Ok(Server { context, config: self.config, stop, tasks: Mutex::new(tasks), _data: data })
     }
 
     /// Opens the Raft log and the state, and sets up the peer transport with this server's certificate.
@@ -217,6 +222,13 @@ impl ServerBuilder {
         clock.attach_replica(replica.clone());
         if let Some(audit) = audit.as_ref().filter(|_| is_survivor) {
             audit.record_quorum_recovery(replica.cluster_time()).await;
+        }
+        if is_first && self.config.listen.raft.ip() == Ipv6Addr::UNSPECIFIED {
+            data.remember_ipv6()?;
+        }
+        if is_first {
+            // A directory with an identity but no key counts as damaged, and the founder has no other key yet.
+            self.keys.sealing().map_err(|error| StartError::OwnKeys(error.into()))?;
         }
         data.write_identity(&identity)?;
         transport.update_trust(&replica.state().state).map_err(StartError::OwnKeys)?;
@@ -379,6 +391,7 @@ impl ServerBuilder {
             halt_staleness_max: self.config.halt_staleness_max,
             http_names: self.config.listen.http_names.clone(),
             serves_ui: !self.config.is_ui_disabled,
+            https_certificate: self.https.clone(),
             join_secret_file: self.config.formation.join_secret_file.clone(),
             // Without a configured policy, the ACL default applies, which is always deny.
             default_policy: self

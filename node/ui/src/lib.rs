@@ -20,7 +20,7 @@ use axum::{
     extract::Request,
     http::{StatusCode, header},
     response::{IntoResponse, Redirect, Response},
-    routing::any,
+    routing::{any, get},
 };
 use carrack_api::http::Listener;
 use carrack_daemon::server::context::ServerContext;
@@ -58,6 +58,7 @@ pub fn mount(api: Router, context: &Arc<ServerContext>, listener: Listener) -> R
         let response = route(&ui, request).await.unwrap_or_else(|failure| templates::failure_page(&failure));
         browser::with_security_headers(response)
     });
+    let api = api.route("/", get(async || Redirect::temporary("/ui/")));
     api.route("/ui", handler.clone()).route("/ui/", handler.clone()).route("/ui/{*page}", handler)
 }
 

@@ -21,9 +21,12 @@ use tonic::{
     transport::{Channel, Endpoint, Uri},
 };
 
-use super::{CLUSTER_KEY, INCARNATION_KEY, Identity, KNOWN_INCARNATION_KEY, MESSAGE_BYTES_MAX, NODE_KEY, STORE_KEY};
+use super::{
+    CLUSTER_KEY, INCARNATION_KEY, Identity, KNOWN_INCARNATION_KEY, MESSAGE_BYTES_MAX, NODE_KEY, STORE_KEY,
+    client::responder_incarnation,
+};
 use crate::{
-    incarnations::{IncarnationTracker, known_from_text, known_to_text},
+    incarnations::{IncarnationClaim, IncarnationTracker, known_from_text, known_to_text},
     ports::{Dialer, PeerDirectory},
 };
 
@@ -150,6 +153,11 @@ impl PeerChannels {
         let call = client.read_clock(ReadClockRequest {});
         let answered = tokio::time::timeout(self.timings.call, call).await;
         Ok(answered.map_err(|_| Status::deadline_exceeded("the request timed out"))??.into_inner().unix_ms)
+    }
+
+    /// Returns the incarnation of the server at `address`. Returns `None` if it is unreachable or runs an older release.
+    pub(crate) async fn read_incarnation(self: &Arc<Self>, node: u64, address: &str) -> Option<IncarnationClaim> {
+        responder_incarnation(&self.control(node, address).read_clock(ReadClockRequest {}).await.ok()?)
     }
 
     /// Sends the list of agents connected to this server to a peer. Returns those that are also connected to the peer.

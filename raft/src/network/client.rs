@@ -147,7 +147,7 @@ async fn call<T: DeserializeOwned + Wire>(
 }
 
 /// Returns the responder's incarnation from the response metadata. Releases at feature level 1 do not send it.
-fn responder_incarnation<T>(answers: &Response<T>) -> Option<IncarnationClaim> {
+pub(super) fn responder_incarnation<T>(answers: &Response<T>) -> Option<IncarnationClaim> {
     IncarnationClaim::from_text(answers.metadata().get(INCARNATION_KEY)?.to_str().ok()?)
 }
 

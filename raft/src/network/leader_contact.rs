@@ -11,22 +11,45 @@ use tokio::time::Instant;
 
 /// The last leader that contacted this server, and the time of that contact.
 #[derive(Debug, Default)]
-pub(crate) struct LeaderContact(Mutex<Option<(NodeId, Instant)>>);
+pub(crate) struct LeaderContact(Mutex<Option<Contact>>);
+
+#[derive(Clone, Copy, Debug)]
+struct Contact {
+    leader: NodeId,
+    at: Instant,
+    /// When this server last released that leader's lease in order to start an early election.
+    released_at: Option<Instant>,
+}
 
 impl LeaderContact {
     /// Records that a message from `leader` has just arrived.
     pub(crate) fn record(&self, leader: NodeId) {
-        *self.lock() = Some((leader, Instant::now()));
+        let mut last = self.lock();
+        let released_at = last.filter(|last| last.leader == leader).and_then(|last| last.released_at);
+        *last = Some(Contact { leader, at: Instant::now(), released_at });
     }
 
     /// Returns the time since the last message from `leader`. Returns `None` if there was none, or if another leader
     /// has sent one since.
     pub(crate) fn since(&self, leader: NodeId) -> Option<Duration> {
         let last = *self.lock();
-        last.filter(|(last, _)| *last == leader).map(|(_, at)| at.elapsed())
+        last.filter(|last| last.leader == leader).map(|last| last.at.elapsed())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<(NodeId, Instant)>> {
+    /// Records that this server has released the leader's lease.
+    pub(crate) fn release_lease(&self) {
+        if let Some(last) = &mut *self.lock() {
+            last.released_at = Some(Instant::now());
+        }
+    }
+
+    /// Returns whether the leader has sent a message within `lease`, and after this server had released its lease.
+    /// openraft does not renew a released lease until the next term.
+    pub(crate) fn is_lease_renewed(&self, lease: Duration) -> bool {
+        self.lock().is_some_and(|last| last.released_at.is_some_and(|it| it < last.at) && last.at.elapsed() < lease)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Contact>> {
         // Lock poisoning is harmless: each update is a single assignment.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -45,5 +68,20 @@ mod tests {
         assert_eq!(heard.since(NodeId(1)), Some(Duration::from_secs(3)));
         heard.record(NodeId(2));
         assert_eq!((heard.since(NodeId(1)), heard.since(NodeId(2))), (None, Some(Duration::ZERO)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_message_after_a_false_alarm_renews_the_lease() {
+        let (contact, lease) = (LeaderContact::default(), Duration::from_secs(1));
+        contact.record(NodeId(1));
+        for _ in 0..2 {
+            contact.release_lease();
+            assert!(!contact.is_lease_renewed(lease));
+            tokio::time::advance(lease / 10).await;
+            contact.record(NodeId(1));
+            assert!(contact.is_lease_renewed(lease));
+        }
+        tokio::time::advance(lease).await;
+        assert!(!contact.is_lease_renewed(lease));
     }
 }

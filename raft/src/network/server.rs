@@ -24,7 +24,7 @@ use carrack_proto::{
         ReadIndexRequest, ReadIndexResponse,
         raft_server::{Raft, RaftServer},
     },
-    stored::{self, Kind, Schema},
+    stored::{self, Kind, Schema, v1::KnownIncarnation},
 };
 use futures::{Stream, StreamExt, future::join_all};
 use openraft::raft::{AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest, VoteRequest};
@@ -85,9 +85,25 @@ impl RpcService {
         let knows = metadata_text(request, KNOWN_INCARNATION_KEY).and_then(known_from_text);
         async move {
             let peer = caller?;
+            if let Some(known) = shown.and_then(|shown| self.core.starts.predecessor_of(peer, &shown)) {
+                Box::pin(self.refuse_clone(peer, known)).await?;
+            }
             self.core.starts.check_peer(peer, shown, knows).await.map_err(incarnation_error_to_status)?;
             Ok(peer)
         }
+    }
+
+    /// Fails if the incarnation `known` of `peer` is still running. The caller is then a clone, and recording its
+    /// incarnation would exclude the original. The clone excludes itself once the log has grown.
+    async fn refuse_clone(&self, peer: NodeId, known: KnownIncarnation) -> Result<(), Status> {
+        let address = self.core.leadership.borrow().membership.addresses.get(&peer).cloned().unwrap_or_default();
+        // The caller's request must not time out while the former address of a moved server is probed.
+        let running = timeout(self.core.tuning.round_trip_max(), self.core.links.read_incarnation(peer.0, &address));
+        if running.await.ok().flatten().is_none_or(|running| running.start != known.start) {
+            return Ok(());
+        }
+        let text = format!("server {peer} is already running, so the caller runs from a copy of its data directory");
+        Err(incarnation_error_to_status(IncarnationCheckError::PeerStale { text, known }))
     }
 
     /// Returns the caller's node ID. Fails unless the request metadata matches the client certificate and the caller is
@@ -320,7 +336,8 @@ impl Raft for RpcService {
         let peer = self.peer(&request).await?;
         let (spoken, VoteMessage { vote, last_log_id, .. }) = self.core.read(request.into_inner())?;
         let request = check_sender(peer, &vote, VoteRequest::new(vote, last_log_id))?;
-        let answer = self.core.raft.pre_vote(request).await.map_err(internal)?;
+        let mut answer = self.core.raft.pre_vote(request).await.map_err(internal)?;
+        answer.vote_granted &= !self.core.heard.is_lease_renewed(self.core.tuning.election_max);
         Ok(Response::new(spoken.encode(&answer).map_err(internal)?))
     }
 
@@ -384,8 +401,15 @@ impl Raft for RpcService {
     }
 
     async fn read_clock(&self, request: Request<ReadClockRequest>) -> GrpcResult<ReadClockResponse> {
-        self.peer(&request).await?;
-        Ok(Response::new(ReadClockResponse { unix_ms: self.core.wall_clock.now().0 }))
+        // `refuse_clone` sends this RPC, so it must not start another probe. It records no new incarnation either.
+        let (peer, starts) = (self.caller(&request)?, &self.core.starts);
+        let shown = metadata_text(&request, INCARNATION_KEY).and_then(IncarnationClaim::from_text);
+        let shown = shown.filter(|shown| starts.predecessor_of(peer, shown).is_none());
+        let knows = metadata_text(&request, KNOWN_INCARNATION_KEY).and_then(known_from_text);
+        starts.check_peer(peer, shown, knows).await.map_err(incarnation_error_to_status)?;
+        let mut response = Response::new(ReadClockResponse { unix_ms: self.core.wall_clock.now().0 });
+        response.metadata_mut().insert(INCARNATION_KEY, metadata_value(starts.local_claim().to_text()));
+        Ok(response)
     }
 
     async fn meet_agents(&self, request: Request<AgentsHere>) -> GrpcResult<AgentsHere> {

@@ -334,6 +334,11 @@ async fn watch_leadership(
             (news, seen.running_state.clone())
         };
         if let Some(news) = news {
+            match news.leader {
+                leader if leader == last.leader => {}
+                Some(leader) => tracing::info!(leader = leader.0, term = news.term, "the datacenter has a new leader"),
+                None => tracing::info!(term = news.term, "this server no longer knows a leader"),
+            }
             last = news.clone();
             leadership.send_replace(news);
         }

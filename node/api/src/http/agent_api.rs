@@ -148,7 +148,8 @@ pub fn monitoring_router(api_state: &Arc<AgentApiState>) -> axum::Router {
     router
 }
 
-async fn respond(api_state: Arc<AgentApiState>, route: Option<&'static Route>, request: Request) -> Response {
+async fn respond(api_state: Arc<AgentApiState>, route: Option<&'static Route>, mut request: Request) -> Response {
+    super::operator::health::accept_head(&mut request);
     let (method, path) = (request.method().clone(), route.map_or("unknown", |(_, path, _)| path));
     let request_id = request.extensions().get::<RequestSource>().map(|source| source.id);
     let answered = match route {

@@ -83,6 +83,7 @@ fn respond(
     routes: Option<Arc<[&'static Route]>>,
     mut request: Request,
 ) -> impl Future<Output = Response> + Send {
+    health::accept_head(&mut request);
     let method = request.method().clone();
     let path = routes.as_ref().map_or("unknown", |routes| routes[0].path);
     let is_vaults = routes.as_ref().is_some_and(|routes| routes[0].is_vaults);

@@ -42,8 +42,9 @@ use super::{
 
 /// Timeout for receiving a request's headers, measured from their first byte.
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Idle timeout of a connection, the same as in Consul.
-pub const IDLE_MAX: Duration = Duration::from_secs(60);
+/// Idle timeout of a connection. It exceeds the 60 s of common load balancers, which respond with 502 if they reuse a
+/// connection that the server is closing.
+pub const IDLE_MAX: Duration = Duration::from_secs(75);
 /// How long in-flight requests may continue after shutdown starts. This is enough for a typical write, and shorter than
 /// the time that the server waits for its tasks. Blocking queries are ended immediately.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,4 +1,5 @@
 //! Durations in Go's syntax (`72h`, `1h30m`, `1.5h`, `150ms`), as used by settings, flags and Consul's HTTP API.
+//! Input may also have days (`7d`). Output never does, because Go cannot parse them.
 
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ const UNITS: [(&str, u128); 8] = [
     ("m", 60_000_000_000),
     ("h", 3_600_000_000_000),
 ];
+const DAY: (&str, u128) = ("d", 86_400_000_000_000);
 
 /// Parses a non-negative duration of at most `u64::MAX` milliseconds.
 pub fn parse(text: &str) -> Result<Duration, ParseDurationError> {
@@ -54,7 +56,7 @@ fn nanoseconds(text: &str) -> Option<u128> {
 fn parse_part(text: &str) -> Option<(u128, &str)> {
     let end = text.find(|character: char| !character.is_ascii_digit() && character != '.')?;
     let (number, rest) = text.split_at(end);
-    let &(unit, mut scale) = UNITS.iter().find(|(unit, _)| rest.starts_with(unit))?;
+    let &(unit, mut scale) = UNITS.iter().chain(&[DAY]).find(|(unit, _)| rest.starts_with(unit))?;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
         return None;
@@ -105,6 +107,8 @@ mod tests {
             ("2000us", 2),
             ("2000\u{b5}s", 2),
             ("3000000ns", 3),
+            ("7d", 604_800_000),
+            ("1d12h", 129_600_000),
             ("0", 0),
             ("+5s", 5000),
         ] {
@@ -116,7 +120,7 @@ mod tests {
     #[test]
     fn invalid_durations_are_rejected() {
         let too_long = ["99999999999999999999h", "18446744073709551615h"];
-        for text in ["", "+", "5", "h", "-1h", "1 h", "1h ", "1d", "1..5h", ".s"].into_iter().chain(too_long) {
+        for text in ["", "+", "5", "h", "-1h", "1 h", "1h ", "1w", "1..5h", ".s"].into_iter().chain(too_long) {
             assert_eq!(parse(text), Err(ParseDurationError(text.into())), "{text}");
         }
     }

@@ -7,7 +7,7 @@ use std::{
 
 use carrack_authority::member::MEMBERS_MAX;
 
-use super::read::Reader;
+use super::{Config, read::Reader};
 
 /// How a server with an empty data directory forms or joins its datacenter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,6 +18,8 @@ pub struct FormationSettings {
     pub marker_file: Option<PathBuf>,
     /// Whether the servers may form a new datacenter although its backups exist.
     pub ignores_backups: bool,
+    /// Whether a new primary may have a trust domain that some clients cannot parse.
+    pub allows_any_trust_domain: bool,
     /// Whether a new datacenter must join a primary.
     pub is_secondary: bool,
     pub join_secret_file: Option<PathBuf>,
@@ -47,6 +49,7 @@ impl FormationSettings {
             expected_servers,
             marker_file: reader.file("bootstrap_marker_file"),
             ignores_backups: reader.switch("bootstrap_despite_backups").unwrap_or_default(),
+            allows_any_trust_domain: reader.switch("bootstrap_any_trust_domain").unwrap_or_default(),
             is_secondary: reader.switch("secondary").unwrap_or_default(),
             join_secret_file,
             management_token_file: reader.file("acl.initial_management_token_file"),
@@ -55,18 +58,34 @@ impl FormationSettings {
     }
 }
 
-/// Returns the local IP address that this host uses to reach `servers`. A loopback address is the last choice, because
-/// many hosts resolve their own name to one.
+/// Returns the local IP address that this host uses to reach `servers`.
+///
+/// Many hosts resolve their own name to a loopback address. A name therefore selects such an address only if every
+/// server is known to be on this host.
 pub fn local_address_for(servers: impl IntoIterator<Item = impl AsRef<str>>) -> Option<IpAddr> {
-    let resolved = servers.into_iter().filter_map(|server| server.as_ref().to_socket_addrs().ok()).flatten();
-    let mut loopback = None;
-    for address in resolved.filter_map(source_address) {
-        if !address.is_loopback() {
-            return Some(address);
+    let (mut loopback, mut is_literal, mut are_all_local) = (None, false, true);
+    for server in servers {
+        let sources =
+            Vec::from_iter(server.as_ref().to_socket_addrs().into_iter().flatten().filter_map(source_address));
+        if let Some(address) = sources.iter().find(|address| !address.is_loopback()) {
+            return Some(*address);
         }
-        loopback.get_or_insert(address);
+        are_all_local &= !sources.is_empty();
+        is_literal |= !sources.is_empty() && server.as_ref().parse::<SocketAddr>().is_ok();
+        loopback = loopback.or(sources.first().copied());
     }
-    loopback
+    loopback.filter(|_| is_literal || are_all_local)
+}
+
+/// Returns why a new CA must not have this trust domain. Go and Java reject a URI whose host has an empty label.
+pub fn trust_domain_problem(config: &Config) -> Option<String> {
+    let trust_domain = config.trust_domain.as_ref().filter(|_| !config.formation.allows_any_trust_domain)?.to_string();
+    trust_domain.split('.').any(str::is_empty).then(|| {
+        format!(
+            "the trust domain `{trust_domain}` has a leading, trailing or repeated dot, so Go and Java could not parse \
+             its certificates. Remove the dot, or set bootstrap_any_trust_domain to rebuild a CA that has this name"
+        )
+    })
 }
 
 /// No packet is sent: connecting a UDP socket only looks up the route.

@@ -187,6 +187,8 @@ keys! {
         "Never form a new datacenter while this file exists; it protects against a second CA if all disks are lost";
     "bootstrap_despite_backups", "bootstrap-despite-backups", SWITCH, "false":
         "Let bootstrap_expect form a new CA although backup.directory has backups of a datacenter with this name";
+    "bootstrap_any_trust_domain", "bootstrap-any-trust-domain", SWITCH, "false":
+        "Let a new primary have a trust domain with a leading, trailing or repeated dot, to rebuild an existing CA";
     "secondary", "secondary", SWITCH, "false":
         "Never create a primary datacenter; a new datacenter then needs --join-primary";
     "join_secret_file", "join-secret-file", "FILE", "":
@@ -195,7 +197,8 @@ keys! {
     "default_intention_policy", "default-intention-policy", "allow|deny", "":
         "Action for connections that no intention matches; default: the ACL default policy, which is deny";
     "listen.address", "listen-address", "IP", "0.0.0.0":
-        "IP address for the raft, grpc, wan and https listeners, unless they are configured individually";
+        "IP address for the raft, grpc, wan and https listeners, unless they are configured individually; \
+         a new server that advertises an IPv6 address defaults to ::";
     "listen.raft", "listen-raft", "IP:PORT", "":
         "Listen address for Raft and cluster traffic between servers; default port 8300";
     "listen.grpc", "listen-grpc", "IP:PORT", "":
@@ -225,9 +228,9 @@ keys! {
         "Additional DNS name or IP address for this server's certificate, such as that of a load balancer; may be \
          repeated";
     "https.cert_file", "https-cert-file", "FILE", "":
-        "PEM certificate chain for listen.https, instead of the certificate from the server CA; reloaded on SIGHUP";
+        "PEM certificate chain for listen.https, instead of the certificate from the server CA; reloaded when it changes";
     "https.key_file", "https-key-file", "FILE", "":
-        "PEM private key of https.cert_file; reloaded on SIGHUP";
+        "PEM private key of https.cert_file; reloaded when it changes";
     "bundle.polled", "bundle-polled", SWITCH, "false":
         "Declare that other trust domains poll the trust bundle, so a root rotation waits three refresh intervals \
          before activation; implied by listen.bundle";
@@ -323,6 +326,14 @@ const EDITS_MAX: usize = 3;
 /// Maximum length of a name for which a suggestion is computed. No setting is that long, and the comparison takes
 /// quadratic time.
 const NAME_BYTES_MAX: usize = 64;
+
+/// Returns the known name that `name` is probably a misspelling of. Case and underscores are ignored.
+pub fn closest_name<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    let fold = |text: &str| text.replace('_', "").to_lowercase();
+    let name = (name.len() <= NAME_BYTES_MAX).then(|| fold(name))?;
+    let (distance, closest) = known.into_iter().map(|it| (edit_distance(&name, &fold(it)), it)).min()?;
+    (distance <= EDITS_MAX.min(name.len() / 3)).then_some(closest)
+}
 
 /// Returns the Levenshtein distance between two strings.
 fn edit_distance(left: &str, right: &str) -> usize {

@@ -1,11 +1,12 @@
 //! Reads and validates a server's listen and advertise addresses, individually and against each other.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use super::{
     Advertise, HostPort, Listen, parse_host_name,
     read::Reader,
     validate::{http_connections, http_names},
+    without_brackets,
 };
 
 /// The default ports of the listeners.
@@ -31,8 +32,17 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    pub(super) fn read(reader: &mut Reader) -> Self {
-        let address = reader.read("listen.address", "use an IP address such as 0.0.0.0", str::parse::<IpAddr>);
+    /// `detected` is the address to advertise if none is set. `stored_ipv6` is `None` for a new server. An existing
+    /// server keeps its address family, so that an upgrade opens no new port.
+    pub(super) fn read(reader: &mut Reader, detected: Option<IpAddr>, stored_ipv6: Option<bool>) -> Self {
+        let parse = |text: &str| without_brackets(text).parse::<IpAddr>();
+        let address = reader.read("listen.address", "use an IP address such as 0.0.0.0", parse);
+        // Peers could not reach a server that advertises an IPv6 address and listens only on IPv4.
+        let advertised = reader.text("advertise.address").map_or(detected, |text| parse(text).ok());
+        let is_configured = ["listen.address", "listen.raft"].into_iter().any(|name| reader.is_explicitly_set(name));
+        let needs_ipv6 =
+            !is_configured && stored_ipv6.unwrap_or(advertised.is_some_and(|it| it.to_canonical().is_ipv6()));
+        let address = if needs_ipv6 { Some(Ipv6Addr::UNSPECIFIED.into()) } else { address };
         let at = |port| address.map(|address| SocketAddr::new(address, port));
         let listeners = Self {
             raft: required_listener(reader, "listen.raft", at(RAFT_PORT)),
@@ -129,9 +139,13 @@ impl Listeners {
             // If `advertise.address` was set but is invalid, that problem has already been recorded.
             if reader.text("advertise.address").is_none() {
                 let why = "this server listens on all interfaces and cannot determine which address to advertise";
-                let remedy = "set advertise.address to the address at which other machines reach this server, or set \
-                 listen.address to a specific IP address";
-                reader.add_problem("advertise.address", why, remedy);
+                let mut remedy = "set advertise.address to the address at which other machines reach this server, or \
+                 set listen.address to a specific IP address"
+                    .to_owned();
+                if reader.text("join_secret_file").is_some() {
+                    remedy.push_str(", or start again once the other names in server_address resolve");
+                }
+                reader.add_problem("advertise.address", why, &remedy);
             }
             return None;
         }

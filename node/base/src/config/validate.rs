@@ -24,7 +24,7 @@ use super::{
     read::Reader,
     size,
 };
-use crate::data_directory::{has_detected_address, read_node_identity, remembered_address};
+use crate::data_directory::{has_detected_address, listens_on_ipv6, read_node_identity, remembered_address};
 
 /// Minimum heartbeat interval. A shorter one costs more CPU than the faster failover is worth.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
@@ -68,16 +68,18 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
     let is_recorded = kept.is_some() && !data_dir.as_deref().is_some_and(has_detected_address);
     let (formation, https) = (FormationSettings::read(reader), HttpsSettings::read(reader));
     let purpose = if formation.expected_servers.is_some() && kept.is_none() { Purpose::Bootstrap } else { purpose };
+    let stored_ipv6 = data_dir.as_deref().filter(|_| kept.is_some()).map(listens_on_ipv6);
     let node_name = node_name(reader, kept.map(|kept| kept.name));
     let remembered = data_dir.as_deref().and_then(remembered_address);
     let trust_domain = reader.read("trust_domain", "use a name such as example.org", str::parse::<TrustDomain>);
     let recovery = recovery(reader, purpose);
     let server_addresses = server_addresses(reader);
-    let listeners = Listeners::read(reader);
     // Servers that share one configuration cannot have their own address in it.
     let detects = formation.join_secret_file.is_some() && !reader.is_explicitly_set("advertise.address");
     let peers = server_addresses.iter().flatten().filter(|_| detects).map(ToString::to_string);
-    let advertise = listeners.advertise(reader, remembered.or_else(|| local_address_for(peers)), is_recorded);
+    let detected = remembered.or_else(|| local_address_for(peers));
+    let listeners = Listeners::read(reader, detected, stored_ipv6);
+    let advertise = listeners.advertise(reader, detected, is_recorded);
     let (ca, raft, log) = (ca(reader), raft(reader), log(reader));
     let halt_staleness_max = staleness_max(reader, "ca.halt_staleness_max");
     let token_staleness_max = staleness_max(reader, "acl.token_staleness_max");

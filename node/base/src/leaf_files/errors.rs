@@ -29,6 +29,13 @@ impl LeafFileProblems {
         };
     }
 
+    /// Returns the number of directories whose files are out of date, and the number whose reload hook has failed.
+    pub fn counts(&self) -> [usize; 2] {
+        let problems = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        [LeafFileProblemKind::Files, LeafFileProblemKind::ReloadHook]
+            .map(|kind| problems.keys().filter(|(_, of)| *of == kind).count())
+    }
+
     /// Returns all problems joined into one message, or `None` if there are none.
     pub fn text(&self) -> Option<String> {
         let troubles = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,12 +1,17 @@
 //! Raises alarms before a certificate expires. Other CAs have had roots expire unnoticed.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use carrack_authority::{time::Timestamp, x509::validity::Validity};
+use rustls::pki_types::{CertificateDer, pem::PemObject};
+use x509_parser::parse_x509_certificate;
 
 use super::labels::CertificateKind;
 
-/// A certificate whose expiry is monitored.
+/// The longest notice for a certificate that an operator must replace. A CA certificate can be valid for decades.
+const REPLACEMENT_NOTICE_MAX: Duration = Duration::from_secs(30 * 86_400);
+
+/// A certificate or token whose expiry is monitored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchedCertificate {
     pub kind: CertificateKind,
@@ -16,6 +21,40 @@ pub struct WatchedCertificate {
     pub server: Option<String>,
     pub not_before: Timestamp,
     pub not_after: Timestamp,
+}
+
+impl WatchedCertificate {
+    pub fn new(kind: CertificateKind, id: impl ToString, Validity { not_before, not_after }: Validity) -> Self {
+        Self { kind, id: id.to_string(), server: None, not_before, not_after }
+    }
+
+    pub fn for_token(kind: CertificateKind, id: impl ToString, expires_at: Timestamp) -> Self {
+        Self::new(kind, id, Validity { not_before: Timestamp::EPOCH, not_after: expires_at })
+    }
+
+    /// Returns whether an operator must replace a certificate now. Tokens have their own warnings.
+    pub fn needs_replacement(&self, now: Timestamp) -> bool {
+        !matches!(self.kind, CertificateKind::ReviewerToken | CertificateKind::ProviderToken)
+            && ExpiryAlarm::for_certificate(self, now) >= Some(ExpiryAlarm::Late)
+            && self.not_after.since(now) <= REPLACEMENT_NOTICE_MAX
+    }
+}
+
+/// Reads the validity of any DER certificate, including one that does not follow carrack's profiles.
+pub fn validity(certificate: &[u8]) -> Option<Validity> {
+    let validity = parse_x509_certificate(certificate).ok()?.1.validity().clone();
+    let [not_before, not_after] =
+        [validity.not_before, validity.not_after].map(|it| Timestamp::from_date_time(it.to_datetime()));
+    Some(Validity { not_before, not_after })
+}
+
+/// Returns the validity of each certificate in a PEM text, sorted by expiry. A chain expires with the first, and a set
+/// of trust anchors with the last.
+pub fn validities(pem: &str) -> Vec<Validity> {
+    let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten();
+    let mut all = Vec::from_iter(certificates.filter_map(|certificate| validity(&certificate)));
+    all.sort_by_key(|validity| validity.not_after);
+    all
 }
 
 /// An alarm level, based on how much of a certificate's lifetime has elapsed. Certificates are renewed at half of their

@@ -95,6 +95,22 @@ label_values!(
         Issuer = "issuer",
         /// A server's TLS certificate.
         Server = "server",
+        /// The operator's certificate chain in `https.cert_file`.
+        Https = "https",
+        /// An agent's own certificate.
+        Agent = "agent",
+        /// The company CA's certificates above a root.
+        RootChain = "root-chain",
+        /// The roots of a federated trust domain.
+        Partner = "partner",
+        /// The CA certificates in an auth method's settings.
+        AuthMethod = "auth-method",
+        /// The stored reviewer token of a Kubernetes auth method.
+        ReviewerToken = "reviewer-token",
+        /// A TLS certificate file for the connection to the CA provider.
+        Provider = "provider",
+        /// The CA provider's token, if renewals cannot extend it forever.
+        ProviderToken = "provider-token",
     }
 );
 

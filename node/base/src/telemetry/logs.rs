@@ -1,11 +1,15 @@
 //! Sets up logging to standard error: human-readable on a terminal, and one JSON object per line otherwise.
 
+mod queue;
+
 use std::{
     fmt,
     io::{self, IsTerminal},
-    sync::OnceLock,
+    sync::{Arc, LazyLock, OnceLock},
+    time::Duration,
 };
 
+use prometheus_client::metrics::counter::Counter;
 use tracing_subscriber::{
     EnvFilter,
     field::RecordFields,
@@ -20,6 +24,7 @@ use tracing_subscriber::{
     util::SubscriberInitExt,
 };
 
+use self::queue::LogQueue;
 use crate::{
     config::{LogFormat, LogSettings, key::LOG_VARIABLE},
     terminal_text::{escape_json, single_line},
@@ -41,6 +46,8 @@ pub enum LogsError {
     /// This process already has a global `tracing` subscriber.
     #[error("logging is already initialized")]
     AlreadySet(#[source] tracing_subscriber::util::TryInitError),
+    #[error("cannot start the thread that writes the log")]
+    Thread(#[source] io::Error),
     /// The filter cannot be changed, because logging has not been initialized.
     #[error("logging is not initialized")]
     NotSet,
@@ -48,15 +55,29 @@ pub enum LogsError {
 
 /// Handle for replacing this process's log filter at runtime.
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
+static QUEUE: OnceLock<Arc<LogQueue>> = OnceLock::new();
+/// The number of log lines that this process has dropped.
+pub(super) static DROPPED_LINES: LazyLock<Counter> = LazyLock::new(Counter::default);
+/// How long an exiting process waits for the reader of standard error.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Initializes logging for the process. Call it only once. `variable` is the value of [`FILTER_VARIABLE`].
 pub fn init(settings: &LogSettings, variable: Option<&str>) -> Result<(), LogsError> {
     let form = resolve(settings.format, io::stderr().is_terminal());
     let (filter, handle) = reload::Layer::new(filter(variable.unwrap_or(&settings.level))?);
-    let layer = layer(form, filter, io::stderr);
+    let queue = LogQueue::start(io::stderr(), DROPPED_LINES.clone()).map_err(LogsError::Thread)?;
+    let layer = layer(form, filter, queue.clone());
     tracing_subscriber::registry().with(layer).try_init().map_err(LogsError::AlreadySet)?;
     FILTER.get_or_init(|| handle);
+    QUEUE.get_or_init(|| queue);
     Ok(())
+}
+
+/// Waits for the queued log lines to be written. Call it before the process exits.
+pub fn flush() {
+    if let Some(queue) = QUEUE.get() {
+        queue.wait_until_empty(FLUSH_TIMEOUT);
+    }
 }
 
 /// Replaces the log filter at runtime.

@@ -162,11 +162,14 @@ impl Metrics {
         metrics.register_listeners(&mut registry);
         metrics.host.register(&mut registry);
         metrics.agent.register(&mut registry);
+        metrics.register_expiry(&mut registry);
         metrics.finish_registration(registry);
         metrics
     }
 
     fn finish_registration(&mut self, mut registry: MetricRegistry) {
+        let help = "Log lines that were dropped because standard error was not read fast enough, or was closed";
+        registry.register("log_lines_dropped", help, super::logs::DROPPED_LINES.clone());
         let version = vec![("version", env!("CARGO_PKG_VERSION"))];
         registry.register("build", "Version of the running carrack binary", Info::new(version));
         self.registry = registry;
@@ -229,6 +232,10 @@ impl Metrics {
         registry.register("sign_seconds", help, self.sign_seconds.clone());
         let help = "Time from proposing a Raft command to receiving its outcome";
         registry.register("commit_seconds", help, self.commit_seconds.clone());
+        self.register_expiry(registry);
+    }
+
+    fn register_expiry(&self, registry: &mut MetricRegistry) {
         let help = "Expiry time of a certificate, as a Unix timestamp in seconds";
         registry.register("certificate_expiry_timestamp_seconds", help, self.expiry.timestamp.clone());
         let help = "Seconds until a certificate expires; negative once it has expired";

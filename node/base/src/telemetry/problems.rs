@@ -118,6 +118,10 @@ problems! {
         "A server does not respond. Another failure may cost the datacenter its quorum.",
         "Start the server, or check the network. If it is permanently lost, [replace \
          it](../guides/servers.md#replace-a-server-that-is-lost).";
+    ServerNotIssuing = "server_not_issuing", Warning, Datacenter, "2m":
+        "Another server responds, but has no issuer or cannot reach the leader.",
+        "Run `carrack status` on that server. Check that `carrack members list` shows addresses that the servers can \
+         reach.";
     ServerExcluded = "server_excluded", Critical, Server, "0s":
         "The server takes no part in Raft, because its data directory is stale or its state has diverged.",
         "Remove the server, and join it again with an empty data directory. See [stale data \
@@ -202,6 +206,10 @@ problems! {
         "A root, issuer or server certificate has passed 80 % of its lifetime without being renewed.",
         "[Rotate a root](rotation.md#rotating-a-root-that-is-about-to-expire). For an issuer or a server certificate, \
          the leader's log has the reason why the renewal fails.";
+    SuppliedCertificateExpiring = "supplied_certificate_expiring", Warning, Datacenter, "5m":
+        "A certificate that an operator has supplied has passed 80 % of its lifetime, and expires within 30 days.",
+        "Replace the certificate that `carrack status` names. It belongs to the HTTPS listener, a company CA, a \
+         federated trust domain, an auth method or the connection to Vault.";
     DnsNameNotPermitted = "dns_name_not_permitted", Warning, Datacenter, "5m":
         "The root's name constraints do not permit a DNS name that a service uses.",
         "Remove the name with `carrack service names`, or rotate to a root that permits it.";
@@ -264,6 +272,10 @@ problems! {
     AgentOverdue = "agent_overdue", Warning, Datacenter, "5m":
         "An agent has stopped renewing its own certificate, so the certificates of its workloads will expire.",
         "Start the agent, and read its log. If the host no longer exists, run `carrack agent remove NAME`.";
+    AgentFilesFailing = "agent_files_failing", Warning, Datacenter, "5m":
+        "An agent cannot update its certificate files, or its reload hook fails, so a program's certificate will expire.",
+        "Run `carrack agent cache` on that host for the cause. See [reload \
+         hooks](../guides/programs.md#reload-hooks-and-file-permissions).";
     AnonymousPrivileged = "anonymous_privileged", Critical, Datacenter, "0s":
         "Requests without a token have `acl:write` or `operator:write`.",
         "Remove the policies and roles of the anonymous token. `carrack audit list --action token.update` shows who \

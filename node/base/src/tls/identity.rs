@@ -11,7 +11,7 @@ use carrack_authority::{
     id::KeyId,
     key::Der,
     time::Timestamp,
-    x509::{CertificateError, CertificateFacts, pem},
+    x509::{CertificateError, CertificateFacts, pem, validity::Validity},
 };
 use rustls::{
     SignatureScheme,
@@ -21,10 +21,12 @@ use rustls::{
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
-use x509_parser::parse_x509_certificate;
 use zeroize::Zeroizing;
 
-use crate::{config::CertificateFiles, input_file::read_text_blocking, keys::server_keys::ServerCredential, log};
+use crate::{
+    config::CertificateFiles, input_file::read_text_blocking, keys::server_keys::ServerCredential, log,
+    telemetry::expiry::validity,
+};
 
 /// Maximum size of an operator's certificate chain or key file.
 const FILE_BYTES_MAX: usize = 256 << 10;
@@ -41,6 +43,8 @@ struct ActiveCertificate {
     key: Arc<CertifiedKey>,
     /// `None` for an operator's certificate, which need not follow carrack's profiles.
     facts: Option<CertificateFacts>,
+    /// The validity of the certificate in an operator's chain that expires first.
+    file_validity: Option<Validity>,
 }
 
 /// An error from loading a TLS certificate and its key.
@@ -77,7 +81,8 @@ pub enum CertificateFileError {
 
 impl ServerIdentity {
     /// Sets an operator's certificate for all later handshakes. After an error, the previous certificate stays in use.
-    pub fn load_files(&self, files: &CertificateFiles, now: Timestamp) -> Result<(), CertificateFileError> {
+    /// Returns whether the chain has changed.
+    pub fn load_files(&self, files: &CertificateFiles, now: Timestamp) -> Result<bool, CertificateFileError> {
         let read = |path: &Path| {
             read_text_blocking(path, FILE_BYTES_MAX)
                 .map_err(|source| CertificateFileError::Unreadable { path: path.into(), source })
@@ -85,16 +90,15 @@ impl ServerIdentity {
         let no_certificate = || CertificateFileError::NoCertificate(files.chain.clone());
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read(&files.chain)?.as_bytes()).collect();
         let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or_else(no_certificate)?;
-        let validity = parse_x509_certificate(&chain[0]).map_err(|_| no_certificate())?.1.validity().clone();
-        let [from, until] =
-            [validity.not_before, validity.not_after].map(|it| Timestamp::from_date_time(it.to_datetime()));
+        let Validity { not_before: from, not_after: until } = validity(&chain[0]).ok_or_else(no_certificate)?;
+        let file_validity = chain.iter().filter_map(|it| validity(it)).min_by_key(|it| it.not_after);
         if !(from..=until).contains(&now) {
             let error = CertificateFileError::OutsideValidity { path: files.chain.clone(), from, until };
             if self.shown.load().is_some() {
                 return Err(error);
             }
             // Raft and the agents do not use this certificate, so it must not prevent a restart.
-            log::warn!(%error, "HTTPS clients will reject this server; replace the certificate and send SIGHUP");
+            log::warn!(%error, "HTTPS clients will reject this server; replace the certificate");
         }
         let key = PrivateKeyDer::from_pem_slice(read(&files.key)?.as_bytes()).ok().map(Zeroizing::new);
         let signing = key.and_then(|key| any_supported_type(&key).ok());
@@ -103,8 +107,14 @@ impl ServerIdentity {
             rustls::Error::InconsistentKeys(_) => CertificateFileError::Mismatch(files.clone()),
             _ => no_certificate(),
         })?;
-        self.shown.store(Some(Arc::new(ActiveCertificate { key: Arc::new(key), facts: None })));
-        Ok(())
+        let has_changed = self.key().is_none_or(|previous| previous.cert != key.cert);
+        self.shown.store(Some(Arc::new(ActiveCertificate { key: Arc::new(key), facts: None, file_validity })));
+        Ok(has_changed)
+    }
+
+    /// Returns the validity of the certificate in an operator's chain that expires first.
+    pub fn file_validity(&self) -> Option<Validity> {
+        self.shown.load().as_ref()?.file_validity
     }
 
     /// Sets the certificate for all later handshakes.
@@ -117,7 +127,11 @@ impl ServerIdentity {
         let signing = any_supported_type(&pkcs8).map_err(IdentityError::Key)?;
         let key = CertifiedKey::new(chain.iter().map(certificate).collect(), signing);
         key.keys_match().map_err(IdentityError::Key)?;
-        self.shown.store(Some(Arc::new(ActiveCertificate { key: Arc::new(key), facts: Some(facts) })));
+        self.shown.store(Some(Arc::new(ActiveCertificate {
+            key: Arc::new(key),
+            facts: Some(facts),
+            file_validity: None,
+        })));
         Ok(())
     }
 

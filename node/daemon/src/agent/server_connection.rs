@@ -20,6 +20,7 @@ use carrack_authority::{
     intention::bounds::DESTINATION_BYTES_MAX,
     key::Der,
     spiffe::Name,
+    x509::validity::Validity,
 };
 use carrack_base::{
     http_date,
@@ -27,6 +28,7 @@ use carrack_base::{
     log,
     network::Network,
     telemetry::metrics::Metrics,
+    telemetry::{expiry::WatchedCertificate, labels::CertificateKind},
     tls::{
         client::{ClientDialer, ServerRoots},
         clock::TlsClock,
@@ -151,6 +153,12 @@ impl ServerLink {
     /// Sets the node name to report, and additional server addresses to try.
     pub fn with_node(self, node: &Name, configured: Vec<String>) -> Self {
         Self { node: node.to_string(), configured, ..self }
+    }
+
+    /// Returns the agent's own certificate, for the expiry metrics.
+    pub fn certificate(&self) -> Option<WatchedCertificate> {
+        let validity = self.shown.facts().map(|it| Validity { not_before: it.not_before, not_after: it.not_after })?;
+        Some(WatchedCertificate::new(CertificateKind::Agent, &self.node, validity))
     }
 
     /// Returns the addresses and roots that the servers last reported.
@@ -334,6 +342,7 @@ impl ServerLink {
             by_topic: BTreeMap::new(),
             next: BUNDLE_SUBSCRIPTION,
             outgoing: VecDeque::new(),
+            reported_file_problems: None,
         };
         session.run(told).await
     }
@@ -399,6 +408,8 @@ struct Session<'a> {
     /// The requests that are waiting to be sent. Sending and receiving are concurrent, because a server that is blocked
     /// on writing its responses stops reading requests.
     outgoing: VecDeque<follow_request::Ask>,
+    /// The last `has_file_problems` that was sent on this stream.
+    reported_file_problems: Option<bool>,
 }
 
 /// The reason why a stream ended.

@@ -18,6 +18,7 @@ use carrack_integrations::provider::{Adoption, ProviderCheck, Providers, RootReq
 use carrack_raft::{AppliedState, Replica, error_chain::format_chain};
 use futures::future::{BoxFuture, FutureExt, join, join_all};
 
+use crate::server::monitoring::reports::lock;
 use crate::server::reconciler::{Step, StepError, Task, TaskScope, propose};
 
 /// Interval between provider health checks. It is short enough to renew a token with a TTL of one minute.
@@ -51,6 +52,9 @@ impl Task for ProviderHealthTask {
             let active = state.roots(Ca::Mesh).active();
             let active = active.filter(|active| state.external_provider(&active.made.provider).is_some());
             let others = standby_providers(state);
+            if active.is_none() {
+                lock(&self.providers.credentials).clear();
+            }
             if active.is_none() && others.is_empty() {
                 return Ok(Step::Idle(IDLE_INTERVAL));
             }
@@ -60,6 +64,7 @@ impl Task for ProviderHealthTask {
             )
             .await;
             let (Some(active), seen) = (active, seen?) else { return Ok(Step::Idle(CHECK_INTERVAL)) };
+            *lock(&self.providers.credentials) = seen.credentials;
             let step = match seen.newer_root.filter(|root| should_rotate_to(state, active, root)) {
                 None => Ok(Step::Idle(CHECK_INTERVAL)),
                 Some(root) => self.rotate_to_new_root(state, active, root).await,

@@ -120,6 +120,8 @@ pub struct ServerContext {
     pub http_names: Vec<String>,
     /// Whether the HTTP and HTTPS listeners serve the web UI.
     pub serves_ui: bool,
+    /// The operator's certificate for the HTTPS listener.
+    pub https_certificate: Option<Arc<super::https_certificate::HttpsCertificate>>,
     /// The file with the secret that admits servers, if this server has one.
     pub join_secret_file: Option<PathBuf>,
     /// The default policy for connections that match no intention.

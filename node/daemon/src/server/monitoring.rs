@@ -5,3 +5,4 @@ pub mod denial_history;
 pub mod meshes;
 pub mod metrics_task;
 pub mod reports;
+pub mod supplied_certificates;

@@ -74,7 +74,7 @@ impl ServerPorts {
             workers: Arc::new(NamedThreads),
             observer: None,
             taps: None,
-            fatal: exit_process(),
+            fatal: exit_process(carrack_base::telemetry::logs::flush),
         })
     }
 }

@@ -30,6 +30,8 @@ pub struct Providers {
     /// The providers that the server always has, regardless of the CA configuration.
     own: Arc<BTreeMap<String, Arc<dyn CaProvider>>>,
     outside: Arc<ExternalProviders>,
+    /// The credentials from this server's last health check of the active provider.
+    pub credentials: Arc<std::sync::Mutex<Vec<carrack_base::telemetry::expiry::WatchedCertificate>>>,
 }
 
 impl Providers {
@@ -39,7 +41,11 @@ impl Providers {
             |provider: &Arc<dyn CaProvider>| Arc::new(TimeoutProvider(provider.clone())) as Arc<dyn CaProvider>;
         let own = others.iter().map(|provider| (provider.name().to_owned(), bounded(provider)));
         let own = own.chain([(BUILTIN.to_owned(), builtin.clone() as Arc<dyn CaProvider>)]).collect();
-        Self { own: Arc::new(own), outside: Arc::new(ExternalProviders::new(builtin, ports)) }
+        Self {
+            credentials: Arc::default(),
+            own: Arc::new(own),
+            outside: Arc::new(ExternalProviders::new(builtin, ports)),
+        }
     }
 
     /// Returns the provider with this name.

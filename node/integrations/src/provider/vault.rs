@@ -31,6 +31,7 @@ use carrack_authority::{
     },
 };
 use carrack_base::keys::serial::random_serial;
+use carrack_base::telemetry::{expiry::WatchedCertificate, labels::CertificateKind};
 use carrack_raft::{error_chain::format_chain, ports::Entropy};
 use futures::future::{BoxFuture, FutureExt};
 use reqwest::Method;
@@ -507,7 +508,11 @@ impl CaProvider for VaultProvider {
         async move {
             self.session.renew_if_due().await.map_err(|trouble| self.failed(&trouble))?;
             let warning = self.session.expiry_warning().await;
-            let Some(active) = active else { return Ok(ProviderCheck { newer_root: None, warning }) };
+            let mut credentials = self.connection.certificates().await;
+            let token = self.session.final_expiry().await;
+            credentials
+                .extend(token.map(|at| WatchedCertificate::for_token(CertificateKind::ProviderToken, "Token", at)));
+            let Some(active) = active else { return Ok(ProviderCheck { newer_root: None, warning, credentials }) };
             self.reference(active).await?;
             self.recheck_permissions().await?;
             let found = self.issuer("default").await?;
@@ -517,7 +522,7 @@ impl CaProvider for VaultProvider {
                     && found.facts.not_before > active.made.not_before
                     && found.facts.public_key != key
             });
-            Ok(ProviderCheck { newer_root: newer.map(|found| root_id(&found.facts)), warning })
+            Ok(ProviderCheck { newer_root: newer.map(|found| root_id(&found.facts)), warning, credentials })
         }
         .boxed()
     }

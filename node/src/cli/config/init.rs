@@ -12,7 +12,7 @@ use carrack_base::{
     config::{
         Layers, Purpose,
         key::{SEPARATOR, SERVER},
-        load,
+        load, trust_domain_problem,
     },
     keys::sealing::{AgeSealer, Sealer, SealingIdentity, read_identities},
     system::SystemEntropy,
@@ -76,8 +76,11 @@ impl InitArgs {
         settings.entry("bootstrap_marker_file").or_insert_with(|| out.join(MARKER).display().to_string());
         // Each server detects its own address, and this host may not be one of them.
         let found = [("advertise.address", "localhost".to_owned())].into();
-        load(&Layers { flags: settings.clone(), found, ..Layers::default() }, Purpose::Bootstrap)?;
+        let loaded = load(&Layers { flags: settings.clone(), found, ..Layers::default() }, Purpose::Bootstrap)?;
         let (file, text) = (out.join("server.toml"), to_toml(&settings));
+        if let Some(problem) = trust_domain_problem(&loaded.config).filter(|_| !self.is_secondary() && !file.exists()) {
+            return Err(CliError::usage(problem, "correct --trust-domain"));
+        }
         // Earlier releases wrote no marker setting.
         if file.exists() && ![&text, &without_marker].contains(&&files::text(&file)?) {
             let what = format!("{} already exists with other settings", file.display());

@@ -11,20 +11,35 @@ use super::{
 use crate::cli::{output::shell_quote, ui::SignInLink};
 
 impl Dev {
-    pub(super) async fn print_summary(&self, token: &str, output: &mut (dyn Write + Send)) -> Result<(), DevError> {
+    pub(super) async fn print_summary(
+        &self,
+        is_first_start: bool,
+        token: &str,
+        output: &mut (dyn Write + Send),
+    ) -> Result<(), DevError> {
         let DevOptions { datacenters, servers, .. } = self.options;
         let each = |address: &dyn Fn(u8) -> String| {
             Vec::from_iter((0..datacenters).map(|position| format!("{} (dc{})", address(position), position + 1)))
                 .join("  ")
         };
         let (api, agents) = (each(&|position| self.address(position)), each(&|position| self.agent_address(position)));
-        let link = SignInLink::create(&self.client(0, Some(token))?).await?.url;
+        // The user may have deleted the token, or removed the server.
+        let link = SignInLink::create(&self.client(0, Some(token))?).await;
+        let link = link.map_or_else(|error| format!("no link: {error}"), |link| link.url);
+        let demo = if is_first_start {
+            format!(
+                "The service {CALLER} in dc{datacenters} has connected to {SERVICE} in dc1 over mTLS. An intention \
+                 allows that, and no other connection."
+            )
+        } else {
+            "The datacenters have restarted with their data.".into()
+        };
         let directory = self.absolute()?;
         let environment = shell_quote(&directory.join(ENVIRONMENT).display().to_string());
         let text = format!(
             "
 Running {} with {} and an agent{}.
-The service {CALLER} in dc{datacenters} has connected to {SERVICE} in dc1 over mTLS. An intention allows that, and no other connection.
+{demo}
 
   Web UI    {link}
             The link works once. `carrack ui` prints another.

@@ -6,7 +6,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use carrack_api::http::unix::UNIX;
 use carrack_authority::{issuer::IssuerPhase, spiffe::Name};
 use carrack_base::{
-    config::{self, Config, Layers, Purpose, agent::SocketSettings},
+    config::{self, Config, HostPort, Layers, Purpose, agent::SocketSettings},
+    data_directory::is_initialized,
     open_files::OpenFileLimit,
 };
 use carrack_daemon::{
@@ -18,13 +19,16 @@ use carrack_daemon::{
         },
     },
 };
-use carrack_startup::{Agent, AgentOptions, AgentPorts, Server, StartMode};
+use carrack_startup::{Agent, AgentOptions, AgentPorts, Server, StartMode, advertised_addresses};
 use tokio::time::{Instant, sleep};
 
 use super::{DATACENTER_STEP, DevError, PORT_STEP, Progress, SERVERS, STARTUP_TIMEOUT, layout::Dev};
 
 /// Interval between checks of a condition that is being waited for.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a restart waits for a datacenter or an agent.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(20);
+const GRPC_PORT: u16 = 8503;
 /// The node name of each datacenter's agent.
 const HOST: &str = "host";
 
@@ -47,10 +51,16 @@ impl Dev {
         let name =
             Name::parse("datacenter", &format!("dc{}", position + 1)).expect("generated datacenter names are valid");
         let mut servers: Vec<Server> = Vec::new();
-        let count = usize::from(self.options.servers);
+        let (count, mut has_new_server) = (usize::from(self.options.servers), false);
         for (place, server) in SERVERS.into_iter().take(count).enumerate() {
-            let config = self.config(&name, position, place)?;
-            let is_new = !config.data_dir.join("identity.toml").exists();
+            let mut config = self.config(&name, position, place)?;
+            let is_new = !is_initialized(&config.data_dir);
+            has_new_server |= is_new;
+            if !is_new {
+                // The recorded addresses are outdated if --port-offset has changed.
+                config.server_addresses = self.grpc_addresses(position);
+                config.server_addresses.extend(primary.into_iter().flat_map(|it| self.grpc_addresses(it.position)));
+            }
             let shown = format!("{name}/{server}");
             progress.begin(&format!("server {shown}: {}", if is_new { "joining" } else { "starting" }));
             let start = match (is_new, servers.first(), primary) {
@@ -77,11 +87,25 @@ impl Dev {
             let started = Server::start(config, start, ports).await;
             servers.push(started.map_err(|source| DevError::Start { name: shown, source: Box::new(source) })?);
         }
-        progress.begin(&format!(
-            "datacenter {name}: waiting until every server ({count}) is a voter and has an issuer certificate"
-        ));
-        let is_formed = || servers.iter().all(|server| is_ready(server, count));
-        wait_until(&name, is_formed, || describe_unready(&servers, count)).await?;
+        if has_new_server {
+            progress.begin(&format!(
+                "datacenter {name}: waiting until every server ({count}) is a voter and has an issuer certificate"
+            ));
+            let is_formed = || servers.iter().all(|server| is_ready(server, count));
+            wait_until(&name, is_formed, || describe_unready(&servers, count)).await?;
+        } else {
+            progress.begin(&format!("datacenter {name}: waiting for a leader"));
+            let is_settled = |server: &Server| {
+                let context = server.context();
+                let (status, state) = (context.replica.status(), &context.replica.state().state);
+                let can_issue = context.issuance_service.issuer().is_some() || state.is_halted();
+                let is_current = state
+                    .member(context.identity.node)
+                    .is_some_and(|member| member.addresses == advertised_addresses(server.config()));
+                context.removal_reason().is_some() || (status.heard_leader.is_some() && can_issue && is_current)
+            };
+            wait_briefly(&format!("datacenter {name}"), || servers.iter().all(is_settled), progress).await;
+        }
         let agent = self.agent(&name, position, &servers[0], progress).await?;
         Ok(Datacenter { name, position, servers, agent })
     }
@@ -97,6 +121,7 @@ impl Dev {
         let data_dir = self.directory.join(datacenter.as_str()).join("agent");
         let is_new = !data_dir.join(AGENT_FILE).exists();
         progress.begin(&format!("the agent of {datacenter}: {}", if is_new { "joining" } else { "starting" }));
+        let servers = if is_new { Vec::new() } else { self.grpc_addresses(position) };
         let join = match is_new {
             false => None,
             true => {
@@ -113,7 +138,7 @@ impl Dev {
             http_names: Vec::new(),
             staleness_max: None,
             leaf_key_kind: Default::default(),
-            servers: Vec::new(),
+            servers: servers.iter().map(HostPort::to_string).collect(),
             join,
         };
         let started =
@@ -128,8 +153,12 @@ impl Dev {
         served.map_err(|source| DevError::Agent { name: datacenter.clone(), source: Box::new(source) })?;
         agent.report_traffic();
         let followed = &agent.api_state().state_cache;
-        let silence = || followed.stale_reason().unwrap_or_default();
-        wait_until(datacenter, || followed.stale_reason().is_none(), silence).await?;
+        let is_serving = || followed.stale_reason().is_none();
+        if is_new {
+            wait_until(datacenter, is_serving, || followed.stale_reason().unwrap_or_default()).await?;
+        } else {
+            wait_briefly(&format!("the agent of {datacenter}"), is_serving, progress).await;
+        }
         Ok(agent)
     }
 
@@ -139,11 +168,19 @@ impl Dev {
         OpenFileLimit::for_process().divide_by(count)
     }
 
+    fn port_offset(&self, position: u8, place: usize) -> u16 {
+        let place_step = u16::try_from(place).unwrap_or_default() * PORT_STEP;
+        place_step + u16::from(position) * DATACENTER_STEP + self.options.port_offset
+    }
+
+    fn grpc_addresses(&self, position: u8) -> Vec<HostPort> {
+        let ports = (0..self.options.servers).map(|place| GRPC_PORT + self.port_offset(position, place.into()));
+        ports.map(|port| HostPort { host: "127.0.0.1".into(), port }).collect()
+    }
+
     /// Builds the configuration of one server from the same settings that an operator would pass.
     fn config(&self, datacenter: &Name, position: u8, place: usize) -> Result<Config, DevError> {
-        let place_step = u16::try_from(place).unwrap_or_default() * PORT_STEP;
-        let step = place_step + u16::from(position) * DATACENTER_STEP + self.options.port_offset;
-        let at = |port: u16| format!("127.0.0.1:{}", port + step);
+        let at = |port: u16| format!("127.0.0.1:{}", port + self.port_offset(position, place));
         let name = SERVERS[place];
         let flags = [
             ("data_dir", self.directory.join(datacenter.as_str()).join(name).display().to_string()),
@@ -151,7 +188,7 @@ impl Dev {
             ("node_name", name.into()),
             ("recovery_recipient", self.recovery()?),
             ("listen.raft", at(8300)),
-            ("listen.grpc", at(8503)),
+            ("listen.grpc", at(GRPC_PORT)),
             ("listen.wan", at(8302)),
             ("listen.http", at(8500)),
             ("listen.https", at(8501)),
@@ -220,4 +257,16 @@ pub(super) async fn wait_until(
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
+}
+
+/// Waits for a restarted component, and continues without it after a timeout. The user may have removed or revoked it,
+/// and needs the running environment to repair that.
+async fn wait_briefly(component: &str, is_ready: impl Fn() -> bool, progress: &mut dyn Progress) {
+    let deadline = Instant::now() + RESTART_TIMEOUT;
+    while !is_ready() {
+        if Instant::now() > deadline {
+            return progress.end(&format!("{component} is not ready; `carrack status` shows why"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
 }

@@ -10,7 +10,7 @@ use carrack_base::{config::agent::SOCKET_PATH_BYTES_MAX, input_file::read_text_b
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use super::{DATACENTER_STEP, DevError, DevOptions, PORT_STEP, Progress, SERVERS, SERVERS_MAX};
+use super::{DATACENTER_STEP, DATACENTERS_MAX, DevError, DevOptions, PORT_STEP, Progress, SERVERS, SERVERS_MAX};
 use crate::cli::{
     client::{Client, connection::Connection},
     files,
@@ -24,6 +24,8 @@ pub(super) const ENVIRONMENT: &str = "env";
 const TOKEN: &str = "management.token";
 /// The file with the recovery key.
 pub(super) const RECOVERY: &str = "recovery.key";
+/// The marker file that exists until the first start has finished.
+const FIRST_START: &str = "first-start";
 /// The HTTP port of the first server of the first datacenter.
 const HTTP_PORT: u16 = 8500;
 
@@ -34,6 +36,36 @@ pub(super) struct Dev {
 }
 
 impl Dev {
+    /// Locks the data directory until the returned file is dropped.
+    pub(super) fn lock(&self) -> Result<fs::File, DevError> {
+        let failed = |source| DevError::File { path: self.directory.clone(), source };
+        let directory = fs::File::open(&self.directory).map_err(failed)?;
+        match directory.try_lock() {
+            Ok(()) => Ok(directory),
+            Err(fs::TryLockError::WouldBlock) => Err(DevError::InUse(self.directory.clone())),
+            Err(fs::TryLockError::Error(source)) => Err(failed(source)),
+        }
+    }
+
+    /// Returns whether this is the first start. The datacenters of an interrupted first start are deleted, because they
+    /// may be partly formed, and the user has not used them yet.
+    pub(super) fn begin_start(&self) -> Result<bool, DevError> {
+        let datacenters = (1..=DATACENTERS_MAX).map(|number| self.directory.join(format!("dc{number}")));
+        let mut existing = datacenters.filter(|path| path.exists()).peekable();
+        if existing.peek().is_some() && !self.directory.join(FIRST_START).exists() {
+            return Ok(false);
+        }
+        self.write(FIRST_START, b"")?;
+        for path in existing {
+            fs::remove_dir_all(&path).map_err(|source| DevError::File { path, source })?;
+        }
+        self.remove(TOKEN).map(|()| true)
+    }
+
+    pub(super) fn finish_first_start(&self) -> Result<(), DevError> {
+        self.remove(FIRST_START)
+    }
+
     /// Returns the recovery recipient (the public key). The recovery key is generated on the first start.
     pub(super) fn recovery(&self) -> Result<String, DevError> {
         let sealer = carrack_base::keys::sealing::AgeSealer;
@@ -150,6 +182,14 @@ impl Dev {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(source) => Err(DevError::File { path, source }),
         }
+    }
+
+    /// Durably deletes a file, if it exists.
+    fn remove(&self, name: &str) -> Result<(), DevError> {
+        let path = self.directory.join(name);
+        let removed = if path.exists() { fs::remove_file(&path) } else { Ok(()) };
+        let synced = removed.and_then(|()| fs::File::open(&self.directory)?.sync_all());
+        synced.map_err(|source| DevError::File { path, source })
     }
 
     /// Writes a file that only its owner may read.

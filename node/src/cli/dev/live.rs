@@ -8,7 +8,7 @@ use carrack_base::system::SystemClock;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    CALLER, DevError, Progress, SERVICE,
+    CALLER, DevError, SERVICE,
     formation::{Datacenter, POLL_INTERVAL},
     layout::Dev,
 };
@@ -53,7 +53,6 @@ impl Dev {
         primary: &Datacenter,
         prober: &Prober,
         token: &str,
-        steps: &mut dyn Progress,
         output: &mut (dyn Write + Send),
     ) -> Result<(), DevError> {
         let client = self.client(0, Some(token))?;
@@ -64,7 +63,7 @@ impl Dev {
             if !lines.is_empty() {
                 let text: String = lines.iter().map(|line| format!("{}\n", visible(line))).collect();
                 // Ignore write errors: the datacenters keep running if standard output is closed.
-                steps.suspend(&mut || drop(output.write_all(text.as_bytes()).and_then(|()| output.flush())));
+                drop(output.write_all(text.as_bytes()).and_then(|()| output.flush()));
             }
             prober.set_quiet(live.is_over);
             if live.is_over {
@@ -141,13 +140,13 @@ impl RotationReporter {
         let state: Vec<String> = [progress(status, 0.0)].into_iter().chain(remaining_leaf_lines(status)).collect();
         let mut shown = self.shown.clone();
         let has_handshakes = look.shaken > 0;
-        let has_changed =
-            !changed_lines(&state, &mut shown).is_empty() || has_handshakes != self.has_reported_handshakes;
+        let changed = changed_lines(&state, &mut shown);
+        let has_changed = !changed.is_empty() || has_handshakes != self.has_reported_handshakes;
         let is_due = has_changed && now.duration_since(self.reported_at) >= REPORT_INTERVAL;
         if is_due || self.phase.as_ref() != Some(&phase) {
             let (first, left) = state.split_at(1);
             lines.push(format!("{}; {}", first[0], look.line()));
-            lines.extend(left.iter().map(|line| format!("  {line}")));
+            lines.extend(left.iter().filter(|line| changed.contains(line)).map(|line| format!("  {line}")));
             if self.is_over {
                 lines.extend(self.view.summary(seen).into_iter().skip(1));
             }

@@ -11,16 +11,14 @@ use carrack_authority::spiffe::Name;
 use carrack_base::{
     config::{Config, LogFormat, LogSettings, Source, log_level},
     open_files::OpenFileLimit,
-    system::SystemClock,
     telemetry::{hardening::harden_process, logs},
 };
 use carrack_daemon::{
     proxy::{self, ProxyOptions, ProxyPorts},
-    server::ServerPorts,
+    server::{ServerPorts, cluster::leadership_transfer::transfer_before_shutdown},
 };
-use carrack_raft::{error_chain::format_chain, ports::WallClock};
 use carrack_startup::{Agent, AgentPorts, Server, StartError, StartMode};
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use tokio::time::timeout;
 
 use super::{
@@ -75,9 +73,11 @@ pub(crate) fn server(arguments: &ServerArgs, output: &mut (dyn Write + Send)) ->
             wait_for_bootstrap(&server).await;
         }
         announce(&server, is_first, output)?;
-        hang_ups.reload_until_shutdown(ends, &reloaded, || reload_https_certificate(&server)).await;
+        let reload_https = || server.context().https_certificate.iter().for_each(|https| https.reload());
+        hang_ups.reload_until_shutdown(ends, &reloaded, reload_https).await;
         tracing::info!("stopping");
         warnings.abort();
+        transfer_before_shutdown(&server.context().replica).await;
         server.stop().await;
         Ok(())
     })
@@ -102,19 +102,6 @@ async fn start_server(
                 tracing::info!("stopping before the server has started");
                 return Ok(None);
             }
-        }
-    }
-}
-
-fn reload_https_certificate(server: &Server) {
-    match server.reload_https_certificate(SystemClock.now()) {
-        Ok(true) => tracing::info!("SIGHUP: reloaded the HTTPS certificate"),
-        Ok(false) => {}
-        Err(error) => {
-            tracing::error!(
-                error = format_chain(&error),
-                "SIGHUP: cannot reload the HTTPS certificate; keeping the current one"
-            );
         }
     }
 }
@@ -203,7 +190,8 @@ pub(crate) fn proxy(
 
 /// Runs the development environment until SIGINT or SIGTERM.
 pub(crate) fn dev(arguments: &DevArgs, output: &mut (dyn Write + Send)) -> Result<(), CliError> {
-    start_logs(&LogSettings { format: LogFormat::Auto, level: "error".into() })?;
+    // openraft logs an error whenever a peer stops first. carrack logs fatal Raft errors itself.
+    start_logs(&LogSettings { format: LogFormat::Auto, level: "error,openraft=off".into() })?;
     harden_process();
     OpenFileLimit::raise();
     let options = DevOptions {
@@ -213,7 +201,7 @@ pub(crate) fn dev(arguments: &DevArgs, output: &mut (dyn Write + Send)) -> Resul
         servers: arguments.servers,
     };
     let mut progress: Box<dyn Progress> =
-        if std::io::stderr().is_terminal() { Box::new(Spinner::new()) } else { Box::new(LineProgress) };
+        if std::io::stderr().is_terminal() { Box::new(Spinner(None)) } else { Box::new(LineProgress) };
     Ok(runtime()?.block_on(dev::run(options, &mut *progress, output))?)
 }
 
@@ -271,29 +259,19 @@ fn announce(server: &Server, is_first: bool, output: &mut (dyn Write + Send)) ->
 }
 
 /// Shows progress on a terminal, with a spinner next to the current step.
-struct Spinner(ProgressBar);
-
-impl Spinner {
-    fn new() -> Self {
-        let bar = ProgressBar::new_spinner();
-        bar.set_style(ProgressStyle::default_spinner());
-        bar.enable_steady_tick(Duration::from_millis(100));
-        Self(bar)
-    }
-}
+struct Spinner(Option<ProgressBar>);
 
 impl Progress for Spinner {
     fn begin(&mut self, step: &str) {
-        self.0.set_message(visible(step));
+        let bar = self.0.get_or_insert_with(ProgressBar::new_spinner);
+        bar.set_message(visible(step));
+        bar.enable_steady_tick(Duration::from_millis(100));
     }
 
     fn end(&mut self, result: &str) {
-        self.0.suspend(|| write_line(result));
-        self.0.set_message("");
-    }
-
-    fn suspend(&mut self, write: &mut dyn FnMut()) {
-        self.0.suspend(write);
+        // Dropping the spinner clears its line.
+        self.0 = None;
+        write_line(result);
     }
 }
 
@@ -307,10 +285,6 @@ impl Progress for LineProgress {
 
     fn end(&mut self, result: &str) {
         write_line(result);
-    }
-
-    fn suspend(&mut self, write: &mut dyn FnMut()) {
-        write();
     }
 }
 

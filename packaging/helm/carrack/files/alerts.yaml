@@ -74,6 +74,14 @@ groups:
         annotations:
           summary: "A server does not respond. Another failure may cost the datacenter its quorum."
           runbook_url: docs/operations/troubleshooting.md#server_unreachable
+      - alert: CarrackServerNotIssuing
+        expr: max without (instance, pod) (carrack_problems{code="server_not_issuing"}) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Another server responds, but has no issuer or cannot reach the leader."
+          runbook_url: docs/operations/troubleshooting.md#server_not_issuing
       - alert: CarrackServerExcluded
         expr: carrack_problems{code="server_excluded"} > 0
         for: 0s
@@ -258,6 +266,14 @@ groups:
         annotations:
           summary: "A root, issuer or server certificate has passed 80 % of its lifetime without being renewed."
           runbook_url: docs/operations/troubleshooting.md#certificate_expiring
+      - alert: CarrackSuppliedCertificateExpiring
+        expr: max without (instance, pod) (carrack_problems{code="supplied_certificate_expiring"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A certificate that an operator has supplied has passed 80 % of its lifetime, and expires within 30 days."
+          runbook_url: docs/operations/troubleshooting.md#supplied_certificate_expiring
       - alert: CarrackDnsNameNotPermitted
         expr: max without (instance, pod) (carrack_problems{code="dns_name_not_permitted"}) > 0
         for: 5m
@@ -402,6 +418,14 @@ groups:
         annotations:
           summary: "An agent has stopped renewing its own certificate, so the certificates of its workloads will expire."
           runbook_url: docs/operations/troubleshooting.md#agent_overdue
+      - alert: CarrackAgentFilesFailing
+        expr: max without (instance, pod) (carrack_problems{code="agent_files_failing"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "An agent cannot update its certificate files, or its reload hook fails, so a program's certificate will expire."
+          runbook_url: docs/operations/troubleshooting.md#agent_files_failing
       - alert: CarrackAnonymousPrivileged
         expr: max without (instance, pod) (carrack_problems{code="anonymous_privileged"}) > 0
         for: 0s
@@ -442,6 +466,30 @@ groups:
         annotations:
           summary: "Linkerd or Istio proxies cannot get certificates, because the server cannot verify their tokens."
           runbook_url: docs/operations/troubleshooting.md#mesh_login_failing
+      - alert: CarrackMeshRequestsFailing
+        expr: carrack_problems{code="mesh_requests_failing"} > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Linkerd or Istio proxies keep failing to get certificates from the server."
+          runbook_url: docs/operations/troubleshooting.md#mesh_requests_failing
+      - alert: CarrackMeshCutOff
+        expr: max without (instance, pod) (carrack_problems{code="mesh_cut_off"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Linkerd or Istio proxies cannot verify certificates under the new root."
+          runbook_url: docs/operations/troubleshooting.md#mesh_cut_off
+      - alert: CarrackMeshTrustsRevokedRoot
+        expr: max without (instance, pod) (carrack_problems{code="mesh_trusts_revoked_root"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Linkerd or Istio proxies still accept certificates under a revoked root."
+          runbook_url: docs/operations/troubleshooting.md#mesh_trusts_revoked_root
       - alert: CarrackReviewerTokenExpiring
         expr: max without (instance, pod) (carrack_problems{code="reviewer_token_expiring"}) > 0
         for: 5m

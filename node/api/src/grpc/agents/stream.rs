@@ -100,6 +100,9 @@ impl AgentStream {
                         Some(Ok(FollowRequest { ask: Some(follow_request::Ask::DisputedRoots(disputed)) })) => {
                             self.presence.record_disputed_roots(&disputed.roots);
                         }
+                        Some(Ok(FollowRequest { ask: Some(follow_request::Ask::HasFileProblems(has_problems)) })) => {
+                            self.presence.record_file_problems(has_problems);
+                        }
                         Some(Ok(FollowRequest { ask: Some(follow_request::Ask::Leave(number)) })) => {
                             bundle.unsubscribe(number);
                             look_ups.cancel(number);

@@ -101,7 +101,8 @@ impl AsRef<[u8]> for SharedTokenList {
 pub(crate) async fn read(call: RequestContext) -> Result<Response, HttpError> {
     let accessor = accessor(&call)?;
     let is_expanded = call.parameters.has("expanded") && call.parameters.text("expanded") != Some("false");
-    let (view, index) = call.watched(if is_expanded { WatchKey::Policies } else { WatchKey::Token(accessor) }).await?;
+    let keys = [WatchKey::Token(accessor), WatchKey::Policies];
+    let (view, index) = call.watched_any(if is_expanded { &keys } else { &keys[..1] }).await?;
     let token = find_token(&view, accessor, call.now(), false)?;
     let secret = token_secrets::disclose(&call, &view, token).await?;
     let entry = match &secret {

@@ -56,5 +56,7 @@ fn update_gauges(api_state: &AgentApiState) {
         heard_at,
         followed: api_state.state_cache.topic_counts(),
     });
+    api_state.metrics.set_file_problems(api_state.state_cache.file_errors());
+    api_state.metrics.watch_certificates(Vec::from_iter(api_state.link.certificate()));
     api_state.leaves.update_metrics();
 }

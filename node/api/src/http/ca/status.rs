@@ -180,6 +180,8 @@ struct RootEntry {
     /// `unattended_leaves` is the total.
     unattended: Vec<UnattendedEntry>,
     unattended_leaves: u64,
+    /// For a retired root: some of this datacenter's agents and servers that have yet to renew a certificate.
+    awaited_holders: Vec<String>,
     /// For a retired root: this datacenter's pod certificates that are in use, and when the last is due for renewal.
     pod_certificates: u64,
     last_pod_refresh_at: Option<String>,
@@ -199,6 +201,16 @@ struct UnattendedEntry {
     /// Whether an agent held the certificate for a login that has since been replaced, for example after the agent
     /// restarted.
     abandoned: bool,
+    /// The agent or server that held the certificate, if it has been removed.
+    removed_holder: Option<String>,
+}
+
+/// The certificates that are in use under a retired root.
+#[derive(Default)]
+struct RemainingLeaves {
+    unattended_count: u64,
+    unattended: Vec<UnattendedEntry>,
+    awaited_holders: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -400,7 +412,7 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, standings: &[(Name, St
     let [linkerd_certificates, istio_certificates] =
         [MeshKind::Linkerd, MeshKind::Istio].map(|mesh| state.proxies_under(&id, mesh).count);
     let of_pods = pod_certificates + linkerd_certificates + istio_certificates;
-    let (unattended_leaves, unattended) = unattended_certificates(state, root, of_pods);
+    let remaining = remaining_leaves(state, root, of_pods);
     RootEntry {
         id: id.to_string(),
         phase: root.phase.as_str(),
@@ -418,8 +430,9 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, standings: &[(Name, St
         revoked_issuer_advice: revoked_issuer_advice(state, root),
         leaves: leaves.collect(),
         waits: depends.iter().map(descriptions::describe_dependency).collect(),
-        unattended,
-        unattended_leaves,
+        unattended: remaining.unattended,
+        unattended_leaves: remaining.unattended_count,
+        awaited_holders: remaining.awaited_holders,
         pod_certificates,
         last_pod_refresh_at: last_pod_refresh_at.map(|time| time.to_string()),
         linkerd_certificates,
@@ -436,27 +449,41 @@ fn pod_certificates(state: &State, root: &Root) -> (u64, Option<Timestamp>) {
     pods.fold((0, None), |(count, last), record| (count + 1, last.max(Some(record.issuance.pod_refresh_at()))))
 }
 
-/// Returns the count and a sample of the certificates under a retired root that no agent renews. Returns nothing while
-/// more than `UNATTENDED_SCAN_MAX` are in use, because agents are then still renewing theirs.
-fn unattended_certificates(state: &State, root: &Root, pods: u64) -> (u64, Vec<UnattendedEntry>) {
+/// Returns nothing while more than `UNATTENDED_SCAN_MAX` certificates are in use, because agents are then still
+/// renewing theirs.
+fn remaining_leaves(state: &State, root: &Root, pods: u64) -> RemainingLeaves {
     let current = || state.own_standing(|_| false).for_root(&root.made.id).map_or(0, |standing| standing.current);
     if root.phase != RootPhase::Retired || !(1..=UNATTENDED_SCAN_MAX).contains(&current().saturating_sub(pods)) {
-        return (0, Vec::new());
+        return RemainingLeaves::default();
     }
     let replaced = replaced_socket_logins(state);
-    let is_abandoned =
-        |record: &IssuanceRecord| matches!(&*record.issuance.grant, Grant::Token(token) if replaced.contains(token));
-    let is_unattended =
-        |record: &&IssuanceRecord| matches!(record.issuance.holder.keeper, Keeper::Login(_)) || is_abandoned(record);
-    let records: Vec<&IssuanceRecord> = state.in_use_under(root.made.id).filter(is_unattended).collect();
-    let entry = |record: &&IssuanceRecord| UnattendedEntry {
-        identity: record.issuance.identity.to_string(),
-        serial_number: record.issuance.serial.to_string(),
-        slot: record.issuance.holder.slot.to_string(),
-        not_after: record.issuance.not_after.to_string(),
-        abandoned: is_abandoned(record),
-    };
-    (records.len() as u64, records.iter().take(UNATTENDED_LISTED_MAX).map(entry).collect())
+    let (mut remaining, mut awaited) = (RemainingLeaves::default(), BTreeSet::new());
+    for IssuanceRecord { issuance, .. } in state.in_use_under(root.made.id) {
+        let abandoned = matches!(&*issuance.grant, Grant::Token(token) if replaced.contains(token));
+        let removed_holder = match &issuance.holder.keeper {
+            Keeper::Agent(node) if state.agent(node).is_none() => Some(format!("agent {node}")),
+            Keeper::Server(node) if state.member(*node).is_none() => Some(format!("server {node}")),
+            _ => None,
+        };
+        match &issuance.holder.keeper {
+            keeper if abandoned || removed_holder.is_some() || matches!(keeper, Keeper::Login(_)) => {
+                remaining.unattended_count += 1;
+                remaining.unattended.push(UnattendedEntry {
+                    identity: issuance.identity.to_string(),
+                    serial_number: issuance.serial.to_string(),
+                    slot: issuance.holder.slot.to_string(),
+                    not_after: issuance.not_after.to_string(),
+                    abandoned,
+                    removed_holder,
+                });
+            }
+            Keeper::Agent(node) => drop(awaited.insert(format!("agent {node}"))),
+            Keeper::Server(node) => awaited.extend(state.member(*node).map(|it| format!("server {}", it.name))),
+            Keeper::Login(_) | Keeper::Pod(_) => {}
+        }
+    }
+    remaining.unattended.truncate(UNATTENDED_LISTED_MAX);
+    RemainingLeaves { awaited_holders: awaited.into_iter().take(UNATTENDED_LISTED_MAX).collect(), ..remaining }
 }
 
 /// Returns the tokens that were replaced when a program logged in again at an agent's socket. An agent keeps these

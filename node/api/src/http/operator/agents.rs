@@ -83,15 +83,15 @@ struct AgentEntry {
     feature_level: u32,
 }
 
-/// `GET /v1/carrack/agents`
+/// `GET /v1/carrack/agents?after=<node>`
 pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let (view, index) = call.watched(WatchKey::Agents).await?;
     let connected = call.api_state.context.agents.by_key();
-    let entries = entries(view.state(), &connected);
+    let entries = entries(view.state(), &connected, call.parameters.text("after").unwrap_or_default());
     Ok(call.json(&entries)?.with_index(index).with_freshness(view.freshness).into_response())
 }
 
-fn entries(state: &State, connected: &BTreeMap<Digest, ConnectedAgent>) -> Vec<AgentEntry> {
+fn entries(state: &State, connected: &BTreeMap<Digest, ConnectedAgent>, after: &str) -> Vec<AgentEntry> {
     let entry = |agent: &std::sync::Arc<carrack_authority::agent::Agent>| {
         let here = connected.get(&agent.public_key);
         AgentEntry {
@@ -102,7 +102,7 @@ fn entries(state: &State, connected: &BTreeMap<Digest, ConnectedAgent>) -> Vec<A
             feature_level: state.level_of(&Reader::Agent(agent.public_key)).0,
         }
     };
-    state.agents().take(AGENTS_LISTED_MAX).map(entry).collect()
+    state.agents().skip_while(|agent| agent.node.as_str() <= after).take(AGENTS_LISTED_MAX).map(entry).collect()
 }
 
 /// `DELETE /v1/carrack/agents/<node>`

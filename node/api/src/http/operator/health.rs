@@ -3,7 +3,12 @@
 
 use std::{sync::PoisonError, time::Duration};
 
-use axum::{body::Body, http::StatusCode, response::Response};
+use axum::{
+    body::Body,
+    extract::Request,
+    http::{Method, StatusCode},
+    response::Response,
+};
 use carrack_authority::{State, root::Ca, spiffe::Name, time::Timestamp};
 use carrack_base::telemetry::{
     labels::Queue,
@@ -30,6 +35,14 @@ const PROBLEM_COUNT_TTL: Duration = Duration::from_secs(2);
 
 /// The paths that the monitoring listener serves.
 pub(crate) const PATHS: [&str; 3] = ["/metrics", "/livez", "/readyz"];
+
+/// Handles `HEAD` on a monitoring route as `GET`, for load balancers. The router removes the response body.
+pub(crate) fn accept_head(request: &mut Request) {
+    let path = request.uri().path();
+    if request.method() == Method::HEAD && (PATHS.contains(&path) || path == "/v1/sys/health") {
+        *request.method_mut() = Method::GET;
+    }
+}
 
 /// `GET /livez`: succeeds whenever the process can respond.
 pub(crate) async fn live(_call: RequestContext) -> Result<Response, HttpError> {

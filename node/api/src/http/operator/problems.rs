@@ -22,7 +22,9 @@ use carrack_daemon::{
     server::{
         agent_feed::{connections::ClonedAgent, overdue_agents::OverdueAgent},
         cluster::{clock_problems, leaderless},
-        monitoring::{alerts, meshes, metrics_task::watched_certificates, reports, reports::settings},
+        monitoring::{
+            alerts, meshes, metrics_task::watched_certificates, reports, reports::settings, supplied_certificates,
+        },
     },
 };
 use carrack_raft::rejoin_instructions;
@@ -93,6 +95,11 @@ pub(super) fn list(call: &RequestContext, state: &State) -> Vec<Problem> {
         .extend(Code::RevokedIssuerTrusted.each(roots.iter().filter_map(|root| revoked_issuer_advice(state, root))));
     problems.extend(Code::DnsNameNotPermitted.each(NamesInUse::from_services(state).check_roots(state).err()));
     problems.extend(Code::CertificateExpiring.each(overdue_certificates(state, call.now())));
+    let stored = supplied_certificates::problems(&supplied_certificates::stored(context, state), call.now());
+    problems.extend(Code::SuppliedCertificateExpiring.each(stored));
+    problems.extend(Code::SuppliedCertificateExpiring.each(reports::supplied_certificate_problems(context, state)));
+    problems.extend(Code::AgentFilesFailing.each(reports::agent_files_problems(context, state)));
+    problems.extend(Code::ServerNotIssuing.each(reports::issuing_problems(context, state)));
     if awaits_every_agent(state) {
         problems.extend(Code::AgentsLagging.each(takeover::missing_agents_problem(state)));
     } else {
@@ -278,6 +285,8 @@ fn overdue_certificates(state: &State, now: Timestamp) -> Vec<String> {
             CertificateKind::ServerRoot => {
                 "check the servers' clocks, then replace the server CA's root with `carrack ca rotate --server-ca`"
             }
+            // `watched_certificates` returns no other kind.
+            _ => return None,
         };
         Some(format!("the certificate {id} ({kind}){of_server} is valid until {not_after}: {over}; {next}"))
     });

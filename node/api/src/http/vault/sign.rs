@@ -34,7 +34,6 @@ const CSR_PEM_BYTES_MAX: usize = CSR_BYTES_MAX * 3 / 2;
 /// The request fields that list subject names. carrack takes the names from the CSR instead, as Vault does unless a
 /// role overrides that.
 const NAME_FIELDS: [&str; 5] = ["common_name", "alt_names", "ip_sans", "uri_sans", "other_sans"];
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 #[derive(Serialize)]
 struct VaultSignResponse {
@@ -115,11 +114,7 @@ fn ttl(value: Value) -> Result<Option<Duration>, HttpError> {
         Value::Null => return Ok(None),
         Value::String(text) if text.is_empty() => return Ok(None),
         Value::Number(seconds) => seconds.as_u64().map(Duration::from_secs),
-        Value::String(text) => match (text.parse(), text.strip_suffix('d').map(str::parse)) {
-            (Ok(seconds), _) => Some(Duration::from_secs(seconds)),
-            (_, Some(Ok(days))) => DAY.checked_mul(days),
-            _ => duration::parse_request(text),
-        },
+        Value::String(text) => text.parse().map(Duration::from_secs).or_else(|_| duration::parse(text)).ok(),
         _ => None,
     };
     let wrong = || HttpError::BadBody("the field `ttl` of the request must be a duration such as 72h or 30m".into());

@@ -16,6 +16,7 @@ use prometheus_client::{
 };
 
 use super::{register::MetricRegistry, signed};
+use crate::leaf_files::LeafFileProblems;
 use crate::telemetry::labels::{
     DecisionLabels, EvictionLabels, EvictionReason, FlowLabels, LeafRequest, LeafRequestLabels, RenewalLabels,
     RenewalOutcome, TopicKind, TopicKindLabels, Verdict,
@@ -85,6 +86,8 @@ pub(super) struct AgentMetrics {
     issuance_failures: Family<FailureLabels, Counter>,
     server_connection_failures: Family<FailureLabels, Counter>,
     socket_connections_refused: Counter,
+    files_failing: Gauge,
+    reload_hooks_failing: Gauge,
     followed: Family<TopicKindLabels, Gauge>,
     flows: Family<FlowLabels, Counter>,
     /// The client and service pairs that have their own time series.
@@ -112,6 +115,10 @@ impl AgentMetrics {
         // An alert on the rate of a counter misses the first increment unless the series already exists.
         drop(self.issuance_failures.get_or_create(&FailureLabels { reason: "unavailable" }));
         drop(self.server_connection_failures.get_or_create(&FailureLabels { reason: "unreachable" }));
+        let help = "Certificate directories whose files the agent cannot renew or write";
+        registry.register("agent_files_failing", help, self.files_failing.clone());
+        let help = "Certificate directories whose last reload hook has failed";
+        registry.register("agent_reload_hooks_failing", help, self.reload_hooks_failing.clone());
         let help = "Connections that the agent's socket refused because of a connection limit";
         registry.register("agent_socket_connections_refused", help, self.socket_connections_refused.clone());
         registry.register(
@@ -223,6 +230,13 @@ impl super::Metrics {
     /// Counts a connection that this agent's socket refused.
     pub fn count_refused_socket_connection(&self) {
         self.agent.socket_connections_refused.inc();
+    }
+
+    /// Updates the gauges for the certificate files that this agent maintains.
+    pub fn set_file_problems(&self, problems: &LeafFileProblems) {
+        let [files, reload_hooks] = problems.counts();
+        self.agent.files_failing.set(count(files));
+        self.agent.reload_hooks_failing.set(count(reload_hooks));
     }
 
     /// Updates the gauges for this agent's update stream.

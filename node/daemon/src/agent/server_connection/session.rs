@@ -117,7 +117,12 @@ impl Session<'_> {
         let Some(told) = response.told else { return Ok(()) };
         let topic = self.numbers.get(&response.number).cloned();
         match (told, topic) {
-            (Told::Alive(_), _) => {}
+            (Told::Alive(_), _) => {
+                let has_problems = state_cache.file_errors().counts() != [0; 2];
+                if self.reported_file_problems.replace(has_problems) != Some(has_problems) {
+                    self.outgoing.push_back(follow_request::Ask::HasFileProblems(has_problems));
+                }
+            }
             (Told::Bundle(bundle), _) => {
                 let bundle = bundle_from_wire(bundle).map_err(|error| unreadable(&error))?;
                 let contacts =

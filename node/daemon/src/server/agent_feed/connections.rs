@@ -56,6 +56,7 @@ pub struct ConnectedAgent {
     pub since: Instant,
     /// The roots in that bundle for which the agent knows of a revocation that the bundle lacks.
     disputed_roots: Vec<KeyId>,
+    has_file_problems: bool,
     streams: Vec<StreamOwner>,
     /// The time at which the agent's last stream ended.
     gone_at: Option<Instant>,
@@ -186,6 +187,18 @@ impl ConnectedAgents {
         roots.find(|(_, root)| is_trusted(root)).map(|(agent, root)| (agent.node.clone(), *root))
     }
 
+    /// Describes the connected agents that cannot update certificate files, or have a failing reload hook.
+    pub(crate) fn files_problem(&self) -> Option<String> {
+        let agents = self.lock();
+        let mut failing = agents.values().filter(|agent| agent.has_file_problems && agent.gone_at.is_none());
+        let (first, others) = (&failing.next()?.node, failing.count());
+        let others = if others > 0 { format!(" (and {others} more)") } else { String::new() };
+        Some(format!(
+            "the agent `{first}`{others} cannot update certificate files or run their reload hook; `carrack agent \
+             cache` on its host shows the cause"
+        ))
+    }
+
     /// Waits until an agent connects, disconnects, or adopts another trust bundle. Returns immediately if that has
     /// happened since the previous call.
     pub(crate) async fn changed(&self) {
@@ -207,6 +220,7 @@ impl ConnectedAgents {
             has_bundle: Revision::default(),
             since: Instant::now(),
             disputed_roots: Vec::new(),
+            has_file_problems: false,
             streams: Vec::new(),
             gone_at: None,
             is_elsewhere: false,
@@ -483,6 +497,12 @@ impl AgentPresence {
         let roots = roots.iter().take(ROOTS_MAX).filter_map(|id| id.as_ref().try_into().ok().map(KeyId));
         if let Some(agent) = self.agents.lock().get_mut(&self.public_key) {
             agent.disputed_roots = roots.collect();
+        }
+    }
+
+    pub fn record_file_problems(&self, has_problems: bool) {
+        if let Some(agent) = self.agents.lock().get_mut(&self.public_key) {
+            agent.has_file_problems = has_problems;
         }
     }
 

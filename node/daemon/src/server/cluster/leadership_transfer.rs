@@ -1,11 +1,13 @@
-//! Transfers Raft leadership at an operator's request. A follower forwards the request to the leader.
+//! Transfers Raft leadership at an operator's request, or before the leader stops. A follower forwards an operator's
+//! request to the leader.
 
 use std::time::Duration;
 
 use carrack_authority::{id::NodeId, plan::members::PROMOTION_LAG_MAX};
+use carrack_base::log;
 use carrack_proto::server::{TransferLeadershipRequest, cluster_client::ClusterClient};
 use carrack_raft::{Replica, error_chain::describe};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::quorum_check::name;
@@ -14,6 +16,20 @@ use crate::server::{
 };
 
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit for the transfer before a shutdown. It is short, because the successor may be stopping too.
+const SHUTDOWN_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Transfers leadership if this server has it, so that the others need not detect its exit.
+pub async fn transfer_before_shutdown(replica: &Replica) {
+    let leadership = replica.status().leadership;
+    if !leadership.is_ready_leader() || leadership.membership.voters.len() == 1 {
+        return;
+    }
+    let transferred = timeout(SHUTDOWN_TRANSFER_TIMEOUT, transfer_as_leader(replica, None)).await;
+    if let Err(status) = transferred.unwrap_or_else(|_| Err(Status::deadline_exceeded("the transfer timed out"))) {
+        log::info!(reason = status.message(), "stopping without transferring leadership");
+    }
+}
 
 /// Transfers leadership to `target`, or else to the most up-to-date voter, and returns the new leader. The error code is
 /// `FailedPrecondition` if no suitable voter exists.

@@ -20,7 +20,7 @@ use carrack_base::{
 use carrack_raft::{Role, Status};
 use tokio::{sync::watch, time::Instant};
 
-use super::alerts;
+use super::{alerts, supplied_certificates};
 use crate::server::{cluster::clock_problems, context::ServerContext};
 
 /// The refresh interval of metrics that are not updated by events. It is half of a typical scrape interval.
@@ -43,10 +43,12 @@ pub async fn refresh_metrics(context: Arc<ServerContext>, mut stopped: watch::Re
         context.metrics.set_federation_status(&federation_reading(&context));
         context.halt_seen.observe(context.replica.state().state.is_halted(), context.replica.cluster_time());
         alerts::observe_rotation(&context, &context.replica.state().state);
-        let watched = watched_certificates(&context.replica.state().state);
+        let mut watched = watched_certificates(&context.replica.state().state);
         for (certificate, alarm) in alarms.observe(&watched, context.replica.cluster_time()) {
             log::warn!(kind = %certificate.kind, id = %certificate.id, until = %certificate.not_after, alarm = %carrack_authority::error_text::variant_words(&alarm), "a certificate expires soon");
         }
+        watched.extend(supplied_certificates::stored(&context, &context.replica.state().state));
+        watched.extend(supplied_certificates::local(&context));
         context.metrics.watch_certificates(watched);
         if Instant::now() >= look_at_agents {
             let now = context.replica.cluster_time();

@@ -25,18 +25,21 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_proto::server::{CompromisedRoot, DatacenterReport, ReportResponse, ServerSettings};
+use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use self::settings::{Scope, SettingValues};
 use self::workers::WorkerProblems;
-use super::{alerts, meshes};
+use super::{alerts, meshes, supplied_certificates};
 use crate::{
     leader::rotate::ROTATE,
-    server::{cluster::transport::recorded_keys, context::ServerContext},
+    server::{cluster::transport::recorded_keys, context::ServerContext, issuance::service::missing_issuer_reason},
 };
 
 /// A datacenter's report is current for this long, which covers a leader election and several lost exchanges.
 const REPORT_TTL: Duration = Duration::from_secs(60);
+/// A server that has just joined or restarted gets this long to obtain an issuer before the others report it.
+const NOT_ISSUING_GRACE: Duration = Duration::from_secs(30);
 /// The maximum length of a reported problem. Longer ones are truncated.
 const TEXT_CHARACTERS_MAX: usize = 2048;
 
@@ -57,6 +60,8 @@ pub struct Reports {
     pub(crate) other_primaries: Mutex<Vec<Name>>,
     /// The members that this server's formation addresses omitted when it last resolved them.
     pub(crate) unlisted_members: Mutex<Vec<Name>>,
+    pub(super) stored_certificates: supplied_certificates::StoredCertificates,
+    not_issuing_since: Mutex<Option<Instant>>,
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -154,7 +159,52 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
         pod_signer_problem: reports.pod_signers.first(),
         second_primary_problem: second_primary_problem(context),
         lost_revocation_problem: alerts::lost_revocation(context, &context.replica.state().state),
+        supplied_certificate_problem: supplied_certificates::problems(
+            &supplied_certificates::local(context),
+            context.replica.cluster_time(),
+        )
+        .into_iter()
+        .next(),
+        agent_files_problem: context.agents.files_problem(),
+        issuing_problem: issuing_problem(context),
     }
+}
+
+fn issuing_problem(context: &ServerContext) -> Option<String> {
+    let (state, leader) = (&context.replica.state().state, context.replica.subscribe().borrow().leader);
+    let unreachable = context.silence.unreachable_servers(context.replica.cluster_time());
+    let leader = leader.filter(|leader| unreachable.iter().any(|(node, _)| node == leader));
+    let problem = match leader.and_then(|leader| state.member(leader)) {
+        Some(leader) => Some(format!(
+            "issuance fails, because the leader {} is unreachable at its advertised address {}; check the network, and \
+             the leader's advertise.address",
+            leader.name, leader.addresses.raft
+        )),
+        None if context.issuance_service.issuer().is_some() => None,
+        None => Some(format!("issuance fails, because the server has {}", missing_issuer_reason(state))),
+    };
+    let mut since = lock(&context.reports().not_issuing_since);
+    *since = problem.as_ref().map(|_| since.unwrap_or_else(Instant::now));
+    problem.filter(|_| since.is_some_and(|since| since.elapsed() >= NOT_ISSUING_GRACE))
+}
+
+/// Returns one problem for each other server of this datacenter that responds, but cannot issue certificates.
+pub fn issuing_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    let peers = lock(&context.reports().peers);
+    let problem = |member: &Arc<Member>| {
+        Some(format!("on server {}, {}", member.name, peers.get(&member.node)?.1.issuing_problem.as_ref()?))
+    };
+    state.members().filter(|member| !member.is_leaving).filter_map(problem).collect()
+}
+
+/// Returns one problem for each server of this datacenter with a certificate file that is about to expire.
+pub fn supplied_certificate_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.supplied_certificate_problem.clone())
+}
+
+/// Returns one problem for each server of this datacenter with agents whose certificate files or reload hooks fail.
+pub fn agent_files_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.agent_files_problem.clone())
 }
 
 fn second_primary_problem(context: &ServerContext) -> Option<String> {
@@ -277,6 +327,9 @@ fn bounded_response(mut response: ReportResponse) -> ReportResponse {
     response.audit_retention_problem = response.audit_retention_problem.as_deref().map(shorten);
     response.second_primary_problem = response.second_primary_problem.as_deref().map(shorten);
     response.lost_revocation_problem = response.lost_revocation_problem.as_deref().map(shorten);
+    response.supplied_certificate_problem = response.supplied_certificate_problem.as_deref().map(shorten);
+    response.agent_files_problem = response.agent_files_problem.as_deref().map(shorten);
+    response.issuing_problem = response.issuing_problem.as_deref().map(shorten);
     response.pod_signer_problem = response.pod_signer_problem.as_deref().map(shorten);
     response
 }

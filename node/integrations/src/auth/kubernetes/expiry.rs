@@ -58,6 +58,11 @@ impl Validity {
 }
 
 impl Kubernetes {
+    /// Returns the expiry of the auth method's stored reviewer token, if it is readable and has one.
+    pub fn reviewer_token_expiry(&self, method: &Name, settings: &Settings) -> Option<Timestamp> {
+        Some(Validity::from_token(&self.unseal_reviewer_token(method, settings).ok()??)?.expires_at)
+    }
+
     /// Returns a warning for `status` if the auth method's stored reviewer token has expired or expires soon.
     pub fn expiry_problem(
         &self,

@@ -161,7 +161,7 @@ impl Mesh {
                 _ => None,
             })
         };
-        let former = &reviews().filter(|review| review.method != *current).last()?.method;
+        let former = &reviews().rfind(|review| review.method != *current)?.method;
         let accounts: BTreeSet<_> =
             reviews().filter(|review| review.method == *former).map(|review| review.digest).collect();
         let is_same_cluster = reviews().any(|review| review.method == *current && accounts.contains(&review.digest));

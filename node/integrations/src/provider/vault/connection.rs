@@ -10,6 +10,10 @@ use std::{
 };
 
 use carrack_authority::x509::pem::PEM_BYTES_MAX;
+use carrack_base::telemetry::{
+    expiry::{WatchedCertificate, validities},
+    labels::CertificateKind,
+};
 use carrack_base::{
     http_proxy::{is_loopback_host, proxy_for},
     input_file::read_text,
@@ -240,6 +244,17 @@ impl Connection {
         tls::configure(builder, files, self.settings.tls_server_name.as_deref())?
             .build()
             .map_err(describe_request_error)
+    }
+
+    /// Returns the certificates in the TLS files. Every request reports files that are unreadable.
+    pub(super) async fn certificates(&self) -> Vec<WatchedCertificate> {
+        let Ok(TlsFiles { authorities, identity }) = self.files().await else { return Vec::new() };
+        let authority = authorities.and_then(|pem| validities(&pem).pop());
+        let client = identity.and_then(|(chain, _)| validities(&chain).first().copied());
+        let watch = |(setting, validity): (&str, Option<_>)| {
+            Some(WatchedCertificate::new(CertificateKind::Provider, setting, validity?))
+        };
+        [("CAFile", authority), ("CertFile", client)].into_iter().filter_map(watch).collect()
     }
 
     async fn files(&self) -> Result<TlsFiles, VaultError> {

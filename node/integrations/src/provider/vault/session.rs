@@ -178,6 +178,12 @@ impl Session {
         Ok(())
     }
 
+    /// Returns the time beyond which the configured `Token` cannot be renewed, once that is known.
+    pub(super) async fn final_expiry(&self) -> Option<Timestamp> {
+        let Login::Token(_) = self.settings.login else { return None };
+        Some(self.held.lock().await.as_ref()?.limit?.expires_at)
+    }
+
     /// Returns a warning if the configured `Token` is close to its final expiry. Tokens from an auth method or a Vault
     /// agent are replaced automatically.
     pub(super) async fn expiry_warning(&self) -> Option<String> {
