@@ -39,7 +39,7 @@ pub mod upgrade;
 use std::{
     collections::BTreeMap,
     ffi::OsString,
-    io::{self, Write},
+    io::{self, IsTerminal, Write},
     path::PathBuf,
     process::ExitCode,
     sync::LazyLock,
@@ -48,12 +48,15 @@ use std::{
 #[cfg(test)]
 pub(crate) use ca::config::is_ca_config_key;
 use carrack_authority::id::FeatureLevel;
-use carrack_base::terminal_text::{multi_line, with_continuation_marks};
+use carrack_base::{
+    telemetry::logs,
+    terminal_text::{multi_line, with_continuation_marks},
+};
 use clap::{Parser, Subcommand};
 use client::{Client, connection::ConnectionArgs};
 use error::{CliError, redaction::redact_secrets};
 use namespace::class::NamespaceClass;
-use output::{Format, Output};
+use output::{Format, Output, TableWidth};
 
 /// The text of `carrack --version`, on one line. It starts with the version number, which scripts read as the second
 /// word of the output.
@@ -82,7 +85,7 @@ pub struct Cli {
         help_heading = "Output"
     )]
     pub format: Format,
-    /// Print complete values in tables, instead of shortening them to fit 120 columns
+    /// Print complete values in tables, which a terminal otherwise shows shortened to 120 columns
     #[arg(long, global = true, help_heading = "Output")]
     pub wide: bool,
     /// Flags for connecting to a server.
@@ -177,6 +180,8 @@ pub enum Command {
     /// Generate, validate or show the configuration of a server or agent
     #[command(subcommand)]
     Config(config::ConfigCommand),
+    /// Print the version, as --version does
+    Version,
     /// Print the completion script for a shell
     Completion {
         /// The shell that will load the script
@@ -195,15 +200,17 @@ pub fn main() -> ExitCode {
     let text =
         |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned()));
     let environment = std::env::vars_os().filter_map(text).collect();
-    run(std::env::args_os(), &environment, &mut io::stdout(), &mut io::stderr())
+    run(std::env::args_os(), &environment, &mut io::stdout(), &mut io::stderr(), io::stdout().is_terminal())
 }
 
-/// Runs the CLI with the given arguments and environment, writing to `output` and `errors`.
+/// Runs the CLI with the given arguments and environment, writing to `output` and `errors`. `is_terminal` applies to
+/// `output`.
 pub fn run(
     arguments: impl IntoIterator<Item = OsString>,
     environment: &BTreeMap<String, String>,
     output: &mut (dyn Write + Send),
     errors: &mut (dyn Write + Send),
+    is_terminal: bool,
 ) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let given: Vec<String> = arguments.iter().skip(1).map(|it| it.to_string_lossy().into_owned()).collect();
@@ -216,25 +223,43 @@ pub fn run(
             // There is nowhere to report a failure of this write.
             let _ = if is_help {
                 output.write_all(text.as_bytes())
+            } else if asks_for_json(&given, environment) {
+                let what = text.trim_start_matches("error: ").trim_end();
+                errors.write_all(CliError::usage(what, "see --help").json_report(redact).as_bytes())
             } else {
                 errors.write_all(sanitize_usage_error(&error, &redact(&text)).as_bytes())
             };
             return ExitCode::from(if is_help { 0 } else { 2 });
         }
     };
-    let mut output = Output::new(cli.format, output).with_notes(errors).with_wide_tables(cli.wide);
+    let width = match (cli.wide, is_terminal) {
+        (true, _) => TableWidth::Wide,
+        (false, true) => TableWidth::Shortened,
+        (false, false) => TableWidth::Complete,
+    };
+    let mut output = Output::new(cli.format, output).with_notes(errors).with_table_width(width);
     let outcome = execute(&mut cli, environment, &mut output);
+    logs::flush();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
         // The problems have already been printed to standard output.
         Err(error @ CliError::Problems) => ExitCode::from(error.exit_code()),
         Err(error) => {
+            let is_json = cli.format == Format::Json && error.exit_code() != 0;
+            let report = if is_json { error.json_report(redact) } else { error.redacted_report(redact) };
             // There is nowhere to report a failure of this write.
-            let _ = errors.write_all(error.redacted_report(redact).as_bytes());
+            let _ = errors.write_all(report.as_bytes());
             ExitCode::from(error.exit_code())
         }
     }
+}
+
+/// Returns whether a command line that clap has rejected selects JSON output.
+fn asks_for_json(arguments: &[String], environment: &BTreeMap<String, String>) -> bool {
+    let mut words = arguments.iter().flat_map(|argument| argument.splitn(2, '='));
+    let flag = words.by_ref().find(|word| *word == "--format").and_then(|_| words.next());
+    flag.or_else(|| environment.get("CARRACK_FORMAT").map(String::as_str)) == Some("json")
 }
 
 /// Sanitizes a clap usage error for the terminal. clap quotes the rejected argument verbatim, so the lines of a
@@ -267,6 +292,12 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
             server::run::agent(arguments, token.as_ref(), &mut output.writer())
         }
         Command::Config(command) => command.run(output),
+        Command::Version if cli.format == Format::Json => output.json(&serde_json::json!({
+            "Version": env!("CARGO_PKG_VERSION"),
+            "Commit": env!("CARRACK_VERSION_COMMIT"),
+            "FeatureLevel": FeatureLevel::SUPPORTED.0,
+        })),
+        Command::Version => output.line(&format!("carrack {}", *VERSION)),
         Command::Completion { shell } => generated::completion(*shell, output),
         Command::ManPages { out } => generated::man_pages(out),
         Command::Proxy(arguments) => arguments.run(&cli.connection.selection(environment)?, environment, output),
@@ -330,6 +361,7 @@ async fn run_remote_command(command: &Command, client: &Client, output: &mut Out
         | Command::Server(_)
         | Command::Proxy(_)
         | Command::Envoy(_)
+        | Command::Version
         | Command::Completion { .. }
         | Command::ManPages { .. } => {
             unreachable!("commands that need no server are dispatched before the client is created")

@@ -161,7 +161,9 @@ impl Service {
         let output = File::create(&log).expect("a log file can be made");
         let errors = output.try_clone().expect("a file can be shared");
         let mut command = python.command();
-        command.args(["-u", "-c", &[include_str!("spiffe_tls.py"), program].concat(), name]);
+        command
+            .args(["-u", "-c", &[include_str!("spiffe_tls.py"), program].concat()])
+            .current_dir(socket.with_file_name(""));
         command.env("SPIFFE_ENDPOINT_SOCKET", format!("unix://{}", socket.display()));
         let started = command.stdin(Stdio::piped()).stdout(output).stderr(errors).spawn();
         Self { program: Killed(started.expect("Python can be started")), log }
@@ -192,18 +194,18 @@ fn served(address: SocketAddr) -> Result<String, String> {
 #[test]
 fn python_services_speak_mutual_tls_through_a_rotation_and_refuse_another_service() {
     let python = Python::with_clients().expect("the clients can be installed");
-    let (cluster, agent, _directory, socket) = form(&["web", "api", "db"]);
-    let roots = cluster.any().client().with_token(&cluster.token).read("/v1/connect/ca/roots").expect("roots");
-    let trust_domain = roots["TrustDomain"].as_str().expect("they have a trust domain");
+    let (cluster, agent, directory, socket) = form(&["web", "api", "db"]);
     let address = free_address();
     let programs = pasted(PAGE, "Mutual TLS in Python");
-    let [serving, connecting] = programs.as_slice() else { panic!("the page has a server and a client: {programs:?}") };
-    let (trust_domain, port) = (("example.org", trust_domain), ("8643", &*address.port().to_string()));
-    let [serving, connecting] = [serving, connecting].map(|program| moved(program, &[trust_domain, port]));
+    let [shared, serving, connecting] = programs.as_slice() else { panic!("the page has three files: {programs:?}") };
+    fs::write(directory.path().join("identity.py"), shared).expect("a file can be written");
+    let port = ("8643", &*address.port().to_string());
+    let [serving, connecting] = [serving, connecting].map(|program| moved(program, &[port]));
 
     let web = Service::start(&python, "web", &socket, &serving);
     let leaf = wait::until("web to serve", || served(address));
-    let [mut api, mut db] = ["api", "db"].map(|name| Service::start(&python, name, &socket, &connecting));
+    let client = |name| Service::start(&python, name, &socket, &moved(&connecting, &[("api", name)]));
+    let [mut api, mut db] = ["api", "db"].map(client);
     api.hear("before");
     api.wait_until_it_says("hello before");
     db.hear("let me in");

@@ -1,11 +1,18 @@
 //! The names in a server's HTTPS certificate, an operator's own certificate, and the CLI's TLS server name.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    io::{BufRead, BufReader},
+    path::Path,
+    process::Stdio,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use carrack_tests::{
     cluster::Cluster,
     command::{Carrack, Ended},
     openssl::expect_openssl,
+    renewal::Renewal,
     server::{Server, Start},
     wait,
 };
@@ -48,7 +55,7 @@ fn the_certificate_follows_the_configured_names_and_the_advertised_address() {
 }
 
 #[test]
-fn an_operators_certificate_is_reloaded_on_sighup_unless_it_is_invalid() {
+fn an_operators_certificate_is_reloaded_unless_it_is_invalid() {
     let directory = TempDir::new().expect("a temporary directory");
     let path = |name: &str| directory.path().join(name).display().to_string();
     for (name, key) in [("first", "rsa:2048"), ("second", "ed25519")] {
@@ -72,7 +79,6 @@ fn an_operators_certificate_is_reloaded_on_sighup_unless_it_is_invalid() {
     });
     verifies_with("first").expect("the previous certificate");
     fs::copy(path("second.key"), path("key")).expect("a file can be copied");
-    server.hang_up();
     wait::until("the second certificate", || verifies_with("second"));
     assert!(verifies_with("first").is_err());
 
@@ -83,4 +89,64 @@ fn an_operators_certificate_is_reloaded_on_sighup_unless_it_is_invalid() {
         wait::holds(is_refused, || server.log_tail())
     });
     verifies_with("second").expect("the previous certificate");
+}
+
+#[test]
+fn the_expiry_of_an_operators_certificate_is_exported_and_reported() {
+    let directory = TempDir::new().expect("a temporary directory");
+    let [key, expiring] = ["key", "expiring"].map(|name| directory.path().join(name).display().to_string());
+    let pair = rcgen::KeyPair::generate().expect("a key");
+    fs::write(&key, pair.serialize_pem()).expect("a file can be written");
+    let write_certificate = |days_left: u64| {
+        // rcgen's default validity starts in 1975.
+        let mut params = rcgen::CertificateParams::default();
+        let now = UNIX_EPOCH.elapsed().expect("the clock is set");
+        params.not_after = rcgen::date_time_ymd(1970, 1, 1) + now + Duration::from_secs(days_left * 86_400);
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
+        fs::write(&expiring, params.self_signed(&pair).expect("a certificate").pem()).expect("a file can be written");
+    };
+    write_certificate(29);
+    let cluster = Cluster::form_with(1, &["--https-cert-file", &expiring, "--https-key-file", &key]);
+    wait::until("the problem", || {
+        let problems = cluster.carrack(&["status", "--quiet"]).output;
+        wait::holds(problems.contains("the chain in https.cert_file"), || problems)
+    });
+    let metrics = cluster.any().client().send("GET", "/metrics", None).expect("the metrics").body;
+    assert!(metrics.contains(r#"carrack_certificate_expiry_timestamp_seconds{kind="https",id="a"}"#), "{metrics}");
+    cluster.carrack(&["bundle", "set", "partner.example", &expiring]).expect_output();
+    assert!(cluster.carrack(&["status", "--quiet"]).output.contains("partner.example"));
+    cluster.carrack(&["bundle", "delete", "partner.example"]).expect_output();
+    write_certificate(31);
+    wait::until("the problem to clear", || cluster.carrack(&["status", "--quiet"]).output_or_reason());
+}
+
+#[test]
+fn long_running_commands_reread_the_ca_file_and_survive_a_restart() {
+    let directory = TempDir::new().expect("a temporary directory");
+    let [key, cert] = ["key", "cert"].map(|name| directory.path().join(name).display().to_string());
+    let replace_certificate = || {
+        let new = rcgen::generate_simple_self_signed(["127.0.0.1".into()]).expect("a certificate");
+        fs::write(&key, new.signing_key.serialize_pem()).expect("a file can be written");
+        fs::write(&cert, new.cert.pem()).expect("a file can be written");
+    };
+    replace_certificate();
+    let mut cluster = Cluster::form_with(1, &["--https-cert-file", &cert, "--https-key-file", &key]);
+    let flags = ["--http-addr", &format!("https://{}", cluster.any().https), "--cacert", &cert];
+    let renewal = Renewal::start(&cluster, "web", &directory.path().join("tls"), &flags);
+    let first = renewal.wait_for_other("");
+    let follow = cluster.any().command(&cluster.token, &[&["issuance", "export", "--follow"], &flags[..]].concat());
+    let mut follow = follow.into_command().stdout(Stdio::piped()).spawn().expect("the command starts");
+    let mut records = BufReader::new(follow.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
+    assert!(records.any(|record| record.contains("svc/web")));
+
+    let server = cluster.server("a");
+    server.stop();
+    replace_certificate();
+    server.start(Start::Again);
+    server.wait_until_ready();
+    cluster.carrack(&["ca", "rotate"]).expect_output();
+    renewal.wait_for_other(&first);
+    assert!(records.any(|record| record.contains("svc/web")));
+    follow.kill().and_then(|()| follow.wait()).expect("the command can be stopped");
 }

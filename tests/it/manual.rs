@@ -100,11 +100,13 @@ fn the_first_commands_of_the_readme_work() {
         wait::holds(dev.text().contains("\nCtrl-C stops it.\n"), || dev.text())
     });
     let printed = terminal.start("second", second).expect_end();
-    for shown in ["Trust domain", "api.pem: OK", "\"ActiveRootID\"", " 0 failed"] {
+    for shown in ["Trust domain", "api.pem: OK", "\"ActiveRootID\"", " finished: all ", " 0 failed"] {
         assert!(printed.contains(shown), "{shown} is not in\n{printed}");
     }
+    assert!(!printed.contains("note:") && !printed.contains("no agent renews"), "{printed}");
     kill_process(Pid::from_child(&dev.child), Signal::INT).expect("a child can be signalled");
-    dev.expect_end();
+    let printed = dev.expect_end();
+    assert!(!printed.contains("ERROR"), "{printed}");
 }
 
 #[test]

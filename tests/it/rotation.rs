@@ -244,11 +244,11 @@ fn a_watch_ends_although_nobody_renews_a_leaf_in_files_and_names_it() {
     let run = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     run(&["leaf", "get", "api", "--out", &out]);
     let watched = run(&["ca", "rotate", "--watch"]);
-    assert!(watched.contains("not renewed automatically"), "{watched}");
+    assert!(watched.contains("no agent renews"), "{watched}");
     assert!(watched.contains("`carrack leaf get api --out "), "{watched}");
     run(&["leaf", "get", "api", "--out", &out]);
     let status = run(&["ca", "status"]);
-    assert!(!status.contains("not renewed automatically"), "{status}");
+    assert!(!status.contains("no agent renews"), "{status}");
     assert!(run(&["ca", "schedule", "0"]).contains("Only an operator rotates the root"));
 }
 

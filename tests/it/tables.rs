@@ -1,13 +1,21 @@
 //! The CLI's tables fit a terminal, and commands accept the IDs that they show.
 
-use carrack_tests::{cluster::Cluster, wait};
+use std::path::Path;
+
+use carrack_tests::{binary, cluster::Cluster, command::Carrack, wait};
 
 #[test]
 fn tables_fit_120_columns_and_commands_accept_their_shortened_ids() {
     let cluster = Cluster::form(1);
     let run = |line: &str| cluster.carrack(&Vec::from_iter(line.split(' '))).expect_output();
+    let on_terminal = |line: &str| {
+        let line = format!("'{}' {line} 2>/dev/null", binary::carrack().display());
+        let command = Carrack::of(Path::new("script"), ["--quiet", "--return", "--command", &line, "/dev/null"]);
+        let address = cluster.any().http.to_string();
+        command.env("CARRACK_HTTP_ADDR", address).env("CARRACK_TOKEN", &cluster.token).run().expect_output()
+    };
     let cell = |command: &str, row: &str, column: usize| {
-        let table = run(command);
+        let table = on_terminal(command);
         let line = table.lines().find(|line| line.contains(row)).unwrap_or_else(|| panic!("{table}"));
         line.split_whitespace().nth(column).expect("the row has the column").to_owned()
     };
@@ -19,10 +27,10 @@ fn tables_fit_120_columns_and_commands_accept_their_shortened_ids() {
     cluster.any().client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web").expect("a certificate");
     let lists = ["acl token list", "acl policy list", "acl role list", "intention list", "leaf list", "audit list"];
     for command in lists.into_iter().chain(["ca roots", "members list", "federation list", "jwt keys", "status"]) {
-        let table = run(command);
+        let table = on_terminal(command);
         assert!(table.lines().all(|line| line.chars().count() <= 120), "{table}");
     }
-    assert!(run("acl token list --wide").contains(&long) && run("acl token list --format json").contains(&long));
+    assert!(on_terminal("acl token list --wide").contains(&long) && run("acl token list").contains(&long));
 
     for (kind, row) in [("token", "description-"), ("role", "team"), ("policy", "readers")] {
         let id = cell(&format!("acl {kind} list"), row, 0);
@@ -48,6 +56,8 @@ fn tables_fit_120_columns_and_commands_accept_their_shortened_ids() {
     assert!(run(&format!("leaf list --root {root} --accessor {accessor}")).contains(&serial));
     run(&format!("leaf revoke {serial}"));
     assert!(run("leaf revoked").contains(&serial));
+    // A root whose certificates are all revoked would be pruned at once.
+    cluster.any().client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/api").expect("a certificate");
     run("ca rotate");
     wait::until("the root to retire", || cluster.carrack(&["ca", "taint", "--root", &root]).output_or_reason());
 }

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use super::{
     acl::binding_rule::{LoginCredentialArgs, SERVICE_ACCOUNT_TOKEN},
     api::encode_path_segment,
-    client::Client,
+    client::{Client, split_page},
     error::CliError,
     namespace::scope::{ServiceNameFormat, is_in_selected_namespace},
     output::{Format, Output, or_dash, visible, yes_or_no},
@@ -33,6 +33,7 @@ use super::{
 };
 
 const ROUTE: &str = "/v1/carrack/agents";
+const AGENTS_PER_PAGE: usize = 10_000;
 const LOGIN_ROUTE: &str = "/v1/carrack/agent-login";
 const CACHE_ROUTE: &str = "/v1/carrack/agent/cache";
 
@@ -236,7 +237,7 @@ async fn cache(client: &Client, output: &mut Output<'_>) -> Result<(), CliError>
 }
 
 async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let answer = client.read(ROUTE, &[]).await?;
+    let answer = client.read_pages(ROUTE, &[], "after", split_page(AGENTS_PER_PAGE, "NodeName"), output).await?;
     if output.format() == Format::Json {
         return output.json(&answer);
     }

@@ -4,9 +4,16 @@
 pub mod connection;
 mod server_name;
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    path::Path,
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, SystemTime},
+};
 
-use carrack_api::http::response::CONTENT_HASH;
+use carrack_api::http::{
+    error::ERROR_CODE,
+    response::{CONTENT_HASH, REQUEST_ID},
+};
 use carrack_authority::{
     spiffe::{DEFAULT_NAMESPACE, Name},
     x509::pem::CERTIFICATE,
@@ -27,7 +34,12 @@ use zeroize::Zeroizing;
 
 use self::connection::Connection;
 use super::{
-    api::encode_path_segment, error::CliError, files, leaf::inspect::NOT_PEM, namespace::scope::NamespaceSelection,
+    api::encode_path_segment,
+    error::{CliError, ResponseIds},
+    files,
+    leaf::inspect::NOT_PEM,
+    namespace::scope::NamespaceSelection,
+    output::Output,
 };
 
 /// Time limit for connecting, after which the server counts as unreachable.
@@ -39,17 +51,22 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(900);
 /// How long to wait for the reason why an upload has failed.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest wait of a blocking query. Load balancers end a request without a response after 15 to 60 s by default.
+pub(super) const BLOCKING_WAIT: Duration = Duration::from_secs(12);
 /// Extra time allowed for a blocking query beyond its `wait`. Consul adds up to a sixteenth of the wait as jitter.
 const BLOCKING_SLACK: Duration = Duration::from_secs(60);
 /// Maximum size of a response body. A page of 10,000 issuance records is about 8 MiB.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// Maximum number of entries that are collected from the pages of a list.
+const LIST_ENTRIES_MAX: usize = 1_000_000;
 /// Maximum number of bytes of an error response that are shown.
 const ERROR_TEXT_BYTES_MAX: usize = 2048;
 
 /// An HTTP API client for one server or agent.
 #[derive(Clone)]
 pub struct Client {
-    http: reqwest::Client,
+    /// The HTTP client, and the modification times of the CA files that it trusts.
+    http: Arc<Mutex<(reqwest::Client, Vec<SystemTime>)>>,
     connection: Connection,
     /// The base URL of requests. Its host is the TLS server name.
     base_url: String,
@@ -63,19 +80,10 @@ pub struct Client {
 impl Client {
     /// Creates a client for the server in `connection`, without connecting yet.
     pub fn new(connection: Connection) -> Result<Self, CliError> {
-        let setup = |source: reqwest::Error| CliError::Setup { what: "the HTTP client", source: source.into() };
-        let builder = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls(&connection)?)
-            // A proxy would see the token, and a redirect would leak it to another host.
-            .no_proxy()
-            .redirect(Policy::none())
-            .connect_timeout(CONNECT_TIMEOUT);
-        let (base_url, builder) = match server_name::redirect(&connection)? {
-            Some((base_url, resolver)) => (base_url, builder.dns_resolver(Arc::new(resolver))),
-            None => (connection.address.clone(), builder),
-        };
+        let modified = ca_modification_times(&connection);
+        let (http, base_url) = http_client(&connection)?;
         Ok(Self {
-            http: builder.build().map_err(setup)?,
+            http: Arc::new(Mutex::new((http, modified))),
             base_url,
             connection,
             header: None,
@@ -83,6 +91,20 @@ impl Client {
             media_type: "application/json",
             response_bytes_max: RESPONSE_BYTES_MAX,
         })
+    }
+
+    /// Returns an HTTP client that trusts the current CA files. If they are unusable, the previous ones stay trusted.
+    fn http(&self) -> reqwest::Client {
+        let modified = ca_modification_times(&self.connection);
+        let mut current = self.http.lock().unwrap_or_else(PoisonError::into_inner);
+        if current.1 != modified {
+            match http_client(&self.connection) {
+                Ok((http, _)) => current.0 = http,
+                Err(error) => tracing::warn!(%error, "cannot reread the CA file; keeping the previous certificates"),
+            }
+            current.1 = modified;
+        }
+        current.0.clone()
     }
 
     /// Returns a client for another address, with the same token and trusted CAs. The new client sends the user's
@@ -93,7 +115,7 @@ impl Client {
 
     /// Returns a copy of this client that uses another token.
     pub fn with_token(&self, token: String) -> Self {
-        let connection = Connection { token: Some(token), ..self.connection.clone() };
+        let connection = Connection { token: Some(token), token_file: None, ..self.connection.clone() };
         Self { connection, ..self.clone() }
     }
 
@@ -155,6 +177,37 @@ impl Client {
     pub async fn read(&self, path: &str, query: &[(&str, String)]) -> Result<Value, CliError> {
         let body = self.send(Method::GET, path, query, None, REQUEST_TIMEOUT).await?;
         self.parse_json(&format!("GET {path}"), &body)
+    }
+
+    /// Reads every page of a list. `next` splits a response into its entries and, if more may follow, the value of the
+    /// query parameter `cursor` for the next page.
+    pub async fn read_pages(
+        &self,
+        path: &str,
+        query: &[(&str, String)],
+        cursor: &str,
+        next: impl Fn(Value) -> (Value, Option<String>),
+        output: &mut Output<'_>,
+    ) -> Result<Value, CliError> {
+        let (mut all, mut position) = (Vec::new(), None::<String>);
+        loop {
+            let query = Vec::from_iter(query.iter().cloned().chain(position.clone().map(|value| (cursor, value))));
+            let (entries, after) = next(self.read(path, &query).await?);
+            let entries: Vec<Value> = self.typed(path, &entries)?;
+            // An older server ignores the cursor, and returns the first page again.
+            if (after.is_some() && after == position) || all.len() >= LIST_ENTRIES_MAX {
+                output.note(&format!(
+                    "the list is truncated after {} entries; filter it, or upgrade the servers",
+                    all.len()
+                ));
+                return Ok(all.into());
+            }
+            all.extend(entries);
+            position = after;
+            if position.is_none() {
+                return Ok(all.into());
+            }
+        }
     }
 
     /// Sends a blocking query, which the server may hold for up to `wait`.
@@ -314,8 +367,8 @@ impl Client {
             request: request.clone(),
             source: source.without_url(),
         };
-        let mut builder = self.http.request(method, format!("{}{path}", self.base_url)).query(query).timeout(timeout);
-        if let Some(token) = &self.connection.token {
+        let mut builder = self.http().request(method, format!("{}{path}", self.base_url)).query(query).timeout(timeout);
+        if let Some(token) = self.connection.current_token() {
             builder = builder.header("X-Consul-Token", token);
         }
         if let Some(namespace) = self.connection.namespace.as_ref().filter(|_| self.sends_namespace) {
@@ -351,7 +404,17 @@ impl Client {
         };
         let status = status.as_u16();
         let reason = ErrorReason::from_response(headers.get(ERROR_REASON).map(HeaderValue::as_bytes), status, &text);
-        CliError::Refused { address: self.address().into(), request, status, reason, text }
+        let header = |name| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
+        let ids = Box::new(ResponseIds { code: header(ERROR_CODE), request_id: header(REQUEST_ID) });
+        CliError::Refused { address: self.address().into(), request, status, reason, text, ids }
+    }
+}
+
+/// Splits a page that is an array of at most `page_size` entries, whose field `key` is the cursor.
+pub(super) fn split_page(page_size: usize, key: &str) -> impl Fn(Value) -> (Value, Option<String>) {
+    move |page| {
+        let after = page.get(page_size - 1).and_then(|last| last[key].as_str()).map(str::to_owned);
+        (page, after)
     }
 }
 
@@ -385,6 +448,28 @@ async fn read_bounded_body(mut response: Response, bytes_max: usize) -> Result<O
         body.extend_from_slice(&chunk);
     }
     Ok(Some(body))
+}
+
+/// Builds the HTTP client, and returns it with the base URL of its requests.
+fn http_client(connection: &Connection) -> Result<(reqwest::Client, String), CliError> {
+    let builder = reqwest::Client::builder()
+        .tls_backend_preconfigured(tls(connection)?)
+        // A proxy would see the token, and a redirect would leak it to another host.
+        .no_proxy()
+        .redirect(Policy::none())
+        .connect_timeout(CONNECT_TIMEOUT);
+    let (base_url, builder) = match server_name::redirect(connection)? {
+        Some((base_url, resolver)) => (base_url, builder.dns_resolver(Arc::new(resolver))),
+        None => (connection.address.clone(), builder),
+    };
+    let http = builder.build().map_err(|source| CliError::Setup { what: "the HTTP client", source: source.into() })?;
+    Ok((http, base_url))
+}
+
+/// Omits standard input and pipes, which can be read only once.
+fn ca_modification_times(connection: &Connection) -> Vec<SystemTime> {
+    let paths = connection.cacert.iter().flat_map(|path| files::list_files(path).unwrap_or_default());
+    paths.filter_map(|path| path.metadata().ok().filter(|it| it.is_file())?.modified().ok()).collect()
 }
 
 /// Builds a TLS configuration that uses aws-lc-rs and trusts only the connection's CAs.

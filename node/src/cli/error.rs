@@ -8,11 +8,12 @@ use carrack_base::{
     config::ConfigError,
     data_directory::DataDirectoryError,
     keys::secret::KeyError,
-    terminal_text::{multi_line, single_line, with_indentation},
+    terminal_text::{escape_json, multi_line, single_line, with_indentation},
 };
 use carrack_daemon::{backup::error::BackupError, proxy::ProxyError, server::error_reason::ErrorReason};
 use carrack_raft::error_chain::{find_cause, format_chain, readable_message};
 use carrack_startup::{AgentStartError, RecoverError, StartError};
+use serde_json::json;
 
 use super::dev::DevError;
 
@@ -53,6 +54,7 @@ pub enum CliError {
         reason: Option<ErrorReason>,
         /// The error message from the response body.
         text: String,
+        ids: Box<ResponseIds>,
     },
     /// The server accepted the request (HTTP 202), but has not carried it out yet.
     #[error("{text}")]
@@ -157,8 +159,18 @@ pub enum CliError {
     /// `carrack leaf get --renew` could not keep the certificate files up to date.
     #[error("{0}")]
     Renewal(String),
+    /// The rotation that `carrack ca rotate --watch` started did not take effect.
+    #[error("rotation {0} was rolled back")]
+    RolledBack(u64),
     #[error("cannot write the output")]
     Output(#[source] io::Error),
+}
+
+/// The identifying headers of an error response. A load balancer's response has none.
+#[derive(Debug, Default)]
+pub struct ResponseIds {
+    pub code: Option<String>,
+    pub request_id: Option<String>,
 }
 
 impl From<AgentStartError> for CliError {
@@ -273,6 +285,38 @@ impl CliError {
         text.extend(details.map(|(label, detail)| format!("  {label}: {}\n", single_line(&redact(&detail)))));
         text
     }
+
+    /// Formats the error as one line of JSON. docs/reference/commands.md describes the fields.
+    pub(super) fn json_report(&self, redact: impl Fn(&str) -> String) -> String {
+        let code = match self {
+            Self::Refused { ids, .. } => ids.code.as_deref().unwrap_or("http_error"),
+            Self::Usage { .. } => "usage",
+            Self::Unreachable { .. } => "unreachable",
+            Self::Pending { .. } => "pending",
+            Self::RolledBack(_) => "rolled_back",
+            _ => "failed",
+        };
+        let response = match self {
+            Self::Refused { status, reason, ids, .. } => Some((status, reason, ids)),
+            _ => None,
+        };
+        let causes = std::iter::successors(self.source(), |&error| error.source());
+        let report = json!({
+            "Error": redact(&self.to_string()),
+            "Code": code,
+            "Causes": Vec::from_iter(causes.map(|cause| redact(&readable_message(cause)))),
+            "Advice": self.advice().map(|advice| redact(&advice)),
+            "Status": response.map(|(status, ..)| status),
+            "Reason": response.and_then(|(_, reason, _)| reason.map(ErrorReason::as_str)),
+            "RequestID": response.and_then(|(.., ids)| ids.request_id.as_ref()),
+        });
+        format!("{}\n", escape_json(&report.to_string()))
+    }
+
+    /// Returns whether the server is unreachable, overloaded or without a leader, so that a retry can succeed.
+    pub(super) fn is_outage(&self) -> bool {
+        matches!(self, Self::Unreachable { .. } | Self::Refused { status: 429 | 500.., .. })
+    }
 }
 
 /// Returns advice for an I/O error in the data directory.
@@ -323,6 +367,9 @@ pub(super) fn is_scheme_mismatch(error: &(dyn Error + 'static)) -> bool {
 /// Returns advice for an error response. Most 5xx responses already include their own.
 fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Option<&'static str> {
     Some(match (reason, status) {
+        (Some(ErrorReason::UnknownRoute), _) if request.ends_with("/v1/carrack/agent/cache") => {
+            "only an agent has a cache; pass the address of an agent with --http-addr or CARRACK_HTTP_ADDR"
+        }
         // An agent does not have all the routes of a server.
         (Some(ErrorReason::UnknownRoute), _) => {
             "the address may belong to an agent, and agents do not serve this API endpoint; pass the address of a \
@@ -385,6 +432,7 @@ mod tests {
             status: 403,
             reason: None,
             text: "Permission denied".into(),
+            ids: Box::default(),
         };
         let report = refused.report();
         let (error, next) = report.split_once("\n  next: ").unwrap();

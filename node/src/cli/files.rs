@@ -19,6 +19,7 @@ use carrack_base::{
     input_file,
     keys::public::{NotPublicKeyError, expect_public},
 };
+use rustix::fs::{Access, AtFlags, CWD, accessat};
 use zeroize::Zeroizing;
 
 use super::error::CliError;
@@ -130,6 +131,16 @@ pub fn pem(path: &Path, label: &str) -> Result<String, CliError> {
 
 fn not_text_error(path: &Path) -> CliError {
     CliError::usage(format!("the file {} is not a text file", path.display()), "save it as UTF-8 text")
+}
+
+/// Fails if `directory` can be neither written nor created.
+pub fn check_writable(directory: &Path) -> Result<(), CliError> {
+    let existing = directory.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+    let checked = match existing.is_dir() {
+        true => accessat(CWD, existing, Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS).map_err(io::Error::from),
+        false => Err(io::ErrorKind::NotADirectory.into()),
+    };
+    checked.map_err(|source| CliError::File { action: "write to the directory", path: directory.into(), source })
 }
 
 /// Writes named files into a directory, creating it if necessary. All files are synced to disk before the first one is

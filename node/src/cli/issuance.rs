@@ -15,10 +15,11 @@ use carrack_base::system::SystemClock;
 use carrack_raft::ports::WallClock;
 use clap::{Args, Subcommand};
 use serde_json::Value;
+use tokio::time::{Instant, sleep};
 
 use super::{
     api::IssuancePage,
-    client::Client,
+    client::{BLOCKING_WAIT, Client},
     error::CliError,
     namespace::scope::is_identity_in_selected_namespace,
     output::{Format, Output, visible},
@@ -27,8 +28,9 @@ use super::{
 const ROUTE: &str = "/v1/carrack/issuance";
 /// Number of records per request. A full page is about a megabyte.
 const PAGE_RECORDS: u64 = 1000;
-/// How long a blocking query waits for a new record before it returns an empty page.
-const FOLLOW_WAIT: Duration = Duration::from_secs(60);
+/// How long `--follow` retries during an outage, such as a server's restart behind a load balancer.
+const OUTAGE_MAX: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The subcommands of `carrack issuance`.
 #[derive(Clone, Debug, Subcommand)]
@@ -105,8 +107,19 @@ struct Export<'a> {
 
 impl Export<'_> {
     async fn run(&mut self, output: &mut Output<'_>) -> Result<(), CliError> {
+        let (mut has_responded, mut failing_since) = (false, None);
         loop {
-            let page = self.page().await?;
+            let page = match self.page().await {
+                Err(error) if self.arguments.follow && has_responded && error.is_outage() => {
+                    if failing_since.get_or_insert_with(Instant::now).elapsed() > OUTAGE_MAX {
+                        return Err(error);
+                    }
+                    sleep(RETRY_DELAY).await;
+                    continue;
+                }
+                page => page?,
+            };
+            (has_responded, failing_since) = (true, None);
             for record in &page.records {
                 self.print(record, output)?;
             }
@@ -124,8 +137,8 @@ impl Export<'_> {
             query.push(("stale", String::new()));
         }
         if self.arguments.follow {
-            query.push(("wait", format!("{}s", FOLLOW_WAIT.as_secs())));
-            return self.client.typed(ROUTE, &self.client.read_blocking(ROUTE, &query, FOLLOW_WAIT).await?);
+            query.push(("wait", format!("{}s", BLOCKING_WAIT.as_secs())));
+            return self.client.typed(ROUTE, &self.client.read_blocking(ROUTE, &query, BLOCKING_WAIT).await?);
         }
         self.client.typed(ROUTE, &self.client.read(ROUTE, &query).await?)
     }

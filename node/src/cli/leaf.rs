@@ -22,6 +22,7 @@ use carrack_authority::{
     },
 };
 use carrack_base::{
+    config::duration,
     keys::{
         aws_lc::AwsLcKeyFactory,
         secret::{KeyFactory, SecretKey},
@@ -35,7 +36,7 @@ use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use self::{
-    csr_file::{extract_csr, omitted_key_usages},
+    csr_file::{extract_csr, lacks_uri, omitted_key_usages},
     records::{LeafListArgs, LeafRevokeArgs},
     renewal::RenewalArgs,
 };
@@ -132,6 +133,7 @@ impl LeafGetArgs {
         }
         // Fail early if another process manages the directory. The check is repeated when the files are written.
         drop(self.ensure_unmanaged()?);
+        files::check_writable(&self.out)?;
         let identity = self.identity(client).await?;
         let (key, signed, served) = self.sign(&identity, client).await?;
         let downgraded = self.existing_key_kind().filter(|kind| kind.is_post_quantum() && !self.key.is_post_quantum());
@@ -142,6 +144,7 @@ impl LeafGetArgs {
                 self.key
             ));
         }
+        self.request.note_shortened_ttl(&signed, output);
         print(&signed, &written, output)
     }
 
@@ -171,18 +174,7 @@ impl LeafGetArgs {
     }
 
     pub(super) async fn identity(&self, client: &Client) -> Result<SpiffeId, CliError> {
-        let roots: RootsResponse = client.typed(ROOTS, &client.read(ROOTS, &[]).await?)?;
-        let datacenter = match &self.datacenter {
-            Some(datacenter) => datacenter.clone(),
-            None => {
-                client.typed::<AgentSelfResponse>(AGENT_SELF, &client.read(AGENT_SELF, &[]).await?)?.config.datacenter
-            }
-        };
-        let unusable = |error: carrack_authority::spiffe::SpiffeError| {
-            CliError::usage(error.to_string(), "check --datacenter against `carrack status`")
-        };
-        let trust_domain: TrustDomain = roots.trust_domain.parse().map_err(unusable)?;
-        let datacenter = Name::parse("datacenter", &datacenter).map_err(unusable)?;
+        let (trust_domain, datacenter) = location(self.datacenter.as_ref(), client).await?;
         Ok(SpiffeId::service(trust_domain, datacenter, self.service.resolve(client).await?))
     }
 
@@ -211,6 +203,21 @@ impl LeafGetArgs {
     }
 }
 
+/// Returns the trust domain, and `datacenter` or else the server's datacenter.
+async fn location(datacenter: Option<&String>, client: &Client) -> Result<(TrustDomain, Name), CliError> {
+    let roots: RootsResponse = client.typed(ROOTS, &client.read(ROOTS, &[]).await?)?;
+    let datacenter = match datacenter {
+        Some(datacenter) => datacenter.clone(),
+        None => client.typed::<AgentSelfResponse>(AGENT_SELF, &client.read(AGENT_SELF, &[]).await?)?.config.datacenter,
+    };
+    let unusable = |error: carrack_authority::spiffe::SpiffeError| {
+        CliError::usage(error.to_string(), "check --datacenter against `carrack status`")
+    };
+    let trust_domain: TrustDomain = roots.trust_domain.parse().map_err(unusable)?;
+    let datacenter = Name::parse("datacenter", &datacenter).map_err(unusable)?;
+    Ok((trust_domain, datacenter))
+}
+
 /// Derives a slot name from the host and output directory. The next certificate written there supersedes this one, so a
 /// root rotation does not wait for an overwritten certificate.
 fn default_slot(directory: &Path) -> Option<String> {
@@ -222,6 +229,23 @@ fn default_slot(directory: &Path) -> Option<String> {
 }
 
 impl RequestArgs {
+    /// Prints a note if the certificate's lifetime is shorter than `--ttl`.
+    fn note_shortened_ttl(&self, signed: &SignedCertificate, output: &mut Output<'_>) {
+        let leaf = pem::decode_certificates(&signed.cert_pem).ok().and_then(|chain| chain.into_iter().next());
+        let facts = leaf.and_then(|leaf| CertificateFacts::read(leaf.as_bytes()).ok());
+        // The lifetime includes the backdating, so an uncapped certificate is never shorter than its TTL.
+        let lifetime = facts.map(|facts| facts.not_after.since(facts.not_before));
+        if let Some((ttl, lifetime)) = self.ttl.as_ref().zip(lifetime)
+            && duration::parse(ttl).is_ok_and(|ttl| lifetime < ttl)
+        {
+            output.note(&format!(
+                "the certificate expires at {}, sooner than --ttl {ttl}; the CA's LeafCertTTL and the issuer's expiry \
+                 limit its lifetime",
+                signed.valid_before
+            ));
+        }
+    }
+
     async fn sign(&self, csr: &str, client: &Client) -> Result<Value, CliError> {
         let mut body = json!({ "Csr": csr });
         if let Some(slot) = &self.slot {
@@ -239,8 +263,21 @@ impl SignArgs {
         let csr = files::pem(&self.csr, CERTIFICATE_REQUEST)?;
         let what = || self.csr.display().to_string();
         let csr = extract_csr(&csr).map_err(|why| CliError::Certificate { what: what(), why: why.into() })?;
-        let mut answer = self.request.sign(&csr, client).await?;
+        let answer = self.request.sign(&csr, client).await;
+        if matches!(answer, Err(CliError::Refused { status: 400, .. }))
+            && lacks_uri(&csr)
+            && output.format() == Format::Table
+            && let Ok((trust_domain, datacenter)) = location(None, client).await
+        {
+            let namespace = client.listed_namespace().unwrap_or_else(Name::default_namespace);
+            output.note(&format!(
+                "the CSR has no URI SAN; with OpenSSL, add -addext \
+                 subjectAltName=URI:spiffe://{trust_domain}/ns/{namespace}/dc/{datacenter}/svc/SERVICE"
+            ));
+        }
+        let mut answer = answer?;
         let signed: SignedCertificate = client.typed(SIGN, &answer)?;
+        self.request.note_shortened_ttl(&signed, output);
         let left_out = omitted_key_usages(&csr, &signed.cert_pem);
         if output.format() == Format::Json {
             if !left_out.is_empty() {

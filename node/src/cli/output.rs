@@ -22,6 +22,17 @@ pub enum Format {
     Json,
 }
 
+/// How much of its values a table shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TableWidth {
+    /// At most 120 columns, for a terminal.
+    Shortened,
+    /// Complete values, because a script may read them.
+    Complete,
+    /// Complete values and optional columns.
+    Wide,
+}
+
 /// A labeled value for [`Output::labeled_values`].
 pub struct LabeledValue {
     name: &'static str,
@@ -51,12 +62,12 @@ pub struct Output<'a> {
     format: Format,
     writer: &'a mut (dyn Write + Send),
     notes: Option<&'a mut (dyn Write + Send)>,
-    is_wide: bool,
+    width: TableWidth,
 }
 
 impl<'a> Output<'a> {
     pub fn new(format: Format, writer: &'a mut (dyn Write + Send)) -> Self {
-        Self { format, writer, notes: None, is_wide: false }
+        Self { format, writer, notes: None, width: TableWidth::Complete }
     }
 
     /// Sends notes to this writer instead of the process's standard error.
@@ -65,14 +76,13 @@ impl<'a> Output<'a> {
         Self { notes: Some(notes), ..self }
     }
 
-    /// Sets whether tables show complete values.
     #[must_use]
-    pub fn with_wide_tables(self, is_wide: bool) -> Self {
-        Self { is_wide, ..self }
+    pub fn with_table_width(self, width: TableWidth) -> Self {
+        Self { width, ..self }
     }
 
-    pub const fn is_wide(&self) -> bool {
-        self.is_wide
+    pub const fn table_width(&self) -> TableWidth {
+        self.width
     }
 
     /// Prints a one-line note on standard error, where it does not mix with output that scripts parse.
@@ -167,7 +177,7 @@ impl<'a> Output<'a> {
 
     fn rows(&mut self, headings: Vec<&str>, rows: impl Iterator<Item = Vec<String>>) -> Result<(), CliError> {
         let rows = rows.map(|row| row.iter().map(|cell| visible(cell)).collect()).collect();
-        let (text, is_truncated) = table::render(&headings, rows, self.is_wide);
+        let (text, is_truncated) = table::render(&headings, rows, self.width != TableWidth::Shortened);
         self.write_sanitized(&format!("{text}\n"))?;
         if is_truncated {
             self.note("--wide shows the truncated values");

@@ -76,7 +76,7 @@ impl Canned {
         let variables = [("CONSUL_HTTP_TOKEN", "secret")].iter().chain(variables);
         let environment = variables.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let (mut output, mut errors) = (Vec::new(), Vec::new());
-        let code = super::run(all.map(OsString::from), &environment, &mut output, &mut errors);
+        let code = super::run(all.map(OsString::from), &environment, &mut output, &mut errors, false);
         let text = |bytes| String::from_utf8(bytes).expect("it is text").replace(&self.address, "http://server");
         (code, text(output), text(errors))
     }
@@ -351,7 +351,7 @@ fn a_watch_says_at_its_end_how_handshakes_went_and_of_whom_nothing_is_heard() {
     });
     let server = Canned::start(vec![
         ("GET /v1/carrack/ca", 200, status.to_string()),
-        ("GET /v1/agent/connect/ca/leaf/web?wait=60s", 403, "Permission denied".into()),
+        ("GET /v1/agent/connect/ca/leaf/web?wait=12s", 403, "Permission denied".into()),
     ]);
     let probes = [format!("web@{}", server.address), format!("api@{}", server.address)];
     let watch = ["ca", "status", "--watch", "--probe", &probes[0], "--probe", &probes[1]];

@@ -43,7 +43,11 @@ pub enum RuleCommand {
     /// Simulate a login: show what each binding rule would grant, or why it does not apply
     Test(TestArgs),
     /// List binding rules
-    List,
+    List {
+        /// Show only the rules of this auth method
+        #[arg(long, value_name = "NAME")]
+        method: Option<String>,
+    },
     /// Delete a binding rule. Tokens from earlier logins stay valid until they expire
     Delete {
         /// ID of the binding rule
@@ -255,8 +259,9 @@ impl RuleCommand {
                 print_rule(&rule, client, output)
             }
             Self::Test(asked) => test(asked, client, output).await,
-            Self::List => {
-                let mut answer = client.read(RULES, &[]).await?;
+            Self::List { method } => {
+                let query = Vec::from_iter(method.clone().map(|method| ("authmethod", method)));
+                let mut answer = client.read(RULES, &query).await?;
                 if let Some(rules) = answer.as_array_mut() {
                     rules.retain(|rule| is_rule_listed(rule, client));
                 }

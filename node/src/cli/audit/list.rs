@@ -19,7 +19,7 @@ use crate::cli::{
     client::Client,
     error::CliError,
     output::{
-        Format, Output,
+        Format, Output, TableWidth,
         table::{PREFIX_DIGITS_MIN, WIDTH_MAX},
         visible,
     },
@@ -174,10 +174,14 @@ fn print(record: &Record, line: &str, is_first: bool, output: &mut Output<'_>) -
         return output.line(line);
     }
     // The columns have fixed widths, because the rows are printed as they arrive.
-    let is_wide = output.is_wide();
+    let is_wide = output.table_width() == TableWidth::Wide;
+    let is_complete = output.table_width() != TableWidth::Shortened;
     let row = |[time, action, outcome, actor, address, target]: [&str; 6]| {
         if is_wide {
             return visible(&format!("{time:20}  {action:23}  {outcome:9}  {actor:44}  {address:15}  {target}"));
+        }
+        if is_complete {
+            return visible(&format!("{time:20}  {action:20}  {outcome:9}  {actor:36}  {target}"));
         }
         let line = format!("{time:20}  {action:20}  {outcome:9}  {:16}  {target}", truncate(actor, 16));
         truncate(&visible(&line), WIDTH_MAX.into())
@@ -190,11 +194,11 @@ fn print(record: &Record, line: &str, is_first: bool, output: &mut Output<'_>) -
     let accessor = actor
         .accessor_id
         .as_ref()
-        .map(|id| id.chars().take(if is_wide { id.len() } else { PREFIX_DIGITS_MIN }).collect());
+        .map(|id| id.chars().take(if is_complete { id.len() } else { PREFIX_DIGITS_MIN }).collect());
     let name = actor.identity.as_ref().or(accessor.as_ref()).or(name.as_ref()).unwrap_or(&actor.kind);
     // A namespace's administrator can choose a token's accessor ID, but not its namespace or creation index.
     let namespace = actor.namespace.as_ref().filter(|namespace| *namespace != DEFAULT_NAMESPACE);
-    let namespace = namespace.map(|it| format!("{}/", if is_wide { it.clone() } else { truncate(it, 7) }));
+    let namespace = namespace.map(|it| format!("{}/", if is_complete { it.clone() } else { truncate(it, 7) }));
     let index = actor.create_index.filter(|_| is_wide).map(|index| format!("@{index}"));
     let name = &format!("{}{name}{}", namespace.unwrap_or_default(), index.unwrap_or_default());
     let others = record.changes.len().saturating_sub(1) + record.changes_omitted.unwrap_or(0);

@@ -1,6 +1,7 @@
 //! `carrack ca config`: shows the CA configuration, or updates it with a read-modify-write of the whole configuration.
 
 use carrack_authority::x509::pem::CERTIFICATE;
+use carrack_base::config::key::closest_name;
 use carrack_daemon::server::error_reason::ErrorReason;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -131,9 +132,9 @@ const PROVIDER_SPECIFIC_SETTINGS: [&str; 29] = [
     "ForceWithoutCrossSigning",
 ];
 
-/// Returns whether `text` is the name of a CA configuration setting.
+/// Returns whether `text` is the name of a CA configuration setting, or a misspelling of one.
 pub(crate) fn is_ca_config_key(text: &str) -> bool {
-    GENERAL_SETTINGS.iter().chain(&PROVIDER_SPECIFIC_SETTINGS).any(|key| is_key(text, key))
+    closest_name(text, GENERAL_SETTINGS.into_iter().chain(PROVIDER_SPECIFIC_SETTINGS)).is_some()
 }
 
 /// The settings that hold secrets. Other users of the host could see them on a command line.
@@ -389,7 +390,14 @@ mod tests {
     fn a_change_is_tried_again_after_another_change_and_not_after_a_rollback() {
         let is_retried = |reason| {
             let (address, request) = ("http://server".into(), format!("PUT {CONFIGURATION}"));
-            is_revision_mismatch(&CliError::Refused { address, request, status: 409, reason, text: String::new() })
+            is_revision_mismatch(&CliError::Refused {
+                address,
+                request,
+                status: 409,
+                reason,
+                text: String::new(),
+                ids: Box::default(),
+            })
         };
         assert!(is_retried(Some(ErrorReason::RevisionMismatch)));
         assert!(!is_retried(None));

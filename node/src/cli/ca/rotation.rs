@@ -119,7 +119,7 @@ pub(crate) async fn rotate(
         if let Some(waiting) = status.rotation.filter(|rotation| rotation.partner_wait_until.is_some()) {
             send_action(waiting.id, SKIP_PARTNER_WAIT, client, output).await?;
             return match watch {
-                Some(watch) => watch.run(output).await,
+                Some(watch) => watch.run(Some(waiting.id), output).await,
                 None => Ok(()),
             };
         }
@@ -129,7 +129,7 @@ pub(crate) async fn rotate(
         output.note(warning);
     }
     if let Some(watch) = watch {
-        return watch.run(output).await;
+        return watch.run(answer["ID"].as_u64(), output).await;
     }
     if output.format() == Format::Json {
         return output.json(&answer);

@@ -163,6 +163,8 @@ pub(crate) struct Root {
     #[serde(default)]
     unattended_leaves: u64,
     #[serde(default)]
+    awaited_holders: Vec<String>,
+    #[serde(default)]
     pod_certificates: u64,
     last_pod_refresh_at: Option<String>,
     #[serde(default)]
@@ -182,6 +184,7 @@ struct UnmanagedLeaf {
     not_after: String,
     #[serde(default)]
     abandoned: bool,
+    removed_holder: Option<String>,
     #[serde(skip)]
     spelling: ServiceNameFormat,
 }
@@ -246,10 +249,19 @@ impl CaStatus {
         counts.fold(0, u64::saturating_add)
     }
 
-    /// Returns lines that list the certificates under retired roots that are not renewed automatically, with advice for
-    /// each.
+    /// Returns lines that list the certificates under retired roots that no agent renews, with advice for each.
     pub(crate) fn unattended_lines(&self) -> Vec<String> {
         self.roots.iter().flat_map(unattended_lines).collect()
+    }
+
+    /// Returns lines that name the agents and servers that have yet to renew a certificate.
+    pub(crate) fn awaited_lines(&self) -> Vec<String> {
+        self.roots.iter().filter_map(awaited_line).collect()
+    }
+
+    /// Returns the rotation that ended last, if it was rolled back before it activated its root.
+    pub(crate) fn abandoned_rotation(&self) -> Option<&Rotation> {
+        self.taken_back.as_ref().filter(|taken| self.last_rotation.as_ref().is_none_or(|last| last.id < taken.id))
     }
 
     /// Returns one line for each way in which a revoked or compromised key is still trusted, with the remaining steps.
@@ -275,6 +287,8 @@ impl CaStatus {
             if let Some(own) = self.roots.iter_mut().find(|own| own.id == root.id) {
                 own.unattended_leaves += root.unattended_leaves;
                 own.unattended.extend(root.unattended);
+                own.awaited_holders
+                    .extend(root.awaited_holders.iter().map(|it| format!("{it} in {}", other.datacenter)));
                 own.pod_certificates += root.pod_certificates;
                 own.linkerd_certificates += root.linkerd_certificates;
                 own.istio_certificates += root.istio_certificates;
@@ -284,9 +298,27 @@ impl CaStatus {
     }
 }
 
+fn awaited_line(root: &Root) -> Option<String> {
+    (!root.awaited_holders.is_empty()).then(|| {
+        format!(
+            "  not yet renewed by {}; start a host that is down, or remove a lost one with `carrack agent remove` or \
+             `carrack members remove`",
+            visible(&root.awaited_holders.join(", "))
+        )
+    })
+}
+
 fn unattended_lines(root: &Root) -> Vec<String> {
     let line = |leaf: &UnmanagedLeaf| {
         let (identity, serial) = (visible(&leaf.identity), visible(&leaf.serial_number));
+        if let Some(holder) = &leaf.removed_holder {
+            return format!(
+                "  the removed {} held a certificate for {identity}, which expires {}; `carrack leaf revoke {serial}` \
+                 revokes it",
+                visible(holder),
+                visible(&leaf.not_after)
+            );
+        }
         if leaf.abandoned {
             return format!(
                 "  an agent replaced its certificate for {identity} after a restart, and the old certificate \
@@ -297,15 +329,14 @@ fn unattended_lines(root: &Root) -> Vec<String> {
         }
         let again = leaf.replacement_advice();
         format!(
-            "  the certificate for {identity} is not renewed automatically and expires {}: {again} replaces it, or \
-             `carrack leaf revoke {serial}` revokes it",
+            "  no agent renews the certificate for {identity}, which expires {}. Unless its holder renews it, as `leaf \
+             get --renew` does, {again} replaces it, or `carrack leaf revoke {serial}` revokes it",
             visible(&leaf.not_after)
         )
     };
     let more = root.unattended_leaves.saturating_sub(root.unattended.len() as u64);
-    let more = (more > 0).then(|| {
-        format!("  and {more} more without automatic renewal: `carrack leaf list --root {}`", visible(&root.id))
-    });
+    let more = (more > 0)
+        .then(|| format!("  and {more} more that no agent renews: `carrack leaf list --root {}`", visible(&root.id)));
     let pods = root.last_pod_refresh_at.as_ref().map(|time| {
         let count = counted(root.pod_certificates, "pod certificate");
         format!("  {count}; the kubelet refreshes the last at {}, or when you recreate its pod", visible(time))
@@ -367,7 +398,7 @@ pub(crate) async fn status(
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     if watch {
-        return RotationWatch::start(probes, client).await?.run(output).await;
+        return RotationWatch::start(probes, client).await?.run(None, output).await;
     }
     let (status, answer) = fetch(client).await?;
     if output.format() == Format::Json {
@@ -415,8 +446,7 @@ fn lines(status: &CaStatus) -> Vec<String> {
         }
         (None, None) => lines.push("The root has never been rotated.".to_owned()),
     }
-    let is_news = |taken: &&Rotation| status.last_rotation.as_ref().is_none_or(|last| last.id < taken.id);
-    if let Some(taken) = status.taken_back.as_ref().filter(is_news) {
+    if let Some(taken) = status.abandoned_rotation() {
         let ended = taken.ended_at.as_deref().unwrap_or_default();
         lines.push(format!(
             "Rotation {} was rolled back at {}, before it activated its new root.",
@@ -540,6 +570,7 @@ fn root_lines(root: &Root) -> Vec<String> {
         lines.push(format!("  {datacenter}: {} in use, {unexpired} unexpired{last}", counted(current, "certificate")));
     }
     lines.extend(root.waits.iter().map(|wait| format!("  not removed yet: {}", visible(wait))));
+    lines.extend(awaited_line(root));
     lines.extend(unattended_lines(root));
     lines
 }

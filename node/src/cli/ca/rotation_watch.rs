@@ -25,6 +25,8 @@ use crate::cli::{
 
 /// How long `--watch` keeps retrying while status requests fail.
 const ERROR_GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// Time without a renewal after which the remaining agents and servers are named.
+const HOLDERS_NAMED_AFTER: Duration = Duration::from_secs(15);
 /// Interval between status polls.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time limit for the first handshake of every pair of workloads. A reachable agent returns a certificate within a
@@ -79,9 +81,9 @@ impl<'a> RotationWatch<'a> {
     }
 
     /// Prints the rotation's progress whenever it changes, until the rotation has finished. Then prints a summary of
-    /// the handshake probes.
-    pub(crate) async fn run(mut self, output: &mut Output<'_>) -> Result<(), CliError> {
-        let ended = self.poll_until_complete(output).await;
+    /// the handshake probes. Fails if the rotation `started` is rolled back.
+    pub(crate) async fn run(mut self, started: Option<u64>, output: &mut Output<'_>) -> Result<(), CliError> {
+        let ended = self.poll_until_complete(started, output).await;
         let Some((prober, view)) = self.probing else { return ended };
         let seen = prober.results();
         prober.stop().await;
@@ -91,9 +93,9 @@ impl<'a> RotationWatch<'a> {
         ended
     }
 
-    async fn poll_until_complete(&mut self, output: &mut Output<'_>) -> Result<(), CliError> {
+    async fn poll_until_complete(&mut self, started: Option<u64>, output: &mut Output<'_>) -> Result<(), CliError> {
         let (mut shown, mut before) = (Vec::new(), None::<(Instant, u64)>);
-        let mut failing_since = None::<Instant>;
+        let (mut failing_since, mut renewed_at) = (None::<Instant>, Instant::now());
         let is_terminal = std::io::stdout().is_terminal() && std::io::stderr().is_terminal();
         let mut bar = (output.format() == Format::Table && is_terminal).then(DrainProgressBar::new);
         loop {
@@ -109,6 +111,10 @@ impl<'a> RotationWatch<'a> {
                 }
             };
             failing_since = None;
+            let abandoned = status.last_rotation.iter().filter(|last| last.phase == "abandoned");
+            if let Some(rotation) = status.taken_back.iter().chain(abandoned).find(|it| Some(it.id) == started) {
+                return Err(CliError::RolledBack(rotation.id));
+            }
             let (handshakes, mut news, of_program) = self.handshakes();
             if output.format() == Format::Json {
                 output.json(&with_handshakes(answer, of_program))?;
@@ -117,11 +123,17 @@ impl<'a> RotationWatch<'a> {
                 let now = Instant::now();
                 let rate = before
                     .map_or(0.0, |(at, was)| was.saturating_sub(left) as f64 / now.duration_since(at).as_secs_f64());
+                if status.rotation.is_some() || before.is_some_and(|(_, was)| was != left) {
+                    renewed_at = now;
+                }
                 before = Some((now, left));
                 // The rate differs with every poll, so only the redrawn display has it.
                 let rate = if bar.is_some() { rate } else { 0.0 };
-                let lines: Vec<String> =
+                let mut lines: Vec<String> =
                     [progress(&status, rate)].into_iter().chain(remaining_leaf_lines(&status)).collect();
+                if renewed_at.elapsed() > HOLDERS_NAMED_AFTER {
+                    lines.extend(status.awaited_lines());
+                }
                 if let Some(bar) = &bar {
                     // No certificate is renewed before the activation.
                     let is_waiting = status.rotation.as_ref().is_some_and(|rotation| rotation.activated_at.is_none());
@@ -197,6 +209,12 @@ impl Drop for DrainProgressBar {
 pub(crate) fn progress(status: &CaStatus, rate: f64) -> String {
     let (left, total) = status.drain_counts();
     let all = counted(total, "certificate");
+    let ended = match (status.abandoned_rotation(), &status.last_rotation) {
+        (Some(abandoned), _) => format!("rotation {} was rolled back: ", abandoned.id),
+        (None, Some(last)) if last.phase == "abandoned" => format!("rotation {} was rolled back: ", last.id),
+        (None, Some(last)) => format!("rotation {} {}: ", last.id, visible(&last.phase)),
+        (None, None) => String::new(),
+    };
     match &status.rotation {
         Some(rotation) if rotation.waits.is_empty() => {
             format!("rotation {}: {}", rotation.id, visible(&rotation.phase))
@@ -204,15 +222,10 @@ pub(crate) fn progress(status: &CaStatus, rate: f64) -> String {
         Some(rotation) => {
             format!("rotation {}: {}: {}", rotation.id, visible(&rotation.phase), visible(&rotation.waits.join("; ")))
         }
-        None if status.pod_certificates() > 0 && status.is_rotation_complete() => {
-            format!(
-                "the agents' certificates are under the active root; pods and other holders have yet to renew {left} of {all}"
-            )
-        }
         None if left > 0 && status.is_rotation_complete() => {
+            let holders = if status.pod_certificates() > 0 { "pods and other holders" } else { "other holders" };
             format!(
-                "all automatically renewed certificates are under the active root; manual renewal is needed for \
-                 {left} of {all}"
+                "{ended}the agents' certificates are under the active root; {holders} have yet to renew {left} of {all}"
             )
         }
         None if left > 0 && rate > 0.0 => {
@@ -223,12 +236,7 @@ pub(crate) fn progress(status: &CaStatus, rate: f64) -> String {
             )
         }
         None if left > 0 => format!("draining: {left} of {all} still under retired roots"),
-        None => {
-            let last = status.last_rotation.as_ref();
-            let ended =
-                last.map_or_else(String::new, |last| format!("rotation {} {}: ", last.id, visible(&last.phase)));
-            format!("{ended}all certificates in use ({total}) are under the active root")
-        }
+        None => format!("{ended}all certificates in use ({total}) are under the active root"),
     }
 }
 

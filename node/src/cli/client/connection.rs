@@ -40,12 +40,23 @@ pub struct Connection {
     pub address: String,
     /// The token's secret.
     pub token: Option<String>,
+    /// The regular file that `token` was read from.
+    pub token_file: Option<PathBuf>,
     /// The file or directory with the CA certificates to trust.
     pub cacert: Option<PathBuf>,
     /// The name that an HTTPS server's certificate must have, if it is not the host in `address`.
     pub server_name: Option<String>,
     /// The namespace that the command acts on. `None` means the token's namespace.
     pub namespace: Option<String>,
+}
+
+impl Connection {
+    /// Rereads the token file, so that a long-running command uses a replaced token. While the file is missing or
+    /// empty, as during its replacement, the first token is used.
+    pub(super) fn current_token(&self) -> Option<String> {
+        let text = self.token_file.as_ref().and_then(|path| files::secret_text(path).ok());
+        text.map(|text| text.trim().to_owned()).filter(|token| !token.is_empty()).or_else(|| self.token.clone())
+    }
 }
 
 /// Omits the token's secret, to keep it out of logs and panic messages.
@@ -72,11 +83,10 @@ impl ConnectionArgs {
         let address = own.or(consuls);
         let token = self.token.as_ref().map(|token| token.trim().to_owned());
         let token = token.or_else(|| set("CARRACK_TOKEN").or_else(|| set("CONSUL_HTTP_TOKEN")).map(str::to_owned));
+        let token = token.or_else(|| set("CONSUL_HTTP_TOKEN_FILE").map(|path| format!("@{path}")));
+        let token_file = token.as_ref().and_then(|token| token.strip_prefix('@')).map(PathBuf::from);
+        let token_file = token_file.filter(|path| path.as_os_str() != files::STANDARD_INPUT && path.is_file());
         let token = token.map(|token| files::secret(&token)).transpose()?;
-        let token = match (token, set("CONSUL_HTTP_TOKEN_FILE")) {
-            (None, Some(path)) => Some(files::secret_text(path.as_ref())?.trim().to_owned()),
-            (token, _) => token,
-        };
         let namespace = self.validated_namespace(environment)?;
         let address = normalize_address(address.as_deref().unwrap_or(DEFAULT_ADDRESS), is_tls)?;
         // `CONSUL_CAPATH` may be left over from a Consul installation, so it is read only for HTTPS addresses.
@@ -85,7 +95,7 @@ impl ConnectionArgs {
         let cacert = self.cacert.clone().or_else(|| cacert.map(PathBuf::from));
         let server_name = self.tls_server_name.clone();
         let server_name = server_name.or_else(|| variable("CARRACK_TLS_SERVER_NAME", "CONSUL_TLS_SERVER_NAME"));
-        Ok(Connection { address, token, cacert, server_name, namespace })
+        Ok(Connection { address, token, token_file, cacert, server_name, namespace })
     }
 
     /// Returns the namespace that the flags and environment select, for commands that do not connect to a server.

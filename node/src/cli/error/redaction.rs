@@ -84,7 +84,7 @@ mod tests {
             ] {
                 let arguments = ["carrack", "--http-addr", "127.0.0.1:1"].iter().chain(command).map(Into::into);
                 let (mut output, mut errors) = (Vec::new(), Vec::new());
-                let _ = crate::cli::run(arguments, &BTreeMap::new(), &mut output, &mut errors);
+                let _ = crate::cli::run(arguments, &BTreeMap::new(), &mut output, &mut errors, false);
                 let errors = String::from_utf8(errors).expect("it is text");
                 assert!(errors.starts_with("error: "), "{errors}");
                 assert!(!errors.contains("MHcC") && !errors.contains("kZ81"), "{command:?}: {errors}");

@@ -4,7 +4,7 @@ use carrack_authority::x509::pem::{CERTIFICATE_REQUEST, PEM_BYTES_MAX, decode_on
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use x509_parser::{
     certification_request::X509CertificationRequest,
-    extensions::{KeyUsage, ParsedExtension},
+    extensions::{GeneralName, KeyUsage, ParsedExtension},
     prelude::{FromDer, X509Certificate},
 };
 
@@ -35,6 +35,16 @@ pub(crate) fn extract_csr(text: &str) -> Result<String, &'static str> {
         }
     }
     found.ok_or("the file contains no CERTIFICATE REQUEST block in PEM format, with BEGIN and END on separate lines")
+}
+
+/// Returns whether the CSR is well-formed and has no URI SAN.
+pub(crate) fn lacks_uri(request: &str) -> bool {
+    let Ok(der) = decode_one(request, CERTIFICATE_REQUEST, PEM_BYTES_MAX) else { return false };
+    let Ok((_, request)) = X509CertificationRequest::from_der(der.as_bytes()) else { return false };
+    !request.requested_extensions().into_iter().flatten().any(|extension| {
+        matches!(extension, ParsedExtension::SubjectAlternativeName(names)
+            if names.general_names.iter().any(|name| matches!(name, GeneralName::URI(_))))
+    })
 }
 
 /// Returns the key usages that the CSR requests but the certificate lacks. Everything else in a CSR is either granted

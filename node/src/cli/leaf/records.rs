@@ -2,7 +2,7 @@
 //! revocations.
 
 use carrack_api::http::bodies::ca::{IssuanceEntry, LeafRevocations, RevokedLeaf};
-use carrack_authority::{revocation::REVOCATIONS_MAX, spiffe::SpiffeId};
+use carrack_authority::spiffe::SpiffeId;
 use carrack_daemon::server::federation::leaf_revocations::REVOKED_AT_ONCE_MAX;
 use clap::{ArgGroup, Args};
 use serde::Deserialize;
@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use crate::cli::{
     ca::confirmation::{Change, Confirmation},
-    client::Client,
+    client::{Client, split_page},
     error::CliError,
     id_prefixes::is_prefix,
     issuance,
@@ -76,7 +76,6 @@ fn accessor(text: &str) -> Result<String, uuid::Error> {
 #[serde(rename_all = "PascalCase")]
 struct LeafListResponse {
     leaves: Vec<LeafListEntry>,
-    is_cut: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -119,12 +118,16 @@ pub(crate) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Ou
     let query: Vec<(&str, String)> =
         query.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect();
     // The query already selects the service or namespace. A qualified service may be outside the selected namespace.
-    let answer = client.unscoped().read(LEAVES, &query).await?;
+    let next = |mut page: Value| {
+        let last = page["Leaves"].as_array().and_then(|leaves| leaves.last()).filter(|_| page["IsCut"] == true);
+        let before = last.map(|last| last["Sequence"].to_string());
+        (page.get_mut("Leaves").map(Value::take).unwrap_or_default(), before)
+    };
+    let answer = client.unscoped().read_pages(LEAVES, &query, "before", next, output).await?;
     if output.format() == Format::Json {
-        return output.json(&answer["Leaves"]);
+        return output.json(&answer);
     }
-    let found: LeafListResponse = client.typed(LEAVES, &answer)?;
-    let rows = found.leaves.into_iter().map(|leaf| {
+    let rows = client.typed::<Vec<LeafListEntry>>(LEAVES, &answer)?.into_iter().map(|leaf| {
         let standing = match (leaf.revoked, leaf.superseded) {
             (true, _) => "revoked",
             (false, true) => "superseded",
@@ -140,11 +143,7 @@ pub(crate) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Ou
             standing.into(),
         ]
     });
-    output.table(["Serial", "Identity", "Authorized by", "Held by", "Root", "Valid until", "Status"], rows)?;
-    match found.is_cut {
-        true => output.line("\nThe list is truncated. Filter it with --service, --accessor, --issuer or --root."),
-        false => Ok(()),
-    }
+    output.table(["Serial", "Identity", "Authorized by", "Held by", "Root", "Valid until", "Status"], rows)
 }
 
 /// Revokes the certificates that the arguments select.
@@ -314,20 +313,8 @@ async fn revoke_all(
 
 /// Prints the revoked certificates.
 pub(crate) async fn revoked(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let mut all: Vec<Value> = client.typed(REVOCATIONS, &client.read(REVOCATIONS, &[]).await?)?;
-    while all.len().is_multiple_of(REVOCATIONS_PER_PAGE)
-        && all.len() < REVOCATIONS_MAX
-        && let Some(last) = all.last().and_then(|last| last["SerialNumber"].as_str())
-    {
-        let page: Vec<Value> =
-            client.typed(REVOCATIONS, &client.read(REVOCATIONS, &[("after", last.into())]).await?)?;
-        // An older server ignores the cursor.
-        if page.first().is_none_or(|first| all.first() == Some(first)) {
-            break;
-        }
-        all.extend(page);
-    }
-    let answer = Value::from(all);
+    let next = split_page(REVOCATIONS_PER_PAGE, "SerialNumber");
+    let answer = client.read_pages(REVOCATIONS, &[], "after", next, output).await?;
     if output.format() == Format::Json {
         return output.json(&answer);
     }

@@ -29,7 +29,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::LeafGetArgs;
 use crate::cli::{
-    client::Client,
+    client::{BLOCKING_WAIT, Client},
     error::{CliError, is_scheme_mismatch},
     server::run::start_logs,
 };
@@ -38,9 +38,6 @@ use crate::cli::{
 const ROOTS: &str = "/v1/agent/connect/ca/roots";
 /// The route that reports whether a certificate is revoked.
 const REVOCATION: &str = "/v1/carrack/revocation";
-/// Maximum interval between checks whether renewal is due. It is bounded because the clock may jump or the host may
-/// suspend.
-const POLL_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Minimum interval between checks whether renewal is due.
 const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Delay before renewing a new certificate that is not under the active root. The server that signed it has not learned
@@ -196,7 +193,7 @@ impl ServerFeed<'_> {
     /// Fetches the roots with a blocking query, which returns when they change or when renewal is due.
     async fn roots(&self) -> Result<(RootsResponse, Option<String>), CliError> {
         let due = self.held.as_ref().map(|held| held.due_at(&self.active).since(SystemClock.now()));
-        let wait = due.unwrap_or(POLL_INTERVAL_MAX).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX);
+        let wait = due.unwrap_or(BLOCKING_WAIT).clamp(POLL_INTERVAL_MIN, BLOCKING_WAIT);
         self.client.read_changed(ROOTS, self.known.as_deref(), wait).await
     }
 }

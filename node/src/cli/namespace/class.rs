@@ -93,7 +93,7 @@ impl NamespaceClass {
             | Command::Audit(_)
             | Command::Logout
             | Command::Ui
-            | Command::Completion { .. }
+            | Command::Version | Command::Completion { .. }
             | Command::ManPages { .. }
             | Command::Config(ConfigCommand::Validate(_) | ConfigCommand::Show(_)) => Shared,
             Command::Leaf(LeafCommand::Get(_) | LeafCommand::List(_) | LeafCommand::Revoke(_))
@@ -185,7 +185,7 @@ impl NamespaceClass {
             | AclCommand::BindingRule(
                 RuleCommand::Create { .. }
                 | RuleCommand::Update { .. }
-                | RuleCommand::List
+                | RuleCommand::List { .. }
                 | RuleCommand::Delete { .. },
             ) => Scoped,
         }

@@ -18,12 +18,11 @@ use tokio::{task::JoinSet, time::sleep};
 use zeroize::Zeroizing;
 
 use super::Target;
-use crate::cli::client::Client;
+use crate::cli::client::{BLOCKING_WAIT, Client};
 
 const ROOTS: &str = "/v1/agent/connect/ca/roots";
 const LEAF: &str = "/v1/agent/connect/ca/leaf";
-/// How long the agent may hold a blocking query before it responds. The value follows Consul's clients.
-const WAIT: Duration = Duration::from_secs(60);
+
 /// Delay between queries. It bounds the request rate if an agent's responses never block.
 const PAUSE: Duration = Duration::from_millis(20);
 /// Delay before the next query after an error or an unchanged response.
@@ -108,7 +107,7 @@ impl WatchedWorkload {
     ) {
         let mut known = None;
         loop {
-            let pause = match client.read_changed(path, known.as_deref(), WAIT).await {
+            let pause = match client.read_changed(path, known.as_deref(), BLOCKING_WAIT).await {
                 Ok((answer, hash)) => {
                     let is_new = hash.is_some() && hash != known;
                     self.with_state(|told| take(told, Ok(answer)));
