@@ -224,7 +224,7 @@ pub fn run(
             let _ = if is_help {
                 output.write_all(text.as_bytes())
             } else if asks_for_json(&given, environment) {
-                let what = text.trim_start_matches("error: ").trim_end();
+                let what = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default().trim_end();
                 errors.write_all(CliError::usage(what, "see --help").json_report(redact).as_bytes())
             } else {
                 errors.write_all(sanitize_usage_error(&error, &redact(&text)).as_bytes())

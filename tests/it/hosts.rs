@@ -157,3 +157,11 @@ fn the_leader_reports_a_server_that_cannot_reach_its_advertised_address() {
         wait::holds(problems.contains("on server b, issuance fails"), || problems)
     });
 }
+
+#[test]
+fn a_follower_confirms_its_own_removal() {
+    let mut cluster = Cluster::form(3);
+    cluster.wait_until_caught_up();
+    let (name, token) = (cluster.followers().remove(0), cluster.token.clone());
+    cluster.server(&name).carrack(&token, &["members", "remove", &name]).expect_output();
+}

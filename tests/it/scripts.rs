@@ -144,7 +144,9 @@ fn common_mistakes_get_advice_that_applies() {
 
     // Go clients could not parse a unit of days in a response.
     cluster.carrack(&["ca", "config", "LeafCertTTL=7d"]).expect_output();
-    assert!(cluster.carrack(&["ca", "config", "--format", "json"]).expect_output().contains("\"168h"));
+    let written = cluster.any().client().with_token(&cluster.token).read("/v1/connect/ca/configuration");
+    assert_eq!(written.expect("the configuration")["Config"]["LeafCertTTL"], "168h");
+    assert_advice(&["jwt", "get", "web", "--audience", "a", "--ttl", "2h"], 0, "at most 1h");
     assert_eq!(Carrack::new(["version"]).run().expect_output(), Carrack::new(["--version"]).run().expect_output());
     let rule = ["--selector", "unix.uid == 1", "--bind-type", "service", "--bind-name", "web"];
     cluster.carrack(&[&["acl", "binding-rule", "create", "--method", "unix"], &rule[..]].concat()).expect_output();

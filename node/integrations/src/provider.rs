@@ -31,6 +31,7 @@ use carrack_authority::{
     x509::{CertificateError, CertificateFacts, authority::SignedCertificate, csr::VerifiedIssuerCsr},
 };
 use carrack_base::keys::{sealing::SealError, secret::KeyError, server_keys::ServerKeysError};
+use carrack_base::telemetry::expiry::WatchedCertificate;
 use futures::future::{BoxFuture, FutureExt};
 
 pub use self::{
@@ -111,7 +112,7 @@ pub struct ProviderCheck {
     /// A problem that does not stop the provider yet, such as a token that will expire.
     pub warning: Option<String>,
     /// The expiring credentials of the connection to the provider.
-    pub credentials: Vec<carrack_base::telemetry::expiry::WatchedCertificate>,
+    pub credentials: Vec<WatchedCertificate>,
 }
 
 /// The recipients of a sealed key.

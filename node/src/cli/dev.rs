@@ -13,6 +13,7 @@ use std::{
     error::Error,
     io::{self, Write},
     path::PathBuf,
+    sync::atomic::Ordering,
     time::Duration,
 };
 
@@ -133,7 +134,7 @@ pub async fn run(
     let began = Instant::now();
     let (directory, _temporary) = directory(options.data_dir.clone())?;
     let mut ends = ShutdownSignals::new().map_err(DevError::Signals)?;
-    let dev = Dev { directory, options };
+    let dev = Dev { directory, options, api_server: 0.into() };
     let _lock = dev.lock()?;
     let is_first_start = dev.begin_start()?;
     let (datacenters, token) = tokio::select! {
@@ -170,6 +171,8 @@ impl Dev {
             let datacenter = self.start_datacenter(position, datacenters.first(), progress).await?;
             datacenters.push(datacenter);
         }
+        let member = datacenters[0].servers.iter().position(|server| server.context().removal_reason().is_none());
+        self.api_server.store(member.unwrap_or_default(), Ordering::Relaxed);
         let token = self.management_token(progress).await?;
         self.write_environment(&token)?;
         if is_first_start {

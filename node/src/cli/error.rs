@@ -249,6 +249,9 @@ impl CliError {
                      CARRACK_HTTP_ADDR"
                     .into(),
             },
+            Self::Refused { ids, .. } if ids.code.as_deref() == Some("in_secondary") => {
+                "pass the address of a server in the primary datacenter with --http-addr or CARRACK_HTTP_ADDR".into()
+            }
             Self::Refused { request, status, reason, .. } => refusal_advice(request, *status, *reason)?.into(),
             Self::InvalidResponse { .. } => {
                 "check that the address belongs to a carrack server of the same version as this CLI".into()

@@ -1,6 +1,8 @@
 //! `carrack jwt`: requests JWT-SVIDs for systems that do not accept certificates, such as cloud providers, and manages
 //! the signing keys.
 
+use carrack_authority::trust::JWT_SVID_TTL_MAX;
+use carrack_base::config::duration;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::json;
@@ -71,6 +73,9 @@ impl JwtCommand {
             Self::Get(GetArgs { service, audience, ttl }) => {
                 let body = json!({ "Service": service.to_string(), "Audience": audience, "TTL": ttl });
                 let answer = client.write(ROUTE, &body).await?;
+                if duration::parse(ttl).is_ok_and(|ttl| ttl > JWT_SVID_TTL_MAX) {
+                    output.note(&format!("a JWT-SVID is valid for at most {}", duration::format(JWT_SVID_TTL_MAX)));
+                }
                 if output.format() == Format::Json {
                     return output.json(&answer);
                 }

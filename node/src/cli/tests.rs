@@ -411,6 +411,14 @@ fn the_issuance_log_is_read_to_its_end() {
 }
 
 #[test]
+fn following_the_issuance_log_sends_blocking_queries() {
+    let request = "GET /v1/carrack/issuance?after=0&limit=1000&index=1&wait=12s";
+    let server = Canned::start(vec![(request, 403, "Permission denied".into())]);
+    let (_, _, errors) = server.run(&["issuance", "export", "--follow"]);
+    assert!(errors.contains("403: Permission denied"), "{errors}");
+}
+
+#[test]
 fn a_refusal_says_what_why_and_what_next_with_exit_code_1() {
     let server = Canned::start(vec![("GET /v1/acl/tokens", 403, "Permission denied: \u{1b}[2J\n".into())]);
     let (code, output, errors) = server.run(&["acl", "token", "list"]);

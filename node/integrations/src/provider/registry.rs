@@ -1,7 +1,11 @@
 //! The registry of a server's CA providers. Each root names its provider. During a migration between providers, both
 //! stay in use until the previous root is pruned.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use carrack_authority::{
     State,
@@ -11,6 +15,7 @@ use carrack_authority::{
     spiffe::TrustDomain,
     x509::authority::SignedCertificate,
 };
+use carrack_base::telemetry::expiry::WatchedCertificate;
 use futures::future::{BoxFuture, FutureExt};
 use tokio::time::timeout;
 
@@ -31,7 +36,7 @@ pub struct Providers {
     own: Arc<BTreeMap<String, Arc<dyn CaProvider>>>,
     outside: Arc<ExternalProviders>,
     /// The credentials from this server's last health check of the active provider.
-    pub credentials: Arc<std::sync::Mutex<Vec<carrack_base::telemetry::expiry::WatchedCertificate>>>,
+    pub credentials: Arc<Mutex<Vec<WatchedCertificate>>>,
 }
 
 impl Providers {

@@ -265,7 +265,7 @@ async fn wait_briefly(component: &str, is_ready: impl Fn() -> bool, progress: &m
     let deadline = Instant::now() + RESTART_TIMEOUT;
     while !is_ready() {
         if Instant::now() > deadline {
-            return progress.end(&format!("{component} is not ready; `carrack status` shows why"));
+            return progress.end(&format!("{component} is not ready; it may have been removed or revoked"));
         }
         sleep(POLL_INTERVAL).await;
     }

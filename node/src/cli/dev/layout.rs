@@ -4,6 +4,7 @@ use std::{
     fs,
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
+    sync::atomic::{AtomicUsize, Ordering},
 };
 
 use carrack_base::{config::agent::SOCKET_PATH_BYTES_MAX, input_file::read_text_blocking, keys::sealing::Sealer};
@@ -33,6 +34,8 @@ const HTTP_PORT: u16 = 8500;
 pub(super) struct Dev {
     pub(super) directory: PathBuf,
     pub(super) options: DevOptions,
+    /// The first server of the first datacenter that the user has not removed. Commands use its HTTP API.
+    pub(super) api_server: AtomicUsize,
 }
 
 impl Dev {
@@ -104,7 +107,12 @@ impl Dev {
             ("CARRACK_TOKEN", token.to_owned()),
             (
                 "CARRACK_CACERT",
-                self.absolute()?.join("dc1").join(SERVERS[0]).join("server-ca.pem").display().to_string(),
+                self.absolute()?
+                    .join("dc1")
+                    .join(SERVERS[self.api_server(0)])
+                    .join("server-ca.pem")
+                    .display()
+                    .to_string(),
             ),
             ("CARRACK_PROBE", self.targets().iter().map(Target::to_string).collect::<Vec<_>>().join(",")),
             ("SPIFFE_ENDPOINT_SOCKET", format!("unix://{}", self.socket("dc1")?.display())),
@@ -148,7 +156,12 @@ impl Dev {
 
     /// Returns the HTTP API URL of a datacenter's first server.
     pub(super) fn address(&self, position: u8) -> String {
-        format!("http://127.0.0.1:{}", self.port(position))
+        let step = self.api_server(position) * usize::from(PORT_STEP);
+        format!("http://127.0.0.1:{}", usize::from(self.port(position)) + step)
+    }
+
+    pub(super) fn api_server(&self, position: u8) -> usize {
+        if position == 0 { self.api_server.load(Ordering::Relaxed) } else { 0 }
     }
 
     /// Returns the listen address of a datacenter's agent. Its port follows the range reserved for servers.

@@ -5,6 +5,7 @@ use std::{io::Write, sync::Arc, time::Duration};
 
 use carrack_authority::spiffe::Name;
 use carrack_base::system::SystemClock;
+use carrack_startup::Server;
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -67,7 +68,7 @@ impl Dev {
             }
             prober.set_quiet(live.is_over);
             if live.is_over {
-                while rotation_ids(primary) == live.numbers {
+                while rotation_ids(&primary.servers[self.api_server(0)]) == live.numbers {
                     sleep(POLL_INTERVAL).await;
                 }
                 live = RotationReporter::begin(&prober.results(), true);
@@ -81,8 +82,8 @@ impl Dev {
 type RotationIds = (Option<u64>, Option<u64>);
 
 /// Reads the rotation IDs from the same server that handles the status requests.
-fn rotation_ids(primary: &Datacenter) -> RotationIds {
-    let state = primary.servers[0].context().replica.state();
+fn rotation_ids(server: &Server) -> RotationIds {
+    let state = server.context().replica.state();
     (state.state.rotation().map(|it| it.id.0), state.state.last_rotation().map(|it| it.rotation.id.0))
 }
 

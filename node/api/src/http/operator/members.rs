@@ -68,7 +68,9 @@ pub(crate) async fn remove(call: RequestContext) -> Result<Response, HttpError> 
         return call.respond_true();
     }
     let name = raft::name(view.state(), node);
-    let reason = removal_block_reason(&call, node).await;
+    // The peers of a server that has just been removed refuse it, which would look like an outage.
+    let is_own_removal = node == call.api_state.context.identity.node;
+    let reason = if is_own_removal { None } else { removal_block_reason(&call, node).await };
     let reason = reason.unwrap_or_else(|| "run `carrack status` on the leader to see what blocks the removal".into());
     let text = format!(
         "{name} is not removed yet, keep it running: {reason}. The removal is recorded and continues automatically; \
@@ -108,14 +110,16 @@ async fn wait_for_removal(call: &RequestContext, node: NodeId) -> Result<bool, H
     let replica = &call.api_state.context.replica;
     loop {
         let applied = replica.state();
-        if applied.state.member(node).is_none() {
+        // A server does not receive the entry that removes it, and learns of its removal from its peers.
+        let is_own_removal = node == replica.node() && call.api_state.context.removal_reason().is_some();
+        if is_own_removal || applied.state.member(node).is_none() {
             return Ok(true);
         }
         if Instant::now() >= deadline {
             return Ok(false);
         }
         let seen = applied.state.modified(&WatchKey::Members);
-        call.wait_for(WatchKey::Members, seen, deadline).await?;
+        call.wait_for(WatchKey::Members, seen, deadline.min(Instant::now() + Duration::from_millis(250))).await?;
     }
 }
 

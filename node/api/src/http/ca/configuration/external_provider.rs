@@ -9,6 +9,7 @@ use carrack_authority::{
     id::Revision,
     root::{Ca, Root},
 };
+use carrack_base::config::duration;
 use carrack_base::{json_fields::Fields, log};
 use carrack_integrations::provider::{
     ProviderError, RootRequest,
@@ -335,6 +336,7 @@ fn public_hsm_settings(settings: &HsmSettings) -> Map<String, Value> {
 /// Returns the configuration as it was written, in JSON, with the secret fields removed.
 pub(super) fn without_secrets(config: &Value) -> String {
     let is = |name: &str, key: &str| name.replace('_', "").eq_ignore_ascii_case(key);
+    const DURATIONS: [&str; 4] = ["LeafCertTTL", "IntermediateCertTTL", "RootCertTTL", "RotationPeriod"];
     let mut keys = config.as_object().cloned().unwrap_or_default();
     keys.retain(|name, _| !["PrivateKey", "Token", "Pin"].iter().any(|secret| is(name, secret)));
     let methods =
@@ -342,6 +344,13 @@ pub(super) fn without_secrets(config: &Value) -> String {
     for parameters in methods.flat_map(|method| method.iter_mut().filter(|(name, _)| is(name, "Params"))) {
         if let Some(parameters) = parameters.1.as_object_mut() {
             parameters.retain(|name, _| PUBLIC_PARAMETERS.contains(&name.as_str()));
+        }
+    }
+    // Consul's clients parse these values in Go, which has no unit for days.
+    for (_, value) in keys.iter_mut().filter(|(name, _)| DURATIONS.iter().any(|key| is(name, key))) {
+        let in_days = value.as_str().filter(|text| text.contains('d')).and_then(duration::parse_request);
+        if let Some(in_days) = in_days {
+            *value = duration::format(in_days).into();
         }
     }
     Value::Object(keys).to_string()
