@@ -51,6 +51,9 @@ impl<M: KeyFactory> KeyFactory for FailingKeyFactory<M> {
     }
 }
 
+/// The reason in the error of a signer while its fault is active.
+pub const INJECTED_FAILURE: &str = "the device that holds the key does not answer";
+
 struct FailingSigner {
     signer: Arc<dyn Signer>,
     switch: FailingSwitch,
@@ -64,7 +67,7 @@ impl Signer for FailingSigner {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, SignerError> {
         if self.switch.fails() {
             let PublicKey { kind, id, .. } = *self.signer.public_key();
-            return Err(SignerError { kind, id, reason: "the device that holds the key does not answer".into() });
+            return Err(SignerError { kind, id, reason: INJECTED_FAILURE.into() });
         }
         self.signer.sign(message)
     }

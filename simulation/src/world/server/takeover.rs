@@ -1,6 +1,6 @@
 //! The commands and flags with which the operator forms, recovers and reattaches a simulated server.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use carrack_base::config::{Config, HostPort};
 use carrack_daemon::{
@@ -9,9 +9,10 @@ use carrack_daemon::{
 };
 use carrack_raft::error_chain::format_chain;
 use carrack_startup::{RecoverOptions, StartMode, advertised_addresses, recover};
+use tokio::time::sleep;
 
 use super::{FirstStart, Phase, Server};
-use crate::{trace::Kind, world::shared::RunContext};
+use crate::{crypto::failing::INJECTED_FAILURE, trace::Kind, world::shared::RunContext};
 
 /// The operator's additions to a server's command line. A supervisor passes them on every start.
 #[derive(Default)]
@@ -67,7 +68,14 @@ impl Server {
             other_addresses: Vec::new(),
             later_roots: Vec::new(),
         };
-        match recover(&backup, &options, ports).await {
+        let recovered = loop {
+            match recover(&backup, &options, ports).await {
+                // The operator repeats the command, as its error message advises.
+                Err(error) if format_chain(&error).contains(INJECTED_FAILURE) => sleep(Duration::from_secs(1)).await,
+                recovered => break recovered,
+            }
+        };
+        match recovered {
             Ok(_) => shared.note(&self.host, Kind::Process, format!("is recovered from index {}", backup.head.index)),
             Err(error) => shared.violate("takeover_completes", format!("{}: {}", self.host, format_chain(&error))),
         }
