@@ -148,6 +148,8 @@ fn the_leader_reports_a_server_that_cannot_reach_its_advertised_address() {
     let mut cluster = Cluster::form(1);
     let leader = cluster.server("a");
     leader.stop();
+    // The joining server must not reach the leader at its former address either.
+    leader.raft = free_address();
     leader.advertised_raft_and_grpc = Some((free_address(), leader.grpc));
     leader.start(Start::Again);
     leader.wait_until_ready();
