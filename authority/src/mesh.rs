@@ -1,4 +1,4 @@
-//! The records of what Linkerd and Istio proxies trust. Unlike agents, proxies do not acknowledge a trust bundle. An
+//! Records the trust anchors of Linkerd and Istio proxies. Unlike agents, proxies do not acknowledge a trust bundle. An
 //! Istio proxy trusts the bundle that came with its last certificate, and a Linkerd proxy trusts the anchors that its
 //! pod started with.
 

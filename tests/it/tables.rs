@@ -56,7 +56,7 @@ fn tables_fit_120_columns_and_commands_accept_their_shortened_ids() {
     assert!(run(&format!("leaf list --root {root} --accessor {accessor}")).contains(&serial));
     run(&format!("leaf revoke {serial}"));
     assert!(run("leaf revoked").contains(&serial));
-    // A root whose certificates are all revoked would be pruned at once.
+    // A root whose certificates are all revoked would be pruned immediately.
     cluster.any().client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/api").expect("a certificate");
     run("ca rotate");
     wait::until("the root to retire", || cluster.carrack(&["ca", "taint", "--root", &root]).output_or_reason());

@@ -103,7 +103,7 @@ impl State {
             || self.is_active_root_unusable()
     }
 
-    /// Returns whether the active root is compromised or has lost its key, so that it must be replaced at once.
+    /// Returns whether the active root is compromised or has lost its key, so that it must be replaced immediately.
     pub fn is_active_root_unusable(&self) -> bool {
         self.mesh.active().is_some_and(|active| active.made.is_key_lost() || self.is_root_compromised(active))
     }

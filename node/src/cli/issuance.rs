@@ -137,7 +137,7 @@ impl Export<'_> {
             query.push(("stale", String::new()));
         }
         if self.arguments.follow {
-            // Any nonzero index makes the query block until there is a record after the cursor.
+            // With any nonzero index, the query blocks until there is a record after the cursor.
             query.push(("index", "1".into()));
             query.push(("wait", format!("{}s", BLOCKING_WAIT.as_secs())));
             return self.client.typed(ROUTE, &self.client.read_blocking(ROUTE, &query, BLOCKING_WAIT).await?);

@@ -97,7 +97,7 @@ impl RpcService {
     /// incarnation would exclude the original. The clone excludes itself once the log has grown.
     async fn refuse_clone(&self, peer: NodeId, known: KnownIncarnation) -> Result<(), Status> {
         let address = self.core.leadership.borrow().membership.addresses.get(&peer).cloned().unwrap_or_default();
-        // The caller's request must not time out while the former address of a moved server is probed.
+        // The caller's request must not time out while the previous address of a moved server is probed.
         let running = timeout(self.core.tuning.round_trip_max(), self.core.links.read_incarnation(peer.0, &address));
         if running.await.ok().flatten().is_none_or(|running| running.start != known.start) {
             return Ok(());

@@ -259,7 +259,7 @@ impl CaStatus {
         self.roots.iter().filter_map(awaited_line).collect()
     }
 
-    /// Returns the rotation that ended last, if it was rolled back before it activated its root.
+    /// Returns the most recent past rotation, if it was rolled back before it activated its root.
     pub(crate) fn abandoned_rotation(&self) -> Option<&Rotation> {
         self.taken_back.as_ref().filter(|taken| self.last_rotation.as_ref().is_none_or(|last| last.id < taken.id))
     }

@@ -148,7 +148,7 @@ struct RotationEntry {
     cut_off_if_forced: Vec<String>,
     /// The deadline for federated trust domains to fetch the new root, while the rotation is waiting for them.
     partner_wait_until: Option<String>,
-    /// What the rotation means for each mesh that cannot verify the new root, with the operator's steps.
+    /// The rotation's effect on each mesh that cannot verify the new root, with the operator's steps.
     mesh_warnings: Vec<String>,
     /// The number of Istio proxies that cannot verify the new root, and the expiry of their last certificate.
     outdated_istio_proxies: u64,

@@ -1,4 +1,4 @@
-//! Describes what a rotation or a revocation means for Linkerd and Istio proxies, and what an operator must do.
+//! Describes the effect of a rotation or a revocation on Linkerd and Istio proxies, and the operator's steps.
 
 use carrack_authority::{
     State,

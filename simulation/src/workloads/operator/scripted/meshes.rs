@@ -48,7 +48,7 @@ impl ScriptedOperator {
                 2 | 3 => self.replace_stolen_issuer(&mut pods).await?,
                 _ => self.rotate_under(&mut pods).await?,
             }
-            // A new pod gets a certificate under the new root at once, and keeps the anchors of its deployment.
+            // A new pod gets a certificate under the new root immediately, and keeps the anchors of its deployment.
             if let Some(pod) = pods.iter_mut().choose(&mut self.operator.random).filter(|_| self.chance(2)) {
                 let anchors = self.shared.book().proxies.pods[&pod.name].anchors.clone();
                 self.restart_pod(pod, &anchors).await?;

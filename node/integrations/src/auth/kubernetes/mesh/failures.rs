@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The number of consecutive failures that makes a problem.
+/// The number of consecutive failures after which `status` reports a problem.
 const SUSTAINED_AFTER: u64 = 5;
 /// How long a failure or a success stays relevant. A proxy without a certificate retries much more often.
 const WINDOW: Duration = Duration::from_secs(300);
