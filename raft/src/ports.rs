@@ -85,7 +85,7 @@ pub type ListenerProbe = Arc<dyn Fn(&str) -> BoxFuture<'static, bool> + Send + S
 pub trait PeerDirectory: Send + Sync {
     /// Checks that a peer with these store and cluster IDs may act as server `node`.
     fn check(&self, node: NodeId, store: StoreId, cluster: Uuid) -> Result<(), PeerRejection>;
-    /// Returns the server's address, if a newer one than that in the Raft membership is known.
+    /// Returns the server's address in the applied state. It can be newer or older than that in the Raft membership.
     fn address(&self, node: NodeId) -> Option<String>;
 }
 

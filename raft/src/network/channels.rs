@@ -13,6 +13,7 @@ use carrack_proto::{
     raft::{AgentsHere, Introduction, ReadClockRequest, ReadIndexRequest, raft_client::RaftClient},
     stored::v1::KnownIncarnation,
 };
+use futures::future::select_ok;
 use hyper_util::rt::TokioIo;
 use tonic::{
     Code, ConnectError, GrpcMethod, Status,
@@ -78,8 +79,8 @@ impl PeerChannels {
         Self { me, starts, dialer, directory, timings, control: Mutex::default() }
     }
 
-    /// Creates a channel to `node`. `address` comes from the Raft membership, and a newer address in the peer directory
-    /// overrides it.
+    /// Creates a channel to `node`. `address` comes from the Raft membership. If the peer directory has another
+    /// address, the channel dials both, because either can be outdated until the next commit.
     pub(crate) fn connect(self: &Arc<Self>, node: u64, address: String) -> Client {
         self.channel(node, address, self.timings.connect, self.timings.keep_alive)
     }
@@ -109,9 +110,9 @@ impl PeerChannels {
         let links = self.clone();
         let dial = tower::service_fn(move |_: Uri| {
             let node = NodeId(node);
-            let address = links.directory.address(node).unwrap_or_else(|| address.clone());
-            let connecting = links.dialer.dial(node, &address);
-            async move { Ok::<_, io::Error>(TokioIo::new(connecting.await?)) }
+            let recorded = links.directory.address(node).filter(|recorded| *recorded != address);
+            let connecting = select_ok(recorded.iter().chain([&address]).map(|it| links.dialer.dial(node, it)));
+            async move { Ok::<_, io::Error>(TokioIo::new(connecting.await?.0)) }
         });
         let endpoint = Endpoint::from_static("http://server")
             .connect_timeout(connect)

@@ -9,7 +9,7 @@ use std::{
     pin::Pin,
     sync::{
         Arc, Condvar, Mutex,
-        atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering},
     },
     task::{Context, Poll},
     time::Duration,
@@ -63,6 +63,8 @@ pub(crate) fn store(node: u64) -> StoreId {
 #[derive(Default)]
 pub(crate) struct World {
     pub(crate) addresses: Mutex<BTreeMap<u64, SocketAddr>>,
+    /// Whether the peer directory returns an outdated address for every server.
+    pub(crate) is_directory_stale: AtomicBool,
     /// Stores other than the usual ones.
     pub(crate) stores: Mutex<BTreeMap<u64, StoreId>>,
     /// The links to these servers are slow.
@@ -85,7 +87,11 @@ impl PeerDirectory for View {
     }
 
     fn address(&self, node: NodeId) -> Option<String> {
-        self.0.addresses.lock().unwrap().get(&node.0).map(ToString::to_string)
+        let mut address = *self.0.addresses.lock().unwrap().get(&node.0)?;
+        if self.0.is_directory_stale.load(Ordering::SeqCst) {
+            address.set_port(1);
+        }
+        Some(address.to_string())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Servers that end at any moment, and stores that lost something.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use carrack_authority::{command::Command, id::NodeId, outcome::Outcome};
 use carrack_proto::stored::{self, Kind, Schema};
@@ -201,4 +201,15 @@ async fn nobody_is_told_to_give_up_what_a_newer_build_wrote() {
         let text = refusal_of(kind, of_a_newer_build(kind)).await;
         assert!(text.contains("start a newer carrack") && !text.contains(&rejoin_instructions(NodeId(1))), "{text}");
     }
+}
+
+/// After a crash, the applied state can be older than the membership in the log, and only a commit updates it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_replicates_to_the_membership_address_if_the_directory_is_stale() {
+    let mut cluster = Cluster::formed(1, quick()).await;
+    cluster.world.is_directory_stale.store(true, Ordering::SeqCst);
+    cluster.start(2).await;
+    cluster.join(2).await;
+    let proposed = cluster.halt(1, true).await;
+    cluster.all_apply(proposed.index).await;
 }
