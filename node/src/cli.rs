@@ -274,7 +274,10 @@ fn sanitize_usage_error(error: &clap::Error, text: &str) -> String {
 fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut Output<'_>) -> Result<(), CliError> {
     let class = NamespaceClass::for_command(&cli.command);
     class.check(&cli.connection, environment, output)?;
-    let is_login = matches!(cli.command, Command::Login(_));
+    let is_login = match &cli.command {
+        Command::Leaf(leaf::LeafCommand::Get(arguments)) => arguments.login.is_some(),
+        command => matches!(command, Command::Login(_)),
+    };
     let connect = || {
         let mut environment = environment.clone();
         // A login needs no token, and `CONSUL_HTTP_TOKEN_FILE` often names the file that the login is about to create.
@@ -286,7 +289,11 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
     };
     match &mut cli.command {
         Command::Dev(arguments) => server::run::dev(arguments, &mut output.writer()),
+        Command::Server(arguments) if arguments.validate => config::validate_server(arguments.reload()?, true, output),
         Command::Server(arguments) => server::run::server(arguments, &mut output.writer()),
+        Command::Agent(arguments) if arguments.validate => {
+            config::validate_agent(arguments.config.load()?, true, output)
+        }
         Command::Agent(arguments) if arguments.command.is_none() => {
             let token = arguments.log_in(connect)?;
             server::run::agent(arguments, token.as_ref(), &mut output.writer())

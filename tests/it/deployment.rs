@@ -98,6 +98,49 @@ fn a_server_and_an_agent_notify_systemd() {
 }
 
 #[test]
+fn a_halted_server_passes_the_api_probe_until_it_loses_its_leader() {
+    let mut cluster = Cluster::form(2);
+    cluster.carrack(&["ca", "halt"]).expect_output();
+    let client = cluster.servers[0].client();
+    let wait_for_status = |path: &str, status: u16| {
+        wait::until(path, || {
+            let response = client.send("GET", path, None)?;
+            wait::holds(response.status == status, || response.body.clone())
+        });
+    };
+    wait_for_status("/readyz", 503);
+    wait_for_status("/readyz?api", 200);
+    cluster.servers[1].kill();
+    wait_for_status("/readyz?api", 503);
+}
+
+#[test]
+fn validation_opens_the_configured_files_and_fails_only_if_it_is_strict() {
+    let directory = TempDir::new().expect("a temporary directory");
+    let write = |name: &str, text: &str| fs::write(directory.path().join(name), text).expect("the file is written");
+    let run = |arguments: &[&str]| Carrack::new(arguments).directory(directory.path()).run();
+    let server = "data_dir = 'data'\nadvertise.address = '127.0.0.1'\njoin_secret_file = 'secret'\n\
+                  acl.initial_management_token_file = 'token'\nacl.initial_auth_file = 'auth'\n\
+                  https.cert_file = 'chain'\nhttps.key_file = 'key'\n";
+    write("server.toml", server);
+    write("agent.toml", "[[files]]\nservice = 'web'\ndirectory = 'web'\ntoken_file = 'token'\n");
+    write("secret", "too short");
+
+    let report = run(&["config", "validate", "--config=server.toml", "--format=json"]).expect_json();
+    assert_eq!(report["UnusableFiles"].as_array().map(Vec::len), Some(4), "{report}");
+    for command in [&["config", "validate", "--strict"][..], &["server", "--validate", "--bootstrap"]] {
+        let failed = run(&[command, &["--config=server.toml"]].concat());
+        assert_eq!(failed.code, Some(1), "{}", failed.errors);
+        assert!(failed.errors.contains("at least 32 characters"), "{}", failed.errors);
+    }
+    let agent = ["agent", "--validate", "--leave-on-stop", "--config=agent.toml"];
+    assert_eq!(run(&agent).code, Some(1));
+    write("token", "6f1c0c4e-5b0a-4c57-9f0e-2f4b8f6f3d11\r\n");
+    run(&agent).expect_output();
+    assert!(!directory.path().join("data").exists(), "validation must not start the server");
+}
+
+#[test]
 fn an_agents_metrics_listener_serves_only_monitoring_routes() {
     let (cluster, directory, address) = (Cluster::form(1), TempDir::new().expect("a directory"), free_address());
     let mut agent = Agent::new("host", directory.path());

@@ -91,6 +91,10 @@ fn a_pod_is_the_service_of_its_account_until_the_account_is_gone() {
     let leaf = |service: &str| cluster.any().carrack(&secret, &["leaf", "get", service, "--out", &path(service)]);
     leaf("web").expect_output();
     leaf("api").output_or_reason().unwrap_err();
+    let (bearer, out) = (format!("--bearer-token-file={}", path("pod")), format!("--out={}", path("in-one-step")));
+    let with_login = |service| cluster.any().carrack("", &["leaf", "get", service, "--login=k8s", &bearer, &out]);
+    with_login("web").expect_output();
+    assert!(with_login("api").output_or_reason().unwrap_err().contains("Permission denied"));
     let own = cluster.any().client().with_token(&secret).read("/v1/acl/token/self").expect("it is known");
     assert_eq!(own["ServiceIdentities"], json!([{ "ServiceName": "web" }]));
     cluster.any().carrack(&secret, &["logout"]).expect_output();

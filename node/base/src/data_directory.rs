@@ -60,6 +60,11 @@ pub fn is_initialized(root: &Path) -> bool {
     root.join(IDENTITY).exists()
 }
 
+/// Returns `true` if a completed recovery from a backup has created the directory's server.
+pub fn is_recovered(root: &Path) -> bool {
+    is_initialized(root) && root.join(RECOVERED_FROM).exists()
+}
+
 /// Returns the identity of the server that owns the directory, without locking it. Errors yield `None`, because server
 /// startup reports them later.
 pub(crate) fn read_node_identity(root: &Path) -> Option<NodeIdentity> {

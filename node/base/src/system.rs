@@ -20,6 +20,14 @@ impl WallClock for SystemClock {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemEntropy;
 
+impl SystemEntropy {
+    /// Seeds aws-lc's random number generator, which otherwise happens in the first TLS handshake. Seeding measures CPU
+    /// jitter, and takes longer than a server's handshake timeout in a throttled container.
+    pub fn seed() {
+        Self.fill(&mut [0]);
+    }
+}
+
 impl Entropy for SystemEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         SystemRandom::new()

@@ -59,6 +59,9 @@ pub struct AgentArgs {
     /// joins as a new agent
     #[arg(long)]
     pub leave_on_stop: bool,
+    /// Validate this command's configuration and the files that it names, and exit without starting
+    #[arg(long)]
+    pub validate: bool,
     /// The agent's configuration file and settings.
     #[command(flatten)]
     pub config: ConfigArgs<AgentFlags>,

@@ -18,6 +18,7 @@ use carrack_authority::{
     spiffe::{DEFAULT_NAMESPACE, Name},
     x509::pem::CERTIFICATE,
 };
+use carrack_base::system::SystemEntropy;
 use carrack_daemon::{
     backup::ARCHIVE_BYTES_MAX,
     server::error_reason::{ERROR_REASON, ErrorReason},
@@ -475,6 +476,9 @@ fn ca_modification_times(connection: &Connection) -> Vec<SystemTime> {
 /// Builds a TLS configuration that uses aws-lc-rs and trusts only the connection's CAs.
 fn tls(connection: &Connection) -> Result<rustls::ClientConfig, CliError> {
     let is_https = connection.address.starts_with("https://");
+    if is_https {
+        SystemEntropy::seed();
+    }
     let roots = match &connection.cacert {
         Some(path) => load_trust_store(path)?,
         None if is_https => {

@@ -1,16 +1,20 @@
 //! `carrack config`: generates, checks or prints the configuration of a server or agent without starting it.
 
 mod init;
+mod kubernetes_secret;
 
 use carrack_base::config::{
     LoadedConfig, Purpose,
-    agent::load_agent,
+    agent::{AgentConfig, load_agent},
     key::{AGENT, SERVER},
     load,
 };
+use carrack_startup::{unusable_agent_files, unusable_server_files};
 use clap::{Args, Subcommand};
+use serde_json::json;
 
 use super::{
+    block_on,
     error::CliError,
     output::{Format, Output},
     server::settings::{AnyFlags, ConfigArgs},
@@ -22,8 +26,16 @@ pub enum ConfigCommand {
     /// Write the configuration file and the secrets that all servers of a new datacenter share. Existing files are
     /// never replaced
     Init(init::InitArgs),
+    /// In a Kubernetes pod: create a Secret with a new join secret and management token, unless it exists
+    CreateSecret(kubernetes_secret::CreateSecretArgs),
     /// Validate the configuration file, environment variables and flags, and report every problem
-    Validate(ConfigPurposeArgs),
+    Validate {
+        /// Fail instead of warning if a file that a setting names is missing or invalid
+        #[arg(long)]
+        strict: bool,
+        #[command(flatten)]
+        arguments: ConfigPurposeArgs,
+    },
     /// Print the effective configuration, with the source of each value
     Show(ConfigPurposeArgs),
 }
@@ -42,31 +54,30 @@ pub struct ConfigPurposeArgs {
     pub config: ConfigArgs<AnyFlags>,
 }
 
-/// The action to perform on a configuration.
-#[derive(Clone, Copy)]
-enum ConfigAction {
-    Validate,
-    Show,
-}
-
 impl ConfigCommand {
     pub fn run(&self, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Init(arguments) => arguments.run(output),
-            Self::Validate(arguments) => arguments.load_and_perform(ConfigAction::Validate, output),
-            Self::Show(arguments) => arguments.load_and_perform(ConfigAction::Show, output),
+            Self::CreateSecret(arguments) => block_on(arguments.run(output)),
+            Self::Validate { strict, arguments } if arguments.agent => {
+                validate_agent(arguments.load_agent()?, *strict, output)
+            }
+            Self::Validate { strict, arguments } => validate_server(arguments.load_server()?, *strict, output),
+            Self::Show(arguments) if arguments.agent => show(&arguments.load_agent()?, output),
+            Self::Show(arguments) => show(&arguments.load_server()?, output),
         }
     }
 }
 
 impl ConfigPurposeArgs {
-    fn load_and_perform(&self, look: ConfigAction, output: &mut Output<'_>) -> Result<(), CliError> {
+    fn load_agent(&self) -> Result<LoadedConfig<AgentConfig>, CliError> {
         self.reject_inapplicable_flags()?;
-        if self.agent {
-            return look.perform(&load_agent(&self.config.layers())?, output);
-        }
-        let purpose = if self.bootstrap { Purpose::Bootstrap } else { Purpose::Start };
-        look.perform(&load(&self.config.layers(), purpose)?, output)
+        Ok(load_agent(&self.config.layers())?)
+    }
+
+    fn load_server(&self) -> Result<LoadedConfig, CliError> {
+        self.reject_inapplicable_flags()?;
+        Ok(load(&self.config.layers(), if self.bootstrap { Purpose::Bootstrap } else { Purpose::Start })?)
     }
 
     fn reject_inapplicable_flags(&self) -> Result<(), CliError> {
@@ -84,24 +95,43 @@ impl ConfigPurposeArgs {
     }
 }
 
-impl ConfigAction {
-    fn perform<C>(self, loaded: &LoadedConfig<C>, output: &mut Output<'_>) -> Result<(), CliError> {
-        match self {
-            Self::Validate => validate(loaded, output),
-            Self::Show => match output.format() {
-                Format::Json => output.json(&loaded.to_table()),
-                Format::Table => output.text(&loaded.to_toml()),
-            },
-        }
+fn show<C>(loaded: &LoadedConfig<C>, output: &mut Output<'_>) -> Result<(), CliError> {
+    match output.format() {
+        Format::Json => output.json(&loaded.to_table()),
+        Format::Table => output.text(&loaded.to_toml()),
     }
 }
 
-fn validate<C>(loaded: &LoadedConfig<C>, output: &mut Output<'_>) -> Result<(), CliError> {
-    if output.format() == Format::Json {
-        return output.json(&serde_json::json!({ "Valid": true, "Warnings": loaded.warnings }));
+pub(super) fn validate_server(loaded: LoadedConfig, is_strict: bool, output: &mut Output<'_>) -> Result<(), CliError> {
+    block_on(async { report(loaded.warnings, unusable_server_files(&loaded.config).await, is_strict, output) })
+}
+
+pub(super) fn validate_agent(
+    loaded: LoadedConfig<AgentConfig>,
+    is_strict: bool,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    report(loaded.warnings, unusable_agent_files(&loaded.config), is_strict, output)
+}
+
+/// By default, an unusable file is only a warning, because a configuration is often validated on another machine.
+fn report(
+    warnings: Vec<String>,
+    unusable_files: Vec<String>,
+    is_strict: bool,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    if is_strict && !unusable_files.is_empty() {
+        return Err(CliError::Setup { what: "the configured files", source: unusable_files.join("; ").into() });
     }
-    for warning in &loaded.warnings {
+    if output.format() == Format::Json {
+        return output.json(&json!({ "Valid": true, "Warnings": warnings, "UnusableFiles": unusable_files }));
+    }
+    for warning in warnings.iter().chain(&unusable_files) {
         output.line(&format!("warning: {warning}"))?;
     }
-    output.line("the configuration is valid")
+    output.line(match unusable_files.is_empty() {
+        true => "the configuration is valid",
+        false => "the configuration is valid, but this user cannot use all of its files on this machine",
+    })
 }

@@ -41,6 +41,7 @@ use self::{
     renewal::RenewalArgs,
 };
 use super::{
+    acl::binding_rule::{LoginCredentialArgs, SERVICE_ACCOUNT_TOKEN},
     api::AgentSelfResponse,
     client::Client,
     error::CliError,
@@ -87,6 +88,12 @@ pub struct LeafGetArgs {
     /// Datacenter in the certificate's SPIFFE ID; default: the server's datacenter
     #[arg(long, value_name = "NAME")]
     pub datacenter: Option<String>,
+    /// Log in with this auth method and the platform's bearer token, instead of using an ACL token
+    #[arg(long, value_name = "METHOD", conflicts_with = "renew")]
+    pub login: Option<String>,
+    /// File with the bearer token for --login, a JWT signed by the platform
+    #[arg(long, value_name = "FILE", default_value = SERVICE_ACCOUNT_TOKEN, requires = "login")]
+    pub bearer_token_file: PathBuf,
     /// Options for automatic renewal.
     #[command(flatten)]
     pub renewal: RenewalArgs,
@@ -134,6 +141,7 @@ impl LeafGetArgs {
         // Fail early if another process manages the directory. The check is repeated when the files are written.
         drop(self.ensure_unmanaged()?);
         files::check_writable(&self.out)?;
+        let client = &self.log_in(client, output).await?;
         let identity = self.identity(client).await?;
         let (key, signed, served) = self.sign(&identity, client).await?;
         let downgraded = self.existing_key_kind().filter(|kind| kind.is_post_quantum() && !self.key.is_post_quantum());
@@ -146,6 +154,15 @@ impl LeafGetArgs {
         }
         self.request.note_shortened_ttl(&signed, output);
         print(&signed, &written, output)
+    }
+
+    /// Returns a client with the token from `--login`, or an unchanged client without that flag.
+    async fn log_in(&self, client: &Client, output: &mut Output<'_>) -> Result<Client, CliError> {
+        let Some(method) = self.login.clone() else { return Ok(client.clone()) };
+        let body = LoginCredentialArgs { method, bearer_token_file: self.bearer_token_file.clone() }.body()?;
+        let (token, note) = client.unscoped().post_with_note("/v1/acl/login", &body).await?;
+        note.iter().for_each(|note| output.note(note));
+        Ok(client.with_token(token["SecretID"].as_str().unwrap_or_default().to_owned()))
     }
 
     /// Returns the key type of the service's certificate in the output directory, if there is a readable one.

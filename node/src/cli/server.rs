@@ -53,6 +53,9 @@ pub struct ServerArgs {
     /// each server, on its first start only (see docs/operations/data-directories.md)
     #[arg(long, conflicts_with_all = ["bootstrap", "join"])]
     pub all_restored: bool,
+    /// Validate this command's configuration and the files that it names, and exit without starting
+    #[arg(long)]
+    pub validate: bool,
     /// The server's configuration file and settings.
     #[command(flatten)]
     pub config: ConfigArgs<ServerFlags>,

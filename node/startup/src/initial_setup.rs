@@ -125,14 +125,14 @@ pub(super) async fn check_files(settings: &FormationSettings, is_primary: bool) 
     Ok(())
 }
 
-async fn read_management_token(file: &Path) -> Result<Uuid, StepError> {
+pub(super) async fn read_management_token(file: &Path) -> Result<Uuid, StepError> {
     let what = format!("the initial management token in {}", file.display());
     let text = read_text(file, FILE_BYTES_MAX).await.map_err(|error| format!("cannot read {what}: {error}"))?;
     let secret = parse_uuid(text.trim()).filter(|secret| !AccessorId(*secret).is_reserved() && !secret.is_nil());
     secret.ok_or_else(|| format!("{what} must be a random UUID; generate one with `uuidgen`").into())
 }
 
-async fn read_auth(file: &Path) -> Result<InitialAuth, StepError> {
+pub(super) async fn read_auth(file: &Path) -> Result<InitialAuth, StepError> {
     let what = format!("the initial auth methods in {}", file.display());
     let text = read_text(file, FILE_BYTES_MAX).await.map_err(|error| format!("cannot read {what}: {error}"))?;
     let auth = InitialAuth::parse(&text).map_err(|error| format!("{what} are invalid: {error}"))?;

@@ -2,6 +2,7 @@
 //! crates provide components that do not depend on the whole.
 
 mod agent;
+mod configured_files;
 mod early_listeners;
 mod formation;
 mod identity;
@@ -18,6 +19,7 @@ mod tls_clock;
 
 pub use self::{
     agent::{Agent, AgentOptions, AgentPorts, AgentStartError},
+    configured_files::{unusable_agent_files, unusable_server_files},
     formation::PrimaryToken,
     recover::{RecoverError, RecoverOptions, Recovered, drill, recover},
     server::Server,

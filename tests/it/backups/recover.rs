@@ -211,6 +211,8 @@ fn a_recovery_that_is_killed_can_be_repeated_and_keeps_a_later_root_trusted() {
     fs::write(&bundle, cluster.carrack(&["ca", "roots", "--pem"]).expect_output()).expect("the file can be written");
     cluster.kill_all();
     expect_failure(&cluster.servers[0].recover_command(&backup, &key).run(), "is not empty");
+    cluster.servers[0].flags = vec!["--once".into()];
+    expect_failure(&cluster.servers[0].recover_command(&backup, &key).run(), "is not empty");
 
     for (number, file) in ["recovered-from", "keys/server.pem", "log", "snapshots", "identity.toml"].iter().enumerate()
     {
@@ -228,6 +230,9 @@ fn a_recovery_that_is_killed_can_be_repeated_and_keeps_a_later_root_trusted() {
         assert_eq!(roots(&cluster), [&*first_root, &*later_root]);
         cluster.kill_all();
     }
+    cluster.servers[0].flags = vec!["--once".into()];
+    let repeated = cluster.servers[0].recover_command(&operator.path("deleted.snap"), &key).run().expect_output();
+    assert!(repeated.contains("already recovered"), "{repeated}");
 }
 
 #[test]

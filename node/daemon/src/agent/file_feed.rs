@@ -1,7 +1,12 @@
 //! Supplies the leaves that an agent writes to certificate files. They come from the same cache that serves the agent's
 //! API, and are authorized by a token in a file on this host.
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use carrack_authority::{id::Serial, key::Der, spiffe::Name};
 use carrack_base::{
@@ -51,14 +56,14 @@ pub struct FileFeed {
     pub given: Option<(Serial, Vec<Der>)>,
 }
 
-impl FileFeed {
-    /// Reads the token's secret. The file is read on every call, so that replacing the file replaces the token.
-    fn secret(&self) -> Result<Uuid, FileFeedError> {
-        let text = read_text_blocking(&self.token_file, TOKEN_BYTES_MAX);
-        let text = text.map_err(|error| FileFeedError::TokenUnreadable(self.token_file.clone(), error))?;
-        Uuid::try_parse(text.trim()).map_err(|_| FileFeedError::NoToken(self.token_file.clone()))
-    }
+/// Reads a token's secret. A feed calls this for every request, so that replacing the file replaces the token.
+pub fn read_token_file(path: &Path) -> Result<Uuid, FileFeedError> {
+    let text = read_text_blocking(path, TOKEN_BYTES_MAX);
+    let text = text.map_err(|error| FileFeedError::TokenUnreadable(path.into(), error))?;
+    Uuid::try_parse(text.trim()).map_err(|_| FileFeedError::NoToken(path.into()))
+}
 
+impl FileFeed {
     /// Returns the roots, waiting until a server has sent them since this agent started.
     async fn roots(&self) -> Result<Vec<Der>, FileFeedError> {
         let mut bundles = self.state_cache.bundles();
@@ -80,7 +85,7 @@ impl LeafFeed for FileFeed {
         loop {
             let mut bundles = self.state_cache.bundles();
             let roots = self.roots().await?;
-            let secret = self.secret()?;
+            let secret = read_token_file(&self.token_file)?;
             let rights = self.state_cache.permissions(secret, Instant::now() + SERVER_RESPONSE_TIMEOUT).await;
             let rights = rights.map_err(|error| FileFeedError::PermissionsUnknown(self.token_file.clone(), error))?;
             let service = self.service.within(&rights.namespace);

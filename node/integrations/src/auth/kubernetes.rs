@@ -8,6 +8,7 @@ mod expiry;
 pub mod mesh;
 mod permissions;
 mod pod;
+mod secret;
 mod server;
 pub mod settings;
 pub mod signer;

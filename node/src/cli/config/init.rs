@@ -174,13 +174,13 @@ fn default_to_listed_servers(settings: &mut Settings) -> Result<(), CliError> {
     }
 }
 
-fn join_secret() -> Zeroizing<String> {
+pub(super) fn join_secret() -> Zeroizing<String> {
     let mut bytes = Zeroizing::new([0; 32]);
     SystemEntropy.fill(&mut *bytes);
     Zeroizing::new(BASE64_STANDARD.encode(bytes.as_slice()) + "\n")
 }
 
-fn management_token() -> Zeroizing<String> {
+pub(super) fn management_token() -> Zeroizing<String> {
     let mut bytes = [0; 16];
     SystemEntropy.fill(&mut bytes);
     Zeroizing::new(format!("{}\n", Builder::from_random_bytes(bytes).into_uuid()))

@@ -60,7 +60,7 @@ impl NamespaceClass {
             Command::Members(
                 MembersCommand::Remove { .. } | MembersCommand::TransferLeader { .. } | MembersCommand::DisableJoinSecret,
             )
-            | Command::Config(ConfigCommand::Init(_))
+            | Command::Config(ConfigCommand::Init(_) | ConfigCommand::CreateSecret(_))
             | Command::Token(TokenCommand::Join { .. } | TokenCommand::Agent { .. } | TokenCommand::Delete { .. })
             | Command::Upgrade(UpgradeCommand::Finish)
             | Command::Snapshot(SnapshotCommand::Restore { plan: false, .. } | SnapshotCommand::Recover(_))
@@ -95,7 +95,7 @@ impl NamespaceClass {
             | Command::Ui
             | Command::Version | Command::Completion { .. }
             | Command::ManPages { .. }
-            | Command::Config(ConfigCommand::Validate(_) | ConfigCommand::Show(_)) => Shared,
+            | Command::Config(ConfigCommand::Validate { .. } | ConfigCommand::Show(_)) => Shared,
             Command::Leaf(LeafCommand::Get(_) | LeafCommand::List(_) | LeafCommand::Revoke(_))
             | Command::Service(ServiceCommand::Names(_))
             | Command::Jwt(JwtCommand::Get(_))

@@ -1,6 +1,7 @@
 //! `carrack snapshot recover`: writes a data directory from a backup, or rehearses that with `--drill`.
 
 use std::{
+    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
     time::Duration,
@@ -13,6 +14,7 @@ use carrack_authority::{
 };
 use carrack_base::{
     config::Purpose,
+    data_directory::is_recovered,
     keys::{aws_lc::AwsLcKeyFactory, sealing::AgeSealer},
     system::SystemClock,
     telemetry::hardening::harden_process,
@@ -52,6 +54,10 @@ pub struct RecoverArguments {
     /// a secondary datacenter survives
     #[arg(long, value_name = "FILE")]
     trust_root: Option<PathBuf>,
+    /// Succeed without reading a backup if the data directory was already recovered from any backup, for a command that
+    /// runs before every start
+    #[arg(long, conflicts_with = "drill")]
+    once: bool,
     #[command(flatten)]
     config: ConfigArgs<ServerFlags>,
 }
@@ -69,6 +75,12 @@ pub(in crate::cli) fn unlock(file: &Path, recovery_key: &Path) -> Result<Unlocke
 
 impl RecoverArguments {
     pub fn run(&self, output: &mut Output<'_>) -> Result<(), CliError> {
+        if self.once && is_recovered(&self.config.load(Purpose::Start, BTreeMap::new())?.config.data_dir) {
+            return match output.format() {
+                Format::Json => output.json(&json!({ "Changed": false })),
+                Format::Table => output.line("The data directory was already recovered; nothing was changed."),
+            };
+        }
         let mut file = self.file.clone();
         if file.is_dir() {
             file = newest_backup(&file).map_err(|source| CliError::File {

@@ -17,6 +17,7 @@ const DATACENTER_WIDE: &[&str] = &[
     "members transfer-leader",
     "members disable-join-secret",
     "config init: --out DIR",
+    "config create-secret: NAME",
     "token join: --node s1",
     "token agent: --node n1",
     "token delete: 1",

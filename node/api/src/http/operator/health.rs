@@ -36,6 +36,16 @@ const PROBLEM_COUNT_TTL: Duration = Duration::from_secs(2);
 /// The paths that the monitoring listener serves.
 pub(crate) const PATHS: [&str; 3] = ["/metrics", "/livez", "/readyz"];
 
+/// The conditions that stop all servers of a datacenter from issuing at once. The operator needs the API to end them.
+const SHARED_CONDITIONS: [Code; 6] = [
+    Code::IssuingHalted,
+    Code::HaltUnknown,
+    Code::PrimarySuperseded,
+    Code::RecoveryHold,
+    Code::NotYetValid,
+    Code::DiskFull,
+];
+
 /// Handles `HEAD` on a monitoring route as `GET`, for load balancers. The router removes the response body.
 pub(crate) fn accept_head(request: &mut Request) {
     let path = request.uri().path();
@@ -49,14 +59,27 @@ pub(crate) async fn live(_call: RequestContext) -> Result<Response, HttpError> {
     Ok(ResponseBuilder::new(TEXT, Body::from("ok\n")).into_response())
 }
 
-/// `GET /readyz`: returns 503 with the reasons if this server cannot issue certificates.
+/// `GET /readyz`: returns 503 with the reasons if this server cannot issue certificates. With `?api`, it ignores the
+/// conditions that all servers share. Older releases ignore that parameter, so a probe can use it with any of them.
 pub(crate) async fn ready(call: RequestContext) -> Result<Response, HttpError> {
-    let reasons = not_ready_reasons(&call.api_state.context, &call.api_state.context.replica.state().state);
+    let (context, applied) = (&call.api_state.context, call.api_state.context.replica.state());
+    let mut reasons = not_ready_reasons(context, &applied.state);
+    if call.parameters.has("api") {
+        reasons.retain(|reason| !is_shared(reason.code, &applied.state));
+    }
     if reasons.is_empty() {
         return Ok(ResponseBuilder::new(TEXT, Body::from("ok\n")).into_response());
     }
     let text = Body::from(reasons.into_iter().map(|reason| reason.message + "\n").collect::<String>());
     Ok(ResponseBuilder::new(TEXT, text).with_status(StatusCode::SERVICE_UNAVAILABLE).into_response())
+}
+
+/// Returns whether no other server of the datacenter can be ready either.
+fn is_shared(code: Code, state: &State) -> bool {
+    let active = state.roots(Ca::Mesh).active();
+    let has_issuer = |node| active.is_some_and(|root| state.has_issuer(node, &root.made.id));
+    let can_any_server_sign = state.members().any(|member| has_issuer(member.node));
+    SHARED_CONDITIONS.contains(&code) || (code == Code::NoIssuer && !can_any_server_sign)
 }
 
 /// `GET /metrics`

@@ -56,6 +56,13 @@ impl Pod {
         }
     }
 
+    /// Reads the name of the pod's Kubernetes namespace.
+    pub(super) async fn namespace(&self) -> Result<String, KubernetesError> {
+        let path = self.directory.join("namespace");
+        let unreadable = |error| KubernetesError::Unavailable(format!("cannot read {}: {error}", path.display()));
+        Ok(read_text(&path, TOKEN_BYTES_MAX).await.map_err(unreadable)?.trim().to_owned())
+    }
+
     /// Reads the pod's current service account token.
     pub(super) async fn token(&self) -> Result<Zeroizing<String>, KubernetesError> {
         read_token(&self.directory.join("token")).await

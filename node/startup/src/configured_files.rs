@@ -1,0 +1,57 @@
+//! Opens the files that a configuration names, with the same readers that a server or an agent uses.
+
+use std::path::Path;
+
+use carrack_base::{
+    config::{Config, agent::AgentConfig},
+    data_directory::is_initialized,
+    input_file::read_text_blocking,
+    system::SystemClock,
+    tls::identity::ServerIdentity,
+};
+use carrack_daemon::{agent::file_feed::read_token_file, server::enroll::join_secret::JoinSecret};
+use carrack_integrations::auth::kubernetes::TOKEN_BYTES_MAX;
+use carrack_raft::{error_chain::format_chain, ports::WallClock};
+
+use crate::initial_setup::{read_auth, read_management_token};
+
+/// Returns one message for each file that the server needs and cannot use. A server that has joined its datacenter does
+/// not need the files for the formation.
+pub async fn unusable_server_files(config: &Config) -> Vec<String> {
+    let mut problems = Vec::new();
+    if let Some(files) = config.https.files.as_ref().filter(|_| config.listen.https.is_some()) {
+        let loaded = ServerIdentity::default().load_files(files, SystemClock.now());
+        problems.extend(loaded.err().map(|error| format_chain(&error)));
+    }
+    if is_initialized(&config.data_dir) {
+        return problems;
+    }
+    let formation = &config.formation;
+    if let Some(file) = &formation.join_secret_file {
+        problems.extend(JoinSecret::read(file).err().map(|error| format_chain(&error)));
+    }
+    if let Some(file) = &formation.management_token_file {
+        problems.extend(read_management_token(file).await.err().map(|error| error.to_string()));
+    }
+    if let Some(file) = &formation.auth_file {
+        problems.extend(read_auth(file).await.err().map(|error| error.to_string()));
+    }
+    problems
+}
+
+/// Returns one message for each file that the agent cannot use.
+pub fn unusable_agent_files(config: &AgentConfig) -> Vec<String> {
+    let bearer_token = config.socket.iter().filter_map(|socket| socket.bearer_token_file.as_deref());
+    let mut problems = Vec::from_iter(bearer_token.filter_map(|path| read_error("socket.bearer_token_file", path)));
+    for table in &config.files {
+        problems.extend(read_token_file(&table.token_file).err().map(|error| format_chain(&error)));
+        let password = table.files.pkcs12_password_file.as_deref();
+        problems.extend(password.and_then(|path| read_error("files.pkcs12_password_file", path)));
+    }
+    problems
+}
+
+fn read_error(setting: &str, path: &Path) -> Option<String> {
+    let error = read_text_blocking(path, TOKEN_BYTES_MAX).err()?;
+    Some(format!("cannot read {setting} {}: {error}", path.display()))
+}
