@@ -8,6 +8,7 @@ mod consul_import;
 mod datacenters;
 mod envoy;
 mod full_disk;
+mod guest;
 mod host_life;
 mod identities;
 mod node_consul;

@@ -5,8 +5,10 @@ use std::{path::Path, process::Command};
 
 use carrack_tests::{apiserver, binary, program};
 
+pub(crate) const HELM: &str = "kubernetes-helm=4.2.0";
+
 /// Runs a script. Each of `programs` is a name and its conda-forge package, and is passed in an environment variable.
-fn run(script: &str, namespaces: &[&str], programs: &[(&str, &str)]) {
+pub(crate) fn run(script: &str, namespaces: &[&str], programs: &[(&str, &str)]) {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("foreign/packaging").join(script);
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut command = Command::new("unshare");
@@ -31,7 +33,7 @@ fn the_debian_package_and_the_tarball_install_and_issue_a_certificate() {
 #[ignore = "run by .ci/full packaging"]
 fn the_helm_charts_pods_form_a_datacenter_and_survive_lost_volumes() {
     let programs = [
-        ("helm", "kubernetes-helm=4.2.0"),
+        ("helm", HELM),
         ("kubectl", apiserver::CLIENT),
         ("kube-apiserver", apiserver::SERVER),
         ("etcd", apiserver::ETCD),

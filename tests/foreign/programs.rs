@@ -146,7 +146,7 @@ fn first_certificate(text: &str) -> Option<String> {
 fn nginx_serves_through_a_rotation() {
     let stage = Stage::new();
     let (configuration, directory, address) = (stage.path("nginx.conf"), stage.path("web"), stage.address.to_string());
-    let places = [("/etc/carrack/web", directory.as_str()), ("8443", &address)];
+    let places = [("/var/lib/carrack-certs/web", directory.as_str()), ("8443", &address)];
     let page = moved(&pasted(PAGE, "nginx")[0], &places);
     let whole = format!(
         "daemon off;\npid {};\nerror_log stderr;\nevents {{}}\nhttp {{\naccess_log off;\n{page}}}\n",
@@ -166,7 +166,7 @@ fn nginx_serves_through_a_rotation() {
 fn haproxy_serves_through_a_rotation() {
     let stage = Stage::new();
     let (configuration, directory, address) = (stage.path("haproxy.cfg"), stage.path("web"), stage.address.to_string());
-    let page = moved(&pasted(PAGE, "HAProxy")[0], &[("/etc/carrack/web", &directory), (":8443", &address)]);
+    let page = moved(&pasted(PAGE, "HAProxy")[0], &[("/var/lib/carrack-certs/web", &directory), (":8443", &address)]);
     fs::write(&configuration, page).expect("it is written");
     let pid = stage.path("haproxy.pid");
     let renewal = Renewal::start(&stage.cluster, "web", Path::new(&directory), &["--signal", &format!("USR2:{pid}")]);
@@ -226,9 +226,9 @@ fn postgresql_serves_through_a_rotation() {
     let names: Vec<&str> = names.split_whitespace().skip(1).collect();
     stage.cluster.carrack(&names).expect_output();
     let page = pasted(PAGE, "PostgreSQL");
-    let [settings, clients, get, psql] = page.as_slice() else { panic!("other blocks: {page:#?}") };
+    let [settings, clients, get, _agent, _capabilities, psql] = page.as_slice() else { panic!("other blocks: {page:#?}") };
     let directory = stage.path("db");
-    let settings = moved(settings, &[("/etc/carrack/db", &directory)]);
+    let settings = moved(settings, &[("/var/lib/carrack-certs/db", &directory)]);
     let (host, port) = (stage.address.ip(), stage.address.port());
     let settings =
         format!("{settings}listen_addresses = '{host}'\nport = {port}\nunix_socket_directories = ''\nfsync = off\n");
@@ -248,9 +248,9 @@ fn postgresql_serves_through_a_rotation() {
         psql.trim().trim_start_matches("psql ").trim_matches('"'),
         &[
             ("port=5432", &format!("port={port}")),
-            ("/etc/carrack/web/roots.pem", &renewal.file("roots.pem")),
-            ("/etc/carrack/web/web.pem", &stage.client.leaf),
-            ("/etc/carrack/web/web.key", &stage.client.key),
+            ("/var/lib/carrack-certs/web/roots.pem", &renewal.file("roots.pem")),
+            ("/var/lib/carrack-certs/web/web.pem", &stage.client.leaf),
+            ("/var/lib/carrack-certs/web/web.key", &stage.client.key),
         ],
     );
     let psql = postgres.programs.join("psql");
@@ -281,7 +281,7 @@ fn java_takes_the_key_store_as_it_is() {
     renewal.wait_for_other("");
     let page = moved(
         &pasted(PAGE, "Java")[0],
-        &[("/etc/carrack/web.password", &password), ("/etc/carrack/web/", &format!("{directory}/"))],
+        &[("/etc/web/keystore.password", &password), ("/var/lib/carrack-certs/web/", &format!("{directory}/"))],
     );
     let (list, serve) = page.split_once('\n').expect("two commands");
     let shell = |command: &str| {

@@ -1,5 +1,8 @@
 # docs/guides/kubernetes.md in the carrack repository explains these values.
 
+# With false, the chart renders nothing. A parent chart can use this value as the condition of its dependency.
+enabled: true
+
 image:
   # No image is published. Build one from packaging/Containerfile, and push it to your registry.
   repository: carrack
@@ -9,6 +12,13 @@ image:
   pullSecrets: []
 
 clusterDomain: cluster.local
+# The family of the pods' addresses: IPv4 or IPv6. In a dual-stack cluster, use the cluster's primary family.
+ipFamily: IPv4
+
+# These replace the chart's security contexts, which meet the `restricted` Pod Security level with the user 65532.
+# On OpenShift, set podSecurityContext to {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}.
+podSecurityContext: {}
+containerSecurityContext: {}
 
 # The datacenter's name and trust domain cannot change after the installation.
 datacenter: dc1
@@ -21,8 +31,8 @@ recovery:
   recipients: []
   disabled: false
 
-# A Secret with the key `join-secret` and, in a primary, `management-token`. Default: the chart generates one at the
-# installation. Tools that only render the chart, such as Argo CD, need an existing Secret.
+# A Secret with the key `join-secret` and, in a primary, `management-token`. Default: a Job generates one inside the
+# cluster, unless it exists.
 existingSecret: ""
 
 federation:
@@ -39,6 +49,11 @@ server:
     className: ""
   # `required` places each server on its own node, and `preferred` allows fewer nodes than servers.
   antiAffinity: required
+  # A constraint without a labelSelector selects the servers.
+  topologySpreadConstraints: []
+  # Helm refuses an upgrade that would break the quorum. This ValidatingAdmissionPolicy makes the API server refuse it
+  # too, for Argo CD and `kubectl apply`.
+  admissionPolicy: false
   # Additional names for the HTTPS certificate, such as that of a load balancer.
   httpsNames: []
   # Further settings as flags, such as --leaf-cert-ttl=24h.
@@ -47,13 +62,23 @@ server:
   extraVolumes: []
   extraVolumeMounts: []
   podAnnotations: {}
+  podLabels: {}
+  serviceAccountAnnotations: {}
   resources:
     requests: {cpu: 100m, memory: 256Mi}
   priorityClassName: ""
   nodeSelector: {}
   tolerations: []
 
-# The Service for clients, with the ports 8501 (HTTPS) and 8503 (gRPC).
+# Optional listeners. Each is also added to both Services and to the network policy.
+listeners:
+  # For Istio's and Linkerd's proxies. See docs/guides/linkerd-istio.md.
+  istio: {enabled: false, port: 15012}
+  linkerd: {enabled: false, port: 8080}
+  # For other trust domains, which fetch the trust bundle.
+  bundle: {enabled: false, port: 8443}
+
+# The Service for clients, with the ports 8501 (HTTPS) and 8503 (gRPC), and those of the listeners.
 service:
   type: ClusterIP
   annotations: {}
@@ -70,10 +95,12 @@ auth:
 networkPolicy:
   enabled: true
   # NetworkPolicy peers for each group of ports. An empty list allows any source. Only servers can reach the Raft port.
-  # Ports 8501 and 8503. A joining secondary datacenter needs port 8503 too.
+  # Ports 8501 and 8503, and Istio's and Linkerd's. A joining secondary datacenter needs port 8503 too.
   clients: []
   # Port 8302.
   datacenters: []
+  # The bundle listener's port.
+  trustDomains: []
   # Port 9102.
   monitoring: []
 
@@ -116,8 +143,12 @@ agent:
   # The directory on each node for agent.sock. It belongs to root, so the agent runs as root without any capability.
   # With "", the agent has no socket and runs as a non-root user.
   socketDirectory: /run/carrack
+  # Replaces the security context of the agent's pod.
+  podSecurityContext: {}
   extraArgs: []
   podAnnotations: {}
+  podLabels: {}
+  serviceAccountAnnotations: {}
   resources:
     requests: {cpu: 10m, memory: 32Mi}
   priorityClassName: ""

@@ -120,14 +120,15 @@ class Pod:
         for variable in container.get("env", []):
             environment[variable["name"]] = variable.get("value") or fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
         arguments = arguments or [re.sub(r"\$\((\w+)\)", lambda name: environment[name[1]], it) for it in container["args"]]
-        mounts = [(self.volumes[it["name"]], it["mountPath"], it.get("readOnly")) for it in container["volumeMounts"]]
+        mounts = [(self.volumes[it["name"]], it["mountPath"], it.get("readOnly")) for it in container.get("volumeMounts", [])]
         mounts += [(self.volumes["account"], "/var/run/secrets/kubernetes.io/serviceaccount", True)]
         context, image = self.spec["securityContext"], self.cluster.image
         user = f"{context['runAsUser']}:{context['runAsGroup']}"
         return image.command(self.host, image.entrypoint + list(arguments), environment, mounts, user, context.get("fsGroup"))
 
     def start(self):
-        self.volumes = {volume["name"]: self.mount(volume) for volume in [*self.spec["volumes"], {"name": "account"}]}
+        self.volumes = {volume["name"]: self.mount(volume) for volume in [*self.spec.get("volumes", []), {"name": "account"}]}
+        (self.volumes["account"] / "namespace").write_text(self.namespace)
         (self.volumes["account"] / "token").write_text(self.token)
         shutil.copy(self.cluster.ca, self.volumes["account"] / "ca.crt")
         for container in self.spec.get("initContainers", []):

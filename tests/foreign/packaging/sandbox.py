@@ -28,9 +28,9 @@ def run(*command, check=True, **options):
     return result
 
 
-def wait_for(what, probe):
+def wait_for(what, probe, patience=PATIENCE):
     """Calls `probe` until it returns a true value without failing an assertion."""
-    deadline, last = time.monotonic() + PATIENCE, None
+    deadline, last = time.monotonic() + patience, None
     while time.monotonic() < deadline:
         try:
             if last := probe():
@@ -78,9 +78,9 @@ class Network:
 
 
 class Image:
-    """The binary with its shared libraries, and the user and entry point from the Containerfile."""
+    """The binary with its shared libraries, and the user, directories and entry point from the Containerfile."""
 
-    def __init__(self, network):
+    def __init__(self, network=None):
         self.network, self.root = network, Path("image").resolve()
         containerfile = (PACKAGING / "Containerfile").read_text()
         self.entrypoint = json.loads(re.search(r"^ENTRYPOINT (.*)", containerfile, re.MULTILINE)[1])
@@ -91,9 +91,11 @@ class Image:
             shutil.copy(source, self.path(path))
         for directory in ["/etc", "/dev", "/proc"]:
             self.path(directory).mkdir()
+        for install in re.findall(r"install -d [^\\\n]+", containerfile):
+            run(*install.replace("/volumes", str(self.root)).split())
         self.path("/etc/hosts").touch()
         self.path("/etc/host.conf").write_text("multi on\n")
-        self.path("/etc/nsswitch.conf").write_text("hosts: files\n")
+        self.path("/etc/nsswitch.conf").write_text("hosts: files\n" if network else "hosts: files dns\n")
 
     def path(self, path):
         return self.root / path.lstrip("/")

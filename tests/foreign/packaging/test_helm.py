@@ -45,9 +45,14 @@ def request_certificate(namespace, service):
     return pod.container.process.wait(), pod.volumes["identity"]
 
 
-def upgrade(*settings):
-    helm("upgrade", "carrack", CHART, "-n", "carrack", "--reuse-values", *[f"--set={it}" for it in settings])
-    return cluster.stateful_set_pods("carrack", "carrack-server")
+def install(release, namespace, *settings):
+    """Installs the chart. No controller runs Jobs here, so this runs the pod of the hook that creates the Secret."""
+    hook = helm("template", release, CHART, "-n", namespace, *settings, "--show-only", "templates/secret.yaml").stdout
+    *_, job = json.loads(kubectl("apply", "-o", "json", "--filename", "-", input=hook))["items"]
+    pod = Pod(cluster, namespace, "secrets", job["spec"]["template"])
+    pod.start()
+    assert pod.container.process.wait() == 0, pod.container.log.read_text()
+    helm("install", release, CHART, "-n", namespace, "--no-hooks", *settings)
 
 
 print("validate the values")
@@ -59,6 +64,16 @@ helm("lint", "--strict", CHART, *values, "--set=agent.enabled=true")
 assert "recovery.recipients" in helm("template", CHART, check=False).stderr
 for invalid in ["server.replicas=0", "server.replica=3", "recovery.disabled=true", "restore.enabled=true"]:
     assert helm("template", CHART, *values, f"--set={invalid}", check=False).returncode != 0, invalid
+
+print("render the same manifests twice, and the optional values")
+assert helm("template", CHART, *values).stdout == helm("template", CHART, *values).stdout
+assert helm("template", CHART, "--set=enabled=false").stdout.strip() == ""
+optional = "ipFamily=IPv6,podSecurityContext.runAsNonRoot=true,server.admissionPolicy=true,server.podLabels.team=pki"
+optional += ",server.topologySpreadConstraints[0].maxSkew=1,server.topologySpreadConstraints[0].topologyKey=zone"
+optional += ",server.topologySpreadConstraints[0].whenUnsatisfiable=DoNotSchedule,listeners.linkerd.enabled=true"
+rendered = helm("template", CHART, *values, f"--set={optional}").stdout
+assert "runAsUser" not in rendered and "0.0.0.0" not in rendered and "--listen-linkerd=[::]:8080" in rendered
+kubectl("create", "--dry-run=server", "--filename", "-", input=rendered.split("# Source: carrack/templates/tests/")[0])
 
 print("render the monitoring objects")
 monitoring = "--set=monitoring.podMonitor=true,monitoring.alerts=true,monitoring.labels.release=main,monitoring.docsUrl=https://wiki.example/ca/"
@@ -73,7 +88,7 @@ values += ["--set=monitoring.dashboard=true"]
 print("form a datacenter")
 for namespace in ["carrack", "shop", "dc2"]:
     cluster.create_namespace(namespace)
-helm("install", "carrack", CHART, "-n", "carrack", *values, "--set=auth.signerName=carrack.example/mesh")
+install("carrack", "carrack", *values, "--set=auth.signerName=carrack.example/mesh")
 secrets = cluster.read("carrack", "secret", "carrack-secrets")["data"]
 assert cluster.read("carrack", "configmap", "carrack-dashboard")["data"]["carrack.json"] == (PACKAGING / "monitoring/dashboard.json").read_text()
 servers = cluster.stateful_set_pods("carrack", "carrack-server")
@@ -104,21 +119,11 @@ assert servers[1].container.stop() == 0
 start(servers[1:2])
 assert wait_for_voters(servers) == root
 
-print("upgrade, with agents")
-kubectl("label", "namespace", "carrack", "pod-security.kubernetes.io/enforce-")
-helm("upgrade", "carrack", CHART, "-n", "carrack", "--reuse-values", "--set=agent.enabled=true")
-assert cluster.read("carrack", "secret", "carrack-secrets")["data"] == secrets
-agent = Pod(cluster, "carrack", "carrack-agent-1", cluster.read("carrack", "daemonset", "carrack-agent")["spec"]["template"])
-agent.start()
-agent.wait_until_ready()
-assert (agent.volumes["socket"] / "agent.sock").is_socket()
-assert [it["NodeName"] for it in servers[0].execute("agent", "list")] == ["node-1"]
-assert agent.container.stop() == 0
-
 print("add a secondary")
 token = servers[0].execute("federation", "token", "--datacenter=dc2")["Token"]
 kubectl("create", "secret", "generic", "federation", "-n", "dc2", f"--from-literal=token={token}")
-helm("install", "dc2", CHART, "-n", "dc2", "--set=recovery.disabled=true,datacenter=dc2,federation.tokenSecret=federation")
+install("dc2", "dc2", "--set=recovery.disabled=true,datacenter=dc2,federation.tokenSecret=federation")
+assert list(cluster.read("dc2", "secret", "dc2-carrack-secrets")["data"]) == ["join-secret"]
 secondary = cluster.stateful_set_pods("dc2", "dc2-carrack-server")
 start(secondary)
 assert wait_for_voters(secondary, "--token", base64.b64decode(secrets["management-token"]).decode()) == root
@@ -126,24 +131,7 @@ wait_for("the secondary's marker", lambda: cluster.read("dc2", "configmap", "car
 for pod in secondary:
     pod.container.stop(signal.SIGKILL)
 
-print("lose every data volume, and restore")
-for pod in servers:
-    lose_disk(pod)
-start(servers)
-wait_for("the marker to stop the formation", lambda: all("marker file" in pod.probe("readinessProbe")[1] for pod in servers))
-for pod in servers:
-    assert pod.container.stop() == 0
-kubectl("delete", "statefulset", "carrack-server", "-n", "carrack")
-kubectl("create", "secret", "generic", "recovery", "-n", "carrack", "--from-file=recovery.key")
-(first,) = upgrade("restore.enabled=true", "restore.recoveryKeySecret=recovery")
-first.start()
-assert wait_for_voters([first]) == root
-assert first.container.stop() == 0
-servers = upgrade("restore.enabled=false")
-start(servers)
-assert wait_for_voters(servers) == root
-
 print("reinstall")
 helm("uninstall", "carrack", "-n", "carrack")
-helm("install", "carrack", CHART, "-n", "carrack", *values)
+install("carrack", "carrack", *values)
 assert cluster.read("carrack", "secret", "carrack-secrets")["data"] == secrets

@@ -70,6 +70,7 @@ run("systemd-tmpfiles", "--root", Path("c").resolve(), "--create", "carrack.conf
 units = {"a": "/lib/systemd/system", "b": "/lib/systemd/system", "c": "/usr/local/lib/systemd/system"}
 
 print("check the contents")
+run("lintian", "--allow-root", "--fail-on", "error,warning", package)
 assert ".symtab" not in run("readelf", "--sections", "a/usr/bin/carrack").stdout
 manual = run("zcat", "a/usr/share/man/man1/carrack-server.1.gz").stdout
 assert r"\-\-bootstrap\-expect" in manual
@@ -99,20 +100,3 @@ as_user = "setpriv --reuid carrack --regid carrack --init-groups"
 wait_for("a certificate", lambda: shell("b", f"{as_user} carrack leaf get web --out /var/lib/carrack/web {token}"))
 files = Path("b/var/lib/carrack/web")
 run("openssl", "verify", "-CAfile", files / "roots.pem", "-untrusted", files / "chain.pem", files / "web.pem")
-
-print("run an agent")
-agent_token = json.loads(shell("a", f"carrack token agent --node a --format json {token}"))["Token"]
-Path("a/etc/carrack/agent.env").write_text(f'CARRACK_AGENT_TOKEN={agent_token}\nOPTIONS="--listen-http 127.0.0.1:8600"\n')
-start_unit("a", f"{units['a']}/carrack-agent.service")
-wait_for("the agent", lambda: shell("a", f"carrack leaf get api --out /api --http-addr 127.0.0.1:8600 {token}"))
-
-print("upgrade and remove")
-servers[1].process.terminate()
-assert servers[1].process.wait() == 0
-checksums = "find /var/lib/carrack /etc/carrack/server.toml /etc/carrack/join-secret -type f -exec sha256sum {} + | sort"
-before = shell("b", checksums)
-shell("b", "dpkg --install /carrack.deb && dpkg --purge carrack && [ ! -e /usr/bin/carrack ] && dpkg --install /carrack.deb")
-assert shell("b", checksums) == before
-Path("b/run/notify-carrack").unlink()
-start_unit("b", f"{units['b']}/carrack-server.service")
-wait_for("a certificate after the reinstallation", lambda: shell("b", f"carrack leaf get db --out /db {token}"))

@@ -1,3 +1,9 @@
+{{- /* After `helm upgrade --reuse-values`, values that an older chart lacked are unset, so each needs a default here. */}}
+
+{{- define "carrack.enabled" -}}
+{{ if or .Values.enabled (not (hasKey .Values "enabled")) }}true{{ end }}
+{{- end }}
+
 {{- /* Short enough for the 52 characters of a StatefulSet's name. */}}
 {{- define "carrack.name" -}}
 {{ ternary .Release.Name (printf "%s-carrack" .Release.Name) (contains "carrack" .Release.Name) | trunc 45 | trimSuffix "-" }}
@@ -52,14 +58,23 @@ https://{{ include "carrack.name" . }}.{{ .Release.Namespace }}.svc:8501
 {{- define "carrack.container" -}}
 image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
+# Only the user 65532 can enter the image's working directory.
+workingDir: /
+{{- with .Values.containerSecurityContext }}
+securityContext: {{ toJson . }}
+{{- else }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
+{{- end }}
 terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}
 
-{{- define "carrack.nonRoot" -}}
+{{- define "carrack.podSecurityContext" -}}
+{{- with .Values.podSecurityContext -}}
+{{ toYaml . }}
+{{- else -}}
 runAsNonRoot: true
 runAsUser: 65532
 runAsGroup: 65532
@@ -67,7 +82,30 @@ fsGroup: 65532
 fsGroupChangePolicy: OnRootMismatch
 seccompProfile: {type: RuntimeDefault}
 {{- end }}
+{{- end }}
 
+{{- define "carrack.anyAddress" -}}
+{{ ternary "[::]" "0.0.0.0" (eq (.Values.ipFamily | default "") "IPv6") }}
+{{- end }}
+
+{{- /* A JSON object with the port of each enabled listener. */}}
+{{- define "carrack.listeners" -}}
+{{- $ports := dict }}
+{{- range $name, $port := dict "istio" 15012 "linkerd" 8080 "bundle" 8443 }}
+{{- with get ($.Values.listeners | default dict) $name }}
+{{- if .enabled }}{{ $_ := set $ports $name (.port | default $port | toString) }}{{ end }}
+{{- end }}
+{{- end }}
+{{- toJson $ports }}
+{{- end }}
+
+{{- /* The labels of a pod. The argument is a list of the root context and the component, `server` or `agent`. */}}
+{{- define "carrack.podLabels" -}}
+{{- $selector := set (include "carrack.selector" (first .) | fromYaml) "app.kubernetes.io/component" (last .) }}
+{{- merge $selector ((get (first .).Values (last .)).podLabels | default dict) | toJson }}
+{{- end }}
+
+{{- /* The argument is the path of the readiness probe. */}}
 {{- define "carrack.probes" -}}
 startupProbe:
   httpGet: {path: /livez, port: metrics}
@@ -78,7 +116,7 @@ livenessProbe:
   timeoutSeconds: 5
   failureThreshold: 6
 readinessProbe:
-  httpGet: {path: /readyz, port: metrics}
+  httpGet: {path: {{ quote . }}, port: metrics}
   periodSeconds: 5
   timeoutSeconds: 5
 {{- end }}

@@ -1,9 +1,10 @@
-{{- if .Values.agent.enabled }}
+{{- if and (include "carrack.enabled" .) .Values.agent.enabled }}
 {{- $socket := .Values.agent.socketDirectory }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- include "carrack.metadata" (list . "-agent") | nindent 2 }}
+  annotations: {{ .Values.agent.serviceAccountAnnotations | default dict | toJson }}
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -16,20 +17,20 @@ spec:
       app.kubernetes.io/component: agent
   template:
     metadata:
-      labels:
-        {{- include "carrack.selector" . | nindent 8 }}
-        app.kubernetes.io/component: agent
+      labels: {{ include "carrack.podLabels" (list . "agent") }}
       annotations: {{ toJson .Values.agent.podAnnotations }}
     spec:
       serviceAccountName: {{ include "carrack.name" . }}-agent
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
       securityContext:
-        {{- if $socket }}
+        {{- if .Values.agent.podSecurityContext }}
+        {{- toYaml .Values.agent.podSecurityContext | nindent 8 }}
+        {{- else if $socket }}
         runAsUser: 0
         runAsGroup: 0
         seccompProfile: {type: RuntimeDefault}
         {{- else }}
-        {{- include "carrack.nonRoot" . | nindent 8 }}
+        {{- include "carrack.podSecurityContext" . | nindent 8 }}
         {{- end }}
       {{- include "carrack.scheduling" .Values.agent | nindent 6 }}
       containers:
@@ -42,7 +43,7 @@ spec:
         - --http-addr={{ include "carrack.url" . }}
         - --cacert=/etc/carrack/server-ca/server-ca.pem
         - --server-address={{ include "carrack.servers" . }}
-        - --listen-metrics=0.0.0.0:9103
+        - "--listen-metrics={{ include "carrack.anyAddress" . }}:9103"
         {{- if $socket }}
         - --listen-socket=/run/carrack/agent.sock
         {{- end }}
@@ -51,7 +52,7 @@ spec:
         {{- end }}
         ports:
         - {name: metrics, containerPort: 9103}
-        {{- include "carrack.probes" . | nindent 8 }}
+        {{- include "carrack.probes" "/readyz" | nindent 8 }}
         resources: {{ toJson .Values.agent.resources }}
         volumeMounts:
         - {name: data, mountPath: /var/lib/carrack-agent}

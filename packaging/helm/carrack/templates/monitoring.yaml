@@ -1,3 +1,4 @@
+{{- if include "carrack.enabled" . -}}
 {{- $monitoring := .Values.monitoring }}
 {{- if $monitoring.podMonitor }}
 ---
@@ -30,4 +31,5 @@ metadata:
     grafana_dashboard: "1"
 data:
   carrack.json: {{ .Files.Get "files/dashboard.json" | toJson }}
+{{- end }}
 {{- end }}

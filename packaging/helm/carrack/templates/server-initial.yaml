@@ -1,3 +1,4 @@
+{{- if include "carrack.enabled" . -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -39,3 +40,4 @@ data:
         }
       ]
     }
+{{- end }}

@@ -1,3 +1,4 @@
+{{- if include "carrack.enabled" . -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -30,7 +31,10 @@ spec:
     - podSelector:
         matchLabels:
           {{- include "carrack.selector" . | nindent 10 }}
-  {{- range $group, $ports := dict "clients" (list 8501 8503) "datacenters" (list 8302) "monitoring" (list 9102) }}
+  {{- $listeners := include "carrack.listeners" . | fromJson }}
+  {{- $groups := dict "clients" (list 8501 8503 $listeners.istio $listeners.linkerd | compact) "datacenters" (list 8302) "monitoring" (list 9102) }}
+  {{- with $listeners.bundle }}{{ $_ := set $groups "trustDomains" (list .) }}{{ end }}
+  {{- range $group, $ports := $groups }}
   - ports:
     {{- range $ports }}
     - port: {{ . }}
@@ -39,4 +43,45 @@ spec:
     from: {{ toJson . }}
     {{- end }}
   {{- end }}
+{{- end }}
+{{- if .Values.server.admissionPolicy }}
+{{- $name := printf "%s-server" (include "carrack.name" .) }}
+{{- $unique := printf "%s.%s" $name .Release.Namespace }}
+---
+# The same two checks as in server-statefulset.yaml, whose `lookup` finds nothing when a tool only renders the chart.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ quote $unique }}
+  labels:
+    {{- include "carrack.labels" . | nindent 4 }}
+spec:
+  matchConstraints:
+    namespaceSelector:
+      matchLabels: {kubernetes.io/metadata.name: {{ quote .Release.Namespace }}}
+    resourceRules:
+    - {apiGroups: [apps], apiVersions: [v1], operations: [UPDATE], resources: [statefulsets], resourceNames: [{{ quote $name }}]}
+  variables:
+  - name: ready
+    expression: "has(oldObject.status.readyReplicas) ? oldObject.status.readyReplicas : 0"
+  - name: restores
+    expression: >-
+      [oldObject, object].map(it, has(it.spec.template.spec.initContainers) &&
+      it.spec.template.spec.initContainers.exists(container, container.name == 'restore'))
+  validations:
+  - expression: variables.ready == 0 || variables.restores[0] || !variables.restores[1]
+    message: restore.enabled would stop a running datacenter. First delete the StatefulSet and its data volumes
+  - expression: object.spec.replicas >= oldObject.spec.replicas || object.spec.replicas * 2 > variables.ready
+    message: fewer replicas would break the quorum. First run `carrack members remove` for the pods with the highest numbers
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ quote $unique }}
+  labels:
+    {{- include "carrack.labels" . | nindent 4 }}
+spec:
+  policyName: {{ quote $unique }}
+  validationActions: [Deny]
+{{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- if include "carrack.enabled" . -}}
 {{- $name := printf "%s-server" (include "carrack.name" .) }}
 {{- $unique := printf "%s:%s" .Release.Namespace $name }}
 {{- $subjects := list (dict "kind" "ServiceAccount" "name" $name "namespace" .Release.Namespace) }}
@@ -5,6 +6,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- include "carrack.metadata" (list . "-server") | nindent 2 }}
+  annotations: {{ .Values.server.serviceAccountAnnotations | default dict | toJson }}
 ---
 # The servers verify the tokens of pods that log in, and delete the logins of deleted service accounts.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -52,4 +54,5 @@ metadata:
     {{- include "carrack.labels" $ | nindent 4 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ quote $unique }}}
 subjects: {{ toJson $subjects }}
+{{- end }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- if include "carrack.enabled" . -}}
 apiVersion: v1
 kind: Service
 metadata:
@@ -14,6 +15,9 @@ spec:
   - {name: https, port: 8501}
   - {name: grpc, port: 8503}
   - {name: metrics, port: 9102}
+  {{- range $name, $port := include "carrack.listeners" . | fromJson }}
+  - {name: {{ $name }}, port: {{ $port }}}
+  {{- end }}
 ---
 apiVersion: v1
 kind: Service
@@ -27,3 +31,7 @@ spec:
   ports:
   - {name: https, port: 8501}
   - {name: grpc, port: 8503}
+  {{- range $name, $port := include "carrack.listeners" . | fromJson }}
+  - {name: {{ $name }}, port: {{ $port }}}
+  {{- end }}
+{{- end }}

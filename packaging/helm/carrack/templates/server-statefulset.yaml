@@ -1,3 +1,4 @@
+{{- if include "carrack.enabled" . -}}
 {{- if eq (empty .Values.recovery.recipients) (not .Values.recovery.disabled) }}
 {{- fail "set either recovery.recipients to public keys from `age-keygen`, or recovery.disabled=true to accept that the root key is lost if all disks are" }}
 {{- end }}
@@ -6,6 +7,18 @@
 {{- fail "restore.enabled needs restore.recoveryKeySecret, and either restore.volume or backup.enabled" }}
 {{- end }}
 {{- $name := include "carrack.name" . }}
+{{- $replicas := ternary 1 (int .Values.server.replicas) $restore.enabled }}
+{{- /* A removed server is not ready, so scaling down is allowed after `carrack members remove`. */}}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-server" $name) }}
+{{- $ready := dig "status" "readyReplicas" 0 $live | int }}
+{{- if and $restore.enabled $ready (not (contains "\"restore\"" (dig "spec" "template" "spec" "initContainers" list $live | toJson))) }}
+{{- fail "restore.enabled would stop a running datacenter. To undo a change, use `carrack snapshot restore`. To recover from lost volumes, first delete the StatefulSet and its data volumes (docs/guides/kubernetes.md)" }}
+{{- end }}
+{{- if le (mul $replicas 2) $ready }}
+{{- fail (printf "server.replicas=%d would break the quorum of the %d ready servers. First run `carrack members remove` for the pods with the highest numbers, and wait until they are unready" $replicas $ready) }}
+{{- end }}
+{{- $listeners := include "carrack.listeners" . | fromJson }}
+{{- $any := include "carrack.anyAddress" . }}
 {{- $service := printf "%s.%s" $name .Release.Namespace }}
 {{- $httpsNames := list $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain) }}
 apiVersion: apps/v1
@@ -14,7 +27,7 @@ metadata:
   {{- include "carrack.metadata" (list . "-server") | nindent 2 }}
 spec:
   serviceName: {{ $name }}-server
-  replicas: {{ ternary 1 .Values.server.replicas $restore.enabled }}
+  replicas: {{ $replicas }}
   # No server becomes ready before the others have started.
   podManagementPolicy: Parallel
   minReadySeconds: 5
@@ -23,16 +36,21 @@ spec:
       {{- include "carrack.serverSelector" . | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "carrack.serverSelector" . | nindent 8 }}
+      labels: {{ include "carrack.podLabels" (list . "server") }}
       annotations: {{ toJson .Values.server.podAnnotations }}
     spec:
       serviceAccountName: {{ $name }}-server
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
       securityContext:
-        {{- include "carrack.nonRoot" . | nindent 8 }}
+        {{- include "carrack.podSecurityContext" . | nindent 8 }}
       {{- include "carrack.scheduling" .Values.server | nindent 6 }}
       {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "carrack.serverSelector" . | fromYaml)) }}
+      {{- with .Values.server.topologySpreadConstraints }}
+      topologySpreadConstraints:
+      {{- range . }}
+      - {{ ternary . (merge (pick $term "labelSelector") .) (hasKey . "labelSelector") | toJson }}
+      {{- end }}
+      {{- end }}
       affinity:
         podAntiAffinity:
           {{- if eq .Values.server.antiAffinity "required" }}
@@ -48,6 +66,8 @@ spec:
         - snapshot
         - recover
         - {{ printf "/var/backups/carrack/%s" ($restore.file | default (printf "%s-server-0" $name)) | quote }}
+        # The pod can be recreated after the recovery, when the directory has newer backups.
+        - --once
         - --recovery-key=/etc/carrack/recovery/recovery.key
         {{- include "carrack.identityArgs" . | nindent 8 }}
         env:
@@ -69,7 +89,13 @@ spec:
         # The published server CA shows that this datacenter has existed, even if all its disks are lost.
         - --bootstrap-marker-file=/etc/carrack/server-ca/server-ca.pem
         - --initial-auth-file=/etc/carrack/initial/auth.json
-        - --listen-metrics=0.0.0.0:9102
+        - "--listen-metrics={{ $any }}:9102"
+        {{- if ne $any "0.0.0.0" }}
+        - "--listen-address=::"
+        {{- end }}
+        {{- range $listener, $port := $listeners }}
+        - "--listen-{{ $listener }}={{ $any }}:{{ $port }}"
+        {{- end }}
         - {{ printf "--https-name=%s" (concat $httpsNames .Values.server.httpsNames | join ",") | quote }}
         {{- with .Values.recovery.recipients }}
         - --recovery-recipient={{ join "," . }}
@@ -107,7 +133,11 @@ spec:
         - {name: https, containerPort: 8501}
         - {name: grpc, containerPort: 8503}
         - {name: metrics, containerPort: 9102}
-        {{- include "carrack.probes" . | nindent 8 }}
+        {{- range $listener, $port := $listeners }}
+        - {name: {{ $listener }}, containerPort: {{ $port }}}
+        {{- end }}
+        {{- /* A halted server must stay in the Service, or `carrack ca unhalt` could not connect. */}}
+        {{- include "carrack.probes" "/readyz?api" | nindent 8 }}
         resources: {{ toJson .Values.server.resources }}
         volumeMounts:
         - {name: data, mountPath: /var/lib/carrack}
@@ -161,3 +191,4 @@ spec:
     spec:
       {{- include "carrack.claimSpec" .Values.backup.storage | nindent 6 }}
   {{- end }}
+{{- end }}

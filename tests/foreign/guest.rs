@@ -1,0 +1,19 @@
+//! Follows the guides for the package and the Helm chart in a QEMU virtual machine. The scripts are in `packaging/`.
+
+use carrack_tests::apiserver;
+
+use crate::packaging::{HELM, run};
+
+#[test]
+#[ignore = "run by .ci/full guest"]
+fn the_package_serves_nginx_and_postgresql_under_systemd() {
+    run("test_guest_systemd.py", &[], &[]);
+}
+
+#[test]
+#[ignore = "run by .ci/full guest"]
+fn the_chart_issues_halts_updates_and_restores_under_a_kubelet() {
+    let server = ["kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy"];
+    let others = [("helm", HELM), ("kubectl", apiserver::CLIENT), ("etcd", apiserver::ETCD)];
+    run("test_guest_chart.py", &[], &[&server.map(|name| (name, apiserver::SERVER))[..], &others].concat());
+}
