@@ -226,7 +226,9 @@ fn postgresql_serves_through_a_rotation() {
     let names: Vec<&str> = names.split_whitespace().skip(1).collect();
     stage.cluster.carrack(&names).expect_output();
     let page = pasted(PAGE, "PostgreSQL");
-    let [settings, clients, get, _agent, _capabilities, psql] = page.as_slice() else { panic!("other blocks: {page:#?}") };
+    let [settings, clients, get, _agent, _capabilities, psql] = page.as_slice() else {
+        panic!("other blocks: {page:#?}")
+    };
     let directory = stage.path("db");
     let settings = moved(settings, &[("/var/lib/carrack-certs/db", &directory)]);
     let (host, port) = (stage.address.ip(), stage.address.port());

@@ -128,7 +128,9 @@ fn validation_opens_the_configured_files_and_fails_only_if_it_is_strict() {
 
     let report = run(&["config", "validate", "--config=server.toml", "--format=json"]).expect_json();
     assert_eq!(report["UnusableFiles"].as_array().map(Vec::len), Some(4), "{report}");
-    for command in [&["config", "validate", "--strict"][..], &["server", "--validate", "--bootstrap"]] {
+    for command in
+        [&["config", "validate", "--strict"][..], &["server", "--validate", "--bootstrap", "--without-recovery"]]
+    {
         let failed = run(&[command, &["--config=server.toml"]].concat());
         assert_eq!(failed.code, Some(1), "{}", failed.errors);
         assert!(failed.errors.contains("at least 32 characters"), "{}", failed.errors);

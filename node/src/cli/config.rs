@@ -132,6 +132,6 @@ fn report(
     }
     output.line(match unusable_files.is_empty() {
         true => "the configuration is valid",
-        false => "the configuration is valid, but this user cannot use all of its files on this machine",
+        false => "the configuration is valid, but the files above cannot be used on this machine",
     })
 }

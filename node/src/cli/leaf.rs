@@ -142,8 +142,12 @@ impl LeafGetArgs {
         drop(self.ensure_unmanaged()?);
         files::check_writable(&self.out)?;
         let client = &self.log_in(client, output).await?;
-        let identity = self.identity(client).await?;
-        let (key, signed, served) = self.sign(&identity, client).await?;
+        let issued = async { self.sign(&self.identity(client).await?, client).await }.await;
+        if issued.is_err() && self.login.is_some() {
+            // Nothing else can use the token. If its deletion fails too, it expires on its own.
+            drop(client.unscoped().post("/v1/acl/logout", &json!({})).await);
+        }
+        let (key, signed, served) = issued?;
         let downgraded = self.existing_key_kind().filter(|kind| kind.is_post_quantum() && !self.key.is_post_quantum());
         let written = self.write(&key, &served, &signed)?;
         if let Some(kind) = downgraded {

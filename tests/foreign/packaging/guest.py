@@ -23,10 +23,10 @@ PATIENCE = 900
 # The guest's libraries must be new enough for a binary that this system built.
 SUITE = re.search(r"^VERSION_CODENAME=(\w+)", Path("/etc/os-release").read_text(), re.MULTILINE)[1]
 PACKAGES = """linux-image-cloud-amd64 systemd systemd-sysv dbus kmod iproute2 iptables procps dropbear-bin sudo curl openssl jq
-    containerd runc containernetworking-plugins busybox-static nginx-light postgresql""".split()
+    containerd runc containernetworking-plugins busybox-static nginx-light postgresql"""
 # Debian's cloud kernel has NVMe and ext4 built in, so it needs no initrd. The other options save emulated CPU time.
 KERNEL_OPTIONS = """root=/dev/nvme0n1 rootwait rw console=ttyS0 net.ifnames=0 mitigations=off apparmor=0 selinux=0 audit=0
-    init_on_alloc=0 cryptomgr.notests no_timer_check tsc=reliable nowatchdog""".split()
+    init_on_alloc=0 cryptomgr.notests no_timer_check tsc=reliable nowatchdog"""
 ACCESS_UNIT = f"""[Unit]
 Before=network-online.target
 [Service]
@@ -66,7 +66,7 @@ def qemu_command():
 
 
 def bootstrap(directory):
-    options = ["--mode=root", "--variant=apt", "--dpkgopt=force-unsafe-io", f"--include={','.join(PACKAGES)}"]
+    options = ["--mode=root", "--variant=apt", "--dpkgopt=force-unsafe-io", f"--include={','.join(PACKAGES.split())}"]
     run("mmdebstrap", *options, SUITE, directory, env={**os.environ, "INITRD": "No"})
 
 
@@ -82,7 +82,7 @@ class Guest:
 
     def __init__(self):
         self.qemu, self.root = qemu_command(), Path("root").resolve()
-        version = hashlib.sha256(" ".join([SUITE, *PACKAGES]).encode()).hexdigest()[:12]
+        version = hashlib.sha256(" ".join([SUITE, *PACKAGES.split()]).encode()).hexdigest()[:12]
         run("cp", "--archive", cached(f"guest-{version}", bootstrap), self.root)
         run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "id")
         self.write("/root/.ssh/authorized_keys", Path("id.pub").read_text())
@@ -119,7 +119,7 @@ class Guest:
         machine = """-accel tcg,thread=multi,tb-size=1024 -cpu Westmere,+rdrand -smp 2 -m 3072 -nodefaults -display none
             -drive file=disk,format=raw,if=none,id=disk,cache=unsafe -device nvme,drive=disk,serial=1 -serial stdio
             -netdev tap,id=tap,ifname=tap0,script=no,downscript=no -device virtio-net-pci,netdev=tap,romfile="""
-        start("qemu", *self.qemu, *machine.split(), "-kernel", kernel, "-append", " ".join(KERNEL_OPTIONS))
+        start("qemu", *self.qemu, *machine.split(), "-kernel", kernel, "-append", " ".join(KERNEL_OPTIONS.split()))
         wait_for("the guest to boot", lambda: self.shell("echo up"), PATIENCE)
 
     def run(self, script, **options):

@@ -71,9 +71,9 @@ assert helm("template", CHART, "--set=enabled=false").stdout.strip() == ""
 optional = "ipFamily=IPv6,podSecurityContext.runAsNonRoot=true,server.admissionPolicy=true,server.podLabels.team=pki"
 optional += ",server.topologySpreadConstraints[0].maxSkew=1,server.topologySpreadConstraints[0].topologyKey=zone"
 optional += ",server.topologySpreadConstraints[0].whenUnsatisfiable=DoNotSchedule,listeners.linkerd.enabled=true"
-rendered = helm("template", CHART, *values, f"--set={optional}").stdout
+rendered = helm("template", CHART, "--skip-tests", "--set=recovery.disabled=true", f"--set={optional}").stdout
 assert "runAsUser" not in rendered and "0.0.0.0" not in rendered and "--listen-linkerd=[::]:8080" in rendered
-kubectl("create", "--dry-run=server", "--filename", "-", input=rendered.split("# Source: carrack/templates/tests/")[0])
+kubectl("create", "--dry-run=server", "--filename", "-", input=rendered)
 
 print("render the monitoring objects")
 monitoring = "--set=monitoring.podMonitor=true,monitoring.alerts=true,monitoring.labels.release=main,monitoring.docsUrl=https://wiki.example/ca/"

@@ -27,7 +27,7 @@ def shell(host, script):
 
 def start_unit(host, path):
     """Runs a unit's command as its user, and returns once the process has reported that it is ready."""
-    unit = configparser.ConfigParser(interpolation=None)
+    unit = configparser.ConfigParser(interpolation=None, strict=False)
     unit.read(f"{host}{path}")
     service = unit["Service"]
     assert service["Type"] == "notify"
