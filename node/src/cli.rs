@@ -17,7 +17,7 @@ pub mod federation;
 pub mod files;
 mod generated;
 mod id_prefixes;
-mod import;
+pub(crate) mod import;
 pub mod intention;
 pub mod issuance;
 mod jwt;
@@ -289,10 +289,12 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
     };
     match &mut cli.command {
         Command::Dev(arguments) => server::run::dev(arguments, &mut output.writer()),
-        Command::Server(arguments) if arguments.validate => config::validate_server(arguments.reload()?, true, output),
+        Command::Server(arguments) if arguments.validate => {
+            config::validate_server(arguments.resolve()?.0, true, output)
+        }
         Command::Server(arguments) => server::run::server(arguments, &mut output.writer()),
         Command::Agent(arguments) if arguments.validate => {
-            config::validate_agent(arguments.config.load()?, true, output)
+            config::validate_agent(arguments.resolve(None)?.0, true, output)
         }
         Command::Agent(arguments) if arguments.command.is_none() => {
             let token = arguments.log_in(connect)?;

@@ -1,6 +1,7 @@
 //! Migrations from a real Consul: its objects, its root, and two services under continuous traffic.
 
 mod consul;
+mod sources;
 
 use std::{
     net::{SocketAddr, TcpStream},

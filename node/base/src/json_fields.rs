@@ -18,7 +18,13 @@ pub enum FieldError {
     #[error("{0}")]
     Malformed(String),
     #[error("{what} has the unknown field `{field}`; valid fields are {known}")]
-    Unknown { what: &'static str, field: String, known: String },
+    Unknown {
+        what: &'static str,
+        /// The name for display, which is redacted if it looks like a secret.
+        field: String,
+        name: String,
+        known: String,
+    },
     /// The field belongs to a Consul feature that carrack does not have.
     #[error("{0}")]
     Unsupported(String),
@@ -218,7 +224,7 @@ impl Fields {
             }
             None => Redacted::new(&name).to_string(),
         };
-        Err(FieldError::Unknown { what: self.what, field, known })
+        Err(FieldError::Unknown { what: self.what, field, name, known })
     }
 
     fn type_error(&self, name: &str, form: &str) -> FieldError {

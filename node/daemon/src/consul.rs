@@ -2,7 +2,7 @@
 
 pub mod snapshot;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::spiffe::{Name, TrustDomain};
 use serde::{Deserialize, Serialize};
@@ -44,6 +44,27 @@ pub struct ConsulExport {
     pub service_intentions: Vec<Value>,
     /// The number of records of each kind that carrack has no equivalent for.
     pub unsupported: BTreeMap<String, u64>,
+    /// Whether the default policies are those of a Consul client agent, whose servers can have others.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub from_client_agent: bool,
+    #[serde(default, skip_serializing_if = "ImportOptions::is_default")]
+    pub options: ImportOptions,
+}
+
+/// The operator's decisions about objects that would otherwise stop the import.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
+pub struct ImportOptions {
+    pub allow_mass_deletion: bool,
+    pub deny_unsupported_intentions: bool,
+    /// The unknown fields that may be ignored.
+    pub ignored_fields: BTreeSet<String>,
+}
+
+impl ImportOptions {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// The error for a carrack datacenter whose services would get other SPIFFE IDs than in Consul.

@@ -28,7 +28,7 @@ use reqwest::{
     header::{HeaderMap, HeaderValue},
     redirect::Policy,
 };
-use rustls_pki_types::{CertificateDer, pem::PemObject};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use zeroize::Zeroizing;
@@ -490,7 +490,15 @@ fn tls(connection: &Connection) -> Result<rustls::ClientConfig, CliError> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|source| CliError::Setup { what: "TLS", source: source.into() })?;
-    Ok(builder.with_root_certificates(roots).with_no_client_auth())
+    let builder = builder.with_root_certificates(roots);
+    let Some(client) = connection.client_certificate.as_ref().filter(|_| is_https) else {
+        return Ok(builder.with_no_client_auth());
+    };
+    let unusable = |path: &Path, why: String| CliError::Certificate { what: path.display().to_string(), why };
+    let chain = CertificateDer::pem_slice_iter(files::certificates(&client.chain)?.as_bytes()).flatten().collect();
+    let key = PrivateKeyDer::from_pem_slice(files::secret_text(&client.key)?.as_bytes());
+    let key = key.map_err(|_| unusable(&client.key, "it contains no unencrypted private key in PEM format".into()))?;
+    builder.with_client_auth_cert(chain, key).map_err(|error| unusable(&client.key, error.to_string()))
 }
 
 fn load_trust_store(path: &Path) -> Result<rustls::RootCertStore, CliError> {

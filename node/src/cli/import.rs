@@ -1,6 +1,6 @@
 //! `carrack import`: reads a Consul datacenter, and has a carrack server plan or apply its import.
 
-mod consul_api;
+pub(crate) mod consul_api;
 mod report;
 
 use std::{
@@ -13,7 +13,8 @@ use std::{
 
 use carrack_api::http::bodies::import::ImportReport;
 use carrack_authority::error_text::counted;
-use carrack_daemon::consul::{ConsulExport, EXPORT_BYTES_MAX, snapshot, text};
+use carrack_base::config::CertificateFiles;
+use carrack_daemon::consul::{ConsulExport, EXPORT_BYTES_MAX, ImportOptions, list, snapshot, text};
 use clap::{Args, Subcommand, ValueEnum};
 use reqwest::Method;
 use serde_json::json;
@@ -33,7 +34,7 @@ const PLAN: &str = "/v1/carrack/import/consul/plan";
 pub enum ImportCommand {
     /// Import Consul's namespaces, ACLs, intentions and root. Repeat it to pick up later changes. Requires a management
     /// token
-    Consul(ConsulArgs),
+    Consul(Box<ConsulArgs>),
     /// Confirm that Consul has stopped in every datacenter. After a rotation, its root then leaves the trust bundle once
     /// its certificates have expired
     Finish,
@@ -61,12 +62,27 @@ pub struct ConsulArgs {
     /// PEM file with the CA certificates of Consul's HTTPS API [env: CONSUL_CACERT, CONSUL_CAPATH]
     #[arg(long, value_name = "FILE", requires = "from")]
     consul_cacert: Option<PathBuf>,
+    /// PEM file with a client certificate for Consul's HTTPS API [env: CONSUL_CLIENT_CERT]
+    #[arg(long, value_name = "FILE", requires = "from")]
+    consul_client_cert: Option<PathBuf>,
+    /// PEM file with the private key of the client certificate [env: CONSUL_CLIENT_KEY]
+    #[arg(long, value_name = "FILE", requires = "from")]
+    consul_client_key: Option<PathBuf>,
     /// Consul's acl.default_policy, or allow if its ACLs are disabled. Required unless --from is given
     #[arg(long, value_name = "POLICY")]
     default_policy: Option<DefaultPolicy>,
     /// Consul's default_intention_policy, if that is set
     #[arg(long, value_name = "POLICY")]
     default_intention_policy: Option<DefaultPolicy>,
+    /// Continue even if more than half of the imported objects of one kind would be deleted
+    #[arg(long)]
+    allow_mass_deletion: bool,
+    /// Import an intention that carrack cannot apply as a deny, instead of stopping
+    #[arg(long)]
+    deny_unsupported_intentions: bool,
+    /// Ignore a field of Consul's objects that carrack does not know; can be repeated
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    ignore_field: Vec<String>,
     /// Dry run: show the counts, the conflicts, and everything that would be skipped
     #[arg(long)]
     plan: bool,
@@ -99,6 +115,14 @@ impl ImportCommand {
         if output.format() == Format::Json {
             return output.json(&finished);
         }
+        for unreached in list(&finished, "UnreachedDatacenters") {
+            output.note(&format!(
+                "cannot read Consul's LeafCertTTL from datacenter {}: {}. If it is longer there, repeat this command \
+                 once that datacenter is reachable",
+                text(unreached, "Datacenter"),
+                text(unreached, "Reason")
+            ));
+        }
         if finished["RootTrusted"] == false {
             return output.line(
                 "The migration is finished. Consul's root is not in the trust bundle, so its certificates are rejected.",
@@ -106,13 +130,21 @@ impl ImportCommand {
         }
         let expiry = text(&finished, "CertificatesExpireAt");
         output.line(&format!("The migration is finished. Consul's root stays trusted at least until {expiry}."))?;
+        if finished["RootActive"] == false {
+            return Ok(());
+        }
         output.line("Consul's snapshots give access to that root's key, so replace it with `carrack ca rotate`.")
     }
 }
 
 impl ConsulArgs {
     async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        let export = self.read().await?;
+        let options = ImportOptions {
+            allow_mass_deletion: self.allow_mass_deletion,
+            deny_unsupported_intentions: self.deny_unsupported_intentions,
+            ignored_fields: self.ignore_field.iter().cloned().collect(),
+        };
+        let export = ConsulExport { options, ..self.read().await? };
         check_target(&export, client).await?;
         let body = serde_json::to_vec(&export).map_err(refusal)?;
         drop(export);
@@ -154,9 +186,19 @@ impl ConsulArgs {
         };
         let (token, cacert) = (self.consul_token.clone(), self.consul_cacert.clone());
         let flags = ConnectionArgs { http_addr: Some(address.clone()), token, cacert, ..ConnectionArgs::default() };
-        let read = async { consul_api::read(&Client::new(flags.resolve(&self.consul_variables)?)?.unscoped()).await };
-        let next = "check --from, --consul-token and --consul-cacert, or use --snapshot alone";
-        let live = read.await.map_err(|error| failure("cannot read from Consul", error, next))?;
+        let read = async {
+            let mut connection = flags.resolve(&self.consul_variables)?;
+            if connection.address.starts_with("https://") {
+                connection.client_certificate = self.client_certificate()?;
+            }
+            consul_api::read(&Client::new(connection)?.unscoped()).await
+        };
+        let next = "check --from, --consul-token, --consul-cacert and --consul-client-cert, or use --snapshot alone";
+        let live = read.await.map_err(|error| match error {
+            // This error already has its own advice.
+            CliError::Import { .. } => error,
+            error => failure("cannot read from Consul", error, next),
+        })?;
         if requests.is_some_and(|it| it != live.allows_requests)
             || connections.is_some_and(|it| it != live.allows_connections)
         {
@@ -169,6 +211,16 @@ impl ConsulArgs {
             return Err(refusal("the snapshot has another active root than the running Consul; save a new snapshot"));
         }
         Ok(ConsulExport { root_key: saved.root_key, ..live })
+    }
+
+    fn client_certificate(&self) -> Result<Option<CertificateFiles>, CliError> {
+        let variable = |name| self.consul_variables.get(name).filter(|path| !path.is_empty()).map(PathBuf::from);
+        let chain = self.consul_client_cert.clone().or_else(|| variable("CONSUL_CLIENT_CERT"));
+        match (chain, self.consul_client_key.clone().or_else(|| variable("CONSUL_CLIENT_KEY"))) {
+            (Some(chain), Some(key)) => Ok(Some(CertificateFiles { chain, key })),
+            (None, None) => Ok(None),
+            _ => Err(refusal("a client certificate needs both --consul-client-cert and --consul-client-key")),
+        }
     }
 }
 

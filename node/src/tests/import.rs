@@ -1,5 +1,8 @@
 //! Imports with the objects of newer Consul versions and of Consul Enterprise, which cannot run in the tests.
 
+mod deletions;
+mod translations;
+
 use std::time::Duration;
 
 use carrack_authority::{
@@ -41,6 +44,10 @@ fn jwt_method() -> Value {
     json!({ "Name": "ci", "Type": "jwt", "MaxTokenTTL": 0, "Config": { "JWKSURL": "https://localhost:1/keys" } })
 }
 
+async fn plan(datacenter: &Datacenter, fields: Value) -> Value {
+    datacenter.ask("POST", "/v1/carrack/import/consul/plan").managed().json(&export(fields)).ok().await
+}
+
 async fn import(datacenter: &Datacenter, fields: Value) -> Value {
     datacenter.put(IMPORT).managed().json(&export(fields)).ok().await
 }
@@ -71,7 +78,8 @@ async fn namespaces_logins_and_config_entries_are_imported_and_later_deleted() {
 
     let (own, _) = datacenter.service_token("own").await;
     datacenter.put(FINISH).managed().ok().await;
-    assert_eq!(total(import(&datacenter, json!({})).await, "Delete"), 8);
+    let emptied = import(&datacenter, json!({ "Options": { "AllowMassDeletion": true } })).await;
+    assert_eq!(total(emptied, "Delete"), 8);
     datacenter.get("/v1/acl/token/self").token(&id(1004)).expect(403).await;
     datacenter.get("/v1/acl/token/self").token(&own).expect(200).await;
 }
@@ -89,10 +97,10 @@ async fn an_object_that_could_widen_access_or_overwrite_another_stops_the_import
     import(&datacenter, json!({ "Index": 9 })).await;
     let source = |source: Value| json!({ "ServiceIntentions": [{ "Name": "db", "Sources": [source] }] });
     let partitioned =
-        merged(policy(1, "p", r#"partition "default" { acl = "deny" }"#), json!({ "Namespace": "default" }));
+        merged(policy(1, "p", r#"partition_prefix "" { acl = "deny" }"#), json!({ "Namespace": "default" }));
     let rule = json!({ "ID": id(2), "AuthMethod": "ci", "BindType": "role", "BindName": "r", "Selector": "((" });
     for (objects, reason) in [
-        (source(json!({ "Name": "web", "Peer": "other", "Action": "deny" })), "widen access"),
+        (source(json!({ "Name": "web", "SamenessGroup": "all", "Action": "deny" })), "widen access"),
         (
             source(json!({ "Name": "web", "Permissions": [{ "Action": "allow", "HTTP": { "PathRegex": "(" } }] })),
             "widen access",
@@ -114,7 +122,7 @@ async fn an_object_that_could_widen_access_or_overwrite_another_stops_the_import
 #[tokio::test(flavor = "multi_thread")]
 async fn every_skipped_token_is_listed_and_unusable() {
     let datacenter = Datacenter::begin().await;
-    import(&datacenter, json!({ "Tokens": [token(2, json!({})), token(3, json!({}))] })).await;
+    import(&datacenter, json!({ "Tokens": [token(2, json!({}))] })).await;
     datacenter.delete(&format!("/v1/acl/token/{}", id(2))).managed().ok().await;
     datacenter.put(FINISH).managed().ok().await;
     let cases = [

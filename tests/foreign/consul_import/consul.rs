@@ -8,7 +8,7 @@ use carrack_tests::{
 };
 use serde_json::{Value, json};
 
-const MANAGEMENT: &str = "6f1f4c1e-52a7-4a53-9d0c-3b1f0c7a9e11";
+pub(super) const MANAGEMENT: &str = "6f1f4c1e-52a7-4a53-9d0c-3b1f0c7a9e11";
 
 fn program() -> PathBuf {
     program::find("consul", "consul=1.7.3").expect("Consul can be installed")
@@ -34,6 +34,7 @@ pub(super) fn proxy(agent: SocketAddr, token: &str, service: &str, flags: &[&str
 
 pub(crate) struct Consul {
     pub(crate) address: SocketAddr,
+    pub(super) gossip: SocketAddr,
     pub(crate) client: Http,
     pub(super) trust_domain: String,
     _process: ServerProcesses,
@@ -42,24 +43,38 @@ pub(crate) struct Consul {
 impl Consul {
     /// Starts a server with these `connect` settings, and waits for its CA.
     pub(crate) fn start(mut connect: Value) -> Self {
+        connect["enabled"] = true.into();
+        Self::start_with(&json!({ "connect": connect }))
+    }
+
+    /// Starts an agent whose `settings` replace those of a server with ACLs and a service mesh, or add to its `ports`.
+    pub(super) fn start_with(settings: &Value) -> Self {
         let mut process = ServerProcesses::new().expect("a directory can be created");
         let [address, gossip, raft] = [(); 3].map(|()| free_address());
-        connect["enabled"] = true.into();
         let started = process.start(&program(), &["agent", "-config-file"], |data| {
-            json!({
+            let mut config = json!({
                 "server": true, "bootstrap_expect": 1, "node_name": "consul", "primary_datacenter": "dc1",
                 "data_dir": data, "bind_addr": "127.0.0.1", "disable_update_check": true,
                 "ports": { "http": address.port(), "serf_lan": gossip.port(), "server": raft.port(), "serf_wan": -1, "dns": -1 },
                 "performance": { "raft_multiplier": 1 },
                 "acl": { "enabled": true, "default_policy": "deny", "tokens": { "master": MANAGEMENT, "agent": MANAGEMENT } },
-                "connect": connect,
-            })
+                "connect": { "enabled": true },
+            });
+            for (name, value) in settings.as_object().expect("the settings are an object") {
+                match name.strip_prefix("ports.") {
+                    Some(port) => config["ports"][port] = value.clone(),
+                    None => config[name] = value.clone(),
+                }
+            }
+            config
         });
         started.expect("Consul starts");
         let client = Http::new(address).with_token(MANAGEMENT);
         let trust_domain = process.retry(|| {
             let read = |path| client.read(path).map_err(Error::msg);
-            read("/v1/acl/policies")?;
+            if settings["acl"].is_null() {
+                read("/v1/acl/policies")?;
+            }
             let roots = read("/v1/connect/ca/roots")?;
             ensure!(
                 roots["Roots"][0].is_object() && read("/v1/catalog/nodes")?[0].is_object(),
@@ -67,7 +82,7 @@ impl Consul {
             );
             Ok(text(&roots, "TrustDomain"))
         });
-        Self { address, client, trust_domain: trust_domain.expect("Consul becomes ready"), _process: process }
+        Self { address, gossip, client, trust_domain: trust_domain.expect("Consul becomes ready"), _process: process }
     }
 
     pub(super) fn put(&self, path: &str, body: Value) -> Value {

@@ -45,8 +45,8 @@ pub enum HttpError {
     #[error("Request decode failed: {0}")]
     BadBody(String),
     /// The request body has a field that this route does not recognize.
-    #[error("Request decode failed: {0}")]
-    UnknownField(String),
+    #[error("Request decode failed: {message}")]
+    UnknownField { name: String, message: String },
     /// The request uses a Consul feature that carrack does not implement.
     #[error("{0}")]
     NotImplemented(String),
@@ -167,7 +167,9 @@ impl From<FieldError> for HttpError {
     fn from(error: FieldError) -> Self {
         match error {
             FieldError::Malformed(text) => Self::BadBody(text),
-            FieldError::Unknown { .. } => Self::UnknownField(error.to_string()),
+            FieldError::Unknown { ref name, .. } => {
+                Self::UnknownField { name: name.clone(), message: error.to_string() }
+            }
             FieldError::Unsupported(text) => Self::NotImplemented(text),
         }
     }
@@ -208,7 +210,7 @@ impl HttpError {
         match self {
             Self::BadRequest(_) => (StatusCode::BAD_REQUEST, "bad_request"),
             Self::BadBody(_) => (StatusCode::BAD_REQUEST, "bad_body"),
-            Self::UnknownField(_) => (StatusCode::BAD_REQUEST, "unknown_field"),
+            Self::UnknownField { .. } => (StatusCode::BAD_REQUEST, "unknown_field"),
             Self::NotImplemented(_) => (StatusCode::NOT_IMPLEMENTED, "not_implemented"),
             // Not 404, which Consul clients interpret as "the key or service does not exist".
             Self::NotOffered(_) => (StatusCode::NOT_IMPLEMENTED, "not_offered"),

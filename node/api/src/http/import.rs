@@ -1,14 +1,19 @@
-//! `/v1/carrack/import`: plans, applies and finishes an import from Consul.
+//! `/v1/carrack/import`: plans and applies an import from Consul.
 //!
 //! Consul's objects pass through the same parsers as API requests, and are then applied to a copy of the state. The plan
 //! therefore fails wherever the import would.
 
 mod acl;
+mod deletions;
+pub(crate) mod finish;
 mod intentions;
 mod logins;
+mod partitions;
 mod planner;
+mod re2;
 mod root;
 mod tokens;
+mod unknown_fields;
 
 use std::sync::Arc;
 
@@ -18,10 +23,8 @@ use carrack_authority::{
     import::{ImportChange, ImportStep, Migration},
     levels::IMPORT,
 };
-use carrack_base::json_fields::Fields;
 use carrack_daemon::consul::ConsulExport;
 use carrack_proto::stored::encoded_length;
-use serde_json::json;
 
 use self::{planner::Planner, root::RootPlan};
 use super::{
@@ -69,25 +72,6 @@ pub(crate) async fn apply(call: RequestContext) -> Result<Response, HttpError> {
         call.propose(Command::Import(ImportStep::Apply { run, changes })).await?;
     }
     Ok(call.json(&ImportReport { applied: true, root: root.apply(&call).await?, ..report })?.into_response())
-}
-
-/// `PUT /v1/carrack/import/finish`
-pub(crate) async fn finish(call: RequestContext) -> Result<Response, HttpError> {
-    Fields::from_body("the request", &call.body)?.finish()?;
-    let view = call.committed_view().await?;
-    if let Some(primary) = view.state().primary() {
-        return Err(HttpError::Conflict(format!(
-            "only the primary removes roots, so run `carrack import finish` in `{primary}`"
-        )));
-    }
-    let missing =
-        || HttpError::Conflict("there is no migration to finish: this datacenter has not imported from Consul".into());
-    let migration = view.state().migration().ok_or_else(missing)?;
-    call.propose(Command::Import(ImportStep::Finish)).await?;
-    let expiry = migration.finished_at.unwrap_or_else(|| call.now()).plus(migration.leaf_ttl);
-    let is_trusted = migration.roots.iter().any(|key| view.state().root_with_key(key).is_some());
-    let body = json!({ "CertificatesExpireAt": expiry.floor_to_second().to_string(), "RootTrusted": is_trusted });
-    Ok(call.json(&body)?.into_response())
 }
 
 async fn prepare(call: &RequestContext) -> Result<ImportPlan, HttpError> {

@@ -344,7 +344,11 @@ pub static ROUTES: &[Route] = &[
         .audited("import.apply")
         .node_local()
         .body_limit(EXPORT_BYTES_MAX),
-    put("/v1/carrack/import/finish", Management, |call| Box::pin(import::finish(call))).audited("import.finish"),
+    get(import::finish::STATUS, OperatorRead, |call| Box::pin(import::finish::status(call)))
+        .any_namespace()
+        .read_by(ServerRead::ByPrimary),
+    put("/v1/carrack/import/finish", Management, |call| Box::pin(import::finish::finish(call)))
+        .audited("import.finish"),
     get("/v1/carrack/acl/token-secrets", AclRead, |call| Box::pin(token_secrets::read_setting(call))).any_namespace(),
     put("/v1/carrack/acl/token-secrets", Management, |call| Box::pin(token_secrets::write_setting(call)))
         .audited("token-secrets.write"),

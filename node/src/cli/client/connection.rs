@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
 
 use carrack_authority::{redacted::Redacted, spiffe::Name};
+use carrack_base::config::CertificateFiles;
 
 use crate::cli::{error::CliError, files, namespace::scope::NamespaceSelection};
 
@@ -44,6 +45,8 @@ pub struct Connection {
     pub token_file: Option<PathBuf>,
     /// The file or directory with the CA certificates to trust.
     pub cacert: Option<PathBuf>,
+    /// The certificate to present to an HTTPS server. Only Consul's servers ask for one.
+    pub client_certificate: Option<CertificateFiles>,
     /// The name that an HTTPS server's certificate must have, if it is not the host in `address`.
     pub server_name: Option<String>,
     /// The namespace that the command acts on. `None` means the token's namespace.
@@ -95,7 +98,7 @@ impl ConnectionArgs {
         let cacert = self.cacert.clone().or_else(|| cacert.map(PathBuf::from));
         let server_name = self.tls_server_name.clone();
         let server_name = server_name.or_else(|| variable("CARRACK_TLS_SERVER_NAME", "CONSUL_TLS_SERVER_NAME"));
-        Ok(Connection { address, token, token_file, cacert, server_name, namespace })
+        Ok(Connection { address, token, token_file, cacert, client_certificate: None, server_name, namespace })
     }
 
     /// Returns the namespace that the flags and environment select, for commands that do not connect to a server.

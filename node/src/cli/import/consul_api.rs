@@ -1,19 +1,27 @@
 //! Reads the objects of a running Consul through its HTTP API.
 
+use std::collections::BTreeSet;
+
 use carrack_authority::acl::PolicyId;
 use carrack_daemon::consul::{ConsulExport, EXPORT_BYTES_MAX, list, text};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
+use uuid::Uuid;
 
 use super::refusal;
 use crate::cli::{api::encode_path_segment, client::Client, error::CliError};
 
 const CONCURRENT_READS: usize = 8;
 
-pub(super) async fn read(client: &Client) -> Result<ConsulExport, CliError> {
+pub(crate) async fn read(client: &Client) -> Result<ConsulExport, CliError> {
     let agent = client.read("/v1/agent/self", &[]).await?;
     let settings = &agent["DebugConfig"];
+    // A client agent's settings say nothing about its servers.
+    let from_client_agent = agent["Config"]["Server"] != true;
     let has_acls = settings["ACLsEnabled"] != false;
+    if from_client_agent && !has_acls {
+        require_servers_without_acls(client).await?;
+    }
     // Consul 1.11 moved this setting.
     let policy = settings["ACLDefaultPolicy"].as_str().or(settings["ACLResolverSettings"]["ACLDefaultPolicy"].as_str());
     let policy =
@@ -22,6 +30,7 @@ pub(super) async fn read(client: &Client) -> Result<ConsulExport, CliError> {
     let intention_policy = text(settings, "DefaultIntentionPolicy");
     let mut export = ConsulExport {
         datacenter: client.typed("GET /v1/agent/self", &agent["Config"]["Datacenter"])?,
+        from_client_agent,
         allows_requests,
         allows_connections: if intention_policy.is_empty() { allows_requests } else { intention_policy == "allow" },
         ..ConsulExport::default()
@@ -42,7 +51,11 @@ pub(super) async fn read(client: &Client) -> Result<ConsulExport, CliError> {
         export.roles = reader.list("/v1/acl/roles").await?;
         export.policies = reader.details("/v1/acl/policies", "policy", "ID").await?;
     }
-    if settings["ConnectEnabled"] != false {
+    let roots = match client.read("/v1/connect/ca/roots", &[]).await {
+        Err(CliError::Refused { text, .. }) if text.contains("Connect must be enabled") => None,
+        roots => Some(roots?),
+    };
+    if let Some(roots) = roots {
         export.service_intentions = match reader.list("/v1/config/service-intentions").await {
             Err(CliError::Refused { text, .. }) if text.contains("invalid config entry kind") => Vec::new(),
             entries => entries?,
@@ -51,11 +64,22 @@ pub(super) async fn read(client: &Client) -> Result<ConsulExport, CliError> {
             export.legacy_intentions = reader.list("/v1/connect/intentions").await?;
         }
         export.ca_config = client.read("/v1/connect/ca/configuration", &[]).await?;
-        let roots = client.read("/v1/connect/ca/roots", &[]).await?;
         export.trust_domain = client.typed("GET /v1/connect/ca/roots", &roots["TrustDomain"])?;
         export.roots = list(&roots, "Roots").into();
     }
     Ok(ConsulExport { index: reader.index, ..export })
+}
+
+/// A client agent without `acl.enabled` serves no ACL route, but its servers still filter every list by the token. Only
+/// servers with ACLs reject a token that does not exist.
+async fn require_servers_without_acls(client: &Client) -> Result<(), CliError> {
+    match client.with_token(Uuid::max().to_string()).read("/v1/operator/raft/configuration", &[]).await {
+        Err(CliError::Refused { status: 403, .. }) => Err(refusal(
+            "Consul's servers have ACLs, but this client agent lacks acl.enabled and cannot read them; pass the address \
+             of a Consul server with --from",
+        )),
+        response => response.map(drop),
+    }
 }
 
 /// Consul silently omits the objects that a token cannot read, and one of them could be a deny.
@@ -93,16 +117,23 @@ impl Reader<'_> {
         let (summaries, reader) = (self.list(path).await?, &*self);
         let reads = summaries.into_iter().map(|summary| async move {
             if text(&summary, key).is_empty() || (!summary["SecretID"].is_null() && summary["Legacy"] != true) {
-                return Ok(Some(summary));
+                return Ok((summary, true));
             }
             let path = format!("/v1/acl/{kind}/{}", encode_path_segment(text(&summary, key)));
             match reader.client.read(&path, &reader.query(text(&summary, "Namespace"))).await {
-                // The token was deleted after the list was read. If it was our own, the next list fails.
-                Err(CliError::Refused { text, .. }) if kind == "token" && text.contains("ACL not found") => Ok(None),
-                object => object.map(Some),
+                Err(CliError::Refused { text, .. }) if kind == "token" && text.contains("ACL not found") => {
+                    Ok((summary, false))
+                }
+                object => object.map(|object| (object, true)),
             }
         });
         let objects: Vec<_> = stream::iter(reads).buffered(CONCURRENT_READS).try_collect().await?;
-        Ok(objects.into_iter().flatten().collect())
+        let (found, missing): (Vec<_>, Vec<_>) = objects.into_iter().partition(|(_, is_found)| *is_found);
+        // A token can be deleted after the list was read. Only a second list proves that.
+        let missing = BTreeSet::from_iter(missing.iter().map(|(summary, _)| text(summary, key)));
+        if !missing.is_empty() && self.list(path).await?.iter().any(|summary| missing.contains(text(summary, key))) {
+            return Err(refusal("Consul lists a token that it does not return; run the command again"));
+        }
+        Ok(found.into_iter().map(|(object, _)| object).collect())
     }
 }

@@ -76,6 +76,8 @@ impl TokenDraft {
         for name in UNSUPPORTED_FIELDS {
             fields.refuse_unless_empty(name)?;
         }
+        // Consul 1.22.7 added this label. It has no effect on permissions, and is not stored.
+        fields.text("Name")?;
         fields.ignore(&READ_ONLY);
         fields.finish()?;
         Ok(draft)

@@ -51,10 +51,18 @@ pub struct Finding {
     pub kind: String,
     pub name: String,
     pub reason: String,
+    /// The fields that an update changes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fields: Vec<String>,
 }
 
 impl Finding {
     pub fn new(kind: &str, name: &str, reason: impl ToString) -> Self {
-        Self { kind: kind.into(), name: name.into(), reason: reason.to_string() }
+        Self { kind: kind.into(), name: name.into(), reason: reason.to_string(), fields: Vec::new() }
+    }
+
+    pub fn update(kind: &str, name: &str, fields: Vec<String>) -> Self {
+        let finding = Self::new(kind, name, format!("the import changes {}", fields.join(", ")));
+        Self { fields, ..finding }
     }
 }

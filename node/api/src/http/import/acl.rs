@@ -4,7 +4,7 @@ use carrack_authority::{
     acl::{
         Policy, PolicyId, Role, RoleId,
         annotations::{AclObject, AclObjectId},
-        rules::{Resource, Scope},
+        rules::{NamePattern, Resource, Scope},
     },
     import::ImportKey,
     spiffe::Name,
@@ -13,7 +13,10 @@ use carrack_daemon::consul::{list, snapshot::INCOMPLETE, text};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use super::planner::{NAMESPACE, POLICY, Planner, ROLE, Refusal, is_default, label};
+use super::{
+    partitions,
+    planner::{NAMESPACE, POLICY, Planner, ROLE, Refusal, is_default, label},
+};
 use crate::http::{
     acl::{policies::PolicyDraft, roles::RoleDraft},
     bodies::acl::{NODE_TEMPLATE, SERVICE_TEMPLATE},
@@ -49,7 +52,7 @@ impl Planner<'_> {
                 export.policies.iter().filter(is_due).filter(|policy| !is_built_in(policy)),
                 |planner, policy| {
                     let can_deny = text(&policy, "Rules").to_ascii_lowercase().contains("deny");
-                    planner.policy(&policy).map_err(|refusal| refusal.stop_if(can_deny))
+                    planner.policy(policy).map_err(|refusal| refusal.stop_if(can_deny))
                 },
             );
             self.each(ROLE, export.roles.iter().filter(is_due), Self::role);
@@ -62,13 +65,19 @@ impl Planner<'_> {
         }
     }
 
-    fn policy(&mut self, object: &Value) -> Result<(), Refusal> {
+    fn policy(&mut self, mut object: Value) -> Result<(), Refusal> {
+        // Only Consul Enterprise stores a namespace with each policy. Community Edition ignores Enterprise rules.
+        let is_enterprise = !text(&object, "Namespace").is_empty();
+        if let Some(rules) = partitions::flatten(text(&object, "Rules")).filter(|_| is_enterprise) {
+            object["Rules"] = rules.map_err(|reason| Refusal::Skip(reason.into()))?.into();
+            let reason = "it is rewritten to its rules for the `default` partition, without an `operator` or `keyring` grant \
+                 from inside a `partition` block";
+            self.lose(POLICY, &label(&object), reason);
+        }
         let PolicyDraft { policy, form, warnings, .. } =
             PolicyDraft::read(object.to_string().as_bytes(), || Ok(Name::default_namespace()))?;
-        // Only Consul Enterprise stores a namespace with each policy. Community Edition ignores Enterprise rules.
-        let is_enterprise = !text(object, "Namespace").is_empty();
-        if is_enterprise && !warnings.is_empty() && policy.source.to_ascii_lowercase().contains("partition") {
-            return Err(Refusal::Skip("carrack does not support `partition` rules".into()));
+        if is_enterprise && warnings.iter().any(|warning| warning.contains("partition")) {
+            return Err(Refusal::Skip("it has a `partition` block inside another block".into()));
         }
         let is_ignored_by_consul = policy.rules.iter().any(|rule| {
             let is_namespaced = rule.resource == Resource::Namespace || matches!(rule.scope, Scope::In { .. });
@@ -84,7 +93,31 @@ impl Planner<'_> {
             return Err(Refusal::Conflict(reason.into()));
         }
         warnings.iter().for_each(|warning| self.warn(format!("policy {}: {warning}", policy.name)));
-        self.put_acl(AclObject::Policy(Policy { id: PolicyId(id(object, "ID")?), ..policy }).annotated(form))
+        self.warn_about_letter_case(&policy);
+        self.put_acl(AclObject::Policy(Policy { id: PolicyId(id(&object, "ID")?), ..policy }).annotated(form))
+    }
+
+    /// Reports the rules that cover more in carrack, whose rules for intentions ignore the case of service names.
+    fn warn_about_letter_case(&mut self, policy: &Policy) {
+        for rule in policy.rules.iter().filter(|rule| rule.resource == Resource::Intention) {
+            let (name, is_prefix) = match &rule.scope {
+                Scope::Exact(name) | Scope::In { names: NamePattern::Exact(name), .. } => (name, false),
+                Scope::Prefix(name) | Scope::In { names: NamePattern::Prefix(name), .. } => (name, true),
+                Scope::All => continue,
+            };
+            let covers =
+                |rule: &str, service: &str| if is_prefix { service.starts_with(rule) } else { service == rule };
+            let lowercase = name.to_ascii_lowercase();
+            let destinations = self.mixed_case_destinations.iter().copied();
+            let mut others = destinations.chain([lowercase.as_str()]);
+            if let Some(other) = others.find(|it| !covers(name, it) && covers(&lowercase, &it.to_ascii_lowercase())) {
+                self.warn(format!(
+                    "policy {}: in carrack, its rule `{}` for the intentions of `{name}` also covers `{other}`, because \
+                     it ignores the case of service names",
+                    policy.name, rule.access
+                ));
+            }
+        }
     }
 
     fn role(&mut self, mut object: Value) -> Result<(), Refusal> {

@@ -1,16 +1,26 @@
 //! Imports legacy intentions and `service-intentions` config entries, one source at a time.
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use carrack_authority::{
     import::{ImportChange, ImportKey},
-    intention::{Action, Effect, Intention, Party},
+    intention::{Action, Effect, Intention, IntentionKey, Party},
 };
 use carrack_daemon::consul::{list, text};
 use serde_json::{Value, json};
 
-use super::planner::{INTENTION, Planner, Refusal, is_default, label, remove, without_empty_fields};
-use crate::http::intention::request_body::{bad, entry};
+use super::{
+    planner::{INTENTION, Planner, Refusal, is_default, label, remove, without_empty_fields},
+    re2,
+};
+use crate::http::{
+    error::HttpError,
+    intention::request_body::{bad, entry},
+};
 
 impl Planner<'_> {
     pub(super) fn intentions(&mut self) {
@@ -24,7 +34,9 @@ impl Planner<'_> {
                 spellings.entry(first.to_lowercase()).or_insert_with(|| self.state.intentions().stored_spelling(first));
             intentions.iter_mut().for_each(|intention| intention.destination.clone_from(destination));
             let sources: Arc<[Party]> = intentions.iter().map(|intention| intention.source.clone()).collect();
-            if sources.len() > 1 && *sources != *self.state.source_order(destination) {
+            // The sources that were created in carrack have no place in Consul's order.
+            let stored = self.state.source_order(destination).iter().filter(|source| sources.contains(source));
+            if sources.len() > 1 && !stored.eq(sources.iter()) {
                 orders.push(ImportChange::SourceOrder(destination.clone(), sources));
             }
             wanted.extend(intentions.into_iter().map(|intention| (intention.key(), intention)));
@@ -62,30 +74,99 @@ impl Planner<'_> {
 
     /// Returns the intentions of a config entry, and reports the sources that carrack does not support.
     fn parse_sources(&mut self, whole: &Value) -> Vec<Intention> {
-        let (mut single, mut parsed) = (without_empty_fields(whole), Vec::new());
+        let (mut single, mut parsed, mut denies) = (without_empty_fields(whole), Vec::new(), Vec::new());
         single["Kind"] = "service-intentions".into();
         remove(&mut single, "Hash");
         for source in list(whole, "Sources") {
-            single["Sources"] = json!([without_empty_fields(source)]);
-            match entry(single.to_string().as_bytes()).and_then(|draft| draft.verify().map_err(bad)) {
-                Ok(intentions) => parsed.extend(intentions),
-                Err(error) => {
-                    let denies =
-                        list(source, "Permissions").iter().chain([source]).any(|rule| rule["Action"] == "deny");
-                    // A conditional allow also denies, because it takes precedence over a wildcard that allows.
-                    let is_conditional = source["Action"] != "allow" || !whole["JWT"].is_null();
-                    let is_local = text(source, "Peer").is_empty() && is_default(source, "Partition");
-                    let can_restrict = is_default(whole, "Partition") && (denies || (is_local && is_conditional));
-                    self.refuse(
-                        INTENTION,
-                        &format!("{} => {}", label(source), label(whole)),
-                        Refusal::from(error).stop_if(can_restrict),
-                    );
+            let name = format!("{} => {}", label(source), label(whole));
+            if is_foreign(whole, source) {
+                let reason = "it is for a peer or another partition, whose services carrack never admits";
+                self.refuse(INTENTION, &name, Refusal::Skip(reason.into()));
+                continue;
+            }
+            single["Sources"] = json!([translate(without_empty_fields(source))]);
+            let refusal = match self.without_unknown_fields(INTENTION, &name, single.clone(), |_, it| Ok(parse(&it)?)) {
+                Ok(intentions) => {
+                    parsed.extend(intentions);
+                    continue;
                 }
+                Err(refusal) => refusal,
+            };
+            // A conditional allow also denies, because it takes precedence over a wildcard that allows.
+            let can_restrict = source["Action"] != "allow" || !whole["JWT"].is_null();
+            match (refusal, to_deny(whole, source).filter(|_| can_restrict)) {
+                (Refusal::Skip(reason), Some(deny)) if self.export.options.deny_unsupported_intentions => {
+                    self.lose(INTENTION, &name, format!("it is imported as a deny: {reason}"));
+                    denies.push(deny);
+                }
+                (Refusal::Skip(reason), Some(_)) => {
+                    let reason = format!(
+                        "{reason}; skipping it could widen access, so change it in Consul, or pass \
+                         --deny-unsupported-intentions to import it as a deny"
+                    );
+                    self.refuse(INTENTION, &name, Refusal::Conflict(reason));
+                }
+                (refusal, _) => self.refuse(INTENTION, &name, refusal.stop_if(can_restrict)),
             }
         }
+        // A source can be listed twice, directly and through a sameness group. The direct one takes precedence.
+        let mut keys = BTreeSet::from_iter(parsed.iter().map(Intention::key));
+        parsed.extend(denies.into_iter().filter(|deny| keys.insert(deny.key())));
         parsed
     }
+
+    /// Returns the key of each of Consul's intentions between local services, or `None` if it cannot be read.
+    pub(super) fn intention_keys(&self) -> Vec<Option<IntentionKey>> {
+        let legacy = Vec::from_iter(self.export.legacy_intentions.iter().map(to_config_entry));
+        let stored_key =
+            |it: Intention| IntentionKey::new(&self.current.intentions().stored_spelling(&it.destination), &it.source);
+        let mut keys = Vec::new();
+        for whole in legacy.iter().chain(&self.export.service_intentions) {
+            let sources = list(whole, "Sources");
+            // Consul rejects an entry without sources, so they were not read.
+            keys.extend(sources.is_empty().then_some(None));
+            let local = sources.iter().filter(|it| !is_foreign(whole, it) && text(it, "SamenessGroup").is_empty());
+            keys.extend(local.map(|source| to_deny(whole, source).map(stored_key)));
+        }
+        keys
+    }
+}
+
+fn parse(single: &Value) -> Result<Vec<Intention>, HttpError> {
+    entry(single.to_string().as_bytes())?.verify().map_err(bad)
+}
+
+/// Returns whether a source or its destination has a SPIFFE ID that carrack does not accept as a local service.
+fn is_foreign(whole: &Value, source: &Value) -> bool {
+    !text(source, "Peer").is_empty() || !is_default(source, "Partition") || !is_default(whole, "Partition")
+}
+
+/// Returns an intention that denies everything between the same two services.
+fn to_deny(whole: &Value, source: &Value) -> Option<Intention> {
+    let source = json!({ "Name": source["Name"], "Namespace": source["Namespace"], "Action": "deny" });
+    let single = json!({ "Kind": "service-intentions", "Name": whole["Name"], "Namespace": whole["Namespace"], "Sources": [source] });
+    parse(&single).ok()?.pop()
+}
+
+/// Rewrites the HTTP conditions of a source that carrack spells differently.
+fn translate(mut source: Value) -> Value {
+    let translate_regex = |object: &mut Value, field: &str| {
+        if let Some(Value::String(regex)) = object.get_mut(field) {
+            *regex = re2::translate(regex);
+        }
+    };
+    let permissions = source.get_mut("Permissions").and_then(Value::as_array_mut).into_iter().flatten();
+    for http in permissions.filter_map(|permission| permission.get_mut("HTTP")) {
+        translate_regex(http, "PathRegex");
+        for header in http.get_mut("Header").and_then(Value::as_array_mut).into_iter().flatten() {
+            translate_regex(header, "Regex");
+            // carrack's rules for `Host` match both names.
+            if text(header, "Name").eq_ignore_ascii_case(":authority") {
+                header["Name"] = "Host".into();
+            }
+        }
+    }
+    source
 }
 
 fn to_config_entry(legacy: &Value) -> Value {

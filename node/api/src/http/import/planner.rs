@@ -1,6 +1,9 @@
 //! Orders the changes of an import, tries each on a copy of the state, and records the results in the report.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use carrack_authority::{
     Rejection, State,
@@ -18,9 +21,13 @@ use carrack_daemon::{
 };
 use serde_json::Value;
 
-use crate::http::{
-    bodies::import::{Finding, ImportCounts, ImportReport},
-    error::HttpError,
+use crate::{
+    audit_objects,
+    http::{
+        bodies::import::{Finding, ImportCounts, ImportReport},
+        error::HttpError,
+        intention::request_body::unknown_field,
+    },
 };
 
 pub(super) const NAMESPACE: &str = "namespace";
@@ -31,12 +38,17 @@ pub(super) const AUTH_METHOD: &str = "auth method";
 pub(super) const BINDING_RULE: &str = "binding rule";
 pub(super) const INTENTION: &str = "intention";
 
+/// The fields that change with every write.
+const BOOKKEEPING_FIELDS: [&str; 6] = ["Hash", "CreateIndex", "ModifyIndex", "CreateTime", "CreatedAt", "UpdatedAt"];
+
 /// The reason why an object is not imported.
 pub(super) enum Refusal {
     /// The import continues without the object, which can only reduce access.
     Skip(String),
     /// The import must not run.
     Conflict(String),
+    /// The object has a field that carrack does not know. See [`Planner::without_unknown_fields`].
+    UnknownField { name: String, message: String },
 }
 
 impl Refusal {
@@ -53,10 +65,12 @@ impl Refusal {
 
 impl From<HttpError> for Refusal {
     fn from(error: HttpError) -> Self {
-        if matches!(error, HttpError::Internal(_)) {
-            Self::Conflict(error.to_string())
-        } else {
-            Self::Skip(error.to_string())
+        let message = error.to_string();
+        match (&error, unknown_field(&error)) {
+            (HttpError::Internal(_), _) => Self::Conflict(message),
+            (HttpError::UnknownField { name, .. }, _) => Self::UnknownField { name: name.clone(), message },
+            (_, Some(name)) => Self::UnknownField { name: name.into(), message },
+            _ => Self::Skip(message),
         }
     }
 }
@@ -70,8 +84,12 @@ pub(super) struct Planner<'a> {
     pub(super) state: State,
     /// The IDs of Consul's policies and roles.
     pub(super) linkable: BTreeSet<&'a str>,
+    /// The destinations of Consul's intentions that have uppercase letters.
+    pub(super) mixed_case_destinations: BTreeSet<&'a str>,
     /// The objects that the import writes or keeps.
     pub(super) kept: BTreeSet<ImportKey>,
+    /// For each kind and unknown field, the first object that has the field and the number of such objects.
+    pub(super) unknown_fields: BTreeMap<(&'static str, String), (String, u64)>,
     pub(super) report: ImportReport,
     pub(super) changes: Vec<ImportChange>,
 }
@@ -83,8 +101,22 @@ impl<'a> Planner<'a> {
         export: &'a ConsulExport,
     ) -> Result<(ImportReport, Vec<ImportChange>), HttpError> {
         let linkable = export.policies.iter().chain(&export.roles).map(|object| text(object, "ID")).collect();
-        let (kept, report, changes) = Default::default();
-        let mut planner = Self { context, export, current, state: current.clone(), linkable, kept, report, changes };
+        let legacy = export.legacy_intentions.iter().map(|intention| text(intention, "DestinationName"));
+        let destinations = export.service_intentions.iter().map(|entry| text(entry, "Name")).chain(legacy);
+        let mixed_case_destinations = destinations.filter(|name| name.contains(char::is_uppercase)).collect();
+        let (state, (kept, unknown_fields, report, changes)) = (current.clone(), Default::default());
+        let mut planner = Self {
+            context,
+            export,
+            current,
+            state,
+            linkable,
+            mixed_case_destinations,
+            kept,
+            unknown_fields,
+            report,
+            changes,
+        };
         planner.check_settings();
         // Deleted tokens go first, because a new token can reuse a secret.
         let accessors =
@@ -102,8 +134,8 @@ impl<'a> Planner<'a> {
         }
         planner.logins();
         planner.tokens()?;
-        let kept = std::mem::take(&mut planner.kept);
-        planner.delete_where(|key| !kept.contains(key))?;
+        planner.report_unknown_fields();
+        planner.delete_obsolete()?;
         Ok((planner.report, planner.changes))
     }
 
@@ -138,6 +170,12 @@ impl<'a> Planner<'a> {
             )),
             _ => {}
         }
+        if self.current.migration().is_some_and(|migration| migration.finished_at.is_some()) {
+            self.warn("this import restarts the finished migration, so run `carrack import finish` again afterwards");
+        }
+        if export.from_client_agent {
+            self.warn("the default policies are those of a Consul client agent; check that its servers have the same");
+        }
         if export.datacenter.is_none() {
             self.warn("the snapshot does not name its datacenter; check that this datacenter has the same name");
         }
@@ -157,7 +195,7 @@ impl<'a> Planner<'a> {
         self.report.losses.push(Finding::new(kind, name, reason));
     }
 
-    fn counts(&mut self, kind: &str) -> &mut ImportCounts {
+    pub(super) fn counts(&mut self, kind: &str) -> &mut ImportCounts {
         self.report.counts.entry(kind.into()).or_default()
     }
 
@@ -165,14 +203,16 @@ impl<'a> Planner<'a> {
         self.counts(kind).skip += 1;
         match refusal {
             Refusal::Skip(reason) => self.lose(kind, name, format!("skipped: {reason}")),
-            Refusal::Conflict(reason) => self.report.conflicts.push(Finding::new(kind, name, reason)),
+            Refusal::Conflict(reason) | Refusal::UnknownField { message: reason, .. } => {
+                self.report.conflicts.push(Finding::new(kind, name, reason));
+            }
         }
     }
 
     /// Imports ACL objects of one kind with `import`, which receives each object without its empty fields.
     pub(super) fn each(
         &mut self,
-        kind: &str,
+        kind: &'static str,
         objects: impl IntoIterator<Item = &'a Value>,
         mut import: impl FnMut(&mut Self, Value) -> Result<(), Refusal>,
     ) {
@@ -185,7 +225,7 @@ impl<'a> Planner<'a> {
             }
             if !is_default(&object, "Partition") {
                 self.refuse(kind, &name, Refusal::Skip("carrack has no admin partitions".into()));
-            } else if let Err(refusal) = import(self, object) {
+            } else if let Err(refusal) = self.without_unknown_fields(kind, &name, object, &mut import) {
                 self.refuse(kind, &name, refusal);
             }
         }
@@ -215,11 +255,16 @@ impl<'a> Planner<'a> {
             || matches!(&key, ImportKey::Acl(id) if self.state.acl().annotations(id) != next.acl().annotations(id));
         let (kind, name) = describe(&next, &key).ok_or_else(|| Refusal::Skip("it has expired".into()))?;
         match (exists, differs) {
-            (false, _) => self.counts(kind).create += 1,
+            (false, _) => {
+                self.counts(kind).create += 1;
+                let restored =
+                    is_tracked.then(|| Finding::new(kind, &name, "created again, because Consul still has it"));
+                self.report.changes.extend(restored);
+            }
             (true, false) => self.counts(kind).unchanged += 1,
             (true, true) => {
                 self.counts(kind).update += 1;
-                self.report.changes.push(Finding::new(kind, &name, "replaced by Consul's version"));
+                self.report.changes.push(Finding::update(kind, &name, changed_fields(kind, &self.state, &next)));
             }
         }
         if differs || !is_tracked {
@@ -229,38 +274,35 @@ impl<'a> Planner<'a> {
         self.kept.insert(key);
         Ok(())
     }
+}
 
-    /// Deletes imported objects. Each goes before the objects that restrict it, so an interruption widens no access.
-    fn delete_where(&mut self, is_obsolete: impl Fn(&ImportKey) -> bool) -> Result<(), HttpError> {
-        let mut obsolete = Vec::from_iter(self.state.imported_keys().filter(|key| is_obsolete(key)).cloned());
-        obsolete.sort_by_cached_key(|key| match key {
-            ImportKey::Acl(AclObjectId::Token(_)) => (0, 0),
-            ImportKey::Acl(AclObjectId::AuthMethod(_)) => (1, 0),
-            ImportKey::Acl(AclObjectId::BindingRule(_)) => (2, 0),
-            ImportKey::Acl(AclObjectId::Role(_)) => (3, 0),
-            ImportKey::Acl(AclObjectId::Policy(_)) => (4, 0),
-            ImportKey::Intention(key) => (5, self.state.intentions().find_by_key(*key).map_or(0, |it| it.precedence())),
-        });
-        for key in obsolete {
-            if let Some((kind, name)) = describe(self.current, &key) {
-                let reason = match kind {
-                    NAMESPACE => "deleted with all its contents, including those created in carrack",
-                    AUTH_METHOD => "deleted with its binding rules and login tokens",
-                    _ => "deleted",
-                };
-                self.counts(kind).delete += 1;
-                self.report.changes.push(Finding::new(kind, &name, reason));
-            }
-            let change = ImportChange::Delete(key);
-            self.state = self.state.preview_import(&change)?;
-            self.changes.push(change);
-        }
-        Ok(())
+/// Returns the names of the fields that one write changes, from the same view of the object as the audit log has.
+fn changed_fields(kind: &str, before: &State, after: &State) -> Vec<String> {
+    let updates = before.differences(after).into_iter().filter_map(|(old, new)| {
+        Some([audit_objects::describe(&old?, before)?.value, audit_objects::describe(&new?, after)?.value])
+    });
+    let mut fields = BTreeSet::new();
+    for [old, new] in updates {
+        fields.extend(differing_keys(&old["Config"], &new["Config"]).map(|name| format!("Config.{name}")));
+        let names = differing_keys(&old, &new).filter(|name| *name != "Config" && !BOOKKEEPING_FIELDS.contains(name));
+        fields.extend(names.map(str::to_owned));
     }
+    if fields.is_empty() {
+        fields.insert(match kind {
+            TOKEN | AUTH_METHOD => "a stored secret or the notation of a field".into(),
+            _ => "the notation of a field".into(),
+        });
+    }
+    fields.into_iter().collect()
+}
+
+fn differing_keys<'v>(old: &'v Value, new: &'v Value) -> impl Iterator<Item = &'v str> {
+    let names = [old, new].into_iter().filter_map(Value::as_object).flat_map(|object| object.keys());
+    names.filter(move |name| old[name] != new[name]).map(String::as_str)
 }
 
 /// Returns the kind and name of an object, or `None` if `state` does not have it.
-fn describe(state: &State, key: &ImportKey) -> Option<(&'static str, String)> {
+pub(super) fn describe(state: &State, key: &ImportKey) -> Option<(&'static str, String)> {
     let id = match key {
         ImportKey::Acl(id) => id,
         ImportKey::Intention(key) => {
@@ -294,11 +336,13 @@ pub(super) fn is_default(object: &Value, field: &str) -> bool {
     matches!(text(object, field), "" | DEFAULT_NAMESPACE)
 }
 
+/// Returns whether a field has Go's zero value.
+pub(super) fn is_empty(value: &Value) -> bool {
+    value.is_null() || value == "" || value == 0 || value == false || value.as_array().is_some_and(Vec::is_empty)
+}
+
 /// Removes the fields that have Go's zero value. The parsers then reject an unknown field only if it is in use.
 pub(super) fn without_empty_fields(object: &Value) -> Value {
-    let is_empty = |value: &Value| {
-        value.is_null() || value == "" || value == 0 || value == false || value.as_array().is_some_and(Vec::is_empty)
-    };
     let fields = object.as_object().into_iter().flatten().filter(|(_, value)| !is_empty(value));
     Value::Object(fields.map(|(name, value)| (name.clone(), value.clone())).collect())
 }

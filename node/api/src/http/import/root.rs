@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, State,
-    ca_config::CaConfig,
+    ca_config::{CaConfig, INTERMEDIATE_TTL_MIN},
     id::KeyId,
     key::Der,
     root::{NewRoot, Root, RootPhase},
+    time::{Timestamp, format_go_duration},
     x509::{CertificateFacts, chain_file},
 };
 use carrack_daemon::consul::{ConsulExport, text};
@@ -30,6 +31,11 @@ const COMMON_SETTINGS: [&str; 5] =
     ["LeafCertTTL", "IntermediateCertTTL", "RootCertTTL", "CSRMaxPerSecond", "CSRMaxConcurrent"];
 /// A scheduled rotation would replace the root while Consul still uses it. The other setting is for Consul's own tests.
 const IGNORED_SETTINGS: [&str; 2] = ["RotationPeriod", "DisableCrossSigning"];
+/// The time that the rotation to Consul's root may take, during which the root must stay long enough for an issuer.
+const ROTATION_MARGIN: Duration = Duration::from_hours(1);
+
+/// The `Config` object of a CA configuration.
+type Settings = Map<String, Value>;
 
 /// The changes to the CA.
 #[derive(Default)]
@@ -74,9 +80,9 @@ impl RootPlan {
         };
         let (certificate, facts) = parse_root(pem)?;
         let key = facts.public_key.id;
-        let common = read_config("consul", settings(export, |name| is_any(name, &COMMON_SETTINGS)))?
-            .config_with(state.ca_config().config.key_kind);
-        (self.key, self.leaf_ttl) = (Some(key), common.leaf_ttl);
+        let mut wanted = export.ca_config["Config"].as_object().cloned().unwrap_or_default();
+        wanted.retain(|_, value| !value.is_null() && value != "");
+        (self.key, self.leaf_ttl) = (Some(key), common_config(state, &wanted)?.leaf_ttl);
         for root in export.roots.iter().filter(|root| root["Active"] != true) {
             if !parse_root(text(root, "RootCert"))
                 .is_ok_and(|(_, facts)| state.root_with_key(&facts.public_key.id).is_some())
@@ -90,22 +96,25 @@ impl RootPlan {
             report.losses.extend((!is_trusted).then(|| skip("import into the primary datacenter first")));
             return Ok(());
         }
-        if !settings(export, |name| is_any(name, &["RotationPeriod"])).is_empty() {
+        if wanted.keys().any(|name| is_any(name, &["RotationPeriod"])) {
             report
                 .warnings
                 .push("RotationPeriod is not imported; use `carrack ca schedule` after the migration".into());
         }
+        wanted.retain(|name, _| !is_any(name, &IGNORED_SETTINGS));
+        keep_own_settings(state, &mut wanted)?;
+        fit_issuers_into_root(call.now(), state, (pem, is_trusted), &mut wanted, report)?;
+        let common = common_config(state, &wanted)?;
         common.validate().map_err(|error| HttpError::BadRequest(error.to_string()))?;
-        if common != state.ca_config().config {
+        let (old, new) = (common_values(&state.ca_config().config), common_values(&common));
+        let changed = COMMON_SETTINGS.iter().zip(old.iter().zip(new)).filter(|(_, (old, new))| *old != new);
+        let changed = Vec::from_iter(changed.map(|(name, _)| (*name).to_owned()));
+        if !changed.is_empty() {
             self.settings = Some(common);
-            report.changes.push(Finding::new(
-                "CA",
-                "configuration",
-                "the TTLs and rate limits are replaced by Consul's",
-            ));
+            report.changes.push(Finding::update("CA", "configuration", changed));
         }
         let provider = text(&export.ca_config, "Provider");
-        let read_all = || read_config(provider, settings(export, |name| !is_any(name, &IGNORED_SETTINGS)));
+        let read_all = || read_used_settings(provider, wanted, report);
         if let Some(root) = state.root_with_key(&key) {
             // With an external provider, carrack may have other credentials than Consul.
             let is_built_in = provider == "consul" && state.external_provider(&root.made.provider).is_none();
@@ -194,12 +203,94 @@ fn is_any(name: &str, names: &[&str]) -> bool {
     names.iter().any(|other| name.replace('_', "").eq_ignore_ascii_case(other))
 }
 
-fn settings(export: &ConsulExport, is_selected: impl Fn(&str) -> bool) -> Map<String, Value> {
-    let mut settings = export.ca_config["Config"].as_object().cloned().unwrap_or_default();
-    settings.retain(|name, _| is_selected(name));
-    settings
+/// Returns the TTLs and limits in `settings`, with Consul's defaults for the absent ones.
+fn common_config(state: &State, settings: &Settings) -> Result<CaConfig, HttpError> {
+    let mut common = settings.clone();
+    common.retain(|name, _| is_any(name, &COMMON_SETTINGS));
+    Ok(read_config("consul", common)?.config_with(state.ca_config().config.key_kind))
 }
 
-fn read_config(provider: &str, settings: Map<String, Value>) -> Result<CaConfigUpdate, HttpError> {
+/// Returns the values of [`COMMON_SETTINGS`], in the same order.
+fn common_values(config: &CaConfig) -> [Value; 5] {
+    let [leaf, intermediate, root] =
+        [config.leaf_ttl, config.intermediate_ttl, config.root_ttl].map(|ttl| format_go_duration(ttl).into());
+    [leaf, intermediate, root, config.csr_max_per_second.into(), config.csr_max_concurrent.into()]
+}
+
+/// Adds carrack's value of each setting that Consul does not set, unless the result would be invalid.
+fn keep_own_settings(state: &State, settings: &mut Settings) -> Result<(), HttpError> {
+    let values = common_values(&state.ca_config().config).into_iter().zip(common_values(&CaConfig::default()));
+    let mut merged = settings.clone();
+    for (name, (own, default)) in COMMON_SETTINGS.into_iter().zip(values) {
+        if own != default && !settings.keys().any(|other| is_any(other, &[name])) {
+            merged.insert(name.into(), own);
+        }
+    }
+    if common_config(state, &merged)?.validate().is_ok() {
+        *settings = merged;
+    }
+    Ok(())
+}
+
+/// Shortens `IntermediateCertTTL` if the root expires before an issuer and its last leaf would.
+fn fit_issuers_into_root(
+    now: Timestamp,
+    state: &State,
+    (pem, is_trusted): (&str, bool),
+    settings: &mut Settings,
+    report: &mut ImportReport,
+) -> Result<(), HttpError> {
+    let chain = chain_file::decode_text(pem).unwrap_or_default();
+    let expiries = chain.iter().filter_map(|it| Some(CertificateFacts::read(it.as_bytes()).ok()?.not_after));
+    let Some(expiry) = expiries.min() else { return Ok(()) };
+    let CaConfig { leaf_ttl, intermediate_ttl, .. } = common_config(state, settings)?;
+    let remaining = expiry.since(now).saturating_sub(leaf_ttl + ROTATION_MARGIN);
+    if remaining >= intermediate_ttl {
+        return Ok(());
+    }
+    // A repeated import keeps the value, although less time remains. No issuer outlives its root in any case.
+    let fitting = if is_trusted { state.ca_config().config.intermediate_ttl } else { remaining };
+    let shortest = (leaf_ttl * 3).max(INTERMEDIATE_TTL_MIN);
+    if fitting < shortest && !is_trusted {
+        return Err(HttpError::BadRequest(format!(
+            "Consul's root expires at {expiry}, and must be valid for more than four times Consul's LeafCertTTL ({}); \
+             rotate the root or shorten LeafCertTTL in Consul, and import again",
+            format_go_duration(leaf_ttl)
+        )));
+    }
+    let fitting = Duration::from_hours(fitting.as_secs() / 3600).max(shortest).min(intermediate_ttl);
+    let fitting = format_go_duration(fitting);
+    report.warnings.push(format!(
+        "Consul's root expires at {expiry}, so IntermediateCertTTL is {fitting} in carrack. Finish the migration and \
+         rotate the root before then, and afterwards raise IntermediateCertTTL with `carrack ca config`"
+    ));
+    settings.retain(|name, _| !is_any(name, &["IntermediateCertTTL"]));
+    settings.insert("IntermediateCertTTL".into(), fitting.into());
+    Ok(())
+}
+
+/// Parses the settings of a provider. Consul ignores those of other providers, so they are skipped and listed.
+fn read_used_settings(
+    provider: &str,
+    mut settings: Settings,
+    report: &mut ImportReport,
+) -> Result<CaConfigUpdate, HttpError> {
+    let mut skip = |name: &str| {
+        let reason = format!("skipped: the `{provider}` provider does not use it");
+        report.losses.push(Finding::new("CA", &format!("setting {name:.64}"), reason));
+    };
+    settings.retain(|name, _| {
+        let is_unused = provider != "consul" && is_any(name, &["PrivateKey", "RootCert"]);
+        is_unused.then(|| skip(name)).is_none()
+    });
+    loop {
+        match read_config(provider, settings.clone()) {
+            Err(HttpError::UnknownField { name, .. }) if settings.remove(&name).is_some() => skip(&name),
+            result => return result,
+        }
+    }
+}
+
+fn read_config(provider: &str, settings: Settings) -> Result<CaConfigUpdate, HttpError> {
     CaConfigUpdate::read(json!({ "Provider": provider, "Config": settings }).to_string().as_bytes())
 }

@@ -187,6 +187,12 @@ fn typed<T: DeserializeOwned>(what: &str, value: Value) -> Result<T, HttpError> 
     serde_json::from_value(value).map_err(|error| HttpError::BadBody(format!("{what}: {}", without_values(&error))))
 }
 
+/// Returns the name of the unknown field for which [`entry`] has failed, if that was the cause.
+pub(crate) fn unknown_field(error: &HttpError) -> Option<&str> {
+    let HttpError::BadBody(message) = error else { return None };
+    Some(message.split_once(": unknown field `")?.1.split_once("`, expected")?.0)
+}
+
 /// Formats a serde error so that it includes field names but no input values.
 fn without_values(error: &serde_json::Error) -> String {
     let text = error.to_string();

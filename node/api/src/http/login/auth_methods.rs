@@ -277,6 +277,8 @@ impl MethodDraft {
         for name in ["Namespace", "Partition"] {
             fields.refuse_unless_empty(name)?;
         }
+        // Consul 1.22.7 added this template for a token's `Name`, which is not stored either.
+        fields.text("TokenNameFormat")?;
         fields.ignore(&["CreateIndex", "ModifyIndex", "Warning"]);
         fields.finish()?;
         let (name, kind) = (resolve_name(name.as_deref(), of)?, known_kind(kind)?);
