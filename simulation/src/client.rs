@@ -13,10 +13,8 @@ use carrack_base::{
         clock::TlsClock,
     },
 };
-use carrack_daemon::server::{
-    error_reason::{ERROR_REASON, ErrorReason},
-    grpc_client::connect,
-};
+use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
+use carrack_daemon::server::grpc_client::connect;
 use carrack_raft::ports::BoxedStream;
 use futures::{TryFutureExt, future::BoxFuture};
 use http_body_util::{BodyExt, Full, Limited};

@@ -1,6 +1,6 @@
 //! Which crate may know which: `tests -> { simulation, node } -> startup -> ui -> api -> daemon -> integrations -> base -> {
 //! raft, federation } -> proto -> authority`, `integrations -> aws-pca`, `integrations -> pkcs11 ->
-//! authority`, `simulation -> still-clock`, and nothing else but `workspace-hack`, which has no code.
+//! authority`, `daemon -> client -> authority`, `simulation -> still-clock`, and nothing else but `workspace-hack`, which has no code.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use super::files::root;
 const LAYERS: [&[&str]; 12] = [
     &[WORKSPACE_HACK],
     &["carrack-authority", "carrack-aws-pca", STILL_CLOCK],
-    &["carrack-proto", "carrack-pkcs11"],
+    &["carrack-proto", "carrack-pkcs11", "carrack-client"],
     &["carrack-raft", "carrack-federation"],
     &["carrack-base"],
     &["carrack-integrations"],

@@ -3,7 +3,6 @@
 
 pub(crate) mod acl;
 pub mod agent_api;
-pub mod bodies;
 pub mod ca;
 mod dispatch;
 mod embedded_agent;

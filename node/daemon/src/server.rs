@@ -5,7 +5,6 @@ pub mod agent_feed;
 pub mod cluster;
 pub mod context;
 pub mod enroll;
-pub mod error_reason;
 pub mod federation;
 pub mod grpc_client;
 pub mod https_certificate;

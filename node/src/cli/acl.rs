@@ -9,9 +9,9 @@ pub(crate) mod token_secrets;
 
 use std::path::{Path, PathBuf};
 
-use carrack_api::http::{bodies::acl::expand_templates, request::parameters::BOOTSTRAP_SECRET};
+use carrack_api::http::request::parameters::BOOTSTRAP_SECRET;
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
-use carrack_daemon::server::error_reason::ErrorReason;
+use carrack_client::{acl::expand_templates, error_reason::ErrorReason};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 

@@ -18,8 +18,8 @@ pub(crate) mod rotation_watch;
 
 use std::path::PathBuf;
 
-use carrack_api::http::bodies::ca::RootsResponse;
 use carrack_authority::x509::pem::CERTIFICATE;
+use carrack_client::ca::RootsResponse;
 use clap::{ArgGroup, Subcommand};
 use serde::Deserialize;
 use serde_json::json;

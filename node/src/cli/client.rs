@@ -19,10 +19,8 @@ use carrack_authority::{
     x509::pem::CERTIFICATE,
 };
 use carrack_base::system::SystemEntropy;
-use carrack_daemon::{
-    backup::ARCHIVE_BYTES_MAX,
-    server::error_reason::{ERROR_REASON, ErrorReason},
-};
+use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
+use carrack_daemon::backup::ARCHIVE_BYTES_MAX;
 use reqwest::{
     Method, Response, StatusCode,
     header::{HeaderMap, HeaderValue},

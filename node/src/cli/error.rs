@@ -10,7 +10,8 @@ use carrack_base::{
     keys::secret::KeyError,
     terminal_text::{escape_json, multi_line, single_line, with_indentation},
 };
-use carrack_daemon::{backup::error::BackupError, proxy::ProxyError, server::error_reason::ErrorReason};
+use carrack_client::error_reason::ErrorReason;
+use carrack_daemon::{backup::error::BackupError, proxy::ProxyError};
 use carrack_raft::error_chain::{find_cause, format_chain, readable_message};
 use carrack_startup::{AgentStartError, RecoverError, StartError};
 use serde_json::json;

@@ -7,9 +7,9 @@ use std::{
     time::Duration,
 };
 
-use carrack_api::http::bodies::federation::{DatacenterEntry, FederationResponse, HiddenTokenEntry, SecondaryEntry};
 use carrack_authority::error_text::counted;
 use carrack_authority::time::format_short_duration;
+use carrack_client::federation::{DatacenterEntry, FederationResponse, HiddenTokenEntry, SecondaryEntry};
 use clap::Subcommand;
 use serde_json::{Value, json};
 
@@ -246,7 +246,7 @@ pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> R
                     })
                     .or_else(|| stream.heard_at.clone()),
             ),
-            or_dash(stream.trouble.as_ref().map(ToString::to_string)),
+            or_dash(stream.error.clone()),
         ]
     });
     let headings = ["Replicated table", "Open", "Revision", "Lag", "Last contact", "Error"];

@@ -11,9 +11,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_api::http::bodies::import::ImportReport;
 use carrack_authority::error_text::counted;
 use carrack_base::config::CertificateFiles;
+use carrack_client::import::ImportReport;
 use carrack_daemon::consul::{ConsulExport, EXPORT_BYTES_MAX, ImportOptions, list, snapshot, text};
 use clap::{Args, Subcommand, ValueEnum};
 use reqwest::Method;

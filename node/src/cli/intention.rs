@@ -6,7 +6,7 @@ pub(crate) mod traffic;
 
 use std::path::PathBuf;
 
-use carrack_daemon::server::error_reason::ErrorReason;
+use carrack_client::error_reason::ErrorReason;
 use clap::{ArgGroup, Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};

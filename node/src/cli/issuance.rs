@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use carrack_api::http::bodies::ca::IssuanceEntry;
 use carrack_authority::{
     acl::AccessorId,
     id::{Digest, NodeId},
@@ -12,6 +11,7 @@ use carrack_authority::{
     x509::dns_name::DnsNameError,
 };
 use carrack_base::system::SystemClock;
+use carrack_client::ca::IssuanceEntry;
 use carrack_raft::ports::WallClock;
 use clap::{Args, Subcommand};
 use serde_json::Value;

@@ -11,7 +11,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_api::http::bodies::ca::{RootsResponse, SignedCertificate};
 use carrack_authority::{
     issuance::SLOT_BYTES_MAX,
     key::KeyKind,
@@ -29,6 +28,7 @@ use carrack_base::{
     },
     leaf_files::{CHAIN as CHAIN_FILE, ROOTS as ROOTS_FILE, key_file, leaf_file, lock_if_unmanaged},
 };
+use carrack_client::ca::{RootsResponse, SignedCertificate};
 use clap::{Args, Subcommand};
 use rustls_pki_types::{CertificateDer, pem::PemObject};
 use serde_json::{Value, json};

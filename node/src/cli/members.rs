@@ -1,6 +1,6 @@
 //! `carrack members`: lists and removes the datacenter's servers, transfers leadership, and disables the join secret.
 
-use carrack_api::http::bodies::status::MemberEntry;
+use carrack_client::status::MemberEntry;
 use clap::Subcommand;
 
 use super::{

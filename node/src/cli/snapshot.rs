@@ -8,9 +8,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_api::http::bodies::backup::RestoreResponse;
 use carrack_authority::error_text::counted;
 use carrack_base::input_file::read_bytes_from;
+use carrack_client::backup::RestoreResponse;
 use carrack_daemon::backup::{ARCHIVE_BYTES_MAX, START_BYTES, error::BackupError, file::Backup, may_be_archive};
 use clap::Subcommand;
 use reqwest::Method;

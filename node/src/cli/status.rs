@@ -1,7 +1,7 @@
 //! `carrack status`: shows the leader, the Raft log's progress, the servers, the CA and current problems.
 
-use carrack_api::http::bodies::status::{BundleStatus, CaSummary, SnapshotTransfer, StatusResponse};
 use carrack_base::telemetry::problems::ProblemCode;
+use carrack_client::status::{BundleStatus, CaSummary, SnapshotTransfer, StatusResponse};
 
 use super::{
     client::Client,

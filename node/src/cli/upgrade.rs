@@ -1,6 +1,6 @@
 //! `carrack upgrade status|finish`: shows and raises the datacenter's feature level after a rolling upgrade.
 
-use carrack_api::http::bodies::status::UpgradeStatus;
+use carrack_client::status::UpgradeStatus;
 use clap::Subcommand;
 
 use super::{

@@ -1,6 +1,6 @@
 //! carrack's own routes, read with the types that the command line reads them with.
 
-use carrack_api::http::{Listener, bodies};
+use carrack_api::http::Listener;
 use carrack_authority::{
     key::KeyKind,
     spiffe::{Identity, Name, SpiffeId},
@@ -31,7 +31,7 @@ fn csr(datacenter: &Datacenter, service: &str) -> String {
 async fn the_status_tells_what_an_operator_looks_at_first() {
     let datacenter = Datacenter::begin().await;
     let answer = datacenter.get("/v1/carrack/status").managed().ok().await;
-    let status: bodies::status::StatusResponse = typed(answer.clone());
+    let status: carrack_client::status::StatusResponse = typed(answer.clone());
     assert_eq!((status.datacenter.as_str(), status.trust_domain.as_str()), ("dc1", "test.carrack"));
     assert_eq!((status.role.as_str(), status.leader.unwrap().node_name.as_str()), ("leader", "a"));
     assert!(status.clock_ready && !status.halted && status.problems.is_empty(), "{answer}");
@@ -77,7 +77,8 @@ async fn the_status_tells_what_an_operator_looks_at_first() {
 #[tokio::test(flavor = "multi_thread")]
 async fn members_are_listed_and_the_last_one_stays() {
     let datacenter = Datacenter::begin().await;
-    let members: Vec<bodies::status::MemberEntry> = typed(datacenter.get("/v1/carrack/members").managed().ok().await);
+    let members: Vec<carrack_client::status::MemberEntry> =
+        typed(datacenter.get("/v1/carrack/members").managed().ok().await);
     let [member] = members.as_slice() else { panic!("{members:?}") };
     assert_eq!((member.node_name.as_str(), member.role.as_str(), member.voter), ("a", "leader", true));
     assert_eq!((member.reachable, member.replication_lag), (Some(true), Some(0)));
@@ -127,7 +128,7 @@ async fn a_csr_is_signed_for_a_token_that_may_be_what_it_names() {
     let far_away = Some("10.0.0.7:9");
     let signed = datacenter.put(path).token(&secret).from(far_away, Listener::Https).json(&body).ok().await;
     assert!(!signed.to_string().contains("PRIVATE KEY"));
-    let signed: bodies::ca::SignedCertificate = typed(signed);
+    let signed: carrack_client::ca::SignedCertificate = typed(signed);
     assert_eq!(signed.spiffe_id, "spiffe://test.carrack/ns/default/dc/dc1/svc/web");
     let leaf = pem::decode_one(&signed.cert_pem, pem::CERTIFICATE, 16_384).unwrap();
     let leaf = CertificateFacts::read(leaf.as_bytes()).unwrap();
@@ -185,7 +186,7 @@ async fn the_issuance_log_is_read_page_by_page_and_followed() {
     ];
     let fields: Vec<&str> = record.as_object().unwrap().keys().map(String::as_str).collect();
     assert_eq!(fields, expected);
-    let typed_record: bodies::ca::IssuanceEntry = typed(record.clone());
+    let typed_record: carrack_client::ca::IssuanceEntry = typed(record.clone());
     assert_eq!(typed_record.sequence, 1);
     // A reader who is behind gets the next page at once, though nothing has changed since his index.
     let path = format!("/v1/carrack/issuance?after=2&index={}&wait=50s", answered.index());

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use carrack_api::http::bodies::status::StatusResponse;
 use carrack_authority::key::Der;
+use carrack_client::status::StatusResponse;
 
 use super::{Invariant, InvariantContext, observations::ClientEvent};
 use crate::coverage::CoveragePoint;

@@ -8,7 +8,6 @@ use std::sync::{
 };
 
 use bytes::Bytes;
-use carrack_api::http::bodies::status::StatusResponse;
 use carrack_authority::{
     State,
     acl::AccessorId,
@@ -18,6 +17,7 @@ use carrack_authority::{
     outcome::Outcome,
 };
 use carrack_base::telemetry::labels::Port;
+use carrack_client::status::StatusResponse;
 use carrack_proto::stored::{self, Kind, Schema};
 use carrack_raft::ports::ApplyObserver;
 use sha2::{Digest, Sha256};

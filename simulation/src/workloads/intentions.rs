@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::time::Timestamp;
-use carrack_daemon::server::error_reason::ErrorReason;
+use carrack_client::error_reason::ErrorReason;
 use rand::{RngExt, seq::IndexedRandom};
 use serde_json::json;
 

@@ -9,10 +9,10 @@ use carrack_authority::{
     stable_text::{PERMISSION_DENIED, RATE_LIMITED},
 };
 use carrack_base::tls::peer::PeerIdentity;
+use carrack_client::error_reason::ERROR_REASON;
 use carrack_daemon::audit::trail::RequestTrail;
 use carrack_daemon::server::{
     context::ServerContext,
-    error_reason::ERROR_REASON,
     issuance::service::{
         DnsNameSelection, ERROR_CODE, HALT_UNKNOWN, IssuanceCredential, IssueError, IssueRequest, LeafSubject, NO_ROOM,
     },

@@ -11,10 +11,8 @@ use carrack_authority::{
     stable_text::without_denied_prefix,
     x509::pem,
 };
-use carrack_daemon::{
-    agent::leaf_source::CachedLeaf,
-    server::{error_reason::ErrorReason, issuance::service::IssueError},
-};
+use carrack_client::error_reason::ErrorReason;
+use carrack_daemon::{agent::leaf_source::CachedLeaf, server::issuance::service::IssueError};
 use serde::Serialize;
 use tokio::time::Instant;
 

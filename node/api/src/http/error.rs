@@ -18,11 +18,8 @@ use carrack_authority::{
     },
 };
 use carrack_base::json_fields::FieldError;
-use carrack_daemon::server::{
-    enroll::one_time_token::CreateTokenError,
-    error_reason::{ERROR_REASON, ErrorReason},
-    issuance::service,
-};
+use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
+use carrack_daemon::server::{enroll::one_time_token::CreateTokenError, issuance::service};
 use carrack_integrations::auth::jwt::ConfigError;
 
 /// The response header that carries an error's stable machine-readable code.

@@ -23,12 +23,12 @@ use carrack_authority::{
     import::{ImportChange, ImportStep, Migration},
     levels::IMPORT,
 };
+use carrack_client::import::ImportReport;
 use carrack_daemon::consul::ConsulExport;
 use carrack_proto::stored::encoded_length;
 
 use self::{planner::Planner, root::RootPlan};
 use super::{
-    bodies::import::ImportReport,
     error::HttpError,
     request::{context::RequestContext, uuids::random_uuid},
 };

@@ -26,6 +26,7 @@ use carrack_base::{
     log,
     telemetry::metrics::Metrics,
 };
+use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
 use carrack_proto::server::{SignRequest, SignResponse, certificates_client::CertificatesClient};
 use carrack_raft::{error_chain::format_chain, ports::Entropy};
 use futures::future::{BoxFuture, FutureExt, TryFutureExt};
@@ -42,7 +43,6 @@ use super::{
     state_cache::StateCache,
 };
 use crate::server::{
-    error_reason::{ERROR_REASON, ErrorReason},
     grpc_client::{call_with_timeout, failure_reason},
     issuance::service::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM},
 };

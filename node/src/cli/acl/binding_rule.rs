@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use carrack_api::http::bodies::acl::expand_templates;
 use carrack_authority::error_text::counted;
+use carrack_client::acl::expand_templates;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};

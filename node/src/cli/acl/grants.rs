@@ -1,7 +1,7 @@
 //! The flags and output formatting that ACL tokens and roles share: policies, service identities and node identities.
 
-use carrack_api::http::bodies::acl::expand_templates;
 use carrack_authority::spiffe::{Name, SpiffeError};
+use carrack_client::acl::expand_templates;
 use clap::Args;
 use serde_json::{Value, json};
 

@@ -1,6 +1,6 @@
 //! `carrack acl role`: manages roles, which are sets of policies and identities shared by many tokens.
 
-use carrack_api::http::bodies::acl::expand_templates;
+use carrack_client::acl::expand_templates;
 use clap::Subcommand;
 use serde_json::{Value, json};
 

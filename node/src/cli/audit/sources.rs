@@ -6,8 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_api::http::bodies::audit::{AuditPage, AuditServers};
 use carrack_base::data_directory::AUDIT;
+use carrack_client::audit::{AuditPage, AuditServers};
 use carrack_daemon::audit::{
     query::Filter,
     record::{LogName, RECORD_START},

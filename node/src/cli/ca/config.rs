@@ -2,7 +2,7 @@
 
 use carrack_authority::x509::pem::CERTIFICATE;
 use carrack_base::config::key::closest_name;
-use carrack_daemon::server::error_reason::ErrorReason;
+use carrack_client::error_reason::ErrorReason;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

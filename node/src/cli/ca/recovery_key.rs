@@ -1,7 +1,7 @@
 //! `carrack ca recovery-key`: shows or replaces the datacenter's recovery recipients.
 
-use carrack_api::http::bodies::backup::RecoveryKeyResponse;
 use carrack_base::keys::sealing::Recipient;
+use carrack_client::backup::RecoveryKeyResponse;
 use serde_json::json;
 
 use crate::cli::{

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use carrack_api::http::{ExportedMethod, bodies::backup::PromotionResponse, error::HttpError, export_auth_methods};
+use carrack_api::http::{ExportedMethod, error::HttpError, export_auth_methods};
+use carrack_client::backup::PromotionResponse;
 use carrack_daemon::backup::recover::UnlockedBackup;
 use serde_json::{Value, json};
 

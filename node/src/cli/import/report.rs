@@ -1,6 +1,6 @@
 //! Prints the report of an import or of its plan.
 
-use carrack_api::http::bodies::import::{ImportReport, RootStatus};
+use carrack_client::import::{ImportReport, RootStatus};
 
 use crate::cli::{
     error::CliError,

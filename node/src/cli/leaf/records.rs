@@ -1,8 +1,8 @@
 //! `carrack leaf list|revoke|revoked`: lists the certificates that a datacenter has issued, revokes them, and lists
 //! revocations.
 
-use carrack_api::http::bodies::ca::{IssuanceEntry, LeafRevocations, RevokedLeaf};
 use carrack_authority::spiffe::SpiffeId;
+use carrack_client::ca::{IssuanceEntry, LeafRevocations, RevokedLeaf};
 use carrack_daemon::server::federation::leaf_revocations::REVOKED_AT_ONCE_MAX;
 use clap::{ArgGroup, Args};
 use serde::Deserialize;

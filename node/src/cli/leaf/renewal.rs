@@ -3,7 +3,6 @@
 
 use std::{error::Error, path::PathBuf, sync::Arc, time::Duration};
 
-use carrack_api::http::bodies::ca::RootsResponse;
 use carrack_authority::{
     id::Serial,
     key::Der,
@@ -22,6 +21,7 @@ use carrack_base::{
     system::{SystemClock, SystemEntropy},
     telemetry::hardening::harden_process,
 };
+use carrack_client::ca::RootsResponse;
 use carrack_daemon::agent::leaf_cache::renewal_time;
 use carrack_raft::{error_chain::find_cause, ports::WallClock};
 use clap::Args;

@@ -6,12 +6,12 @@ use std::{
     time::Duration,
 };
 
-use carrack_api::http::bodies::ca::RootsResponse;
 use carrack_authority::spiffe::TrustDomain;
 use carrack_base::{
     keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory, server_keys::ServerCredential},
     tls::workload::Workload,
 };
+use carrack_client::ca::RootsResponse;
 use carrack_raft::error_chain::format_chain;
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
 use tokio::{task::JoinSet, time::sleep};

@@ -3,8 +3,8 @@
 use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
 use axum::{http::StatusCode, response::Response};
-use carrack_api::http::bodies::audit::{AuditPage, AuditServers};
 use carrack_base::config::duration;
+use carrack_client::audit::{AuditPage, AuditServers};
 use carrack_daemon::audit::record::{ChangeEntry, Record};
 use futures::future::join_all;
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Tests datacenter-local tokens. A local token must be rejected in other datacenters (Consul's CVE-2020-13170). It
 //! must keep working in its own datacenter, even if the primary creates a token with the same accessor ID or secret.
 
-use carrack_daemon::server::error_reason::ErrorReason;
+use carrack_client::error_reason::ErrorReason;
 use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::sleep;

@@ -14,12 +14,12 @@ use carrack_authority::{
     spiffe::Name,
 };
 use carrack_base::json_fields::Fields;
+use carrack_client::acl::{NODE_TEMPLATE, SERVICE_TEMPLATE};
 use serde_json::Value;
 use uuid::Uuid;
 
 use super::json::policy_exists;
 use crate::http::{
-    bodies::acl::{NODE_TEMPLATE, SERVICE_TEMPLATE},
     error::HttpError,
     request::{authorization::service, parameters::parse_uuid},
 };

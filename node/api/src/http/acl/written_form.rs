@@ -11,16 +11,13 @@ use carrack_authority::{
     spiffe::{DEFAULT_NAMESPACE, Name},
 };
 use carrack_base::json_fields::Fields;
+use carrack_client::acl::{NODE_TEMPLATE, SERVICE_TEMPLATE};
 use carrack_raft::ProposalResult;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::json::{NodeIdentityEntry, ServiceIdentityEntry};
-use crate::http::{
-    bodies::acl::{NODE_TEMPLATE, SERVICE_TEMPLATE},
-    error::HttpError,
-    request::context::RequestContext,
-};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 const DEFAULT_PARTITION: &str = "default";
 

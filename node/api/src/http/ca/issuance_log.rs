@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 
 use axum::response::Response;
 use carrack_authority::{State, WatchKey, issuance::IssuanceRecord, x509::dns_name::DnsName};
+use carrack_client::ca::IssuanceEntry;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::http::{bodies::ca::IssuanceEntry, error::HttpError, request::context::RequestContext};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// The maximum number of records in one response, which is then about 700 KiB.
 const PAGE_RECORDS_MAX: u64 = 1000;

@@ -17,6 +17,7 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_base::{json_fields::Fields, log};
+use carrack_client::ca::{LeafRevocations, RevokedLeaf, UnreachedDatacenter};
 use carrack_daemon::server::federation::leaf_revocations::{FoundLeaf, LeafOwner, LeafSelector, REVOKED_AT_ONCE_MAX};
 use futures::future::join_all;
 use serde_json::json;
@@ -25,7 +26,6 @@ use tokio::time::timeout;
 
 use super::{exposure::trusted_removed_datacenters, leaves::serial};
 use crate::http::{
-    bodies::ca::{LeafRevocations, RevokedLeaf, UnreachedDatacenter},
     error::HttpError,
     forwarding::outbound::{FORWARDED_RESPONSE_BYTES_MAX, ForwardableRequest},
     request::{

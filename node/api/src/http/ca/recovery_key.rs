@@ -9,10 +9,11 @@ use carrack_authority::{
     plan::{seal::sealed_records, server_ca::lacks_succession_key},
 };
 use carrack_base::{json_fields::Fields, keys::sealing::Recipient, log};
+use carrack_client::backup::RecoveryKeyResponse;
 use carrack_integrations::auth::kubernetes::settings::Settings;
 use tokio::time::{Instant, sleep};
 
-use crate::http::{bodies::backup::RecoveryKeyResponse, error::HttpError, request::context::RequestContext};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// How long a replacement waits for the leader to reseal the secrets.
 const RESEAL_TIMEOUT: Duration = Duration::from_secs(20);

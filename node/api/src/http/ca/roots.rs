@@ -6,10 +6,10 @@ use carrack_authority::{
     root::{Ca, Root, RootPhase},
     x509::{CertificateFacts, pem},
 };
+use carrack_client::ca::{RootEntry, RootsResponse};
 use tokio::time::Instant;
 
 use crate::http::{
-    bodies::ca::{RootEntry, RootsResponse},
     error::HttpError,
     request::{context::RequestContext, parameters::Parameters},
     response::{Freshness, ResponseBuilder, content_hash},

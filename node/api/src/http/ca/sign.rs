@@ -8,14 +8,13 @@ use carrack_authority::{
     x509::{csr::CSR_BYTES_MAX, pem},
 };
 use carrack_base::{json_fields::Fields, log};
+use carrack_client::ca::SignedCertificate;
 use carrack_daemon::server::issuance::service::{
     DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf,
 };
 
 use super::roots::bundle_pem;
-use crate::http::{
-    bodies::ca::SignedCertificate, embedded_agent::map_issue_error, error::HttpError, request::context::RequestContext,
-};
+use crate::http::{embedded_agent::map_issue_error, error::HttpError, request::context::RequestContext};
 
 /// Maximum size of a PEM-encoded CSR. Base64 adds a third to the DER size, and line breaks and labels add a little
 /// more.

@@ -9,6 +9,7 @@ use carrack_authority::{
     import::ImportKey,
     spiffe::Name,
 };
+use carrack_client::acl::{NODE_TEMPLATE, SERVICE_TEMPLATE};
 use carrack_daemon::consul::{list, snapshot::INCOMPLETE, text};
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -19,7 +20,6 @@ use super::{
 };
 use crate::http::{
     acl::{policies::PolicyDraft, roles::RoleDraft},
-    bodies::acl::{NODE_TEMPLATE, SERVICE_TEMPLATE},
     namespaces::{NamespaceDraft, new_record},
     request::{parameters::parse_uuid, uuids::generate_uuid},
 };

@@ -8,6 +8,7 @@ use carrack_authority::{
     import::{ImportChange, ImportKey, ImportStatus},
     spiffe::Name,
 };
+use carrack_client::import::Finding;
 use carrack_daemon::consul::text;
 use serde_json::Value;
 use uuid::Uuid;
@@ -16,7 +17,7 @@ use super::{
     acl::id,
     planner::{AUTH_METHOD, BINDING_RULE, INTENTION, NAMESPACE, POLICY, Planner, ROLE, TOKEN, describe, is_default},
 };
-use crate::http::{bodies::import::Finding, error::HttpError};
+use crate::http::error::HttpError;
 
 impl Planner<'_> {
     /// Deletes the imported objects that the import does not keep, and reports the deletions that could be mistakes.

@@ -15,6 +15,7 @@ use carrack_authority::{
     spiffe::DEFAULT_NAMESPACE,
     time::Timestamp,
 };
+use carrack_client::import::{Finding, ImportCounts, ImportReport};
 use carrack_daemon::{
     consul::{ConsulExport, text},
     server::context::ServerContext,
@@ -23,11 +24,7 @@ use serde_json::Value;
 
 use crate::{
     audit_objects,
-    http::{
-        bodies::import::{Finding, ImportCounts, ImportReport},
-        error::HttpError,
-        intention::request_body::unknown_field,
-    },
+    http::{error::HttpError, intention::request_body::unknown_field},
 };
 
 pub(super) const NAMESPACE: &str = "namespace";

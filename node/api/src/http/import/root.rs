@@ -11,13 +11,13 @@ use carrack_authority::{
     time::{Timestamp, format_go_duration},
     x509::{CertificateFacts, chain_file},
 };
+use carrack_client::import::{Finding, ImportReport, RootStatus};
 use carrack_daemon::consul::{ConsulExport, text};
 use carrack_raft::error_chain::format_chain;
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
 use crate::http::{
-    bodies::import::{Finding, ImportReport, RootStatus},
     ca::{
         configuration::{CaConfigUpdate, store_written_config, write_update},
         rotation::active_root,

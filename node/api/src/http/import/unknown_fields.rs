@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use carrack_client::import::Finding;
 use serde_json::Value;
 
 use super::planner::{Planner, Refusal, is_empty};
-use crate::http::bodies::import::Finding;
 
 /// Maximum number of different unknown fields in a report. Any further one stops the import.
 const FIELDS_MAX: usize = 64;

@@ -14,6 +14,7 @@ use carrack_authority::{
     stable_text::ACL_NOT_FOUND,
 };
 use carrack_base::json_fields::Fields;
+use carrack_client::acl::{NODE_TEMPLATE, SERVICE_TEMPLATE};
 use carrack_integrations::auth::kubernetes::KUBERNETES;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -22,7 +23,6 @@ use uuid::Uuid;
 use super::{quoted, unix, unix::UNIX, verifier::Platform};
 use crate::http::{
     acl::written_form::{self, TenancyFields},
-    bodies::acl::{NODE_TEMPLATE, SERVICE_TEMPLATE},
     error::HttpError,
     request::{
         context::{RequestContext, StateView},

@@ -2,16 +2,13 @@
 
 use axum::response::Response;
 use carrack_authority::{levels::AUDIT_ACTORS, redacted::Redacted};
+use carrack_client::audit::{AuditPage, AuditServers};
 use carrack_daemon::audit::{
     query::{self, Cursor, Filter, Page, Query},
     record::{LogName, parse_time},
 };
 
-use crate::http::{
-    bodies::audit::{AuditPage, AuditServers},
-    error::HttpError,
-    request::context::RequestContext,
-};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// `GET /v1/carrack/audit`
 pub(crate) async fn servers(call: RequestContext) -> Result<Response, HttpError> {

@@ -9,12 +9,12 @@ use carrack_authority::{
     plan::restore::{Difference, RestoreAction},
 };
 use carrack_base::log;
+use carrack_client::backup::{DifferenceEntry, RestoreResponse};
 use carrack_daemon::backup::{self, error::BackupError};
 use carrack_proto::stored::backup::BackupHead;
 use carrack_raft::error_chain::format_chain;
 
 use crate::http::{
-    bodies::backup::{DifferenceEntry, RestoreResponse},
     error::HttpError,
     request::{context::RequestContext, uuids::random_uuid},
     response::ResponseBuilder,

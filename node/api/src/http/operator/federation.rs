@@ -21,6 +21,10 @@ use carrack_base::{
     config::{UNLIMITED, duration},
     json_fields::Fields,
 };
+use carrack_client::federation::{
+    DatacenterEntry, FederationResponse, HiddenTokenEntry, SecondaryEntry, StreamEntry, StreamErrorKind,
+    UnsignedIssuer, WithheldCounts,
+};
 use carrack_daemon::server::enroll::{
     federation_token::{ExternalAddresses, create_federation_token_via},
     one_time_token::TOKEN_TTL_DEFAULT,
@@ -33,14 +37,7 @@ use serde::Serialize;
 use zeroize::Zeroizing;
 
 use super::raft;
-use crate::http::{
-    bodies::federation::{
-        DatacenterEntry, FederationResponse, HiddenTokenEntry, SecondaryEntry, StreamEntry, UnsignedIssuer,
-        WithheldCounts,
-    },
-    error::HttpError,
-    request::context::RequestContext,
-};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// Maximum number of listed global tokens that are shadowed by a local token. A few examples are enough for an operator
 /// to find the cause.
@@ -152,6 +149,7 @@ fn stream(state: &State, known: Option<&SecondaryStatus>, table: Table) -> Strea
     let progress = state.replication_progress(table);
     let stream = known.and_then(|known| known.streams.get(&table));
     let was_heard = progress.heard_at != Timestamp::EPOCH;
+    let error = stream.and_then(|stream| stream.trouble.as_ref());
     StreamEntry {
         table: table.as_str().into(),
         revision: progress.cursor.revision.0,
@@ -161,7 +159,16 @@ fn stream(state: &State, known: Option<&SecondaryStatus>, table: Table) -> Strea
         // The lag is unknown while the stream is closed.
         lag: stream.filter(|stream| stream.is_open).map(|stream| stream.lag),
         silent_seconds: stream.and_then(|stream| stream.heard).map(|heard| heard.elapsed().as_secs()),
-        trouble: stream.and_then(|stream| stream.trouble.clone()),
+        error: error.map(ToString::to_string),
+        error_kind: error_kind(error),
+    }
+}
+
+const fn error_kind(error: Option<&StreamError>) -> StreamErrorKind {
+    match error {
+        Some(StreamError::Wan(WanError::Unreachable { .. })) => StreamErrorKind::Unreachable,
+        Some(StreamError::Wan(WanError::Tls { .. })) => StreamErrorKind::Tls,
+        _ => StreamErrorKind::Other,
     }
 }
 
@@ -179,7 +186,7 @@ pub(crate) fn problems(call: &RequestContext, state: &State) -> Vec<Problem> {
     }
     let heard_at = Table::ALL.iter().map(|table| state.replication_progress(*table).heard_at).min().unwrap_or_default();
     let mut silence = primary_contact_problem(call.now(), heard_at, &entry.primary, entry.leader.as_deref());
-    if entry.streams.iter().any(|stream| matches!(stream.trouble, Some(StreamError::Wan(WanError::Tls { .. })))) {
+    if entry.streams.iter().any(|stream| stream.error_kind == StreamErrorKind::Tls) {
         // A TLS error means that the primary has not moved, and the stream problem already names the cause.
         silence = None;
     }
@@ -255,14 +262,12 @@ fn secondary_contact_problem(now: Timestamp, heard_at: Timestamp, name: &Name, h
 fn streams_problem(streams: &[StreamEntry], may_have_moved: bool) -> Option<String> {
     let mut tables: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for stream in streams {
-        if let Some(trouble) = &stream.trouble {
-            tables.entry(trouble.to_string()).or_default().push(format!("`{}`", stream.table));
+        if let Some(error) = &stream.error {
+            tables.entry(error.clone()).or_default().push(format!("`{}`", stream.table));
         }
     }
-    let told: Vec<String> =
-        tables.iter().map(|(trouble, tables)| format!("{}: {trouble}", tables.join(", "))).collect();
-    let is_cut_off =
-        |stream: &StreamEntry| matches!(stream.trouble, Some(StreamError::Wan(WanError::Unreachable { .. })));
+    let told: Vec<String> = tables.iter().map(|(error, tables)| format!("{}: {error}", tables.join(", "))).collect();
+    let is_cut_off = |stream: &StreamEntry| stream.error_kind == StreamErrorKind::Unreachable;
     let next = match may_have_moved && streams.iter().all(is_cut_off) {
         true => format!(". {PRIMARY_MOVED_ADVICE}"),
         false => String::new(),
@@ -373,7 +378,8 @@ mod tests {
             open: Some(trouble.is_none()),
             lag: None,
             silent_seconds: None,
-            trouble: trouble.cloned(),
+            error: trouble.map(ToString::to_string),
+            error_kind: error_kind(trouble),
         }
     }
 

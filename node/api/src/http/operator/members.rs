@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::{http::StatusCode, response::Response};
 use carrack_authority::{Command, State, WatchKey, id::NodeId, member::Member, redacted::Redacted, spiffe::Name};
 use carrack_base::{json_fields::Fields, log};
+use carrack_client::status::MemberEntry;
 use carrack_daemon::server::{
     cluster::{leadership_transfer, quorum_check::RemainingVoters},
     enroll::{join_token::create_join_token, one_time_token::TOKEN_TTL_DEFAULT},
@@ -16,7 +17,6 @@ use zeroize::Zeroizing;
 
 use super::{raft, replica_status::ReplicaSummary};
 use crate::http::{
-    bodies::status::MemberEntry,
     error::HttpError,
     request::context::{RequestContext, StateView},
 };

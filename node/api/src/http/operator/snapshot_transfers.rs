@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use carrack_authority::{State, id::NodeId};
+use carrack_client::status::SnapshotTransfer;
 use carrack_raft::Transfer;
 
 use super::{raft, replica_status::ReplicaSummary};
-use crate::http::bodies::status::SnapshotTransfer;
 
 /// Returns the outgoing transfers, followed by the incoming ones.
 pub(crate) fn entries(state: &State, standing: &ReplicaSummary) -> Vec<SnapshotTransfer> {

@@ -9,17 +9,14 @@ use carrack_authority::{
     root::{Ca, Root},
 };
 use carrack_base::telemetry::problems::Problem;
+use carrack_client::status::{
+    BundleAcknowledgementEntry, BundleStatus, CaSummary, IssuerSummary, LeaderEntry, ProblemEntry, RootSummary,
+    StatusResponse,
+};
 use carrack_daemon::leader::{publish_server_ca, reviewer_tokens, service_accounts};
 
 use super::{federation, members, problems, raft, replica_status::ReplicaSummary, snapshot_transfers, upgrade};
-use crate::http::{
-    bodies::status::{
-        BundleAcknowledgementEntry, BundleStatus, CaSummary, IssuerSummary, LeaderEntry, ProblemEntry, RootSummary,
-        StatusResponse,
-    },
-    error::HttpError,
-    request::context::RequestContext,
-};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// The background tasks for logins. Their errors are not reported as CA errors.
 const LOGIN_TASKS: [&str; 3] = [service_accounts::NAME, publish_server_ca::NAME, reviewer_tokens::NAME];

@@ -11,13 +11,13 @@ use carrack_authority::{
 };
 use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 use carrack_base::{json_fields::Fields, log};
+use carrack_client::backup::PromotionResponse;
 use carrack_daemon::server::issuance::service::TOKEN_IS_STALE;
 use carrack_federation::takeover::promotion::{self, Promotion, PromotionError};
 use zeroize::Zeroizing;
 
 use super::federation::last_contact;
 use crate::http::{
-    bodies::backup::PromotionResponse,
     ca::lost_keys,
     error::HttpError,
     request::{context::RequestContext, dns_rebinding::is_loopback},

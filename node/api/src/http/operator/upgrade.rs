@@ -7,12 +7,9 @@ use carrack_authority::{
     plan::upgrade::{UpgradeProgress, upgrade},
 };
 use carrack_base::json_fields::Fields;
+use carrack_client::status::{OlderServer, UpgradeStatus};
 
-use crate::http::{
-    bodies::status::{OlderServer, UpgradeStatus},
-    error::HttpError,
-    request::context::RequestContext,
-};
+use crate::http::{error::HttpError, request::context::RequestContext};
 
 /// Returns the status of the upgrade in progress, if any.
 pub(crate) fn in_progress(state: &State) -> Option<UpgradeStatus> {

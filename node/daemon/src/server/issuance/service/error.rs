@@ -7,9 +7,9 @@ use carrack_authority::{
     stable_text::{ACL_NOT_FOUND, NAMESPACE_PREFIX, NOT_FOUND_SUFFIX, PERMISSION_DENIED, RATE_LIMITED},
     x509::csr::CsrError,
 };
+use carrack_client::error_reason::ErrorReason;
 
 use super::ISSUE_TIMEOUT;
-use crate::server::error_reason::ErrorReason;
 
 /// The reason why no leaf was issued.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

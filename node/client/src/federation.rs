@@ -1,6 +1,5 @@
 //! The response body of `/v1/carrack/federation`.
 
-use carrack_federation::secondary::StreamError;
 use serde::{Deserialize, Serialize};
 
 /// The response to `GET /v1/carrack/federation`.
@@ -137,8 +136,21 @@ pub struct StreamEntry {
     /// The time since the last contact with the primary. Leader only.
     pub silent_seconds: Option<u64>,
     /// The stream's current error.
-    #[serde(with = "message", default)]
-    pub trouble: Option<StreamError>,
+    #[serde(rename = "Trouble")]
+    pub error: Option<String>,
+    /// The kind of `error`. Only the server that builds this entry knows it.
+    #[serde(skip)]
+    pub error_kind: StreamErrorKind,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StreamErrorKind {
+    /// No server of the primary accepts a connection.
+    Unreachable,
+    /// The TLS handshake with the primary fails.
+    Tls,
+    #[default]
+    Other,
 }
 
 /// A server whose issuer the primary did not sign.
@@ -147,19 +159,4 @@ pub struct StreamEntry {
 pub struct UnsignedIssuer {
     pub node_name: String,
     pub reason: String,
-}
-
-/// Serializes a stream error as its message string.
-mod message {
-    use serde::{Deserializer, Serializer};
-
-    use super::{Deserialize, Serialize, StreamError};
-
-    pub(super) fn serialize<S: Serializer>(error: &Option<StreamError>, serializer: S) -> Result<S::Ok, S::Error> {
-        error.as_ref().map(ToString::to_string).serialize(serializer)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<StreamError>, D::Error> {
-        Ok(Option::<String>::deserialize(deserializer)?.map(StreamError::Other))
-    }
 }
