@@ -154,9 +154,9 @@ fn the_command_line_makes_and_explains(cluster: &Cluster) {
         explained.contains("Matched L4 intention: default/x => default/db (Precedence: 9, Action: DENY)"),
         "{explained}"
     );
-    let beaten: Vec<&str> =
+    let overridden: Vec<&str> =
         explained.lines().skip_while(|line| *line != "This intention takes precedence over:").skip(2).collect();
-    assert!(beaten[0].starts_with("*       db") && beaten[1].starts_with("*       *"), "{explained}");
+    assert!(overridden[0].starts_with("*       db") && overridden[1].starts_with("*       *"), "{explained}");
     assert!(
         explained.ends_with("Default if no intention matches: deny, from the default ACL policy.\n"),
         "{explained}"

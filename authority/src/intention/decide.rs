@@ -71,7 +71,7 @@ pub struct Decision<'a> {
     pub is_allowed: bool,
     pub decider: Decider<'a>,
     /// The other matching intentions, which were overridden, in order of precedence.
-    pub beaten: Vec<&'a Intention>,
+    pub overridden: Vec<&'a Intention>,
 }
 
 impl<'a> Decision<'a> {
@@ -169,10 +169,10 @@ pub fn decide<'a>(
     let mut asked = asked.into_iter();
     let Some((first, (action, verdict))) = asked.next() else {
         let is_allowed = default.action().is_allow();
-        return Decision { is_allowed, decider: Decider::Default(default), beaten: Vec::new() };
+        return Decision { is_allowed, decider: Decider::Default(default), overridden: Vec::new() };
     };
     let decider = verdict.map_or(Decider::L4(first), |verdict| Decider::L7(first, verdict));
-    Decision { is_allowed: action.is_allow(), decider, beaten: asked.map(|(intention, _)| intention).collect() }
+    Decision { is_allowed: action.is_allow(), decider, overridden: asked.map(|(intention, _)| intention).collect() }
 }
 
 /// Evaluates one intention. Returns its action and, for an L7 intention, the reason.

@@ -241,7 +241,9 @@ impl SecondaryMachine {
             Input::Announced(told, result) => {
                 self.status.unannounced = self.announcing.record_result(now, told, result)
             }
-            Input::StatusReported(told, result) => self.status.unstood = self.standing.record_result(now, told, result),
+            Input::StatusReported(told, result) => {
+                self.status.report_error = self.standing.record_result(now, told, result)
+            }
         }
         let mut verdict = self.poll(state, now);
         actions.append(&mut verdict.actions);

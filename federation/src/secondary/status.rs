@@ -49,5 +49,5 @@ pub struct SecondaryStatus {
     /// The reason why the primary's roots are rejected, if they are.
     pub refused_roots: Option<RefusedRoots>,
     /// The error from the last attempt to report this datacenter's rotation status, if it failed.
-    pub unstood: Option<String>,
+    pub report_error: Option<String>,
 }

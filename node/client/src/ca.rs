@@ -126,7 +126,8 @@ pub struct LeafRevocations {
     /// The datacenters whose issuance logs were not searched.
     pub unreached_datacenters: Vec<UnreachedDatacenter>,
     /// Whether the request reached its limit, so that more leaves may match.
-    pub is_cut: bool,
+    #[serde(rename = "IsCut")]
+    pub is_truncated: bool,
     #[serde(skip)]
     pub newly_revoked: usize,
 }

@@ -97,7 +97,8 @@ pub struct SecondaryEntry {
     /// The reason why this datacenter rejects the primary's roots, and what to do. Leader only.
     pub refused_roots: Option<String>,
     /// The error of the last attempt to report this datacenter's root rotation progress to the primary. Leader only.
-    pub unstood: Option<String>,
+    #[serde(rename = "Unstood")]
+    pub report_error: Option<String>,
     /// Global tokens that this datacenter ignores, because a local token has the same accessor id or secret. The list
     /// may be truncated.
     #[serde(default)]

@@ -112,7 +112,9 @@ pub struct BundleAcknowledgementEntry {
     pub node_name: String,
     /// The newest bundle revision that all of the server's agents have received.
     pub acknowledged: Option<u64>,
-    pub told_at: Option<String>,
+    /// The time of that acknowledgement.
+    #[serde(rename = "ToldAt")]
+    pub acknowledged_at: Option<String>,
     #[serde(default)]
     pub lagging_count: u64,
     /// The agents that do not have the newest bundle. The list may be truncated.

@@ -80,7 +80,8 @@ struct FederatedBundleEntry {
     jwt_keys: usize,
     #[serde(rename = "URL")]
     url: Option<String>,
-    came_at: Option<String>,
+    #[serde(rename = "CameAt")]
+    stored_at: Option<String>,
     trouble: Option<String>,
     #[serde(default)]
     ignored: Vec<String>,
@@ -114,7 +115,7 @@ impl BundleCommand {
                         entry.trust_domain,
                         roots,
                         keys,
-                        or_dash(entry.came_at),
+                        or_dash(entry.stored_at),
                         or_dash(entry.url),
                         or_dash(entry.trouble),
                     ]

@@ -273,7 +273,7 @@ pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> R
     }
     if let Some(reason) = &secondary.refused_roots {
         output.line(&format!("\n{}", visible(reason)))?;
-    } else if let Some(reason) = &secondary.unstood {
+    } else if let Some(reason) = &secondary.report_error {
         let reason = visible(reason);
         output
             .line(&format!("\nfailed to report this datacenter's root rotation progress to the primary: {reason}"))?;
@@ -363,7 +363,7 @@ mod tests {
             unsigned_issuers: Vec::new(),
             unannounced: None,
             refused_roots: None,
-            unstood: None,
+            report_error: None,
             hidden_tokens: Vec::new(),
         }
     }

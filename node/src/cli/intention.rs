@@ -140,7 +140,8 @@ struct ExplainResponse {
     detail: String,
     intention: Option<Intention>,
     #[serde(default)]
-    beaten: Vec<Intention>,
+    #[serde(rename = "Beaten")]
+    overridden: Vec<Intention>,
     default: String,
     default_from: String,
     similar_source: Option<String>,
@@ -284,12 +285,12 @@ impl ExplainArgs {
             }
             _ => "from the setting default_intention_policy",
         };
-        match (explained.intention, explained.beaten.is_empty()) {
+        match (explained.intention, explained.overridden.is_empty()) {
             (None, _) => output.line("\nNo intention matches this source and destination.")?,
             (Some(_), true) => output.line("\nNo other intention matches this source and destination.")?,
             (Some(_), false) => {
                 output.line("\nThis intention takes precedence over:")?;
-                print(explained.beaten, client, output).await?;
+                print(explained.overridden, client, output).await?;
             }
         }
         output.line(&format!("Default if no intention matches: {}, {from}.", visible(&explained.default)))?;

@@ -72,12 +72,12 @@ fn the_reasons_are_consul_s() {
     let decision = asked(&rows, None, ACL_DENIES);
     assert!(decision.is_allowed);
     assert_eq!(decision.reason(), "Matched L4 intention: default/web => default/db (Precedence: 9, Action: ALLOW)");
-    let beaten: Vec<String> = decision.beaten.iter().map(|row| row.to_string()).collect();
+    let overridden: Vec<String> = decision.overridden.iter().map(|row| row.to_string()).collect();
     let expected = [
         "default/* => default/db (Precedence: 8, Action: DENY)",
         "default/* => default/* (Precedence: 5, Action: DENY)",
     ];
-    assert_eq!(beaten, expected);
+    assert_eq!(overridden, expected);
     let mut legacy = l7(vec![prefix(Action::Allow, "/"), prefix(Action::Deny, "/")]);
     legacy.legacy_id = Some(uuid::Uuid::from_u128(1));
     let rows = [legacy];
@@ -361,8 +361,8 @@ proptest! {
         prop_assert_eq!(other.is_allowed, one.is_allowed);
         prop_assert_eq!(other.intention().map(Intention::key), one.intention().map(Intention::key));
         let about = plain.iter().filter(|row| row.is_about(between.0, between.1)).count();
-        prop_assert_eq!(one.beaten.len() + usize::from(one.intention().is_some()), about);
-        let lowest = one.beaten.iter().map(|row| row.precedence()).max().unwrap_or_default();
+        prop_assert_eq!(one.overridden.len() + usize::from(one.intention().is_some()), about);
+        let lowest = one.overridden.iter().map(|row| row.precedence()).max().unwrap_or_default();
         prop_assert!(one.intention().is_none_or(|row| row.precedence() >= lowest));
     }
 }

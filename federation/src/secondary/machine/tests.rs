@@ -354,12 +354,12 @@ async fn where_it_is_with_the_roots_is_told_at_once_when_others_wait_for_it_and_
     assert!(first.roots.is_empty() && first.activation == 0);
     let unreachable = WanError::Unreachable { datacenter: name("dc1"), reason: "cut".into() };
     machine.handle_input(&state, START, now, Input::StatusReported(first.clone(), Err(unreachable)));
-    assert!(machine.status().unstood.is_some());
+    assert!(machine.status().report_error.is_some());
     let later = now + RETRY_DELAY_MAX;
     assert_eq!(stood(&machine.poll(&state, later)), Some(first.clone()), "again");
     assert_eq!(stood(&machine.poll(&state, later)), None, "it is under way");
     machine.handle_input(&state, START, later, Input::StatusReported(first.clone(), Ok(())));
-    assert_eq!((stood(&machine.poll(&state, later)), machine.status().unstood.clone()), (None, None));
+    assert_eq!((stood(&machine.poll(&state, later)), machine.status().report_error.clone()), (None, None));
     assert_eq!(stood(&machine.poll(&state, later + STANDING_REPORT_INTERVAL)), Some(first.clone()), "a sign of life");
     machine.handle_input(&state, START, later, Input::StatusReported(first, Ok(())));
 

@@ -48,7 +48,7 @@ impl<'a> RollbackAction<'a> {
             };
             return Self::AlreadyRolledBack(id, text);
         }
-        match status.taken_back.as_ref().filter(|taken| taken.id >= id && status.rotation.is_none()) {
+        match status.last_rolled_back.as_ref().filter(|taken| taken.id >= id && status.rotation.is_none()) {
             Some(taken) if taken.id == id => {
                 let text = format!(
                     "Rotation {id} was already rolled back before it activated its new root. There is no other \

@@ -33,7 +33,8 @@ pub(crate) struct CaStatus {
     pub(crate) rotation: Option<Rotation>,
     pub(crate) last_rotation: Option<Rotation>,
     #[serde(default)]
-    pub(crate) taken_back: Option<Rotation>,
+    #[serde(rename = "TakenBack")]
+    pub(crate) last_rolled_back: Option<Rotation>,
     rotation_period: Option<String>,
     #[serde(default)]
     pub(crate) schedule_held: Option<String>,
@@ -261,7 +262,7 @@ impl CaStatus {
 
     /// Returns the most recent past rotation, if it was rolled back before it activated its root.
     pub(crate) fn abandoned_rotation(&self) -> Option<&Rotation> {
-        self.taken_back.as_ref().filter(|taken| self.last_rotation.as_ref().is_none_or(|last| last.id < taken.id))
+        self.last_rolled_back.as_ref().filter(|taken| self.last_rotation.as_ref().is_none_or(|last| last.id < taken.id))
     }
 
     /// Returns one line for each way in which a revoked or compromised key is still trusted, with the remaining steps.

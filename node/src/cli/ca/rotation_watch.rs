@@ -112,7 +112,7 @@ impl<'a> RotationWatch<'a> {
             };
             failing_since = None;
             let abandoned = status.last_rotation.iter().filter(|last| last.phase == "abandoned");
-            if let Some(rotation) = status.taken_back.iter().chain(abandoned).find(|it| Some(it.id) == started) {
+            if let Some(rotation) = status.last_rolled_back.iter().chain(abandoned).find(|it| Some(it.id) == started) {
                 return Err(CliError::RolledBack(rotation.id));
             }
             let (handshakes, mut news, of_program) = self.handshakes();

@@ -241,7 +241,7 @@ async fn revoke_each(
     result: &mut LeafRevocations,
 ) -> Result<(), CliError> {
     let found = issuance::find(fits, REVOKED_AT_ONCE_MAX, client).await?;
-    result.is_cut = found.len() == REVOKED_AT_ONCE_MAX;
+    result.is_truncated = found.len() == REVOKED_AT_ONCE_MAX;
     for IssuanceEntry { serial, identity, not_after, .. } in found {
         write_revocation(&serial, Some(&not_after), reason, client).await?;
         result.revoked.push(RevokedLeaf { serial_number: serial, identity, not_after });
@@ -296,7 +296,7 @@ async fn revoke_all(
     let row = |leaf: RevokedLeaf| [leaf.serial_number, leaf.identity, leaf.not_after];
     output.table(["Revoked", "Identity", "Valid until"], result.revoked.into_iter().map(row))?;
     confirmation.print(output)?;
-    if result.is_cut && outcome.is_ok() {
+    if result.is_truncated && outcome.is_ok() {
         let text = format!(
             "revoked {REVOKED_AT_ONCE_MAX} certificates, which is the limit for one command, and more may match; \
              run it again, or revoke their issuers with `carrack ca revoke --issuer`"

@@ -156,8 +156,8 @@ pub(crate) async fn explain(visit: &Visit<'_>) -> Result<Response, Failure> {
         Err(failure) => return visit.render("explain.html", json!({ "error": failure.message })),
     };
     let deciding = Some(decision["Intention"].take()).filter(Value::is_object);
-    let beaten = decision["Beaten"].as_array_mut().map(std::mem::take).unwrap_or_default();
-    let matching = for_table(visit, deciding.into_iter().chain(beaten).collect()).await?;
+    let overridden = decision["Beaten"].as_array_mut().map(std::mem::take).unwrap_or_default();
+    let matching = for_table(visit, deciding.into_iter().chain(overridden).collect()).await?;
     let is_writable = check_destinations(visit, "write", &[destination.1]).await? == [true];
     let ends = [source, destination].map(|(_, name)| qualified(visit, namespace.1, name));
     let mut traffic = edges(visit).await?;

@@ -151,7 +151,7 @@ pub(crate) async fn revoke_all(call: RequestContext) -> Result<Response, HttpErr
         Ok(all) => {
             let own = BTreeSet::from_iter(result.revoked.iter().map(|leaf| leaf.serial_number.clone()));
             result.revoked.extend(all.revoked.into_iter().filter(|leaf| !own.contains(&leaf.serial_number)));
-            result.is_cut |= all.is_cut;
+            result.is_truncated |= all.is_truncated;
             result.unreached_datacenters = all.unreached_datacenters;
             result.unreached_datacenters.retain(|it| it.name != call.api_state.context.identity.datacenter.as_str());
         }
@@ -189,11 +189,11 @@ async fn commit(
 ) -> Result<(), HttpError> {
     let applied = call.api_state.context.replica.state();
     let is_new = |leaf: &FoundLeaf| applied.state.revocations().find_by_serial(&leaf.serial).is_none();
-    result.is_cut |= leaves.len() == REVOKED_AT_ONCE_MAX && leaves.iter().all(is_new);
+    result.is_truncated |= leaves.len() == REVOKED_AT_ONCE_MAX && leaves.iter().all(is_new);
     let mut new = Vec::new();
     for leaf in leaves {
         if is_new(&leaf) && result.newly_revoked == REVOKED_AT_ONCE_MAX {
-            result.is_cut = true;
+            result.is_truncated = true;
         } else if is_new(&leaf) || result.revoked.len() < REVOKED_AT_ONCE_MAX {
             result.newly_revoked += usize::from(is_new(&leaf));
             new.extend(is_new(&leaf).then(|| Revocation::new(leaf.serial, leaf.not_after, reason)));

@@ -24,7 +24,8 @@ const LEAVES_PER_RESPONSE_MAX: usize = 1000;
 struct LeavesResponse {
     leaves: Vec<LeafEntry>,
     /// Whether the list is truncated because more leaves match.
-    is_cut: bool,
+    #[serde(rename = "IsCut")]
+    is_truncated: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -60,9 +61,9 @@ pub(crate) async fn list(call: RequestContext) -> Result<Response, HttpError> {
     let mut found = filter.search(state, call.now());
     let leaves =
         Vec::from_iter(found.by_ref().take(limit.unwrap_or(LEAVES_PER_RESPONSE_MAX)).map(|it| entry(state, it)));
-    let is_cut = found.next().is_some();
+    let is_truncated = found.next().is_some();
     let index = state.modified(&WatchKey::Issuances).0;
-    let answer = call.json(&LeavesResponse { leaves, is_cut })?;
+    let answer = call.json(&LeavesResponse { leaves, is_truncated })?;
     Ok(answer.with_index(index).with_freshness(view.freshness).into_response())
 }
 

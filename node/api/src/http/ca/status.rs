@@ -63,7 +63,8 @@ struct CaStatus {
     last_rotation: Option<RotationEntry>,
     /// The most recently rolled-back rotation, with the phase that it reached. `abandoned` means that it never
     /// activated a root.
-    taken_back: Option<RotationEntry>,
+    #[serde(rename = "TakenBack")]
+    last_rolled_back: Option<RotationEntry>,
     rotation_period: Option<String>,
     /// The reason why scheduled root rotation is blocked although a schedule is configured.
     schedule_held: Option<&'static str>,
@@ -287,7 +288,7 @@ fn status(
         following: pending_activation(state, absent),
         leader: None,
         last_rotation: state.last_rotation().map(|last| finished_rotation_entry(last)),
-        taken_back: state.last_rolled_back().map(|taken| finished_rotation_entry(taken)),
+        last_rolled_back: state.last_rolled_back().map(|taken| finished_rotation_entry(taken)),
         schedule_held: schedule_blocker(state).map(descriptions::describe_schedule_block),
         rotation_period: state.rotation_period().map(format_go_duration),
         roots: state.roots(Ca::Mesh).bundle().iter().map(|root| root_entry(state, root, now, &standings)).collect(),

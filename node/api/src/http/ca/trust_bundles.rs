@@ -53,7 +53,9 @@ struct FederatedBundleEntry {
     #[serde(rename = "SpiffeID", skip_serializing_if = "Option::is_none")]
     spiffe_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    came_at: Option<String>,
+    /// The time at which the bundle was stored.
+    #[serde(rename = "CameAt")]
+    stored_at: Option<String>,
     /// In the primary datacenter: the error from this server's last attempt to fetch the bundle.
     #[serde(skip_serializing_if = "Option::is_none")]
     trouble: Option<String>,
@@ -79,7 +81,7 @@ impl FederatedBundleEntry {
             jwt_keys: read.keys.len(),
             url: endpoint.map(|endpoint| endpoint.url.clone()),
             spiffe_id,
-            came_at: (!bundle.document.is_empty() && bundle.came_at > Timestamp::EPOCH)
+            stored_at: (!bundle.document.is_empty() && bundle.came_at > Timestamp::EPOCH)
                 .then(|| bundle.came_at.to_string()),
             trouble,
             ignored: Vec::new(),

@@ -154,7 +154,8 @@ struct ExplainResponse {
     /// The deciding intention, or `null` if no intention matches the source and destination.
     intention: Option<IntentionEntry>,
     /// The other matching intentions, in order of precedence.
-    beaten: Vec<IntentionEntry>,
+    #[serde(rename = "Beaten")]
+    overridden: Vec<IntentionEntry>,
     /// The action that applies if no intention decides: `allow` or `deny`.
     default: &'static str,
     /// Where the default action comes from: `default_intention_policy` (that setting), `acl` (the ACL default policy),
@@ -179,7 +180,7 @@ impl ExplainResponse {
             },
             detail: decision.detail(),
             intention,
-            beaten: decision.beaten.iter().map(|row| IntentionEntry::from_intention(row)).collect(),
+            overridden: decision.overridden.iter().map(|row| IntentionEntry::from_intention(row)).collect(),
             default: source.default_policy(default).action().as_str(),
             default_from: match default {
                 _ if matches!(source, Source::FullId(_)) => "full_id",

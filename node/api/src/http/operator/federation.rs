@@ -128,7 +128,7 @@ pub(crate) fn secondary(call: &RequestContext, state: &State) -> Option<Secondar
             .collect(),
         unannounced: known.and_then(|known| known.unannounced.clone()),
         refused_roots: known.and_then(|known| known.refused_roots.as_ref()).map(lost_activation::refused_roots),
-        unstood: known.and_then(|known| known.unstood.clone()),
+        report_error: known.and_then(|known| known.report_error.clone()),
         hidden_tokens: hidden_tokens(state),
     })
 }
@@ -194,7 +194,7 @@ pub(crate) fn problems(call: &RequestContext, state: &State) -> Vec<Problem> {
         Code::PrimaryUnreachable.each(streams_problem(&entry.streams, silence.is_none())).collect();
     if entry.refused_roots.is_some() {
         problems.extend(Code::RootsRefused.each(entry.refused_roots));
-    } else if let Some(reason) = entry.unstood.filter(|_| problems.is_empty()) {
+    } else if let Some(reason) = entry.report_error.filter(|_| problems.is_empty()) {
         let message = format!("cannot report this datacenter's root status to the primary datacenter: {reason}");
         problems.push(Code::PrimaryUnreachable.with(message));
     }

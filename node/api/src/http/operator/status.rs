@@ -74,7 +74,7 @@ fn bundle(state: &State) -> BundleStatus {
         BundleAcknowledgementEntry {
             node_name: member.name.to_string(),
             acknowledged: told.map(|told| told.bundle.0),
-            told_at: told.map(|told| told.told_at.to_string()),
+            acknowledged_at: told.map(|told| told.told_at.to_string()),
             lagging_count: told.map_or(0, |told| told.lagging.count),
             lagging: told.map(|told| told.lagging.named.iter().map(ToString::to_string).collect()).unwrap_or_default(),
         }
