@@ -10,3 +10,4 @@ pub mod error_reason;
 pub mod federation;
 pub mod import;
 pub mod status;
+pub mod url;

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use carrack_api::http::request::parameters::BOOTSTRAP_SECRET;
 use carrack_authority::spiffe::DEFAULT_NAMESPACE;
+use carrack_client::url::encode_path_segment;
 use carrack_client::{acl::expand_templates, error_reason::ErrorReason};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -22,11 +23,10 @@ use self::{
     token_secrets::TokenSecretsCommand,
 };
 use super::{
-    api::{AclLink, AclPolicy, AclToken, encode_path_segment},
+    api::{AclLink, AclPolicy, AclToken},
     client::Client,
     error::CliError,
-    files,
-    files::STANDARD_INPUT,
+    files::{self, STANDARD_INPUT},
     namespace::scope::{ServiceNameFormat, outside_namespace},
     output::{Format, LabeledValue, Output, or_dash, visible},
     token::duration_text,

@@ -10,6 +10,7 @@ use carrack_base::{
     config::{LoadedConfig, agent::AgentConfig, join_addresses},
     telemetry::hardening::harden_process,
 };
+use carrack_client::url::encode_path_segment;
 use carrack_daemon::{
     agent::data_directory::AGENT_FILE,
     server::enroll::{agent_token::AgentTokenText, token_format::BadToken},
@@ -21,7 +22,6 @@ use serde_json::{Value, json};
 
 use super::{
     acl::binding_rule::{LoginCredentialArgs, SERVICE_ACCOUNT_TOKEN},
-    api::encode_path_segment,
     client::{Client, split_page},
     error::CliError,
     namespace::scope::{ServiceNameFormat, is_in_selected_namespace},

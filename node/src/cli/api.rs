@@ -1,8 +1,6 @@
 //! HTTP API response types that the CLI parses, with Consul's CamelCase field names. Nonessential fields have defaults,
 //! so that commands also work against older and newer servers.
 
-use std::fmt::Write as _;
-
 use serde::Deserialize;
 
 /// The response of `PUT /v1/carrack/join-token`.
@@ -154,29 +152,4 @@ pub struct AclPolicy {
     /// Warnings about rules that have no effect. Present only in the response to a write.
     #[serde(rename = "Warnings", default)]
     pub warnings: Vec<String>,
-}
-
-/// Percent-encodes `text` as one URL path segment. Only unreserved characters (RFC 3986 section 2.3) stay unescaped.
-pub fn encode_path_segment(text: &str) -> String {
-    let mut escaped = String::new();
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            escaped.push(char::from(byte));
-        } else {
-            // Writing to a string cannot fail.
-            let _ = write!(escaped, "%{byte:02X}");
-        }
-    }
-    escaped
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_name_stays_one_segment() {
-        assert_eq!(encode_path_segment("web-1.a_b"), "web-1.a_b");
-        assert_eq!(encode_path_segment("../a b?c#\u{e9}"), "..%2Fa%20b%3Fc%23%C3%A9");
-    }
 }

@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 
 use carrack_authority::x509::pem;
 use carrack_base::jwt::document;
+use carrack_client::url::encode_path_segment;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
-    api::encode_path_segment,
     client::Client,
     error::CliError,
     files,

@@ -20,6 +20,7 @@ use carrack_authority::{
 };
 use carrack_base::system::SystemEntropy;
 use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
+use carrack_client::url::encode_path_segment;
 use carrack_daemon::backup::ARCHIVE_BYTES_MAX;
 use reqwest::{
     Method, Response, StatusCode,
@@ -33,7 +34,6 @@ use zeroize::Zeroizing;
 
 use self::connection::Connection;
 use super::{
-    api::encode_path_segment,
     error::{CliError, ResponseIds},
     files,
     leaf::inspect::NOT_PEM,

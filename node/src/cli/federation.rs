@@ -10,12 +10,13 @@ use std::{
 use carrack_authority::error_text::counted;
 use carrack_authority::time::format_short_duration;
 use carrack_client::federation::{DatacenterEntry, FederationResponse, HiddenTokenEntry, SecondaryEntry};
+use carrack_client::url::encode_path_segment;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
 use self::promote::PromoteArguments;
 use super::{
-    api::{FederationToken, encode_path_segment},
+    api::FederationToken,
     client::Client,
     error::CliError,
     files,

@@ -7,13 +7,13 @@ pub(crate) mod traffic;
 use std::path::PathBuf;
 
 use carrack_client::error_reason::ErrorReason;
+use carrack_client::url::encode_path_segment;
 use clap::{ArgGroup, Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use self::{config_entry::apply, traffic::SuggestArgs};
 use super::{
-    api::encode_path_segment,
     client::Client,
     error::CliError,
     files,

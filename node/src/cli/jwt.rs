@@ -3,12 +3,12 @@
 
 use carrack_authority::trust::JWT_SVID_TTL_MAX;
 use carrack_base::config::duration;
+use carrack_client::url::encode_path_segment;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    api::encode_path_segment,
     client::Client,
     error::CliError,
     namespace::scope::ServiceArg,

@@ -1,10 +1,10 @@
 //! `carrack members`: lists and removes the datacenter's servers, transfers leadership, and disables the join secret.
 
 use carrack_client::status::MemberEntry;
+use carrack_client::url::encode_path_segment;
 use clap::Subcommand;
 
 use super::{
-    api::encode_path_segment,
     client::Client,
     error::CliError,
     output::{Format, Output, or_dash, yes_or_no},

@@ -4,13 +4,14 @@ pub(crate) mod class;
 pub mod scope;
 
 use carrack_authority::error_text::counted;
+use carrack_client::url::encode_path_segment;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{
     acl::grants::{link_names, links_by_name},
-    api::{AclLink, encode_path_segment},
+    api::AclLink,
     client::Client,
     error::CliError,
     output::{Format, LabeledValue, Output, or_dash},

@@ -2,12 +2,13 @@
 //! datacenter.
 
 use carrack_base::config::duration;
+use carrack_client::url::encode_path_segment;
 use clap::Subcommand;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    api::{JoinToken, encode_path_segment},
+    api::JoinToken,
     client::Client,
     error::CliError,
     output::{Format, Output, visible},

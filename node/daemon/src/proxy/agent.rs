@@ -27,6 +27,7 @@ use carrack_base::{
         mesh::{MeshPeer, MeshTls},
     },
 };
+use carrack_client::url::encode_path_segment;
 use carrack_proto::{
     envoy_auth::{AttributeContext, CheckRequest, Peer, authorization_client::AuthorizationClient},
     socket::{Change, ChangesRequest, connections_client::ConnectionsClient},
@@ -197,7 +198,7 @@ impl AgentClient {
     pub(super) async fn authorize(&self, service: &Name, peer: &MeshPeer, is_open: bool) -> Result<Verdict, Status> {
         let away = || Status::unavailable(format!("the agent is unreachable: {}", self.last_error()));
         let channel = self.channel.borrow().clone().ok_or_else(away)?;
-        let certificate = percent_encode(&encode_certificates(&peer.chain));
+        let certificate = encode_path_segment(&encode_certificates(&peer.chain));
         let again = is_open.then(|| (RECHECK_EXTENSION.to_owned(), String::new()));
         let context_extensions =
             again.into_iter().chain([(SERVICE_EXTENSION.to_owned(), service.to_string())]).collect();
@@ -250,19 +251,6 @@ pub(super) fn certificates(joined: &[u8]) -> Result<Vec<Der>, Status> {
 fn key(svid: &X509svid) -> Result<SecretKey, Status> {
     let pem = zeroize::Zeroizing::new(encode("PRIVATE KEY", &Der::from(&*svid.x509_svid_key)));
     AwsLcKeyFactory.import(&pem).map_err(|error| Status::internal(error.to_string()))
-}
-
-/// Percent-encodes text, as Envoy does when it forwards certificates.
-fn percent_encode(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len() + text.len() / 8);
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' => encoded.push(byte.into()),
-            // Writing to a string cannot fail.
-            _ => drop(std::fmt::Write::write_fmt(&mut encoded, format_args!("%{byte:02X}"))),
-        }
-    }
-    encoded
 }
 
 /// An agent client that the proxy's tasks share.

@@ -5,13 +5,13 @@
 use std::path::{Path, PathBuf};
 
 use carrack_base::keys::public::blocks;
+use carrack_client::url::encode_path_segment;
 use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::cli::{
     acl::print_deleted,
-    api::encode_path_segment,
     client::Client,
     error::CliError,
     files,

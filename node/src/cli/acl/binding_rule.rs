@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use carrack_authority::error_text::counted;
 use carrack_client::acl::expand_templates;
+use carrack_client::url::encode_path_segment;
 use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -11,7 +12,6 @@ use serde_json::{Value, json};
 pub(crate) use super::auth_method::MethodCommand;
 use super::{grants::update_record, print_deleted};
 use crate::cli::{
-    api::encode_path_segment,
     client::Client,
     error::CliError,
     files,

@@ -1,6 +1,7 @@
 //! `carrack acl role`: manages roles, which are sets of policies and identities shared by many tokens.
 
 use carrack_client::acl::expand_templates;
+use carrack_client::url::encode_path_segment;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
@@ -9,7 +10,7 @@ use super::{
     print_deleted, print_list,
 };
 use crate::cli::{
-    api::{AclRole, encode_path_segment},
+    api::AclRole,
     client::Client,
     error::CliError,
     namespace::scope::ServiceNameFormat,

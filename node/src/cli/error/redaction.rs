@@ -6,8 +6,9 @@
 use std::{collections::BTreeMap, path::Path};
 
 use carrack_authority::redacted::{Redacted, UNMARKED};
+use carrack_client::url::encode_path_segment;
 
-use crate::cli::{api::encode_path_segment, ca::config::is_ca_config_key};
+use crate::cli::ca::config::is_ca_config_key;
 
 /// Prefixes of the environment variables that the CLI reads.
 const VARIABLES: [&str; 2] = ["CARRACK_", "CONSUL_"];

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use carrack_authority::acl::PolicyId;
+use carrack_client::url::encode_path_segment;
 use carrack_daemon::consul::{ConsulExport, EXPORT_BYTES_MAX, list, text};
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 use uuid::Uuid;
 
 use super::refusal;
-use crate::cli::{api::encode_path_segment, client::Client, error::CliError};
+use crate::cli::{client::Client, error::CliError};
 
 const CONCURRENT_READS: usize = 8;
 

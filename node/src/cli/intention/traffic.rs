@@ -1,12 +1,12 @@
 //! `carrack edges` and `carrack intention suggest`: shows observed traffic between services, and suggests the
 //! intentions that it needs.
 
+use carrack_client::url::encode_path_segment;
 use clap::Args;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::cli::{
-    api::encode_path_segment,
     client::Client,
     error::CliError,
     namespace::scope::{ServiceArg, ServiceNameFormat, is_in_selected_namespace},
