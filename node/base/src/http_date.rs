@@ -1,23 +1,22 @@
 //! Formats and parses the HTTP `date` response header (RFC 9110, section 5.6.7). It gives the server's time to clients
 //! that have no better time source.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use carrack_authority::time::Timestamp;
-use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 
 pub const HEADER: &str = "date";
-/// The UTC offset in an RFC 2822 date. HTTP uses `GMT` instead.
-const RFC2822_UTC_OFFSET: &str = "+0000";
+/// The start of the year 10000. `httpdate` panics from then on.
+const SECONDS_MAX: u64 = 253_402_300_800;
 
 /// Formats `time` as an HTTP date. Returns `None` if the time is out of range.
 pub fn write(time: Timestamp) -> Option<String> {
-    let date = time.to_date_time()?.format(&Rfc2822).ok()?;
-    Some(date.replace(RFC2822_UTC_OFFSET, "GMT"))
+    (time.seconds() < SECONDS_MAX).then(|| httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(time.seconds())))
 }
 
 /// Parses an HTTP date.
 pub fn read(text: &str) -> Option<Timestamp> {
-    let seconds = OffsetDateTime::parse(text, &Rfc2822).ok()?.unix_timestamp();
-    Some(Timestamp::from_seconds(u64::try_from(seconds).ok()?))
+    Some(Timestamp::from_seconds(httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs()))
 }
 
 #[cfg(test)]
@@ -28,6 +27,6 @@ mod tests {
     fn a_date_is_written_as_in_http_and_read_again() {
         let (time, text) = (Timestamp::from_seconds(784_111_777), "Sun, 06 Nov 1994 08:49:37 GMT");
         assert_eq!((write(time).as_deref(), read(text)), (Some(text), Some(time)));
-        assert_eq!(read("now"), None);
+        assert_eq!((read("now"), write(Timestamp::from_seconds(SECONDS_MAX))), (None, None));
     }
 }
