@@ -279,3 +279,11 @@ async fn at_level_2_skipping_the_partner_wait_is_refused_with_an_alternative() {
     let refused = datacenter.put(&path).managed().json(&json!({ "Action": "skip-partner-wait" })).expect(400).await;
     assert!(refused.text.contains("feature level 3") && refused.text.contains("--force-activate"), "{}", refused.text);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_server_warns_about_an_ed25519_root() {
+    let datacenter = Datacenter::begin().await;
+    let started =
+        datacenter.put("/v1/carrack/ca/rotation").managed().json(&json!({ "KeyType": "ed25519-256" })).ok().await;
+    assert!(started["Warnings"].to_string().contains("Envoy refuses it"), "{started}");
+}

@@ -82,8 +82,11 @@ pub(super) fn review_next_root(
     is_plan: bool,
 ) -> Result<Vec<String>, HttpError> {
     let mut warnings = post_quantum::review(call, state, next, is_cross_signed, is_plan)?;
-    let active = active_root(state)?.made.id;
-    warnings.extend(meshes::rotation_warnings(state, active, next, is_cross_signed, call.now()));
+    let active = &active_root(state)?.made;
+    if next.key_kind() == KeyKind::Ed25519 && active.key_kind != KeyKind::Ed25519 {
+        warnings.push("Some TLS peers do not accept an ed25519 root: Envoy refuses it.".into());
+    }
+    warnings.extend(meshes::rotation_warnings(state, active.id, next, is_cross_signed, call.now()));
     Ok(warnings)
 }
 
