@@ -85,7 +85,9 @@ class Guest:
         version = hashlib.sha256(" ".join([SUITE, *PACKAGES.split()]).encode()).hexdigest()[:12]
         run("cp", "--archive", cached(f"guest-{version}", bootstrap), self.root)
         run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", "id")
-        self.write("/root/.ssh/authorized_keys", Path("id.pub").read_text())
+        # Scripts run in root's home directory.
+        self.write("/etc/passwd", self.path("/etc/passwd").read_text().replace(":/root:", ":/srv:"))
+        self.write("/srv/.ssh/authorized_keys", Path("id.pub").read_text())
         self.write("/etc/hostname", "guest\n")
         self.write("/etc/hosts", "127.0.0.1 localhost\n127.0.1.1 guest\n")
         self.write("/etc/resolv.conf", f"nameserver {HOST}\n")

@@ -32,7 +32,7 @@ KUBELET = {
     "apiVersion": "kubelet.config.k8s.io/v1beta1",
     "kind": "KubeletConfiguration",
     "featureGates": GATES,
-    "authentication": {"x509": {"clientCAFile": "/root/ca.crt"}, "webhook": {"enabled": False}},
+    "authentication": {"x509": {"clientCAFile": "/srv/ca.crt"}, "webhook": {"enabled": False}},
     "authorization": {"mode": "AlwaysAllow"},
     "clusterDNS": [HOST],
     "clusterDomain": "cluster.local",
@@ -43,9 +43,9 @@ KUBELET = {
 }
 START_NODE = f"""
 modprobe nf_conntrack; sysctl -qw net.ipv4.ip_forward=1; systemctl start containerd
-for image in /root/*.oci; do ctr --namespace k8s.io images import $image; done
-systemd-run --unit kubelet -E GOGC=400 kubelet --config /root/kubelet.json --kubeconfig /root/node.conf --node-ip {GUEST} --housekeeping-interval 60s
-systemd-run --unit kube-proxy -E GOGC=400 kube-proxy --kubeconfig /root/administrator.conf --conntrack-max-per-core 0 --iptables-sync-period 10m
+for image in /srv/*.oci; do ctr --namespace k8s.io images import $image; done
+systemd-run --unit kubelet -E GOGC=400 kubelet --config /srv/kubelet.json --kubeconfig /srv/node.conf --node-ip {GUEST} --housekeeping-interval 60s
+systemd-run --unit kube-proxy -E GOGC=400 kube-proxy --kubeconfig /srv/administrator.conf --conntrack-max-per-core 0 --iptables-sync-period 10m
 """
 VOLUMES = 16
 
@@ -111,19 +111,19 @@ class Cluster:
     def prepare_node(self, image_name):
         guest, image = self.guest, Image()
         run("strip", image.path(image.entrypoint[0]))
-        write_image(guest.path("/root/carrack.oci"), image_name, image.root, image.user, image.entrypoint)
+        write_image(guest.path("/srv/carrack.oci"), image_name, image.root, image.user, image.entrypoint)
         Path("busybox/bin").mkdir(parents=True)
         for name in ["sleep", "cat"]:
             shutil.copy(guest.path("/bin/busybox"), f"busybox/bin/{name}")
         for name in ["pause", "busybox"]:
-            write_image(guest.path(f"/root/{name}.oci"), f"localhost/{name}:1", "busybox", "65532", ["/bin/sleep", "86400"])
+            write_image(guest.path(f"/srv/{name}.oci"), f"localhost/{name}:1", "busybox", "65532", ["/bin/sleep", "86400"])
         for name in ["ca.crt", "node.conf", "administrator.conf"]:
-            shutil.copy(name, guest.path(f"/root/{name}"))
+            shutil.copy(name, guest.path(f"/srv/{name}"))
         for name in ["kubelet", "kube-proxy"]:
             shutil.copy(os.environ[name.upper().replace("-", "_")], guest.path(f"/usr/local/bin/{name}"))
         guest.write("/etc/containerd/config.toml", CONTAINERD)
         guest.write("/etc/cni/net.d/10-pods.conflist", json.dumps({"cniVersion": "0.4.0", "name": "pods", "plugins": [CNI]}))
-        guest.write("/root/kubelet.json", json.dumps(KUBELET))
+        guest.write("/srv/kubelet.json", json.dumps(KUBELET))
         for number in range(VOLUMES):
             guest.path(f"/volumes/{number}").mkdir()
 

@@ -69,8 +69,8 @@ def identity_from_socket():
     """Calls FetchX509SVID on the node. The response is a stream, so curl ends with its timeout."""
     headers = "--header content-type:application/grpc --header workload.spiffe.io:true --header te:trailers"
     curl = f"curl --silent --max-time 20 --http2-prior-knowledge --unix-socket /run/carrack/agent.sock {headers} --data-binary @-"
-    call = f"head --bytes 5 /dev/zero | {curl} --output /tmp/svid http://agent/SpiffeWorkloadAPI/FetchX509SVID"
-    return cluster.guest.shell(f"rm -f /tmp/svid; {call} || true; grep --text --only-matching --max-count 1 /svc/node-tool /tmp/svid")
+    call = f"head --bytes 5 /dev/zero | {curl} --output svid http://agent/SpiffeWorkloadAPI/FetchX509SVID"
+    return cluster.guest.shell(f"rm -f svid; {call} || true; grep --text --only-matching --max-count 1 /svc/node-tool svid")
 
 
 def expect_refusal(command, reason):

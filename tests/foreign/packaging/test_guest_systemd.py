@@ -37,7 +37,7 @@ def served_serials():
     client = f"-cert {CERTIFICATES}/web/web.pem -cert_chain {CERTIFICATES}/web/chain.pem -key {CERTIFICATES}/web/web.key"
     for service, address in [("web", "127.0.0.1:8443"), ("db", "127.0.0.1:5432 -starttls postgres")]:
         connect = f"openssl s_client -connect {address} {client} -CAfile {CERTIFICATES}/web/roots.pem -verify_return_error"
-        serials.append(guest.shell(f"{connect} >/tmp/handshake; openssl x509 -noout -serial -in /tmp/handshake"))
+        serials.append(guest.shell(f"{connect} >handshake; openssl x509 -noout -serial -in handshake"))
         assert serials[-1] == guest.shell(f"openssl x509 -noout -serial -in {CERTIFICATES}/{service}/{service}.pem")
     return serials
 
@@ -51,7 +51,7 @@ def use_both_programs():
 
 guest = Guest()
 package = Path(run(PACKAGING / "build", "deb", "--binary", CARRACK, "--out", ".").stdout.strip())
-shutil.copy(package, guest.path("/root"))
+shutil.copy(package, guest.path("/srv"))
 guest.boot()
 
 print("form a datacenter")
@@ -69,9 +69,9 @@ guest.shell(enable)
 wait("the first certificate", lambda: guest.shell(first_certificate))
 
 print("reload a valid and an invalid configuration")
-guest.shell("systemctl reload carrack-server; cp /etc/carrack/server.toml /root; echo 'level = ' >>/etc/carrack/server.toml")
+guest.shell("systemctl reload carrack-server; cp /etc/carrack/server.toml /srv; echo 'level = ' >>/etc/carrack/server.toml")
 assert guest.run("systemctl reload carrack-server", check=False).returncode != 0
-guest.shell("cat /root/server.toml >/etc/carrack/server.toml; systemctl is-active carrack-server")
+guest.shell("cat /srv/server.toml >/etc/carrack/server.toml; systemctl is-active carrack-server")
 
 print("let the agent write certificate files")
 agent_token = carrack("token agent --node guest")["Token"]

@@ -45,7 +45,7 @@ pub struct Connection {
     pub token_file: Option<PathBuf>,
     /// The file or directory with the CA certificates to trust.
     pub cacert: Option<PathBuf>,
-    /// The certificate to present to an HTTPS server. Only Consul's servers ask for one.
+    /// The certificate to present to an HTTPS server. Only Consul's servers request one.
     pub client_certificate: Option<CertificateFiles>,
     /// The name that an HTTPS server's certificate must have, if it is not the host in `address`.
     pub server_name: Option<String>,

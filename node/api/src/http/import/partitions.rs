@@ -1,4 +1,4 @@
-//! Rewrites a Consul Enterprise policy without its `partition` blocks, where that grants no more in the `default`
+//! Rewrites a Consul Enterprise policy without its `partition` blocks, where that widens no access in the `default`
 //! partition. consul-k8s wraps most of its policies in such a block.
 
 use std::collections::BTreeSet;

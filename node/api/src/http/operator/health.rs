@@ -36,7 +36,7 @@ const PROBLEM_COUNT_TTL: Duration = Duration::from_secs(2);
 /// The paths that the monitoring listener serves.
 pub(crate) const PATHS: [&str; 3] = ["/metrics", "/livez", "/readyz"];
 
-/// The conditions that stop all servers of a datacenter from issuing at once. The operator needs the API to end them.
+/// The conditions that stop every server of a datacenter from issuing. The operator needs the API to end them.
 const SHARED_CONDITIONS: [Code; 6] = [
     Code::IssuingHalted,
     Code::HaltUnknown,
