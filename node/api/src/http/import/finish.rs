@@ -67,7 +67,7 @@ pub(crate) async fn finish(call: RequestContext) -> Result<Response, HttpError> 
     Ok(call.json(&body)?.into_response())
 }
 
-/// Asks a secondary under this server's own identity, so that the secondary never sees the operator's token.
+/// Queries a secondary with this server's own identity, so that the secondary never sees the operator's token.
 async fn leaf_ttl_in(call: &RequestContext, secondary: &Name) -> Result<Duration, String> {
     let request = ForwardedRequest {
         method: Method::GET,

@@ -30,7 +30,7 @@ impl Planner<'_> {
         for _ in 0..FIELDS_MAX {
             let Err(Refusal::UnknownField { name, message }) = &result else { break };
             // A field that is unknown in one place can be a known restriction in another. The error changes only when
-            // the right one is removed. Inner fields go first, so that they are not removed with an outer one.
+            // the unknown one is removed. Inner fields are tried first, so that they are not removed with an outer one.
             let mut parents = BTreeSet::new();
             find_parents(&object, name, &mut Vec::new(), &mut parents);
             let found = parents.iter().rev().find_map(|path| {
