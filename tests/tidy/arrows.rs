@@ -103,6 +103,7 @@ fn violation(arrow: &Arrow) -> Option<String> {
     let is_allowed = match to {
         STILL_CLOCK => arrow.from == "carrack-simulation",
         WORKSPACE_HACK => arrow.to.ends_with(" (dev)") || arrow.from == "carrack",
+        "carrack-raft" if arrow.from == "carrack-integrations" => false,
         _ if KEY_HOLDERS.contains(&to) => arrow.from == "carrack-integrations",
         _ => layer_of(to).is_some_and(|to| to < from),
     };
@@ -142,6 +143,8 @@ mod tests {
             ("carrack-simulation", "carrack-tests"),
             ("carrack-simulation", "carrack"),
             ("carrack-daemon", "carrack-api"),
+            ("carrack-integrations", "carrack-raft"),
+            ("carrack-client", "carrack-base"),
             ("carrack-base", STILL_CLOCK),
             ("carrack-unheard-of", "serde"),
             (WORKSPACE_HACK, "carrack-authority"),

@@ -1,8 +1,8 @@
-//! Production implementations of the wall clock and the random number source.
+//! The traits for the wall clock, the random number source and worker threads, and their production implementations.
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use carrack_authority::time::Timestamp;
-use carrack_raft::ports::{Entropy, WallClock};
+pub use carrack_raft::ports::{Entropy, NamedThreads, WallClock, Workers};
 
 /// The system wall clock.
 #[derive(Clone, Copy, Debug, Default)]

@@ -36,7 +36,7 @@ use carrack_base::keys::{
     serial::random_serial,
     server_keys::ServerKeys,
 };
-use carrack_raft::ports::Entropy;
+use carrack_base::system::Entropy;
 use futures::future::{BoxFuture, FutureExt};
 use uuid::Uuid;
 use zeroize::Zeroizing;

@@ -12,14 +12,14 @@ use carrack_authority::{
     x509::{CertificateFacts, RequestedName, SignedCertificate, build_csr, chain_file},
 };
 use carrack_base::{
+    error_chain::format_chain,
+    system::{Entropy, Workers},
+};
+use carrack_base::{
     input_file::{read_text, trim_trailing_blank_lines},
     keys::serial::random_serial,
 };
 use carrack_pkcs11::{Hsm, HsmError, HsmKey, HsmTokenConfig};
-use carrack_raft::{
-    error_chain::format_chain,
-    ports::{Entropy, Workers},
-};
 use futures::future::{BoxFuture, FutureExt};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};

@@ -14,6 +14,7 @@ use carrack_authority::{
         facts::CertificateFacts, verify_chain,
     },
 };
+use carrack_base::system::Entropy as _;
 use carrack_base::{
     keys::{
         aws_lc::AwsLcKeyFactory, sealing::AgeSealer, secret::KeyFactory as _, server_keys::ServerKeys,
@@ -21,7 +22,6 @@ use carrack_base::{
     },
     system::SystemEntropy,
 };
-use carrack_raft::ports::Entropy as _;
 use rustls::{
     pki_types::{CertificateDer, UnixTime},
     server::WebPkiClientVerifier,

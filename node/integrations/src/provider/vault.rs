@@ -32,7 +32,7 @@ use carrack_authority::{
 };
 use carrack_base::keys::serial::random_serial;
 use carrack_base::telemetry::{expiry::WatchedCertificate, labels::CertificateKind};
-use carrack_raft::{error_chain::format_chain, ports::Entropy};
+use carrack_base::{error_chain::format_chain, system::Entropy};
 use futures::future::{BoxFuture, FutureExt};
 use reqwest::Method;
 use serde_json::{Value, json};

@@ -9,11 +9,11 @@ use carrack_authority::{
     time::Timestamp,
     x509::{CsrLimits, RequestedName, Usage, VerifiedCsr, VerifiedIssuerCsr, build_csr, verify_chain},
 };
+use carrack_base::system::{NamedThreads, WallClock};
 use carrack_base::{
     keys::{aws_lc::AwsLcKeyFactory, secret::KeyFactory},
     system::{SystemClock, SystemEntropy},
 };
-use carrack_raft::ports::{NamedThreads, WallClock};
 
 use super::*;
 use crate::provider::testing::{DAY, Fixture, name, published, serial, trust_domain};
